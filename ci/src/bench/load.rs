@@ -2,7 +2,6 @@
 
 use super::histogram::Histogram;
 use super::replies::Replies;
-use super::request::Requests;
 use crate::error::Failure;
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
@@ -31,8 +30,22 @@ pub(crate) struct Load {
 pub(crate) enum Until {
     /// Counts for `measured` after an uncounted start.
     Time { warm_up: Duration, measured: Duration },
-    /// Sends so many requests, to the streams in turn.
+    /// Sends so many requests.
     Requests(u64),
+}
+
+/// Where the requests of a load come from.
+pub(crate) trait Source {
+    /// The request that follows `sent` others.
+    fn request(&mut self, sent: u64, until: Until) -> &[u8];
+
+    /// Events that each reply must hold, if that is to be checked.
+    fn events_per_reply(&self) -> Option<usize> {
+        None
+    }
+
+    /// Sees what was read from a connection, cut anywhere.
+    fn hear(&mut self, _bytes: &[u8]) {}
 }
 
 /// What a load saw.
@@ -61,13 +74,13 @@ impl Measured {
 pub(crate) fn run(
     addresses: &[SocketAddr],
     load: Load,
-    requests: &mut Requests,
+    requests: &mut impl Source,
 ) -> Result<Measured, Failure> {
     drive(addresses, load, requests)
         .map_err(|source| Failure::Load { addresses: addresses.to_vec(), source })
 }
 
-fn drive(addresses: &[SocketAddr], load: Load, requests: &mut Requests) -> io::Result<Measured> {
+fn drive(addresses: &[SocketAddr], load: Load, requests: &mut impl Source) -> io::Result<Measured> {
     let mut poll = Poll::new()?;
     let mut events = Events::with_capacity(EVENTS_MAX);
     let mut clients = Vec::with_capacity(load.clients);
@@ -94,7 +107,7 @@ fn drive(addresses: &[SocketAddr], load: Load, requests: &mut Requests) -> io::R
                 client.flush()?;
             }
             if event.is_readable() {
-                let complete = client.receive(&mut buffer)?;
+                let complete = client.receive(&mut buffer, requests)?;
                 progress.count(client, complete, now);
                 if client.waiting == 0 && complete > 0 {
                     progress.next_batch(client, requests)?;
@@ -133,7 +146,7 @@ impl Progress {
         Self { load, counting_from, ends, sent: 0, under_way: 0, last_reply: now, measured }
     }
 
-    fn next_batch(&mut self, client: &mut Client, requests: &mut Requests) -> io::Result<()> {
+    fn next_batch(&mut self, client: &mut Client, requests: &mut impl Source) -> io::Result<()> {
         let now = Instant::now();
         let size = match self.load.until {
             Until::Time { .. } if self.ends.is_some_and(|ends| now >= ends) => 0,
@@ -149,14 +162,11 @@ impl Progress {
         client.out.clear();
         client.written = 0;
         for _ in 0..size {
-            let request = match self.load.until {
-                Until::Time { .. } => requests.any(),
-                Until::Requests(_) => requests.nth(self.sent),
-            };
-            client.out.extend_from_slice(request);
+            client.out.extend_from_slice(requests.request(self.sent, self.load.until));
             self.sent += 1;
         }
         (client.waiting, client.sent_at) = (size, now);
+        client.events_due = requests.events_per_reply().map(|events| events * size);
         self.under_way += size;
         client.flush()
     }
@@ -186,6 +196,8 @@ struct Client {
     written: usize,
     replies: Replies,
     waiting: usize,
+    /// What the replies to the batch must hold.
+    events_due: Option<usize>,
     sent_at: Instant,
 }
 
@@ -200,6 +212,7 @@ impl Client {
             written: 0,
             replies: Replies::default(),
             waiting: 0,
+            events_due: None,
             sent_at: Instant::now(),
         })
     }
@@ -218,7 +231,7 @@ impl Client {
     }
 
     /// Reads until nothing is left; how many replies that completed.
-    fn receive(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+    fn receive(&mut self, buffer: &mut [u8], requests: &mut impl Source) -> io::Result<usize> {
         let mut complete = 0;
         loop {
             let read = match self.stream.read(buffer) {
@@ -228,7 +241,9 @@ impl Client {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
             };
-            complete += self.replies.feed(buffer.get(..read).unwrap_or_default());
+            let bytes = buffer.get(..read).unwrap_or_default();
+            requests.hear(bytes);
+            complete += self.replies.feed(bytes);
             if read < buffer.len() {
                 break; // drained: whatever comes now raises a new event
             }
@@ -240,6 +255,14 @@ impl Client {
             return Err(io::Error::new(ErrorKind::InvalidData, "more replies than requests"));
         }
         self.waiting -= complete;
+        if self.waiting == 0
+            && let Some(due) = self.events_due.take()
+        {
+            let found = std::mem::take(&mut self.replies.payloads);
+            if found != due {
+                return Err(io::Error::other(format!("{found} events came instead of {due}")));
+            }
+        }
         Ok(complete)
     }
 }

@@ -7,6 +7,7 @@
 
 mod cluster;
 mod disk;
+mod grown;
 mod histogram;
 mod load;
 mod plot;

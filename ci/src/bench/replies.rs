@@ -1,5 +1,7 @@
 //! Counts replies in a stream of RESP2 or RESP3 bytes without building them.
 
+use super::request::PAYLOAD_BYTES;
+
 /// Where a connection stands in the bytes it receives.
 #[derive(Default)]
 pub(crate) struct Replies {
@@ -9,6 +11,8 @@ pub(crate) struct Replies {
     skip: usize,
     /// The start of a line that was cut off by the end of the last read.
     line: Vec<u8>,
+    /// Bulk strings as long as a payload: one for each event, whatever shape a server gives its replies.
+    pub(crate) payloads: usize,
     /// Error replies so far, and the first of them.
     pub(crate) errors: u64,
     pub(crate) first_error: Option<String>,
@@ -58,6 +62,7 @@ impl Replies {
             b'$' | b'=' | b'!' => match number(rest) {
                 Some(len) => {
                     self.skip = len + 2;
+                    self.payloads += usize::from(len == PAYLOAD_BYTES);
                     false
                 }
                 None => self.value_ends(), // null
@@ -135,6 +140,19 @@ mod tests {
             let complete: usize = REPLIES.chunks(chunk).map(|bytes| replies.feed(bytes)).sum();
             assert_eq!((complete, replies.errors), (8, 1), "{chunk}");
             assert_eq!(replies.first_error.as_deref(), Some("ERR no"));
+        }
+    }
+
+    #[test]
+    fn any_split_counts_the_same_payloads() {
+        let event =
+            format!("*2\r\n$1\r\na\r\n${PAYLOAD_BYTES}\r\n{}\r\n", "x".repeat(PAYLOAD_BYTES));
+        let reply = format!("*3\r\n{}", event.repeat(3));
+        for chunk in 1..reply.len() {
+            let mut replies = Replies::default();
+            let complete: usize =
+                reply.as_bytes().chunks(chunk).map(|bytes| replies.feed(bytes)).sum();
+            assert_eq!((complete, replies.payloads), (1, 3), "{chunk}");
         }
     }
 

@@ -1,5 +1,7 @@
 //! The requests of a row, encoded once.
 
+use super::load::{Source, Until};
+
 /// Names of streams that a load spreads over, the same on both servers.
 pub(crate) const STREAMS: u32 = 1_000;
 /// Bytes of an event's payload.
@@ -38,7 +40,7 @@ impl Requests {
     }
 
     /// A request to some stream; the order is the same in every run.
-    pub(crate) fn any(&mut self) -> &[u8] {
+    fn any(&mut self) -> &[u8] {
         // xorshift64*: cheap, and good enough to spread over names.
         self.state ^= self.state >> 12;
         self.state ^= self.state << 25;
@@ -48,13 +50,24 @@ impl Requests {
     }
 
     /// The request to stream `n`, counted round.
-    pub(crate) fn nth(&self, n: u64) -> &[u8] {
+    fn nth(&self, n: u64) -> &[u8] {
         let index = usize::try_from(n % u64::from(STREAMS)).unwrap_or(0);
         self.encoded.get(index).map_or(&[], Vec::as_slice)
     }
 }
 
-fn encode(kind: Kind, question: Question, stream: &str) -> Vec<u8> {
+impl Source for Requests {
+    /// A counted load goes to the streams in turn, so that all get the same.
+    fn request(&mut self, sent: u64, until: Until) -> &[u8] {
+        match until {
+            Until::Time { .. } => self.any(),
+            Until::Requests(_) => self.nth(sent),
+        }
+    }
+}
+
+/// A question about one stream.
+pub(crate) fn encode(kind: Kind, question: Question, stream: &str) -> Vec<u8> {
     let count = match question {
         Question::Scan { count } => count.to_string(),
         _ => String::new(),
@@ -73,6 +86,11 @@ fn encode(kind: Kind, question: Question, stream: &str) -> Vec<u8> {
         (Kind::Redis, Question::Scan { .. }) => vec!["XRANGE", stream, "-", "+", "COUNT", &count],
         (Kind::Redis, Question::Head) => vec!["XLEN", stream],
     };
+    command(&words)
+}
+
+/// Any request.
+pub(crate) fn command(words: &[&str]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
         bytes.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());

@@ -5,7 +5,7 @@ use super::load::{self, Load, Measured, Until};
 use super::request::{Kind, PAYLOAD_BYTES, Question, Requests, STREAMS};
 use super::rows::{EVENTS_PER_READ_STREAM, ROWS, Row};
 use super::server::{End, Server, rest};
-use super::{cluster, disk, plot, report};
+use super::{cluster, disk, grown, plot, report};
 use crate::error::Failure;
 use crate::shell;
 use std::path::{Path, PathBuf};
@@ -35,15 +35,18 @@ const BESIDE_FLOOR: f64 = 0.95;
 /// Rounds, if nobody says how many.
 pub(super) const ROUNDS: usize = 3;
 
+/// What a round counts, if nobody says how long.
+pub(super) const ROUND_TIME: Duration = Duration::from_secs(3);
+
 /// How thorough a run is.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Options {
     /// Rounds per row and server; the table shows their median [default: 3, of a cluster's rate 9]
     #[arg(long)]
     rounds: Option<usize>,
-    /// Seconds that a round counts
-    #[arg(long, default_value_t = 3.0)]
-    seconds: f64,
+    /// Seconds that a round counts [default: 3, of --grown at the small scale 0.5]
+    #[arg(long)]
+    seconds: Option<f64>,
     /// Events for the measurement of memory; 0 leaves it out
     #[arg(long, default_value_t = 1_000_000)]
     memory_events: u64,
@@ -71,6 +74,17 @@ pub(crate) struct Options {
     /// Drive Redis on both sides: how far from 1.0 chance alone gets on this machine
     #[arg(long)]
     noise: bool,
+    /// A grown database of many streams beside a young one, and beside Redis with the same events
+    #[arg(long, conflicts_with_all = ["cluster", "noise", "beside", "memory_events", "startup_gb"])]
+    grown: bool,
+    #[command(flatten)]
+    growth: grown::Growth,
+}
+
+impl Options {
+    fn round_time(&self, usual: Duration) -> Duration {
+        self.seconds.map_or(usual, |seconds| Duration::from_secs_f64(seconds.max(0.01)))
+    }
 }
 
 /// The rounds of one row.
@@ -111,6 +125,9 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     if options.cluster {
         return bench.measure_cluster(&root.join(&options.out));
     }
+    if options.grown {
+        return bench.measure_grown(&root.join(&options.out));
+    }
     let results = bench.measure()?;
     let out = root.join(&options.out);
     std::fs::create_dir_all(&out).map_err(Failure::file(&out))?;
@@ -143,7 +160,8 @@ pub(crate) fn median_latency(rounds: &[Measured], of: fn(&Histogram) -> Duration
     median(rounds, |measured| of(&measured.latency), Duration::cmp)
 }
 
-fn median<T, V: Copy + Default>(
+/// The middle one of the items' values.
+pub(crate) fn median<T, V: Copy + Default>(
     items: &[T],
     value: impl Fn(&T) -> V,
     order: impl Fn(&V, &V) -> std::cmp::Ordering,
@@ -227,15 +245,34 @@ impl<'a> Bench<'a> {
     }
 
     fn measure_cluster(&self, out: &Path) -> Result<(), Failure> {
-        let measured = Duration::from_secs_f64(self.options.seconds.max(0.01));
+        let measured = self.options.round_time(ROUND_TIME);
         let [ours, _] = &self.sides;
         let place = (ours.binary.as_path(), self.dir.as_path());
         let (markdown, low) = cluster::measure(place, self.options.rounds, measured)?;
+        self.conclude(out, "bench-cluster.md", &markdown, low)
+    }
+
+    fn measure_grown(&self, out: &Path) -> Result<(), Failure> {
+        let ([ours, _], options) = (&self.sides, self.options);
+        let run = grown::Run {
+            growth: &options.growth,
+            binary: &ours.binary,
+            dir: &self.dir,
+            rounds: options.rounds.unwrap_or(ROUNDS).max(1),
+            round_time: options.round_time(options.growth.scale.round_time()),
+            only: options.only.as_deref().unwrap_or_default(),
+        };
+        let (markdown, low) = run.measure()?;
+        self.conclude(out, "bench-grown.md", &markdown, low)
+    }
+
+    /// Removes the data and leaves the report, in which `low` limits were missed.
+    fn conclude(&self, out: &Path, name: &str, markdown: &str, low: usize) -> Result<(), Failure> {
         std::fs::remove_dir_all(&self.dir).map_err(Failure::file(&self.dir))?;
         println!("{markdown}");
-        let path = out.join("bench-cluster.md");
+        let path = out.join(name);
         std::fs::create_dir_all(out).map_err(Failure::file(out))?;
-        std::fs::write(&path, &markdown).map_err(Failure::file(&path))?;
+        std::fs::write(&path, markdown).map_err(Failure::file(&path))?;
         println!("wrote {}", path.display());
         if self.options.enforce && low > 0 { Err(Failure::Floors { low }) } else { Ok(()) }
     }
@@ -247,7 +284,7 @@ impl<'a> Bench<'a> {
         ours: &Server,
         theirs: &Server,
     ) -> Result<Compared, Failure> {
-        let measured = Duration::from_secs_f64(self.options.seconds.max(0.01));
+        let measured = self.options.round_time(ROUND_TIME);
         let until = Until::Time { warm_up: measured / 6, measured };
         let load = Load { clients: row.clients, pipeline: row.pipeline, until };
         let floor = if self.options.beside.is_some() { BESIDE_FLOOR } else { row.floor };

@@ -1,6 +1,6 @@
 //! Starts and stops the two servers.
 
-use super::request::Kind;
+use super::request::{Kind, command};
 use crate::error::Failure;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -14,13 +14,15 @@ use std::time::{Duration, Instant};
 const START_MAX: Duration = Duration::from_secs(300);
 /// And gone after so long.
 const STOP_MAX: Duration = Duration::from_secs(60);
+/// A single request fails after so long.
+const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// All servers rest for so long before each round, and then until they are quiet: no round pays for what the one before
 /// left to do in the background, which is space made ready for the log, indexes of its segments, memory given back.
 const REST: Duration = Duration::from_secs(3);
 /// But no longer than this.
 const REST_MAX: Duration = Duration::from_secs(60);
-/// A server that uses less than this of a second is quiet.
-const QUIET: Duration = Duration::from_millis(50);
+/// A server that runs for less than one part in so many of the time is quiet.
+const QUIET_PARTS: u32 = 20;
 /// Of /proc/<pid>/stat behind the name: user and system time follow each other there.
 const USER_TICKS_FIELD: usize = 11;
 /// The unit of these times, the same on all architectures of Linux.
@@ -75,14 +77,40 @@ impl Server {
 
     /// Bytes of memory in use now.
     pub(crate) fn resident_bytes(&self) -> Result<u64, Failure> {
-        let path = PathBuf::from(format!("/proc/{}/status", self.child.id()));
-        let text = std::fs::read_to_string(&path).map_err(Failure::file(&path))?;
-        let kib = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default();
-        let kib = kib.trim().trim_end_matches("kB").trim();
-        kib.parse::<u64>().map(|kib| kib * 1024).map_err(|error| Failure::Output {
-            command: path.display().to_string(),
-            what: error.to_string(),
-        })
+        Ok(self.process_figure("status", "VmRSS")? * 1024)
+    }
+
+    /// The most bytes of memory that were ever in use.
+    pub(crate) fn peak_resident_bytes(&self) -> Result<u64, Failure> {
+        Ok(self.process_figure("status", "VmHWM")? * 1024)
+    }
+
+    /// A number that the system tells in `/proc/<pid>/<file>`.
+    pub(crate) fn process_figure(&self, file: &str, name: &str) -> Result<u64, Failure> {
+        system_figure(&format!("/proc/{}/{file}", self.child.id()), name)
+    }
+
+    /// A number that the server tells in a section of INFO.
+    pub(crate) fn info_figure(&self, section: &str, name: &str) -> Result<u64, Failure> {
+        figure("INFO", &self.ask(&["INFO", section])?, name)
+    }
+
+    /// Sends one request whose reply is a string.
+    pub(crate) fn ask(&self, words: &[&str]) -> Result<String, Failure> {
+        let talk = || {
+            let mut stream = TcpStream::connect(self.address)?;
+            stream.set_read_timeout(Some(ANSWER_MAX))?;
+            stream.write_all(&command(words))?;
+            let (mut reader, mut text) = (BufReader::new(stream), String::new());
+            reader.read_line(&mut text)?;
+            match text.trim_end().split_at_checked(1) {
+                Some(("+", line)) => Ok(line.to_owned()),
+                Some(("$", len)) => std::io::read_to_string(reader.take(len.parse().unwrap_or(0))),
+                _ => Err(std::io::Error::other(text.trim_end())),
+            }
+        };
+        talk()
+            .map_err(|error| Failure::Output { command: words.join(" "), what: error.to_string() })
     }
 
     /// Time that its threads have run so far.
@@ -134,20 +162,39 @@ impl Drop for Server {
     }
 }
 
+/// The number in the line `<name>:` of a file of the system.
+pub(crate) fn system_figure(path: &str, name: &str) -> Result<u64, Failure> {
+    figure(path, &std::fs::read_to_string(path).map_err(Failure::file(path))?, name)
+}
+
+fn figure(origin: &str, text: &str, name: &str) -> Result<u64, Failure> {
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    let number = value.and_then(|value| value.split_whitespace().next()?.parse().ok());
+    number.ok_or_else(|| Failure::Output {
+        command: origin.to_owned(),
+        what: format!("no number for {name}"),
+    })
+}
+
 fn not_signalled(source: std::io::Error) -> Failure {
     Failure::Start { command: "kill".to_owned(), source }
 }
 
 /// Waits until nobody has anything to do.
 pub(crate) fn rest(servers: &[&Server]) -> Result<(), Failure> {
-    let begun = Instant::now();
     thread::sleep(REST);
+    settle(servers, Duration::from_secs(1))
+}
+
+/// Waits until all have been quiet for the time `watched`.
+pub(crate) fn settle(servers: &[&Server], watched: Duration) -> Result<(), Failure> {
+    let (begun, quiet) = (Instant::now(), watched / QUIET_PARTS);
     while begun.elapsed() < REST_MAX {
         let used =
             || servers.iter().map(|server| server.processor_time()).collect::<Result<Vec<_>, _>>();
         let before = used()?;
-        thread::sleep(Duration::from_secs(1));
-        if before.iter().zip(used()?).all(|(before, now)| now.saturating_sub(*before) < QUIET) {
+        thread::sleep(watched);
+        if before.iter().zip(used()?).all(|(before, now)| now.saturating_sub(*before) < quiet) {
             break;
         }
     }

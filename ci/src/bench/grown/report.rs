@@ -1,0 +1,224 @@
+//! The results beside their marks, as Markdown.
+
+use super::options::Scale;
+use super::rows::{Mark, Row, Work};
+use crate::bench::report::{machine, mib};
+use crate::bench::run::median;
+use std::time::Duration;
+
+const BESIDE_CACHE_MIB: Mark = Mark::AtMost(600.0);
+const WRITTEN_PER_LOG_BYTE: Mark = Mark::AtMost(1.3);
+const START_SECONDS: Mark = Mark::AtMost(1.0);
+
+/// Everything a run found out.
+pub(super) struct Results {
+    pub(super) scale: Scale,
+    pub(super) method: String,
+    /// The young database, the grown one, then the peers.
+    pub(super) sides: Vec<Filled>,
+    pub(super) compared: Vec<Compared>,
+    pub(super) footprint: Footprint,
+    /// From a start of the grown server to its first answer.
+    pub(super) after_stop: Duration,
+    pub(super) after_kill: Duration,
+}
+
+/// A server right after its fill.
+#[derive(Clone)]
+pub(super) struct Filled {
+    pub(super) name: String,
+    pub(super) events: u64,
+    pub(super) rate: f64,
+    pub(super) resident_bytes: u64,
+    pub(super) log: Option<Log>,
+}
+
+/// Of all buckets together.
+#[derive(Clone, Copy)]
+pub(super) struct Log {
+    pub(super) segments: u64,
+    pub(super) bytes: u64,
+}
+
+/// The rounds of a row, for each side that takes part.
+pub(super) struct Compared {
+    pub(super) row: Row,
+    pub(super) rounds: Vec<Vec<Round>>,
+}
+
+/// One turn of one server.
+#[derive(Clone, Copy)]
+pub(super) struct Round {
+    pub(super) figure: f64,
+    /// Per request.
+    pub(super) processor_micros: f64,
+}
+
+/// What the grown server took: of the disk during its fill, of memory until the end of all rows.
+pub(super) struct Footprint {
+    /// Handed to calls of `write`. Replies go by `send`, which the system does not count there.
+    pub(super) written_bytes: u64,
+    /// Whole pages, again after each sync.
+    pub(super) dirtied_bytes: u64,
+    pub(super) log_bytes: u64,
+    pub(super) resident_bytes: u64,
+    pub(super) peak_bytes: u64,
+    pub(super) cache_bytes: u64,
+}
+
+/// The whole report, and how many marks were missed.
+pub(super) fn markdown(results: &Results) -> (String, usize) {
+    let text =
+        format!("# A grown database beside a young one\n\n{}\n\n{}\n", machine(), results.method);
+    let mut page = Page { text, ..Page::default() };
+    page.fills(&results.sides);
+    let names = || results.sides.iter().map(|side| side.name.clone());
+    page.head("Medians (processor per request)", names());
+    for compared in &results.compared {
+        let both = compared
+            .medians(|it| it.figure)
+            .into_iter()
+            .zip(compared.medians(|it| it.processor_micros));
+        let cells = both
+            .map(|(value, each)| format!("{} ({each:.1} µs)", figure(compared.row.work, value)));
+        page.line(compared.row.name, cells);
+    }
+    page.head("Grown to (mark)", names().take(1).chain(names().skip(2)));
+    for compared in &results.compared {
+        page.ratios(compared, results.scale);
+    }
+    page.facts(results);
+    (page.text, page.missed)
+}
+
+impl Compared {
+    fn medians(&self, of: fn(&Round) -> f64) -> Vec<f64> {
+        self.rounds.iter().map(|rounds| median(rounds, of, f64::total_cmp)).collect()
+    }
+}
+
+#[derive(Default)]
+struct Page {
+    text: String,
+    /// Of the current table, without that of the names.
+    columns: usize,
+    missed: usize,
+}
+
+impl Page {
+    fn fills(&mut self, sides: &[Filled]) {
+        self.head(
+            "After the fill",
+            ["events", "filled at", "memory", "segments", "log"].map(String::from),
+        );
+        for side in sides {
+            let all =
+                [side.events.to_string(), format!("{:.0}/s", side.rate), mib(side.resident_bytes)];
+            let log = side.log.iter().flat_map(|log| [log.segments.to_string(), mib(log.bytes)]);
+            self.line(&side.name, all.into_iter().chain(log));
+        }
+    }
+
+    fn ratios(&mut self, compared: &Compared, scale: Scale) {
+        let (work, medians) = (compared.row.work, compared.medians(|round| round.figure));
+        let [young, grown, peers @ ..] = medians.as_slice() else { return };
+        let peers = peers.iter().map(|peer| (peer, work.peer_mark(scale)));
+        let mut cells = Vec::new();
+        for (other, mark) in [(young, work.young_mark())].into_iter().chain(peers) {
+            let (more, ratio) = (grown - other, grown / other.max(1e-9));
+            cells.push(match work {
+                Work::AppendAlone => format!("{more:+.0} µs{}", self.judge(more, mark)),
+                _ => format!("{ratio:.2}{}", self.judge(ratio, mark)),
+            });
+        }
+        self.line(compared.row.name, cells);
+    }
+
+    fn facts(&mut self, results: &Results) {
+        let used = &results.footprint;
+        let in_mib = |bytes: u64| bytes as f64 / 1024.0 / 1024.0;
+        let per_log_byte = |bytes: u64| bytes as f64 / used.log_bytes.max(1) as f64;
+        let beside_cache = in_mib(used.peak_bytes.saturating_sub(used.cache_bytes));
+        let (written, dirtied) =
+            (per_log_byte(used.written_bytes), per_log_byte(used.dirtied_bytes));
+        let (stop, kill) = (results.after_stop.as_secs_f64(), results.after_kill.as_secs_f64());
+        self.head("The grown server", ["(mark)".to_owned()]);
+        for (name, value, digits, mark) in [
+            ("memory after all rows, MiB", in_mib(used.resident_bytes), 0, None),
+            ("memory at its peak, MiB", in_mib(used.peak_bytes), 0, None),
+            ("the peak less a full block cache, MiB", beside_cache, 0, Some(BESIDE_CACHE_MIB)),
+            ("written per byte of log (`wchar`)", written, 2, Some(WRITTEN_PER_LOG_BYTE)),
+            ("the same in whole pages (`write_bytes`)", dirtied, 2, None),
+            ("first answer after an orderly stop, s", stop, 3, Some(START_SECONDS)),
+            ("first answer after kill -9, s", kill, 3, Some(START_SECONDS)),
+        ] {
+            let cell = format!("{value:.digits$}{}", self.judge(value, mark));
+            self.line(name, [cell]);
+        }
+        self.text.push_str(
+            "\nWrites are those of the fill. Zeros ahead of the log count; `--set segment.preallocate=reserve` writes none.\n",
+        );
+    }
+
+    /// What stands behind a figure.
+    fn judge(&mut self, value: f64, mark: Option<Mark>) -> String {
+        let (sign, limit, holds) = match mark {
+            None => return String::new(),
+            Some(Mark::AtLeast(limit)) => ('≥', limit, value >= limit),
+            Some(Mark::AtMost(limit)) => ('≤', limit, value <= limit),
+        };
+        self.missed += usize::from(!holds);
+        format!(" ({sign} {limit}{})", if holds { "" } else { ", missed" })
+    }
+
+    fn head(&mut self, name: &str, cells: impl IntoIterator<Item = String>) {
+        let cells = Vec::from_iter(cells);
+        self.columns = cells.len();
+        self.text.push('\n');
+        self.line(name, cells);
+        self.text.push_str(&format!("|---|{}\n", "--:|".repeat(self.columns)));
+    }
+
+    fn line(&mut self, name: &str, cells: impl IntoIterator<Item = String>) {
+        let mut cells = Vec::from_iter(cells);
+        cells.resize(self.columns, String::new());
+        self.text.push_str(&format!("| {name} | {} |\n", cells.join(" | ")));
+    }
+}
+
+/// The figure of a round with its unit.
+pub(super) fn figure(work: Work, value: f64) -> String {
+    match work {
+        Work::AppendAlone => format!("p50 {value:.0} µs"),
+        _ => format!("{value:.0}/s"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn judged(work: Work, scale: Scale, figures: [f64; 3]) -> Page {
+        let rounds = figures.map(|figure| vec![Round { figure, processor_micros: 0.0 }]).to_vec();
+        let mut page = Page { columns: 2, ..Page::default() };
+        page.ratios(&Compared { row: Row { name: "r", work }, rounds }, scale);
+        page
+    }
+
+    #[test]
+    fn appends_must_beat_peers_at_the_full_scale_only() {
+        let figures = [100.0, 90.0, 75.0];
+        assert_eq!(judged(Work::AppendMany, Scale::Small, figures).missed, 0);
+        let page = judged(Work::AppendMany, Scale::Full, figures);
+        assert_eq!(
+            (&*page.text, page.missed),
+            ("| r | 0.90 (≥ 0.8) | 1.20 (≥ 1.5, missed) |\n", 1)
+        );
+    }
+
+    #[test]
+    fn latencies_are_judged_by_their_difference() {
+        let page = judged(Work::AppendAlone, Scale::Small, [100.0, 131.0, 140.0]);
+        assert_eq!(page.text, "| r | +31 µs (≤ 30, missed) | -9 µs |\n");
+    }
+}

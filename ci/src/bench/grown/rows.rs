@@ -1,0 +1,64 @@
+//! What is compared, and the marks that a grown database must reach.
+
+use super::options::Scale;
+use super::plan::Set;
+
+/// What a grown database must keep of the rate of a young one.
+const YOUNG_FLOOR: f64 = 0.8;
+/// So much longer may it take for an append of one client.
+const LATENCY_MORE_MICROS: f64 = 30.0;
+/// Of the rate of a peer.
+const PEER_LOAD_FLOOR: f64 = 0.8;
+const PEER_APPEND_FLOOR: f64 = 1.5;
+
+/// All rows; those that change the databases most come last.
+pub(super) const ROWS: [Row; 6] = [
+    Row { name: "load 10 events, scattered", work: Work::Load(Set::Scattered) },
+    Row { name: "load 10 events, adjacent", work: Work::Load(Set::Adjacent) },
+    Row { name: "load 100 events, scattered", work: Work::Load(Set::Hundred) },
+    Row { name: "look-up by id", work: Work::LookUp },
+    Row { name: "append, 1 client", work: Work::AppendAlone },
+    Row { name: "append, 64 clients x pipeline 16", work: Work::AppendMany },
+];
+
+/// One line of the table.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Row {
+    pub(super) name: &'static str,
+    pub(super) work: Work,
+}
+
+/// What the clients of a row do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Work {
+    Load(Set),
+    LookUp,
+    /// Its figure is the p50 in µs; that of the others is their rate.
+    AppendAlone,
+    AppendMany,
+}
+
+/// A limit for a figure.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Mark {
+    AtLeast(f64),
+    AtMost(f64),
+}
+
+impl Work {
+    pub(super) fn young_mark(self) -> Option<Mark> {
+        match self {
+            Self::Load(_) | Self::AppendMany => Some(Mark::AtLeast(YOUNG_FLOOR)),
+            Self::AppendAlone => Some(Mark::AtMost(LATENCY_MORE_MICROS)),
+            Self::LookUp => None,
+        }
+    }
+
+    pub(super) fn peer_mark(self, scale: Scale) -> Option<Mark> {
+        match self {
+            Self::Load(Set::Scattered | Set::Adjacent) => Some(Mark::AtLeast(PEER_LOAD_FLOOR)),
+            Self::AppendMany if scale == Scale::Full => Some(Mark::AtLeast(PEER_APPEND_FLOOR)),
+            _ => None,
+        }
+    }
+}

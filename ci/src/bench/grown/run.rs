@@ -1,0 +1,282 @@
+//! The order of a run.
+
+use super::options::{Growth, Scale, Setting};
+use super::plan::{PIPELINE, Plan, Set};
+use super::report::{self, Compared, Filled, Footprint, Log, Results, Round};
+use super::rows::{ROWS, Row, Work};
+use super::sources::{EventId, Fill, LookUps, ToStreams};
+use crate::bench::load::{self, Load, Until};
+use crate::bench::request::Kind;
+use crate::bench::server::{End, Server, settle, system_figure};
+use crate::error::Failure;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+const SMALL_SEGMENT_BYTES: u64 = 2 * 1024 * 1024;
+/// Of the young and the grown database.
+const SMALL_SEGMENTS: [u64; 2] = [60, 500];
+const FULL_EVENTS: [u64; 2] = [2_400_000, 20_000_000];
+/// Enough to learn how many bytes of log an event takes.
+const PROBE_EVENTS: u64 = 24_000;
+const APPEND_CLIENTS: usize = 64;
+const READ_CLIENTS: usize = 16;
+/// Appends in a round of one client.
+const ALONE_EVENTS: u64 = 3_000;
+/// Appends in a round of many clients, in per cent of the young database.
+const MANY_PER_CENT: u64 = 25;
+/// The young database is built anew before a round if it has gained more than this.
+const YOUNG_GAIN_MAX_PER_CENT: u64 = 5;
+/// Appends right before a kill, so that there is something to recover.
+const KILL_EVENTS: u64 = 20_000;
+/// Of the free memory, for all peers together. Beyond it they refuse, and the run fails before the machine does.
+const PEERS_MEMORY_PER_CENT: u64 = 80;
+/// A peer sets a whole node aside for each stream. With its usual 4 KiB the full scale would take 23 GB, with this about 10.
+const FULL_PEER_NODE_BYTES: u64 = 1_024;
+
+/// What was asked for.
+pub(crate) struct Run<'a> {
+    pub(crate) growth: &'a Growth,
+    pub(crate) binary: &'a Path,
+    /// An empty folder for the data.
+    pub(crate) dir: &'a Path,
+    pub(crate) rounds: usize,
+    pub(crate) round_time: Duration,
+    pub(crate) only: &'a str,
+}
+
+/// A server with its events.
+struct Side {
+    server: Server,
+    plan: Plan,
+    ids: Vec<EventId>,
+    filled: Filled,
+    /// Events since the fill.
+    gained: u64,
+}
+
+impl Run<'_> {
+    /// Fills, measures, and returns the report and how many marks were missed.
+    pub(crate) fn measure(&self) -> Result<(String, usize), Failure> {
+        let grown_dir = self.grown_dir()?;
+        let [young_plan, plan] = self.plans()?;
+        // Peers first: their files, which nobody reads, must not push ours out of the page cache.
+        let mut peers = self.peers(plan)?;
+        let mut grown = self.fill("grown", self.start(&grown_dir)?, plan)?;
+        let written_bytes = grown.server.process_figure("io", "wchar")?;
+        let dirtied_bytes = grown.server.process_figure("io", "write_bytes")?;
+        let mut young = self.fill_anew("young", young_plan)?;
+        let many_events = young_plan.events * MANY_PER_CENT / 100;
+        let (mut compared, mut seed) = (Vec::new(), 0);
+        for row in ROWS.into_iter().filter(|row| row.name.contains(self.only)) {
+            let side_count = 2 + if row.work == Work::LookUp { 0 } else { peers.len() };
+            let mut rounds = vec![Vec::new(); side_count];
+            for round in 0..self.rounds {
+                if young.gained * 100 > young_plan.events * YOUNG_GAIN_MAX_PER_CENT {
+                    young.server.stop(End::Kill)?;
+                    young = self.fill_anew("young", young_plan)?;
+                }
+                seed += 1;
+                let sides = [&mut young, &mut grown].into_iter().chain(&mut peers);
+                let mut turns: Vec<_> = sides.zip(&mut rounds).collect();
+                turns.rotate_left(round % side_count);
+                for (side, rounds) in turns {
+                    rounds.push(self.round(side, row, many_events, seed)?);
+                }
+            }
+            compared.push(Compared { row, rounds });
+        }
+        let sides = [&young, &grown].into_iter().chain(&peers);
+        let sides = sides.map(|side| side.filled.clone()).collect();
+        drop((young, peers));
+        let footprint = Footprint {
+            written_bytes,
+            dirtied_bytes,
+            log_bytes: grown.filled.log.map_or(0, |log| log.bytes),
+            resident_bytes: grown.server.resident_bytes()?,
+            peak_bytes: grown.server.peak_resident_bytes()?,
+            cache_bytes: grown.server.info_figure("cache", "max_bytes")?,
+        };
+        let (server, after_stop) = self.restart(grown.server, End::Polite, &grown_dir, plan)?;
+        let mut appends = ToStreams::appends(server.kind, plan, 0);
+        load::run(&[server.address], many(KILL_EVENTS), &mut appends)?;
+        let (server, after_kill) = self.restart(server, End::Kill, &grown_dir, plan)?;
+        server.stop(End::Polite)?;
+        let method = self.method(many_events);
+        let scale = self.growth.scale;
+        Ok(report::markdown(&Results {
+            scale,
+            method,
+            sides,
+            compared,
+            footprint,
+            after_stop,
+            after_kill,
+        }))
+    }
+
+    fn grown_dir(&self) -> Result<PathBuf, Failure> {
+        let dir = self.growth.keep.clone().unwrap_or_else(|| self.dir.join("grown"));
+        // Fails if it exists: it may be somebody's database.
+        std::fs::create_dir(&dir).map_err(Failure::file(&dir))?;
+        std::fs::canonicalize(&dir).map_err(Failure::file(&dir))
+    }
+
+    /// Of the young and the grown database. To scatter events over a fill, its length must be known before it begins.
+    fn plans(&self) -> Result<[Plan; 2], Failure> {
+        let plan = |events| Plan::new(events, self.growth.scale.random_streams());
+        // At either scale: a setting that the server refuses shows before the peers are filled.
+        let probe = self.fill_anew("probe", plan(PROBE_EVENTS))?.filled;
+        let bytes = probe.log.map_or(0, |log| log.bytes).max(1);
+        Ok(match self.growth.scale {
+            Scale::Small => {
+                SMALL_SEGMENTS.map(|count| plan(count * SMALL_SEGMENT_BYTES * probe.events / bytes))
+            }
+            Scale::Full => FULL_EVENTS.map(plan),
+        })
+    }
+
+    fn settings(&self) -> Vec<Setting> {
+        let is_small = self.growth.scale == Scale::Small;
+        let size = is_small.then(|| Setting::new("segment.size_bytes", SMALL_SEGMENT_BYTES));
+        size.into_iter().chain(self.growth.set.iter().cloned()).collect()
+    }
+
+    fn peer_settings(&self) -> Vec<Setting> {
+        let is_full = self.growth.scale == Scale::Full;
+        let node = is_full.then(|| Setting::new("stream-node-max-bytes", FULL_PEER_NODE_BYTES));
+        node.into_iter().chain(self.growth.peer_set.iter().cloned()).collect()
+    }
+
+    fn start(&self, dir: &Path) -> Result<Server, Failure> {
+        let owned: Vec<_> =
+            self.settings().into_iter().map(|it| (it.variable(), it.value)).collect();
+        let variables: Vec<_> = owned.iter().map(|(name, value)| (&**name, &**value)).collect();
+        Server::start_with(self.binary, dir, &variables)
+    }
+
+    fn peers(&self, plan: Plan) -> Result<Vec<Side>, Failure> {
+        let binaries = self.growth.peers();
+        let free_bytes = system_figure("/proc/meminfo", "MemAvailable")? * 1024;
+        let mut servers = Vec::new();
+        for (nth, binary) in binaries.iter().enumerate() {
+            let server = Server::start(Kind::Redis, binary, &self.dir.join(format!("peer-{nth}")))?;
+            let max_bytes = free_bytes * PEERS_MEMORY_PER_CENT / 100 / binaries.len() as u64;
+            for setting in
+                [Setting::new("maxmemory", max_bytes)].iter().chain(&self.peer_settings())
+            {
+                server.ask(&["CONFIG", "SET", &setting.key, &setting.value])?;
+            }
+            servers.push((peer_name(&server.ask(&["INFO", "server"])?), server));
+        }
+        servers.into_iter().map(|(name, server)| self.fill(&name, server, plan)).collect()
+    }
+
+    fn fill_anew(&self, name: &str, plan: Plan) -> Result<Side, Failure> {
+        let dir = self.dir.join(name);
+        if dir.exists() {
+            std::fs::remove_dir_all(&dir).map_err(Failure::file(&dir))?;
+        }
+        self.fill(name, self.start(&dir)?, plan)
+    }
+
+    fn fill(&self, name: &str, server: Server, plan: Plan) -> Result<Side, Failure> {
+        println!("filling {name} with {} events", plan.events);
+        let mut fill = Fill::new(server.kind, plan);
+        let rate = load::run(&[server.address], many(plan.events), &mut fill)?.rate();
+        settle(&[&server], self.growth.scale.quiet_time())?;
+        let log = match server.kind {
+            Kind::SierraDb => Some(Log {
+                segments: server.info_figure("segments", "count")?,
+                bytes: server.info_figure("segments", "bytes")?,
+            }),
+            Kind::Redis => None,
+        };
+        let resident_bytes = server.resident_bytes()?;
+        let filled =
+            Filled { name: name.to_owned(), events: plan.events, rate, resident_bytes, log };
+        Ok(Side { server, plan, ids: fill.ids, filled, gained: 0 })
+    }
+
+    /// One turn of one server. What it leaves to do in the background counts for its processor time.
+    fn round(
+        &self,
+        side: &mut Side,
+        row: Row,
+        many_events: u64,
+        seed: u64,
+    ) -> Result<Round, Failure> {
+        let (server, plan) = (&side.server, side.plan);
+        let (address, kind) = (&[server.address], server.kind);
+        let until = Until::Time { warm_up: self.round_time / 4, measured: self.round_time };
+        let reads = Load { clients: READ_CLIENTS, pipeline: 1, until };
+        let mut append = |load| {
+            let measured = load::run(address, load, &mut ToStreams::appends(kind, plan, seed));
+            measured.inspect(|measured| side.gained += measured.replies)
+        };
+        let before = server.processor_time()?;
+        let measured = match row.work {
+            Work::Load(set) => {
+                load::run(address, reads, &mut ToStreams::loads(kind, plan, set, seed))
+            }
+            Work::LookUp => load::run(address, reads, &mut LookUps::new(&side.ids, seed)),
+            Work::AppendAlone => append(alone(ALONE_EVENTS)),
+            Work::AppendMany => append(many(many_events)),
+        }?;
+        settle(&[server], self.growth.scale.quiet_time())?;
+        let used = server.processor_time()?.saturating_sub(before);
+        let processor_micros = used.as_secs_f64() * 1e6 / measured.all_replies().max(1.0);
+        let figure = match row.work {
+            Work::AppendAlone => measured.latency.p50().as_secs_f64() * 1e6,
+            _ => measured.rate(),
+        };
+        let (name, shown) = (&side.filled.name, report::figure(row.work, figure));
+        println!("{:34} {name}: {shown}, {processor_micros:.1} µs of processor each", row.name);
+        Ok(Round { figure, processor_micros })
+    }
+
+    /// The next server, and the time from its start until it had loaded a stream.
+    fn restart(
+        &self,
+        server: Server,
+        end: End,
+        dir: &Path,
+        plan: Plan,
+    ) -> Result<(Server, Duration), Failure> {
+        server.stop(end)?;
+        let since = Instant::now();
+        let server = self.start(dir)?;
+        let mut loads = ToStreams::loads(server.kind, plan, Set::Scattered, 0);
+        load::run(&[server.address], alone(1), &mut loads)?;
+        Ok((server, since.elapsed()))
+    }
+
+    fn method(&self, many_events: u64) -> String {
+        let list = |settings: &[Setting]| -> String {
+            settings.iter().map(|it| format!(", `{}={}`", it.key, it.value)).collect()
+        };
+        format!(
+            "Medians of {} rounds in turn: {:?} of reads by {READ_CLIENTS} clients, {ALONE_EVENTS} appends of one client or \
+             {many_events} of many, to random streams out of {}. SierraDB: defaults{}. Peers: AOF, `appendfsync always`{}.",
+            self.rounds,
+            self.round_time,
+            self.growth.scale.random_streams(),
+            list(&self.settings()),
+            list(&self.peer_settings()),
+        )
+    }
+}
+
+fn alone(requests: u64) -> Load {
+    Load { clients: 1, pipeline: 1, until: Until::Requests(requests) }
+}
+
+fn many(requests: u64) -> Load {
+    Load { clients: APPEND_CLIENTS, pipeline: PIPELINE, until: Until::Requests(requests) }
+}
+
+/// Valkey tells a version of Redis too, and may be installed under its name.
+fn peer_name(info: &str) -> String {
+    let value = |key: &str| info.lines().find_map(|line| line.strip_prefix(key));
+    let name = value("server_name:").unwrap_or("redis");
+    format!("{name} {}", value(&format!("{name}_version:")).unwrap_or("?"))
+}

@@ -1,0 +1,161 @@
+//! Requests to more streams than could be encoded ahead: one is encoded, and gets another name each time.
+
+use super::plan::{Plan, Set, mix};
+use crate::bench::load::{Source, Until};
+use crate::bench::request::{Kind, PAYLOAD_BYTES, Question, command, encode};
+
+const APPEND: Question = Question::Append { payload_bytes: PAYLOAD_BYTES };
+/// More than any stream has: a load is of the whole stream, and an event too many shows.
+const LOAD: Question = Question::Scan { count: 1_000 };
+/// What stands before the id in the reply to an append.
+const BEFORE_ID: &[u8] = b"+event_id\r\n+";
+/// One id in so many is remembered: some in every page of the log, and 140 MB of them at the full scale.
+const ID_STEP: u64 = 5;
+
+/// An event's id as text.
+pub(super) type EventId = [u8; 36];
+
+/// The appends of a plan.
+pub(super) struct Fill {
+    template: Template<12>,
+    plan: Plan,
+    ids_seen: u64,
+    /// Made by the server, as most ids are. Peers tell none.
+    pub(super) ids: Vec<EventId>,
+}
+
+impl Fill {
+    pub(super) fn new(kind: Kind, plan: Plan) -> Self {
+        let template = Template::new(|name| encode(kind, APPEND, name));
+        Self { template, plan, ids_seen: 0, ids: Vec::new() }
+    }
+}
+
+impl Source for Fill {
+    fn request(&mut self, sent: u64, _: Until) -> &[u8] {
+        self.template.with(&self.plan.stream(sent).name())
+    }
+
+    /// An id that the end of a read cuts in two is passed over: a sample does not miss it.
+    fn hear(&mut self, bytes: &[u8]) {
+        let windows = bytes.windows(BEFORE_ID.len() + size_of::<EventId>());
+        for id in windows.filter_map(|window| window.strip_prefix(BEFORE_ID)?.first_chunk()) {
+            if self.ids_seen.is_multiple_of(ID_STEP) {
+                self.ids.push(*id);
+            }
+            self.ids_seen += 1;
+        }
+    }
+}
+
+/// Requests to random streams of one set.
+pub(super) struct ToStreams {
+    template: Template<12>,
+    plan: Plan,
+    set: Set,
+    seed: u64,
+}
+
+impl ToStreams {
+    pub(super) fn appends(kind: Kind, plan: Plan, seed: u64) -> Self {
+        let template = Template::new(|name| encode(kind, APPEND, name));
+        Self { template, plan, set: Set::Random, seed }
+    }
+
+    pub(super) fn loads(kind: Kind, plan: Plan, set: Set, seed: u64) -> Self {
+        Self { template: Template::new(|name| encode(kind, LOAD, name)), plan, set, seed }
+    }
+}
+
+impl Source for ToStreams {
+    fn request(&mut self, sent: u64, _: Until) -> &[u8] {
+        self.template.with(&self.plan.any(self.set, mix(self.seed) ^ sent).name())
+    }
+
+    fn events_per_reply(&self) -> Option<usize> {
+        self.set.events()
+    }
+}
+
+/// Look-ups of random ids.
+pub(super) struct LookUps<'a> {
+    template: Template<36>,
+    ids: &'a [EventId],
+    seed: u64,
+}
+
+impl<'a> LookUps<'a> {
+    pub(super) fn new(ids: &'a [EventId], seed: u64) -> Self {
+        Self { template: Template::new(|id| command(&["EGET", id])), ids, seed }
+    }
+}
+
+impl Source for LookUps<'_> {
+    fn request(&mut self, sent: u64, _: Until) -> &[u8] {
+        let index = mix(mix(self.seed) ^ sent).checked_rem(self.ids.len() as u64);
+        match index.and_then(|index| self.ids.get(usize::try_from(index).ok()?)) {
+            Some(id) => self.template.with(id),
+            None => &self.template.bytes, // no ids: the server refuses the gap, which fails the run
+        }
+    }
+
+    fn events_per_reply(&self) -> Option<usize> {
+        Some(1)
+    }
+}
+
+/// An encoded request with a gap of `LEN` bytes.
+struct Template<const LEN: usize> {
+    bytes: Vec<u8>,
+    gap_offset: usize,
+}
+
+impl<const LEN: usize> Template<LEN> {
+    fn new(encode: impl Fn(&str) -> Vec<u8>) -> Self {
+        let bytes = encode(&"?".repeat(LEN));
+        Self { gap_offset: bytes.iter().take_while(|byte| **byte != b'?').count(), bytes }
+    }
+
+    fn with(&mut self, word: &[u8; LEN]) -> &[u8] {
+        let gap = self.bytes.get_mut(self.gap_offset..self.gap_offset + LEN);
+        gap.expect("`new` has put it there").copy_from_slice(word);
+        &self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UNTIL: Until = Until::Requests(0);
+
+    #[test]
+    fn a_name_takes_the_place_of_the_last_one() {
+        for kind in [Kind::SierraDb, Kind::Redis] {
+            let mut fill = Fill::new(kind, Plan::new(10_000, 1));
+            assert_eq!(fill.request(48 * 102, UNTIL), encode(kind, APPEND, "adja-0000102"));
+            assert_eq!(fill.request(47, UNTIL), encode(kind, APPEND, "rand-0000000"));
+        }
+    }
+
+    #[test]
+    fn only_whole_ids_are_looked_up() {
+        let id = "01929f2d-5040-71a2-bb95-4a1b2c3d4e5f";
+        let reply = format!("*2\r\n+event_id\r\n+{id}\r\n");
+        let mut fill = Fill::new(Kind::SierraDb, Plan::new(1, 1));
+        reply.as_bytes().chunks(30).for_each(|bytes| fill.hear(bytes));
+        assert!(fill.ids.is_empty());
+        fill.hear(reply.repeat(10).as_bytes());
+        assert_eq!(fill.ids.len(), 2);
+        assert_eq!(LookUps::new(&fill.ids, 1).request(0, UNTIL), command(&["EGET", id]));
+    }
+
+    #[test]
+    fn rounds_do_not_find_their_streams_warmed_by_the_one_before() {
+        let [first, second] = [1, 2].map(|seed| {
+            let mut appends = ToStreams::appends(Kind::SierraDb, Plan::new(1, 1_000_000), seed);
+            Vec::from_iter((0..100).map(|sent| appends.request(sent, UNTIL).to_vec()))
+        });
+        assert!(first.iter().all(|request| !second.contains(request)));
+    }
+}
