@@ -73,6 +73,8 @@ struct Book {
     rotten: Option<(usize, u64)>,
     /// A page of a sealed segment was lost. Reads bring it back, some time before the end.
     is_scarred: bool,
+    /// Files that lost a page while their node ran, with the machine and the number of that start.
+    lost_in_use: Vec<((usize, u64), String)>,
     /// What was on the victim's disk once.
     copy: Option<loss::Copy>,
     /// A machine whose disk was emptied, or holds an older copy: the others refuse it.
@@ -152,6 +154,9 @@ impl Insight for RefCell<Book> {
             // It takes others of its page with it.
             machine.inject(Fault::LatentSector { path: path.clone().into(), offset });
             self.borrow_mut().count("lost sectors");
+            if machine.is_up() {
+                self.borrow_mut().lost_in_use.push(((number, machine.boots()), path.clone()));
+            }
         } else {
             machine.flip_bit(&path, offset, bit);
         }
@@ -188,13 +193,17 @@ pub fn spec(seed: u64) -> ReplicaSpec {
 /// Runs the seed once.
 pub fn run(seed: u64, mutants: &BTreeSet<String>) -> Outcome {
     let spec = ReplicaSpec { mutants: mutants.clone(), ..spec(seed) };
-    let sizes = Sizes::draw(seed, spec.nodes);
+    carry_out(&spec, &Sizes::draw(seed, spec.nodes))
+}
+
+fn carry_out(spec: &ReplicaSpec, sizes: &Sizes) -> Outcome {
+    let seed = spec.seed;
     let book = RefCell::new(Book::default());
     let lives = Cell::new(0);
     let outcome = replica::run(
-        &spec,
+        spec,
         &book,
-        |seat| live(seat, &sizes, &book, (seed, lives.replace(lives.get() + 1))),
+        |seat| live(seat, sizes, &book, (seed, lives.replace(lives.get() + 1))),
         |machines| {
             let book = book.borrow();
             book.violation.clone().map_or(Ok(()), Err)?;
@@ -263,7 +272,7 @@ async fn live(seat: Seat, sizes: &Sizes, book: &RefCell<Book>, (seed, life): (u6
     }
 }
 
-/// Notes when the node leads. Returns once that cannot be.
+/// Notes when the node leads, and does what an operator would. Returns once it leads where that cannot be.
 async fn watch(seat: &Seat, node: &Node, book: &RefCell<Book>) {
     let own_id = seat.link.local();
     loop {
@@ -277,6 +286,10 @@ async fn watch(seat: &Seat, node: &Node, book: &RefCell<Book>) {
                 book.borrow_mut().violation.get_or_insert(violation);
                 return;
             }
+        }
+        if loss::needs_restart(seat, node, &book.borrow()) {
+            book.borrow_mut().count("restarted");
+            seat.stop.cancel();
         }
         let wanted = book.borrow().next_leader;
         match (wanted, node.leader(0)) {
@@ -491,6 +504,46 @@ impl Client<'_> {
             Err(error) => {
                 Err(Violation::new("wire", "unexpected-error", format!("{id:x}: {error}")))
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::link::queue::Weather;
+    use crate::nemesis::act::{Act, PARTS, Scheduled};
+
+    #[test]
+    fn a_node_that_cannot_write_into_a_lost_page_is_restarted_and_catches_up() {
+        // The leader, then a follower.
+        for node in [PARTS, PARTS + 1] {
+            let mut restarts = 0;
+            for seed in 0..3 {
+                let acts = [Act::Cast, Act::Rot { node, back: 0, byte: 0, bit: 0 }];
+                let spec = ReplicaSpec {
+                    nodes: 3,
+                    faults_ms: 6_000,
+                    weather: Weather::default(),
+                    nemesis: acts.map(|act| Scheduled { at_ms: 5_000, act }).into(),
+                    ..ReplicaSpec::draw(seed)
+                };
+                let sizes = Sizes {
+                    buckets: 1,
+                    partitions: 1,
+                    segment_size_bytes: 1 << 20,
+                    factor: 3,
+                    payload_bytes: (0, 10), // so the next frame nearly always shares the page
+                    streams: 4,
+                    clients: (2, 500),
+                    victim: None,
+                    is_unreadable: false,
+                };
+                let result = carry_out(&spec, &sizes).result;
+                let tally = result.unwrap_or_else(|it| panic!("part {node}, seed {seed}: {it}"));
+                restarts += tally.counts.get("restarted").copied().unwrap_or(0);
+            }
+            assert!(restarts > 0, "no write of part {node} met the page");
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 
+use sierradb_cluster::Node;
 use sierradb_io::Prng;
 use sierradb_io::sim::{Fault, SimHost};
 
@@ -62,6 +63,19 @@ pub(super) fn strike(
         Loss::Bits => flip(machine, victim, book, &mut draw),
         Loss::Newer => go_back(&seat.machines, victim, &mut book.borrow_mut()),
     }
+}
+
+/// Whether the faults are over, and a bucket says that it is read-only for an error of a file that lost a page in this life
+/// of its node. Nothing else earns a restart, which would hide it: what was lost before is for the start to find.
+pub(super) fn needs_restart(seat: &Seat, node: &Node, book: &Book) -> bool {
+    let own = usize::try_from(seat.link.local().0 - 1).unwrap_or(usize::MAX);
+    let Some(machine) = seat.machines.get(own) else { return false };
+    let is_blamed = |path: &str| {
+        let mut causes = node.database().stats().buckets.into_iter().filter_map(|it| it.refusing);
+        causes.any(|cause| cause.contains(path) && cause.contains("input/output error"))
+    };
+    let mut lost = book.lost_in_use.iter().filter(|(life, _)| *life == (own, machine.boots()));
+    seat.calm.is_cancelled() && lost.any(|(_, path)| is_blamed(path))
 }
 
 /// Flips a bit, or makes a page unreadable.
