@@ -90,9 +90,9 @@ pub enum AppendError {
     /// In a cluster: whether it was stored, a retry with the same event ids tells, wherever the bucket is led now.
     #[error("bucket {bucket_id} is not led by this node")]
     NotLeader { bucket_id: u16 },
-    /// Another node leads by now, and the reason of the refusal was lost with the one before. Appends that came after
-    /// this one are stored, so it is not tried again.
-    #[error("leadership of partition {partition_id} changed")]
+    /// In a cluster: its leader was replaced, or had to get back from another node what it depends on. Appends that came
+    /// after this one are stored, so it is not tried again.
+    #[error("a later append to partition {partition_id} came first")]
     Outrun { partition_id: u16 },
     #[error("no node leads bucket {bucket_id}: nothing was tried within {waited:?}")]
     NoLeader { bucket_id: u16, waited: Duration },

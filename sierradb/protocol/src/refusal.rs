@@ -141,8 +141,8 @@ pub enum Refusal {
         "too many appends in flight for partition {partition}: nothing was written, try again a little later"
     )]
     TooManyAppends { partition: PartitionId },
-    #[error("leadership of partition {partition} changed: nothing was written, try again")]
-    LeadershipChanged { partition: PartitionId },
+    #[error("a later append to partition {partition} came first: nothing was written, try again")]
+    Outrun { partition: PartitionId },
     #[error("server is shutting down")]
     ShuttingDown,
     #[error(
@@ -221,7 +221,7 @@ impl Refusal {
             Self::NoSuchSubscription => ErrorCode::NotFound,
             Self::TooManyAppends { .. }
             | Self::TooManyQueued
-            | Self::LeadershipChanged { .. }
+            | Self::Outrun { .. }
             | Self::ShuttingDown => ErrorCode::TryAgain,
             Self::PartitionUnavailable => ErrorCode::ClusterDown,
             Self::OutcomeUnknown => ErrorCode::Timeout,

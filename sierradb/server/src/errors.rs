@@ -36,7 +36,7 @@ pub(crate) fn of_append(error: AppendError) -> Refusal {
         AppendError::Read(read) => of_read(read),
         AppendError::OutcomeUnknown { .. } => Refusal::OutcomeUnknown,
         AppendError::Outrun { partition_id } => {
-            Refusal::LeadershipChanged { partition: PartitionId::new(partition_id) }
+            Refusal::Outrun { partition: PartitionId::new(partition_id) }
         }
         AppendError::NoLeader { .. } | AppendError::NotLeader { .. } => {
             Refusal::PartitionUnavailable

@@ -137,12 +137,9 @@ impl ForwardedAppend {
     /// Ends appends that are not stored, and too late to try again; each is given by its number and partition.
     pub(crate) fn end_outrun(&mut self, outrun: &[(usize, u16)]) {
         for (number, partition_id) in outrun.iter().copied() {
-            let open = self.left.extract_if(.., |open| open.number == number).next();
-            let error = match open.and_then(|open| open.last_refusal) {
-                Some(unread @ AppendError::Read(_)) => unread,
-                _ => AppendError::Outrun { partition_id },
-            };
-            self.answers.give(number, Err(error));
+            self.left.retain(|open| open.number != number);
+            // Also if it met damage: nobody has waited for the repair, so the client's next try may well succeed.
+            self.answers.give(number, Err(AppendError::Outrun { partition_id }));
         }
     }
 
@@ -497,4 +494,48 @@ pub(crate) fn answer(
         drop(in_work);
     };
     io.spawner().spawn(name, Box::pin(body));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use sierradb::{ExpectedVersion, NewEvent, PartitionId, ReadError, StreamId};
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::append::queue::AppendQueue;
+
+    /// The answer to an append whose leader met damage, and that comes to this `end`.
+    fn after_damage(end: impl FnOnce(&mut ForwardedAppend)) -> Poll<Answer> {
+        let key = Uuid::from_u128(1);
+        let event = NewEvent {
+            event_id: Uuid::from_u128(2),
+            stream_id: StreamId::new("account-1").unwrap(),
+            stream_version: ExpectedVersion::Any,
+            event_name: "Opened".to_owned(),
+            timestamp: 1,
+            payload: Vec::new(),
+            metadata: Vec::new(),
+        };
+        let append = (PartitionId::new(3), Transaction::new(key, key, vec![event]).unwrap());
+        let queue = Arc::new(AppendQueue::default());
+        let (claim, _) = queue.put(append, Arrival { now: Mono(0), wall_ns: 0 });
+        let mut forwarded = ForwardedAppend::new(0, queue.take().unwrap(), CALL_TIMEOUT);
+        let damage =
+            ReadError::Damaged { bucket_id: 0, segment: 1, offset: 0, cause: String::new() };
+        forwarded.settle(vec![Outcome::of(Err(AppendError::Read(damage)))], |_| 3);
+        end(&mut forwarded);
+        pin!(claim).poll(&mut Context::from_waker(Waker::noop()))
+    }
+
+    #[test]
+    fn damage_is_told_only_once_the_time_for_its_repair_is_over() {
+        assert_eq!(after_damage(|_| {}), Poll::Pending);
+        let outrun = after_damage(|it| it.end_outrun(&[(0, 3)]));
+        assert_eq!(outrun, Poll::Ready(Err(AppendError::Outrun { partition_id: 3 })));
+        let late = after_damage(|it| it.give_up(it.deadline, false));
+        assert!(matches!(late, Poll::Ready(Err(AppendError::Read(_)))), "{late:?}");
+    }
 }

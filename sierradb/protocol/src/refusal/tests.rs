@@ -162,8 +162,8 @@ fn the_texts_of_trouble_are_those_of_the_contract() {
             "TRYAGAIN too many appends in flight for partition 3: nothing was written, try again a little later",
         ),
         (
-            Refusal::LeadershipChanged { partition },
-            "TRYAGAIN leadership of partition 3 changed: nothing was written, try again",
+            Refusal::Outrun { partition },
+            "TRYAGAIN a later append to partition 3 came first: nothing was written, try again",
         ),
         (Refusal::TooManyQueued, "TRYAGAIN too many appends wait for EXEC on this node"),
         (Refusal::ShuttingDown, "TRYAGAIN server is shutting down"),
