@@ -518,14 +518,13 @@ mod tests {
     fn a_node_that_cannot_write_into_a_lost_page_is_restarted_and_catches_up() {
         // The leader, then a follower.
         for node in [PARTS, PARTS + 1] {
-            let mut restarts = 0;
-            for seed in 0..3 {
+            for seed in 0..2 {
                 let acts = [Act::Cast, Act::Rot { node, back: 0, byte: 0, bit: 0 }];
                 let spec = ReplicaSpec {
                     nodes: 3,
                     faults_ms: 6_000,
                     weather: Weather::default(),
-                    nemesis: acts.map(|act| Scheduled { at_ms: 5_000, act }).into(),
+                    nemesis: acts.map(|act| Scheduled { at_ms: 4_000, act }).into(),
                     ..ReplicaSpec::draw(seed)
                 };
                 let sizes = Sizes {
@@ -533,17 +532,16 @@ mod tests {
                     partitions: 1,
                     segment_size_bytes: 1 << 20,
                     factor: 3,
-                    payload_bytes: (0, 10), // so the next frame nearly always shares the page
+                    payload_bytes: (0, 10),
                     streams: 4,
-                    clients: (2, 500),
+                    clients: (1, 2_000), // so slow that the log is still in its first page
                     victim: None,
                     is_unreadable: false,
                 };
                 let result = carry_out(&spec, &sizes).result;
                 let tally = result.unwrap_or_else(|it| panic!("part {node}, seed {seed}: {it}"));
-                restarts += tally.counts.get("restarted").copied().unwrap_or(0);
+                assert_eq!(tally.counts.get("restarted"), Some(&1), "part {node}, seed {seed}");
             }
-            assert!(restarts > 0, "no write of part {node} met the page");
         }
     }
 }
