@@ -92,6 +92,14 @@ pub struct DiskSpec {
 const LOADS: [(u64, u64); 8] =
     [(16, 3), (40, 40), (200, 1), (200, 10), (600, 3), (1_500, 2), (4_200, 1), (4_200, 3)];
 
+/// Knobs with which two index files make a run: few simulations get as far as 16 segments.
+pub const EARLY_MERGES: &[&str] = &["index.run_inputs"];
+
+/// [`EARLY_MERGES`] for three seeds of four.
+pub fn least_knobs(seed: u64) -> &'static [&'static str] {
+    if Prng::new(seed ^ 0x6d65_7267_6573).chance(3, 4) { EARLY_MERGES } else { &[] }
+}
+
 impl DiskSpec {
     /// The run of `seed`, with these deliberate bugs switched on.
     pub fn new(seed: u64, mutants: &BTreeSet<String>) -> Self {
@@ -109,6 +117,7 @@ impl DiskSpec {
         let partitions = buckets * pick(&mut draw, &[1, 2, 3]);
         let mut machine = SimConfig::swarm(seed);
         machine.mutants = mutants.clone();
+        machine.least_knobs = least_knobs(seed);
         machine.capacity_bytes = 1 << 30;
         machine.survival = pick(
             &mut draw,

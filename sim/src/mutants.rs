@@ -37,7 +37,7 @@ const fn servers(name: &'static str, breaks: &'static str, budget_seeds: u64) ->
 }
 
 /// The bugs that lane 1 must catch.
-pub const LANE_1: [Mutant; 23] = [
+pub const LANE_1: [Mutant; 28] = [
     mutant("skip_sync", "an append is answered without a sync", 5),
     mutant("ack_before_sync", "an append is answered, then synced", 5),
     mutant("sync_begun_early", "a sync begins before its data is written", 5),
@@ -59,6 +59,11 @@ pub const LANE_1: [Mutant; 23] = [
     mutant("append_time_forgotten", "times fall if a start finds the clock set back", 50),
     mutant("open_heads_forgotten", "making room forgets streams of appends in flight", 100),
     mutant("later_pages_missed", "an event is looked for on one page of its index", 200),
+    mutant("head_not_refreshed", "a seal leaves older versions of its streams in memory", 100),
+    mutant("check_word_ignored", "the hash of a stream is taken for proof of its key", 200),
+    mutant("merge_keeps_older_head", "a merged index has a stream's oldest part last", 200),
+    mutant("failed_run_passed", "nobody answers for a merged index that is damaged", 200),
+    mutant("id_time_too_narrow", "an index denies the ids with the latest times", 50),
     mutant("missing_log_passed", "a start begins anew where a bucket has lost its files", 100),
     mutant("half_transaction", "readers see a part of a transaction", 20),
 ];

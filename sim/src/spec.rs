@@ -158,6 +158,7 @@ impl Machine {
             syncs_share_thread: self.shares_thread,
             chaos: seeded(self.has_chaos),
             knobs: seeded(self.has_knobs),
+            least_knobs: if self.has_knobs { crate::config::EARLY_MERGES } else { &[] },
             clock: ClockConfig {
                 drift_ppm: self.drift_ppm,
                 offset_ms: self.offset_ms,

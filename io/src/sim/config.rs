@@ -44,6 +44,8 @@ pub struct SimConfig {
     pub chaos: Seeded,
     /// Odd values at knob sites.
     pub knobs: Seeded,
+    /// Knob sites that always have their least value.
+    pub least_knobs: &'static [&'static str],
     /// Deliberate bugs switched on, without their `mutant/` prefix.
     pub mutants: BTreeSet<String>,
     /// What goes into the trace hash.
@@ -77,6 +79,7 @@ impl Default for SimConfig {
             syncs_share_thread: true,
             chaos: Seeded::Off,
             knobs: Seeded::Off,
+            least_knobs: &[],
             mutants: BTreeSet::new(),
             trace: TraceLevel::Events,
             trace_lines: 0,

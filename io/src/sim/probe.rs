@@ -190,6 +190,9 @@ impl Probe for SimProbe {
     }
 
     fn knob(&self, site: Site, usual: u64, min: u64) -> u64 {
+        if self.host.config.least_knobs.contains(&site.name()) {
+            return min;
+        }
         if self.host.config.knobs == Seeded::Off || !self.is_active(0x6b, site) {
             return usual;
         }

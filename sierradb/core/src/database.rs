@@ -17,7 +17,7 @@ use crate::feed::{Watch, WatchAll};
 use crate::options::DatabaseOptions;
 use crate::read::{event, scan};
 use crate::replica::{Members, ReplicaLog};
-use crate::stats::Stats;
+use crate::stats::{IndexStats, Stats};
 use crate::store::Store;
 use crate::transaction::{Arrival, Transaction};
 
@@ -207,13 +207,16 @@ impl Database {
     ) -> Result<Option<u64>, ReadError> {
         let bucket = self.bucket_or_error(partition)?;
         let mut attempts = 0;
-        let head = loop {
-            match bucket.segment_set.head(partition.get(), stream_id).await {
+        let end = loop {
+            match bucket.segment_set.end_of_stream(partition.get(), stream_id).await {
                 Err(error) if bucket.is_mended(&error, &mut attempts).await => {}
                 outcome => break outcome?,
             }
         };
-        Ok(head.and_then(|head| head.next_version.checked_sub(1)))
+        match end.damage {
+            Some(damage) => Err(bucket.segment_set.damaged(&damage)),
+            None => Ok(end.next_version.checked_sub(1)),
+        }
     }
 
     /// Sequence of the last event of a partition; `None` if it has none.
@@ -289,6 +292,24 @@ impl Database {
     /// Figures for operators.
     pub fn stats(&self) -> Stats {
         self.store.stats()
+    }
+
+    /// Figures of what finds events in sealed segments.
+    pub fn index_stats(&self) -> IndexStats {
+        self.store.indexes.stats()
+    }
+
+    /// Limits the memory for filters of index files, [256 MiB](crate::limits::DEFAULT_FILTER_BYTES) at first. They take
+    /// 1.2 bytes per event and per stream of a file; each that does not fit costs look-ups a read of 4 KiB.
+    pub fn set_filter_memory(&self, max_bytes: u64) {
+        self.store.indexes.set_filter_memory(max_bytes);
+    }
+
+    /// Limits the memory for the last versions of streams in sealed segments,
+    /// [128 MiB](crate::limits::DEFAULT_HEAD_BYTES) at first. A stream takes 16 bytes; one that does not fit costs its
+    /// next append a read of 4 KiB.
+    pub fn set_head_memory(&self, max_bytes: u64) {
+        self.store.indexes.set_head_memory(max_bytes);
     }
 
     /// Refuses new appends, finishes those in work (at most 5 s), syncs, notes where the log ends, and gives the

@@ -158,8 +158,38 @@ pub const MAX_MANIFEST_BYTES: usize = 64 << 10;
 /// Longest file with notes about a directory that is read.
 pub(crate) const MAX_NOTE_BYTES: usize = 256 << 10;
 
-/// Heads of streams remembered per bucket that only sealed segments know.
+/// Has no effect: heads of streams are bounded by [`DEFAULT_HEAD_BYTES`].
 pub const HEAD_CACHE_ENTRIES: usize = 1 << 18;
+
+/// Memory for heads of streams that only sealed segments know, unless configured otherwise; then old ones are forgotten.
+pub const DEFAULT_HEAD_BYTES: u64 = 128 << 20;
+
+/// Memory for filters of index files unless configured otherwise; look-ups do without those that do not fit.
+pub const DEFAULT_FILTER_BYTES: u64 = 256 << 20;
+
+/// Events of a transaction whose streams are looked up before it is planned; for others it may wait for a reader.
+pub(crate) const PREFETCHED_HEADS: usize = 16;
+
+/// Index files that are merged into one run. Each level of runs writes all entries once more.
+pub(crate) const RUN_INPUTS: u64 = 16;
+
+/// Most segments of a run; runs of so many are not merged further.
+pub(crate) const MAX_RUN_SEGMENTS: u64 = 4_096;
+
+/// A merge writes no faster: the disk is for logs first.
+pub(crate) const MERGE_BYTES_PER_SECOND: u64 = 32 << 20;
+
+/// A merge syncs after so many bytes, so that no sync of a log waits for more, and looks at the free space.
+pub(crate) const MERGE_SYNC_BYTES: u64 = 4 << 20;
+
+/// A merge, or the read of a filter, that failed is tried again after this long, then after twice as long, and so on.
+pub(crate) const INDEX_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest of these waits.
+pub(crate) const INDEX_RETRY_MAX: Duration = Duration::from_secs(600);
+
+/// A rolled segment whose live index takes more memory than this is sealed in a burst, too.
+pub(crate) const SEAL_AT_ONCE_INDEX_BYTES: usize = 24 << 20;
 
 /// Bytes of frames kept in memory per bucket for followers of the tail.
 pub const RECENT_FRAMES_BYTES: usize = 4 << 20;
@@ -178,9 +208,6 @@ pub const OPENED_FRAMES_BYTES: usize = 32 << 20;
 
 /// Event data that a scan shows before others have their turn on its thread: about 0.1 ms of work.
 pub const SCAN_TURN_BYTES: usize = 64 << 10;
-
-/// Parts of a stream, one in each sealed segment, that a scan keeps in mind. Beyond that it asks indexes again.
-pub const ROUTE_SEGMENTS: usize = 64;
 
 /// Events located at a time during a scan.
 pub const SCAN_CHUNK_EVENTS: usize = 256;
@@ -303,7 +330,7 @@ pub const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A close waits this long for appends in work.
 pub const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// First read of a frame in the part of a file that is not cached yet; most frames end within it.
+/// First read of a frame that is read without its block; most frames end within it.
 pub const UNSTABLE_READ_BYTES: usize = 2 << 10;
 
 /// Event ids and streams that an offline check keeps in memory at once; more take further passes over the log.
@@ -312,7 +339,7 @@ pub const VERIFY_ENTRIES_PER_PASS: usize = 16 << 20;
 /// Findings an offline check lists; further ones are only counted.
 pub const MAX_FINDINGS: usize = 1000;
 
-/// Sealed segments whose filters an append asks at once, some 0.1 µs each, before it would rather wait for a reader.
+/// Index files whose filters an append asks at once, some 0.1 µs each, before it would rather wait for a reader.
 pub const INLINE_FILTERS: usize = 256;
 
 /// Most syncs of a busy writer without a witness. Each costs a system call, and whether it reaches the disk before a

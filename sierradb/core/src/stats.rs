@@ -82,3 +82,33 @@ pub struct CacheStats {
     /// Blocks given up for others.
     pub evictions: u64,
 }
+
+/// Figures of what finds events in sealed segments, of all buckets together.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct IndexStats {
+    /// Index files that a look-up may have to ask, in the bucket that has most.
+    pub sources: u64,
+    /// Merged index files.
+    pub runs: u64,
+    /// What they take on the disk.
+    pub run_bytes: u64,
+    /// Merges that could be made now.
+    pub merges_due: u64,
+    /// Bytes that merges have written since the start.
+    pub merged_bytes: u64,
+    /// Memory of filters.
+    pub filter_bytes: u64,
+    /// What all filters would take.
+    pub filter_wanted_bytes: u64,
+    /// What they may take.
+    pub filter_max_bytes: u64,
+    /// Streams whose last version is remembered.
+    pub heads: u64,
+    /// Memory for those.
+    pub head_bytes: u64,
+    /// What it may grow to.
+    pub head_max_bytes: u64,
+    /// Memory that open index files hold in any case.
+    pub pinned_bytes: u64,
+}

@@ -21,7 +21,7 @@ use crate::index::damage_notes;
 use crate::index::page::Section;
 use crate::limits::{CLOSE_DEADLINE, KEPT_HEADS};
 use crate::log_ends::{self, Ends};
-use crate::maintain::{Maintenance, Notes, SpaceWatch};
+use crate::maintain::{Indexes, Maintenance, Notes, SpaceWatch};
 use crate::manifest::{Manifest, raise_transaction_limit};
 use crate::options::DatabaseOptions;
 use crate::read::block_cache::{BlockCache, CacheOptions};
@@ -40,6 +40,7 @@ pub(crate) struct Store {
     pub(crate) max_transaction_bytes: u64,
     pub(crate) feed: Arc<Feed>,
     pub(crate) buckets: Vec<Arc<Bucket>>,
+    pub(crate) indexes: Arc<Indexes>,
     cache: Arc<BlockCache>,
     cache_capacity_bytes: u64,
     disk_free_bytes: Arc<AtomicU64>,
@@ -142,12 +143,14 @@ impl Store {
         }
         let disk_free_bytes = Arc::new(AtomicU64::new(u64::MAX));
         let notes = Notes::new(&io, &dir, ends);
+        let indexes = Indexes::new(io.clone(), dirs.clone(), cache.clone(), options.min_free_bytes);
         let maintenance = Maintenance::new((io.clone(), notes), dirs, cache.clone(), maintain_wake);
         let limits = (options.min_free_bytes, settings.segment_size_bytes);
         let space = SpaceWatch::new(io.clone(), rooms, dir, limits, disk_free_bytes.clone());
         let dedicated = |role, body| io.spawner().dedicated(TaskName { role, key: 0 }, body);
         helpers.push(dedicated("maintain", locked(&lock, maintenance.run(stop.clone()))));
         helpers.push(dedicated("space", locked(&lock, space.run(stop.clone()))));
+        helpers.push(dedicated("index", locked(&lock, indexes.clone().run(stop.clone()))));
         let threads = options.write_threads.unwrap_or(buckets.len());
         let mut writers = start_writers(&io, writers, threads, &lock);
         writers.append(&mut log_writers);
@@ -157,6 +160,7 @@ impl Store {
             max_transaction_bytes,
             feed,
             buckets,
+            indexes,
             cache,
             cache_capacity_bytes: options.cache_capacity_bytes,
             disk_free_bytes,
@@ -284,6 +288,7 @@ impl Drop for Store {
     fn drop(&mut self) {
         // As a crash would: nothing is written here. The tasks hold no reference to the store, so tell them.
         self.stop.cancel();
+        self.cache.clear();
         self.buckets.iter().for_each(|bucket| bucket.is_dropped.store(true, Ordering::Release));
         for task in self.writers.iter().chain(&self.helpers) {
             task.cancel();
@@ -343,6 +348,7 @@ async fn prepare(
         cache: cache.clone(),
         preallocate: options.preallocate,
         space_wanted: Arc::new(Notify::new()),
+        sources_changed: Arc::default(),
         members,
         ends: ends.clone(),
     });

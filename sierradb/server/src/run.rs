@@ -90,6 +90,8 @@ impl Server {
             Ok(opened) => opened,
             Err(error) => return Err(host::explain(&io, &config, error).await),
         };
+        database.set_filter_memory(config.filter_bytes);
+        database.set_head_memory(config.head_bytes);
         if let Some(in_use) = host::open_files(&io).await
             && let Some(warning) = config.leave_open_files_to_data_in_use(in_use)
         {

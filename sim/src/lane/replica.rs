@@ -210,6 +210,7 @@ impl Node {
         let config = SimConfig {
             mutants: spec.mutants.clone(),
             host: number.into(),
+            least_knobs: crate::config::least_knobs(seed),
             // Garbage in a torn sector may replace what was synced: damage, which these runs do without.
             sectors: SectorWrites::Atomic,
             ..SimConfig::swarm(seed)

@@ -9,13 +9,15 @@ use super::disk::Run;
 use crate::config::Trouble;
 
 /// Marks at which a crash is worth trying.
-const CRASH_MARKS: [&str; 6] = [
+const CRASH_MARKS: [&str; 8] = [
     "segment.roll",
     "segment.sealed",
     "recovery.torn_tail_zeroed",
     "recovery.index_rebuilt",
     "checkpoint.extended",
     "append.group_commit",
+    "index.run_written",
+    "index.merged",
 ];
 
 /// Bytes of a page of an index file, and of the largest sector.

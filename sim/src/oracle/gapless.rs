@@ -10,13 +10,15 @@ use crate::violation::{Checked, Violation, require};
 pub struct Progress {
     sequences: BTreeMap<u16, u64>,
     versions: BTreeMap<StreamKey, u64>,
+    /// The partition key of each stream's last event.
+    keys: BTreeMap<StreamKey, u128>,
 }
 
 impl Progress {
     /// Takes in the next event of the log.
     ///
     /// # Errors
-    /// If it is not the next of its partition and stream.
+    /// If it is not the next of its partition and stream, or has another key than its stream.
     pub fn next(&mut self, seen: &Seen) -> Checked {
         let sequence = self.sequences.entry(seen.partition).or_default();
         require(*sequence == seen.sequence, "gapless", "log/sequence", || {
@@ -29,7 +31,13 @@ impl Progress {
             format!("stream {stream:?}: version {} follows {version} events", seen.version)
         })?;
         *version += 1;
-        Ok(())
+        let before = self.keys.insert(stream.clone(), seen.partition_key);
+        require(
+            seen.version == 0 || before == Some(seen.partition_key),
+            "gapless",
+            "log/key",
+            || format!("stream {stream:?}: version {} has another partition key", seen.version),
+        )
     }
 
     /// Forgets the last event of the log.

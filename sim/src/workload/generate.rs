@@ -109,7 +109,7 @@ impl Places {
 
     /// A transaction as nobody submitted it before; `op` is the number it will have.
     pub fn submission(&self, draw: &mut Prng, ledger: &Ledger, op: u64) -> Submission {
-        let home = self.home(draw).clone();
+        let home = self.or_rare(self.home(draw), op);
         if self.size.is_crowded && op % 6 == 3 && op < 60 {
             return self.crowd(draw, &home, op);
         }
@@ -143,6 +143,17 @@ impl Places {
             })
             .collect();
         Submission { partition: home.partition, partition_key: home.key.as_u128(), events }
+    }
+
+    /// At times, in place of `home`, a stream that gets events so seldom that only sealed segments know it; and at times
+    /// with another key of the same partition, of which only one may be taken.
+    fn or_rare(&self, home: &Home, op: u64) -> Home {
+        let mut draw = Prng::new(self.size.seed ^ op.wrapping_mul(0x7261_7265_7261_7265));
+        let Some(first) = self.homes.first().filter(|_| draw.chance(1, 12)) else {
+            return home.clone();
+        };
+        let key = Uuid::from_u128(first.key.as_u128() ^ u128::from(draw.chance(1, 4)));
+        Home { key, partition: first.partition, streams: vec![format!("rare-{}", draw.below(4))] }
     }
 
     /// As many small events as fit into a transaction, every other one for a stream of its own.
@@ -196,8 +207,10 @@ impl Places {
         if draw.chance(1, 2) {
             let hash = uuid_to_partition_hash(home.key);
             let random_a = u16::try_from(draw.below(1 << 12)).unwrap_or(0);
-            uuid_v7_with_partition_hash_from(1_767_225_600_000 + op, random_a, unique, hash)
-                .as_u128()
+            // Some come from a clock that is far off.
+            let time_ms =
+                if random_a < 200 { u64::from(random_a) << 35 } else { 1_767_225_600_000 + op };
+            uuid_v7_with_partition_hash_from(time_ms, random_a, unique, hash).as_u128()
         } else {
             (u128::from(draw.next_u64() ^ self.size.seed) << 64) | u128::from(unique)
         }

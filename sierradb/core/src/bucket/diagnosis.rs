@@ -12,6 +12,7 @@ use crate::error::OpenError;
 use crate::index::live::LiveIndex;
 use crate::index::lookup::{Damage, SegmentSet, Segments};
 use crate::index::recent::RecentFrames;
+use crate::index::sources::Sealed;
 use crate::segment::around::Unreadable;
 use crate::segment::file::ActiveSegment;
 
@@ -90,7 +91,7 @@ pub(crate) async fn before_damage(
     }
     let shelf_of = |live, sealed| {
         let (recent, damage) = (RecentFrames::default(), None);
-        let segments = Segments { live, sealed: Arc::new(sealed), recent, damage };
+        let segments = Segments { live, sealed: Arc::new(Sealed::new(sealed)), recent, damage };
         let names = (bucket_id, settings.manifest.bucket_count);
         SegmentSet::new(names, settings.manifest.hash_seed, settings.feed.clone(), segments)
     };

@@ -14,6 +14,7 @@ use sierradb_io::{DiskErrorKind, File};
 use super::digest::Digest;
 use super::seal::{Request, SealError};
 use crate::index::build::{BuildOptions, EventFact, FrameFact, IndexBuilder, LostEventFact};
+use crate::index::footer::Format;
 use crate::index::lookup::{LiveSegment, SegmentSet};
 use crate::index::recall::KnownFrame;
 use crate::limits::RECALLED_FRAMES;
@@ -86,9 +87,10 @@ pub(super) struct Collected {
 }
 
 impl<'a> Facts<'a> {
-    pub(super) fn new(request: &'a Request<'a>) -> Self {
+    pub(super) fn new(request: &'a Request<'a>, format: Format) -> Self {
         let header = request.header;
         let builder = IndexBuilder::new(BuildOptions {
+            format,
             hash_seed: request.hash_seed,
             segment_number: header.number,
             first_index: header.first_index,
@@ -180,7 +182,8 @@ impl<'a> Facts<'a> {
             return Ok(());
         }
         let failed = |error: EventError| SealError::Events { offset, cause: error.to_string() };
-        let (_, append_time_ns, events) = timed_event_keys(header, body).map_err(failed)?;
+        let (partition_key, append_time_ns, events) =
+            timed_event_keys(header, body).map_err(failed)?;
         fact.append_time_ns = append_time_ns;
         self.append_time_ns = Some(append_time_ns);
         self.builder.frame(fact);
@@ -188,6 +191,7 @@ impl<'a> Facts<'a> {
             let event = event.map_err(failed)?;
             self.builder.event(EventFact {
                 event_id: &event.event_id,
+                partition_key: &partition_key,
                 stream_id: event.stream_id,
                 stream_version: event.stream_version,
                 idempotency_key: idempotency_key(event.extensions).ok().flatten(),

@@ -48,8 +48,9 @@ pub(crate) trait View {
     /// Whether memory proves that no sealed segment holds an event id; `false` is no answer.
     fn sealed_lack_event(&self, event_id: Uuid) -> bool;
 
-    /// Head of a stream in the sealed segments, if memory can tell; the outer `None` is no answer.
-    fn sealed_head(&self, name: StreamName<'_>) -> Option<Option<Head>>;
+    /// Head of a stream in the sealed segments, if memory can tell; the outer `None` is no answer. `key` is the one
+    /// that the stream is expected to have.
+    fn sealed_head(&self, name: StreamName<'_>, key: Uuid) -> Option<Option<Head>>;
 }
 
 /// What had to be read for a transaction.
@@ -78,6 +79,8 @@ impl Facts {
 /// What to read before a transaction can be judged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ColdNeed {
+    /// That of the transaction: streams that have it are known without reading a frame.
+    pub(crate) partition_key: Uuid,
     pub(crate) streams: BTreeSet<StreamId>,
     pub(crate) ids: BTreeSet<Uuid>,
 }
@@ -150,7 +153,8 @@ struct Attempt<'a> {
 
 impl Attempt<'_> {
     fn need(&mut self) -> &mut ColdNeed {
-        self.need.get_or_insert_default()
+        let partition_key = self.transaction.partition_key;
+        self.need.get_or_insert_with(|| ColdNeed { partition_key, ..ColdNeed::default() })
     }
 }
 
@@ -367,7 +371,9 @@ impl Planner {
             None => match (attempt.facts.and_then(|facts| facts.stream(stream_id)), overlaid) {
                 (Some(known), _) => known,
                 (None, Some(overlaid)) => Some(Head { next_version: 0, ..overlaid.head }),
-                (None, None) => attempt.view.sealed_head(name)?,
+                (None, None) => {
+                    attempt.view.sealed_head(name, attempt.transaction.partition_key)?
+                }
             },
         };
         let committed_next = match (live, sealed) {

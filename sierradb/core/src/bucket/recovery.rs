@@ -11,7 +11,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, DiskErrorKind, Io, mutant, site};
+use sierradb_io::{DiskError, DiskErrorKind, Io, mutant, mutant_flag, site};
 use sierradb_protocol::PartitionId;
 use tokio::sync::Notify;
 
@@ -25,8 +25,9 @@ use super::walk::{Mode, Walk};
 use crate::data_dir::{REPLACING_NAME, bucket_dir};
 use crate::error::OpenError;
 use crate::feed::Feed;
-use crate::index::lookup::{LiveSegment, SegmentSet, Segments};
+use crate::index::lookup::{IndexBugs, LiveSegment, SegmentSet, Segments};
 use crate::index::recent::RecentFrames;
+use crate::index::sources::Sealed;
 use crate::limits::{DEFAULT_CACHE_BYTES, START_READ_ATTEMPTS, START_READ_PAUSE};
 use crate::log_ends::{Ends, files_of};
 use crate::manifest::Manifest;
@@ -51,6 +52,8 @@ pub(crate) struct RecoverySettings {
     pub(crate) preallocate: Preallocate,
     /// Wakes the task that makes space ready; shared by all buckets.
     pub(crate) space_wanted: Arc<Notify>,
+    /// Wakes the task that merges indexes and keeps filters; shared likewise.
+    pub(crate) sources_changed: Arc<Notify>,
     /// In a cluster: whose replicas these are.
     pub(crate) members: Option<Members>,
     /// Where the logs ended at least.
@@ -68,6 +71,7 @@ impl RecoverySettings {
             cache: Arc::new(BlockCache::new(cache)),
             preallocate: Preallocate::default(),
             space_wanted: Arc::new(Notify::new()),
+            sources_changed: Arc::default(),
             members: None,
             ends,
         }
@@ -357,7 +361,7 @@ impl Walk<'_> {
         let term = slots.current().term.max(active.end().last_term);
         let segments = Segments {
             live: std::mem::take(&mut self.live),
-            sealed: Arc::new(std::mem::take(&mut self.sealed)),
+            sealed: Arc::new(Sealed::new(std::mem::take(&mut self.sealed))),
             recent: RecentFrames::default(),
             damage: self.damage.take(),
         };
@@ -365,6 +369,11 @@ impl Walk<'_> {
         let mut segment_set =
             SegmentSet::new(names, manifest.hash_seed, settings.feed.clone(), segments);
         segment_set.bugs = Bugs::of(io);
+        segment_set.index_bugs = IndexBugs {
+            ignores_check_word: mutant_flag!(io, check_word_ignored),
+            passes_failed_run: mutant_flag!(io, failed_run_passed),
+        };
+        segment_set.sources_changed = Arc::clone(&settings.sources_changed);
         let log = Log {
             dir: self.dir,
             active,

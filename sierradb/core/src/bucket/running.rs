@@ -23,11 +23,13 @@ use crate::bucket::waiters::PendingAppend;
 use crate::error::{AppendError, ReadError};
 use crate::feed::Feed;
 use crate::index::hash::event_id_hash;
+use crate::index::identify::Wanted;
 use crate::index::lookup::{
     Found, FoundStream, Places, SegmentSet, Segments, WantedPartition, live_hash,
 };
 use crate::limits::{
     COLD_READS_AT_ONCE, EXPIRY_INTERVAL, INDEX_REPAIRS_PER_READ, MAX_ROLLED_SEGMENTS,
+    PREFETCHED_HEADS,
 };
 use crate::segment::frame::Frame;
 use crate::transaction::{Arrival, Transaction};
@@ -96,8 +98,9 @@ impl View for LiveView<'_> {
         self.segment_set.rules_out_event(&self.segments().sealed, event_id)
     }
 
-    fn sealed_head(&self, name: StreamName<'_>) -> Option<Option<Head>> {
-        self.segment_set.remembered_head(&self.segments().sealed, name.partition, name.stream_id)
+    fn sealed_head(&self, name: StreamName<'_>, key: Uuid) -> Option<Option<Head>> {
+        let wanted = self.segment_set.wanted(name.partition, name.stream_id, key);
+        self.segment_set.remembered_head(&self.segments().sealed, &wanted)
     }
 }
 
@@ -135,6 +138,10 @@ impl Bucket {
         Arrival { now: begun, wall_ns }: Arrival,
         term: Option<u64>,
     ) -> PendingAppend {
+        for draft in transaction.events.iter().take(PREFETCHED_HEADS) {
+            let key = transaction.partition_key;
+            self.segment_set.prefetch_head(partition.get(), &draft.stream_id, key);
+        }
         let job = Job { transaction, partition, begun };
         let (pending, wakes) = {
             let mut admission = self.admission();
@@ -323,13 +330,11 @@ impl Bucket {
         partition: PartitionId,
         need: &ColdNeed,
     ) -> Result<Facts, AppendError> {
-        let sealed = self.segment_set.read().sealed.clone();
-        let mut facts = Facts {
-            through_segment: sealed.last().map_or(0, |segment| segment.file.number),
-            ..Facts::default()
-        };
+        let through_segment = self.segment_set.read().last_sealed();
+        let mut facts = Facts { through_segment, ..Facts::default() };
         let head = async |stream_id: StreamId| {
-            let head = self.sealed_head(partition, &stream_id).await;
+            let wanted = self.segment_set.wanted(partition.get(), &stream_id, need.partition_key);
+            let head = self.sealed_head(&wanted).await;
             (stream_id, head)
         };
         let mut heads = pin!(together(need.streams.clone(), head));
@@ -356,17 +361,13 @@ impl Bucket {
     }
 
     /// As [`SegmentSet::sealed_head`], over index files that are rebuilt where needed.
-    async fn sealed_head(
-        &self,
-        partition: PartitionId,
-        stream_id: &StreamId,
-    ) -> Result<Option<Head>, ReadError> {
+    async fn sealed_head(&self, wanted: &Wanted<'_>) -> Result<Option<Head>, ReadError> {
         let mut attempts = 0;
         loop {
             let sealed = self.segment_set.read().sealed.clone();
-            match self.segment_set.sealed_head(&sealed, partition.get(), stream_id).await {
+            match self.segment_set.sealed_head(&sealed, wanted).await {
                 Err(error) if self.is_mended(&error, &mut attempts).await => {}
-                outcome => return outcome.map(|known| known.head),
+                outcome => return outcome,
             }
         }
     }

@@ -8,10 +8,13 @@ use sierradb_io::{DiskError, DiskErrorKind, File, Io, mutant, site};
 use super::facts::{Collected, Facts, Memory};
 use super::running::Bucket;
 use crate::index::build::{BuildError, SegmentEnd};
+use crate::index::footer::Format;
 use crate::index::index_file;
 use crate::index::lookup::{DataFile, SealedSegment};
+use crate::index::page::Keys;
 use crate::index::pages::IndexError;
 use crate::index::sealed::{Expect, SealedIndex};
+use crate::index::sources::Source;
 use crate::read::block_cache::BlockCache;
 use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader};
 use crate::segment::reader::{ReadHeaderError, ScanError, read_segment_header};
@@ -113,25 +116,25 @@ impl SealError {
 }
 
 /// Builds and stores the index of a segment from its data, every frame verified or known from memory. Durable on
-/// return.
+/// return, which gives its pages.
 ///
 /// # Errors
 /// [`SealError`]; the segment is not touched.
-pub(crate) async fn build(io: &Io, request: Request<'_>) -> Result<(), SealError> {
-    let Laid { pages, is_damaged, .. } = pages(&request).await?;
+pub(crate) async fn build(io: &Io, request: Request<'_>) -> Result<Vec<bytes::Bytes>, SealError> {
+    let Laid { pages, is_damaged, .. } = pages(&request, Format::V2).await?;
     if is_damaged {
         io.mark(site!("segment.sealed_around_damage"));
     }
-    index_file::write(io, request.dir, request.header.number, pages).await?;
-    Ok(())
+    index_file::write(io, request.dir, request.header.number, pages.clone()).await?;
+    Ok(pages)
 }
 
 /// What the index file of a segment must hold, from its data, every frame verified or known from memory.
 ///
 /// # Errors
 /// [`SealError`].
-pub(crate) async fn pages(request: &Request<'_>) -> Result<Laid, SealError> {
-    let Collected { builder, end, digest } = Facts::new(request).collect().await?;
+pub(crate) async fn pages(request: &Request<'_>, format: Format) -> Result<Laid, SealError> {
+    let Collected { builder, end, digest } = Facts::new(request, format).collect().await?;
     if let Some(expected) = request.used_len.filter(|expected| *expected != end.end_offset) {
         return Err(SealError::Length { expected, found: end.end_offset });
     }
@@ -150,7 +153,7 @@ pub(crate) async fn pages(request: &Request<'_>) -> Result<Laid, SealError> {
 /// # Errors
 /// [`SealError`]. After [`SealError::Cut`] its file must not be written or synced again.
 pub(crate) async fn finish(io: &Io, request: Request<'_>, next: &LogEnd) -> Result<u64, SealError> {
-    let Laid { pages, end, .. } = pages(&request).await?;
+    let Laid { pages, end, .. } = pages(&request, Format::V2).await?;
     if (end.next_index, end.chain) != (next.next_index, next.chain) {
         let (expected, found) = (next.next_index, end.next_index);
         return Err(BuildError::End { field: "next index", expected, found }.into());
@@ -201,11 +204,18 @@ pub(crate) async fn seal_next(
     let memory = Some(Memory { segment_set: &bucket.segment_set, segment: file.number });
     let (raw, used_len) = (raw.clone(), Some(used_len));
     let request = Request { dir, file: raw, header, hash_seed, used_len, next: None, memory };
-    build(io, request).await?;
+    let pages = build(io, request).await?;
     let path = dir.join(SegmentFile::Index.name(file.number));
     let expect: Option<Expect> = None; // just written from these very frames
     let index = SealedIndex::open(io, &path, expect, cache.clone()).await?;
-    publish(bucket, file.clone(), index);
+    let mut source = Source::of_segment(&Arc::new(SealedSegment { file: file.clone(), index }));
+    for keys in Keys::ALL {
+        // At once, since every new stream asks it. Whoever keeps filters sees to the budget, and to errors.
+        source.set_filter(keys, source.index.read_filter(keys).await.ok());
+    }
+    let refreshed = if mutant!(io, head_not_refreshed) { &[] } else { pages.as_slice() };
+    bucket.segment_set.refresh_heads(file.number, refreshed);
+    publish(bucket, &file, source);
     io.mark(site!("segment.sealed"));
     let checkpoint = dir.join(SegmentFile::Checkpoint.name(file.number));
     if let Err(error) = io.disk().remove(&checkpoint).await {
@@ -238,24 +248,20 @@ pub(crate) async fn mend(
     let path = dir.join(SegmentFile::Index.name(number));
     let index = SealedIndex::open(io, &path, None, cache.clone()).await?;
     let mended = Arc::new(SealedSegment { file, index });
-    let mut segments = bucket.segment_set.write();
-    let mut sealed = segments.sealed.as_ref().clone();
-    if let Some(place) = sealed.iter_mut().find(|segment| segment.file.number == number) {
-        *place = mended;
-    }
-    segments.sealed = Arc::new(sealed);
+    bucket.segment_set.change_sealed(|sealed| sealed.replace(&mended));
+    bucket.segment_set.sources_changed.notify_waiters();
     io.mark(site!("index.rebuilt_while_serving"));
     Ok(())
 }
 
 /// Readers change over from the live index to the index file in one step.
-fn publish(bucket: &Bucket, file: Arc<DataFile>, index: SealedIndex) {
+fn publish(bucket: &Bucket, file: &DataFile, source: Source) {
     file.data.raise_stable_end(u64::MAX);
     let mut segments = bucket.segment_set.write();
-    let mut sealed = segments.sealed.as_ref().clone();
-    sealed.push(Arc::new(SealedSegment { file: file.clone(), index }));
-    segments.sealed = Arc::new(sealed);
-    segments.live.retain(|segment| segment.file.number != file.number);
+    Arc::make_mut(&mut segments.sealed).add(source);
+    let live: Vec<_> = segments.live.extract_if(.., |it| it.file.number == file.number).collect();
     drop(segments);
     bucket.sealed.notify_waiters();
+    bucket.segment_set.sources_changed.notify_waiters();
+    drop(live); // outside the lock: it has thousands of blocks
 }

@@ -43,7 +43,7 @@ impl View for Committed {
         true
     }
 
-    fn sealed_head(&self, _name: StreamName<'_>) -> Option<Option<Head>> {
+    fn sealed_head(&self, _name: StreamName<'_>, _key: Uuid) -> Option<Option<Head>> {
         Some(None)
     }
 }

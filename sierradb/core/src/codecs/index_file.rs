@@ -7,7 +7,7 @@ use sierradb_io::Io;
 use uuid::Uuid;
 
 use crate::index::hash::{event_id_hash, stream_hash};
-use crate::index::page::{PAGE_LEN, PageFault, PagePlace};
+use crate::index::page::{Keys, PAGE_LEN, PageFault, PagePlace};
 use crate::index::pages::IndexError;
 use crate::index::sealed::SealedIndex;
 use crate::read::block_cache::{BlockCache, CacheOptions};
@@ -60,11 +60,13 @@ pub async fn ask_index(io: &Io, path: &Path, questions: IndexQuestions<'_>) -> I
     };
     let seed = index.footer().hash_seed;
     let mut answers = Vec::new();
+    let filter = index.read_filter(Keys::Events).await;
     for id in questions.event_ids {
         let hash = event_id_hash(seed, id);
         let found = index.event_offsets(hash).await.ok();
         // An append goes by the filter alone, once it is in memory.
-        let is_denied = index.surely_lacks_event(hash);
+        let is_denied =
+            index.footer().id_times.lacks(id) || filter.as_ref().is_ok_and(|it| it.lacks(hash));
         answers.push(if is_denied { Some(Vec::new()) } else { found });
     }
     for (partition, id) in questions.streams {
@@ -85,9 +87,8 @@ async fn stream(
     partition: u16,
     id: &[u8],
 ) -> Result<Vec<u64>, IndexError> {
-    let len = u8::try_from(id.len()).unwrap_or(u8::MAX);
     let mut answer = Vec::new();
-    for entry in index.stream(stream_hash(seed, partition, id), partition, len).await? {
+    for entry in index.stream(stream_hash(seed, partition, id)).await? {
         answer.extend([entry.first_version, entry.count.into()]);
         answer.extend(index.stream_offsets(&entry, 0, MAX_OFFSETS).await?);
         answer.extend(index.stream_offsets(&entry, entry.count / 2, MAX_OFFSETS).await?);

@@ -4,7 +4,7 @@
 //! result is a function of the pushed facts alone: the same segment and seed give the same bytes, so an index can be
 //! checked by building it again.
 //!
-//! A run of entries with equal first 32 hash bits is kept on one page as long as it fits, so that the fences lead any
+//! Entries with equal first 32 hash bits are kept on one page as long as they fit, so that the fences lead any
 //! question to exactly one page.
 //!
 //! Memory for n events: 18 B each while frames come, about 45 B each at the peak inside `finish`. Contradictions
@@ -15,9 +15,10 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::build_streams::{StreamEvent, StreamFacts, Streams};
-use super::footer::Footer;
+use super::footer::{Footer, Format};
 use super::hash::{event_id_hash, idempotency_hash};
-use super::layout::{Lists, pack, prefix, put_filter, put_run, sorted_by_hash};
+use super::id_times::IdTimes;
+use super::layout::{Lists, pack, prefix, put_filter, put_together, sorted_by_hash};
 use super::page::{Extent, PageWriter, Section};
 
 /// Frames between two entries of the R section.
@@ -48,6 +49,7 @@ pub(crate) struct IndexBuilder {
     last_has_events: bool,
     /// Of some ids only 32 bits of the hash are known: none has more, and there is no filter.
     is_coarse: bool,
+    id_times: IdTimes,
     min_append_ns: u64,
     max_append_ns: u64,
     error: Option<BuildError>,
@@ -87,6 +89,7 @@ impl IndexBuilder {
             last_offset: 0,
             last_has_events: false,
             is_coarse: false,
+            id_times: IdTimes::default(),
             min_append_ns: u64::MAX,
             max_append_ns: 0,
             error: None,
@@ -146,7 +149,9 @@ impl IndexBuilder {
 
     fn try_event(&mut self, event: EventFact<'_>) -> Result<(), BuildError> {
         let hash = event_id_hash(self.options.hash_seed, event.event_id);
-        let frame = self.count(event.stream_id, event.stream_version, hash)?;
+        let key = Some(event.partition_key);
+        let frame = self.count(event.stream_id, key, event.stream_version, hash)?;
+        self.id_times.add(event.event_id);
         if let Some(key) = event.idempotency_key {
             let hash = idempotency_hash(self.options.hash_seed, frame.partition, key);
             self.keys.push((hash, self.last_offset));
@@ -156,9 +161,10 @@ impl IndexBuilder {
 
     fn try_lost_event(&mut self, event: LostEventFact<'_>) -> Result<(), BuildError> {
         self.is_coarse = true;
+        self.id_times = IdTimes::any();
         let mut hashes = event.hashes.iter().map(|hash| u64::from(*hash) << 32);
         let first = hashes.next().ok_or(BuildError::UnknownId { version: event.stream_version })?;
-        self.count(event.stream_id, event.stream_version, first)?;
+        self.count(event.stream_id, None, event.stream_version, first)?;
         let offset = self.last_offset;
         self.keys.extend(hashes.map(|hash| (hash, offset)));
         Ok(())
@@ -168,12 +174,14 @@ impl IndexBuilder {
     fn count(
         &mut self,
         stream_id: &[u8],
+        partition_key: Option<&Uuid>,
         version: u64,
         hash: u64,
     ) -> Result<FrameFact, BuildError> {
         let frame = self.last.ok_or(BuildError::EventWithoutFrame)?;
         let partition = self.count_in_partition(frame)?;
-        let event = StreamEvent::new(self.options.hash_seed, frame, stream_id, version);
+        let event =
+            StreamEvent::new(self.options.hash_seed, frame, stream_id, partition_key, version);
         self.streams.push(event)?;
         self.hashes.push(hash);
         self.offsets.push(self.last_offset);
@@ -262,6 +270,8 @@ impl IndexBuilder {
         fences.iter().for_each(|fence: &u32| writer.entry(&fence.to_le_bytes()));
         note(Section::Fences, writer.end());
         let footer = Footer {
+            format: self.options.format,
+            id_times: self.id_times,
             offset_bits: self.offset_bits,
             segment_number: self.options.segment_number,
             hash_seed: self.options.hash_seed,
@@ -324,11 +334,12 @@ impl IndexBuilder {
         drop(events);
         writer.begin(Section::Events);
         let mut packed: Vec<u64> = Vec::new();
-        for run in entries.chunk_by(|a, b| prefix(a.0) == prefix(b.0)) {
+        for equal in entries.chunk_by(|a, b| prefix(a.0) == prefix(b.0)) {
             packed.clear();
-            packed.extend(run.iter().map(|(hash, offset)| pack(*hash, *offset, self.offset_bits)));
+            packed
+                .extend(equal.iter().map(|(hash, offset)| pack(*hash, *offset, self.offset_bits)));
             packed.sort_unstable(); // offsets have taken the place of lower bits
-            put_run(
+            put_together(
                 writer,
                 fences,
                 packed.iter().map(|entry| (prefix(*entry), entry.to_le_bytes())),
@@ -347,11 +358,13 @@ impl IndexBuilder {
         let counts: Vec<u32> = self.streams.facts.iter().map(|stream| stream.count).collect();
         let groups = std::mem::take(&mut self.streams.of_events);
         let lists = Lists::new(&counts, groups.into_iter(), &self.offsets);
-        let mut order: Vec<u32> = (0..).take(self.streams.facts.len()).collect();
-        order.sort_unstable_by_key(|number| {
-            (self.streams.get(*number))
-                .map(|stream| (stream.hash, stream.partition, stream.first_offset, stream.second))
-        });
+        let mut order = sorted_by_hash(self.streams.facts.iter().map(|it| it.hash).zip(0..));
+        for equal in order.chunk_by_mut(|a, b| a.0 == b.0) {
+            equal.sort_unstable_by_key(|(_, number)| {
+                self.streams.get(*number).map(|it| (it.partition, it.first_offset, it.second))
+            });
+        }
+        let order: Vec<u32> = order.into_iter().map(|(_, number)| number).collect();
         writer.begin(Section::StreamPostings);
         let starts = lists.put(writer, order.iter().copied())?;
         Ok((writer.end(), order.into_iter().zip(starts).collect()))
@@ -369,11 +382,12 @@ impl IndexBuilder {
             .filter_map(|(number, start)| Some((self.streams.get(*number)?, *start)))
             .collect();
         writer.begin(Section::Streams);
-        for run in streams.chunk_by(|a, b| prefix(a.0.hash) == prefix(b.0.hash)) {
-            hashes.extend(run.iter().map(|(stream, _)| stream.hash));
-            let entries =
-                run.iter().map(|(stream, start)| (prefix(stream.hash), stream.entry(*start)));
-            put_run(writer, fences, entries);
+        for equal in streams.chunk_by(|a, b| prefix(a.0.hash) == prefix(b.0.hash)) {
+            hashes.extend(equal.iter().map(|(stream, _)| stream.hash));
+            let entries = equal.iter().map(|(stream, start)| {
+                (prefix(stream.hash), stream.entry(*start, self.options.format))
+            });
+            put_together(writer, fences, entries);
         }
         writer.end()
     }
@@ -431,6 +445,7 @@ impl IndexBuilder {
 /// What is known before the first frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BuildOptions {
+    pub(crate) format: Format,
     /// Seed of the database's hashes, from the manifest.
     pub(crate) hash_seed: u64,
     /// Number of the segment.
@@ -467,6 +482,8 @@ pub(crate) struct FrameFact {
 pub(crate) struct EventFact<'a> {
     /// Its id.
     pub(crate) event_id: &'a Uuid,
+    /// That of its transaction.
+    pub(crate) partition_key: &'a Uuid,
     /// Its stream.
     pub(crate) stream_id: &'a [u8],
     /// Its version in the stream.

@@ -4,12 +4,14 @@
 //! processor. So events wait for each other: a group looks at all its places at once, and the waits for memory come
 //! together instead of one after another.
 
+use bytes::BufMut;
+use uuid::Uuid;
+
 use super::build::{BuildError, FrameFact};
-use super::hash::stream_hash;
+use super::footer::Format;
+use super::hash::{NO_CHECK_WORD, check_word, second_hash, stream_hash};
 use super::layout::StreamTable;
 
-/// Turns the seed of stream hashes into that of a second, independent one.
-const SECOND_HASH: u64 = 0x6a09_e667_f3bc_c908;
 /// Events of a group. More would save little, and the group itself should stay close.
 const GROUP_LEN: usize = 64;
 
@@ -34,6 +36,7 @@ pub(super) struct StreamFacts {
     pub(super) count: u32,
     pub(super) partition: u16,
     id_len: u8,
+    check: u32,
 }
 
 /// An event and what tells its stream.
@@ -44,16 +47,25 @@ pub(super) struct StreamEvent {
     version: u64,
     frame_offset: u64,
     id_len: usize,
+    check: u32,
     partition: u16,
 }
 
 impl StreamEvent {
-    /// An event of `frame`.
-    pub(super) fn new(hash_seed: u64, frame: FrameFact, stream_id: &[u8], version: u64) -> Self {
+    /// An event of `frame`; the key of a lost one is not known.
+    pub(super) fn new(
+        hash_seed: u64,
+        frame: FrameFact,
+        stream_id: &[u8],
+        partition_key: Option<&Uuid>,
+        version: u64,
+    ) -> Self {
         let partition = frame.partition;
+        let second = second_hash(hash_seed, partition, stream_id);
         Self {
             hash: stream_hash(hash_seed, partition, stream_id),
-            second: stream_hash(hash_seed ^ SECOND_HASH, partition, stream_id),
+            second,
+            check: partition_key.map_or(NO_CHECK_WORD, |key| check_word(second, Some(key))),
             version,
             frame_offset: frame.offset,
             id_len: stream_id.len(),
@@ -132,6 +144,7 @@ impl Streams {
             first_version: found,
             first_offset: u32::try_from(offset / 8).map_err(|_| bad_id)?,
             count: 1,
+            check: event.check,
             partition,
             id_len: u8::try_from(event.id_len).map_err(|_| bad_id)?,
         });
@@ -152,18 +165,18 @@ impl Streams {
 
 impl StreamFacts {
     /// The 32 bytes of the S section.
-    pub(super) fn entry(&self, list_start: u32) -> [u8; 32] {
+    pub(super) fn entry(&self, list_start: u32, format: Format) -> [u8; 32] {
         let mut bytes = [0; 32];
-        let fields = (self.hash.to_le_bytes().into_iter())
-            .chain(self.first_version.to_le_bytes())
-            .chain(self.count.to_le_bytes())
-            .chain(list_start.to_le_bytes())
-            .chain(self.first_offset.to_le_bytes())
-            .chain(self.partition.to_le_bytes())
-            .chain([self.id_len, 0]);
-        for (to, from) in bytes.iter_mut().zip(fields) {
-            *to = from;
-        }
+        let mut rest = bytes.as_mut_slice();
+        rest.put_u64_le(self.hash);
+        rest.put_u64_le(self.first_version);
+        rest.put_u32_le(self.count);
+        rest.put_u32_le(list_start);
+        rest.put_u32_le(self.first_offset);
+        rest.put_u32_le(match format {
+            Format::V1 => u32::from(self.partition) | u32::from(self.id_len) << 16,
+            Format::V2 => self.check,
+        });
         bytes
     }
 }

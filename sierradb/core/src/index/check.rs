@@ -4,11 +4,11 @@
 //! bytes.
 
 use super::entries::{log_position, stream_entry};
-use super::filter;
 use super::layout::prefix;
-use super::page::Section;
+use super::page::{Keys, Section};
 use super::pages::IndexError;
 use super::sealed::{List, MAX_OFFSETS, SealedIndex};
+use super::sorted_pages::key_of;
 
 impl SealedIndex {
     /// Reads and checks everything, past the cache.
@@ -33,7 +33,7 @@ impl SealedIndex {
                 entries += u64::try_from(body.len() / section.entry_len()).unwrap_or(0);
             }
             if entries != extent.entries {
-                return Err(self.content(
+                return Err(IndexError::content(
                     section,
                     extent.first_page,
                     "not as many entries as noted",
@@ -48,7 +48,7 @@ impl SealedIndex {
         let mask = (1_u64 << self.footer.offset_bits) - 1;
         let mut last = 0;
         for (page, fence) in (extent.first_page..).zip(&self.event_fences) {
-            let wrong = |what| self.content(Section::Events, page, what);
+            let wrong = |what| IndexError::content(Section::Events, page, what);
             let body = self.pages.entries_uncached(Section::Events, page).await?;
             let entries = body.as_chunks::<8>().0;
             if entries.first().map(|entry| prefix(u64::from_le_bytes(*entry))) != Some(*fence) {
@@ -68,23 +68,21 @@ impl SealedIndex {
 
     async fn check_streams(&self) -> Result<(), IndexError> {
         let extent = self.footer.extent(Section::Streams);
-        let fingerprints = self.stream_fingerprints().await?;
+        let filter = self.read_filter(Keys::Streams).await?;
         let (mut last, mut events) = (0, 0);
         for (page, fence) in (extent.first_page..).zip(&self.stream_fences) {
-            let wrong = |what| self.content(Section::Streams, page, what);
+            let wrong = |what| IndexError::content(Section::Streams, page, what);
             let body = self.pages.entries_uncached(Section::Streams, page).await?;
             let entries = body.as_chunks::<32>().0;
-            if entries.first().map(|entry| prefix(stream_entry(entry).0)) != Some(*fence) {
+            if entries.first().map(|entry| prefix(key_of(entry))) != Some(*fence) {
                 return Err(wrong("first entry differs from its fence"));
             }
-            for (hash, entry) in entries.iter().map(stream_entry) {
+            for (hash, entry) in entries.iter().map(|it| stream_entry(it, self.footer.format)) {
                 if hash < last {
                     return Err(wrong("entries out of order"));
                 }
                 last = hash;
-                if let Some(shape) = self.footer.stream_filter
-                    && filter::may_contain(&shape, &fingerprints, hash) != Some(true)
-                {
+                if filter.lacks(hash) {
                     return Err(wrong("a stream its filter does not know"));
                 }
                 events += u64::from(entry.count);
@@ -100,26 +98,16 @@ impl SealedIndex {
         if events == self.footer.events {
             return Ok(());
         }
-        Err(self.content(
+        Err(IndexError::content(
             Section::Streams,
             extent.first_page,
             "streams do not add up to all events",
         ))
     }
 
-    async fn stream_fingerprints(&self) -> Result<Vec<u8>, IndexError> {
-        let extent = self.footer.extent(Section::StreamFilter);
-        let mut fingerprints = Vec::new();
-        for page in extent.first_page..extent.first_page + extent.pages {
-            let body = self.pages.entries_uncached(Section::StreamFilter, page).await?;
-            fingerprints.extend_from_slice(&body);
-        }
-        Ok(fingerprints)
-    }
-
     async fn check_partitions(&self) -> Result<(), IndexError> {
         let page = self.footer.extent(Section::Partitions).first_page;
-        let wrong = |what| self.content(Section::Partitions, page, what);
+        let wrong = |what| IndexError::content(Section::Partitions, page, what);
         if !self.partitions.is_sorted_by(|a, b| a.partition < b.partition) {
             return Err(wrong("entries out of order"));
         }
@@ -149,7 +137,7 @@ impl SealedIndex {
             for offset in &offsets {
                 if last.is_some_and(|last| *offset < last) {
                     let page = self.footer.extent(list.section).first_page;
-                    return Err(self.content(list.section, page, "a list that falls"));
+                    return Err(IndexError::content(list.section, page, "a list that falls"));
                 }
                 last = Some(*offset);
             }
@@ -165,7 +153,11 @@ impl SealedIndex {
                 (self.offsets(list, nth, 1).await?, self.offsets(list, nth - 1, 2).await?);
             if jumped.first() != walked.last() {
                 let page = self.footer.extent(list.section).first_page;
-                return Err(self.content(list.section, page, "a skip entry that leads elsewhere"));
+                return Err(IndexError::content(
+                    list.section,
+                    page,
+                    "a skip entry that leads elsewhere",
+                ));
             }
             nth = nth.saturating_add(super::postings::SKIP_EVERY);
         }
@@ -176,7 +168,7 @@ impl SealedIndex {
         let extent = self.footer.extent(Section::Log);
         let mut last = None;
         for (page, fence) in (extent.first_page..).zip(&self.log_fences) {
-            let wrong = |what| self.content(Section::Log, page, what);
+            let wrong = |what| IndexError::content(Section::Log, page, what);
             let body = self.pages.entries_uncached(Section::Log, page).await?;
             let positions = body.as_chunks::<24>().0.iter().map(log_position);
             let first = positions.clone().next().map(|position| position.index);

@@ -1,8 +1,13 @@
 //! The entries of an index file.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
+use super::footer::Format;
+use super::hash::NO_CHECK_WORD;
 use super::page::take;
+
+/// Where a stream's entry has its check word.
+pub(super) const CHECK_WORD_AT: Range<usize> = 28..32;
 
 /// A stream's part in the segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,10 +20,8 @@ pub(crate) struct StreamEntry {
     pub(crate) postings: u32,
     /// Offset of the frame of its first event, in bytes; that frame tells the stream's id.
     pub(crate) first_offset: u64,
-    /// Its partition.
-    pub(crate) partition: u16,
-    /// Length of its id in bytes.
-    pub(crate) id_len: u8,
+    /// Its check word, if that is known.
+    pub(crate) check: u32,
 }
 
 impl StreamEntry {
@@ -62,18 +65,30 @@ pub(crate) struct LogPosition {
 }
 
 /// The hash of a stream, and the rest of its entry.
-pub(super) fn stream_entry(bytes: &[u8; 32]) -> (u64, StreamEntry) {
-    let mut rest = bytes.as_slice();
+pub(super) fn stream_entry(mut rest: &[u8], format: Format) -> (u64, StreamEntry) {
     let hash = take(&mut rest).map_or(0, u64::from_le_bytes);
     let entry = StreamEntry {
         first_version: take(&mut rest).map_or(0, u64::from_le_bytes),
         count: take(&mut rest).map_or(0, u32::from_le_bytes),
         postings: take(&mut rest).map_or(0, u32::from_le_bytes),
         first_offset: u64::from(take(&mut rest).map_or(0, u32::from_le_bytes)) * 8,
-        partition: take(&mut rest).map_or(0, u16::from_le_bytes),
-        id_len: take(&mut rest).map_or(0, u8::from_le_bytes),
+        check: match format {
+            Format::V1 => NO_CHECK_WORD,
+            Format::V2 => take(&mut rest).map_or(NO_CHECK_WORD, u32::from_le_bytes),
+        },
     };
     (hash, entry)
+}
+
+/// All entries that events with this hash may have: their low bits hold the offset / 8.
+pub(super) fn event_keys(hash: u64, offset_bits: u8) -> RangeInclusive<u64> {
+    let offset = (1 << offset_bits) - 1;
+    hash & !offset..=hash | offset
+}
+
+/// The segment of an entry of a run, counted from the run's first.
+pub(super) fn segment_in_run(entry: &[u8]) -> u16 {
+    entry.last_chunk().map_or(0, |bytes| u16::from_le_bytes(*bytes))
 }
 
 pub(super) fn partition_entry(bytes: &[u8; 24]) -> PartitionEntry {

@@ -4,7 +4,54 @@
 //! is arithmetic: a hash names three fingerprints, and if their XOR differs from its own fingerprint the hash is not
 //! in the set. One in 256 absent hashes passes. About 9.1 bits per hash.
 
+use smallvec::SmallVec;
 use xorf::BinaryFuse8;
+
+use super::page::take;
+
+/// Bytes of a stored [`FilterShape`].
+pub(super) const SHAPE_LEN: usize = 20;
+
+/// A filter in memory. Each of its parts is about an equal range of hashes.
+#[derive(Debug)]
+pub(crate) struct Filter {
+    /// Shape, unless the part could not be built, and where its fingerprints begin.
+    parts: SmallVec<[(Option<FilterShape>, usize); 1]>,
+    fingerprints: Vec<u8>,
+    /// Low bits of a hash that it was built without.
+    ignored_bits: u8,
+}
+
+impl Filter {
+    /// `None` if shapes and fingerprints do not fit.
+    pub(super) fn new(
+        shapes: impl IntoIterator<Item = Option<FilterShape>>,
+        fingerprints: Vec<u8>,
+        ignored_bits: u8,
+    ) -> Option<Self> {
+        let (mut parts, mut start) = (SmallVec::new(), 0_usize);
+        for shape in shapes {
+            parts.push((shape, start));
+            if let Some(shape) = shape {
+                start = start.checked_add(shape.len as usize).filter(|_| shape.is_sound())?;
+            }
+        }
+        (start == fingerprints.len()).then_some(Self { parts, fingerprints, ignored_bits })
+    }
+
+    /// Whether `hash` is surely not in the set.
+    pub(crate) fn lacks(&self, hash: u64) -> bool {
+        let part = usize::try_from(range_of(hash, self.parts.len() as u64)).unwrap_or(usize::MAX);
+        let Some((Some(shape), start)) = self.parts.get(part) else { return false };
+        let fingerprints = self.fingerprints.get(*start..).unwrap_or_default();
+        may_contain(shape, fingerprints, hash >> self.ignored_bits) == Some(false)
+    }
+}
+
+/// In which of `count` equal ranges a hash lies, by its first 32 bits.
+pub(super) fn range_of(hash: u64, count: u64) -> u64 {
+    (hash >> 32).saturating_mul(count) >> 32
+}
 
 /// What must be known to ask a filter, beside its fingerprints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +76,25 @@ pub(crate) struct FilterProbe {
 }
 
 impl FilterShape {
+    /// Seed u64 and the three lengths, u32; zeros for none.
+    pub(super) fn encode(shape: Option<Self>, out: &mut Vec<u8>) {
+        let Some(shape) = shape else { return out.extend([0; SHAPE_LEN]) };
+        out.extend(shape.seed.to_le_bytes());
+        let lengths = [shape.segment_length, shape.segment_count_length, shape.len];
+        out.extend(lengths.into_iter().flat_map(u32::to_le_bytes));
+    }
+
+    /// The outer `None`: bytes are missing.
+    pub(super) fn decode(bytes: &mut &[u8]) -> Option<Option<Self>> {
+        let shape = Self {
+            seed: take(bytes).map(u64::from_le_bytes)?,
+            segment_length: take(bytes).map(u32::from_le_bytes)?,
+            segment_count_length: take(bytes).map(u32::from_le_bytes)?,
+            len: take(bytes).map(u32::from_le_bytes)?,
+        };
+        Some((shape.len > 0).then_some(shape))
+    }
+
     /// Where to look for `hash`. Positions are below `len` if the shape [`is_sound`](Self::is_sound).
     pub(crate) fn probe(&self, hash: u64) -> FilterProbe {
         let mixed = mix(hash.wrapping_add(self.seed));
@@ -100,7 +166,7 @@ pub(crate) fn may_contain(shape: &FilterShape, fingerprints: &[u8], hash: u64) -
 mod tests {
     use proptest::prelude::*;
     use sierradb_io::Prng;
-    use xorf::Filter;
+    use xorf::Filter as _;
 
     use super::*;
 

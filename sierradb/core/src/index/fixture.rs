@@ -1,4 +1,5 @@
-//! An index file of format 1.0, kept as it was first written: later releases must read it, and write the same.
+//! An index file of format 1.0, kept as it was first written: later releases must read it, and make the same
+//! to verify it.
 //!
 //! It belongs to the segment kept beside it.
 
@@ -8,10 +9,11 @@ use sierradb_io::OpenOptions;
 use sierradb_io::sim::run;
 use uuid::Uuid;
 
+use super::footer::Format;
 use super::hash::{event_id_hash, stream_hash};
 use super::sealed::{LogPosition, SealedIndex};
 use super::testing::cache;
-use crate::bucket::seal::{Request, build};
+use crate::bucket::seal::{Request, pages};
 use crate::segment::reader::read_segment_header;
 
 const SEGMENT: &[u8] = include_bytes!("../../tests/fixtures/v1/0000000001.seg");
@@ -19,9 +21,8 @@ const INDEX: &[u8] = include_bytes!("../../tests/fixtures/v1/0000000001.idx");
 const SEED: u64 = 0x51e8_8adb;
 const STREAM: &[u8] = b"order-42";
 
-#[test]
-fn indexes_are_written_as_in_format_1_0() {
-    let written = run(1, |host| async move {
+fn written(format: Format) -> Vec<u8> {
+    run(1, |host| async move {
         let io = host.boot();
         host.put_file("/1.seg", SEGMENT);
         let file = io.disk().open(Path::new("/1.seg"), OpenOptions::READ).await.unwrap();
@@ -29,9 +30,18 @@ fn indexes_are_written_as_in_format_1_0() {
         let dir = Path::new("/");
         let (hash_seed, used_len, memory) = (SEED, None, None);
         let request = Request { dir, file, header, hash_seed, used_len, next: None, memory };
-        build(&io, request).await.unwrap();
-        host.current_image("/0000000001.idx").unwrap()
-    });
+        pages(&request, format).await.unwrap().pages.concat()
+    })
+}
+
+#[test]
+fn the_bytes_of_format_2_0_never_change() {
+    assert_eq!(xxhash_rust::xxh3::xxh3_64(&written(Format::V2)), 0);
+}
+
+#[test]
+fn indexes_are_written_as_in_format_1_0() {
+    let written = written(Format::V1);
     assert!(written == INDEX, "{} bytes, {} in the fixture", written.len(), INDEX.len());
 }
 
@@ -53,7 +63,7 @@ fn an_index_of_format_1_0_is_read() {
             offsets.extend(index.event_offsets(hash).await.unwrap());
         }
         assert_eq!(offsets[0], offsets[1], "one transaction");
-        let streams = index.stream(stream_hash(SEED, 7, STREAM), 7, 8).await.unwrap();
+        let streams = index.stream(stream_hash(SEED, 7, STREAM)).await.unwrap();
         assert_eq!(streams[0].versions(), 0..3);
         assert_eq!(index.stream_offsets(&streams[0], 0, 9).await.unwrap(), offsets);
         let partition = index.partition(7).unwrap();

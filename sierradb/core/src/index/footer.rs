@@ -3,31 +3,42 @@
 //! | Off | Size | Field | | Off | Size | Field |
 //! |--:|--:|---|---|--:|--:|---|
 //! | 0 | 8 | `SIERRIDX` | | 80 | 8 | events |
-//! | 8 | 2+2 | major 1, minor 0 | | 88 | 8 | frames |
+//! | 8 | 2+2 | major 1 or 2, minor 0 | | 88 | 8 | frames |
 //! | 12 | 1+3 | offset bits; 0 | | 96 | 4 | end chain: header checksum of the last frame |
 //! | 16 | 8 | segment number | | 100 | 4 | pages of the file, this one included |
 //! | 24 | 8 | hash seed | | 104 | 16 | xxh3-128 of the `.seg` file |
 //! | 32 | 8 | first index | | 120 | 20 | event filter: seed u64, segment length, segments' length, fingerprints u32 |
 //! | 40 | 8 | last index | | 140 | 20 | stream filter, likewise; no fingerprints = no filter |
 //! | 48 | 8 | last term | | 160 | 9 × 16 | sections by tag: first page u32, pages u32, entries u64 |
-//! | 56 | 8 | smallest append time, ns | | 304 | | end |
+//! | 56 | 8 | smallest append time, ns | | 304 | 4 + n × 16 | from major 2 on: [times of ids](IdTimes::encode) |
 //! | 64 | 8 | largest append time, ns | | | | |
 //! | 72 | 8 | used length of the segment | | | | |
 
 use super::build::MAX_OFFSET_BITS;
 use super::filter::FilterShape;
+use super::id_times::IdTimes;
 use super::page::{Extent, PAGE_LEN, PageFault, PagePlace, Section, entries, take};
 
 /// First bytes of the footer.
 const MAGIC: [u8; 8] = *b"SIERRIDX";
 /// Layout that older programs cannot read.
-const MAJOR: u16 = 1;
+const MAJOR: u16 = 2;
 /// Additions that they can.
 const MINOR: u16 = 0;
+
+/// The major version of an index file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// Still read, and made only to be compared: entries of streams end with partition and length of the id.
+    V1 = 1,
+    /// Entries of streams end with a check word, and the footer has the times of ids.
+    V2 = 2,
+}
 
 /// What an `.idx` file says about its segment and itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Footer {
+    pub(crate) format: Format,
     /// Low bits of an entry of the E section that hold the offset / 8.
     pub(crate) offset_bits: u8,
     /// Number of the segment.
@@ -62,6 +73,7 @@ pub(crate) struct Footer {
     pub(crate) stream_filter: Option<FilterShape>,
     /// Extents of [`Section::TABLED`], in that order.
     pub(crate) sections: [Extent; 9],
+    pub(crate) id_times: IdTimes,
 }
 
 impl Footer {
@@ -75,7 +87,7 @@ impl Footer {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.extend(MAGIC);
-        out.extend(MAJOR.to_le_bytes());
+        out.extend((self.format as u16).to_le_bytes());
         out.extend(MINOR.to_le_bytes());
         out.extend([self.offset_bits, 0, 0, 0]);
         let numbers = [
@@ -95,20 +107,11 @@ impl Footer {
         out.extend(self.pages.to_le_bytes());
         out.extend(self.segment_digest.to_le_bytes());
         for filter in [self.event_filter, self.stream_filter] {
-            let shape = filter.unwrap_or(FilterShape {
-                seed: 0,
-                segment_length: 0,
-                segment_count_length: 0,
-                len: 0,
-            });
-            out.extend(shape.seed.to_le_bytes());
-            let lengths = [shape.segment_length, shape.segment_count_length, shape.len];
-            out.extend(lengths.into_iter().flat_map(u32::to_le_bytes));
+            FilterShape::encode(filter, &mut out);
         }
-        for extent in self.sections {
-            out.extend(extent.first_page.to_le_bytes());
-            out.extend(extent.pages.to_le_bytes());
-            out.extend(extent.entries.to_le_bytes());
+        self.sections.iter().for_each(|extent| extent.encode(&mut out));
+        if self.format == Format::V2 {
+            self.id_times.encode(&mut out);
         }
         out
     }
@@ -132,18 +135,21 @@ impl Footer {
             return Err(PageFault::Short { available: page.len() }.into());
         };
         let (major, minor) = (u16::from_le_bytes(major), u16::from_le_bytes(minor));
-        if major != MAJOR {
-            return Err(FooterFault::Version { major, minor });
-        }
-        let footer = Self::fields(&mut body);
+        let format = match major {
+            1 => Format::V1,
+            MAJOR => Format::V2,
+            _ => return Err(FooterFault::Version { major, minor }),
+        };
+        let footer = Self::fields(format, &mut body);
         let footer = footer.ok_or(PageFault::Short { available: page.len() })?;
         footer.check(pages)?;
         Ok(footer)
     }
 
-    fn fields(body: &mut &[u8]) -> Option<Self> {
+    fn fields(format: Format, body: &mut &[u8]) -> Option<Self> {
         let [offset_bits, ..] = take::<4>(body)?;
         Some(Self {
+            format,
             offset_bits,
             segment_number: take(body).map(u64::from_le_bytes)?,
             hash_seed: take(body).map(u64::from_le_bytes)?,
@@ -158,18 +164,18 @@ impl Footer {
             end_chain: take(body).map(u32::from_le_bytes)?,
             pages: take(body).map(u32::from_le_bytes)?,
             segment_digest: take(body).map(u128::from_le_bytes)?,
-            event_filter: shape(body)?,
-            stream_filter: shape(body)?,
+            event_filter: FilterShape::decode(body)?,
+            stream_filter: FilterShape::decode(body)?,
             sections: {
                 let mut sections = [Extent::default(); 9];
                 for extent in &mut sections {
-                    *extent = Extent {
-                        first_page: take(body).map(u32::from_le_bytes)?,
-                        pages: take(body).map(u32::from_le_bytes)?,
-                        entries: take(body).map(u64::from_le_bytes)?,
-                    };
+                    *extent = Extent::decode(body)?;
                 }
                 sections
+            },
+            id_times: match format {
+                Format::V1 => IdTimes::any(),
+                Format::V2 => IdTimes::decode(body)?,
             },
         })
     }
@@ -205,17 +211,6 @@ impl Footer {
     }
 }
 
-/// A filter's shape; inner `None` if the file has none. Outer `None`: bytes are missing.
-fn shape(body: &mut &[u8]) -> Option<Option<FilterShape>> {
-    let shape = FilterShape {
-        seed: take(body).map(u64::from_le_bytes)?,
-        segment_length: take(body).map(u32::from_le_bytes)?,
-        segment_count_length: take(body).map(u32::from_le_bytes)?,
-        len: take(body).map(u32::from_le_bytes)?,
-    };
-    Some((shape.len > 0).then_some(shape))
-}
-
 /// Why a file has no usable footer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FooterFault {
@@ -223,7 +218,7 @@ pub(crate) enum FooterFault {
     Page(#[from] PageFault),
     #[error("begins with {found:02x?}")]
     Magic { found: [u8; 8] },
-    #[error("format {major}.{minor}, this program reads {MAJOR}.x")]
+    #[error("format {major}.{minor}, this program reads up to {MAJOR}.x")]
     Version { major: u16, minor: u16 },
     #[error("{found} pages, the footer says {expected}")]
     Length { expected: u32, found: u32 },
@@ -245,6 +240,8 @@ mod tests {
         sections[0] = Extent { first_page: 0, pages: 2, entries: 600 };
         sections[5] = Extent { first_page: 2, pages: 1, entries: 12 };
         Footer {
+            format: Format::V1,
+            id_times: IdTimes::any(),
             offset_bits: 25,
             segment_number: 7,
             hash_seed: 0x5eed,
@@ -342,13 +339,13 @@ mod tests {
     fn a_newer_format_is_refused_by_name() {
         let footer = sample();
         let mut body = footer.encode();
-        body[8] = 2;
+        body[8] = 3;
         let mut writer = PageWriter::new(7);
         writer.begin(Section::Footer);
         writer.bytes(&body);
         writer.end();
         let page = writer.finish().concat();
-        assert_eq!(Footer::decode(&page, 1), Err(FooterFault::Version { major: 2, minor: 0 }));
+        assert_eq!(Footer::decode(&page, 1), Err(FooterFault::Version { major: 3, minor: 0 }));
     }
 
     const PINNED: u32 = 3_462_813_994;

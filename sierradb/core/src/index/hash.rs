@@ -1,7 +1,7 @@
 //! The hashes under which events, idempotency keys and streams are looked up.
 //!
 //! xxh3 with the database's secret seed, so that nobody can choose ids that collide. A hash only finds candidates:
-//! whatever it leads to is verified against the frame. The first byte keeps ids and keys apart, which share the
+//! whatever it leads to is verified by a check word or the frame. The first byte keeps ids and keys apart, which share the
 //! E section of an `.idx` file.
 
 use uuid::Uuid;
@@ -15,6 +15,12 @@ const IDEMPOTENCY_KEY: u8 = 2;
 const STACK_LEN: usize = 1 + 2 + 255;
 /// Most inputs are no longer than this: less to clear.
 const SHORT_LEN: usize = 64;
+
+/// In place of a check word that is not known; no stream has it.
+pub(crate) const NO_CHECK_WORD: u32 = 0;
+
+/// Turns the seed of stream hashes into that of a second, independent one.
+const SECOND_HASH: u64 = 0x6a09_e667_f3bc_c908;
 
 /// Hash of an event id: `xxh3_64(seed, 1 ‖ id)`. The frame tells the partition.
 pub(crate) fn event_id_hash(seed: u64, id: &Uuid) -> u64 {
@@ -34,6 +40,18 @@ pub(crate) fn idempotency_hash(seed: u64, partition: u16, key: &[u8]) -> u64 {
 /// Hash of a stream, which is the pair of partition and stream id: `xxh3_64(seed, partition ‖ id)`.
 pub(crate) fn stream_hash(seed: u64, partition: u16, stream_id: &[u8]) -> u64 {
     joined(seed, partition.to_le_bytes(), stream_id)
+}
+
+/// Another hash of a stream, which tells apart those that share the first.
+pub(super) fn second_hash(seed: u64, partition: u16, stream_id: &[u8]) -> u64 {
+    stream_hash(seed ^ SECOND_HASH, partition, stream_id)
+}
+
+/// 32 bits that, with the 64 of its hash, prove a stream and its partition key: the upper half of
+/// `xxh3_64(second hash, key)`, at least 1. Without a key they prove the stream alone.
+pub(super) fn check_word(second_hash: u64, key: Option<&Uuid>) -> u32 {
+    let hash = xxh3_64_with_seed(key.map_or(&[], |key| key.as_bytes()), second_hash);
+    u32::try_from(hash >> 32).expect("32 bits are left").max(1)
 }
 
 /// Hashes both as if they lay one after another. Short inputs are joined on the stack: the streaming form of xxh3

@@ -1,24 +1,28 @@
 //! Bounded memory of stream heads that only sealed segments know.
 //!
-//! An entry says what holds *up to and including* a segment: the head there, or that the stream does not occur.
-//! Later segments may add to it, so whoever finds an entry looks at newer segments first and need not look at that
-//! one or older ones. Hence nothing has to be invalidated when a segment is sealed, and an absent stream costs no
-//! more than a known one.
+//! An entry has 16 bytes: the hash of a stream, a check word, and the stream's next version in all sealed segments, 0 if
+//! it has no event there. It stays true, so a hit asks no index: before a segment counts as sealed, its heads take the
+//! place of all entries with their hashes, and from then on nothing is taken from those who have not looked into it.
 //!
-//! Streams are told apart by 128 bits of a keyed hash: an error needs 2^64 streams. Entries live in 64 shards of two
-//! generations: new and used ones are in the young one; when that is half the shard's room, it becomes the old one
-//! and what was still old is forgotten. So entries used again stay, in the order of their use and nothing else.
+//! The upper bits of a hash choose a shard, the lower ones a set of eight entries, of which the one written longest ago makes
+//! room. So a question waits for memory once, and a seal, whose streams are sorted by hash, fills one shard after
+//! the other.
 
-use sierradb_io::{Map, map};
 use sierradb_protocol::StreamId;
 use sierradb_protocol::id::default_partition_key;
 use uuid::Uuid;
-use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use crate::limits::MAX_STREAM_ID_LEN;
+use super::filter::range_of;
+use super::hash::NO_CHECK_WORD;
 
-/// Small shards: a shard's map grows without a noticeable pause.
-const SHARDS: usize = 64;
+/// Small shards: one grows without a noticeable pause.
+const SHARD_BITS: u32 = 8;
+
+/// Entries of a set: two neighbouring lines of the processor's cache.
+const WAYS: usize = 8;
+
+/// A shard doubles once its sets have more entries than this on average; by then one in a hundred has had to make room.
+const GROW_AT: usize = 4;
 
 /// The newest event of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,114 +52,144 @@ impl StreamKey {
     }
 }
 
-/// What is known of a stream up to a segment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct KnownHead {
-    /// The newest segment this covers; it covers all before.
-    pub(crate) through_segment: u64,
-    /// `None`: provably no event of the stream up to there.
-    pub(crate) head: Option<StreamHead>,
-}
-
-#[derive(Debug)]
-struct Shard {
-    young: Map<u128, KnownHead>,
-    old: Map<u128, KnownHead>,
-}
-
 /// Heads of streams outside the live index.
 #[derive(Debug)]
 pub(crate) struct HeadCache {
     shards: Vec<Shard>,
-    hash_seed: u64,
-    /// Entries of one generation of one shard.
-    generation_len: usize,
+    /// Most sets of a shard.
+    max_sets: usize,
+    /// The newest segment whose heads are here, or on their way.
+    through_segment: u64,
 }
 
+#[derive(Debug, Default)]
+struct Shard {
+    sets: Vec<Set>,
+    entries: usize,
+}
+
+/// The entry written last comes first, free ones last.
+#[derive(Debug, Clone, Copy, Default)]
+#[repr(align(128))]
+struct Set([Entry; WAYS]);
+
+/// Free without a check word.
+#[derive(Debug, Clone, Copy, Default)]
+struct Entry {
+    hash: u64,
+    check: u32,
+    next_version: u32,
+}
+
+const _: () = assert!(size_of::<Set>() == WAYS * 16 && NO_CHECK_WORD == 0);
+
 impl HeadCache {
-    /// A cache of at most `max_entries`, rounded up to 128. `hash_seed` is the manifest's.
-    pub(crate) fn new(hash_seed: u64, max_entries: usize) -> Self {
-        let shard = |_| Shard { young: map(hash_seed), old: map(hash_seed) };
-        Self {
-            shards: (0..SHARDS).map(shard).collect(),
-            hash_seed,
-            generation_len: max_entries.div_ceil(2 * SHARDS).max(1),
+    /// One that keeps nothing, for sealed segments up to this one.
+    pub(crate) fn new(through_segment: u64) -> Self {
+        let shards = (0..1 << SHARD_BITS).map(|_| Shard::default()).collect();
+        Self { shards, max_sets: 0, through_segment }
+    }
+
+    /// It takes at most so much from now on, and no more than its entries need.
+    pub(crate) fn set_max_bytes(&mut self, max_bytes: u64) {
+        let per_shard = usize::try_from(max_bytes >> SHARD_BITS).unwrap_or(usize::MAX);
+        self.max_sets = per_shard / size_of::<Set>();
+        for shard in self.shards.iter_mut().filter(|shard| shard.sets.len() > self.max_sets) {
+            *shard = Shard::default();
         }
     }
 
-    /// What is known of the stream, if anything.
-    pub(crate) fn get(&mut self, partition: u16, stream_id: &[u8]) -> Option<KnownHead> {
-        let key = self.key(partition, stream_id);
-        let shard = self.shard(key);
-        if let Some(known) = shard.young.get(&key) {
-            return Some(*known);
-        }
-        let known = shard.old.swap_remove(&key)?;
-        self.put(key, known);
-        Some(known)
+    /// The next version of the stream with this hash and check word, if it is known.
+    pub(crate) fn get(&self, hash: u64, check: u32) -> Option<u64> {
+        let shard = self.shards.get(shard_of(hash))?;
+        let Set(entries) = shard.sets.get(shard.set_of(hash))?;
+        let found = entries.iter().find(|entry| entry.hash == hash && entry.check == check);
+        found.map(|entry| entry.next_version.into())
     }
 
-    /// Remembers what the caller has proven. Older knowledge than what is here already is ignored.
-    ///
-    /// # Panics
-    /// If it contradicts what is here: streams neither shrink nor change their key.
-    pub(crate) fn insert(&mut self, partition: u16, stream_id: &[u8], known: KnownHead) {
-        let key = self.key(partition, stream_id);
-        let shard = self.shard(key);
-        let before = shard.young.get(&key).copied().or_else(|| shard.old.swap_remove(&key));
-        let newest = before.map_or(known, |before| before.joined(known));
-        self.put(key, newest);
+    /// Remembers what the caller has found in the segments up to `through_segment`, unless there is a newer one.
+    pub(crate) fn insert(
+        &mut self,
+        through_segment: u64,
+        hash: u64,
+        check: u32,
+        next_version: u64,
+    ) {
+        if through_segment == self.through_segment && self.get(hash, check).is_none() {
+            self.put(hash, check, next_version);
+        }
+    }
+
+    /// Each stream of this segment is [refreshed](Self::refresh) next.
+    pub(crate) fn begin_segment(&mut self, number: u64) {
+        self.through_segment = number;
+    }
+
+    /// A stream has grown: nothing else holds under its hash.
+    pub(crate) fn refresh(&mut self, hash: u64, check: u32, next_version: u64) {
+        if let Some(shard) = self.shards.get_mut(shard_of(hash)) {
+            shard.remove(hash);
+        }
+        self.put(hash, check, next_version);
     }
 
     /// Entries held.
-    #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.shards.iter().map(|shard| shard.young.len() + shard.old.len()).sum()
+        self.shards.iter().map(|shard| shard.entries).sum()
     }
 
-    fn put(&mut self, key: u128, known: KnownHead) {
-        let generation_len = self.generation_len;
-        let shard = self.shard(key);
-        if shard.young.len() == generation_len && !shard.young.contains_key(&key) {
-            std::mem::swap(&mut shard.young, &mut shard.old);
-            shard.young.clear();
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.shards.iter().map(|shard| size_of_val(shard.sets.as_slice())).sum()
+    }
+
+    /// Versions beyond 32 bits are not kept: such a stream is in the newest segments.
+    fn put(&mut self, hash: u64, check: u32, next_version: u64) {
+        let shard = self.shards.get_mut(shard_of(hash));
+        let (Some(shard), Ok(next_version)) = (shard, u32::try_from(next_version)) else { return };
+        if shard.entries >= shard.sets.len() * GROW_AT && shard.sets.len() < self.max_sets {
+            shard.resize((shard.sets.len() * 2).clamp(1, self.max_sets));
         }
-        shard.young.insert(key, known);
-    }
-
-    fn key(&self, partition: u16, stream_id: &[u8]) -> u128 {
-        let mut joined = [0; size_of::<u16>() + MAX_STREAM_ID_LEN];
-        let (head, tail) = joined.split_at_mut(size_of::<u16>());
-        head.copy_from_slice(&partition.to_le_bytes());
-        let name = tail.get_mut(..stream_id.len()).expect("stream ids have at most 255 bytes");
-        name.copy_from_slice(stream_id);
-        let used = joined.get(..size_of::<u16>() + stream_id.len()).unwrap_or_default();
-        xxh3_128_with_seed(used, self.hash_seed)
-    }
-
-    fn shard(&mut self, key: u128) -> &mut Shard {
-        let upper = usize::try_from(key >> 122).unwrap_or(0);
-        self.shards.get_mut(upper % SHARDS).expect("a remainder of their number")
+        shard.push(Entry { hash, check, next_version });
     }
 }
 
-const _: () = assert!(SHARDS == 1 << (128 - 122), "the upper bits of a key choose its shard");
-
-impl KnownHead {
-    fn joined(self, other: Self) -> Self {
-        let (older, newer) = if self.through_segment <= other.through_segment {
-            (self, other)
-        } else {
-            (other, self)
-        };
-        if let Some(head) = older.head {
-            let grown = newer.head.is_some_and(|newer| {
-                newer.next_version >= head.next_version && newer.partition_key == head.partition_key
-            });
-            assert!(grown, "streams only grow: {older:?}, then {newer:?}");
-        }
-        newer
+impl Shard {
+    fn set_of(&self, hash: u64) -> usize {
+        usize::try_from(range_of(hash << 32, self.sets.len() as u64)).unwrap_or(0)
     }
+
+    fn push(&mut self, entry: Entry) {
+        let at = self.set_of(entry.hash);
+        let Some(Set(entries)) = self.sets.get_mut(at).filter(|_| !entry.is_free()) else { return };
+        self.entries += usize::from(entries[WAYS - 1].is_free());
+        entries.copy_within(..WAYS - 1, 1);
+        entries[0] = entry;
+    }
+
+    fn remove(&mut self, hash: u64) {
+        let at = self.set_of(hash);
+        let Some(Set(entries)) = self.sets.get_mut(at) else { return };
+        while let Some(at) = entries.iter().position(|it| it.hash == hash && !it.is_free()) {
+            entries.copy_within(at + 1.., at);
+            entries[WAYS - 1] = Entry::default();
+            self.entries -= 1;
+        }
+    }
+
+    fn resize(&mut self, sets: usize) {
+        let old = std::mem::replace(self, Self { sets: vec![Set::default(); sets], entries: 0 });
+        old.sets.iter().flat_map(|set| set.0.iter().rev()).for_each(|entry| self.push(*entry));
+    }
+}
+
+impl Entry {
+    fn is_free(&self) -> bool {
+        self.check == NO_CHECK_WORD
+    }
+}
+
+fn shard_of(hash: u64) -> usize {
+    usize::try_from(hash >> (u64::BITS - SHARD_BITS)).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -166,62 +200,64 @@ mod tests {
 
     use super::*;
 
-    fn head(through_segment: u64, next_version: u64) -> KnownHead {
-        let head = StreamHead { next_version, partition_key: Uuid::nil() };
-        KnownHead { through_segment, head: (next_version > 0).then_some(head) }
+    fn cache(max_bytes: u64) -> HeadCache {
+        let mut cache = HeadCache::new(1);
+        cache.set_max_bytes(max_bytes);
+        cache
     }
 
     #[test]
-    fn what_it_answers_was_told_and_it_never_exceeds_its_bound() {
-        let mut cache = HeadCache::new(3, 1_280);
-        let mut told = BTreeMap::new();
-        let mut prng = Prng::new(5);
+    fn what_it_answers_is_the_newest_and_it_never_exceeds_its_bound() {
+        let (mut cache, mut told, mut prng) = (cache(100_000), BTreeMap::new(), Prng::new(5));
         let mut hits = 0;
-        for step in 0..20_000 {
-            let partition = u16::try_from(prng.below(2)).unwrap();
-            let id = prng.below(3_000).to_string();
+        for step in 1..60_000 {
+            // Two streams share each hash.
+            let hash = Prng::new(prng.below(10_000)).next_u64();
+            let check = 1 + u32::from(prng.chance(1, 2));
+            let next_version = told.entry((hash, check)).or_insert(0);
             if prng.chance(1, 2) {
-                let known = head(
-                    step,
-                    told.get(&(partition, id.clone()))
-                        .map_or(0, |k: &KnownHead| k.head.map_or(1, |head| head.next_version + 2)),
-                );
-                cache.insert(partition, id.as_bytes(), known);
-                told.insert((partition, id), known);
-            } else if let Some(known) = cache.get(partition, id.as_bytes()) {
-                assert_eq!(told.get(&(partition, id)), Some(&known));
+                *next_version = step;
+                cache.refresh(hash, check, step);
+            } else if let Some(found) = cache.get(hash, check) {
+                assert_eq!(found, *next_version);
                 hits += 1;
+            } else {
+                cache.insert(1, hash, check, *next_version);
             }
-            assert!(cache.len() <= 1_280);
         }
-        assert!(hits > 1_000, "{hits}");
+        assert!(hits > 5_000, "{hits}");
+        assert!((90_000..=100_000).contains(&cache.memory_bytes()), "{}", cache.memory_bytes());
+        cache.set_max_bytes(0);
+        assert_eq!((cache.len(), cache.memory_bytes()), (0, 0));
     }
 
     #[test]
-    fn entries_in_use_outlive_those_that_are_not() {
-        let mut cache = HeadCache::new(3, 128);
-        cache.insert(0, b"used", head(1, 5));
-        cache.insert(0, b"unused", head(1, 5));
-        for other in 0..10_000_u64 {
-            cache.insert(1, &other.to_le_bytes(), head(1, 1));
-            assert_eq!(cache.get(0, b"used"), Some(head(1, 5)));
+    fn nearly_all_heads_of_a_seal_are_kept_although_they_come_sorted() {
+        let (mut cache, mut prng) = (cache(1 << 30), Prng::new(5));
+        let mut hashes: Vec<u64> = (0..50_000).map(|_| prng.next_u64()).collect();
+        hashes.sort_unstable();
+        hashes.iter().for_each(|hash| cache.refresh(*hash, 1, 1));
+        assert!(cache.len() > 48_000, "{}", cache.len());
+        assert!(cache.memory_bytes() < 50_000 * 64, "{}", cache.memory_bytes());
+    }
+
+    #[test]
+    fn who_has_not_seen_the_newest_segment_adds_nothing() {
+        let mut cache = cache(1 << 20);
+        cache.begin_segment(2);
+        cache.insert(1, 7, 1, 5);
+        assert_eq!(cache.get(7, 1), None);
+        cache.insert(2, 7, 1, 6);
+        assert_eq!(cache.get(7, 1), Some(6));
+    }
+
+    #[test]
+    fn a_head_that_cannot_be_kept_still_ends_the_older_one() {
+        for (check, next_version) in [(NO_CHECK_WORD, 6), (1, 1 << 32)] {
+            let mut cache = cache(1 << 20);
+            cache.insert(1, 7, 1, 5);
+            cache.refresh(7, check, next_version);
+            assert_eq!((cache.get(7, 1), cache.len()), (None, 0));
         }
-        assert_eq!(cache.get(0, b"unused"), None);
-    }
-
-    #[test]
-    fn older_knowledge_does_not_replace_newer() {
-        let mut cache = HeadCache::new(3, 128);
-        cache.insert(0, b"s", head(7, 5));
-        cache.insert(0, b"s", head(4, 0));
-        assert_eq!(cache.get(0, b"s"), Some(head(7, 5)));
-    }
-
-    #[test]
-    #[should_panic(expected = "streams only grow")]
-    fn a_stream_that_shrinks_is_a_bug() {
-        let mut cache = HeadCache::new(3, 128);
-        cache.insert(0, b"s", head(7, 5));
-        cache.insert(0, b"s", head(8, 4));
     }
 }

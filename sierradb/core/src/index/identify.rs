@@ -1,60 +1,68 @@
 //! Which stream an entry of a sealed index means.
 //!
-//! Entries are found by hash, so a frame of the entry must show the stream's id. Every frame of the entry shows it;
-//! the first one is asked first, others only if that is damaged.
-
-use std::sync::Arc;
+//! Entries are found by hash. One whose check word is that of the wanted stream and key is proven: among a billion
+//! streams the chance that any two share both is 6 in 10^12. Else it may be the stream with another key, or from a file
+//! without check words, and a frame must show the stream's id. Every frame of the entry shows it; the first one is asked
+//! first, others only if that is damaged.
 
 use sierradb_protocol::StreamId;
 use uuid::Uuid;
 
-use super::hash::stream_hash;
-use super::lookup::{DataFile, SealedSegment, SegmentSet};
-use super::sealed::StreamEntry;
+use super::entries::StreamEntry;
+use super::hash::{check_word, second_hash, stream_hash};
+use super::lookup::{DataFile, SegmentSet};
+use super::search::Part;
 use crate::error::ReadError;
 use crate::limits::IDENTITY_PROBES;
 
+/// A stream that is looked for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Wanted<'a> {
+    pub(crate) partition: u16,
+    pub(crate) id: &'a StreamId,
+    /// The partition key that it is likely to have.
+    pub(super) key: Uuid,
+    pub(crate) hash: u64,
+    pub(super) second_hash: u64,
+    /// Its check word if it has that key.
+    pub(super) check: u32,
+}
+
 impl SegmentSet {
-    /// The entry of a stream in a sealed segment, verified against a frame of it, and the stream's key.
-    pub(crate) async fn sealed_stream(
-        &self,
-        segment: &Arc<SealedSegment>,
-        partition: u16,
-        stream_id: &StreamId,
-    ) -> Result<Option<(StreamEntry, Uuid)>, ReadError> {
-        let id = stream_id.as_bytes();
-        for entry in self.stream_entries(segment, partition, stream_id).await? {
-            if let Some(partition_key) = self.verify_stream(segment, &entry, id, None).await? {
-                return Ok(Some((entry, partition_key)));
-            }
-        }
-        Ok(None)
+    /// A stream that is likely to have partition key `key`. A wrong guess costs a read.
+    pub(crate) fn wanted<'a>(&self, partition: u16, id: &'a StreamId, key: Uuid) -> Wanted<'a> {
+        let hash = stream_hash(self.hash_seed(), partition, id.as_bytes());
+        let second_hash = second_hash(self.hash_seed(), partition, id.as_bytes());
+        Wanted { partition, id, key, hash, second_hash, check: check_word(second_hash, Some(&key)) }
     }
 
-    /// What a sealed segment has under the hash of a stream: its entry, and at times one of another stream.
-    pub(crate) async fn stream_entries(
-        &self,
-        segment: &SealedSegment,
-        partition: u16,
-        stream_id: &StreamId,
-    ) -> Result<Vec<StreamEntry>, ReadError> {
-        let id = stream_id.as_bytes();
-        let hash = stream_hash(self.hash_seed(), partition, id);
-        let id_len = u8::try_from(id.len()).unwrap_or(u8::MAX);
-        let entries = segment.index.stream(hash, partition, id_len).await;
-        entries.map_err(|error| self.index_error(&segment.file, &error))
+    /// Whether an entry with the hash of `wanted` is of that stream and key by its check word.
+    pub(super) fn is_proven(&self, entry: &StreamEntry, wanted: &Wanted<'_>) -> bool {
+        entry.check == wanted.check || self.index_bugs.ignores_check_word.is_on()
     }
 
-    /// The key of stream `id` if `entry` is its entry. The first frame tells, in good health; else the one of the
-    /// wanted version, the last one, or some in between: what is healthy is not hidden by what is not.
-    pub(crate) async fn verify_stream(
+    /// The key of the stream if `part` is of it. Who needs `version` of it is told why that one cannot be read.
+    pub(crate) async fn identify(
         &self,
-        segment: &SealedSegment,
-        entry: &StreamEntry,
-        id: &[u8],
+        part: &Part<'_>,
+        stream: &Wanted<'_>,
         version: Option<u64>,
     ) -> Result<Option<Uuid>, ReadError> {
-        let first = self.key_in(&segment.file, entry, entry.first_offset, id).await;
+        if self.is_proven(&part.entry, stream) {
+            return Ok(Some(stream.key));
+        }
+        Box::pin(self.identify_by_frame(part, stream, version)).await // keeps the futures of all reads small
+    }
+
+    /// The first frame tells, in good health; else the one of the wanted version, the last one, or some in between: what
+    /// is healthy is not hidden by what is not.
+    async fn identify_by_frame(
+        &self,
+        Part { segment, entry }: &Part<'_>,
+        stream: &Wanted<'_>,
+        version: Option<u64>,
+    ) -> Result<Option<Uuid>, ReadError> {
+        let first = self.key_in(&segment.file, entry.first_offset, stream).await;
         let Err(mut unread) = first else { return first };
         let wanted = version.and_then(|version| u32::try_from(version - entry.first_version).ok());
         let last = entry.count.saturating_sub(1);
@@ -69,7 +77,7 @@ impl SegmentSet {
                 continue;
             };
             tried = offset;
-            match self.key_in(&segment.file, entry, offset, id).await {
+            match self.key_in(&segment.file, offset, stream).await {
                 Ok(found) => return Ok(found),
                 // The position that was asked for is the one to be told.
                 Err(error) if wanted == Some(nth) => unread = error,
@@ -79,17 +87,17 @@ impl SegmentSet {
         Err(unread)
     }
 
-    /// The key of the frame at `offset` if it has an event of stream `id`.
+    /// The key of the frame at `offset` if it has an event of the stream.
     async fn key_in(
         &self,
         file: &DataFile,
-        entry: &StreamEntry,
         offset: u64,
-        id: &[u8],
+        stream: &Wanted<'_>,
     ) -> Result<Option<Uuid>, ReadError> {
-        let frame = self.frame_at(file, offset).await?;
-        let (partition_key, is_it) =
-            frame.has_stream(id).map_err(|error| self.frame_error(file, offset, &error))?;
-        Ok((is_it && frame.header.partition == entry.partition).then_some(partition_key))
+        let frame = self.single_frame(file, offset).await?;
+        let (partition_key, is_it) = frame
+            .has_stream(stream.id.as_bytes())
+            .map_err(|error| self.frame_error(file, offset, &error))?;
+        Ok((is_it && frame.header.partition == stream.partition).then_some(partition_key))
     }
 }

@@ -1,9 +1,10 @@
 //! Stores an index file: whole under its name, or not at all.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{Disk, DiskError, DiskErrorKind, Io, OpenOptions};
+use sierradb_io::{Disk, DiskError, DiskErrorKind, File, Io, OpenOptions};
 
 /// Name of an index file.
 pub(crate) fn file_name(segment_number: u64) -> String {
@@ -32,22 +33,52 @@ async fn write_on(
     number: u64,
     pages: Vec<Bytes>,
 ) -> Result<(), DiskError> {
-    let name = file_name(number);
-    let temporary: PathBuf = dir.join(format!("{name}.tmp"));
-    match disk.remove(&temporary).await {
-        Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
-    let file = disk.open(&temporary, OpenOptions::CREATE_NEW).await?;
-    let mut offset = 0;
+    let mut draft = Draft::create(disk, dir, &file_name(number)).await?;
     for piece in pages {
-        let len = u64::try_from(piece.len()).unwrap_or(u64::MAX);
-        file.write_all_at(vec![piece], offset).await?;
-        offset += len;
+        draft.append(piece).await?;
     }
-    file.sync_data().await?;
-    disk.rename(&temporary, &dir.join(name)).await?;
-    disk.sync_dir(dir).await
+    draft.finish(disk).await
+}
+
+/// An index file on its way, as `<name>.tmp`.
+pub(crate) struct Draft {
+    pub(crate) file: Arc<dyn File>,
+    /// Bytes so far.
+    pub(crate) len: u64,
+    dir: PathBuf,
+    name: String,
+}
+
+impl Draft {
+    /// What follows the name of a file until it is whole.
+    pub(crate) const SUFFIX: &str = ".tmp";
+
+    pub(crate) async fn create(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Self, DiskError> {
+        let path = Self::path(dir, name);
+        match disk.remove(&path).await {
+            Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        let file = disk.open(&path, OpenOptions::CREATE_NEW).await?;
+        Ok(Self { file, len: 0, dir: dir.to_owned(), name: name.to_owned() })
+    }
+
+    pub(crate) async fn append(&mut self, pages: Bytes) -> Result<(), DiskError> {
+        let offset = self.len;
+        self.len += pages.len() as u64;
+        self.file.write_all_at(vec![pages], offset).await
+    }
+
+    /// On return it is durable under its name.
+    pub(crate) async fn finish(self, disk: &dyn Disk) -> Result<(), DiskError> {
+        self.file.sync_data().await?;
+        disk.rename(&Self::path(&self.dir, &self.name), &self.dir.join(&self.name)).await?;
+        disk.sync_dir(&self.dir).await
+    }
+
+    fn path(dir: &Path, name: &str) -> PathBuf {
+        dir.join(format!("{name}{}", Self::SUFFIX))
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! How collected facts become entries on pages: runs that stay together, filters, lists.
+//! How collected facts become entries on pages: those that stay together, filters, lists.
 
 use super::build::BuildError;
 use super::filter::{self, FilterShape};
@@ -6,15 +6,15 @@ use super::page::{Extent, PageWriter, Section};
 use super::postings;
 
 /// Writes entries with one prefix: on the open page if all fit, else from a fresh one on.
-pub(super) fn put_run<const N: usize>(
+pub(super) fn put_together<const N: usize>(
     writer: &mut PageWriter,
     fences: &mut Vec<u32>,
-    run: impl ExactSizeIterator<Item = (u32, [u8; N])>,
+    entries: impl ExactSizeIterator<Item = (u32, [u8; N])>,
 ) {
-    if !writer.has_room(run.len()) {
+    if !writer.has_room(entries.len()) {
         writer.close_page();
     }
-    for (prefix, entry) in run {
+    for (prefix, entry) in entries {
         if writer.at_page_start() {
             fences.push(prefix);
         }

@@ -7,24 +7,29 @@
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use sierradb_io::DiskErrorKind;
+use sierradb_io::{DiskErrorKind, MutantFlag};
+use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{PartitionId, StreamId};
+use tokio::sync::Notify;
 use tokio::task::yield_now;
 use uuid::Uuid;
 
 use super::damages::DamageList;
 pub(crate) use super::data_file::DataFile;
-use super::hash::{event_id_hash, stream_hash};
-use super::heads::{HeadCache, KnownHead, StreamHead};
-
+use super::hash::event_id_hash;
+use super::heads::{HeadCache, StreamHead};
+use super::identify::Wanted;
+use super::pages::IndexError;
 use super::repairs::IndexRepairs;
+use super::run::Run;
+use super::search::Search;
 pub(crate) use super::segments::{
-    Damage, FoundStream, LiveSegment, Place, Places, SealedList, SealedSegment, Segments,
-    StreamPlace, overlap,
+    Damage, FoundStream, LiveSegment, Place, Places, SealedSegment, Segments, StreamPlace, overlap,
 };
+use super::sources::Sealed;
 use crate::error::ReadError;
 use crate::feed::Feed;
-use crate::limits::{HEAD_CACHE_ENTRIES, INLINE_FILTERS};
+use crate::limits::INLINE_FILTERS;
 use crate::read::fetch;
 use crate::read::opened::{OpenedFrame, ReadFrame, is_large};
 use crate::segment::frame::{Bugs, FRAME_HEADER_LEN, FrameError};
@@ -38,12 +43,33 @@ pub(crate) struct SegmentSet {
     hash_seed: u64,
     feed: Arc<Feed>,
     segments: RwLock<Segments>,
-    heads: Mutex<HeadCache>,
+    pub(super) heads: Mutex<HeadCache>,
+    /// Wakes those who merge indexes and keep filters: the sources have changed, or a run has failed.
+    pub(crate) sources_changed: Arc<Notify>,
     /// Index files found damaged while serving.
     pub(crate) repairs: IndexRepairs,
     /// Damaged frames met while serving.
     pub(crate) damages: DamageList,
     pub(crate) bugs: Bugs,
+    pub(crate) index_bugs: IndexBugs,
+}
+
+/// Deliberate bugs of look-ups.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct IndexBugs {
+    /// The hash of a stream is taken for proof of stream and key.
+    pub(crate) ignores_check_word: MutantFlag,
+    /// The segments of a run that failed are not asked.
+    pub(crate) passes_failed_run: MutantFlag,
+}
+
+/// How far a stream goes, for a reader.
+pub(crate) struct StreamEnd<'a> {
+    pub(crate) stream: Wanted<'a>,
+    /// One above its last version; 0 without events.
+    pub(crate) next_version: u64,
+    /// What may hide more.
+    pub(crate) damage: Option<Damage>,
 }
 
 impl SegmentSet {
@@ -59,11 +85,13 @@ impl SegmentSet {
             bucket_count,
             hash_seed,
             feed,
+            heads: Mutex::new(HeadCache::new(segments.last_sealed())),
             segments: RwLock::new(segments),
-            heads: Mutex::new(HeadCache::new(hash_seed, HEAD_CACHE_ENTRIES)),
+            sources_changed: Arc::default(),
             repairs: IndexRepairs::default(),
             damages: DamageList::default(),
             bugs: Bugs::default(),
+            index_bugs: IndexBugs::default(),
         }
     }
 
@@ -87,6 +115,16 @@ impl SegmentSet {
     /// The segments, for commit, roll and seal alone.
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Segments> {
         self.segments.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes the list of sealed segments and sources; readers keep the one they have.
+    pub(crate) fn change_sealed<T>(&self, change: impl FnOnce(&mut Sealed) -> T) -> T {
+        let mut segments = self.write();
+        let old = Arc::clone(&segments.sealed);
+        let outcome = change(Arc::make_mut(&mut segments.sealed));
+        drop(segments);
+        drop(old); // outside the lock: it may be the last to hold files and filters
+        outcome
     }
 
     /// The watermark of a partition together with the damage that may hide more.
@@ -154,62 +192,38 @@ impl SegmentSet {
         };
         match damage {
             Some(damage) => Err(self.damaged(&damage)),
-            None => Ok(self.sealed_head(&sealed, partition, stream_id).await?.head),
-        }
-    }
-
-    /// Head of a stream as far as `sealed` knows it.
-    pub(crate) async fn sealed_head(
-        &self,
-        sealed: &SealedList,
-        partition: u16,
-        stream_id: &StreamId,
-    ) -> Result<KnownHead, ReadError> {
-        let through_segment = sealed.last().map_or(0, |segment| segment.file.number);
-        let cached = self.lock_heads().get(partition, stream_id.as_bytes());
-        let mut known = KnownHead { through_segment, head: None };
-        for segment in sealed.iter().rev() {
-            if let Some(cached) = cached.filter(|it| it.through_segment >= segment.file.number) {
-                known.head = cached.head;
-                break;
-            }
-            if let Some((entry, partition_key)) =
-                self.sealed_stream(segment, partition, stream_id).await?
-            {
-                let next_version = entry.first_version + u64::from(entry.count);
-                known.head = Some(StreamHead { next_version, partition_key });
-                break;
+            None => {
+                let key = default_partition_key(stream_id.as_bytes());
+                self.sealed_head(&sealed, &self.wanted(partition, stream_id, key)).await
             }
         }
-        if through_segment > 0 {
-            self.lock_heads().insert(partition, stream_id.as_bytes(), known);
-        }
-        Ok(known)
     }
 
-    /// Whether filters in memory rule an event id out of all of `sealed`. Reads nothing; `false` is no answer.
-    pub(crate) fn rules_out_event(&self, sealed: &[Arc<SealedSegment>], event_id: Uuid) -> bool {
-        let hash = event_id_hash(self.hash_seed, &event_id);
-        sealed.len() <= INLINE_FILTERS
-            && sealed.iter().rev().all(|segment| segment.index.surely_lacks_event(hash))
-    }
-
-    /// Head of a stream as far as `sealed` knows it, if memory can tell: it is remembered, and filters rule out what
-    /// is newer. Reads nothing; the outer `None` is no answer.
-    pub(crate) fn remembered_head(
+    /// As [`Self::head`] for those who need no key, and also before damage.
+    pub(crate) async fn end_of_stream<'a>(
         &self,
-        sealed: &[Arc<SealedSegment>],
         partition: u16,
-        stream_id: &StreamId,
-    ) -> Option<Option<StreamHead>> {
-        let known = self.lock_heads().get(partition, stream_id.as_bytes());
-        let covered = known.map_or(0, |known| known.through_segment);
-        let newer = sealed.partition_point(|segment| segment.file.number <= covered);
-        let newer = sealed.get(newer..).unwrap_or_default();
-        let hash = stream_hash(self.hash_seed, partition, stream_id.as_bytes());
-        let is_current = newer.len() <= INLINE_FILTERS
-            && newer.iter().rev().all(|segment| segment.index.surely_lacks_stream(hash));
-        is_current.then_some(known.and_then(|known| known.head))
+        stream_id: &'a StreamId,
+    ) -> Result<StreamEnd<'a>, ReadError> {
+        let (sealed, damage) = {
+            let segments = self.read();
+            let damage = segments.damage.clone();
+            if let Some(head) = segments.live_head(partition, stream_id) {
+                let stream = self.wanted(partition, stream_id, head.partition_key);
+                return Ok(StreamEnd { stream, next_version: head.next_version, damage });
+            }
+            (segments.sealed.clone(), damage)
+        };
+        let stream = self.wanted(partition, stream_id, default_partition_key(stream_id.as_bytes()));
+        let next_version = self.sealed_next_version(&sealed, &stream).await?;
+        Ok(StreamEnd { stream, next_version, damage })
+    }
+
+    /// Whether memory rules an event id out of all of `sealed`. Reads nothing; `false` is no answer.
+    pub(crate) fn rules_out_event(&self, sealed: &Sealed, event_id: Uuid) -> bool {
+        let (hash, sources) = (event_id_hash(self.hash_seed, &event_id), sealed.sources());
+        sources.len() <= INLINE_FILTERS
+            && sources.iter().rev().all(|source| source.lacks_event(&event_id, hash))
     }
 
     /// The frame that holds `event_id`; in which of several partitions is up to `wanted`. What cannot be read hides
@@ -229,7 +243,11 @@ impl SegmentSet {
         for Places { file, frames } in candidates {
             for place in frames {
                 let offset = place.offset;
-                let frame = match self.frame(&file, place).await {
+                let frame = match place.bytes {
+                    Some(_) => self.frame(&file, place).await,
+                    None => self.single_frame(&file, offset).await,
+                };
+                let frame = match frame {
                     Ok(frame) => frame,
                     Err(error) => {
                         unread.get_or_insert(error);
@@ -242,8 +260,13 @@ impl SegmentSet {
                 found.seen.push((file.number, offset));
             }
         }
-        for segment in sealed.iter().rev() {
-            match self.find_in(segment, hash, (wanted, event_id), &mut found).await {
+        let mut search = Search::new(self, &sealed);
+        while let Some(frames) = search.next_frames(&event_id, hash).await.transpose() {
+            let looked = match frames {
+                Ok(frames) => self.find_among(&frames, wanted, event_id, &mut found).await,
+                Err(error) => Err(error),
+            };
+            match looked {
                 Ok(false) => {}
                 Ok(true) => return Ok(found),
                 Err(error) => {
@@ -257,19 +280,18 @@ impl SegmentSet {
         }
     }
 
-    /// Looks into one sealed segment; `true` if nothing better can be found elsewhere. A damaged candidate does not
+    /// Looks into frames of sealed segments; `true` if nothing better can be found elsewhere. A damaged candidate does not
     /// hide the others.
-    async fn find_in(
+    async fn find_among(
         &self,
-        segment: &SealedSegment,
-        hash: u64,
-        (wanted, event_id): (WantedPartition, Uuid),
+        frames: &[(&SealedSegment, u64)],
+        wanted: WantedPartition,
+        event_id: Uuid,
         found: &mut Found,
     ) -> Result<bool, ReadError> {
-        let offsets = segment.index.event_offsets(hash).await;
         let mut unread = None;
-        for offset in offsets.map_err(|error| self.index_error(&segment.file, &error))? {
-            let frame = match self.frame_at(&segment.file, offset).await {
+        for (segment, offset) in frames {
+            let frame = match self.single_frame(&segment.file, *offset).await {
                 Ok(frame) => frame,
                 Err(error) => {
                     unread.get_or_insert(error);
@@ -300,7 +322,17 @@ impl SegmentSet {
         }
     }
 
-    /// Reads and verifies the frame at `offset` of a file.
+    /// Reads and verifies the frame at `offset` of a file, whose neighbours nobody wants.
+    pub(super) async fn single_frame(
+        &self,
+        file: &DataFile,
+        offset: u64,
+    ) -> Result<ReadFrame, ReadError> {
+        let bytes = file.data.frames(offset..=offset).await;
+        self.frame(file, Place { offset, position: 0, bytes }).await
+    }
+
+    /// Reads and verifies the frame at `offset` of a file, with the block around it.
     pub(crate) async fn frame_at(
         &self,
         file: &DataFile,
@@ -392,8 +424,13 @@ impl SegmentSet {
         self.unreadable(file, 0, cause)
     }
 
-    fn lock_heads(&self) -> std::sync::MutexGuard<'_, HeadCache> {
-        self.heads.lock().unwrap_or_else(PoisonError::into_inner)
+    /// A page of a run cannot be used: its segments answer until it is merged again.
+    pub(crate) fn run_failed(&self, run: &Run, error: &IndexError) {
+        if run.fail() {
+            let error = error as &dyn std::error::Error;
+            tracing::warn!(bucket = self.bucket_id, segments = %run.span, error, "merged index not usable");
+            self.sources_changed.notify_waiters();
+        }
     }
 }
 

@@ -1,5 +1,5 @@
 //! Look-up: event id → frame, stream version → frame, partition sequence → frame, for the active segment in memory
-//! and for sealed ones in `.idx` files.
+//! and for sealed ones in `.idx` files, of which neighbours are merged into [runs](run).
 
 mod blocks;
 pub(crate) mod build;
@@ -15,7 +15,8 @@ mod fixture;
 pub(crate) mod footer;
 pub(crate) mod hash;
 pub(crate) mod heads;
-mod identify;
+mod id_times;
+pub(crate) mod identify;
 pub(crate) mod index_file;
 mod layout;
 pub(crate) mod live;
@@ -26,8 +27,13 @@ pub(crate) mod postings;
 pub(crate) mod recall;
 pub(crate) mod recent;
 pub(crate) mod repairs;
+pub(crate) mod run;
 pub(crate) mod sealed;
+mod sealed_heads;
+pub(crate) mod search;
 pub(crate) mod segments;
+mod sorted_pages;
+pub(crate) mod sources;
 pub(crate) mod streams;
 mod table;
 mod tail;

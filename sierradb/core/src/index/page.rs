@@ -13,6 +13,8 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::filter::SHAPE_LEN;
+
 /// Length of a page.
 pub(crate) const PAGE_LEN: usize = 4096;
 /// Bytes before the entries.
@@ -50,10 +52,51 @@ pub(crate) enum Section {
     Fences,
     /// What the file is and where its sections lie.
     Footer,
+    /// As [`Section::Events`], with the segment.
+    RunEvents,
+    /// As [`Section::Streams`], with the segment.
+    RunStreams,
+    /// The parts of a run's filter.
+    FilterShapes,
+}
+
+/// What is looked up by hash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Keys {
+    Streams,
+    Events,
+}
+
+impl Keys {
+    /// Both, the one whose filters are worth more first.
+    pub(crate) const ALL: [Self; 2] = [Self::Streams, Self::Events];
+
+    /// Where a run has their entries.
+    pub(super) const fn of_run(self) -> Section {
+        match self {
+            Self::Streams => Section::RunStreams,
+            Self::Events => Section::RunEvents,
+        }
+    }
+
+    pub(super) const fn filter(self) -> Section {
+        match self {
+            Self::Streams => Section::StreamFilter,
+            Self::Events => Section::EventFilter,
+        }
+    }
+
+    /// Low bits of an entry's key that are no part of the hash, in a file with so many offset bits.
+    pub(super) const fn offset_bits(self, of_file: u8) -> u8 {
+        match self {
+            Self::Streams => 0,
+            Self::Events => of_file,
+        }
+    }
 }
 
 impl Section {
-    /// All sections but the footer, in the order of their tags.
+    /// All sections of a segment's index but the footer, in the order of their tags.
     pub(crate) const TABLED: [Self; 9] = [
         Self::Events,
         Self::Streams,
@@ -79,6 +122,9 @@ impl Section {
             Self::Partitions => 8,
             Self::Fences => 9,
             Self::Footer => 10,
+            Self::RunEvents => 11,
+            Self::RunStreams => 12,
+            Self::FilterShapes => 13,
         }
     }
 
@@ -87,6 +133,9 @@ impl Section {
         match self {
             Self::Events => 8,
             Self::Streams => 32,
+            Self::RunEvents => 10,
+            Self::RunStreams => 34,
+            Self::FilterShapes => SHAPE_LEN,
             Self::Log | Self::Partitions => 24,
             Self::Fences => 4,
             Self::StreamPostings
@@ -106,8 +155,9 @@ impl Section {
 impl std::fmt::Display for Section {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Events => "events",
-            Self::Streams => "streams",
+            Self::Events | Self::RunEvents => "events",
+            Self::Streams | Self::RunStreams => "streams",
+            Self::FilterShapes => "filter shapes",
             Self::StreamPostings => "stream postings",
             Self::PartitionPostings => "partition postings",
             Self::Log => "log",
@@ -147,7 +197,7 @@ pub(crate) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 /// Where a page belongs; part of its checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PagePlace {
-    /// The segment the file belongs to.
+    /// The segment the file belongs to, or what stands for those of a run.
     pub(crate) segment_number: u64,
     /// Number of the page in the file, from 0.
     pub(crate) page: u32,
@@ -224,9 +274,18 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
-    /// Whether a page belongs to the section.
-    pub(crate) fn has(&self, page: u32) -> bool {
-        page.checked_sub(self.first_page).is_some_and(|nth| nth < self.pages)
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
+        out.extend(self.first_page.to_le_bytes());
+        out.extend(self.pages.to_le_bytes());
+        out.extend(self.entries.to_le_bytes());
+    }
+
+    pub(super) fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        Some(Self {
+            first_page: take(bytes).map(u32::from_le_bytes)?,
+            pages: take(bytes).map(u32::from_le_bytes)?,
+            entries: take(bytes).map(u64::from_le_bytes)?,
+        })
     }
 
     /// Page of the file, and byte in its entries, of a position in a section of bytes. The page may lie beyond the
@@ -350,10 +409,15 @@ impl PageWriter {
     /// All pages, as few long pieces.
     pub(crate) fn finish(mut self) -> Vec<Bytes> {
         assert!(self.body.is_empty(), "section {} has an open page", self.section);
+        self.take_closed()
+    }
+
+    /// The pages that were closed since the last call.
+    pub(crate) fn take_closed(&mut self) -> Vec<Bytes> {
         if !self.chunk.is_empty() {
-            self.done.push(self.chunk.freeze());
+            self.done.push(self.chunk.split().freeze());
         }
-        self.done
+        std::mem::take(&mut self.done)
     }
 }
 

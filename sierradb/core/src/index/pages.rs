@@ -1,21 +1,25 @@
 //! The pages of one `.idx` file, read through the block cache.
 //!
-//! A block is verified page by page when it is loaded, so that a hit costs no checksum. A block with a bad page is
-//! not cached; a good page of it is then read alone, which keeps one bad page from taking its neighbours along.
+//! Each page is a block of its own and is verified when it is loaded, so that a hit costs no checksum. Whole sections
+//! are read past the cache.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use sierradb_io::{DiskError, File, MutantFlag};
 
-use super::footer::{Footer, FooterFault};
-use super::page::{Extent, HEADER_LEN, PAGE_LEN, PageFault, PagePlace, Section, entries};
+use super::footer::FooterFault;
+use super::page::{BODY_LEN, Extent, HEADER_LEN, PAGE_LEN, PageFault, PagePlace, Section, entries};
 use crate::read::block_cache::{BlockCache, BlockKey, Entered, FileId};
 use crate::read::fetch::{read, try_read};
 
 /// Length of a page as a distance in a file.
 const PAGE_STEP: u64 = 4096;
+
+/// Most pages of a section that are read at once.
+const READ_PAGES: usize = 64;
 
 const _: () = assert!(PAGE_LEN == 4096);
 
@@ -39,6 +43,13 @@ pub(crate) enum IndexError {
     Mismatch { field: &'static str, expected: u64, found: u64 },
 }
 
+impl IndexError {
+    /// A page with a good checksum says what cannot be.
+    pub(super) fn content(section: Section, page: u32, what: &'static str) -> Self {
+        Self::Damaged { section, page, fault: PageFault::Content { what } }
+    }
+}
+
 /// See the module.
 pub(crate) struct Pages {
     file: Arc<dyn File>,
@@ -46,31 +57,24 @@ pub(crate) struct Pages {
     id: FileId,
     segment_number: u64,
     count: u32,
-    /// Where the filters lie, whose pages are told apart when they are loaded.
-    filters: [(Section, Extent); 2],
-    /// Pages in a block of the cache.
-    per_block: u32,
     /// Deliberate bug: pages are not verified.
     pub(super) trusts: MutantFlag,
 }
 
 impl Pages {
-    /// The pages of a file with this footer.
-    pub(crate) fn new(file: Arc<dyn File>, cache: Arc<BlockCache>, footer: &Footer) -> Self {
+    /// A file of `count` pages, whose checksums cover `segment_number`.
+    pub(crate) fn new(
+        file: Arc<dyn File>,
+        cache: Arc<BlockCache>,
+        segment_number: u64,
+        count: u32,
+    ) -> Self {
         let id = cache.next_file_id();
-        // Blocks are whole pages, at least one.
-        let per_block = u32::try_from(cache.block_len() / PAGE_LEN).unwrap_or(1).max(1);
-        let filters = [Section::EventFilter, Section::StreamFilter];
-        Self {
-            file,
-            cache,
-            id,
-            segment_number: footer.segment_number,
-            count: footer.pages,
-            filters: filters.map(|section| (section, footer.extent(section))),
-            per_block,
-            trusts: MutantFlag::default(),
-        }
+        Self { file, cache, id, segment_number, count, trusts: MutantFlag::default() }
+    }
+
+    pub(super) fn file(&self) -> &dyn File {
+        self.file.as_ref()
     }
 
     /// How many pages the file has.
@@ -78,53 +82,19 @@ impl Pages {
         self.count
     }
 
-    /// The byte of a section of bytes at each of three positions, if that needs no waiting. Pages of `extent` are
-    /// known to be of that section, so their headers are not looked at again. A bad page, or a position beyond the
-    /// section, counts as "not without waiting".
-    pub(crate) fn try_bytes(&self, extent: Extent, positions: [u32; 3]) -> Option<[u8; 3]> {
-        self.bytes_of(extent, positions, |block| self.try_block(block))
-    }
-
-    /// The same from cached blocks alone: nothing is read, not even from the page cache.
-    pub(crate) fn cached_bytes(&self, extent: Extent, positions: [u32; 3]) -> Option<[u8; 3]> {
-        self.bytes_of(extent, positions, |block| self.cache.get(self.key(block)))
-    }
-
-    fn bytes_of(
-        &self,
-        extent: Extent,
-        positions: [u32; 3],
-        block_of: impl Fn(u32) -> Option<Bytes>,
-    ) -> Option<[u8; 3]> {
-        let mut found = [0; 3];
-        let mut last: Option<(u32, Bytes)> = None;
-        for (byte, position) in found.iter_mut().zip(positions) {
-            let (page, at) = extent.place(position);
-            let block = page / self.per_block;
-            let bytes = match last.take() {
-                Some((known, bytes)) if known == block => bytes,
-                _ => block_of(block)?,
-            };
-            let start = usize::try_from(page % self.per_block).ok()? * PAGE_LEN;
-            *byte = *bytes.get(start + HEADER_LEN + at)?;
-            last = Some((block, bytes));
-        }
-        Some(found)
-    }
-
-    /// A verified block if that needs no waiting.
-    fn try_block(&self, block: u32) -> Option<Bytes> {
-        match self.cache.enter(self.key(block)) {
-            Entered::Hit(bytes) => Some(bytes),
-            Entered::Wait(_) => None,
+    /// The entries of a page if that needs no waiting. A bad page counts as "not without waiting".
+    pub(super) fn try_entries(&self, section: Section, page: u32) -> Option<Bytes> {
+        let bytes = match self.cache.enter(self.key(page)) {
+            Entered::Hit(bytes) => bytes,
+            Entered::Wait(_) => return None,
             Entered::Load(flight) => {
-                let (offset, len) = self.range(block);
-                let bytes = try_read(self.file.as_ref(), offset, len).ok().flatten()?;
-                self.verify(block * self.per_block, &bytes).ok()?;
+                let bytes = try_read(self.file(), u64::from(page) * PAGE_STEP, PAGE_LEN).ok()??;
+                self.verify(page, &bytes).ok()?;
                 flight.land(bytes.clone());
-                Some(bytes)
+                bytes
             }
-        }
+        };
+        entries_of(bytes, section, page).ok()
     }
 
     /// The entries of a page.
@@ -132,15 +102,8 @@ impl Pages {
     /// # Errors
     /// The disk failed, or this page is bad.
     pub(crate) async fn entries(&self, section: Section, page: u32) -> Result<Bytes, IndexError> {
-        let damaged = |fault| IndexError::Damaged { section, page, fault };
-        let block = page / self.per_block;
-        let loaded = self.cache.get_or_load(self.key(block), || self.load(block)).await;
-        match loaded {
-            Ok(bytes) => slice_of(&bytes, page % self.per_block, section).map_err(damaged),
-            Err(Unusable::Disk(error)) => Err(error.into()),
-            Err(Unusable::Bad(bad)) if bad.page == page => Err(damaged(bad.fault)),
-            Err(Unusable::Bad(_)) => self.entries_uncached(section, page).await,
-        }
+        let bytes = self.cache.get_or_load(self.key(page), || self.load(section, page)).await?;
+        entries_of(bytes, section, page)
     }
 
     /// The entries of a page as the file has them now.
@@ -152,47 +115,43 @@ impl Pages {
         section: Section,
         page: u32,
     ) -> Result<Bytes, IndexError> {
-        let offset = u64::from(page) * PAGE_STEP;
-        let bytes = read(self.file.as_ref(), offset, PAGE_LEN).await?;
-        let place = PagePlace { segment_number: self.segment_number, page };
-        let verified = if self.trusts.is_on() { Ok(()) } else { place.verify(&bytes) };
-        let found = verified.and_then(|()| slice_of(&bytes, 0, section));
-        found.map_err(|fault| IndexError::Damaged { section, page, fault })
+        entries_of(self.load(section, page).await?, section, page)
     }
 
-    async fn load(&self, block: u32) -> Result<Bytes, Unusable> {
-        let (offset, len) = self.range(block);
-        let bytes = read(self.file.as_ref(), offset, len).await.map_err(Unusable::Disk)?;
-        self.verify(block * self.per_block, &bytes).map_err(Unusable::Bad)?;
+    /// All entries of a section.
+    ///
+    /// # Errors
+    /// The disk failed, or a page is bad.
+    pub(super) async fn section(
+        &self,
+        section: Section,
+        extent: Extent,
+    ) -> Result<Vec<u8>, IndexError> {
+        let mut reader = self.reader(section, extent);
+        let mut all = Vec::with_capacity(extent.pages as usize * BODY_LEN);
+        while reader.read(self.file(), &mut all).await? {}
+        all.shrink_to_fit();
+        Ok(all)
+    }
+
+    pub(super) fn reader(&self, section: Section, extent: Extent) -> SectionReader {
+        let reader = SectionReader::new(self.segment_number, section, extent);
+        SectionReader { trusts: self.trusts, ..reader }
+    }
+
+    async fn load(&self, section: Section, page: u32) -> Result<Bytes, IndexError> {
+        let bytes = read(self.file(), u64::from(page) * PAGE_STEP, PAGE_LEN).await?;
+        self.verify(page, &bytes).map_err(|fault| IndexError::Damaged { section, page, fault })?;
         Ok(bytes)
     }
 
-    fn key(&self, block: u32) -> BlockKey {
-        BlockKey { file: self.id, block: block.into() }
+    fn key(&self, page: u32) -> BlockKey {
+        BlockKey { file: self.id, block: page.into() }
     }
 
-    /// Offset and length of a block in the file; the last one is short.
-    fn range(&self, block: u32) -> (u64, usize) {
-        let first = block * self.per_block;
-        let pages = self.count.saturating_sub(first).min(self.per_block);
-        (u64::from(first) * PAGE_STEP, usize::try_from(pages).unwrap_or(0) * PAGE_LEN)
-    }
-
-    /// Verifies what was read of a block that begins with page `first`.
-    fn verify(&self, first: u32, bytes: &[u8]) -> Result<(), BadPage> {
-        if self.trusts.is_on() {
-            return Ok(());
-        }
-        let expected = self.count.saturating_sub(first).min(self.per_block);
-        for (page, bytes) in (first..first + expected).zip(padded(bytes.chunks(PAGE_LEN))) {
-            let place = PagePlace { segment_number: self.segment_number, page };
-            let kind = || match self.filters.iter().find(|(_, extent)| extent.has(page)) {
-                Some((section, extent)) => filter_page(bytes, *section, *extent, page),
-                None => Ok(()),
-            };
-            place.verify(bytes).and_then(|()| kind()).map_err(|fault| BadPage { page, fault })?;
-        }
-        Ok(())
+    fn verify(&self, page: u32, bytes: &[u8]) -> Result<(), PageFault> {
+        let place = PagePlace { segment_number: self.segment_number, page };
+        if self.trusts.is_on() { Ok(()) } else { place.verify(bytes) }
     }
 }
 
@@ -209,39 +168,67 @@ impl fmt::Debug for Pages {
     }
 }
 
-/// A page that failed its check.
-struct BadPage {
-    page: u32,
-    fault: PageFault,
+/// Reads a section from its beginning to its end.
+pub(super) struct SectionReader {
+    segment_number: u64,
+    section: Section,
+    left: Range<u32>,
+    /// Pages of one read.
+    step: usize,
+    trusts: MutantFlag,
 }
 
-/// Why a block was not loaded.
-enum Unusable {
-    Disk(DiskError),
-    Bad(BadPage),
-}
-
-/// Endless: pages that the file does not have are empty, hence bad.
-fn padded<'a>(chunks: impl Iterator<Item = &'a [u8]>) -> impl Iterator<Item = &'a [u8]> {
-    chunks.chain(std::iter::repeat([].as_slice()))
-}
-
-/// Checks that a page of a filter is one, and as full as its place demands.
-fn filter_page(bytes: &[u8], section: Section, extent: Extent, page: u32) -> Result<(), PageFault> {
-    let len = u64::try_from(entries(bytes, section)?.len()).unwrap_or(0);
-    let before =
-        u64::from(page - extent.first_page) * u64::try_from(section.capacity()).unwrap_or(0);
-    let full = u64::try_from(section.capacity()).unwrap_or(0);
-    if len == extent.entries.saturating_sub(before).min(full) {
-        return Ok(());
+impl SectionReader {
+    pub(super) fn new(segment_number: u64, section: Section, extent: Extent) -> Self {
+        let left = extent.first_page..extent.first_page.saturating_add(extent.pages);
+        Self { segment_number, section, left, step: READ_PAGES, trusts: MutantFlag::default() }
     }
-    Err(PageFault::Content { what: "fewer fingerprints than the footer says" })
+
+    /// The same with reads of at most so many pages.
+    pub(super) fn by(self, pages: usize) -> Self {
+        Self { step: pages.clamp(1, READ_PAGES), ..self }
+    }
+
+    pub(super) fn entry_len(&self) -> usize {
+        self.section.entry_len()
+    }
+
+    /// Appends the entries of the next pages to `out`; `false` at the end.
+    ///
+    /// # Errors
+    /// The disk failed, or a page is bad.
+    pub(super) async fn read(
+        &mut self,
+        file: &dyn File,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, IndexError> {
+        let (section, count) = (self.section, self.left.len().min(self.step));
+        if count == 0 {
+            return Ok(false);
+        }
+        let bytes = read(file, u64::from(self.left.start) * PAGE_STEP, count * PAGE_LEN).await?;
+        let mut pages = bytes.chunks(PAGE_LEN);
+        for page in self.left.by_ref().take(count) {
+            let bytes = pages.next().unwrap_or_default(); // what the file lacks is short, hence bad
+            let place = PagePlace { segment_number: self.segment_number, page };
+            let verified = if self.trusts.is_on() { Ok(()) } else { place.verify(bytes) };
+            let found = verified.and_then(|()| entries(bytes, section));
+            out.extend_from_slice(found.map_err(|fault| IndexError::Damaged {
+                section,
+                page,
+                fault,
+            })?);
+        }
+        Ok(true)
+    }
 }
 
-/// The entries of the `nth` page of a block.
-fn slice_of(block: &Bytes, nth: u32, section: Section) -> Result<Bytes, PageFault> {
-    let start = usize::try_from(nth).unwrap_or(usize::MAX).saturating_mul(PAGE_LEN);
-    let page = block.get(start..).unwrap_or_default();
-    let page = page.get(..PAGE_LEN).unwrap_or(page);
-    Ok(block.slice_ref(entries(page, section)?))
+/// The entries in the verified `bytes` of a page.
+fn entries_of(mut bytes: Bytes, section: Section, page: u32) -> Result<Bytes, IndexError> {
+    let len = entries(&bytes, section)
+        .map_err(|fault| IndexError::Damaged { section, page, fault })?
+        .len();
+    bytes.advance(HEADER_LEN);
+    bytes.truncate(len);
+    Ok(bytes)
 }

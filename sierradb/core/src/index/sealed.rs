@@ -1,26 +1,27 @@
 //! A sealed segment's `.idx` file, open for questions.
 //!
 //! Pinned in memory: footer, fences (the first hash bits of every page) and partitions, about 0.015 B per event.
-//! Everything else is read page by page through the block cache. A question costs: filter (one or two blocks,
-//! usually cached), then exactly one page, found by the fences.
+//! Everything else is read page by page through the block cache. A question costs exactly one page, found by the
+//! fences. Filters are read whole, by whoever keeps them.
 //!
-//! Answers are candidates: hashes are compared, ids are not. The caller reads the frame and compares. A page that
+//! Answers are candidates: hashes are compared, ids are not. The caller goes by check word or frame. A page that
 //! fails its check is an error that names it, never an answer. Nothing is retried here.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{Disk, Io, MutantFlag, OpenOptions, mutant_flag};
+use sierradb_io::{Disk, Io, MutantFlag, OpenOptions, mutant, mutant_flag};
+use smallvec::SmallVec;
 
 pub(crate) use super::entries::{LogPosition, PartitionEntry, StreamEntry};
-use super::entries::{log_position, partition_entry, stream_entry};
-use super::filter::FilterShape;
+use super::entries::{event_keys, log_position, partition_entry, stream_entry};
+use super::filter::Filter;
 use super::footer::{Footer, FooterFault};
-use super::layout::prefix;
-use super::page::{PageFault, Section, take};
+use super::page::{Keys, PageFault, Section, take};
 use super::pages::{IndexError, Pages};
 use super::postings::{Decoder, SKIP_EVERY, SKIP_LEN, skip_entries};
+use super::sorted_pages::{SortedPages, key_of};
 use super::tail::Tail;
 use crate::read::block_cache::BlockCache;
 
@@ -51,7 +52,7 @@ pub(crate) struct SealedIndex {
     pub(super) stream_fences: Box<[u32]>,
     pub(super) log_fences: Box<[u32]>,
     pub(super) partitions: Box<[PartitionEntry]>,
-    /// Deliberate bug: some keys are not in the filters.
+    /// Deliberate bug: some keys are not found.
     misses: MutantFlag,
     /// Deliberate bug: an event is looked for on the first page that may have it.
     ends_early: MutantFlag,
@@ -82,6 +83,9 @@ impl SealedIndex {
         index.pages.trusts = mutant_flag!(io, no_index_crc);
         index.misses = mutant_flag!(io, filter_miss);
         index.ends_early = mutant_flag!(io, later_pages_missed);
+        if mutant!(io, id_time_too_narrow) {
+            index.footer.id_times.forget_latest();
+        }
         Ok(index)
     }
 
@@ -113,7 +117,7 @@ impl SealedIndex {
         let event_fences = take(Section::Events)?;
         let stream_fences = take(Section::Streams)?;
         let log_fences = take(Section::Log)?;
-        let pages = Pages::new(file, cache, &footer);
+        let pages = Pages::new(file, cache, footer.segment_number, footer.pages);
         let (misses, ends_early) = (MutantFlag::default(), MutantFlag::default());
         Ok(Self {
             pages,
@@ -133,49 +137,36 @@ impl SealedIndex {
     }
 
     /// Bytes this index holds in memory whatever the cache does.
-    #[cfg(test)]
     pub(crate) fn pinned_bytes(&self) -> usize {
         let fences = self.event_fences.len() + self.stream_fences.len() + self.log_fences.len();
         size_of::<Self>() + fences * size_of::<u32>() + size_of_val(self.partitions.as_ref())
     }
 
-    /// Whether the event filter says "surely not here", if that needs no waiting; `None` = unknown.
-    #[cfg(test)]
-    pub(crate) fn try_lacks_event(&self, hash: u64) -> Option<bool> {
-        self.try_lacks(Section::EventFilter, self.footer.event_filter?, hash)
+    /// Reads a filter, past the cache. Where the file has none, it rules out nothing.
+    ///
+    /// # Errors
+    /// A page is bad or the disk failed.
+    pub(crate) async fn read_filter(&self, keys: Keys) -> Result<Filter, IndexError> {
+        let shape = match keys {
+            Keys::Events => self.footer.event_filter,
+            Keys::Streams => self.footer.stream_filter,
+        };
+        let extent = self.footer.extent(keys.filter());
+        let fingerprints = self.pages.section(keys.filter(), extent).await?;
+        let what = "not as many fingerprints as the footer says";
+        Filter::new([shape], fingerprints, 0).ok_or(IndexError::content(
+            keys.filter(),
+            extent.first_page,
+            what,
+        ))
     }
 
-    /// Whether the stream filter says "surely not here", if that needs no waiting; `None` = unknown.
-    #[cfg(test)]
-    pub(crate) fn try_lacks_stream(&self, hash: u64) -> Option<bool> {
-        self.try_lacks(Section::StreamFilter, self.footer.stream_filter?, hash)
-    }
-
-    /// Whether what is cached of the event filter proves that no event or key has this hash. Reads nothing.
-    pub(crate) fn surely_lacks_event(&self, hash: u64) -> bool {
-        let sections = (Section::Events, Section::EventFilter);
-        self.surely_lacks(sections, self.footer.event_filter, hash)
-    }
-
-    /// Whether what is cached of the stream filter proves that no stream has this hash. Reads nothing.
-    pub(crate) fn surely_lacks_stream(&self, hash: u64) -> bool {
-        let sections = (Section::Streams, Section::StreamFilter);
-        self.surely_lacks(sections, self.footer.stream_filter, hash)
-    }
-
-    fn surely_lacks(
-        &self,
-        (section, filter): (Section, Section),
-        shape: Option<FilterShape>,
-        hash: u64,
-    ) -> bool {
-        if self.footer.extent(section).entries == 0 {
-            return true;
-        }
-        let Some(shape) = shape else { return false };
-        let probe = shape.probe(hash);
-        let bytes = self.pages.cached_bytes(self.footer.extent(filter), probe.at);
-        bytes.is_some_and(|[first, second, third]| first ^ second ^ third != probe.fingerprint)
+    pub(super) fn sorted(&self, keys: Keys) -> SortedPages<'_> {
+        let (section, fences) = match keys {
+            Keys::Events => (Section::Events, &self.event_fences),
+            Keys::Streams => (Section::Streams, &self.stream_fences),
+        };
+        SortedPages { pages: &self.pages, section, extent: self.footer.extent(section), fences }
     }
 
     /// Offsets of the frames that may hold the event id, or idempotency key, of this hash; ascending. Read them and
@@ -184,64 +175,35 @@ impl SealedIndex {
     /// # Errors
     /// A page is bad or the disk failed.
     pub(crate) async fn event_offsets(&self, hash: u64) -> Result<Vec<u64>, IndexError> {
-        if self.lacks(Section::EventFilter, self.footer.event_filter, hash).await? {
-            return Ok(Vec::new());
+        let (mut sorted, mut found) = (self.sorted(Keys::Events), Vec::new());
+        if self.misses.is_on() && hash.is_multiple_of(1_000) {
+            return Ok(found);
         }
-        let extent = self.footer.extent(Section::Events);
-        let bits = self.footer.offset_bits;
-        let (low, mask) = (hash >> bits << bits, (1_u64 << bits) - 1);
-        let mut found = Vec::new();
-        for nth in candidate_pages(&self.event_fences, prefix(hash)) {
-            if self.ends_early.is_on() && nth > 0 {
-                break;
-            }
-            let page = extent.first_page.saturating_add(nth);
-            let body = self.pages.entries(Section::Events, page).await?;
-            let entries = body.as_chunks::<8>().0;
-            let start = entries.partition_point(|entry| u64::from_le_bytes(*entry) < low);
-            for entry in entries.iter().skip(start) {
-                let entry = u64::from_le_bytes(*entry);
-                if entry & !mask != low {
-                    break;
-                }
-                found.push(self.offset(Section::Events, page, entry & mask)?);
-            }
+        if self.ends_early.is_on() {
+            sorted.fences = sorted.fences.get(..1).unwrap_or_default();
         }
+        let keys = event_keys(hash, self.footer.offset_bits);
+        let keep =
+            |entry: &[u8]| self.in_bytes(key_of(entry) ^ keys.start()).map(|it| found.push(it));
+        sorted.find(keys.clone(), keep).await?;
         found.dedup();
         Ok(found)
     }
 
-    /// The streams of this hash, partition and length of id; more than one only if hashes collide. Read the frame at
-    /// `first_offset` and compare.
+    /// The streams of this hash; more than one only if hashes collide.
     ///
     /// # Errors
     /// A page is bad or the disk failed.
-    pub(crate) async fn stream(
-        &self,
-        hash: u64,
-        partition: u16,
-        id_len: u8,
-    ) -> Result<Vec<StreamEntry>, IndexError> {
-        if self.lacks(Section::StreamFilter, self.footer.stream_filter, hash).await? {
-            return Ok(Vec::new());
+    pub(crate) async fn stream(&self, hash: u64) -> Result<SmallVec<[StreamEntry; 1]>, IndexError> {
+        let mut found = SmallVec::new();
+        if self.misses.is_on() && hash.is_multiple_of(1_000) {
+            return Ok(found);
         }
-        let extent = self.footer.extent(Section::Streams);
-        let mut found = Vec::new();
-        for nth in candidate_pages(&self.stream_fences, prefix(hash)) {
-            let page = extent.first_page.saturating_add(nth);
-            let body = self.pages.entries(Section::Streams, page).await?;
-            let entries = body.as_chunks::<32>().0;
-            let start = entries.partition_point(|entry| stream_entry(entry).0 < hash);
-            for entry in entries.iter().skip(start) {
-                let (entry_hash, entry) = stream_entry(entry);
-                if entry_hash != hash {
-                    break;
-                }
-                if entry.partition == partition && entry.id_len == id_len {
-                    found.push(entry);
-                }
-            }
-        }
+        let keep = |entry: &[u8]| {
+            found.push(stream_entry(entry, self.footer.format).1);
+            Ok(())
+        };
+        self.sorted(Keys::Streams).find(hash..=hash, keep).await?;
         Ok(found)
     }
 
@@ -316,40 +278,6 @@ impl SealedIndex {
         Ok(Some(position))
     }
 
-    fn try_lacks(&self, section: Section, shape: FilterShape, hash: u64) -> Option<bool> {
-        let extent = self.footer.extent(section);
-        let probe = shape.probe(hash);
-        let [first, second, third] = self.pages.try_bytes(extent, probe.at)?;
-        Some(first ^ second ^ third != probe.fingerprint)
-    }
-
-    async fn lacks(
-        &self,
-        section: Section,
-        shape: Option<FilterShape>,
-        hash: u64,
-    ) -> Result<bool, IndexError> {
-        if self.misses.is_on() && hash.is_multiple_of(1_000) {
-            return Ok(true);
-        }
-        let Some(shape) = shape else {
-            return Ok(false);
-        };
-        if let Some(answer) = self.try_lacks(section, shape, hash) {
-            return Ok(answer);
-        }
-        let extent = self.footer.extent(section);
-        let probe = shape.probe(hash);
-        let mut seen = 0;
-        for at in probe.at {
-            let (page, byte) = extent.place(at);
-            let body = self.pages.entries(section, page).await?;
-            let fault = PageFault::Content { what: "fewer fingerprints than the footer says" };
-            seen ^= body.get(byte).ok_or(IndexError::Damaged { section, page, fault })?;
-        }
-        Ok(seen != probe.fingerprint)
-    }
-
     /// Offsets of a part of a list; see [`super::postings`] for its layout.
     pub(super) async fn offsets(
         &self,
@@ -374,7 +302,7 @@ impl SealedIndex {
             let (page, skip) = extent.place(position);
             let body = self.list_page(list.section, page).await?;
             let bytes = body.get(skip..).unwrap_or_default();
-            let damaged = |what| self.content(list.section, page, what);
+            let damaged = |what| IndexError::content(list.section, page, what);
             if bytes.is_empty() {
                 return Err(damaged("a list beyond the end"));
             }
@@ -402,7 +330,7 @@ impl SealedIndex {
     async fn entry_point(&self, list: List, nth: u32) -> Result<(u32, u32, u32), IndexError> {
         let extent = self.footer.extent(list.section);
         let (page, _) = extent.place(list.start);
-        let damaged = || self.content(list.section, page, "a list too long");
+        let damaged = || IndexError::content(list.section, page, "a list too long");
         let deltas = list.start.checked_add(skip_entries(list.count) * SKIP_LEN);
         let deltas = deltas.ok_or_else(damaged)?;
         let Some(entry) = (nth / SKIP_EVERY).checked_sub(1) else {
@@ -417,7 +345,7 @@ impl SealedIndex {
             let body = self.list_page(list.section, page).await?;
             let more = body.get(skip..).unwrap_or_default();
             if more.is_empty() {
-                return Err(self.content(list.section, page, "a skip table beyond the end"));
+                return Err(IndexError::content(list.section, page, "a skip table beyond the end"));
             }
             bytes.extend(more.iter().take(8 - bytes.len()));
         }
@@ -432,19 +360,20 @@ impl SealedIndex {
     async fn list_page(&self, section: Section, page: u32) -> Result<Bytes, IndexError> {
         let extent = self.footer.extent(section);
         if page >= extent.first_page.saturating_add(extent.pages) {
-            return Err(self.content(section, page, "a list beyond the end"));
+            return Err(IndexError::content(section, page, "a list beyond the end"));
         }
         self.pages.entries(section, page).await
     }
 
     /// A stored offset in bytes, if the segment reaches beyond it.
-    pub(super) fn offset(&self, section: Section, page: u32, unit: u64) -> Result<u64, IndexError> {
+    pub(super) fn in_bytes(&self, unit: u64) -> Result<u64, &'static str> {
         let offset = unit.checked_mul(8).filter(|offset| *offset < self.footer.used_len);
-        offset.ok_or_else(|| self.content(section, page, "an offset beyond the segment"))
+        offset.ok_or("an offset beyond the segment")
     }
 
-    pub(super) fn content(&self, section: Section, page: u32, what: &'static str) -> IndexError {
-        IndexError::Damaged { section, page, fault: PageFault::Content { what } }
+    /// The same for one that stands on this page.
+    pub(super) fn offset(&self, section: Section, page: u32, unit: u64) -> Result<u64, IndexError> {
+        self.in_bytes(unit).map_err(|what| IndexError::content(section, page, what))
     }
 }
 
@@ -460,17 +389,6 @@ fn compare(footer: &Footer, expect: Expect) -> Result<(), IndexError> {
         None => Ok(()),
         Some((field, expected, found)) => Err(IndexError::Mismatch { field, expected, found }),
     }
-}
-
-/// The pages that can hold entries of a prefix, by the first prefix of each page. One, unless a run of equal
-/// prefixes fills more: builders keep runs together.
-pub(super) fn candidate_pages(fences: &[u32], prefix: u32) -> std::ops::Range<u32> {
-    let first = fences.partition_point(|fence| *fence < prefix);
-    let end = fences.partition_point(|fence| *fence <= prefix);
-    // No page begins with the prefix: it can only lie inside the page before.
-    let first = if first == end { first.saturating_sub(1) } else { first };
-    let narrow = |at: usize| u32::try_from(at).unwrap_or(u32::MAX);
-    narrow(first)..narrow(end)
 }
 
 #[cfg(test)]

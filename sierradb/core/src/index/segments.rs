@@ -5,13 +5,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sierradb_protocol::StreamId;
+use smallvec::SmallVec;
 
 use super::data_file::DataFile;
 use super::hash::stream_hash;
 use super::heads::{StreamHead, StreamKey};
+use super::identify::Wanted;
 use super::live::{EventAt, LiveIndex};
 use super::recent::RecentFrames;
 use super::sealed::SealedIndex;
+use super::sources::Sealed;
 use super::streams::StreamRef;
 use crate::segment::checkpoint::delta::{DeltaBuilder, LogPosition};
 
@@ -42,7 +45,7 @@ pub(crate) struct SealedSegment {
 }
 
 /// Sealed segments, oldest first.
-pub(crate) type SealedList = Arc<Vec<Arc<SealedSegment>>>;
+pub(crate) type SealedList = Arc<Sealed>;
 
 /// All segments of a bucket.
 #[derive(Debug)]
@@ -86,7 +89,7 @@ pub(crate) struct FoundStream {
 #[derive(Debug)]
 pub(crate) struct Places {
     pub(crate) file: Arc<DataFile>,
-    pub(crate) frames: Vec<Place>,
+    pub(crate) frames: SmallVec<[Place; 1]>,
 }
 
 /// A frame to be read, and which event of it.
@@ -140,28 +143,28 @@ impl Segments {
 
     /// Number of the newest sealed segment; 0 if there is none.
     pub(crate) fn last_sealed(&self) -> u64 {
-        self.sealed.last().map_or(0, |segment| segment.file.number)
+        self.sealed.last_number()
     }
 
-    /// Places of the versions `wanted` of a stream, as far as the unsealed segment that holds version `anchor` has
-    /// them; `None` if no unsealed segment holds it.
+    /// Places of those of the versions `wanted` of a stream that unsealed segments have, ascending.
     pub(crate) fn live_stream_places(
         &self,
-        partition: u16,
-        stream_id: &StreamId,
-        anchor: u64,
-        wanted: RangeInclusive<u64>,
-    ) -> Option<Places> {
-        self.live.iter().find_map(|segment| {
-            let span = segment.index.stream(partition, stream_id.as_bytes())?;
-            let (from, count) = overlap(span.first_version..span.next_version, anchor, &wanted)?;
-            let mut found = Vec::new();
+        stream: &Wanted<'_>,
+        wanted: &RangeInclusive<u64>,
+    ) -> impl Iterator<Item = Places> {
+        self.live.iter().filter_map(|segment| {
+            let span =
+                segment.index.hashed_stream(stream.partition, stream.id.as_bytes(), stream.hash)?;
+            let anchor = span.first_version.max(*wanted.start()).min(*wanted.end());
+            let (from, count) = overlap(span.first_version..span.next_version, anchor, wanted)?;
+            let mut found = Vec::with_capacity(count);
             segment.index.stream_offsets(span.stream, from, count, &mut found);
             Some(self.places(segment, found.into_iter()))
         })
     }
 
-    /// The same by partition and sequence.
+    /// Places of the sequences `wanted` of a partition, as far as the unsealed segment that holds sequence `anchor` has
+    /// them; `None` if no unsealed segment holds it.
     pub(crate) fn live_partition_places(
         &self,
         partition: u16,
@@ -191,16 +194,16 @@ impl Segments {
     }
 }
 
-/// If a run of positions holds `anchor`: the first of `wanted` inside the run, and how many.
+/// If a range of positions holds `anchor`: the first of `wanted` inside the range, and how many.
 pub(crate) fn overlap(
-    run: Range<u64>,
+    range: Range<u64>,
     anchor: u64,
     wanted: &RangeInclusive<u64>,
 ) -> Option<(u64, usize)> {
-    if !run.contains(&anchor) {
+    if !range.contains(&anchor) {
         return None;
     }
-    let first = run.start.max(*wanted.start());
-    let end = run.end.min(wanted.end().saturating_add(1));
+    let first = range.start.max(*wanted.start());
+    let end = range.end.min(wanted.end().saturating_add(1));
     Some((first, usize::try_from(end.saturating_sub(first)).unwrap_or(usize::MAX)))
 }

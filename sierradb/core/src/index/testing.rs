@@ -9,6 +9,7 @@ use sierradb_io::Prng;
 use uuid::Uuid;
 
 use super::build::{BuildError, BuildOptions, EventFact, FrameFact, IndexBuilder, SegmentEnd};
+use super::footer::Format;
 use super::hash::{event_id_hash, idempotency_hash};
 use super::pages::IndexError;
 use super::sealed::{Expect, SealedIndex};
@@ -17,6 +18,7 @@ use crate::read::testing::{MemDisk, MemFile};
 
 pub(super) const SEED: u64 = 0x5eed;
 pub(super) const SEGMENT: u64 = 7;
+pub(super) const KEY: Uuid = Uuid::from_u128(9);
 pub(super) const PATH: &str = "/b/0000000007.idx";
 
 /// Sizes of a segment.
@@ -85,6 +87,7 @@ impl Sample {
             offset += 8 * prng.between(12, 60);
         }
         let options = BuildOptions {
+            format: Format::V2,
             hash_seed: SEED,
             segment_number: SEGMENT,
             first_index,
@@ -108,6 +111,7 @@ impl Sample {
             for event in events {
                 builder.event(EventFact {
                     event_id: &event.id,
+                    partition_key: &KEY,
                     stream_id: &event.stream,
                     stream_version: event.version,
                     idempotency_key: event.key.as_deref(),

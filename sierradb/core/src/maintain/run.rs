@@ -21,8 +21,8 @@ use crate::bucket::seal::{SealError, mend, note, oldest_rolled, seal_next};
 use crate::index::repairs::Outcome;
 use crate::limits::{
     CHECKPOINT_IDLE_INTERVAL, INDEX_REBUILD_PAUSE, MAX_ROLLED_SEGMENTS, SEAL_AT_ONCE_BYTES,
-    SEAL_ATTEMPTS, SEAL_BURST_BYTES_PER_SECOND, SEAL_RETRY_INTERVAL, SEAL_RETRY_MAX,
-    SEAL_WATCH_INTERVAL,
+    SEAL_AT_ONCE_INDEX_BYTES, SEAL_ATTEMPTS, SEAL_BURST_BYTES_PER_SECOND, SEAL_RETRY_INTERVAL,
+    SEAL_RETRY_MAX, SEAL_WATCH_INTERVAL,
 };
 use crate::read::block_cache::BlockCache;
 
@@ -184,21 +184,25 @@ impl Growth {
 
 impl Kept {
     /// Whether the oldest rolled segment is better sealed later. Never with as many as may wait, or the log would; a
-    /// short one takes no time worth it, and one that has failed has its own.
+    /// short one takes no time worth it, one of many streams holds too much memory, and one that has failed has its own
+    /// time.
     fn may_wait(&mut self, now: Mono) -> bool {
         if let Sealing::Failing { .. } = self.sealing {
             return false;
         }
-        let (rolled, first_len, end) = {
+        let (rolled, is_worth_it, end) = {
             let segments = self.bucket.segment_set.read();
             let rolled = segments.live.iter().filter(|segment| segment.is_rolled).count();
-            let first_len = segments.live.first().map_or(0, |segment| segment.used_len);
+            let is_worth_it = segments.live.first().is_some_and(|first| {
+                first.is_rolled
+                    && first.used_len >= SEAL_AT_ONCE_BYTES
+                    && first.index.memory_bytes() <= SEAL_AT_ONCE_INDEX_BYTES
+            });
             let end = segments.live.last().map(|segment| (segment.file.number, segment.used_len));
-            (rolled, first_len, end.unwrap_or_default())
+            (rolled, is_worth_it, end.unwrap_or_default())
         };
         let is_alone = rolled > 0 && rolled < MAX_ROLLED_SEGMENTS;
-        let may_wait =
-            is_alone && first_len >= SEAL_AT_ONCE_BYTES && self.growth.may_be_burst(now, end);
+        let may_wait = is_alone && is_worth_it && self.growth.may_be_burst(now, end);
         if !may_wait {
             self.growth = Growth::default();
         }

@@ -4,6 +4,9 @@
 //! the cache itself, and its number. Entries are `Bytes`: whoever got one keeps it alive after its eviction, and no
 //! byte is copied after the read. What is stored has been verified by whoever loaded it, so a hit costs a look-up.
 //!
+//! Pages of index files are blocks of their own, and so are frames that were read without their neighbours. Those are
+//! [offered](BlockCache::offer): a full cache takes few of them, so that what is read once pushes out little.
+//!
 //! The cache is cut into shards, each with one lock that is held for a look-up and never over I/O or an await. A
 //! shard evicts by CLOCK: every hit marks its block, the hand takes the first unmarked one.
 //!
@@ -28,6 +31,8 @@ use crate::limits::{DEFAULT_BLOCK_BYTES, DEFAULT_CACHE_BYTES, LONG_READS, MAX_CA
 const MIN_BLOCKS_PER_SHARD: u64 = 4;
 /// What an entry costs beside its bytes: key, slot, handle.
 const ENTRY_OVERHEAD: u64 = 96;
+/// A full shard takes one in so many offers.
+const OFFERS_PER_ADMISSION: u64 = 16;
 /// Blocks are whole pages of an `.idx` file.
 const BLOCK_ALIGN: usize = 4096;
 /// Odd constants that spread file ids and block numbers over shards.
@@ -84,6 +89,8 @@ pub(crate) struct BlockCache {
     shards: Box<[Mutex<Shard>]>,
     block_len: usize,
     next_file: AtomicU64,
+    /// Counts invalidations.
+    epoch: AtomicU64,
     /// Frames that are longer than blocks, or take long to look through.
     pub(super) opened: OpenedFrames,
     /// Places for reads that pass the cache by: a large frame takes its memory only when its turn at the disk has come.
@@ -101,7 +108,8 @@ impl BlockCache {
         let share = options.capacity_bytes / count;
         let shards = (0..count).map(|_| Mutex::new(Shard::new(share))).collect();
         let (next_file, long_reads) = (AtomicU64::new(0), Semaphore::new(LONG_READS));
-        Self { shards, block_len, next_file, opened: OpenedFrames::default(), long_reads }
+        let (epoch, opened) = (AtomicU64::new(0), OpenedFrames::default());
+        Self { shards, block_len, next_file, epoch, opened, long_reads }
     }
 
     /// Length of every block but the last of a file.
@@ -167,8 +175,34 @@ impl BlockCache {
         }
     }
 
+    /// To be taken before something is read for an [offer](Self::offer).
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch.load(Ordering::Acquire)
+    }
+
+    /// Counts a miss, and may keep a copy of `bytes`; not if a file was invalidated since `epoch`.
+    pub(crate) fn offer(&self, key: BlockKey, bytes: &[u8], epoch: u64) {
+        let mut shard = self.shard(key);
+        shard.misses += 1;
+        let has_room = shard.bytes + cost_of(bytes) <= shard.capacity;
+        // Not every sixteenth: a reader who goes round in as many steps would have the same one taken each time.
+        let is_drawn = shard.misses.wrapping_mul(SPREAD_FILE) < u64::MAX / OFFERS_PER_ADMISSION;
+        if (has_room || is_drawn) && epoch == self.epoch() {
+            shard.store(key, Bytes::copy_from_slice(bytes));
+        }
+    }
+
+    /// Forgets all blocks. Before all files are closed, since each of them would look through all that are left.
+    pub(crate) fn clear(&self) {
+        for shard in &self.shards {
+            let mut shard = lock(shard);
+            (shard.entries, shard.bytes) = (map(SPREAD_FILE), 0);
+        }
+    }
+
     /// Forgets every block and every open frame of `file`, also those being loaded now.
     pub(crate) fn invalidate(&self, file: FileId) {
+        self.epoch.fetch_add(1, Ordering::AcqRel);
         for shard in &self.shards {
             lock(shard).invalidate(file);
         }
@@ -349,6 +383,7 @@ impl Shard {
             }
             self.bytes -= cost_of(&entry.bytes);
             self.entries.swap_remove_index(self.hand);
+            self.hand += 1; // past the newest block, which has moved here
             self.evictions += 1;
             return;
         }
@@ -366,7 +401,7 @@ impl Shard {
     }
 }
 
-fn cost_of(bytes: &Bytes) -> u64 {
+fn cost_of(bytes: &[u8]) -> u64 {
     u64::try_from(bytes.len()).unwrap_or(u64::MAX).saturating_add(ENTRY_OVERHEAD)
 }
 

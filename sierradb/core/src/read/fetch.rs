@@ -7,8 +7,12 @@
 //! [`CachedFile::try_get`] is the hot path: it never waits and makes no future. A range inside one block is a slice
 //! of that block; one that spans blocks is copied together. Ranges beyond [`MAX_CACHED_RANGE`] pass the cache by, so
 //! that a few huge frames do not push out everything else.
+//!
+//! Blocks are for those who read on. The events of a stream lie far apart, so [`CachedFile::frames`] reads and caches
+//! just their frames.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,7 +22,10 @@ use sierradb_io::{DiskError, File};
 use super::block_cache::{BlockCache, BlockKey, Entered, FileId};
 use super::opened::OpenedFrame;
 use crate::limits::{MAX_CACHED_RANGE, UNSTABLE_READ_BYTES};
-use crate::segment::frame::FrameHeader;
+use crate::segment::frame::{FrameHeader, unverified_frame_len};
+
+/// In the key of a cached block: it is no block of the file, but frames that begin at the offset in the other bits.
+const FRAMES_KEY: u64 = 1 << 63;
 
 /// A file whose stable part is read through a [`BlockCache`].
 pub(crate) struct CachedFile {
@@ -93,6 +100,40 @@ impl CachedFile {
         let span = Span::new(offset, 1, self.cache.block_len())?;
         let block = self.cache.get(BlockKey { file: self.id, block: span.first })?;
         Some(cut(block, span.skip, usize::MAX))
+    }
+
+    /// As [`Self::frames`], if they are cached.
+    pub(crate) fn cached_frames(&self, starts: &RangeInclusive<u64>) -> Option<Bytes> {
+        let bytes = self.cache.get(self.frames_key(starts))?;
+        (bytes.len() as u64 > starts.end() - starts.start()).then_some(bytes)
+    }
+
+    /// The frames that begin in `starts`, where both ends are offsets of frames. Of a last one that is longer than a
+    /// block only the beginning. `None` if the disk fails: [`CachedFile::get`] meets that again and reports it.
+    pub(crate) async fn frames(&self, starts: RangeInclusive<u64>) -> Option<Bytes> {
+        if let Some(bytes) = self.cached_frames(&starts) {
+            return Some(bytes);
+        }
+        let (epoch, stable_end) = (self.cache.epoch(), self.stable_end());
+        let (file, offset) = (self.file.as_ref(), *starts.start());
+        let before = usize::try_from(starts.end() - offset).ok()?;
+        let mut bytes = read(file, offset, before + UNSTABLE_READ_BYTES).await.ok()?;
+        let last_len = bytes.get(before..).and_then(unverified_frame_len);
+        let Some(last_len) = last_len.filter(|len| *len <= self.cache.block_len()) else {
+            return Some(bytes);
+        };
+        if last_len > UNSTABLE_READ_BYTES {
+            bytes = read(file, offset, before + last_len).await.ok()?;
+        }
+        bytes.truncate(before + last_len);
+        if offset.saturating_add(bytes.len() as u64) <= stable_end {
+            self.cache.offer(self.frames_key(&starts), &bytes, epoch);
+        }
+        Some(bytes)
+    }
+
+    fn frames_key(&self, starts: &RangeInclusive<u64>) -> BlockKey {
+        BlockKey { file: self.id, block: FRAMES_KEY | starts.start() }
     }
 
     /// The frame with this header at `offset`, if it is kept open.

@@ -4,9 +4,9 @@ pub(crate) mod ahead;
 pub(crate) mod block_cache;
 pub(crate) mod event;
 pub(crate) mod fetch;
+mod locate;
 pub(crate) mod opened;
 mod pick;
-mod route;
 pub(crate) mod scan;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -4,10 +4,11 @@ use smallvec::SmallVec;
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
-use sierradb_protocol::{PartitionId, StreamId};
+use sierradb_protocol::PartitionId;
 
 use super::opened::{OpenedFrame, ReadFrame};
 use crate::event::{EventRecord, EventRef};
+use crate::index::identify::Wanted;
 use crate::segment::event_codec::{EventError, EventKeys, event_keys};
 use crate::segment::extension::{self, ExtensionError};
 use crate::segment::frame::Frame;
@@ -15,7 +16,7 @@ use crate::segment::frame::Frame;
 /// What is read.
 #[derive(Clone, Copy)]
 pub(super) enum Source<'a> {
-    Stream { partition: u16, id: &'a StreamId },
+    Stream(&'a Wanted<'a>),
     Partition { partition: u16 },
 }
 
@@ -76,10 +77,10 @@ fn find<'a>(source: Source<'_>, opened: &'a OpenedFrame, position: u64) -> Optio
         Source::Partition { partition } if partition == header.partition => {
             opened.event(u16::try_from(position.checked_sub(header.first_sequence)?).ok()?)
         }
-        Source::Stream { partition, id } if partition == header.partition => {
+        Source::Stream(&Wanted { partition, id, .. }) if partition == header.partition => {
             opened.by_version(id.as_bytes(), position)
         }
-        Source::Partition { .. } | Source::Stream { .. } => None,
+        Source::Partition { .. } | Source::Stream(_) => None,
     }
 }
 
@@ -122,14 +123,14 @@ impl<'a> Walked<'a> {
         let here = self.frame.header.partition;
         match source {
             Source::Partition { partition } if partition == here => {}
-            Source::Stream { partition, id }
+            Source::Stream(&Wanted { partition, id, .. })
                 if partition == here && event.stream_id == id.as_bytes() =>
             {
                 if self.events.is_empty() {
                     self.first_position = event.stream_version;
                 }
             }
-            Source::Partition { .. } | Source::Stream { .. } => return,
+            Source::Partition { .. } | Source::Stream(_) => return,
         }
         self.events.push(event);
     }

@@ -4,21 +4,18 @@
 //! everything below it exists for ever. Versions and sequences are gapless, so whether more follows is known without
 //! reading it.
 
-use std::ops::{Range, RangeInclusive};
-use std::sync::Arc;
-
 use sierradb_protocol::{PartitionId, StreamId};
 use tokio::task::yield_now;
 
 use super::pick::{Picked, Refused, Source};
 use crate::error::ReadError;
 use crate::event::{Direction, EventRef, EventVisitor, ReadRange, Visited};
-use crate::index::entries::StreamEntry;
-use crate::index::lookup::{Damage, DataFile, Place, Places, SealedSegment, SegmentSet, overlap};
+use crate::index::identify::Wanted;
+use crate::index::lookup::{Damage, DataFile, Place, Places, SegmentSet, StreamEnd};
 use crate::limits::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES};
-use crate::read::ahead::fetch_ahead;
+use crate::read::ahead::{fetch_ahead, read_neighbours};
+use crate::read::locate;
 use crate::read::opened::ReadFrame;
-use crate::read::route::Route;
 
 /// A non-empty range, both ends included.
 #[derive(Clone, Copy)]
@@ -49,18 +46,10 @@ pub(crate) async fn visit_stream(
     range: ReadRange,
     visitor: &mut dyn EventVisitor,
 ) -> Result<Visited, ReadError> {
-    let (live, damage, sealed) = {
-        let segments = segment_set.read();
-        let live = segments.live_head(partition.get(), stream_id);
-        (live, segments.damage.clone(), segments.sealed.clone())
-    };
-    let head = match live {
-        Some(head) => Some(head),
-        None => segment_set.sealed_head(&sealed, partition.get(), stream_id).await?.head,
-    };
-    let next = head.map_or(0, |head| head.next_version);
-    let source = Source::Stream { partition: partition.get(), id: stream_id };
-    scan(segment_set, source, (next, damage), Outlet::new(range, visitor)).await
+    let StreamEnd { stream, next_version, damage } =
+        segment_set.end_of_stream(partition.get(), stream_id).await?;
+    let out = Outlet::new(range, visitor);
+    scan(segment_set, Source::Stream(&stream), (next_version, damage), out).await
 }
 
 /// Shows events of a partition by sequence. Nothing was shown if it fails.
@@ -97,10 +86,9 @@ async fn scan(
     let expected = expected.saturating_add(1).min(range.max_events).min(SCAN_CHUNK_EVENTS);
     out.visitor.expect(expected);
     let mut left = Some(window);
-    let mut route = Route::default();
     while let Some(window) = left.filter(|_| !out.is_full) {
         let (chunk, rest) = split(window, out.room(), range.direction);
-        match read_chunk(segment_set, (source, &mut route), chunk, &mut out).await {
+        match read_chunk(segment_set, source, chunk, &mut out).await {
             Ok(read) => left = after(chunk, rest, read, range.direction),
             Err(error) if out.events == 0 => return Err(error),
             Err(_) => return Ok(Visited { events: out.events, has_more: true }),
@@ -148,40 +136,42 @@ fn after(chunk: Window, rest: Option<Window>, read: u64, direction: Direction) -
     })
 }
 
-/// Reads a chunk, or that part of it on the reader's side that one segment holds. Returns how many of its events.
+/// Reads a chunk, or a part of it on the reader's side. Returns how many of its events.
 async fn read_chunk(
     segment_set: &SegmentSet,
-    (source, route): (Source<'_>, &mut Route),
+    source: Source<'_>,
     chunk: Window,
     out: &mut Outlet<'_>,
 ) -> Result<u64, ReadError> {
-    let places = places_of(segment_set, (source, route), chunk, out.range.direction).await;
-    let mut places = places?;
-    if out.range.direction == Direction::Backward {
-        places.frames.reverse();
-    }
-    fetch_ahead(&mut places);
-    let read = u64::try_from(places.frames.len()).unwrap_or(u64::MAX);
-    let file = &places.file;
-    let mut frames = places.frames.into_iter().peekable();
-    while let Some(place) = frames.next().filter(|_| !out.is_full) {
-        out.take_turn().await;
-        let (offset, mut position) = (place.offset, place.position);
-        let named = |error| at(error, source, position);
-        let frame = segment_set.frame(file, place).await.map_err(named)?;
-        let picked = pick(segment_set, source, file, &frame).map_err(named)?;
-        // One after another in the same frame are looked up in it together.
-        loop {
-            let Some(event) = picked.at(position) else {
-                return Err(misplaced(segment_set, source, file, (offset, position)));
-            };
-            out.push(position, &event);
-            let next = frames.next_if(|next| next.offset == offset && !out.is_full);
-            let Some(next) = next else { break };
-            position = next.position;
+    let mut located = places_of(segment_set, source, chunk, out.range.direction).await?;
+    fetch_ahead(source, &mut located);
+    for Places { file, frames } in &mut located {
+        let mut left = frames.as_mut_slice();
+        while !out.is_full {
+            out.take_turn().await;
+            if let (Source::Stream(_), [Place { bytes: None, .. }, ..]) = (source, &*left) {
+                read_neighbours(file, left).await;
+            }
+            let Some(first) = left.first_mut() else { break };
+            let Place { offset, position, .. } = *first;
+            let place = Place { offset, position, bytes: first.bytes.take() };
+            let named = |error| at(error, source, position);
+            let frame = segment_set.frame(file, place).await.map_err(named)?;
+            let picked = pick(segment_set, source, file, &frame).map_err(named)?;
+            // One after another in the same frame are looked up in it together.
+            while let [next, ..] = left
+                && next.offset == offset
+                && !out.is_full
+            {
+                let Some(event) = picked.at(next.position) else {
+                    return Err(misplaced(segment_set, source, file, (offset, next.position)));
+                };
+                out.push(next.position, &event);
+                left = left.split_at_mut(1).1;
+            }
         }
     }
-    Ok(read)
+    Ok(located.iter().map(|places| places.frames.len() as u64).sum())
 }
 
 fn pick<'a>(
@@ -196,108 +186,35 @@ fn pick<'a>(
     })
 }
 
-/// Places of the chunk, ascending, as far as the segment on the reader's side has them; at least one.
+/// Places of the chunk from the reader's side on, in the order of reading; at least one.
 async fn places_of(
     segment_set: &SegmentSet,
-    (source, route): (Source<'_>, &mut Route),
+    source: Source<'_>,
     chunk: Window,
     direction: Direction,
-) -> Result<Places, ReadError> {
-    let anchor = match direction {
-        Direction::Forward => chunk.first,
-        Direction::Backward => chunk.last,
-    };
+) -> Result<Vec<Places>, ReadError> {
     let wanted = chunk.first..=chunk.last;
-    let sealed = {
-        let segments = segment_set.read();
-        let live = match source {
-            Source::Stream { partition, id } => {
-                segments.live_stream_places(partition, id, anchor, wanted.clone())
-            }
-            Source::Partition { partition } => {
-                segments.live_partition_places(partition, anchor, wanted.clone())
-            }
-        };
-        if let Some(places) = live {
-            return Ok(places);
-        }
-        segments.sealed.clone()
-    };
-    let places = match source {
-        Source::Stream { partition, id } => {
-            match route.find(segment_set, &sealed, (partition, id), anchor).await? {
-                Some(part) => stream_places(segment_set, &part, anchor, &wanted).await?,
-                None => None,
-            }
-        }
+    let anchor = locate::anchor(&wanted, direction);
+    let located = match source {
+        Source::Stream(stream) => locate::of_stream(segment_set, stream, wanted, direction).await?,
         Source::Partition { partition } => {
-            let mut places = None;
-            for segment in sealed.iter().rev() {
-                let found = partition_places(segment_set, segment, partition, anchor, &wanted);
-                places = found.await?;
-                if places.is_some() {
-                    break;
-                }
-            }
-            places
+            locate::of_partition(segment_set, partition, wanted, direction).await?
         }
     };
-    if let Some(places) = places {
-        return Ok(places);
+    if !located.is_empty() {
+        return Ok(located);
     }
     Err(ReadError::Damaged {
         bucket_id: segment_set.bucket_id(),
-        segment: sealed.last().map_or(0, |segment| segment.file.number),
+        segment: segment_set.read().last_sealed(),
         offset: 0,
         cause: format!("no index knows position {anchor} of {}", describe(source)),
     })
 }
 
-/// Places in one part of a stream.
-async fn stream_places(
-    segment_set: &SegmentSet,
-    (segment, entry): &(Arc<SealedSegment>, StreamEntry),
-    anchor: u64,
-    wanted: &RangeInclusive<u64>,
-) -> Result<Option<Places>, ReadError> {
-    let found = nth_of(entry.versions(), anchor, wanted);
-    let Some((start, nth, count)) = found else { return Ok(None) };
-    let offsets = segment.index.stream_offsets(entry, nth, count).await;
-    let offsets = offsets.map_err(|error| segment_set.index_error(&segment.file, &error))?;
-    Ok(Some(sealed_places(segment, start, offsets)))
-}
-
-/// Places of a partition in one segment, if that has `anchor`.
-async fn partition_places(
-    segment_set: &SegmentSet,
-    segment: &SealedSegment,
-    partition: u16,
-    anchor: u64,
-    wanted: &RangeInclusive<u64>,
-) -> Result<Option<Places>, ReadError> {
-    let Some(entry) = segment.index.partition(partition) else { return Ok(None) };
-    let found = nth_of(entry.sequences(), anchor, wanted);
-    let Some((start, nth, count)) = found else { return Ok(None) };
-    let offsets = segment.index.partition_offsets(&entry, nth, count).await;
-    let offsets = offsets.map_err(|error| segment_set.index_error(&segment.file, &error))?;
-    Ok(Some(sealed_places(segment, start, offsets)))
-}
-
-fn sealed_places(segment: &SealedSegment, start: u64, offsets: Vec<u64>) -> Places {
-    let place = |(offset, position)| Place { offset, position, bytes: None };
-    let frames = offsets.into_iter().zip(start..).map(place).collect();
-    Places { file: Arc::clone(&segment.file), frames }
-}
-
-/// As [`overlap`], counted from the start of the run.
-fn nth_of(run: Range<u64>, anchor: u64, wanted: &RangeInclusive<u64>) -> Option<(u64, u32, u32)> {
-    let (start, count) = overlap(run.clone(), anchor, wanted)?;
-    Some((start, u32::try_from(start - run.start).ok()?, u32::try_from(count).ok()?))
-}
-
 fn describe(source: Source<'_>) -> String {
     match source {
-        Source::Stream { partition, id } => {
+        Source::Stream(Wanted { partition, id, .. }) => {
             format!("stream '{}' of partition {partition}", id.as_str())
         }
         Source::Partition { partition } => format!("partition {partition}"),

@@ -65,6 +65,13 @@ pub(crate) const fn frame_len(body_len: u32) -> u64 {
     ((FRAME_HEADER_LEN as u64 + body_len as u64) / FRAME_ALIGN + 1) * FRAME_ALIGN
 }
 
+/// The length of the frame that `bytes` begin with, by a header that nobody has checked: only to tell how much to fetch.
+pub(crate) fn unverified_frame_len(bytes: &[u8]) -> Option<usize> {
+    const BODY_LEN_AT: usize = 12;
+    let body_len = u32::from_le_bytes(*bytes.get(BODY_LEN_AT..)?.first_chunk()?);
+    usize::try_from(frame_len(body_len)).ok()
+}
+
 /// Pad behind a body of `body_len` bytes.
 pub(crate) fn pad_for(body_len: usize) -> &'static [u8] {
     // The header is a multiple of 8, so only the body decides.

@@ -11,7 +11,7 @@ use super::report::{
     BucketReport, Findings, LogEnding, PartitionReport, Place, Problem, VerifyDepth, VerifyProgress,
 };
 use super::run::OnProgress;
-use super::slots;
+use super::{runs, slots};
 use crate::bucket::checkpoint;
 use crate::bucket::found_segments::{
     Evidence, FoundSegment, Purpose, find_segments, recall_without_header,
@@ -120,6 +120,9 @@ impl<'a> BucketCheck<'a> {
         let found = self.list().await?;
         self.walk(&found, first_number, on_progress).await?;
         self.compare_end(&found);
+        if self.depth != VerifyDepth::Quick {
+            runs::check(self.io, &self.dir, &found, self.findings).await?;
+        }
         while self.continuity.end_pass(self.findings) {
             self.pass_again(on_progress).await?;
         }

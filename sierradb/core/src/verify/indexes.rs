@@ -33,10 +33,12 @@ pub(super) async fn open(
         end_chain: end.chain,
     };
     let path = dir.join(SegmentFile::Index.name(number));
-    // Pages are read once each: nothing to keep.
-    let none = CacheOptions { capacity_bytes: 0, ..CacheOptions::default() };
-    let opened = SealedIndex::open(io, &path, Some(expect), Arc::new(BlockCache::new(none))).await;
-    opened.map_err(with_causes)
+    SealedIndex::open(io, &path, Some(expect), no_cache()).await.map_err(with_causes)
+}
+
+/// Pages are read once each: nothing to keep.
+pub(super) fn no_cache() -> Arc<BlockCache> {
+    Arc::new(BlockCache::new(CacheOptions { capacity_bytes: 0, ..CacheOptions::default() }))
 }
 
 /// What an index says of a partition.
@@ -60,11 +62,12 @@ pub(super) async fn compare(
     end: LogEnd,
 ) -> Result<Option<u64>, String> {
     let number = header.number;
-    open(io, dir, (number, hash_seed), end).await?.check().await.map_err(with_causes)?;
+    let index = open(io, dir, (number, hash_seed), end).await?;
+    index.check().await.map_err(with_causes)?;
     let used_len = Some(end.end_offset);
     let request =
         seal::Request { dir, file, header, hash_seed, used_len, next: None, memory: None };
-    let expected = seal::pages(&request).await.map_err(with_causes)?.pages;
+    let expected = seal::pages(&request, index.footer().format).await.map_err(with_causes)?.pages;
     let path = dir.join(SegmentFile::Index.name(number));
     let stored = io.disk().open(&path, OpenOptions::READ).await.map_err(with_causes)?;
     compare_pages(stored.as_ref(), &expected).await
@@ -88,7 +91,7 @@ async fn compare_pages(stored: &dyn File, expected: &[Bytes]) -> Result<Option<u
 }
 
 /// An error and what caused it, in one line.
-fn with_causes(error: impl std::error::Error) -> String {
+pub(super) fn with_causes(error: impl std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(inner) = cause {

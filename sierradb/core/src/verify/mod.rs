@@ -15,6 +15,7 @@ pub(crate) mod dump;
 mod indexes;
 pub(crate) mod report;
 pub(crate) mod run;
+mod runs;
 mod slots;
 
 #[cfg(test)]

@@ -182,6 +182,8 @@ pub enum Problem {
     MissingState,
     #[error("the log ends too early: it went up to {noted}")]
     Shortened { noted: String },
+    #[error("the merged index {file} is not usable, and may be removed: {cause}")]
+    MergedIndex { file: String, cause: String },
 }
 
 /// How far a check is.

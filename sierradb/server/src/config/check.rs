@@ -27,6 +27,10 @@ pub struct Config {
     pub network: NetworkConfig,
     /// The store.
     pub database: sierradb::DatabaseOptions,
+    /// Most memory for its filters.
+    pub filter_bytes: u64,
+    /// Most memory for the heads of its streams.
+    pub head_bytes: u64,
     /// Its part of a cluster; `None` for a node that is alone.
     pub cluster: Option<ClusterConfig>,
     /// Threads for reads that miss the page cache.
@@ -214,6 +218,8 @@ pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
         log_control: None,
         network,
         database,
+        filter_bytes: settings.number("cache.filter_bytes"),
+        head_bytes: settings.number("cache.head_bytes"),
         cluster,
         read_threads: to_usize(settings.number("threads.read")),
         serve_threads: to_usize(settings.number("threads.serve")),

@@ -80,6 +80,13 @@ pub const KEYS: &[Key] = &[
     key("auth.password", Kind::Secret, None, "password of user default; environment or file only"),
     key("bucket.count", number(1, 1_024), Some("4"), "logs on disk; fixed at the first start"),
     key("cache.capacity_bytes", at_least(0), Some("268435456"), "block cache for reads"),
+    key("cache.filter_bytes", at_least(0), Some("268435456"), "most memory for filters of indexes"),
+    key(
+        "cache.head_bytes",
+        at_least(0),
+        Some("134217728"),
+        "most memory for streams' last versions",
+    ),
     key("cluster.name", Kind::Text, Some("sierradb"), "nodes of another name are refused"),
     key("cluster.seeds", Kind::List, Some(""), "addresses of other nodes"),
     key(

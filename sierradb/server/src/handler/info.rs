@@ -18,7 +18,7 @@ use crate::shared::Shared;
 const REDIS_VERSION: &str = "7.4.0";
 
 /// Sections in their order.
-const SECTIONS: [&str; 17] = [
+const SECTIONS: [&str; 18] = [
     "Server",
     "Clients",
     "Memory",
@@ -36,6 +36,7 @@ const SECTIONS: [&str; 17] = [
     "Subscriptions",
     "Consensus",
     "Cache",
+    "Index",
 ];
 
 /// INFO with the sections asked for.
@@ -88,6 +89,7 @@ impl Report<'_> {
             "Segments" => self.segments(text),
             "Subscriptions" => self.subscriptions(text),
             "Consensus" => self.consensus(text),
+            "Index" => self.index(text),
             _ => self.cache(text),
         }
     }
@@ -237,6 +239,22 @@ impl Report<'_> {
                 format_args!("bucket={bucket_id},segment={segment},offset={offset},cause={cause}"),
             );
         }
+    }
+
+    fn index(&self, text: &mut InfoText) {
+        let stats = self.shared.database.index_stats();
+        text.line("index_sources", stats.sources);
+        text.line("index_runs", stats.runs);
+        text.line("index_run_bytes", stats.run_bytes);
+        text.line("index_merges_due", stats.merges_due);
+        text.line("index_merged_bytes", stats.merged_bytes);
+        text.line("index_filter_bytes", stats.filter_bytes);
+        text.line("index_filter_wanted_bytes", stats.filter_wanted_bytes);
+        text.line("index_filter_max_bytes", stats.filter_max_bytes);
+        text.line("index_heads", stats.heads);
+        text.line("index_head_bytes", stats.head_bytes);
+        text.line("index_head_max_bytes", stats.head_max_bytes);
+        text.line("index_pinned_bytes", stats.pinned_bytes);
     }
 
     fn subscriptions(&self, text: &mut InfoText) {

@@ -43,7 +43,13 @@ fn contradictions_between_events_are_refused() {
     assert!(matches!(refused(long), BuildError::StreamId { len: 256, .. }));
     let mut builder = IndexBuilder::new(Sample::new(5, SHAPE).options);
     let event_id = &Uuid::nil();
-    let event = EventFact { event_id, stream_id: b"s", stream_version: 0, idempotency_key: None };
+    let event = EventFact {
+        event_id,
+        partition_key: event_id,
+        stream_id: b"s",
+        stream_version: 0,
+        idempotency_key: None,
+    };
     builder.event(event);
     let end = Sample::new(5, SHAPE).end;
     assert_eq!(builder.finish(end), Err(BuildError::EventWithoutFrame));

@@ -3,9 +3,11 @@ use std::sync::atomic::Ordering::SeqCst;
 use proptest::prelude::*;
 use sierradb_io::Prng;
 
-use super::super::hash::{event_id_hash, stream_hash};
+use super::super::hash::{check_word, event_id_hash, second_hash, stream_hash};
+use super::super::layout::prefix;
 use super::super::page::PAGE_LEN;
-use super::super::testing::{SEED, Sample, Shape, now, open};
+use super::super::sorted_pages::candidate_pages;
+use super::super::testing::{KEY, SEED, Sample, Shape, now, open};
 use super::*;
 
 const SMALL: Shape = Shape { frames: 150, partitions: 3, streams: 20, events_per_frame: 4 };
@@ -35,11 +37,12 @@ fn ids_agree(index: &SealedIndex, sample: &Sample) -> Result<(), IndexError> {
 fn streams_agree(index: &SealedIndex, sample: &Sample, prng: &mut Prng) -> Result<(), IndexError> {
     for ((partition, id), (first_version, offsets)) in sample.streams() {
         let hash = stream_hash(SEED, partition, &id);
-        let found = now(index.stream(hash, partition, u8::try_from(id.len()).unwrap()))?;
+        let found = now(index.stream(hash))?;
         let [entry] = found[..] else { panic!("one entry for {id:?}, not {found:?}") };
         let count = u32::try_from(offsets.len()).unwrap();
         assert_eq!((entry.first_version, entry.count), (first_version, count));
-        assert_eq!((entry.first_offset, entry.partition), (offsets[0], partition));
+        let check = check_word(second_hash(SEED, partition, &id), Some(&KEY));
+        assert_eq!((entry.first_offset, entry.check), (offsets[0], check));
         assert_eq!(now(index.stream_offsets(&entry, 0, u32::MAX))?, offsets);
         let (from, want) = (prng.below(u64::from(count) + 2), prng.below(300));
         let from = u32::try_from(from).unwrap();
@@ -47,7 +50,7 @@ fn streams_agree(index: &SealedIndex, sample: &Sample, prng: &mut Prng) -> Resul
         let expected = offsets.iter().skip(usize::try_from(from).unwrap());
         let expected: Vec<u64> = expected.take(usize::try_from(want).unwrap()).copied().collect();
         assert_eq!(found, expected);
-        assert!(now(index.stream(hash, partition + 1, entry.id_len))?.is_empty());
+        assert!(now(index.stream(stream_hash(SEED, partition + 1, &id)))?.is_empty());
     }
     Ok(())
 }
@@ -169,8 +172,7 @@ proptest! {
         }
         for (partition, id) in sample.streams().into_keys() {
             let hash = stream_hash(SEED, partition, &id);
-            let id_len = u8::try_from(id.len()).unwrap();
-            for entry in now(index.stream(hash, partition, id_len)).unwrap_or_default() {
+            for entry in now(index.stream(hash)).unwrap_or_default() {
                 drop(now(index.stream_offsets(&entry, 3, 1000)));
             }
             if let Some(entry) = index.partition(partition) {
@@ -222,24 +224,24 @@ fn absent_ids_mostly_cost_no_page_of_entries() {
     let (_, index) = open(sample.build(), None);
     let index = index.unwrap();
     let mut prng = Prng::new(77);
-    let denied = |lacks: Option<bool>| usize::from(lacks == Some(true));
+    let [of_streams, of_events] = Keys::ALL.map(|keys| now(index.read_filter(keys)).unwrap());
+    assert!(sample.hashes().into_keys().all(|hash| !of_events.lacks(hash)));
     let (mut events, mut streams) = (0, 0);
     for _ in 0..2_000 {
         let hash = prng.next_u64();
-        events += denied(index.try_lacks_event(hash));
-        streams += denied(index.try_lacks_stream(hash));
+        events += usize::from(of_events.lacks(hash));
+        streams += usize::from(of_streams.lacks(hash));
         assert_eq!(now(index.event_offsets(hash)), Ok(vec![]));
-        assert_eq!(now(index.stream(hash, 0, 8)), Ok(vec![]));
+        assert_eq!(now(index.stream(hash)), Ok(SmallVec::new()));
     }
     assert!(events > 1_970, "{events} of 2000 denied by the event filter");
     assert!(streams > 1_970, "{streams} of 2000 denied by the stream filter");
 }
 
 #[test]
-fn a_cold_hit_reads_one_block_of_the_filter_and_one_page_of_entries() {
+fn a_cold_hit_reads_one_page() {
     let sample = Sample::new(1, LARGE);
     let bytes = sample.build();
-    let mut pages_read = 0;
     let hashes: Vec<u64> = sample.hashes().into_keys().collect();
     // No cache at all: every block is read again, so reads are counted as if all were cold.
     for hash in hashes.iter().step_by(100) {
@@ -247,12 +249,9 @@ fn a_cold_hit_reads_one_block_of_the_filter_and_one_page_of_entries() {
         let index = index.unwrap();
         let before = file.reads();
         assert_eq!(now(index.event_offsets(*hash)).unwrap().len(), 1);
-        pages_read += file.reads() - before;
-        assert!(file.reads() - before <= 3, "{} reads", file.reads() - before);
+        assert_eq!(file.reads() - before, 1);
         assert_eq!(candidate_pages(&index.event_fences, prefix(*hash)).len(), 1);
     }
-    let asked = u64::try_from(hashes.len().div_ceil(100)).unwrap();
-    assert!(pages_read <= asked * 5 / 2, "{pages_read} reads for {asked} hits");
 }
 
 #[test]
@@ -331,9 +330,9 @@ fn a_disk_that_fails_or_forgets_while_serving_is_an_error() {
     let hash = *sample.hashes().first_key_value().unwrap().0;
     file.broken.store(true, SeqCst);
     assert!(matches!(now(index.event_offsets(hash)), Err(IndexError::Disk(_))));
-    assert_eq!(index.try_lacks_event(hash), None);
+    assert!(matches!(now(index.read_filter(Keys::Events)), Err(IndexError::Disk(_))));
     file.broken.store(false, SeqCst);
-    file.change(|bytes| bytes.truncate(PAGE_LEN));
+    file.change(|bytes| bytes.truncate(PAGE_LEN - 1));
     assert!(matches!(now(index.event_offsets(hash)), Err(IndexError::Damaged { .. })));
 }
 

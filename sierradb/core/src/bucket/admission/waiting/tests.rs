@@ -35,7 +35,7 @@ impl View for Sealed {
         event_id.as_u128() > 100 * u128::from(self.last.get())
     }
 
-    fn sealed_head(&self, _name: StreamName<'_>) -> Option<Option<Head>> {
+    fn sealed_head(&self, _name: StreamName<'_>, _key: Uuid) -> Option<Option<Head>> {
         Some(None)
     }
 }

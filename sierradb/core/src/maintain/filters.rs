@@ -1,0 +1,59 @@
+//! Keeps in memory those filters of each bucket that fit its share of the budget: of streams before those of event ids,
+//! of newer sources before those of older ones.
+
+use std::sync::atomic::Ordering;
+
+use sierradb_io::{Mono, site};
+
+use super::indexes::{Indexes, report};
+use super::retries::Retries;
+use crate::bucket::running::Bucket;
+use crate::index::page::Keys;
+
+/// Never ends.
+pub(super) async fn keep(indexes: &Indexes) {
+    let mut retries = Retries::default();
+    loop {
+        let (changed, now) = (indexes.changed.notified(), indexes.io.clock().now());
+        let share = indexes.share_of(indexes.filter_max_bytes.load(Ordering::Relaxed));
+        for (bucket, _) in &indexes.buckets {
+            fit(bucket, share, &mut retries, now).await;
+        }
+        indexes.wait(changed, retries.next_after(now)).await;
+    }
+}
+
+/// Drops the filters that do not fit into `room` bytes, then reads those that do.
+async fn fit(bucket: &Bucket, mut room: u64, retries: &mut Retries, now: Mono) {
+    let segment_set = &bucket.segment_set;
+    let (mut missing, mut dropped) = (Vec::new(), Vec::new());
+    let sealed = segment_set.read().sealed.clone();
+    for keys in Keys::ALL {
+        for source in sealed.sources().iter().rev() {
+            let left = room.checked_sub(source.index.filter_bytes(keys));
+            room = left.unwrap_or(room);
+            match (left, source.has_filter(keys)) {
+                (Some(_), false) => missing.push((source.index.clone(), keys)),
+                (None, true) => dropped.push((source.index.clone(), keys)),
+                (Some(_), true) | (None, false) => {}
+            }
+        }
+    }
+    drop(sealed); // it would keep what is dropped
+    for (index, keys) in dropped {
+        bucket.io.mark(site!("index.filter_dropped"));
+        segment_set.change_sealed(|sealed| sealed.set_filter(&index, keys, None));
+    }
+    for (index, keys) in missing {
+        if !retries.may_try(bucket.id, index.span(), now) {
+            continue;
+        }
+        match index.read_filter(keys).await {
+            Ok(filter) => segment_set.change_sealed(|it| it.set_filter(&index, keys, Some(filter))),
+            Err(error) => {
+                retries.failed(bucket.id, index.span(), bucket.io.clock().now());
+                report(bucket, &index, &error);
+            }
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The task that keeps look-ups cheap while logs grow: it [merges](super::merge) index files and keeps
+//! [filters](super::filters) in memory. No append, read or seal waits for it, and none of its errors reaches them.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use sierradb_io::{Io, Mono, Shutdown, site};
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
+
+use super::{filters, merge};
+use crate::bucket::running::Bucket;
+use crate::index::page::Keys;
+use crate::index::pages::IndexError;
+use crate::index::sources::Index;
+use crate::limits::{DEFAULT_FILTER_BYTES, DEFAULT_HEAD_BYTES, RUN_INPUTS};
+use crate::read::block_cache::BlockCache;
+use crate::stats::IndexStats;
+
+/// The sealed indexes of all buckets of a store.
+#[derive(Debug)]
+pub(crate) struct Indexes {
+    pub(super) io: Io,
+    /// Each with its folder.
+    pub(super) buckets: Vec<(Arc<Bucket>, PathBuf)>,
+    pub(super) cache: Arc<BlockCache>,
+    /// Below this appends are refused.
+    pub(super) min_free_bytes: u64,
+    /// Sources that make one run.
+    pub(super) run_inputs: u64,
+    pub(super) changed: Arc<Notify>,
+    pub(super) merged_bytes: AtomicU64,
+    pub(super) filter_max_bytes: AtomicU64,
+    head_max_bytes: AtomicU64,
+}
+
+impl Indexes {
+    pub(crate) fn new(
+        io: Io,
+        buckets: Vec<(Arc<Bucket>, PathBuf)>,
+        cache: Arc<BlockCache>,
+        min_free_bytes: u64,
+    ) -> Arc<Self> {
+        let shared = buckets.first().map(|(bucket, _)| &bucket.segment_set.sources_changed);
+        let indexes = Self {
+            changed: shared.cloned().unwrap_or_default(),
+            run_inputs: io.knob(site!("index.run_inputs"), RUN_INPUTS, 2),
+            io,
+            buckets,
+            cache,
+            min_free_bytes,
+            merged_bytes: AtomicU64::new(0),
+            filter_max_bytes: AtomicU64::new(0),
+            head_max_bytes: AtomicU64::new(0),
+        };
+        indexes.set_filter_memory(DEFAULT_FILTER_BYTES);
+        indexes.set_head_memory(DEFAULT_HEAD_BYTES);
+        Arc::new(indexes)
+    }
+
+    pub(crate) fn set_filter_memory(&self, max_bytes: u64) {
+        let max_bytes = self.io.knob(site!("index.filter_bytes"), max_bytes, 0);
+        self.filter_max_bytes.store(max_bytes, Ordering::Relaxed);
+        self.changed.notify_waiters();
+    }
+
+    pub(crate) fn set_head_memory(&self, max_bytes: u64) {
+        let max_bytes = self.io.knob(site!("index.head_bytes"), max_bytes, 0);
+        self.head_max_bytes.store(max_bytes, Ordering::Relaxed);
+        for (bucket, _) in &self.buckets {
+            bucket.segment_set.heads().set_max_bytes(self.share_of(max_bytes));
+        }
+    }
+
+    /// Takes over the runs that a start finds, then works whenever sources change.
+    pub(crate) async fn run(self: Arc<Self>, stop: Shutdown) {
+        for (bucket, dir) in &self.buckets {
+            merge::adopt_runs(&self, bucket, dir).await;
+        }
+        // Side by side, since a merge may take an hour. Filters are only read, so that may end at any point.
+        let filters = stop.run_until_cancelled(filters::keep(&self));
+        futures_util::future::join(filters, merge::keep_merging(&self, &stop)).await;
+    }
+
+    pub(crate) fn stats(&self) -> IndexStats {
+        let mut stats = IndexStats {
+            merged_bytes: self.merged_bytes.load(Ordering::Relaxed),
+            filter_max_bytes: self.filter_max_bytes.load(Ordering::Relaxed),
+            head_max_bytes: self.head_max_bytes.load(Ordering::Relaxed),
+            ..IndexStats::default()
+        };
+        for (bucket, _) in &self.buckets {
+            let sealed = bucket.segment_set.read().sealed.clone();
+            stats.sources = stats.sources.max(sealed.sources().len() as u64);
+            stats.merges_due += sealed.due_runs(self.run_inputs).count() as u64;
+            stats.pinned_bytes +=
+                sealed.iter().map(|it| it.index.pinned_bytes() as u64).sum::<u64>();
+            for run in sealed.runs() {
+                stats.runs += 1;
+                stats.run_bytes += run.file_bytes();
+                stats.pinned_bytes += run.pinned_bytes() as u64;
+            }
+            for (source, keys) in
+                sealed.sources().iter().flat_map(|it| Keys::ALL.map(|keys| (it, keys)))
+            {
+                let bytes = source.index.filter_bytes(keys);
+                stats.filter_wanted_bytes += bytes;
+                stats.filter_bytes += if source.has_filter(keys) { bytes } else { 0 };
+            }
+            let heads = bucket.segment_set.heads();
+            stats.heads += heads.len() as u64;
+            stats.head_bytes += heads.memory_bytes() as u64;
+        }
+        stats
+    }
+
+    /// What each bucket gets of a budget.
+    pub(super) fn share_of(&self, bytes: u64) -> u64 {
+        bytes / self.buckets.len().max(1) as u64
+    }
+
+    /// Waits for a change, or until `retry`.
+    pub(super) async fn wait(&self, changed: Notified<'_>, retry: Option<Mono>) {
+        let Some(retry) = retry else { return changed.await };
+        tokio::select! {
+            biased; // either will do
+            () = changed => {}
+            () = self.io.clock().sleep_until(retry) => {}
+        }
+    }
+}
+
+/// An index file cannot be read: it is to be made again, as if a reader had met that.
+pub(super) fn report(bucket: &Bucket, index: &Index, error: &IndexError) {
+    match index {
+        Index::Run(run) => bucket.segment_set.run_failed(run, error),
+        Index::Segment(segment) => {
+            bucket.segment_set.repairs.want(segment.file.number);
+            bucket.maintain_wake.notify_one();
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Work on index files that failed, and when to try it again: after pauses that double, while other work goes on.
+
+use std::collections::BTreeMap;
+
+use sierradb_io::Mono;
+
+use crate::index::run::Span;
+use crate::limits::{INDEX_RETRY_INTERVAL, INDEX_RETRY_MAX};
+
+/// By bucket and segments: failures so far, and the time of the next attempt.
+#[derive(Debug, Default)]
+pub(super) struct Retries(BTreeMap<(u16, Span), (u32, Mono)>);
+
+impl Retries {
+    pub(super) fn may_try(&self, bucket_id: u16, span: Span, now: Mono) -> bool {
+        self.0.get(&(bucket_id, span)).is_none_or(|(_, not_before)| *not_before <= now)
+    }
+
+    /// Returns whether it is the first failure.
+    pub(super) fn failed(&mut self, bucket_id: u16, span: Span, now: Mono) -> bool {
+        // What has not failed again for so long has succeeded, or is not wanted any more.
+        self.0.retain(|_, (_, not_before)| now < *not_before + INDEX_RETRY_MAX);
+        let (failures, not_before) = self.0.entry((bucket_id, span)).or_insert((0, now));
+        let pause = INDEX_RETRY_INTERVAL.saturating_mul(1 << (*failures).min(16));
+        (*failures, *not_before) = (failures.saturating_add(1), now + pause.min(INDEX_RETRY_MAX));
+        *failures == 1
+    }
+
+    /// When something may be tried that could not be at `then`.
+    pub(super) fn next_after(&self, then: Mono) -> Option<Mono> {
+        self.0.values().map(|(_, not_before)| *not_before).filter(|at| *at > then).min()
+    }
+}

@@ -1,0 +1,175 @@
+//! Where the events are that a scan reads next.
+//!
+//! One pass over the sources, newest first, finds the parts of a stream that hold a range of versions, however many
+//! segments those are. Each of these versions exists. So where only one part has it, that part is of the stream, and
+//! needs no proof.
+//!
+//! Places come in the order in which they are read, from the reader's end of the range on, without a gap. They may end
+//! early: what cannot be read is an error only for a reader who has come that far.
+
+use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
+
+use crate::error::ReadError;
+use crate::event::Direction;
+use crate::index::identify::Wanted;
+use crate::index::lookup::{Place, Places, SealedSegment, SegmentSet, overlap};
+use crate::index::search::{Part, Search};
+use crate::index::sources::Sealed;
+
+/// Parts that a stream is expected to have at most, to save growing.
+const USUAL_PARTS: usize = 16;
+
+/// Places of the versions `wanted` of a stream. None if no index knows the first one.
+pub(super) async fn of_stream(
+    segment_set: &SegmentSet,
+    stream: &Wanted<'_>,
+    wanted: RangeInclusive<u64>,
+    direction: Direction,
+) -> Result<Vec<Places>, ReadError> {
+    let (mut live, sealed) = {
+        let segments = segment_set.read();
+        (segments.live_stream_places(stream, &wanted).collect::<Vec<_>>(), segments.sealed.clone())
+    };
+    let first_live = live.first().and_then(|places| places.frames.first());
+    let mut left = *wanted.start()..first_live.map_or(wanted.end() + 1, |place| place.position);
+    if direction == Direction::Backward && !live.is_empty() {
+        return Ok(live.into_iter().rev().map(|places| in_order(places, direction)).collect());
+    }
+    if left.is_empty() {
+        return Ok(live);
+    }
+    let mut parts = Vec::with_capacity(USUAL_PARTS);
+    let mut outcome = collect(segment_set, &sealed, stream, &left, &mut parts).await;
+    let mut located = Vec::with_capacity(parts.len() + live.len());
+    while !left.is_empty() {
+        let rest = left.start..=left.end - 1;
+        let places = match in_part(segment_set, &parts, stream, rest, direction).await {
+            Ok(Some(places)) => places,
+            other => {
+                outcome = other.and(outcome);
+                break;
+            }
+        };
+        match direction {
+            Direction::Forward => left.start += places.frames.len() as u64,
+            Direction::Backward => left.end -= places.frames.len() as u64,
+        }
+        located.push(in_order(places, direction));
+    }
+    if left.is_empty() {
+        located.append(&mut live);
+    } else if located.is_empty() {
+        outcome?;
+    }
+    Ok(located)
+}
+
+/// Places of the sequences `wanted` of a partition, as far as one segment has them. None if no index knows the first one.
+pub(super) async fn of_partition(
+    segment_set: &SegmentSet,
+    partition: u16,
+    wanted: RangeInclusive<u64>,
+    direction: Direction,
+) -> Result<Vec<Places>, ReadError> {
+    let anchor = anchor(&wanted, direction);
+    let sealed = {
+        let segments = segment_set.read();
+        if let Some(places) = segments.live_partition_places(partition, anchor, wanted.clone()) {
+            return Ok(vec![in_order(places, direction)]);
+        }
+        segments.sealed.clone()
+    };
+    let Some((segment, entry)) = sealed.with_sequence(partition, anchor) else { return Ok(vec![]) };
+    let Some((start, nth, count)) = nth_of(entry.sequences(), anchor, &wanted) else {
+        return Ok(vec![]);
+    };
+    let offsets = segment.index.partition_offsets(&entry, nth, count).await;
+    let offsets = offsets.map_err(|error| segment_set.index_error(&segment.file, &error))?;
+    Ok(vec![in_order(sealed_places(segment, start, &offsets), direction)])
+}
+
+/// The position that is read first.
+pub(super) fn anchor(wanted: &RangeInclusive<u64>, direction: Direction) -> u64 {
+    match direction {
+        Direction::Forward => *wanted.start(),
+        Direction::Backward => *wanted.end(),
+    }
+}
+
+/// Collects all parts that may hold some of `versions`, up to an index that cannot be read.
+async fn collect<'a>(
+    segment_set: &'a SegmentSet,
+    sealed: &'a Sealed,
+    stream: &Wanted<'_>,
+    versions: &Range<u64>,
+    parts: &mut Vec<Part<'a>>,
+) -> Result<(), ReadError> {
+    let mut search = Search::new(segment_set, sealed);
+    while let Some(found) = search.next_parts(stream.hash).await? {
+        for part in found.iter().rev() {
+            let held = part.entry.versions();
+            if held.start >= versions.end || held.end <= versions.start {
+                continue;
+            }
+            parts.push(*part);
+            // Without proof the search goes on, and the damage is told to whoever reads it.
+            if held.start <= versions.start
+                && let Ok(Some(_)) = segment_set.identify(part, stream, Some(versions.start)).await
+            {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Places of `wanted` in the part on the reader's side, ascending; at least one.
+async fn in_part(
+    segment_set: &SegmentSet,
+    parts: &[Part<'_>],
+    stream: &Wanted<'_>,
+    wanted: RangeInclusive<u64>,
+    direction: Direction,
+) -> Result<Option<Places>, ReadError> {
+    let anchor = anchor(&wanted, direction);
+    let mut holder = None;
+    for part in parts {
+        if !part.entry.versions().contains(&anchor) {
+            continue;
+        }
+        if holder.is_none() || segment_set.identify(part, stream, Some(anchor)).await?.is_some() {
+            holder = Some(part);
+        }
+    }
+    let Some(Part { segment, entry }) = holder else { return Ok(None) };
+    let Some((start, nth, count)) = nth_of(entry.versions(), anchor, &wanted) else {
+        return Ok(None);
+    };
+    if (nth, count) == (0, 1) {
+        return Ok(Some(sealed_places(segment, start, &[entry.first_offset])));
+    }
+    let offsets = segment.index.stream_offsets(entry, nth, count).await;
+    let offsets = offsets.map_err(|error| segment_set.index_error(&segment.file, &error))?;
+    Ok(Some(sealed_places(segment, start, &offsets)))
+}
+
+fn sealed_places(segment: &SealedSegment, start: u64, offsets: &[u64]) -> Places {
+    let place = |(offset, position)| Place { offset, position, bytes: None };
+    let frames = offsets.iter().copied().zip(start..).map(place).collect();
+    Places { file: Arc::clone(&segment.file), frames }
+}
+
+/// Ascending places as the reader wants them.
+fn in_order(mut places: Places, direction: Direction) -> Places {
+    if direction == Direction::Backward {
+        places.frames.reverse();
+    }
+    places
+}
+
+/// As [`overlap`], also counted from the start of what is `held`.
+fn nth_of(held: Range<u64>, anchor: u64, wanted: &RangeInclusive<u64>) -> Option<(u64, u32, u32)> {
+    let (start, count) = overlap(held.clone(), anchor, wanted)?;
+    Some((start, u32::try_from(start - held.start).ok()?, u32::try_from(count).ok()?))
+}

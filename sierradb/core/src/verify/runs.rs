@@ -1,0 +1,91 @@
+//! Runs against the index files that they were merged from.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sierradb_io::{DiskError, File, Io, OpenOptions};
+
+use super::indexes::{no_cache, with_causes};
+use super::report::{Findings, Place, Problem};
+use crate::bucket::found_segments::FoundSegment;
+use crate::index::lookup::{DataFile, SealedSegment};
+use crate::index::pages::IndexError;
+use crate::index::run::{MergeError, Output, Run, Span, merge};
+use crate::index::sealed::SealedIndex;
+use crate::index::sources::Sealed;
+use crate::log_ends::files_of;
+use crate::read::fetch::{CachedFile, read};
+use crate::segment::file::SegmentFile;
+
+/// Merges each run of a bucket again and compares it with its file. One that was made of other index files is no
+/// finding: repairs leave those behind, and a start removes them.
+///
+/// # Errors
+/// The folder cannot be listed.
+pub(super) async fn check(
+    io: &Io,
+    dir: &Path,
+    found: &[FoundSegment],
+    findings: &mut Findings,
+) -> Result<(), DiskError> {
+    for entry in files_of(io, dir).await? {
+        let Some(span) = Span::parse(&entry.name) else { continue };
+        let Some(sealed) = inputs(io, dir, found, span).await else { continue };
+        match compare(io, dir, &sealed, span).await {
+            // A bad input is a finding of its own.
+            Ok(())
+            | Err(MergeError::Input { .. } | MergeError::Output(IndexError::Mismatch { .. })) => {}
+            Err(error) => {
+                let problem = Problem::MergedIndex { file: entry.name, cause: with_causes(error) };
+                findings.repairable(Place::BUCKET, problem);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The segments of `span`, if each has an index file that opens.
+async fn inputs(io: &Io, dir: &Path, found: &[FoundSegment], span: Span) -> Option<Sealed> {
+    let (mut segments, cache) = (Vec::new(), no_cache());
+    for number in span.first..=span.last {
+        let raw =
+            found.get(found.binary_search_by_key(&number, |it| it.number).ok()?)?.file.clone();
+        let path = dir.join(SegmentFile::Index.name(number));
+        let index = SealedIndex::open(io, &path, None, cache.clone()).await.ok()?;
+        let data = CachedFile::new(raw.clone(), cache.clone(), 0);
+        segments.push(Arc::new(SealedSegment {
+            file: Arc::new(DataFile { number, data, raw }),
+            index,
+        }));
+    }
+    Some(Sealed::new(segments))
+}
+
+async fn compare(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<(), MergeError> {
+    Run::open(io.disk(), dir, span, sealed, no_cache()).await?;
+    let file = io.disk().open(&dir.join(span.file_name()), OpenOptions::READ).await?;
+    merge(io, sealed, span, &mut Compared { file, offset: 0 }).await
+}
+
+/// A file that must have the pages that are put out.
+struct Compared {
+    file: Arc<dyn File>,
+    offset: u64,
+}
+
+impl Output for Compared {
+    async fn put(&mut self, pages: Bytes) -> Result<(), MergeError> {
+        if read(self.file.as_ref(), self.offset, pages.len()).await? != pages {
+            return Err(MergeError::GivenUp {
+                why: "it is not what the segments' index files give",
+            });
+        }
+        self.offset += pages.len() as u64;
+        Ok(())
+    }
+
+    fn file(&self) -> &dyn File {
+        self.file.as_ref()
+    }
+}
