@@ -116,6 +116,11 @@ impl OutputBudget {
         waiting_bytes <= self.0.open.free.available_permits() / limits::OUTPUT_QUEUE_PART
     }
 
+    /// The most that [`OutputBudget::try_take`] would give now.
+    pub fn open_bytes(&self) -> usize {
+        self.0.open.free.available_permits()
+    }
+
     /// Whether little is left, or somebody waits.
     pub fn is_short(&self) -> bool {
         let open = &self.0.open;

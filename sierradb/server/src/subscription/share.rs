@@ -10,7 +10,7 @@ use std::sync::Arc;
 use sierradb::EventRecord;
 use sierradb_io::{mutant, site};
 use sierradb_net::limits::OWN_OUTPUT_BYTES;
-use sierradb_net::{OutputLease, PushClosed};
+use sierradb_net::{OutputBudget, OutputLease, PushClosed};
 
 use crate::limits::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
 use crate::shared::Shared;
@@ -58,10 +58,15 @@ impl Share {
     }
 
     /// How many events to read, and how many bytes of them; the first one comes however large it is.
-    pub(super) fn batch(&self, shared: &Shared) -> (usize, usize) {
+    pub(super) fn batch(&self, output: &OutputBudget) -> (usize, usize) {
         match self {
-            Self::Usual if !shared.output.is_short() => {
-                (SUBSCRIPTION_BATCH_EVENTS, SUBSCRIPTION_BATCH_BYTES)
+            Self::Usual if !output.is_short() => {
+                // No more than there is memory for: else all of it would be read again for each few events.
+                let half = output.open_bytes() / 2;
+                (
+                    (half / FRAME_BYTES).clamp(1, SUBSCRIPTION_BATCH_EVENTS),
+                    half.min(SUBSCRIPTION_BATCH_BYTES),
+                )
             }
             Self::Usual | Self::Little => (LITTLE_EVENTS, OWN_OUTPUT_BYTES / 4),
             Self::Event(_) | Self::Leased(_) => (1, 1),
@@ -97,5 +102,20 @@ impl Share {
         shared.io.mark(site!("subscription.no_memory"));
         let is_large = events.len() == 1 && bytes > OWN_OUTPUT_BYTES;
         Err(if is_large { Self::Event(bytes) } else { Self::Little })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_fits_into_the_memory_that_is_free() {
+        let output = OutputBudget::new(64 << 10);
+        let (events, bytes) = Share::Usual.batch(&output);
+        assert!(events > LITTLE_EVENTS);
+        assert!(output.try_take(events * FRAME_BYTES + bytes).is_some());
+        let whole = (SUBSCRIPTION_BATCH_EVENTS, SUBSCRIPTION_BATCH_BYTES);
+        assert_eq!(Share::Usual.batch(&OutputBudget::default()), whole);
     }
 }

@@ -160,13 +160,14 @@ async fn deliver(
                 None => continue,
             }
         };
-        let batch = match read(shared, subscription, turn.source(), share.batch(shared)).await {
-            Ok(batch) => batch,
-            Err(error) => {
-                turn.failed(error); // who subscribes again gets on with the others
-                continue;
-            }
-        };
+        let batch =
+            match read(shared, subscription, turn.source(), share.batch(&shared.output)).await {
+                Ok(batch) => batch,
+                Err(error) => {
+                    turn.failed(error); // who subscribes again gets on with the others
+                    continue;
+                }
+            };
         let lease = match share.lease(shared, subscription, &batch.events) {
             Ok(lease) => lease,
             Err(later) => {
