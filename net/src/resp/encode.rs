@@ -49,8 +49,8 @@ pub struct Encoder<'a> {
 /// Some replies to appends, or most of an event without its payload.
 const STAGE_BYTES: usize = 1024;
 
-/// Hyphens and hex digits of a UUID.
-const UUID_CHARS: usize = 36;
+/// What stands around the hex digits of a UUID.
+const UUID_LINE: [u8; 39] = *b"+00000000-0000-0000-0000-000000000000\r\n";
 
 impl<'a> Encoder<'a> {
     /// Writes behind what `out` holds.
@@ -192,18 +192,17 @@ fn count(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
-/// `id` in lower case with hyphens.
+/// Writes `id` as a simple string, in lower case with hyphens. In its place: to copy what was just written in pieces of
+/// two bytes stalls the processor.
 #[inline]
-fn hyphenated(id: Uuid) -> [u8; UUID_CHARS] {
-    const PLACES: [usize; 16] = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
-    let mut text = [b'-'; UUID_CHARS];
-    for (byte, at) in id.as_bytes().iter().zip(PLACES) {
-        let digits = HEX.get(usize::from(*byte)).copied().unwrap_or_default();
-        if let Some(place) = text.get_mut(at..at + 2) {
-            place.copy_from_slice(&digits);
+fn uuid_line(id: Uuid, line: &mut [u8; UUID_LINE.len()]) {
+    const PLACES: [usize; 16] = [1, 3, 5, 7, 10, 12, 15, 17, 20, 22, 25, 27, 29, 31, 33, 35];
+    *line = UUID_LINE;
+    for (byte, at) in id.as_bytes().iter().zip(&PLACES) {
+        if let Some(place) = line.get_mut(*at..).and_then(<[u8]>::first_chunk_mut) {
+            *place = HEX.get(usize::from(*byte)).copied().unwrap_or_default();
         }
     }
-    text
 }
 
 /// The two digits of each byte.
@@ -302,7 +301,12 @@ impl Sink for Encoder<'_> {
 
     #[inline]
     fn uuid(&mut self, id: Uuid) {
-        self.line(b'+', &hyphenated(id));
+        if self.staged_len + UUID_LINE.len() > STAGE_BYTES {
+            self.flush();
+        }
+        let line = self.staged.get_mut(self.staged_len..).and_then(<[u8]>::first_chunk_mut);
+        uuid_line(id, line.expect("room was just made"));
+        self.staged_len += UUID_LINE.len();
     }
 
     fn error(&mut self, code: ErrorCode, text: &str) {
