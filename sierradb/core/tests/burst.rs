@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use sierradb::{Database, DatabaseOptions, PartitionId};
-use sierradb_io::Io;
-use sierradb_io::sim::run;
+use sierradb_io::sim::{Fault, OpFault, Target, run};
+use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
 
 use crate::support::one_event;
@@ -89,8 +89,12 @@ fn an_append_ends_the_quiet_time_of_all_logs() {
         append(&db, 0, 0..20).await;
         append(&db, 1, 0..20).await;
         io.sleep(Duration::from_millis(100)).await;
+        // The first step of the quiet time takes so long that the append surely comes during it.
+        let target = Target::Suffix("00000/0000000001.seg".into());
+        let fault = OpFault::Stall(Duration::from_millis(20));
+        host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault });
         while log_file_mib(&io, 0).await == 28 {
-            io.sleep(Duration::from_millis(1)).await; // its step takes longer: zeros go out with pauses
+            io.sleep(Duration::from_millis(1)).await;
         }
         append(&db, 1, 20..21).await;
         io.sleep(Duration::from_millis(200)).await;
