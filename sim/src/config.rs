@@ -160,6 +160,11 @@ impl DiskSpec {
         };
         if is_crowded {
             spec.segment_size_bytes = 512 << 10;
+        } else if has_many_segments(seed, trouble) {
+            (spec.buckets, spec.segment_size_bytes) = (1, 64 << 10);
+            (spec.payload_bytes, spec.events) = (4_200, 3);
+            (spec.clients, spec.operations) = (spec.clients.max(5), 9);
+            spec.machine.least_knobs = EARLY_MERGES;
         }
         spec
     }
@@ -178,6 +183,16 @@ impl DiskSpec {
             events: self.events,
             is_crowded: self.is_crowded,
         }
+    }
+}
+
+/// Whether one log is to fill enough segments for several levels of merged index files.
+fn has_many_segments(seed: u64, trouble: Trouble) -> bool {
+    let mut draw = Prng::new(seed ^ 0x0067_726f_776e);
+    match trouble {
+        Trouble::Derived => draw.chance(1, 2),
+        Trouble::Crashes | Trouble::Errors | Trouble::Full | Trouble::Rot => draw.chance(1, 12),
+        Trouble::Garbage | Trouble::Lying => false,
     }
 }
 

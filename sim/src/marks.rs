@@ -22,14 +22,20 @@ const fn cluster(name: &'static str, seeds: u64) -> MustHit {
 }
 
 /// Marks of all lanes.
-pub const MUST_HIT: [MustHit; 42] = [
+pub const MUST_HIT: [MustHit; 48] = [
     disk("append.cold_read", 50),
     disk("append.group_commit", 200),
     disk("append.refused_full", 2_000),
     disk("append.space_not_ready", 50),
     disk("append.sync_aside", 50),
     disk("checkpoint.extended", 50),
+    disk("index.filter_dropped", 500),
+    disk("index.merge_failed", 200),
+    disk("index.merged", 200),
     disk("index.rebuilt_while_serving", 500),
+    disk("index.run_adopted", 200),
+    disk("index.run_dropped", 1_000),
+    disk("index.run_refused", 1_000),
     disk("recovery.both_slots_bad", 5_000),
     disk("recovery.checkpoint_beyond_log", 300),
     disk("recovery.checkpoint_used", 50),

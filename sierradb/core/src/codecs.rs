@@ -6,6 +6,7 @@
 mod checkpoint;
 mod index_file;
 mod manifest;
+mod run;
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -13,6 +14,7 @@ use uuid::Uuid;
 pub use checkpoint::{RecalledEvents, recall_checkpoint};
 pub use index_file::{IndexAnswers, IndexQuestions, ask_index, seal_index};
 pub use manifest::decode_manifest;
+pub use run::ask_run;
 
 use crate::replica::ReplicaEntry;
 use crate::segment::event_codec::{

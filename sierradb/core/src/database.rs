@@ -306,7 +306,7 @@ impl Database {
     }
 
     /// Limits the memory for the last versions of streams in sealed segments,
-    /// [128 MiB](crate::limits::DEFAULT_HEAD_BYTES) at first. A stream takes 16 bytes; one that does not fit costs its
+    /// [96 MiB](crate::limits::DEFAULT_HEAD_BYTES) at first. A stream takes 16 bytes; one that does not fit costs its
     /// next append a read of 4 KiB.
     pub fn set_head_memory(&self, max_bytes: u64) {
         self.store.indexes.set_head_memory(max_bytes);

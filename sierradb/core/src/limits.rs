@@ -162,7 +162,7 @@ pub(crate) const MAX_NOTE_BYTES: usize = 256 << 10;
 pub const HEAD_CACHE_ENTRIES: usize = 1 << 18;
 
 /// Memory for heads of streams that only sealed segments know, unless configured otherwise; then old ones are forgotten.
-pub const DEFAULT_HEAD_BYTES: u64 = 128 << 20;
+pub const DEFAULT_HEAD_BYTES: u64 = 96 << 20;
 
 /// Memory for filters of index files unless configured otherwise; look-ups do without those that do not fit.
 pub const DEFAULT_FILTER_BYTES: u64 = 256 << 20;
@@ -175,6 +175,12 @@ pub(crate) const RUN_INPUTS: u64 = 16;
 
 /// Most segments of a run; runs of so many are not merged further.
 pub(crate) const MAX_RUN_SEGMENTS: u64 = 4_096;
+
+/// A run is merged again once the disk has failed so often to read it: one error may pass, and a merge may take an hour.
+pub(crate) const RUN_READ_ATTEMPTS: u32 = 3;
+
+/// Index files that a look-up reads before others have their turn on its thread.
+pub(crate) const SEARCH_TURN_SOURCES: u32 = 64;
 
 /// A merge writes no faster: the disk is for logs first.
 pub(crate) const MERGE_BYTES_PER_SECOND: u64 = 32 << 20;

@@ -17,6 +17,17 @@ use crate::support::transaction::events;
 const TIMEOUT: Duration = Duration::from_secs(8);
 const KEY: Uuid = Uuid::from_u128(1);
 
+fn options() -> DatabaseOptions {
+    DatabaseOptions {
+        partition_count: 2,
+        bucket_count: 1,
+        segment_size_bytes: 64 << 10,
+        cache_capacity_bytes: 0,
+        append_timeout: TIMEOUT,
+        ..DatabaseOptions::default()
+    }
+}
+
 /// Runs `body` on a disk that takes 2 ms for each read, with memory that keeps nothing of it. Ids 1 to 610 are in the
 /// partition of [`KEY`]; all segments but the last have their index files.
 fn with_sealed_segments<F: Future<Output = ()> + Send + 'static>(
@@ -25,16 +36,8 @@ fn with_sealed_segments<F: Future<Output = ()> + Send + 'static>(
     let latency = Some(Latency { base_us: 2_000, per_mib_us: 0, tail_us: 0 });
     let slow = SimConfig { latency, cache_miss_permille: 1_000, ..SimConfig::default() };
     run_with(1, slow, |host| async move {
-        let options = DatabaseOptions {
-            partition_count: 2,
-            bucket_count: 1,
-            segment_size_bytes: 64 << 10,
-            cache_capacity_bytes: 0,
-            append_timeout: TIMEOUT,
-            ..DatabaseOptions::default()
-        };
         let io = host.boot();
-        let db = Database::open_with(io.clone(), Path::new("/data"), options).await.unwrap();
+        let db = Database::open_with(io.clone(), Path::new("/data"), options()).await.unwrap();
         for first in (1..611).step_by(10) {
             db.append_events(events(KEY, first..first + 10, 1_000)).await.unwrap();
         }
@@ -92,5 +95,22 @@ fn a_retry_is_known_by_its_first_id() {
         assert!(again.duplicate);
         assert_eq!(misses() - before, one, "reads for ten ids as for one: its frame may be large");
         db.close().await;
+    });
+}
+
+#[test]
+fn readers_of_the_newest_frame_share_its_reads() {
+    with_sealed_segments(|host, _, db| async move {
+        db.append_events(events(KEY, 1_000..1_100, 1)).await.unwrap();
+        db.close().await;
+        let db = Database::open_with(host.boot(), Path::new("/data"), options()).await.unwrap();
+        // Two reads bring the frame; a third would hang.
+        let (target, fault) = (Target::Suffix(".seg".into()), OpFault::Stall(TIMEOUT));
+        host.inject(Fault::On { op: DiskOp::Read, target, after: 2, fault });
+        let begun = host.world_time();
+        let reads = (1_000..1_100).map(|id| db.read_event(Uuid::from_u128(id)));
+        let found = futures_util::future::try_join_all(reads).await.unwrap();
+        assert!(found.iter().all(Option::is_some));
+        assert!(host.world_time() - begun < TIMEOUT);
     });
 }

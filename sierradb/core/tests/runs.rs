@@ -236,6 +236,40 @@ fn a_merge_leaves_the_last_space_to_appends() {
 }
 
 #[test]
+fn an_error_that_passes_costs_no_merge() {
+    run(8, |host| async move {
+        let (io, db) = open(&host).await;
+        append(&io, &db, 0..EVENTS).await;
+        db.close().await;
+        for op in [DiskOp::Open, DiskOp::Read] {
+            host.inject(Fault::On {
+                op,
+                target: Target::Path(RUN.into()),
+                after: 0,
+                fault: OpFault::Eio,
+            });
+        }
+        let (io, db) = open(&host).await;
+        assert_whole(&db, EVENTS).await;
+        settle(&io).await;
+        assert_eq!((db.index_stats().runs, db.index_stats().merged_bytes), (1, 0));
+    });
+}
+
+#[test]
+fn an_index_beyond_repair_hides_no_other_ids_even_without_filters_in_memory() {
+    run(9, |host| async move {
+        let (io, db) = open(&host).await;
+        db.set_filter_memory(0);
+        append(&io, &db, 0..10).await;
+        assert!(host.flip_bit("/data/buckets/00000/0000000001.idx", 9, 1));
+        assert!(host.flip_bit("/data/buckets/00000/0000000001.seg", 5_000, 1));
+        append(&io, &db, 10..20).await;
+        assert!(db.read_event(Uuid::from_u128(1)).await.is_err());
+    });
+}
+
+#[test]
 fn streams_with_the_same_hash_are_told_apart() {
     for seed in 0..4 {
         run(seed, |host| async move {

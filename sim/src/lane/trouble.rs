@@ -167,6 +167,12 @@ impl Run<'_> {
         let is_derived =
             |path: &Path| path.extension().is_some_and(|ext| ext == "idx" || ext == "ckp");
         for (path, len) in self.world.host.files() {
+            // A start reads most pages of a small run. The first one, with its ids, only a look-up meets.
+            let is_run = path.file_name().is_some_and(|name| name.to_string_lossy().contains('-'));
+            if is_run && len >= PAGE_BYTES && self.draw.chance(1, 2) {
+                self.flip(&path, 0..PAGE_BYTES);
+                continue;
+            }
             if !is_derived(&path) || !self.draw.chance(2, 5) || len == 0 {
                 continue;
             }

@@ -47,7 +47,7 @@ impl Scale {
     /// What a round of reads counts, if nobody says how long.
     pub(crate) fn round_time(self) -> Duration {
         match self {
-            Self::Small => Duration::from_millis(500),
+            Self::Small => Duration::from_secs(2),
             Self::Full => ROUND_TIME,
         }
     }

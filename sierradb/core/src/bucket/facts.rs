@@ -110,6 +110,9 @@ impl<'a> Facts<'a> {
         while let Some(error) = self.read_on().await? {
             if !self.pass(&error).await? {
                 return Err(match error {
+                    ScanError::Disk(source) if source.is_unreadable() => {
+                        SealError::Unreadable { offset: self.position.end().end_offset, source }
+                    }
                     ScanError::Disk(error) => error.into(),
                     bad @ ScanError::Bad(_) => SealError::Scan(bad),
                 });

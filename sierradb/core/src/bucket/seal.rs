@@ -54,6 +54,9 @@ pub(crate) enum SealError {
     Cut(#[source] DiskError),
     #[error(transparent)]
     Scan(ScanError),
+    /// The disk may read them later, or once they are written again.
+    #[error("frames from offset {offset} on: {source}")]
+    Unreadable { offset: u64, source: DiskError },
     #[error("events of the frame at offset {offset}: {cause}")]
     Events { offset: u64, cause: String },
     #[error(transparent)]
@@ -93,7 +96,9 @@ impl SealError {
 
     fn of_the_moment(&self) -> Option<&DiskError> {
         match self {
-            Self::Disk(error) | Self::Index(IndexError::Disk(error)) => Some(error),
+            Self::Disk(error)
+            | Self::Unreadable { source: error, .. }
+            | Self::Index(IndexError::Disk(error)) => Some(error),
             Self::Cut(_)
             | Self::Scan(_)
             | Self::Events { .. }
@@ -108,7 +113,7 @@ impl SealError {
     fn damage(&self) -> Option<u64> {
         match self {
             Self::Scan(ScanError::Bad(bad)) => Some(bad.offset),
-            Self::Events { offset, .. } => Some(*offset),
+            Self::Events { offset, .. } | Self::Unreadable { offset, .. } => Some(*offset),
             Self::Header { .. } | Self::Build(_) | Self::Length { .. } => Some(0),
             Self::Scan(ScanError::Disk(_)) | Self::Disk(_) | Self::Cut(_) | Self::Index(_) => None,
         }
@@ -120,8 +125,12 @@ impl SealError {
 ///
 /// # Errors
 /// [`SealError`]; the segment is not touched.
-pub(crate) async fn build(io: &Io, request: Request<'_>) -> Result<Vec<bytes::Bytes>, SealError> {
-    let Laid { pages, is_damaged, .. } = pages(&request, Format::V2).await?;
+pub(crate) async fn build(
+    io: &Io,
+    request: Request<'_>,
+    format: Format,
+) -> Result<Vec<bytes::Bytes>, SealError> {
+    let Laid { pages, is_damaged, .. } = pages(&request, format).await?;
     if is_damaged {
         io.mark(site!("segment.sealed_around_damage"));
     }
@@ -204,7 +213,7 @@ pub(crate) async fn seal_next(
     let memory = Some(Memory { segment_set: &bucket.segment_set, segment: file.number });
     let (raw, used_len) = (raw.clone(), Some(used_len));
     let request = Request { dir, file: raw, header, hash_seed, used_len, next: None, memory };
-    let pages = build(io, request).await?;
+    let pages = build(io, request, Format::V2).await?;
     let path = dir.join(SegmentFile::Index.name(file.number));
     let expect: Option<Expect> = None; // just written from these very frames
     let index = SealedIndex::open(io, &path, expect, cache.clone()).await?;
@@ -244,7 +253,8 @@ pub(crate) async fn mend(
     let hash_seed = bucket.segment_set.hash_seed();
     let request =
         Request { dir, file: raw, header, hash_seed, used_len: None, next: None, memory: None };
-    build(io, request).await?;
+    // In the format that it had: then it is the same file, and a run that was made of it stays.
+    build(io, request, segment.index.footer().format).await?;
     let path = dir.join(SegmentFile::Index.name(number));
     let index = SealedIndex::open(io, &path, None, cache.clone()).await?;
     let mended = Arc::new(SealedSegment { file, index });

@@ -78,7 +78,8 @@ impl Streams {
     /// None yet, of so many events.
     pub(super) fn new(expected_events: usize) -> Self {
         Self {
-            facts: Vec::new(),
+            // What is not used of it takes no memory; to grow would leave half as much behind.
+            facts: Vec::with_capacity(expected_events),
             of_events: Vec::with_capacity(expected_events),
             by_hash: StreamTable::default(),
             waiting: Vec::with_capacity(GROUP_LEN),

@@ -36,7 +36,7 @@ fn written(format: Format) -> Vec<u8> {
 
 #[test]
 fn the_bytes_of_format_2_0_never_change() {
-    assert_eq!(xxhash_rust::xxh3::xxh3_64(&written(Format::V2)), 0);
+    assert_eq!(xxhash_rust::xxh3::xxh3_64(&written(Format::V2)), 15_745_145_205_403_906_862);
 }
 
 #[test]

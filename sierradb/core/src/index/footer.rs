@@ -29,7 +29,7 @@ const MINOR: u16 = 0;
 /// The major version of an index file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// Still read, and made only to be compared: entries of streams end with partition and length of the id.
+    /// Still read, and made only to verify or mend such a file: entries of streams end with partition and length of the id.
     V1 = 1,
     /// Entries of streams end with a check word, and the footer has the times of ids.
     V2 = 2,

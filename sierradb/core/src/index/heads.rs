@@ -8,6 +8,9 @@
 //! room. So a question waits for memory once, and a seal, whose streams are sorted by hash, fills one shard after
 //! the other.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use sierradb_protocol::StreamId;
 use sierradb_protocol::id::default_partition_key;
 use uuid::Uuid;
@@ -15,7 +18,7 @@ use uuid::Uuid;
 use super::filter::range_of;
 use super::hash::NO_CHECK_WORD;
 
-/// Small shards: one grows without a noticeable pause.
+/// Small shards: one grows without a noticeable pause, and a seal holds up no append for longer.
 const SHARD_BITS: u32 = 8;
 
 /// Entries of a set: two neighbouring lines of the processor's cache.
@@ -55,17 +58,16 @@ impl StreamKey {
 /// Heads of streams outside the live index.
 #[derive(Debug)]
 pub(crate) struct HeadCache {
-    shards: Vec<Shard>,
-    /// Most sets of a shard.
-    max_sets: usize,
+    shards: Vec<Mutex<Shard>>,
     /// The newest segment whose heads are here, or on their way.
-    through_segment: u64,
+    through_segment: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Shard {
     sets: Vec<Set>,
     entries: usize,
+    max_sets: usize,
 }
 
 /// The entry written last comes first, free ones last.
@@ -86,74 +88,80 @@ const _: () = assert!(size_of::<Set>() == WAYS * 16 && NO_CHECK_WORD == 0);
 impl HeadCache {
     /// One that keeps nothing, for sealed segments up to this one.
     pub(crate) fn new(through_segment: u64) -> Self {
-        let shards = (0..1 << SHARD_BITS).map(|_| Shard::default()).collect();
-        Self { shards, max_sets: 0, through_segment }
+        let shards = (0..1 << SHARD_BITS).map(|_| Mutex::default()).collect();
+        Self { shards, through_segment: through_segment.into() }
     }
 
     /// It takes at most so much from now on, and no more than its entries need.
-    pub(crate) fn set_max_bytes(&mut self, max_bytes: u64) {
-        let per_shard = usize::try_from(max_bytes >> SHARD_BITS).unwrap_or(usize::MAX);
-        self.max_sets = per_shard / size_of::<Set>();
-        for shard in self.shards.iter_mut().filter(|shard| shard.sets.len() > self.max_sets) {
-            *shard = Shard::default();
+    pub(crate) fn set_max_bytes(&self, max_bytes: u64) {
+        let sets = usize::try_from(max_bytes).unwrap_or(usize::MAX) / size_of::<Set>();
+        for (nth, mut shard) in self.shards.iter().map(lock).enumerate() {
+            let max_sets = (sets + nth) >> SHARD_BITS; // the last ones share the remainder
+            if shard.sets.len() > max_sets {
+                *shard = Shard::default();
+            }
+            shard.max_sets = max_sets;
         }
     }
 
     /// The next version of the stream with this hash and check word, if it is known.
     pub(crate) fn get(&self, hash: u64, check: u32) -> Option<u64> {
-        let shard = self.shards.get(shard_of(hash))?;
-        let Set(entries) = shard.sets.get(shard.set_of(hash))?;
-        let found = entries.iter().find(|entry| entry.hash == hash && entry.check == check);
-        found.map(|entry| entry.next_version.into())
+        self.shard(hash).get(hash, check)
     }
 
     /// Remembers what the caller has found in the segments up to `through_segment`, unless there is a newer one.
-    pub(crate) fn insert(
-        &mut self,
-        through_segment: u64,
-        hash: u64,
-        check: u32,
-        next_version: u64,
-    ) {
-        if through_segment == self.through_segment && self.get(hash, check).is_none() {
-            self.put(hash, check, next_version);
+    pub(crate) fn insert(&self, through_segment: u64, hash: u64, check: u32, next_version: u64) {
+        let mut shard = self.shard(hash);
+        // Under the lock: a seal that has refreshed this hash is seen, and any other refreshes it later.
+        let is_current = through_segment == self.through_segment.load(Ordering::Acquire);
+        if is_current && shard.get(hash, check).is_none() {
+            shard.put(hash, check, next_version);
         }
     }
 
     /// Each stream of this segment is [refreshed](Self::refresh) next.
-    pub(crate) fn begin_segment(&mut self, number: u64) {
-        self.through_segment = number;
+    pub(crate) fn begin_segment(&self, number: u64) {
+        self.through_segment.store(number, Ordering::Release);
     }
 
     /// A stream has grown: nothing else holds under its hash.
-    pub(crate) fn refresh(&mut self, hash: u64, check: u32, next_version: u64) {
-        if let Some(shard) = self.shards.get_mut(shard_of(hash)) {
-            shard.remove(hash);
-        }
-        self.put(hash, check, next_version);
+    pub(crate) fn refresh(&self, hash: u64, check: u32, next_version: u64) {
+        let mut shard = self.shard(hash);
+        shard.remove(hash);
+        shard.put(hash, check, next_version);
     }
 
     /// Entries held.
     pub(crate) fn len(&self) -> usize {
-        self.shards.iter().map(|shard| shard.entries).sum()
+        self.shards.iter().map(|shard| lock(shard).entries).sum()
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.shards.iter().map(|shard| size_of_val(shard.sets.as_slice())).sum()
+        self.shards.iter().map(|shard| size_of_val(lock(shard).sets.as_slice())).sum()
     }
 
-    /// Versions beyond 32 bits are not kept: such a stream is in the newest segments.
-    fn put(&mut self, hash: u64, check: u32, next_version: u64) {
-        let shard = self.shards.get_mut(shard_of(hash));
-        let (Some(shard), Ok(next_version)) = (shard, u32::try_from(next_version)) else { return };
-        if shard.entries >= shard.sets.len() * GROW_AT && shard.sets.len() < self.max_sets {
-            shard.resize((shard.sets.len() * 2).clamp(1, self.max_sets));
-        }
-        shard.push(Entry { hash, check, next_version });
+    fn shard(&self, hash: u64) -> MutexGuard<'_, Shard> {
+        let at = usize::try_from(hash >> (u64::BITS - SHARD_BITS)).unwrap_or(0);
+        lock(self.shards.get(at).expect("there is one for each value of these bits"))
     }
 }
 
 impl Shard {
+    fn get(&self, hash: u64, check: u32) -> Option<u64> {
+        let Set(entries) = self.sets.get(self.set_of(hash))?;
+        let found = entries.iter().find(|entry| entry.hash == hash && entry.check == check);
+        found.map(|entry| entry.next_version.into())
+    }
+
+    /// Versions beyond 32 bits are not kept: such a stream is in the newest segments.
+    fn put(&mut self, hash: u64, check: u32, next_version: u64) {
+        let Ok(next_version) = u32::try_from(next_version) else { return };
+        if self.entries >= self.sets.len() * GROW_AT && self.sets.len() < self.max_sets {
+            self.resize((self.sets.len() * 2).clamp(1, self.max_sets));
+        }
+        self.push(Entry { hash, check, next_version });
+    }
+
     fn set_of(&self, hash: u64) -> usize {
         usize::try_from(range_of(hash << 32, self.sets.len() as u64)).unwrap_or(0)
     }
@@ -177,8 +185,9 @@ impl Shard {
     }
 
     fn resize(&mut self, sets: usize) {
-        let old = std::mem::replace(self, Self { sets: vec![Set::default(); sets], entries: 0 });
-        old.sets.iter().flat_map(|set| set.0.iter().rev()).for_each(|entry| self.push(*entry));
+        let old = std::mem::replace(&mut self.sets, vec![Set::default(); sets]);
+        self.entries = 0;
+        old.iter().flat_map(|set| set.0.iter().rev()).for_each(|entry| self.push(*entry));
     }
 }
 
@@ -188,8 +197,8 @@ impl Entry {
     }
 }
 
-fn shard_of(hash: u64) -> usize {
-    usize::try_from(hash >> (u64::BITS - SHARD_BITS)).unwrap_or(0)
+fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
+    shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -201,14 +210,14 @@ mod tests {
     use super::*;
 
     fn cache(max_bytes: u64) -> HeadCache {
-        let mut cache = HeadCache::new(1);
+        let cache = HeadCache::new(1);
         cache.set_max_bytes(max_bytes);
         cache
     }
 
     #[test]
     fn what_it_answers_is_the_newest_and_it_never_exceeds_its_bound() {
-        let (mut cache, mut told, mut prng) = (cache(100_000), BTreeMap::new(), Prng::new(5));
+        let (cache, mut told, mut prng) = (cache(100_000), BTreeMap::new(), Prng::new(5));
         let mut hits = 0;
         for step in 1..60_000 {
             // Two streams share each hash.
@@ -233,7 +242,7 @@ mod tests {
 
     #[test]
     fn nearly_all_heads_of_a_seal_are_kept_although_they_come_sorted() {
-        let (mut cache, mut prng) = (cache(1 << 30), Prng::new(5));
+        let (cache, mut prng) = (cache(1 << 30), Prng::new(5));
         let mut hashes: Vec<u64> = (0..50_000).map(|_| prng.next_u64()).collect();
         hashes.sort_unstable();
         hashes.iter().for_each(|hash| cache.refresh(*hash, 1, 1));
@@ -243,7 +252,7 @@ mod tests {
 
     #[test]
     fn who_has_not_seen_the_newest_segment_adds_nothing() {
-        let mut cache = cache(1 << 20);
+        let cache = cache(1 << 20);
         cache.begin_segment(2);
         cache.insert(1, 7, 1, 5);
         assert_eq!(cache.get(7, 1), None);
@@ -254,7 +263,7 @@ mod tests {
     #[test]
     fn a_head_that_cannot_be_kept_still_ends_the_older_one() {
         for (check, next_version) in [(NO_CHECK_WORD, 6), (1, 1 << 32)] {
-            let mut cache = cache(1 << 20);
+            let cache = cache(1 << 20);
             cache.insert(1, 7, 1, 5);
             cache.refresh(7, check, next_version);
             assert_eq!((cache.get(7, 1), cache.len()), (None, 0));

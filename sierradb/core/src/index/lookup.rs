@@ -4,7 +4,7 @@
 //! under it sees the watermark that covers it. The lock is never held over a read; places found under it stay valid,
 //! since files are kept open by those who use them and no committed byte changes.
 
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 use sierradb_io::{DiskErrorKind, MutantFlag};
@@ -43,7 +43,7 @@ pub(crate) struct SegmentSet {
     hash_seed: u64,
     feed: Arc<Feed>,
     segments: RwLock<Segments>,
-    pub(super) heads: Mutex<HeadCache>,
+    pub(crate) heads: HeadCache,
     /// Wakes those who merge indexes and keep filters: the sources have changed, or a run has failed.
     pub(crate) sources_changed: Arc<Notify>,
     /// Index files found damaged while serving.
@@ -85,7 +85,7 @@ impl SegmentSet {
             bucket_count,
             hash_seed,
             feed,
-            heads: Mutex::new(HeadCache::new(segments.last_sealed())),
+            heads: HeadCache::new(segments.last_sealed()),
             segments: RwLock::new(segments),
             sources_changed: Arc::default(),
             repairs: IndexRepairs::default(),
@@ -317,7 +317,10 @@ impl SegmentSet {
     ) -> Result<ReadFrame, ReadError> {
         match place.bytes.map(|bytes| self.decode(file, bytes, place.offset)) {
             Some(Ok(frame)) => Ok(frame),
-            None | Some(Err(FrameError::Short { .. })) => self.frame_at(file, place.offset).await,
+            // Boxed: the future of each read would else carry it, and be copied with it.
+            None | Some(Err(FrameError::Short { .. })) => {
+                Box::pin(self.frame_at(file, place.offset)).await
+            }
             Some(Err(error)) => Err(self.frame_error(file, place.offset, &error)),
         }
     }
@@ -426,7 +429,7 @@ impl SegmentSet {
 
     /// A page of a run cannot be used: its segments answer until it is merged again.
     pub(crate) fn run_failed(&self, run: &Run, error: &IndexError) {
-        if run.fail() {
+        if run.fail_for(error) {
             let error = error as &dyn std::error::Error;
             tracing::warn!(bucket = self.bucket_id, segments = %run.span, error, "merged index not usable");
             self.sources_changed.notify_waiters();

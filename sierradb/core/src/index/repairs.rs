@@ -95,6 +95,13 @@ impl IndexRepairs {
         self.changed.notify_waiters();
     }
 
+    /// The frames of this segment are whole again. Returns whether its index was without hope.
+    pub(crate) fn revive(&self, segment: u64) -> bool {
+        let mut state = self.state();
+        state.failed.remove(&segment);
+        state.hopeless.remove(&segment)
+    }
+
     /// There will be no more rebuilds: whoever waits gets its error.
     pub(crate) fn end(&self) {
         let mut state = self.state();
@@ -151,6 +158,9 @@ mod tests {
             repairs.done(6, Outcome::Shortage);
             assert!(!repairs.is_worth_a_retry(6), "but not at once");
         }
+        assert!(repairs.revive(3));
+        repairs.want(3);
+        assert!(repairs.is_wanted(3), "another node has sent its frames");
         repairs.end();
         repairs.want(4);
         assert_eq!(repairs.next(), None);

@@ -1,16 +1,14 @@
 //! The head of a stream in sealed segments: remembered, ruled out by filters, or read from the newest source that has
 //! the stream.
 
-use std::sync::{MutexGuard, PoisonError};
-
 use bytes::Bytes;
 use sierradb_protocol::StreamId;
 use uuid::Uuid;
 
 use super::entries::stream_entry;
 use super::footer::Format;
-use super::hash::check_word;
-use super::heads::{HeadCache, StreamHead};
+use super::hash::{check_word, stream_hash};
+use super::heads::StreamHead;
 use super::identify::Wanted;
 use super::lookup::SegmentSet;
 use super::page::{Keys, PAGE_LEN, Section, entries};
@@ -37,13 +35,13 @@ impl SegmentSet {
                 if let Some(partition_key) = self.identify(part, wanted, None).await? {
                     let next_version = part.entry.versions().end;
                     let check = check_word(wanted.second_hash, Some(&partition_key));
-                    self.heads().insert(sealed.last_number(), wanted.hash, check, next_version);
+                    self.heads.insert(sealed.last_number(), wanted.hash, check, next_version);
                     return Ok(Some(StreamHead { next_version, partition_key }));
                 }
             }
         }
         if was_read {
-            self.heads().insert(sealed.last_number(), wanted.hash, wanted.check, 0);
+            self.heads.insert(sealed.last_number(), wanted.hash, wanted.check, 0);
         }
         Ok(None)
     }
@@ -55,13 +53,13 @@ impl SegmentSet {
         wanted: &Wanted<'_>,
     ) -> Result<u64, ReadError> {
         let any_key = check_word(wanted.second_hash, None);
-        if let Some(next_version) = self.heads().get(wanted.hash, any_key) {
+        if let Some(next_version) = self.heads.get(wanted.hash, any_key) {
             return Ok(next_version);
         }
         let Some(head) = self.sealed_head(sealed, wanted).await? else { return Ok(0) };
         if head.partition_key != wanted.key {
             // It took a frame, which may be large, and subscriptions ask again and again.
-            self.heads().insert(sealed.last_number(), wanted.hash, any_key, head.next_version);
+            self.heads.insert(sealed.last_number(), wanted.hash, any_key, head.next_version);
         }
         Ok(head.next_version)
     }
@@ -87,38 +85,35 @@ impl SegmentSet {
         if !(1..=INLINE_FILTERS).contains(&segments.sealed.sources().len()) {
             return;
         }
+        let hash = stream_hash(self.hash_seed(), partition, stream_id.as_bytes());
+        if segments.live_stream(partition, stream_id.as_bytes(), hash).is_some() {
+            return;
+        }
         let wanted = self.wanted(partition, stream_id, key);
-        if self.cached_head(&wanted).is_some()
-            || segments.live_stream(partition, stream_id.as_bytes(), wanted.hash).is_some()
-        {
+        if self.cached_head(&wanted).is_some() {
             return;
         }
         let sealed = segments.sealed.clone();
         drop(segments);
         if let Some(next_version) = self.try_next_version(&sealed, &wanted) {
-            self.heads().insert(sealed.last_number(), wanted.hash, wanted.check, next_version);
+            self.heads.insert(sealed.last_number(), wanted.hash, wanted.check, next_version);
         }
     }
 
     /// Remembers the heads in the `pages` of a new index file, while its segment is still looked up in memory.
     pub(crate) fn refresh_heads(&self, segment: u64, pages: &[Bytes]) {
-        self.heads().begin_segment(segment);
+        self.heads.begin_segment(segment);
         let pages = pages.iter().flat_map(|pages| pages.chunks(PAGE_LEN));
         for page in pages.filter_map(|page| entries(page, Section::Streams).ok()) {
-            let mut heads = self.heads(); // for one page: appends need it, too
             for bytes in page.chunks_exact(Section::Streams.entry_len()) {
                 let (hash, entry) = stream_entry(bytes, Format::V2);
-                heads.refresh(hash, entry.check, entry.versions().end);
+                self.heads.refresh(hash, entry.check, entry.versions().end);
             }
         }
     }
 
-    pub(crate) fn heads(&self) -> MutexGuard<'_, HeadCache> {
-        self.heads.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn cached_head(&self, wanted: &Wanted<'_>) -> Option<Option<StreamHead>> {
-        let next_version = self.heads().get(wanted.hash, wanted.check)?;
+        let next_version = self.heads.get(wanted.hash, wanted.check)?;
         Some((next_version > 0).then_some(StreamHead { next_version, partition_key: wanted.key }))
     }
 

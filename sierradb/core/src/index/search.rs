@@ -7,16 +7,19 @@ use std::slice;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use tokio::task::yield_now;
 use uuid::Uuid;
 
 use super::entries::{StreamEntry, event_keys, segment_in_run, stream_entry};
 use super::footer::Format;
 use super::lookup::{SealedSegment, SegmentSet};
 use super::page::Keys;
+use super::pages::IndexError;
 use super::run::Run;
 use super::sorted_pages::key_of;
 use super::sources::{Index, Sealed, Source};
 use crate::error::ReadError;
+use crate::limits::SEARCH_TURN_SOURCES;
 
 /// What a segment has under the hash of a stream. It may be of another stream.
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +41,7 @@ pub(crate) struct Search<'a> {
     sources: slice::Iter<'a, Source>,
     /// Those that are left of a run that failed.
     segments: slice::Iter<'a, Arc<SealedSegment>>,
+    asked: u32,
 }
 
 /// Who is asked next.
@@ -48,7 +52,13 @@ enum Next<'a> {
 
 impl<'a> Search<'a> {
     pub(crate) fn new(segment_set: &'a SegmentSet, sealed: &'a Sealed) -> Self {
-        Self { segment_set, sealed, sources: sealed.sources().iter(), segments: [].iter() }
+        Self {
+            segment_set,
+            sealed,
+            sources: sealed.sources().iter(),
+            segments: [].iter(),
+            asked: 0,
+        }
     }
 
     /// What the next source has under the hash of a stream; `None` behind the oldest.
@@ -56,13 +66,17 @@ impl<'a> Search<'a> {
     /// # Errors
     /// The index file of a segment cannot be read. The search may go on behind it.
     pub(crate) async fn next_parts(&mut self, hash: u64) -> Result<Option<Parts<'a>>, ReadError> {
+        self.take_turn().await;
         let mut parts = Parts::new();
         match self.next(|source| source.lacks_stream(hash)) {
             None => return Ok(None),
             Some(Next::Segment(segment)) => {
-                let entries = segment.index.stream(hash).await;
-                let entries =
-                    entries.map_err(|it| self.segment_set.index_error(&segment.file, &it))?;
+                let entries = match segment.index.stream(hash).await {
+                    Ok(entries) => entries,
+                    Err(error) => {
+                        Box::pin(self.despite(&error, segment, Keys::Streams, hash)).await?
+                    }
+                };
                 parts.extend(entries.into_iter().map(|entry| Part { segment, entry }));
             }
             Some(Next::Run(run, segments)) => {
@@ -90,13 +104,17 @@ impl<'a> Search<'a> {
         event_id: &Uuid,
         hash: u64,
     ) -> Result<Option<Candidates<'a>>, ReadError> {
+        self.take_turn().await;
         let mut frames = Candidates::new();
         match self.next(|source| source.lacks_event(event_id, hash)) {
             None => return Ok(None),
             Some(Next::Segment(segment)) => {
-                let offsets = segment.index.event_offsets(hash).await;
-                let offsets =
-                    offsets.map_err(|it| self.segment_set.index_error(&segment.file, &it))?;
+                let offsets = match segment.index.event_offsets(hash).await {
+                    Ok(offsets) => offsets,
+                    Err(error) => {
+                        Box::pin(self.despite(&error, segment, Keys::Events, hash)).await?
+                    }
+                };
                 frames.extend(offsets.into_iter().map(|offset| (segment, offset)));
             }
             Some(Next::Run(run, segments)) => {
@@ -114,6 +132,28 @@ impl<'a> Search<'a> {
             }
         }
         Ok(Some(frames))
+    }
+
+    /// Nothing, if the filter of a segment with a bad page rules `hash` out: its index may be beyond repair.
+    async fn despite<T: Default>(
+        &self,
+        error: &IndexError,
+        segment: &SealedSegment,
+        keys: Keys,
+        hash: u64,
+    ) -> Result<T, ReadError> {
+        let is_absent =
+            segment.index.read_filter(keys).await.is_ok_and(|filter| filter.lacks(hash));
+        let error = self.segment_set.index_error(&segment.file, error);
+        is_absent.then(T::default).ok_or(error)
+    }
+
+    /// Without runs and filters a search may read thousands of pages, and never wait for one.
+    async fn take_turn(&mut self) {
+        self.asked += 1;
+        if self.asked.is_multiple_of(SEARCH_TURN_SOURCES) {
+            yield_now().await;
+        }
     }
 
     fn next(&mut self, is_ruled_out: impl Fn(&Source) -> bool) -> Option<Next<'a>> {

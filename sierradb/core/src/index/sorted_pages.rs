@@ -11,7 +11,7 @@ use super::pages::{IndexError, Pages};
 
 /// See the module.
 #[derive(Clone, Copy)]
-pub(super) struct SortedPages<'a> {
+pub(crate) struct SortedPages<'a> {
     pub(super) pages: &'a Pages,
     pub(super) section: Section,
     pub(super) extent: Extent,
@@ -24,7 +24,7 @@ impl SortedPages<'_> {
     ///
     /// # Errors
     /// A page is bad or the disk failed.
-    pub(super) async fn find(
+    pub(crate) async fn find(
         self,
         keys: RangeInclusive<u64>,
         mut each: impl FnMut(&[u8]) -> Result<(), &'static str>,

@@ -10,6 +10,9 @@ use super::retries::Retries;
 use crate::bucket::running::Bucket;
 use crate::index::page::Keys;
 
+/// Filters that are put in place together: each time the list of all sources is copied.
+const BATCH_FILTERS: usize = 64;
+
 /// Never ends.
 pub(super) async fn keep(indexes: &Indexes) {
     let mut retries = Retries::default();
@@ -40,20 +43,26 @@ async fn fit(bucket: &Bucket, mut room: u64, retries: &mut Retries, now: Mono) {
         }
     }
     drop(sealed); // it would keep what is dropped
-    for (index, keys) in dropped {
+    if !dropped.is_empty() {
         bucket.io.mark(site!("index.filter_dropped"));
-        segment_set.change_sealed(|sealed| sealed.set_filter(&index, keys, None));
+        segment_set.change_sealed(|sealed| {
+            dropped.iter().for_each(|(index, keys)| sealed.set_filter(index, *keys, None));
+        });
     }
-    for (index, keys) in missing {
-        if !retries.may_try(bucket.id, index.span(), now) {
-            continue;
-        }
-        match index.read_filter(keys).await {
-            Ok(filter) => segment_set.change_sealed(|it| it.set_filter(&index, keys, Some(filter))),
-            Err(error) => {
-                retries.failed(bucket.id, index.span(), bucket.io.clock().now());
-                report(bucket, &index, &error);
+    missing.retain(|(index, _)| retries.may_try(bucket.id, index.span(), now));
+    for batch in missing.chunks(BATCH_FILTERS) {
+        let mut read = Vec::new();
+        for (index, keys) in batch {
+            match index.read_filter(*keys).await {
+                Ok(filter) => read.push((index, *keys, filter)),
+                Err(error) => {
+                    retries.failed(bucket.id, index.span(), bucket.io.clock().now());
+                    report(bucket, index, &error);
+                }
             }
         }
+        segment_set.change_sealed(|sealed| {
+            read.into_iter().for_each(|(index, keys, it)| sealed.set_filter(index, keys, Some(it)));
+        });
     }
 }

@@ -2,13 +2,14 @@
 //! [filters](super::filters) in memory. No append, read or seal waits for it, and none of its errors reaches them.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sierradb_io::{Io, Mono, Shutdown, site};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
+use super::retries::Retries;
 use super::{filters, merge};
 use crate::bucket::running::Bucket;
 use crate::index::page::Keys;
@@ -33,6 +34,7 @@ pub(crate) struct Indexes {
     pub(super) merged_bytes: AtomicU64,
     pub(super) filter_max_bytes: AtomicU64,
     head_max_bytes: AtomicU64,
+    merge_retries: Mutex<Retries>,
 }
 
 impl Indexes {
@@ -53,6 +55,7 @@ impl Indexes {
             merged_bytes: AtomicU64::new(0),
             filter_max_bytes: AtomicU64::new(0),
             head_max_bytes: AtomicU64::new(0),
+            merge_retries: Mutex::default(),
         };
         indexes.set_filter_memory(DEFAULT_FILTER_BYTES);
         indexes.set_head_memory(DEFAULT_HEAD_BYTES);
@@ -69,7 +72,7 @@ impl Indexes {
         let max_bytes = self.io.knob(site!("index.head_bytes"), max_bytes, 0);
         self.head_max_bytes.store(max_bytes, Ordering::Relaxed);
         for (bucket, _) in &self.buckets {
-            bucket.segment_set.heads().set_max_bytes(self.share_of(max_bytes));
+            bucket.segment_set.heads.set_max_bytes(self.share_of(max_bytes));
         }
     }
 
@@ -78,9 +81,10 @@ impl Indexes {
         for (bucket, dir) in &self.buckets {
             merge::adopt_runs(&self, bucket, dir).await;
         }
-        // Side by side, since a merge may take an hour. Filters are only read, so that may end at any point.
+        // Side by side, since a merge may take an hour. The others write nothing, so they may end at any point.
         let filters = stop.run_until_cancelled(filters::keep(&self));
-        futures_util::future::join(filters, merge::keep_merging(&self, &stop)).await;
+        let failed = stop.run_until_cancelled(merge::drop_failed_runs(&self));
+        futures_util::future::join3(failed, filters, merge::keep_merging(&self, &stop)).await;
     }
 
     pub(crate) fn stats(&self) -> IndexStats {
@@ -108,11 +112,15 @@ impl Indexes {
                 stats.filter_wanted_bytes += bytes;
                 stats.filter_bytes += if source.has_filter(keys) { bytes } else { 0 };
             }
-            let heads = bucket.segment_set.heads();
+            let heads = &bucket.segment_set.heads;
             stats.heads += heads.len() as u64;
             stats.head_bytes += heads.memory_bytes() as u64;
         }
         stats
+    }
+
+    pub(super) fn merge_retries(&self) -> MutexGuard<'_, Retries> {
+        self.merge_retries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// What each bucket gets of a budget.

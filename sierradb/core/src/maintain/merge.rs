@@ -15,13 +15,19 @@ use bytes::Bytes;
 use sierradb_io::{File, Shutdown, site};
 
 use super::indexes::{Indexes, report};
-use super::retries::Retries;
 use crate::bucket::running::Bucket;
 use crate::index::index_file::Draft;
 use crate::index::page::{Keys, PAGE_LEN};
+use crate::index::pages::IndexError;
 use crate::index::run::{MergeError, Output, Run, Span, merge};
 use crate::index::sources::{Index, Sealed, Source};
-use crate::limits::{MERGE_BYTES_PER_SECOND, MERGE_SYNC_BYTES};
+use crate::limits::{
+    MERGE_BYTES_PER_SECOND, MERGE_SYNC_BYTES, RUN_READ_ATTEMPTS, START_READ_PAUSE,
+};
+
+/// How often, and after which pause, a run that is no source any more is checked for readers; then they free it.
+const RETIRE_LOOKS: u32 = 100;
+const RETIRE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Takes over the runs in the folder of a bucket.
 pub(super) async fn adopt_runs(indexes: &Indexes, bucket: &Bucket, dir: &Path) {
@@ -33,7 +39,15 @@ pub(super) async fn adopt_runs(indexes: &Indexes, bucket: &Bucket, dir: &Path) {
         let Some(segments) = sealed.sources_of(span).and(sealed.segments_of(span)) else {
             continue;
         };
-        match Run::open(bucket.io.disk(), dir, span, segments, indexes.cache.clone()).await {
+        let open = || Run::open(bucket.io.disk(), dir, span, segments, indexes.cache.clone());
+        let mut opened = open().await;
+        for _ in 1..RUN_READ_ATTEMPTS {
+            if let Err(IndexError::Disk(_)) = opened {
+                bucket.io.sleep(START_READ_PAUSE).await;
+                opened = open().await;
+            }
+        }
+        match opened {
             Ok(run) => {
                 bucket.io.mark(site!("index.run_adopted"));
                 let source = Source::new(Index::Run(Arc::new(run)));
@@ -49,19 +63,34 @@ pub(super) async fn adopt_runs(indexes: &Indexes, bucket: &Bucket, dir: &Path) {
     remove_unused(bucket, dir, names).await;
 }
 
+/// Takes runs that have failed out of the sources, so that they are due again. Never ends.
+pub(super) async fn drop_failed_runs(indexes: &Indexes) {
+    loop {
+        let changed = indexes.changed.notified();
+        for (bucket, _) in &indexes.buckets {
+            let failed =
+                bucket.segment_set.read().sealed.runs().find(|it| it.has_failed()).cloned();
+            let Some(run) = failed else { continue };
+            bucket.io.mark(site!("index.run_dropped"));
+            bucket.segment_set.change_sealed(|sealed| sealed.drop_run(run.span));
+            // A disk may spoil each new one.
+            indexes.merge_retries().failed(bucket.id, run.span, bucket.io.clock().now());
+            indexes.changed.notify_waiters();
+            retire(bucket, vec![run]).await;
+        }
+        changed.await;
+    }
+}
+
 /// Merges until `stop`; buckets take turns.
 pub(super) async fn keep_merging(indexes: &Indexes, stop: &Shutdown) {
-    let mut retries = Retries::default();
     while !stop.is_cancelled() {
         let (changed, now) = (indexes.changed.notified(), indexes.io.clock().now());
         for (bucket, dir) in indexes.buckets.iter().take_while(|_| !stop.is_cancelled()) {
-            let merger = Merger { indexes, bucket, dir, stop };
-            if merger.drop_failed(&mut retries) || merger.merge_next(&mut retries).await {
-                indexes.changed.notify_waiters(); // for filters, and for the next round here
-                remove_unused(bucket, dir, run_files(bucket, dir).await).await;
-            }
+            Merger { indexes, bucket, dir, stop }.merge_next().await;
         }
-        stop.run_until_cancelled(indexes.wait(changed, retries.next_after(now))).await;
+        let retry = indexes.merge_retries().next_after(now);
+        stop.run_until_cancelled(indexes.wait(changed, retry)).await;
     }
 }
 
@@ -74,49 +103,59 @@ struct Merger<'a> {
 }
 
 impl Merger<'_> {
-    /// Takes a run that has failed out of the sources; returns whether there was one.
-    fn drop_failed(&self, retries: &mut Retries) -> bool {
-        let Bucket { id, io, segment_set, .. } = self.bucket;
-        let failed = segment_set.read().sealed.runs().find(|it| it.has_failed()).map(|it| it.span);
-        let Some(span) = failed else { return false };
-        io.mark(site!("index.run_dropped"));
-        segment_set.change_sealed(|sealed| sealed.drop_run(span));
-        retries.failed(*id, span, io.clock().now()); // a disk may spoil each new one
-        true
+    /// Tries to make a run, if one is due.
+    async fn merge_next(&self) {
+        let Self { indexes, bucket, dir, .. } = *self;
+        let (sealed, now) = (bucket.segment_set.read().sealed.clone(), bucket.io.clock().now());
+        let may_try = |span: &Span| indexes.merge_retries().may_try(bucket.id, *span, now);
+        let due = sealed.due_runs(indexes.run_inputs).find(may_try);
+        let Some(span) = due.filter(|_| !bucket.is_read_only()) else { return };
+        // A run has two more bytes per entry than its segments' files, and none of their postings.
+        let segments = sealed.segments_of(span).unwrap_or_default().iter();
+        let pages: u64 = segments.map(|it| u64::from(it.index.footer().pages)).sum();
+        let expected_bytes = pages * PAGE_LEN as u64 * 9 / 8;
+        if let Err(error) = self.check_space(expected_bytes, 0).await {
+            return self.failed(&sealed, span, &error);
+        }
+        let mut inputs = Vec::new();
+        match self.make(&sealed, span, expected_bytes).await {
+            Ok(()) => {
+                bucket.io.mark(site!("index.merged"));
+                tracing::debug!(bucket = bucket.id, segments = %span, "indexes merged");
+                let is_input = |run: &&Arc<Run>| (span.first..=span.last).contains(&run.span.first);
+                inputs.extend(sealed.runs().filter(is_input).cloned());
+            }
+            Err(error) => self.failed(&sealed, span, &error),
+        }
+        drop(sealed);
+        indexes.changed.notify_waiters(); // for filters, and for the next round here
+        retire(bucket, inputs).await;
+        remove_unused(bucket, dir, run_files(bucket, dir).await).await;
     }
 
-    /// Tries to make a run; returns whether one was due.
-    async fn merge_next(&self, retries: &mut Retries) -> bool {
-        let Bucket { id, io, segment_set, .. } = self.bucket;
-        let (sealed, now) = (segment_set.read().sealed.clone(), io.clock().now());
-        let due =
-            sealed.due_runs(self.indexes.run_inputs).find(|it| retries.may_try(*id, *it, now));
-        let Some(span) = due.filter(|_| !self.bucket.is_read_only()) else { return false };
-        let Err(error) = self.make(&sealed, span).await else {
-            io.mark(site!("index.merged"));
-            tracing::debug!(bucket = id, segments = %span, "indexes merged");
-            return true;
-        };
+    fn failed(&self, sealed: &Sealed, span: Span, error: &MergeError) {
+        let Bucket { id, io, .. } = self.bucket;
         io.mark(site!("index.merge_failed"));
-        if let MergeError::Input { span, source } = &error
+        if let MergeError::Input { span, source } = error
             && let Some([input]) = sealed.sources_of(*span)
         {
             report(self.bucket, &input.index, source);
         }
-        if retries.failed(*id, span, io.clock().now()) && !self.stop.is_cancelled() {
-            let error = &error as &dyn Error;
+        let is_first = self.indexes.merge_retries().failed(*id, span, io.clock().now());
+        if is_first && !self.stop.is_cancelled() {
+            let error = error as &dyn Error;
             tracing::warn!(bucket = id, segments = %span, error, "indexes not merged; trying again");
         }
-        true
     }
 
-    async fn make(&self, sealed: &Sealed, span: Span) -> Result<(), MergeError> {
+    async fn make(
+        &self,
+        sealed: &Sealed,
+        span: Span,
+        expected_bytes: u64,
+    ) -> Result<(), MergeError> {
         let io = &self.bucket.io;
         let segments = sealed.segments_of(span).unwrap_or_default();
-        // A run has two more bytes per entry than its segments' files, and none of their postings.
-        let pages: u64 = segments.iter().map(|it| u64::from(it.index.footer().pages)).sum();
-        let expected_bytes = pages * PAGE_LEN as u64 * 9 / 8;
-        self.check_space(expected_bytes).await?;
         let draft = Draft::create(io.disk(), self.dir, &span.file_name()).await?;
         let mut output = Paced { merger: self, draft, expected_bytes, synced_len: 0 };
         merge(io, sealed, span, &mut output).await?;
@@ -136,10 +175,15 @@ impl Merger<'_> {
         is_added.then_some(()).ok_or(MergeError::GivenUp { why: "an input was built again" })
     }
 
-    /// A merge that has `bytes` to write leaves as much again to appends.
-    async fn check_space(&self, bytes: u64) -> Result<(), MergeError> {
+    /// A run of `bytes`, of which some are `written`, must leave as much to appends as all runs take.
+    async fn check_space(&self, bytes: u64, written: u64) -> Result<(), MergeError> {
         let free = self.bucket.io.disk().space(self.dir).await?.free_bytes;
-        let has_room = free.saturating_sub(self.indexes.min_free_bytes) / 2 >= bytes;
+        let of_bucket = |bucket: &Bucket| -> u64 {
+            bucket.segment_set.read().sealed.runs().map(|run| run.file_bytes()).sum()
+        };
+        let others: u64 = self.indexes.buckets.iter().map(|(bucket, _)| of_bucket(bucket)).sum();
+        let needed = bytes.saturating_sub(written) + bytes + others;
+        let has_room = free.saturating_sub(self.indexes.min_free_bytes) >= needed;
         has_room.then_some(()).ok_or(MergeError::GivenUp { why: "the disk has too little space" })
     }
 }
@@ -162,7 +206,7 @@ impl Output for Paced<'_> {
         if self.draft.len - self.synced_len >= MERGE_SYNC_BYTES {
             self.draft.file.sync_data().await?;
             self.synced_len = self.draft.len;
-            self.merger.check_space(self.expected_bytes.saturating_sub(self.draft.len)).await?;
+            self.merger.check_space(self.expected_bytes, self.draft.len).await?;
         }
         let paused = stop.run_until_cancelled(clock.sleep_until(due)).await;
         paused.ok_or(MergeError::GivenUp { why: "the store closes" })
@@ -170,6 +214,16 @@ impl Output for Paced<'_> {
 
     fn file(&self) -> &dyn File {
         self.draft.file.as_ref()
+    }
+}
+
+/// Frees runs here, not on the thread of their last reader: each looks through the whole block cache then.
+async fn retire(bucket: &Bucket, runs: Vec<Arc<Run>>) {
+    for _ in 0..RETIRE_LOOKS {
+        if runs.iter().all(|run| Arc::strong_count(run) == 1) {
+            return;
+        }
+        bucket.io.sleep(RETIRE_PAUSE).await;
     }
 }
 

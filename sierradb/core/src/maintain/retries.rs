@@ -19,7 +19,9 @@ impl Retries {
     /// Returns whether it is the first failure.
     pub(super) fn failed(&mut self, bucket_id: u16, span: Span, now: Mono) -> bool {
         // What has not failed again for so long has succeeded, or is not wanted any more.
-        self.0.retain(|_, (_, not_before)| now < *not_before + INDEX_RETRY_MAX);
+        self.0.retain(|key, (_, not_before)| {
+            *key == (bucket_id, span) || now < *not_before + INDEX_RETRY_MAX
+        });
         let (failures, not_before) = self.0.entry((bucket_id, span)).or_insert((0, now));
         let pause = INDEX_RETRY_INTERVAL.saturating_mul(1 << (*failures).min(16));
         (*failures, *not_before) = (failures.saturating_add(1), now + pause.min(INDEX_RETRY_MAX));
@@ -29,5 +31,22 @@ impl Retries {
     /// When something may be tried that could not be at `then`.
     pub(super) fn next_after(&self, then: Mono) -> Option<Mono> {
         self.0.values().map(|(_, not_before)| *not_before).filter(|at| *at > then).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_grow_however_long_each_attempt_takes() {
+        let (mut retries, span, mut now) =
+            (Retries::default(), Span { first: 1, last: 16 }, Mono(0));
+        for seconds in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 600, 600] {
+            now = now + INDEX_RETRY_MAX * 5;
+            assert_eq!(retries.failed(0, span, now), seconds == 1);
+            assert_eq!(retries.next_after(now).unwrap().since(now).as_secs(), seconds);
+            assert!(!retries.may_try(0, span, now) && retries.may_try(1, span, now));
+        }
     }
 }

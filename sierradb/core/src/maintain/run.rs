@@ -125,6 +125,7 @@ impl Maintenance {
                     Ok(()) => Outcome::Rebuilt,
                     Err(error) if error.may_pass() => {
                         tracing::warn!(bucket = bucket.id, segment, %error, "index not rebuilt yet");
+                        note(bucket, segment, &error);
                         self.io.sleep(INDEX_REBUILD_PAUSE).await;
                         if error.is_shortage() { Outcome::Shortage } else { Outcome::Failed }
                     }

@@ -4,7 +4,8 @@
 //! wait cannot begin before this frame is understood. Here a byte of every cache line is read first, of all frames
 //! one after another: these reads depend on nothing, so the processor has many of them under way at a time.
 //!
-//! Nothing is decided here. Frames that the block cache does not hold are left to whoever reads them.
+//! Nothing is decided here. Frames that are not in memory are left to whoever reads them; but those of a stream have
+//! been asked for by then, so the disk fetches them side by side.
 
 use std::hint::black_box;
 use std::ops::RangeInclusive;
@@ -27,14 +28,18 @@ const NEAR_BYTES: u64 = 4 << 10;
 /// And so far apart at most begin the first and the last of them.
 const MAX_NEIGHBOURS_BYTES: u64 = 64 << 10;
 
-/// Gives each place its bytes where the block cache has them, and touches them.
+/// Bytes of a stream that are read ahead of a scan, which may end before them; a read counts as [`NEAR_BYTES`] at least.
+const AHEAD_BYTES: u64 = 128 << 10;
+
+/// Gives each place its bytes where memory has them, and touches them.
 pub(super) fn fetch_ahead(source: Source<'_>, located: &mut [Places]) {
     if matches!(located, [only] if only.frames.len() < 2) {
         return;
     }
+    let mut room = AHEAD_BYTES;
     for Places { file, frames } in located.iter_mut() {
         match source {
-            Source::Stream(_) => take_cached_frames(file, frames),
+            Source::Stream(_) => take_frames(file, frames, &mut room),
             Source::Partition { .. } => {
                 for place in firsts(frames).filter(|place| place.bytes.is_none()) {
                     place.bytes = file.data.cached_from(place.offset);
@@ -60,17 +65,28 @@ pub(super) async fn read_neighbours(file: &DataFile, places: &mut [Place]) {
     }
 }
 
-fn take_cached_frames(file: &DataFile, mut places: &mut [Place]) {
+fn take_frames(file: &DataFile, mut places: &mut [Place], room: &mut u64) {
     while !places.is_empty() {
         let (count, starts) = neighbours(places).unzip();
         let (near, rest) = places.split_at_mut(count.unwrap_or(1));
         if let Some(starts) = starts
-            && let Some(bytes) = file.data.cached_frames(&starts)
+            && let Some(bytes) =
+                file.data.cached_frames(&starts).or_else(|| try_read(file, &starts, room))
         {
             share(near, *starts.start(), bytes);
         }
         places = rest;
     }
+}
+
+fn try_read(file: &DataFile, starts: &RangeInclusive<u64>, room: &mut u64) -> Option<Bytes> {
+    if *room == 0 {
+        return None;
+    }
+    let bytes = file.data.try_frames(starts);
+    *room =
+        room.saturating_sub(NEAR_BYTES.max(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)));
+    bytes
 }
 
 /// How many places from the first on lack their bytes and are read together, and where their frames begin.

@@ -4,8 +4,8 @@
 //! the cache itself, and its number. Entries are `Bytes`: whoever got one keeps it alive after its eviction, and no
 //! byte is copied after the read. What is stored has been verified by whoever loaded it, so a hit costs a look-up.
 //!
-//! Pages of index files are blocks of their own, and so are frames that were read without their neighbours. Those are
-//! [offered](BlockCache::offer): a full cache takes few of them, so that what is read once pushes out little.
+//! Pages of index files are blocks of their own, and so are frames that were read without their neighbours. Those that
+//! the page cache had are [offered](BlockCache::offer): a full cache takes few, so what is read once pushes out little.
 //!
 //! The cache is cut into shards, each with one lock that is held for a look-up and never over I/O or an await. A
 //! shard evicts by CLOCK: every hit marks its block, the hand takes the first unmarked one.

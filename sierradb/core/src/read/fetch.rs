@@ -22,7 +22,7 @@ use sierradb_io::{DiskError, File};
 use super::block_cache::{BlockCache, BlockKey, Entered, FileId};
 use super::opened::OpenedFrame;
 use crate::limits::{MAX_CACHED_RANGE, UNSTABLE_READ_BYTES};
-use crate::segment::frame::{FrameHeader, unverified_frame_len};
+use crate::segment::frame::{FRAME_HEADER_LEN, FrameHeader, unverified_frame_len};
 
 /// In the key of a cached block: it is no block of the file, but frames that begin at the offset in the other bits.
 const FRAMES_KEY: u64 = 1 << 63;
@@ -104,32 +104,51 @@ impl CachedFile {
 
     /// As [`Self::frames`], if they are cached.
     pub(crate) fn cached_frames(&self, starts: &RangeInclusive<u64>) -> Option<Bytes> {
-        let bytes = self.cache.get(self.frames_key(starts))?;
-        (bytes.len() as u64 > starts.end() - starts.start()).then_some(bytes)
+        self.cache.get(self.frames_key(starts)).filter(|bytes| reaches(bytes, starts))
     }
 
     /// The frames that begin in `starts`, where both ends are offsets of frames. Of a last one that is longer than a
-    /// block only the beginning. `None` if the disk fails: [`CachedFile::get`] meets that again and reports it.
+    /// block only the header. `None` if the disk fails: [`CachedFile::get`] meets that again and reports it.
     pub(crate) async fn frames(&self, starts: RangeInclusive<u64>) -> Option<Bytes> {
-        if let Some(bytes) = self.cached_frames(&starts) {
-            return Some(bytes);
+        match self.cached_frames(&starts).or_else(|| self.try_frames(&starts)) {
+            Some(bytes) => Some(bytes),
+            None => Box::pin(self.frames_from_disk(&starts)).await,
         }
-        let (epoch, stable_end) = (self.cache.epoch(), self.stable_end());
-        let (file, offset) = (self.file.as_ref(), *starts.start());
-        let before = usize::try_from(starts.end() - offset).ok()?;
-        let mut bytes = read(file, offset, before + UNSTABLE_READ_BYTES).await.ok()?;
-        let last_len = bytes.get(before..).and_then(unverified_frame_len);
-        let Some(last_len) = last_len.filter(|len| *len <= self.cache.block_len()) else {
-            return Some(bytes);
+    }
+
+    /// The same past the cache, if that needs no waiting. Else Linux begins to read them.
+    pub(crate) fn try_frames(&self, starts: &RangeInclusive<u64>) -> Option<Bytes> {
+        let (epoch, mut load) = (self.cache.epoch(), FramesLoad::new(self, starts)?);
+        loop {
+            let Some(frames) = load.take(self.try_read(*starts.start(), load.len)?) else {
+                continue;
+            };
+            if load.is_stable(&frames) {
+                self.cache.offer(self.frames_key(starts), &frames, epoch);
+            }
+            return Some(frames);
+        }
+    }
+
+    /// Those who want the same frames share one read, and what took the disk is always kept.
+    async fn frames_from_disk(&self, starts: &RangeInclusive<u64>) -> Option<Bytes> {
+        let (shared, flight) = match self.cache.enter(self.frames_key(starts)) {
+            Entered::Hit(bytes) => (Some(bytes), None),
+            Entered::Wait(arrival) => (arrival.await.ok(), None),
+            Entered::Load(flight) => (None, Some(flight)),
         };
-        if last_len > UNSTABLE_READ_BYTES {
-            bytes = read(file, offset, before + last_len).await.ok()?;
+        if let Some(bytes) = shared.filter(|bytes| reaches(bytes, starts)) {
+            return Some(bytes);
         }
-        bytes.truncate(before + last_len);
-        if offset.saturating_add(bytes.len() as u64) <= stable_end {
-            self.cache.offer(self.frames_key(&starts), &bytes, epoch);
+        let mut load = FramesLoad::new(self, starts)?;
+        loop {
+            let bytes = read(self.file.as_ref(), *starts.start(), load.len).await.ok()?;
+            let Some(frames) = load.take(bytes) else { continue };
+            if let Some(flight) = flight.filter(|_| load.is_stable(&frames)) {
+                flight.land(Bytes::copy_from_slice(&frames)); // without what was read behind them
+            }
+            return Some(frames);
         }
-        Some(bytes)
     }
 
     fn frames_key(&self, starts: &RangeInclusive<u64>) -> BlockKey {
@@ -254,6 +273,51 @@ fn cut(mut bytes: Bytes, skip: usize, len: usize) -> Bytes {
     bytes.advance(skip.min(bytes.len()));
     bytes.truncate(len);
     bytes
+}
+
+/// Frames on their way from a file: one read, or two if the last one is longer than most.
+struct FramesLoad {
+    /// Bytes before the last frame.
+    before: usize,
+    /// Bytes to read.
+    len: usize,
+    /// Of a longer last frame only the header is taken.
+    max_last_len: usize,
+    /// So many bytes were final before the first read.
+    stable_len: u64,
+}
+
+impl FramesLoad {
+    fn new(file: &CachedFile, starts: &RangeInclusive<u64>) -> Option<Self> {
+        let before = usize::try_from(starts.end() - starts.start()).ok()?;
+        Some(Self {
+            before,
+            len: before + UNSTABLE_READ_BYTES,
+            max_last_len: file.cache.block_len(),
+            stable_len: file.stable_end().saturating_sub(*starts.start()),
+        })
+    }
+
+    /// The frames in what was read; `None` if more must be read.
+    fn take(&mut self, mut bytes: Bytes) -> Option<Bytes> {
+        let last_len = bytes.get(self.before..).and_then(unverified_frame_len);
+        let last_len = last_len.filter(|len| *len <= self.max_last_len).unwrap_or(FRAME_HEADER_LEN);
+        if self.before + last_len > self.len {
+            self.len = self.before + last_len;
+            return None;
+        }
+        bytes.truncate(self.before + last_len);
+        Some(bytes)
+    }
+
+    fn is_stable(&self, frames: &[u8]) -> bool {
+        frames.len() as u64 <= self.stable_len
+    }
+}
+
+/// Whether `frames`, which begin at the first of `starts`, go on to the last.
+fn reaches(frames: &[u8], starts: &RangeInclusive<u64>) -> bool {
+    frames.len() as u64 > starts.end() - starts.start()
 }
 
 /// The blocks of a range.

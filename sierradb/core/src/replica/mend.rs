@@ -105,7 +105,8 @@ impl Mender {
         self.file.data.invalidate(); // what was read of it before may be damaged yet
         let sealed = bucket.segment_set.read().sealed.clone();
         let sealed = sealed.iter().find(|it| it.file.number == self.file.number);
-        if sealed.is_some_and(|it| it.index.footer().segment_digest == NO_DIGEST) {
+        let was_hopeless = bucket.segment_set.repairs.revive(self.file.number);
+        if was_hopeless || sealed.is_some_and(|it| it.index.footer().segment_digest == NO_DIGEST) {
             bucket.rebuild_index(self.file.number).await;
         }
         bucket.segment_set.damages.mended(self.file.number);

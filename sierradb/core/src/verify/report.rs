@@ -182,7 +182,7 @@ pub enum Problem {
     MissingState,
     #[error("the log ends too early: it went up to {noted}")]
     Shortened { noted: String },
-    #[error("the merged index {file} is not usable, and may be removed: {cause}")]
+    #[error("the merged index {file} is not usable: {cause}; remove it, and it is merged again")]
     MergedIndex { file: String, cause: String },
 }
 

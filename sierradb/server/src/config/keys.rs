@@ -84,7 +84,7 @@ pub const KEYS: &[Key] = &[
     key(
         "cache.head_bytes",
         at_least(0),
-        Some("134217728"),
+        Some("100663296"),
         "most memory for streams' last versions",
     ),
     key("cluster.name", Kind::Text, Some("sierradb"), "nodes of another name are refused"),

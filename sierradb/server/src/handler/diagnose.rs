@@ -100,7 +100,9 @@ pub(crate) fn memory_stats(caller: &Caller<'_>) -> Work {
     let future = Box::pin(async move {
         let usage = host::usage(&shared.io).await;
         let stats = shared.database.stats();
-        let index: u64 = stats.buckets.iter().map(|bucket| bucket.live_index_bytes).sum();
+        let live: u64 = stats.buckets.iter().map(|bucket| bucket.live_index_bytes).sum();
+        let sealed = shared.database.index_stats();
+        let index = live + sealed.filter_bytes + sealed.head_bytes + sealed.pinned_bytes;
         let log: u64 = stats.buckets.iter().map(|bucket| bucket.log_bytes).sum();
         let entry = |name: &'static str, value: u64| {
             (Value::Bulk(Bytes::from_static(name.as_bytes())), number(value))

@@ -79,6 +79,7 @@ impl Walk<'_> {
             Err(
                 SealError::Disk(error)
                 | SealError::Cut(error)
+                | SealError::Unreadable { source: error, .. }
                 | SealError::Scan(ScanError::Disk(error)),
             ) => {
                 if !self.is_passed(&error) {

@@ -13,9 +13,11 @@ fn refused(change: impl FnOnce(&mut Sample)) -> BuildError {
 
 #[test]
 fn the_bytes_of_a_file_never_change() {
-    let bytes = Sample::new(5, SHAPE).build();
+    let mut sample = Sample::new(5, SHAPE);
+    sample.options.format = Format::V1;
+    let bytes = sample.build();
     assert_eq!((bytes.len(), crc32c::crc32c(&bytes)), PINNED, "files of older releases are read");
-    assert_eq!(bytes, Sample::new(5, SHAPE).build());
+    assert_eq!(bytes, sample.build());
 }
 
 #[test]

@@ -85,7 +85,7 @@ impl RunFooter {
 }
 
 /// Names the index files of `segments`: each footer has the hash seed, the format and a digest of the segment.
-pub(super) fn origin(segments: &[Arc<SealedSegment>]) -> u64 {
+pub(crate) fn origin(segments: &[Arc<SealedSegment>]) -> u64 {
     let mut hasher = Xxh3::new();
     segments.iter().for_each(|segment| hasher.update(&segment.index.footer().encode()));
     hasher.digest()

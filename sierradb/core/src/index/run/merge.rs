@@ -122,10 +122,8 @@ impl<O: Output> Merge<'_, O> {
                 let taken = cursor.take(file, step, steps, |it| entries.push(change.apply(it)));
                 taken.await.map_err(|source| MergeError::Input { span, source })?;
             }
-            if mutant!(self.io, merge_keeps_older_head) {
-                entries.reverse();
-            }
-            entries.sort_by_key(|entry| key_of(entry)); // stable: older segments stay in front
+            let flipped = if mutant!(self.io, merge_keeps_older_head) { u16::MAX } else { 0 };
+            entries.sort_by_key(|entry| (key_of(entry), segment_in_run(entry) ^ flipped));
             for equal in entries.chunk_by(|a, b| prefix(key_of(a)) == prefix(key_of(b))) {
                 let equal = equal.iter().map(|entry| (prefix(key_of(entry)), *entry));
                 put_together(&mut self.writer, &mut fences, equal);

@@ -11,6 +11,7 @@ mod span;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use footer::origin;
 pub(crate) use merge::{MergeError, Output, merge};
 pub(crate) use reader::Run;
 pub(crate) use span::Span;

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use sierradb_io::{Disk, OpenOptions};
 
@@ -18,6 +18,7 @@ use crate::index::pages::{IndexError, Pages};
 use crate::index::segments::SealedSegment;
 use crate::index::sorted_pages::SortedPages;
 use crate::index::tail::Tail;
+use crate::limits::RUN_READ_ATTEMPTS;
 use crate::read::block_cache::BlockCache;
 
 /// See the module.
@@ -31,6 +32,7 @@ pub(crate) struct Run {
     event_fences: Box<[u32]>,
     stream_fences: Box<[u32]>,
     has_failed: AtomicBool,
+    disk_errors: AtomicU32,
 }
 
 impl Run {
@@ -58,8 +60,17 @@ impl Run {
         let stream_fences = fences(&pages, footer.streams).await?;
         let mut id_times = IdTimes::default();
         segments.iter().for_each(|segment| id_times.join(&segment.index.footer().id_times));
-        let has_failed = AtomicBool::new(false);
-        Ok(Self { span, id_times, pages, footer, event_fences, stream_fences, has_failed })
+        let (has_failed, disk_errors) = (AtomicBool::new(false), AtomicU32::new(0));
+        Ok(Self {
+            span,
+            id_times,
+            pages,
+            footer,
+            event_fences,
+            stream_fences,
+            has_failed,
+            disk_errors,
+        })
     }
 
     pub(crate) fn is_made_of(&self, segments: &[Arc<SealedSegment>]) -> bool {
@@ -69,6 +80,13 @@ impl Run {
     /// Nobody is to ask it again. Returns whether that is news.
     pub(crate) fn fail(&self) -> bool {
         !self.has_failed.swap(true, Ordering::Relaxed)
+    }
+
+    /// It [fails](Self::fail) for `error`, unless that may pass.
+    pub(crate) fn fail_for(&self, error: &IndexError) -> bool {
+        let may_pass = matches!(error, IndexError::Disk(_))
+            && self.disk_errors.fetch_add(1, Ordering::Relaxed) < RUN_READ_ATTEMPTS - 1;
+        !may_pass && self.fail()
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -85,11 +103,11 @@ impl Run {
     }
 
     /// Low bits of an event's entry that hold the offset / 8.
-    pub(in crate::index) fn offset_bits(&self) -> u8 {
+    pub(crate) fn offset_bits(&self) -> u8 {
         self.footer.offset_bits
     }
 
-    pub(in crate::index) fn sorted(&self, keys: Keys) -> SortedPages<'_> {
+    pub(crate) fn sorted(&self, keys: Keys) -> SortedPages<'_> {
         let fences = match keys {
             Keys::Events => &self.event_fences,
             Keys::Streams => &self.stream_fences,
@@ -98,11 +116,11 @@ impl Run {
         SortedPages { pages: &self.pages, section: keys.of_run(), extent, fences }
     }
 
-    pub(in crate::index) fn filter_bytes(&self, keys: Keys) -> u64 {
+    pub(crate) fn filter_bytes(&self, keys: Keys) -> u64 {
         self.sections(keys).fingerprints.entries
     }
 
-    pub(in crate::index) async fn read_filter(&self, keys: Keys) -> Result<Filter, IndexError> {
+    pub(crate) async fn read_filter(&self, keys: Keys) -> Result<Filter, IndexError> {
         let Sections { fingerprints, shapes, .. } = self.sections(keys);
         let stored = self.pages.section(Section::FilterShapes, shapes).await?;
         let stored = stored.chunks(SHAPE_LEN).map(|mut it| FilterShape::decode(&mut it).flatten());

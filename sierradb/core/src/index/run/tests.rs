@@ -64,7 +64,7 @@ fn merged(sealed: &Sealed, span: Span) -> Vec<u8> {
 /// Makes a run of these bytes a source, with those filters that can be read.
 fn add(sealed: &mut Sealed, span: Span, bytes: Vec<u8>) -> Result<(), IndexError> {
     let disk = MemDisk::default();
-    disk.put(&format!("/b/{}", span.file_name()), bytes);
+    disk.put(format!("/b/{}", span.file_name()), bytes);
     let segments = sealed.segments_of(span).unwrap();
     let run = now(Run::open(&disk, Path::new("/b"), span, segments, cache(64 << 20)))?;
     let mut source = Source::new(Index::Run(Arc::new(run)));
@@ -193,7 +193,10 @@ fn a_run_counts_only_for_the_index_files_that_it_was_made_of() {
 
 #[test]
 fn the_bytes_of_a_run_never_change() {
-    assert_eq!(xxhash_rust::xxh3::xxh3_64(&merged(&segments(1, 4, SMALL).1, ALL)), 0);
+    assert_eq!(
+        xxhash_rust::xxh3::xxh3_64(&merged(&segments(1, 4, SMALL).1, ALL)),
+        885_434_079_275_430_223
+    );
 }
 
 #[test]

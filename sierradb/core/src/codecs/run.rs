@@ -1,0 +1,41 @@
+//! The file of a run for the fuzzer.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use sierradb_io::Io;
+
+use crate::index::index_file::Draft;
+use crate::index::page::{Keys, PAGE_LEN, PagePlace};
+use crate::index::run::{Run, Span, origin};
+use crate::read::block_cache::{BlockCache, CacheOptions};
+
+const SPAN: Span = Span { first: 1, last: 16 };
+/// Where the footer, on the last page, tells what the run was made of.
+const ORIGIN: std::ops::Range<usize> = 24..32;
+/// Hashes that are asked for, evenly spread.
+const QUESTIONS: u64 = 16;
+
+/// Stores `file` as a run in `dir`, with checksums that hold, opens it and asks it. Returns how many hashes its filters
+/// ruled out; `None` if anything was refused.
+pub async fn ask_run(io: &Io, dir: &Path, mut file: Vec<u8>) -> Option<usize> {
+    let (pages, _) = file.as_chunks_mut::<PAGE_LEN>();
+    pages.last_mut()?.get_mut(ORIGIN)?.copy_from_slice(&origin(&[]).to_le_bytes());
+    for (page, bytes) in (0..).zip(pages) {
+        PagePlace { segment_number: SPAN.page_owner(), page }.seal(bytes);
+    }
+    let mut draft = Draft::create(io.disk(), dir, &SPAN.file_name()).await.ok()?;
+    draft.append(file.into()).await.ok()?;
+    draft.finish(io.disk()).await.ok()?;
+    let cache = Arc::new(BlockCache::new(CacheOptions::default()));
+    let run = Run::open(io.disk(), dir, SPAN, &[], cache).await.ok()?;
+    let mut ruled_out = 0;
+    for keys in Keys::ALL {
+        let filter = run.read_filter(keys).await.ok()?;
+        for hash in (0..=QUESTIONS).map(|nth| nth * (u64::MAX / QUESTIONS)) {
+            ruled_out += usize::from(filter.lacks(hash));
+            run.sorted(keys).find(hash..=hash, |_| Ok(())).await.ok()?;
+        }
+    }
+    Some(ruled_out)
+}
