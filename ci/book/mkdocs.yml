@@ -35,6 +35,7 @@ nav:
   - Embedded: guide/embedded.md
   - Clusters: operate/cluster.md
   - Operations: operate/operations.md
+  - Performance: operate/performance.md
   - From 0.3.1: guide/migration.md
   - Questions: guide/questions.md
   - Reference:
