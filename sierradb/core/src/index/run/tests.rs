@@ -3,6 +3,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use proptest::prelude::*;
 use sierradb_io::{File, Io, Prng};
 
@@ -75,6 +76,12 @@ fn add(sealed: &mut Sealed, span: Span, bytes: Vec<u8>) -> Result<(), IndexError
     Ok(())
 }
 
+/// A step of a search, which may let others go first once.
+fn in_turn<T>(step: impl Future<Output = T>) -> T {
+    let mut step = std::pin::pin!(step);
+    step.as_mut().now_or_never().unwrap_or_else(|| now(step))
+}
+
 /// By hash, the parts of each stream and the frames of each id, newest first, each with its segment.
 type Answers = (BTreeMap<u64, Vec<(u64, StreamEntry)>>, BTreeMap<u64, Vec<(u64, u64)>>);
 
@@ -91,12 +98,12 @@ fn answers(samples: &[Sample], sealed: &Sealed, step: usize) -> Answers {
         for event in events {
             let hash = stream_hash(SEED, frame.partition, &event.stream);
             let (mut search, mut parts) = (Search::new(&set, sealed), Vec::new());
-            while let Some(found) = now(search.next_parts(hash)).unwrap() {
+            while let Some(found) = in_turn(search.next_parts(hash)).unwrap() {
                 parts.extend(found.iter().rev().map(|it| (it.segment.file.number, it.entry)));
             }
             streams.insert(hash, parts);
             let (mut search, hash) = (Search::new(&set, sealed), event_id_hash(SEED, &event.id));
-            while let Some(found) = now(search.next_frames(&event.id, hash)).unwrap() {
+            while let Some(found) = in_turn(search.next_frames(&event.id, hash)).unwrap() {
                 let found = found.iter().map(|(segment, offset)| (segment.file.number, *offset));
                 ids.entry(hash).or_default().extend(found);
             }
