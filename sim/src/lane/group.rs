@@ -368,8 +368,11 @@ impl Client<'_> {
             false => self.draw.below(self.sizes.streams),
         };
         let is_too_early = now_ns % YOUNG_NS < YOUNG_NS / 2 || self.draw.chance(2, 3);
-        let (stream_id, key) = self.stream(number);
         let event_id = Uuid::from_u64_pair(self.key, self.ops);
+        // Only the first pair of a stream can change places, so half of the pairs get a new one.
+        let is_first_pair = is_young && is_too_early && self.ops % 4 == 1;
+        let (stream_id, key) =
+            self.stream(if is_first_pair { (self.key + 1) << 32 | self.ops } else { number });
         let partition = self.node.database().partition_of_key(key);
         let told = self.book.borrow().versions.get(&stream_id).copied();
         let expected = if is_young && is_too_early {
