@@ -77,7 +77,8 @@ impl Shared {
         (stored.len() == count).then_some(stored)
     }
 
-    /// Which of `marks`, appends of `node`, are stored; `None` if this node does not lead the bucket in this term.
+    /// Which of `marks`, appends of `node`, are stored; `None` if this node does not lead the bucket in this term, or
+    /// cannot read what would tell.
     async fn find_stored(
         self: &Arc<Self>,
         node: NodeId,
@@ -104,8 +105,8 @@ impl Shared {
         // From the last one on: if one is there, what stands before it has been there already.
         let mut stored = Vec::with_capacity(marks.len());
         for (partition, event_id) in marks.into_iter().rev() {
-            let found = handle.log.holds_event(PartitionId::new(partition), event_id).await;
-            stored.push(found.unwrap_or(true)); // what cannot be read may be there: nothing is put behind it
+            // No guess is safe: one that is taken for stored is tried again, and one taken for lost lets others pass.
+            stored.push(handle.log.holds_event(PartitionId::new(partition), event_id).await.ok()?);
         }
         stored.reverse();
         leads().then_some(stored)
