@@ -1,12 +1,6 @@
 //! Questions about many items at once, answered by sorting them: to compare each with each would take the square of
 //! their number, and one transaction may bring 65,535.
 
-/// Whether two of `items` are equal. Sorts them.
-pub(crate) fn has_equal<T: Ord>(items: &mut [T]) -> bool {
-    items.sort_unstable();
-    items.array_windows().any(|[one, next]| one == next)
-}
-
 /// The least of `items` that `others` have, too.
 pub(crate) fn least_shared<T: Ord>(
     items: impl Iterator<Item = T>,
@@ -60,10 +54,6 @@ mod tests {
     #[test]
     fn many_items_are_compared_a_few_times_each() {
         let compared = Cell::new(0);
-        let mut items: Vec<_> = scattered(&compared).collect();
-        assert!(!has_equal(&mut items));
-        items.push(Counted(17, &compared));
-        assert!(has_equal(&mut items));
         let least = least_shared(scattered(&compared), scattered(&compared).filter(|it| it.0 > 9));
         assert_eq!(least.map(|it| it.0), Some(10));
         assert!(compared.get() < 100 * u64::from(MANY), "{} comparisons", compared.get());
@@ -72,6 +62,5 @@ mod tests {
     #[test]
     fn what_is_not_shared_is_not_found() {
         assert_eq!(least_shared([1, 3].into_iter(), [2, 4].into_iter()), None);
-        assert!(!has_equal::<u8>(&mut []));
     }
 }

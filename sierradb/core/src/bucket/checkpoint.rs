@@ -9,7 +9,7 @@ use sierradb_io::{DiskError, File, Io, OpenOptions, mutant};
 use crate::index::live::LiveIndex;
 use crate::limits::MAX_CHECKPOINT_BYTES;
 use crate::segment::checkpoint::PAGE_LEN;
-use crate::segment::checkpoint::delta::{Delta, FIRST_OFFSET, LogPosition};
+use crate::segment::checkpoint::delta::{Delta, DeltaError, FIRST_OFFSET, LogPosition, Recall};
 use crate::segment::checkpoint::header::CheckpointHeader;
 use crate::segment::checkpoint::witness::{RING_OFFSET, Witness};
 use crate::segment::file::{SegmentFile, SegmentHeader};
@@ -42,19 +42,25 @@ impl Recalled {
             return nothing;
         }
         let witness = bytes.get(PAGE_LEN..).and_then(Witness::latest);
-        let mut recalled = Self { witness, ..nothing };
+        let recalled = Self::from_deltas(bytes, expected.hash_seed).unwrap_or_else(|_| {
+            tracing::warn!(segment = expected.segment, "checkpoint does not fit; scanning instead");
+            nothing
+        });
+        Self { witness, ..recalled }
+    }
+
+    /// What the deltas of a file say, up to the first that is damaged.
+    fn from_deltas(bytes: &[u8], hash_seed: u64) -> Result<Self, DeltaError> {
+        let (mut recall, mut end) = (Recall::new(hash_seed), None);
+        let mut next_delta_offset = FIRST_OFFSET;
         loop {
-            let at = usize::try_from(recalled.next_delta_offset).unwrap_or(usize::MAX);
-            let Some(Ok(delta)) = bytes.get(at..).map(Delta::decode) else { return recalled };
-            if delta.apply(&mut recalled.index).is_err() {
-                tracing::warn!(
-                    segment = expected.segment,
-                    "checkpoint does not fit; scanning instead"
-                );
-                return Self { witness, ..Self::nothing(expected.hash_seed) };
-            }
-            recalled.end = Some(delta.end);
-            recalled.next_delta_offset += u64::try_from(delta.encoded_len()).unwrap_or(u64::MAX);
+            let at = usize::try_from(next_delta_offset).unwrap_or(usize::MAX);
+            let Some(Ok(delta)) = bytes.get(at..).map(Delta::decode) else {
+                return Ok(Self { index: recall.finish()?, end, next_delta_offset, witness: None });
+            };
+            delta.apply(&mut recall)?;
+            end = Some(delta.end);
+            next_delta_offset += u64::try_from(delta.encoded_len()).unwrap_or(u64::MAX);
         }
     }
 }

@@ -14,6 +14,7 @@
 
 use std::collections::BTreeMap;
 
+use sierradb_protocol::id::default_partition_key;
 use uuid::Uuid;
 
 use super::blocks::Blocks;
@@ -167,7 +168,8 @@ impl LiveIndex {
                         partition: frame.partition,
                         id,
                         first_version: event.version,
-                        partition_key: frame.partition_key,
+                        chosen_key: Some(frame.partition_key)
+                            .filter(|key| *key != default_partition_key(id)),
                     })
                 }),
             };
@@ -176,7 +178,8 @@ impl LiveIndex {
         });
     }
 
-    /// Adds one frame of a checkpoint delta, which names the streams that are known by their number.
+    /// Adds one frame of a checkpoint delta, which names the streams that are known by their number. They are found by
+    /// their ids only after [`Self::end_recall`].
     ///
     /// # Panics
     /// As `push_frame`, and if a stream number is unknown: the decoder has checked all that.
@@ -184,12 +187,17 @@ impl LiveIndex {
         self.push_events(frame, events, |streams, event| {
             let stream = match event.stream {
                 RecalledStream::Known(stream) => stream,
-                RecalledStream::New(new) => streams.add(new),
+                RecalledStream::New(new) => streams.add_unlinked(new),
             };
             let version = streams.versions(stream).expect("checked by the decoder").end;
             let RecalledEvent { id_hash, key_hash, .. } = *event;
             (LastEvent { stream, id_hash, key_hash }, version)
         });
+    }
+
+    /// All frames so far were recalled, and no more will be. False if they brought a stream twice.
+    pub(crate) fn end_recall(&mut self) -> bool {
+        self.streams.link_all()
     }
 
     /// Looks at the places that events of many frames will change: each has the hash of its id and, if it is known, its

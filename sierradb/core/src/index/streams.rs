@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use sierradb_protocol::id::default_partition_key;
 use uuid::Uuid;
 
 use super::blocks::Blocks;
@@ -45,7 +44,8 @@ pub(crate) struct NewStream<'a> {
     pub(crate) partition: u16,
     pub(crate) id: &'a [u8],
     pub(crate) first_version: u64,
-    pub(crate) partition_key: Uuid,
+    /// The key all its events share, if it is not the stream's default one.
+    pub(crate) chosen_key: Option<Uuid>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -111,7 +111,17 @@ impl StreamTable {
 
     fn find_entry(&self, partition: u16, id: &[u8], hash: u64) -> Option<(StreamRef, &Entry)> {
         let hash = upper_half(hash);
-        let mut next = self.chains.get(chain_of(hash, self.chains.len())?)?;
+        self.find_from(self.chains.get(chain_of(hash, self.chains.len())?)?, partition, id, hash)
+    }
+
+    /// Follows a chain from the entry `next`, counted from 1.
+    fn find_from(
+        &self,
+        mut next: u32,
+        partition: u16,
+        id: &[u8],
+        hash: u32,
+    ) -> Option<(StreamRef, &Entry)> {
         while let Some(number) = next.checked_sub(1) {
             let entry = self.entries.get_ref(number)?;
             if entry.hash == hash && entry.partition == partition && self.id_of(entry) == id {
@@ -124,29 +134,52 @@ impl StreamTable {
 
     /// Adds a stream that `find` did not find. It has no events yet: `note` its first one.
     pub(crate) fn add(&mut self, stream: NewStream<'_>) -> StreamRef {
+        assert_eq!(self.chains.len(), self.entries.len(), "all streams before it are linked");
+        self.split_a_chain();
+        let added = self.add_unlinked(stream);
+        self.link(added.0);
+        added
+    }
+
+    /// As [`Self::add`] for many streams in a row, which are found only after [`Self::link_all`].
+    pub(crate) fn add_unlinked(&mut self, stream: NewStream<'_>) -> StreamRef {
         assert!(
             (1..=MAX_STREAM_ID_LEN).contains(&stream.id.len()),
             "checked by planner and decoder"
         );
-        self.split_a_chain();
         let hash = self.hash(stream.partition, stream.id);
         let number = self.entries.len();
-        let chain = chain_of(hash, self.chains.len()).expect("a chain was just added");
-        let chain = self.chains.get_mut(chain).expect("a chain number is below their count");
-        let has_key = default_partition_key(stream.id) != stream.partition_key;
-        let key = has_key.then_some(stream.partition_key);
         self.entries.push(Entry {
             first_version: stream.first_version,
             count: 0,
             last_ordinal: 0,
             hash,
-            next: std::mem::replace(chain, number + 1),
-            id: self.ids.push(stream.id, key),
+            next: 0,
+            id: self.ids.push(stream.id, stream.chosen_key),
             partition: stream.partition,
             id_len: u8::try_from(stream.id.len()).expect("at most 255, checked above"),
-            has_key,
+            has_key: stream.chosen_key.is_some(),
         });
         StreamRef(number)
+    }
+
+    /// Makes the chains of a table that has none yet: no chain is split, and no step waits for the memory of the one
+    /// before. False if a stream is there twice.
+    pub(crate) fn link_all(&mut self) -> bool {
+        assert_eq!(self.chains.len(), 0, "no stream is linked");
+        let numbers = 0..self.entries.len();
+        numbers.clone().for_each(|_| self.chains.push(0));
+        numbers.clone().for_each(|number| self.link(number));
+        let mut entries = numbers.filter_map(|number| self.entries.get_ref(number));
+        entries.all(|it| self.find_from(it.next, it.partition, self.id_of(it), it.hash).is_none())
+    }
+
+    /// Puts an entry at the head of its chain.
+    fn link(&mut self, number: u32) {
+        let entry = self.entries.get_mut(number).expect("it was added");
+        let chain = chain_of(entry.hash, self.chains.len()).expect("each entry brings a chain");
+        let chain = self.chains.get_mut(chain).expect("a chain number is below their count");
+        entry.next = std::mem::replace(chain, number + 1);
     }
 
     /// Adds the event with `version` and `ordinal` to `stream` and tells the ordinal of the event before it
@@ -346,12 +379,10 @@ mod tests {
         let mut table = StreamTable::new(9);
         for number in 0..streams {
             let id = format!("stream-{}", number / 2);
-            let key =
-                if number % 3 == 0 { Uuid::nil() } else { default_partition_key(id.as_bytes()) };
+            let chosen_key = (number % 3 == 0).then_some(Uuid::nil());
             let partition = u16::try_from(number % 2).unwrap();
             assert_eq!(table.find(partition, id.as_bytes()), None);
-            let new =
-                NewStream { partition, id: id.as_bytes(), first_version: 5, partition_key: key };
+            let new = NewStream { partition, id: id.as_bytes(), first_version: 5, chosen_key };
             assert_eq!(table.add(new), StreamRef(number));
             table.note(StreamRef(number), 5, number);
         }
@@ -373,6 +404,33 @@ mod tests {
         assert_eq!(table.find(2, b"stream-0"), None);
         assert_eq!(table.find(0, b"stream-00"), None);
         assert_eq!(table.span(StreamRef(5_000)), None);
+    }
+
+    #[test]
+    fn streams_that_are_linked_at_once_are_found_and_none_may_be_there_twice() {
+        let ids: Vec<String> = (0..3_000).map(|number| format!("stream-{number}")).collect();
+        let new = |number: usize| {
+            let id = ids[number].as_bytes();
+            NewStream { partition: 1, id, first_version: 0, chosen_key: None }
+        };
+        let unlinked = || {
+            let mut table = StreamTable::new(9);
+            for number in 0..2_000 {
+                table.add_unlinked(new(number));
+            }
+            table
+        };
+        let mut table = unlinked();
+        assert!(table.link_all());
+        for number in 2_000..3_000 {
+            table.add(new(number));
+        }
+        for (number, id) in (0..).zip(&ids) {
+            assert_eq!(table.find(1, id.as_bytes()), Some(StreamRef(number)));
+        }
+        let mut table = unlinked();
+        table.add_unlinked(new(17));
+        assert!(!table.link_all());
     }
 
     #[test]

@@ -23,14 +23,12 @@
 //! About 8 B per event and 25 B per new stream.
 
 use bytes::{Buf, BufMut, Bytes};
-use sierradb_protocol::id::default_partition_key;
 use uuid::Uuid;
 
 use super::PAGE_LEN;
 use super::witness::RING_OFFSET;
 use crate::index::live::{LastFrame, LiveFrame, LiveIndex, RecalledEvent, RecalledStream};
 use crate::index::streams::{NewStream, StreamRef};
-use crate::sorted::has_equal;
 
 /// Where the first delta starts in the file: behind header and witness ring.
 pub(crate) const FIRST_OFFSET: u64 = 8_192;
@@ -237,16 +235,16 @@ impl<'a> Delta<'a> {
         HEADER_LEN + self.body.len()
     }
 
-    /// Feeds `index`, which must hold exactly what the deltas before this one taught it.
+    /// Feeds `recall`, which must hold exactly what the deltas before this one taught it.
     ///
     /// # Errors
-    /// If the content does not fit `index`. The index may have learned a part of it: throw it away and scan the segment.
-    pub(crate) fn apply(&self, index: &mut LiveIndex) -> Result<(), DeltaError> {
+    /// If the content does not fit. `recall` may have learned a part of it: throw it away and scan the segment.
+    pub(crate) fn apply(&self, Recall(index): &mut Recall) -> Result<(), DeltaError> {
         if self.first_ordinal != index.len() {
             let (found, expected) = (self.first_ordinal, index.len());
             return Err(DeltaError::Order { found, expected });
         }
-        let mut reader = Reader { left: self.body, index, last_frame: 0, new_streams: Vec::new() };
+        let mut reader = Reader { left: self.body, index, last_frame: 0 };
         let mut events = Vec::new();
         while !reader.left.is_empty() {
             let frame = reader.frame(&mut events)?;
@@ -263,13 +261,31 @@ impl<'a> Delta<'a> {
     }
 }
 
+/// A live index while deltas are read into it.
+#[derive(Debug)]
+pub(crate) struct Recall(LiveIndex);
+
+impl Recall {
+    /// Before the first delta. `hash_seed` is the manifest's.
+    pub(crate) const fn new(hash_seed: u64) -> Self {
+        Self(LiveIndex::new(hash_seed))
+    }
+
+    /// The index behind the last delta.
+    ///
+    /// # Errors
+    /// If the deltas contradict each other: scan the segment.
+    pub(crate) fn finish(mut self) -> Result<LiveIndex, DeltaError> {
+        let twice = DeltaError::Content { what: "a new stream that is known", left: 0 };
+        self.0.end_recall().then_some(self.0).ok_or(twice)
+    }
+}
+
 /// Reads the frames of a delta. Whatever the index would assert is an error here.
 struct Reader<'a, 'i> {
     left: &'a [u8],
     index: &'i mut LiveIndex,
     last_frame: u64,
-    /// Ids of those that are new with the frame that is read.
-    new_streams: Vec<&'a [u8]>,
 }
 
 impl<'a> Reader<'a, '_> {
@@ -283,21 +299,15 @@ impl<'a> Reader<'a, '_> {
         let given_sequence = if is_new_partition { Some(self.varint()?) } else { None };
         let mut key_hash = if has_key { Some(self.u32()?) } else { None };
         let mut partition = None;
-        let mut partition_key = Uuid::nil();
         let mut next_stream = self.index.stream_count();
-        self.new_streams.clear();
         for _ in 0..count {
             let id_hash = self.u32()?;
             let stream = self.stream(&mut partition, next_stream)?;
-            if let RecalledStream::New(new) = stream {
+            if let RecalledStream::New(_) = stream {
                 next_stream += 1;
-                partition_key = new.partition_key;
-                self.new_streams.push(new.id);
             }
             events.push(RecalledEvent { id_hash, stream, key_hash: key_hash.take() });
         }
-        let is_repeated = has_equal(&mut self.new_streams);
-        self.require(!is_repeated, "a new stream that is known")?;
         let partition = partition.ok_or_else(|| self.error("no partition"))?;
         let span = self.index.partition_span(partition);
         let expected_sequence = span.map(|span| span.next_sequence);
@@ -305,7 +315,8 @@ impl<'a> Reader<'a, '_> {
         let first_sequence =
             given_sequence.or(expected_sequence).ok_or_else(|| self.error("no sequence"))?;
         self.require(first_sequence <= MAX_FIRST || !is_new_partition, "a sequence out of range")?;
-        Ok(LiveFrame { offset, partition, first_sequence, partition_key })
+        // Streams that begin with it bring their own key.
+        Ok(LiveFrame { offset, partition, first_sequence, partition_key: Uuid::nil() })
     }
 
     fn offset(&mut self, distance: u64) -> Result<u64, DeltaError> {
@@ -333,8 +344,6 @@ impl<'a> Reader<'a, '_> {
             }
             None => {
                 let new = self.new_stream()?;
-                let is_known = self.index.stream(new.partition, new.id).is_some();
-                self.require(!is_known, "a new stream that is known")?;
                 (RecalledStream::New(new), Some(new.partition))
             }
         };
@@ -355,9 +364,8 @@ impl<'a> Reader<'a, '_> {
         self.require(!id.is_empty(), "an empty stream id")?;
         let (first_version, has_key) = self.flagged()?;
         self.require(first_version <= MAX_FIRST, "a version out of range")?;
-        let partition_key =
-            if has_key { Uuid::from_bytes(self.array()?) } else { default_partition_key(id) };
-        Ok(NewStream { partition, id, first_version, partition_key })
+        let chosen_key = if has_key { Some(Uuid::from_bytes(self.array()?)) } else { None };
+        Ok(NewStream { partition, id, first_version, chosen_key })
     }
 
     fn flagged(&mut self) -> Result<(u64, bool), DeltaError> {

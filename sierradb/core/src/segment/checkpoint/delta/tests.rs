@@ -1,5 +1,7 @@
 use proptest::prelude::*;
 
+use sierradb_protocol::id::default_partition_key;
+
 use super::*;
 use crate::index::live::{EventAt, LiveEvent, LiveStream};
 
@@ -59,14 +61,21 @@ fn saved(frames: &[Drawn], per_delta: usize) -> (LiveIndex, Vec<Bytes>) {
 }
 
 fn recalled(file: &[u8]) -> Result<LiveIndex, DeltaError> {
-    let mut index = LiveIndex::new(SEED);
+    let mut index = Recall::new(SEED);
     let mut left = file;
     while !left.is_empty() {
         let delta = Delta::decode(left)?;
         delta.apply(&mut index)?;
         left = &left[delta.encoded_len()..];
     }
-    Ok(index)
+    index.finish()
+}
+
+/// The index that one delta brings.
+fn applied(delta: Delta<'_>) -> Result<LiveIndex, DeltaError> {
+    let mut recall = Recall::new(SEED);
+    delta.apply(&mut recall)?;
+    recall.finish()
 }
 
 /// Everything an index can tell.
@@ -133,8 +142,7 @@ proptest! {
         bytes[4..8].copy_from_slice(&crc.to_le_bytes());
         let delta = Delta::decode(&bytes).unwrap();
         // Right or not: it must not panic, and may only succeed with as many events as it says.
-        let mut index = LiveIndex::new(SEED);
-        prop_assert!(delta.apply(&mut index).is_err() || index.len() == delta.events);
+        prop_assert!(applied(delta).ok().is_none_or(|index| index.len() == delta.events));
     }
 
     #[test]
@@ -142,8 +150,7 @@ proptest! {
         prop_assert!(Delta::decode(&bytes).is_err());
         let end = LogPosition { last_frame_offset: u64::MAX, end_offset: u64::MAX, chain: 0 };
         let delta = Delta { first_ordinal: 0, events: 1, end, body: &bytes };
-        let mut index = LiveIndex::new(SEED);
-        prop_assert!(delta.apply(&mut index).is_err() || index.len() == 1);
+        prop_assert!(applied(delta).ok().is_none_or(|index| index.len() == 1));
     }
 }
 
@@ -166,7 +173,7 @@ fn a_stream_that_is_new_twice_in_a_frame_is_refused() {
     let second = body.windows(3).position(|bytes| bytes == [2, b'b', b'b']).unwrap();
     body.splice(second..second + 3, [1, b'a']);
     let decoded = Delta::decode(&deltas[0]).unwrap();
-    let error = Delta { body: &body, ..decoded }.apply(&mut LiveIndex::new(SEED)).unwrap_err();
+    let error = applied(Delta { body: &body, ..decoded }).unwrap_err();
     assert!(error.to_string().contains("a new stream that is known"), "{error}");
 }
 
