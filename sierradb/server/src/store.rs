@@ -106,6 +106,7 @@ impl Store {
         }
     }
 
+    /// The way through a cluster is boxed: else each scan of a node that is alone would copy its future around.
     pub(crate) async fn visit_stream(
         &self,
         partition: PartitionId,
@@ -114,7 +115,7 @@ impl Store {
         visitor: &mut dyn EventVisitor,
     ) -> Result<Visited, ReadError> {
         match &self.node {
-            Some(node) => node.visit_stream(partition, stream_id, range, visitor).await,
+            Some(node) => Box::pin(node.visit_stream(partition, stream_id, range, visitor)).await,
             None => self.database.visit_stream(partition, stream_id, range, visitor).await,
         }
     }
@@ -126,7 +127,7 @@ impl Store {
         visitor: &mut dyn EventVisitor,
     ) -> Result<Visited, ReadError> {
         match &self.node {
-            Some(node) => node.visit_partition(partition, range, visitor).await,
+            Some(node) => Box::pin(node.visit_partition(partition, range, visitor)).await,
             None => self.database.visit_partition(partition, range, visitor).await,
         }
     }

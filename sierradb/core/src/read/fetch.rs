@@ -21,11 +21,15 @@ use sierradb_io::{DiskError, File};
 
 use super::block_cache::{BlockCache, BlockKey, Entered, FileId};
 use super::opened::OpenedFrame;
-use crate::limits::{MAX_CACHED_RANGE, UNSTABLE_READ_BYTES};
+use crate::limits::{BLOCK_BYTES, MAX_CACHED_RANGE, UNSTABLE_READ_BYTES};
 use crate::segment::frame::{FRAME_HEADER_LEN, FrameHeader, unverified_frame_len};
 
 /// In the key of a cached block: it is no block of the file, but frames that begin at the offset in the other bits.
 const FRAMES_KEY: u64 = 1 << 63;
+
+/// The first read of a frame goes on into the next page of the file only if less than this lies in its own. A page more
+/// costs nearly as much as another read, where it comes from the disk.
+const SHORT_FRAME_BYTES: u64 = 512;
 
 /// A file whose stable part is read through a [`BlockCache`].
 pub(crate) struct CachedFile {
@@ -290,9 +294,11 @@ struct FramesLoad {
 impl FramesLoad {
     fn new(file: &CachedFile, starts: &RangeInclusive<u64>) -> Option<Self> {
         let before = usize::try_from(starts.end() - starts.start()).ok()?;
+        let end = starts.end().checked_add(SHORT_FRAME_BYTES)?;
+        let in_pages = end.checked_next_multiple_of(BLOCK_BYTES)? - starts.end();
         Some(Self {
             before,
-            len: before + UNSTABLE_READ_BYTES,
+            len: before + usize::try_from(in_pages).ok()?.min(UNSTABLE_READ_BYTES),
             max_last_len: file.cache.block_len(),
             stable_len: file.stable_end().saturating_sub(*starts.start()),
         })

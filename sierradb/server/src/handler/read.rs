@@ -89,11 +89,12 @@ fn scan(
         ends_early: mutant_flag!(caller.shared.io, scan_ends_early),
     };
     let is_shared = caller.shared.last_scan.is_shared_by(caller.client.id);
+    let reply = Box::pin(scan.reply()); // large: each future around it would hold a copy
     if count < LONG_SCAN_EVENTS || !is_shared {
-        return Work::Read { future: Box::pin(scan.reply()), partition };
+        return Work::Read { future: reply, partition };
     }
     let io = caller.shared.io.clone();
-    let future = Box::pin(async move { beside(&io, scan.reply()).await });
+    let future = Box::pin(async move { beside(&io, reply).await });
     Work::Read { future, partition }
 }
 

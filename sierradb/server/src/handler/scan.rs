@@ -58,8 +58,8 @@ pub(super) struct Scan {
 
 impl Scan {
     /// Reads, and writes the reply meanwhile.
-    pub(super) async fn reply(self) -> Reply {
-        measured(self.output.clone(), self).await
+    pub(super) fn reply(self) -> impl Future<Output = Reply> {
+        measured(self.output.clone(), self)
     }
 }
 
