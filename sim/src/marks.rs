@@ -17,12 +17,16 @@ const fn disk(name: &'static str, seeds: u64) -> MustHit {
     MustHit { lane: Lane::Disk, name, seeds }
 }
 
+const fn replica(name: &'static str, seeds: u64) -> MustHit {
+    MustHit { lane: Lane::Replica, name, seeds }
+}
+
 const fn cluster(name: &'static str, seeds: u64) -> MustHit {
     MustHit { lane: Lane::Cluster, name, seeds }
 }
 
 /// Marks of all lanes.
-pub const MUST_HIT: [MustHit; 48] = [
+pub const MUST_HIT: [MustHit; 49] = [
     disk("append.cold_read", 50),
     disk("append.group_commit", 200),
     disk("append.refused_full", 2_000),
@@ -56,6 +60,7 @@ pub const MUST_HIT: [MustHit; 48] = [
     disk("space.prepare_failed", 5_000),
     disk("space.returned", 200),
     disk("space.sync_failed", 800),
+    replica("space.taken_back", 50),
     cluster("append.group_commit", 1_000),
     cluster("appends.exhausted", 400),
     cluster("checkpoint.extended", 50),

@@ -69,13 +69,14 @@ pub const LANE_1: [Mutant; 28] = [
 ];
 
 /// The bugs that lane 2 must catch.
-pub const LANE_2: [Mutant; 28] = [
+pub const LANE_2: [Mutant; 29] = [
     replica("follower_acks_early", "a follower answers before its sync", 20),
     replica("leader_counts_early", "a leader counts itself before its sync", 50),
     replica("leader_plans_early", "a new leader appends before it knows its log", 50),
     replica("vote_not_synced", "a vote is answered and never stored", 200),
     replica("vote_forgotten", "a start forgets whom it voted for", 200),
     replica("skip_zero_fill", "what is taken back stays on the disk", 200),
+    replica("claim_forgotten", "zeros go where a write of the log is under way", 200),
     replica("commit_from_tail", "what one node has synced counts as committed", 20),
     replica("commit_told_unmatched", "a follower is told to commit what it may not hold", 20),
     replica("deposed_leader_acks", "a deposed leader answers as if nothing had happened", 60),

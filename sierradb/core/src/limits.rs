@@ -104,6 +104,13 @@ pub const SPACE_AHEAD_BYTES: u64 = 8 << 20;
 /// cost that zeros would save.
 pub const ZERO_BELOW_BYTES_PER_SECOND: u64 = 32 << 20;
 
+/// Nor while its writes have this length on average: zeros would double what is written, to save each sync a small part
+/// of its time.
+pub(crate) const ZERO_BELOW_BYTES_PER_WRITE: u64 = 16 << 10;
+
+/// Where reserved space is filled with zeros after all, so much is left to the log meanwhile, or a 16th of a segment.
+pub(crate) const SPACE_LEFT_BYTES: u64 = 64 << 10;
+
 /// How fast a log grows is found over this time at least.
 pub(crate) const SPACE_RATE_TIME: Duration = Duration::from_millis(100);
 
@@ -318,8 +325,8 @@ pub const MAX_UNPROVEN_BYTES: usize = 64 << 20;
 /// Attempts to seal a segment that fail, unless for lack of space, before the bucket refuses appends.
 pub const SEAL_ATTEMPTS: u32 = 16;
 
-/// In quiet times as much is made ready in front of a log as it is long, but no more than this.
-pub const SPACE_BURST_BYTES: u64 = 128 << 20;
+/// In quiet times as much is made ready in front of a log as it is long, but no more than this: each start reads it.
+pub const SPACE_BURST_BYTES: u64 = 32 << 20;
 
 /// And no more than this part of the free space for each bucket.
 pub(crate) const SPACE_BURST_PART_OF_FREE: u64 = 64;

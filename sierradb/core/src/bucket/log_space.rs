@@ -2,18 +2,21 @@
 //!
 //! In the background while all goes well; by the writer itself when the background was too slow. Making ready and
 //! taking are exclusive: zeros are never written over a frame.
+//!
+//! Zeros make short syncs faster, and double what is written. So a log with long writes gets space that is only reserved.
+//! What is left of that when times are quiet again is taken back, behind all that the writer has claimed, and made anew.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use sierradb_io::{DiskError, Io, Mono, site};
+use sierradb_io::{DiskError, Io, Mono, mutant, site};
 use tokio::sync::{Mutex, Notify};
 
 use crate::limits::{
-    BLOCK_BYTES, SPACE_BURST_BYTES, SPACE_BURST_PART_OF_FREE, SPACE_RATE_TIME, SPACE_STEP_BYTES,
-    SPACE_URGENT_BYTES, ZERO_STEP_BYTES,
+    BLOCK_BYTES, SPACE_BURST_BYTES, SPACE_BURST_PART_OF_FREE, SPACE_LEFT_BYTES, SPACE_RATE_TIME,
+    SPACE_STEP_BYTES, SPACE_URGENT_BYTES, ZERO_BELOW_BYTES_PER_WRITE, ZERO_STEP_BYTES,
 };
 use crate::options::Preallocate;
 use crate::segment::file::SegmentFile;
@@ -27,14 +30,23 @@ pub(crate) struct LogSpace {
     mode: Preallocate,
     /// End of the log in the active segment, as last told by the writer.
     end_offset: AtomicU64,
-    /// Bytes by which the log has grown since it was opened.
+    /// Bytes by which the log has grown since it was opened, and in how many writes.
     grown: AtomicU64,
-    /// Up to where the active segment was ready at the last look, for a cheap question on every batch.
-    ready: AtomicU64,
+    writes: AtomicU64,
+    /// Taken without `spaces`, or behind it.
+    claim: std::sync::Mutex<Claim>,
     /// Something should be prepared; shared by all buckets.
     wanted: Arc<Notify>,
     stop: StopSign,
     spaces: Mutex<Spaces>,
+}
+
+/// What the writer knows of the active segment, for a cheap question on every batch.
+struct Claim {
+    /// Up to where it was ready at the last look.
+    ready: u64,
+    /// No write goes, or will go, further.
+    end_offset: u64,
 }
 
 struct Spaces {
@@ -48,9 +60,17 @@ struct Spaces {
 struct Growth {
     mode: Preallocate,
     /// When that was found.
-    since: Mono,
-    /// Where the log ended then.
-    end_offset: u64,
+    since: Progress,
+    /// Writes of this length are long ones.
+    long_write_bytes: u64,
+}
+
+/// What was written to a log up to some moment.
+#[derive(Clone, Copy)]
+struct Progress {
+    at: Mono,
+    bytes: u64,
+    writes: u64,
 }
 
 impl LogSpace {
@@ -64,7 +84,9 @@ impl LogSpace {
         let stop = StopSign::default();
         let active = active.with_stop(stop.clone());
         let ready = active.mark().get();
-        let growth = Growth { mode, since: io.clock().now(), end_offset: ready };
+        let since = Progress { at: io.clock().now(), bytes: 0, writes: 0 };
+        let long_write_bytes = io.knob(site!("space.long_write"), ZERO_BELOW_BYTES_PER_WRITE, 1);
+        let growth = Growth { mode, since, long_write_bytes };
         let spaces = Spaces { active_number, active, next: None, growth };
         Self {
             io,
@@ -73,7 +95,8 @@ impl LogSpace {
             mode,
             end_offset: AtomicU64::new(0),
             grown: AtomicU64::new(0),
-            ready: AtomicU64::new(ready),
+            writes: AtomicU64::new(0),
+            claim: std::sync::Mutex::new(Claim { ready, end_offset: ready }),
             wanted,
             stop,
             spaces: Mutex::new(spaces),
@@ -85,17 +108,24 @@ impl LogSpace {
         self.stop.raise();
     }
 
+    /// Tells where the log ends behind one more write.
+    pub(crate) fn wrote(&self, end_offset: u64) {
+        let before = self.end_offset.load(Ordering::Acquire);
+        self.grown.fetch_add(end_offset.saturating_sub(before), Ordering::Relaxed);
+        self.writes.fetch_add(1, Ordering::Relaxed);
+        self.set_end(end_offset);
+    }
+
     /// Tells where the log ends now.
     pub(crate) fn set_end(&self, end_offset: u64) {
         let before = self.end_offset.swap(end_offset, Ordering::AcqRel);
-        self.grown.fetch_add(end_offset.saturating_sub(before), Ordering::Relaxed);
         let step = (self.segment_size_bytes / 4).min(ZERO_STEP_BYTES);
         if before > end_offset || before / step != end_offset / step {
             self.wanted.notify_one();
         }
     }
 
-    /// Bytes by which the log has grown since it was opened; its length then counts, too.
+    /// Bytes by which the log has grown since it was opened.
     pub(crate) fn grown_bytes(&self) -> u64 {
         self.grown.load(Ordering::Relaxed)
     }
@@ -109,7 +139,7 @@ impl LogSpace {
     /// the write covers the block, and the file system need not read it.
     pub(crate) fn rest_of_block(&self, end_offset: u64) -> Bytes {
         let block_end = end_offset.next_multiple_of(BLOCK_BYTES);
-        let is_ready = self.has_reached(block_end);
+        let is_ready = self.try_claim(block_end);
         let len = usize::try_from(block_end - end_offset).unwrap_or_default();
         zeros(len).pop().filter(|_| is_ready).unwrap_or_default()
     }
@@ -119,9 +149,21 @@ impl LogSpace {
         self.wanted.notified().await;
     }
 
-    /// Whether the log may grow up to `end_offset` without any wait.
-    pub(crate) fn has_reached(&self, end_offset: u64) -> bool {
-        self.ready.load(Ordering::Acquire) >= end_offset
+    /// The log will grow up to `end_offset`; whether it may without any wait.
+    fn try_claim(&self, end_offset: u64) -> bool {
+        let mut claim = self.claim();
+        claim.end_offset = claim.end_offset.max(end_offset);
+        claim.ready >= end_offset
+    }
+
+    fn claim(&self) -> MutexGuard<'_, Claim> {
+        self.claim.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// How the next step is made.
+    fn next_mode(&self, spaces: &mut Spaces) -> Preallocate {
+        let (bytes, writes) = (self.grown_bytes(), self.writes.load(Ordering::Relaxed));
+        spaces.growth.mode(self.mode, Progress { at: self.io.clock().now(), bytes, writes })
     }
 
     /// Makes the active segment ready up to `end_offset` at least. Returns at once if it is; false if it never will
@@ -130,7 +172,7 @@ impl LogSpace {
     /// # Errors
     /// The disk's; nothing of the log was touched.
     pub(crate) async fn reach(&self, end_offset: u64) -> Result<bool, DiskError> {
-        if self.has_reached(end_offset) {
+        if self.try_claim(end_offset) {
             return Ok(true);
         }
         let mut spaces = self.spaces.lock().await;
@@ -139,10 +181,10 @@ impl LogSpace {
                 return Ok(false);
             }
             self.io.mark(site!("append.space_not_ready"));
-            let mode = spaces.growth.mode(self.mode, self.io.clock().now(), end_offset);
+            let mode = self.next_mode(&mut spaces);
             spaces.active.step(mode, Haste::WriterWaits).await?;
         }
-        self.ready.store(spaces.active.mark().get(), Ordering::Release);
+        self.claim().ready = spaces.active.mark().get();
         Ok(true)
     }
 
@@ -164,8 +206,7 @@ impl LogSpace {
             }
         };
         (spaces.active_number, spaces.active) = (number, next.clone());
-        (spaces.growth.since, spaces.growth.end_offset) = (self.io.clock().now(), 0);
-        self.ready.store(next.mark().get(), Ordering::Release);
+        *self.claim() = Claim { ready: next.mark().get(), end_offset: 0 };
         Ok(Some(next))
     }
 
@@ -186,9 +227,8 @@ impl LogSpace {
         // A file further behind is found again when its turn comes.
         spaces.next = (spaces.active_number == number + 1).then_some(left);
         spaces.active_number = number;
-        let growth = &mut spaces.growth;
-        (growth.since, growth.end_offset) = (self.io.clock().now(), space.mark().get());
-        self.ready.store(space.mark().get(), Ordering::Release);
+        let ready = space.mark().get();
+        *self.claim() = Claim { ready, end_offset: ready };
         Ok(Some(space))
     }
 
@@ -220,12 +260,13 @@ impl LogSpace {
             let ready = spaces.active.mark().get().saturating_sub(end_offset);
             let is_urgent = ready < SPACE_URGENT_BYTES;
             let haste = if is_urgent { Haste::NobodyWrites } else { Haste::WriterWrites(&self.io) };
-            let mode = spaces.growth.mode(self.mode, self.io.clock().now(), end_offset);
+            let mode = self.next_mode(&mut spaces);
             spaces.active.step(mode, haste).await?;
         }
         // The writer may have met an error in that very file while this waited for its turn.
         if spaces.wants_next(end_offset) && !self.stop.is_raised() {
-            self.step_next(&mut spaces).await?;
+            let mode = self.next_mode(&mut spaces);
+            self.step_next(&mut spaces, mode).await?;
         }
         let end_offset = self.end_offset.load(Ordering::Acquire);
         let is_due = spaces.active.wants_step(end_offset) || spaces.wants_next(end_offset);
@@ -233,12 +274,12 @@ impl LogSpace {
     }
 
     /// One step of the successor, which is created if there is none.
-    async fn step_next(&self, spaces: &mut Spaces) -> Result<(), DiskError> {
+    async fn step_next(&self, spaces: &mut Spaces, mode: Preallocate) -> Result<(), DiskError> {
         let next = match spaces.next.take() {
             Some(next) => next,
             None => self.create(spaces.active_number + 1).await?,
         };
-        let made = next.step(self.mode, Haste::NobodyWrites).await;
+        let made = next.step(mode, Haste::NobodyWrites).await;
         spaces.next = Some(next);
         made
     }
@@ -250,21 +291,44 @@ impl LogSpace {
     /// The disk's.
     pub(crate) async fn prepare_for_burst(&self, free_bytes: u64) -> Result<bool, DiskError> {
         let mut spaces = self.spaces.lock().await;
+        let is_taken_back = self.take_back_reserved(&mut spaces);
         let end_offset = self.end_offset.load(Ordering::Acquire);
         let is_in_first = spaces.active_number <= 1;
         let log_bytes = if is_in_first { end_offset } else { self.segment_size_bytes };
         let wanted = log_bytes.min(SPACE_BURST_BYTES).min(free_bytes / SPACE_BURST_PART_OF_FREE);
         let ready_before = spaces.ready_bytes(end_offset);
         if ready_before >= wanted {
-            return Ok(false);
+            return Ok(is_taken_back);
         }
         if spaces.active.mark().get() < self.segment_size_bytes {
             let haste = Haste::WriterWrites(&self.io); // an append may come at any time
             spaces.active.step(self.mode, haste).await?;
         } else if !self.stop.is_raised() {
-            self.step_next(&mut spaces).await?;
+            self.step_next(&mut spaces, self.mode).await?;
         }
         Ok(spaces.ready_bytes(end_offset) > ready_before)
+    }
+
+    /// The load that wanted no zeros is over. False if none of its space is left.
+    fn take_back_reserved(&self, spaces: &mut Spaces) -> bool {
+        if self.mode == Preallocate::Reserve {
+            return false;
+        }
+        let (bytes, writes) = (self.grown_bytes(), self.writes.load(Ordering::Relaxed));
+        spaces.growth.mode = self.mode;
+        spaces.growth.since = Progress { at: self.io.clock().now(), bytes, writes };
+        let mut claim = self.claim();
+        let left = SPACE_LEFT_BYTES.min(self.segment_size_bytes / 16);
+        let mut from = (claim.end_offset + left).next_multiple_of(BLOCK_BYTES);
+        if mutant!(self.io, claim_forgotten) {
+            from = self.end_offset.load(Ordering::Acquire);
+        }
+        let is_taken_back = spaces.active.take_back(from);
+        claim.ready = spaces.active.mark().get();
+        if is_taken_back {
+            self.io.mark(site!("space.taken_back"));
+        }
+        is_taken_back | spaces.next.as_ref().is_some_and(|next| next.take_back(0))
     }
 
     /// Opens a file that was prepared before a crash, or creates it.
@@ -296,12 +360,15 @@ impl Spaces {
 }
 
 impl Growth {
-    /// How the next step is made for a log that ends at `end_offset`, if `wanted` is how a slow one gets its space.
-    fn mode(&mut self, wanted: Preallocate, now: Mono, end_offset: u64) -> Preallocate {
-        let elapsed = now.since(self.since);
+    /// How the next step is made, if `wanted` is how a slow log with short writes gets its space.
+    fn mode(&mut self, wanted: Preallocate, now: Progress) -> Preallocate {
+        let elapsed = now.at.since(self.since.at);
         if elapsed >= SPACE_RATE_TIME {
-            let grown = end_offset.saturating_sub(self.end_offset);
-            *self = Self { mode: wanted.at_rate(grown, elapsed), since: now, end_offset };
+            let grown = now.bytes - self.since.bytes;
+            let write_bytes = grown / (now.writes - self.since.writes).max(1);
+            let is_long = write_bytes >= self.long_write_bytes;
+            self.mode = if is_long { Preallocate::Reserve } else { wanted.at_rate(grown, elapsed) };
+            self.since = now;
         }
         self.mode
     }
@@ -388,9 +455,9 @@ mod tests {
                 (0, 16), // an empty log needs none, and the step that it has is made anyway
                 (17, 31),
                 (30, 34),
-                (60, 68),
-                (90, 38 + 64), // to the end of the file, and four steps of its successor
-                (100, 28 + 80),
+                (60, 36),
+                (90, 38),
+                (100, 28 + 16), // to the end of the file, and a step of its successor
             ] {
                 let found = ready_in_quiet_times(&first, end * MIB, u64::MAX).await;
                 assert_eq!(found / MIB, ready, "in front of {end} MiB");
@@ -408,7 +475,7 @@ mod tests {
             let mark = space.mark();
             let log_space =
                 LogSpace::new(io, place, Preallocate::Zero, (1, space), Arc::new(Notify::new()));
-            log_space.spaces.lock().await.growth.since = Mono(u64::MAX); // however fast this test is
+            log_space.spaces.lock().await.growth.since.at = Mono(u64::MAX); // however fast this test is
             for (end, steps) in [(0, &[2, 4, 6, 8][..]), (1, &[10]), (24, &[26, 28, 30, 32])] {
                 log_space.set_end(end * MIB);
                 log_space.reach(end * MIB).await.unwrap();
@@ -426,16 +493,46 @@ mod tests {
 
     #[test]
     fn how_fast_a_log_grows_is_found_over_some_time() {
-        let mut growth = Growth { mode: Preallocate::Zero, since: Mono(0), end_offset: 0 };
-        for (millis, end, mode) in [
-            (50, 40, Preallocate::Zero), // nobody knows yet
-            (100, 40, Preallocate::Reserve),
-            (110, 40, Preallocate::Reserve),
-            (1_100, 50, Preallocate::Zero),
+        let (since, long_write_bytes) = (Progress { at: Mono(0), bytes: 0, writes: 0 }, MIB / 64);
+        let mut growth = Growth { mode: Preallocate::Zero, since, long_write_bytes };
+        for (millis, end, writes, mode) in [
+            (50, 40, 10_000, Preallocate::Zero), // nobody knows yet
+            (100, 40, 10_000, Preallocate::Reserve),
+            (110, 40, 10_000, Preallocate::Reserve),
+            (1_100, 50, 10_641, Preallocate::Zero),
+            (2_100, 60, 11_281, Preallocate::Reserve), // as slowly, in longer writes
+            (3_100, 60, 11_281, Preallocate::Zero),
         ] {
-            let found = growth.mode(Preallocate::Zero, Mono(millis * 1_000_000), end * MIB);
-            assert_eq!(found, mode, "after {millis} ms");
+            let now = Progress { at: Mono(millis * 1_000_000), bytes: end * MIB, writes };
+            assert_eq!(growth.mode(Preallocate::Zero, now), mode, "after {millis} ms");
         }
+    }
+
+    #[test]
+    fn space_of_long_writes_gets_its_zeros_afterwards_but_for_what_is_claimed() {
+        sierradb_io::sim::run(1, |host| async move {
+            let (io, dir) = (host.boot(), PathBuf::from("/log"));
+            host.make_dir(&dir);
+            let space = SegmentSpace::create(&io, &dir, 1, MIB).await.unwrap();
+            let (file, wanted) = (space.file().clone(), Arc::new(Notify::new()));
+            let log_space =
+                LogSpace::new(io.clone(), (dir, MIB), Preallocate::Zero, (1, space), wanted);
+            let noise = || file.write_all_at(vec![Bytes::from(vec![7; 1 << 20])], 0);
+            let first_zero = async || {
+                let (bytes, _) = file.read_at(bytes::BytesMut::zeroed(1 << 20), 0).await;
+                bytes.iter().position(|byte| *byte == 0)
+            };
+            noise().await.unwrap();
+            log_space.wrote(ZERO_BELOW_BYTES_PER_WRITE);
+            io.sleep(SPACE_RATE_TIME).await;
+            assert!(log_space.reach(100_000).await.unwrap()); // and this write is under way
+            assert_eq!(first_zero().await, None);
+            assert!(log_space.prepare_for_burst(0).await.unwrap());
+            assert!(!log_space.try_claim(MIB), "the writer waits for the zeros");
+            log_space.prepare().await.unwrap();
+            assert_eq!(first_zero().await, Some(164 << 10));
+            assert!(!log_space.prepare_for_burst(0).await.unwrap());
+        });
     }
 
     #[test]

@@ -138,7 +138,7 @@ impl LogWriter {
         self.log.active = active;
         self.log.has_header = true;
         let LogEnd { next_index, end_offset, .. } = active.end();
-        self.log.space.set_end(end_offset);
+        self.log.space.wrote(end_offset);
         let (b, segment) = (u64::from(self.bucket.id), active.header().number);
         let fields =
             [("b", b), ("segment", segment), ("index", next_index - 1), ("end", end_offset)];

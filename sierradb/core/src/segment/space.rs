@@ -19,7 +19,7 @@ use crate::limits::{
 };
 use crate::options::Preallocate;
 
-/// How far a segment file is ready to be written. Only ever rises.
+/// How far a segment file is ready to be written. It falls only by [`SegmentSpace::take_back`].
 #[derive(Debug, Clone)]
 pub(crate) struct ReadyMark(Arc<AtomicU64>);
 
@@ -36,6 +36,8 @@ pub(crate) struct SegmentSpace {
     file: Arc<dyn File>,
     limit_bytes: u64,
     ready: ReadyMark,
+    /// Where the first step without zeros began; `u64::MAX` if there is none.
+    reserved_from: Arc<AtomicU64>,
     stop: StopSign,
 }
 
@@ -94,7 +96,8 @@ impl SegmentSpace {
 
     fn ready_up_to(file: Arc<dyn File>, limit_bytes: u64, ready: u64) -> Self {
         let ready = ReadyMark(Arc::new(AtomicU64::new(ready)));
-        Self { file, limit_bytes, ready, stop: StopSign::default() }
+        let reserved_from = Arc::new(AtomicU64::new(u64::MAX));
+        Self { file, limit_bytes, ready, reserved_from, stop: StopSign::default() }
     }
 
     /// The same, obeying `stop`.
@@ -141,8 +144,9 @@ impl SegmentSpace {
             return Ok(());
         }
         self.file.allocate(upto).await?;
-        if mode == Preallocate::Zero {
-            self.write_zeros(from, upto, haste).await?;
+        match mode {
+            Preallocate::Zero => self.write_zeros(from, upto, haste).await?,
+            Preallocate::Reserve => drop(self.reserved_from.fetch_min(from, Ordering::AcqRel)),
         }
         if self.stop.is_raised() {
             return Ok(()); // the writer's write failed meanwhile: a sync now would hide it
@@ -150,6 +154,13 @@ impl SegmentSpace {
         self.file.sync_data().await?;
         self.ready.0.fetch_max(upto, Ordering::AcqRel);
         Ok(())
+    }
+
+    /// What is only reserved from `offset` on is ready no longer, so that further steps fill it with zeros. Nobody may
+    /// have been told that he may write there. False if there is no such space.
+    pub(crate) fn take_back(&self, offset: u64) -> bool {
+        let from = self.reserved_from.swap(u64::MAX, Ordering::AcqRel).max(offset);
+        self.ready.0.fetch_min(from, Ordering::AcqRel) > from
     }
 
     async fn write_zeros(&self, from: u64, upto: u64, haste: Haste<'_>) -> Result<(), DiskError> {
