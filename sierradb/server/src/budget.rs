@@ -34,6 +34,11 @@ impl Budget {
         Self { max_bytes, used, queued, freed: Arc::default() }
     }
 
+    /// Bytes of appends that are in work or wait for EXEC.
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.used.load(Ordering::Acquire)
+    }
+
     /// Whether no more requests are to be read.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.used.load(Ordering::Acquire) >= self.max_bytes

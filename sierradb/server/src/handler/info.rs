@@ -129,6 +129,7 @@ impl Report<'_> {
         text.line("mem_fragmentation_ratio", ratio);
         text.line("output_buffer_bytes", self.shared.output.used_bytes());
         text.line("output_buffer_max_bytes", self.shared.config.network.output_max_bytes);
+        text.line("append_buffer_bytes", self.shared.budget.used_bytes());
     }
 
     fn persistence(&self, text: &mut InfoText) {

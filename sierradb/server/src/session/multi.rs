@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
+use sierradb_io::mutant;
 use sierradb_protocol::command::{AppendEvent, Command, Spec};
 use sierradb_protocol::{PartitionId, Refusal, StreamId, id};
 use uuid::Uuid;
@@ -158,7 +159,9 @@ impl Place {
     }
 
     fn give_back(&mut self) {
-        self.shared.budget.give_back(std::mem::take(&mut self.bytes));
+        if !mutant!(self.shared.io, queued_never_freed) {
+            self.shared.budget.give_back(std::mem::take(&mut self.bytes));
+        }
     }
 }
 

@@ -65,7 +65,7 @@ fn fields(value: &Value) -> Vec<String> {
     let text = value.bytes().unwrap_or_default();
     let text = String::from_utf8_lossy(&text).into_owned();
     let words = text.split_whitespace();
-    let counts = ["omem=", "qbuf=", "output_buffer_bytes:"];
+    let counts = ["omem=", "qbuf=", "output_buffer_bytes:", "append_buffer_bytes:"];
     let is_held = |word: &&str| {
         let count = counts.iter().find_map(|name| word.strip_prefix(name));
         count.is_some_and(|count| count != "0")
