@@ -26,7 +26,7 @@ const fn cluster(name: &'static str, seeds: u64) -> MustHit {
 }
 
 /// Marks of all lanes.
-pub const MUST_HIT: [MustHit; 49] = [
+pub const MUST_HIT: [MustHit; 50] = [
     disk("append.cold_read", 50),
     disk("append.group_commit", 200),
     disk("append.refused_full", 2_000),
@@ -60,6 +60,7 @@ pub const MUST_HIT: [MustHit; 49] = [
     disk("space.prepare_failed", 5_000),
     disk("space.returned", 200),
     disk("space.sync_failed", 800),
+    replica("scrub.damage_found", 200),
     replica("space.taken_back", 50),
     cluster("append.group_commit", 1_000),
     cluster("appends.exhausted", 400),

@@ -69,7 +69,7 @@ pub const LANE_1: [Mutant; 28] = [
 ];
 
 /// The bugs that lane 2 must catch.
-pub const LANE_2: [Mutant; 29] = [
+pub const LANE_2: [Mutant; 30] = [
     replica("follower_acks_early", "a follower answers before its sync", 20),
     replica("leader_counts_early", "a leader counts itself before its sync", 50),
     replica("leader_plans_early", "a new leader appends before it knows its log", 50),
@@ -98,6 +98,7 @@ pub const LANE_2: [Mutant; 29] = [
     ),
     replica("refill_keeps_open", "a damaged replica keeps what others may have replaced", 200),
     replica("repair_not_noted", "a start forgets that a repair was interrupted", 200),
+    replica("scrub_reads_nothing", "the scrub ticks segments off unread", 200),
     replica("stranger_trusted", "a node whose disk was emptied takes part again", 200),
     replica("older_copy_trusted", "a node whose disk went back in time takes part again", 200),
     replica("unsettled_forgotten", "what was given up and may come yet is taken for lost", 400),
@@ -106,7 +107,7 @@ pub const LANE_2: [Mutant; 29] = [
 ];
 
 /// The bugs that lane 3 must catch.
-pub const LANE_3: [Mutant; 27] = [
+pub const LANE_3: [Mutant; 28] = [
     server("sync_skipped_rarely", "one sync in a thousand is left out", 200),
     server("resume_plus_one", "a subscription begins one too late", 20),
     server("resume_minus_one", "a subscription begins one too early", 20),
@@ -129,6 +130,7 @@ pub const LANE_3: [Mutant; 27] = [
     server("page_passes_one", "the next page of all events begins one too late", 100),
     server("listed_stream_lost", "a stream between two pages of a list is on neither", 100),
     server("output_never_freed", "memory for output is not given back", 100),
+    server("queued_never_freed", "memory of a MULTI is not given back", 100),
     server("unsubscribed_unasked", "a server that stops ends channels with a frame", 100),
     servers("pull_stale", "a read over partitions does not ask what is committed", 200),
     servers("damage_left", "what one disk has lost is not fetched from others", 200),

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use sierradb_io::{Io, mutant};
 use sierradb_protocol::{PartitionId, StreamId};
@@ -17,7 +18,7 @@ use crate::feed::{Watch, WatchAll};
 use crate::options::DatabaseOptions;
 use crate::read::{event, scan};
 use crate::replica::{Members, ReplicaLog};
-use crate::stats::{IndexStats, Stats};
+use crate::stats::{DamagedPlace, IndexStats, ScrubStats, Stats};
 use crate::store::Store;
 use crate::transaction::{Arrival, Transaction};
 
@@ -310,6 +311,32 @@ impl Database {
     /// next append a read of 4 KiB.
     pub fn set_head_memory(&self, max_bytes: u64) {
         self.store.indexes.set_head_memory(max_bytes);
+    }
+
+    /// Sets the pace of the scrub, which reads all that is stored in the background to find damage that no reader meets:
+    /// one pass in `interval`, [a week](crate::limits::DEFAULT_SCRUB_INTERVAL) at first, and no more than
+    /// `bytes_per_second`, [16 MiB](crate::limits::DEFAULT_SCRUB_BYTES_PER_SECOND) at first. With an interval of zero it
+    /// waits for [`scrub_now`](Self::scrub_now).
+    pub fn set_scrub_pace(&self, interval: Duration, bytes_per_second: u64) {
+        self.store.scrub.set_pace(interval, bytes_per_second);
+    }
+
+    /// Begins a pass of the scrub that makes no pauses between segments, unless such a one is under way. Returns at once.
+    pub fn scrub_now(&self) {
+        self.store.scrub.hurry();
+    }
+
+    /// How far the scrub has come.
+    pub fn scrub_stats(&self) -> ScrubStats {
+        self.store.scrub.stats()
+    }
+
+    /// The damaged places that are known, each with the number of its bucket.
+    pub fn damaged_places(&self) -> Vec<(u16, DamagedPlace)> {
+        let of_bucket = |bucket: &Arc<Bucket>| {
+            std::iter::repeat(bucket.id).zip(bucket.segment_set.damaged_places())
+        };
+        self.store.buckets.iter().flat_map(of_bucket).collect()
     }
 
     /// Refuses new appends, finishes those in work (at most 5 s), syncs, notes where the log ends, and gives the

@@ -43,7 +43,7 @@ pub use segment::extension::{Extension, ExtensionError};
 pub use sierradb_protocol::{
     CurrentVersion, EventName, ExpectedVersion, PartitionId, PartitionSelector, StreamId,
 };
-pub use stats::{BucketStats, CacheStats, DamagedPlace, IndexStats, Stats};
+pub use stats::{BucketStats, CacheStats, DamagedPlace, IndexStats, ScrubStats, Stats};
 pub use transaction::{Arrival, DefaultKey, EventDraft, IdOrigin, NewEvent, Transaction};
 pub use verify::dump::{DumpItem, OnItem, dump_segment};
 pub use verify::report::{

@@ -340,6 +340,24 @@ pub(crate) const SPACE_QUIET_TIME: Duration = Duration::from_millis(250);
 /// How often free space is looked at.
 pub const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The scrub reads all segments once in this time, unless configured otherwise.
+pub const DEFAULT_SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// A longer interval counts as this one, ten years.
+pub const MAX_SCRUB_INTERVAL: Duration = Duration::from_secs(3_650 * 24 * 3_600);
+
+/// The scrub reads no faster, unless configured otherwise; where that is too slow, a pass takes longer.
+pub const DEFAULT_SCRUB_BYTES_PER_SECOND: u64 = 16 << 20;
+
+/// What the scrub reads of a log before it leaves the disk to others.
+pub(crate) const SCRUB_PIECE_BYTES: u64 = 1 << 20;
+
+/// After a start the scrub reads its next segment within this time. As often it looks whether a pause is still right.
+pub(crate) const SCRUB_FIRST_PAUSE: Duration = Duration::from_secs(600);
+
+/// The scrub notes how far it has come no more often; after a start it reads again what came since.
+pub(crate) const SCRUB_NOTE_INTERVAL: Duration = Duration::from_secs(10);
+
 /// A close waits this long for appends in work.
 pub const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
 

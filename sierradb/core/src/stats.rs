@@ -112,3 +112,19 @@ pub struct IndexStats {
     /// Memory that open index files hold in any case.
     pub pinned_bytes: u64,
 }
+
+/// How far the scrub has come. What it finds is among the [damaged places](BucketStats::damaged).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScrubStats {
+    /// Segments with events, in all buckets together.
+    pub segments: u64,
+    /// Those of them that the present pass has read.
+    pub segments_read: u64,
+    /// Whether that pass [was asked for](crate::Database::scrub_now).
+    pub is_hurried: bool,
+    /// Passes that have ended since the start.
+    pub passes: u64,
+    /// Bytes read since the start.
+    pub read_bytes: u64,
+}

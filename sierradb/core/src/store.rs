@@ -21,7 +21,7 @@ use crate::index::damage_notes;
 use crate::index::page::Section;
 use crate::limits::{CLOSE_DEADLINE, KEPT_HEADS};
 use crate::log_ends::{self, Ends};
-use crate::maintain::{Indexes, Maintenance, Notes, SpaceWatch};
+use crate::maintain::{Indexes, Maintenance, Notes, Scrub, SpaceWatch};
 use crate::manifest::{Manifest, raise_transaction_limit};
 use crate::options::DatabaseOptions;
 use crate::read::block_cache::{BlockCache, CacheOptions};
@@ -41,6 +41,7 @@ pub(crate) struct Store {
     pub(crate) feed: Arc<Feed>,
     pub(crate) buckets: Vec<Arc<Bucket>>,
     pub(crate) indexes: Arc<Indexes>,
+    pub(crate) scrub: Arc<Scrub>,
     cache: Arc<BlockCache>,
     cache_capacity_bytes: u64,
     disk_free_bytes: Arc<AtomicU64>,
@@ -145,12 +146,14 @@ impl Store {
         let notes = Notes::new(&io, &dir, ends);
         let indexes = Indexes::new(io.clone(), dirs.clone(), cache.clone(), options.min_free_bytes);
         let maintenance = Maintenance::new((io.clone(), notes), dirs, cache.clone(), maintain_wake);
+        let scrub = Scrub::new(io.clone(), dir.clone(), buckets.clone());
         let limits = (options.min_free_bytes, settings.segment_size_bytes);
         let space = SpaceWatch::new(io.clone(), rooms, dir, limits, disk_free_bytes.clone());
         let dedicated = |role, body| io.spawner().dedicated(TaskName { role, key: 0 }, body);
         helpers.push(dedicated("maintain", locked(&lock, maintenance.run(stop.clone()))));
         helpers.push(dedicated("space", locked(&lock, space.run(stop.clone()))));
         helpers.push(dedicated("index", locked(&lock, indexes.clone().run(stop.clone()))));
+        helpers.push(dedicated("scrub", locked(&lock, scrub.clone().run(stop.clone()))));
         let threads = options.write_threads.unwrap_or(buckets.len());
         let mut writers = start_writers(&io, writers, threads, &lock);
         writers.append(&mut log_writers);
@@ -161,6 +164,7 @@ impl Store {
             feed,
             buckets,
             indexes,
+            scrub,
             cache,
             cache_capacity_bytes: options.cache_capacity_bytes,
             disk_free_bytes,

@@ -39,6 +39,9 @@ const LOOK_MS: u64 = 20;
 /// How long a stream is young. For half of that time it is only asked for.
 const YOUNG_NS: u64 = 8_000_000_000;
 
+/// In so long a quick scrub reads everything: twice while all is healthy.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(4);
+
 /// Part of the key of events that are sent right behind others.
 const BEHIND: u64 = 1 << 63;
 
@@ -253,6 +256,9 @@ async fn live(seat: Seat, sizes: &Sizes, book: &RefCell<Book>, (seed, life): (u6
             return;
         }
     };
+    if sizes.is_scrubbed {
+        node.database().set_scrub_pace(SCRUB_INTERVAL, u64::MAX);
+    }
     for bucket in 0..sizes.buckets {
         let holders = node.holders(bucket).into_iter();
         let holders = holders.map(|node| usize::try_from(node.0 - 1).unwrap_or(0)).collect();
@@ -267,13 +273,13 @@ async fn live(seat: Seat, sizes: &Sizes, book: &RefCell<Book>, (seed, life): (u6
     tokio::select! {
         biased; // the end first
         () = seat.stop.cancelled() => node.close().await,
-        () = watch(&seat, &node, book) => {}
+        () = watch(&seat, &node, sizes, book) => {}
         _ = futures_util::future::join_all(clients) => seat.stop.cancelled().await,
     }
 }
 
 /// Notes when the node leads, and does what an operator would. Returns once it leads where that cannot be.
-async fn watch(seat: &Seat, node: &Node, book: &RefCell<Book>) {
+async fn watch(seat: &Seat, node: &Node, sizes: &Sizes, book: &RefCell<Book>) {
     let own_id = seat.link.local();
     loop {
         seat.io.sleep(Duration::from_millis(LOOK_MS)).await;
@@ -286,6 +292,9 @@ async fn watch(seat: &Seat, node: &Node, book: &RefCell<Book>) {
                 book.borrow_mut().violation.get_or_insert(violation);
                 return;
             }
+        }
+        if sizes.is_scrubbed && sizes.victim.is_none() {
+            loss::rot_unread(seat, &mut book.borrow_mut());
         }
         if loss::needs_restart(seat, node, &book.borrow()) {
             book.borrow_mut().count("restarted");
@@ -323,7 +332,7 @@ impl Client<'_> {
         let is_first = self.key & 0xff == 0;
         let done = match done {
             // Rot in a sealed segment is mended when a read meets it.
-            Ok(()) if is_first => match self.read_all().await {
+            Ok(()) if is_first && !self.sizes.is_scrubbed => match self.read_all().await {
                 Ok(()) => self.read_here().await,
                 broken => broken,
             },
@@ -450,6 +459,11 @@ impl Client<'_> {
                 book.calm_acks += u64::from(self.seat.calm.is_cancelled());
                 book.acked.insert(id, place);
                 let version = result.stream_versions().next().unwrap_or(0);
+                let before = version.checked_sub(1);
+                let before = before.map_or(CurrentVersion::Empty, CurrentVersion::Current);
+                require(expected.is_met_by(before), "acked", "expectation", || {
+                    format!("{id:x} expected {expected:?}, and got version {version}")
+                })?;
                 let owner = *book.owners.entry((stream_id.clone(), version)).or_insert(id);
                 require(owner == id, "version-lin", "used-twice", || {
                     format!("version {version} of {stream_id} is {owner:x}, and {id:x} as well")
@@ -540,6 +554,7 @@ mod tests {
                     clients: (1, 2_000), // so slow that the log is still in its first page
                     victim: None,
                     is_unreadable: false,
+                    is_scrubbed: false,
                 };
                 let result = carry_out(&spec, &sizes).result;
                 let tally = result.unwrap_or_else(|it| panic!("part {node}, seed {seed}: {it}"));

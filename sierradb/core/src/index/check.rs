@@ -23,6 +23,19 @@ impl SealedIndex {
         self.check_log().await
     }
 
+    /// Checksum and kind of one page, past the cache.
+    ///
+    /// # Errors
+    /// It is bad.
+    pub(crate) async fn check_page(&self, page: u32) -> Result<(), IndexError> {
+        let has_it = |section: &Section| {
+            let extent = self.footer.extent(*section);
+            page.checked_sub(extent.first_page).is_some_and(|nth| nth < extent.pages)
+        };
+        let section = Section::TABLED.into_iter().find(has_it).unwrap_or(Section::Footer);
+        self.pages.entries_uncached(section, page).await.map(drop)
+    }
+
     /// Checksums and kinds, of pages that no other check reads too.
     async fn check_pages(&self) -> Result<(), IndexError> {
         for section in Section::TABLED {

@@ -61,6 +61,12 @@ impl DamageList {
         true
     }
 
+    /// A segment is still damaged: whoever has given up mending it tries again.
+    pub(crate) fn remind(&self, segment: u64) {
+        self.lock().to_mend.insert(segment);
+        self.came.notify_waiters();
+    }
+
     /// Takes over what was known before the start.
     pub(crate) fn recall(&self, places: Vec<DamagedPlace>) {
         let mut noted = self.lock();

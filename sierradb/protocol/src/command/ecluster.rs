@@ -3,6 +3,7 @@
 use crate::args::{Args, parse_number};
 use crate::command::arguments::partition;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
+use crate::command::suggest::{Place, unknown_option};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
@@ -37,6 +38,14 @@ pub(super) const SPEC: Spec = Spec {
             summary: "Returns the buckets with their partitions and replicas.",
             arguments: &[Argument::new("partition", Kind::String).optional()],
             parse: ECluster::partitions,
+            ..ONE
+        },
+        Spec {
+            name: "SCRUB",
+            arity: -2,
+            summary: "Returns how far this node has read its data for damage; NOW begins a pass.",
+            arguments: &[Argument::token("NOW", "now").optional()],
+            parse: ECluster::scrub,
             ..ONE
         },
         Spec {
@@ -90,6 +99,10 @@ pub enum ECluster {
     },
     /// What else ECLUSTER can do.
     Help,
+    /// How far the scrub of this node has come, and what is damaged.
+    Scrub,
+    /// A pass of it shall begin.
+    ScrubNow,
 }
 
 impl ECluster {
@@ -100,6 +113,17 @@ impl ECluster {
 
     pub(crate) fn place(args: &mut Args<'_>) -> Result<Command, ParseError> {
         Ok(Command::ECluster(Self::Where(partition(args)?)))
+    }
+
+    pub(crate) fn scrub(args: &mut Args<'_>) -> Result<Command, ParseError> {
+        match args.next_word() {
+            None => Ok(Command::ECluster(Self::Scrub)),
+            Some(_) if !args.is_empty() => Err(args.wrong_arity()),
+            Some(word) if word.eq_ignore_ascii_case(b"NOW") => {
+                Ok(Command::ECluster(Self::ScrubNow))
+            }
+            Some(word) => Err(unknown_option(args.command(), &["NOW"], &word, Place::Elsewhere)),
+        }
     }
 
     pub(crate) fn transfer(args: &mut Args<'_>) -> Result<Command, ParseError> {
@@ -130,6 +154,8 @@ impl ECluster {
                 words.text(node);
             }
             Self::Help => words.keyword("HELP"),
+            Self::Scrub => words.keyword("SCRUB"),
+            Self::ScrubNow => ["SCRUB", "NOW"].into_iter().for_each(|word| words.keyword(word)),
         }
     }
 }
@@ -155,6 +181,8 @@ mod tests {
             ("ECLUSTER LEADERS", ECluster::Leaders),
             ("ECLUSTER WHERE 7", ECluster::Where(7.into())),
             ("ECLUSTER TRANSFER 1 2", ECluster::Transfer { bucket: 1, node: 2 }),
+            ("ECLUSTER SCRUB", ECluster::Scrub),
+            ("ECLUSTER SCRUB now", ECluster::ScrubNow),
             ("ECLUSTER HELP", ECluster::Help),
         ];
         for (text, expected) in asked {
@@ -166,5 +194,6 @@ mod tests {
         {
             assert!(parsed(text).is_err(), "{text}");
         }
+        assert!(parsed("ECLUSTER SCRUB SOON").is_err() && parsed("ECLUSTER SCRUB NOW 1").is_err());
     }
 }

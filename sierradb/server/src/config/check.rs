@@ -31,6 +31,10 @@ pub struct Config {
     pub filter_bytes: u64,
     /// Most memory for the heads of its streams.
     pub head_bytes: u64,
+    /// In so long the scrub reads all that is stored; zero for never.
+    pub scrub_interval: Duration,
+    /// And no faster than this.
+    pub scrub_bytes_per_second: u64,
     /// Its part of a cluster; `None` for a node that is alone.
     pub cluster: Option<ClusterConfig>,
     /// Threads for reads that miss the page cache.
@@ -220,6 +224,8 @@ pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
         database,
         filter_bytes: settings.number("cache.filter_bytes"),
         head_bytes: settings.number("cache.head_bytes"),
+        scrub_interval: Duration::from_secs(settings.number("scrub.interval_hours") * 3_600),
+        scrub_bytes_per_second: settings.number("scrub.bytes_per_second"),
         cluster,
         read_threads: to_usize(settings.number("threads.read")),
         serve_threads: to_usize(settings.number("threads.serve")),

@@ -162,6 +162,13 @@ pub const KEYS: &[Key] = &[
         "longest wait for a place, a leader, a commit",
     ),
     key("replication.factor", number(1, 65_535), None, "copies of each event (min(node.count, 3))"),
+    key("scrub.bytes_per_second", at_least(1), Some("16777216"), "most that the scrub reads"),
+    key(
+        "scrub.interval_hours",
+        number(0, 87_600),
+        Some("168"),
+        "in so long all data is read for damage; 0 for never",
+    ),
     key(
         "segment.preallocate",
         Kind::Word(&["zero", "reserve"]),

@@ -1,5 +1,6 @@
 //! ECLUSTER: the cluster as this node sees it. A node that is alone is a cluster of one.
 
+use sierradb::{DamagedPlace, Database};
 use sierradb_cluster::{BucketView, Node, NodeView};
 use sierradb_io::NodeId;
 use sierradb_protocol::command::ECluster;
@@ -38,6 +39,11 @@ pub(crate) fn run(caller: &Caller<'_>, query: ECluster) -> Work {
             Err(refusal) => refusal.into(),
         },
         ECluster::Transfer { bucket, node } => return transfer(shared, bucket, node),
+        ECluster::Scrub => Reply::Tree(scrub(shared.database.local())),
+        ECluster::ScrubNow => {
+            shared.database.scrub_now();
+            Reply::OK
+        }
         ECluster::Help => Reply::Help("ECLUSTER"),
     })
 }
@@ -64,6 +70,26 @@ fn transfer(shared: &Shared, bucket: u16, node: u16) -> Work {
         }
     });
     Work::Read { future, partition: None }
+}
+
+fn scrub(database: &Database) -> Value {
+    let stats = database.scrub_stats();
+    let place = |(bucket, place): (u16, DamagedPlace)| {
+        map([
+            ("bucket", number(bucket)),
+            ("segment", number(place.segment)),
+            ("offset", number(place.offset)),
+            ("cause", Value::Bulk(place.cause.into())),
+        ])
+    };
+    map([
+        ("segments", number(stats.segments)),
+        ("segments_read", number(stats.segments_read)),
+        ("hurried", Value::Boolean(stats.is_hurried)),
+        ("passes", number(stats.passes)),
+        ("read_bytes", number(stats.read_bytes)),
+        ("damaged", Value::Array(database.damaged_places().into_iter().map(place).collect())),
+    ])
 }
 
 fn key(name: &str) -> Value {

@@ -70,3 +70,18 @@ fn settings_change_all_or_none() {
     let refused = client.refused("CONFIG SET a 1 b");
     assert_eq!(refused, "ERR wrong number of arguments for 'config|set' command");
 }
+
+#[test]
+fn a_scrub_that_is_asked_for_reads_all_segments() {
+    let server = TestServer::with("[scrub]\ninterval_hours = 0");
+    let mut client = server.resp3();
+    client.call("EAPPEND order-1 Placed");
+    let figure = |scrub: &Value, name| integer(&get(scrub, name));
+    let before = client.call("ECLUSTER SCRUB");
+    assert_eq!((figure(&before, "segments"), figure(&before, "read_bytes")), (1, 0));
+    assert_eq!(text(&client.call("ECLUSTER SCRUB NOW")), "OK");
+    let mut looks = (0..1_000_000).map(|_| client.call("ECLUSTER SCRUB"));
+    let after = looks.find(|scrub| figure(scrub, "passes") == 1).expect("the pass ends");
+    assert!(figure(&after, "read_bytes") > 4_096);
+    assert_eq!(get(&after, "damaged"), Value::Array(vec![]));
+}

@@ -9,6 +9,8 @@ use sierradb_io::sim::{Fault, SimHost};
 
 use super::{Book, DIR};
 use crate::lane::replica::Seat;
+use crate::oracle::quorum::frames_of;
+use crate::reader::segment_name;
 
 /// What is lost at once if a disk cannot read a sector. The header of a segment fills the first one.
 const PAGE_BYTES: u64 = 4 << 10;
@@ -76,6 +78,22 @@ pub(super) fn needs_restart(seat: &Seat, node: &Node, book: &Book) -> bool {
     };
     let mut lost = book.lost_in_use.iter().filter(|(life, _)| *life == (own, machine.boots()));
     seat.calm.is_cancelled() && lost.any(|(_, path)| is_blamed(path))
+}
+
+/// Once the faults are over, and if no disk has lost anything yet: a bit of the oldest entry flips, where hardly any client
+/// reads.
+pub(super) fn rot_unread(seat: &Seat, book: &mut Book) {
+    if !seat.calm.is_cancelled() || book.is_scarred || book.rotten.is_some() {
+        return;
+    }
+    let own = usize::try_from(seat.link.local().0 - 1).unwrap_or(usize::MAX);
+    let Some(machine) = seat.machines.get(own) else { return };
+    let dir = format!("{DIR}/buckets/00000");
+    let Some(frame) = frames_of(machine, &dir).into_iter().next() else { return };
+    let path = format!("{dir}/{}", segment_name(frame.segment));
+    machine.flip_bit(&path, frame.offset + frame.len / 2, 3);
+    book.is_scarred = true;
+    book.count("unread rot");
 }
 
 /// Flips a bit, or makes a page unreadable.

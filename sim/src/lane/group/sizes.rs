@@ -20,6 +20,8 @@ pub(super) struct Sizes {
     pub(super) victim: Option<(u8, Loss)>,
     /// Whether reads fail now and then where appends are planned, and clients look at the order of what they append.
     pub(super) is_unreadable: bool,
+    /// Whether scrubs are quick, and left alone with finding rot: nobody reads everything in the end.
+    pub(super) is_scrubbed: bool,
 }
 
 impl Sizes {
@@ -43,6 +45,7 @@ impl Sizes {
                 (number, Loss::draw(seed, &mut draw))
             }),
             is_unreadable: false,
+            is_scrubbed: Prng::new(seed ^ 0x0073_6372_7562).chance(1, 4),
         };
         if draw.chance(1, 4) {
             // So few events fit into a segment that what is taken back often begins one. A slow disk begins two a second.

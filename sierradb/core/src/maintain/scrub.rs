@@ -1,0 +1,355 @@
+//! Reads everything that is stored, slowly and again and again, so that rot is found while other copies are still good.
+//!
+//! A *pass* goes through the committed frames of all segments, bucket by bucket, and through the pages of their index
+//! files. What it finds is told as a reader would tell it: a damaged frame is noted, which in a cluster has it fetched
+//! from another node, and a damaged index file is built again. It changes nothing itself.
+//!
+//! Segments are spread evenly over the interval of a pass. The next one is noted in the file `scrub`, so a pass ends
+//! however often the process starts, and no wall clock is needed.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use sierradb_io::{Io, Mono, Shutdown, mutant, site};
+use tokio::sync::Notify;
+
+use super::indexes::report;
+use crate::bucket::running::Bucket;
+use crate::index::lookup::{DataFile, SealedSegment};
+use crate::index::page::PAGE_LEN;
+use crate::index::pages::IndexError;
+use crate::index::sealed::SealedIndex;
+use crate::index::sources::Index;
+use crate::limits::{
+    DEFAULT_SCRUB_BYTES_PER_SECOND, DEFAULT_SCRUB_INTERVAL, MAX_NOTE_BYTES, MAX_SCRUB_INTERVAL,
+    SCRUB_FIRST_PAUSE, SCRUB_NOTE_INTERVAL, SCRUB_PIECE_BYTES,
+};
+use crate::lines;
+use crate::segment::around::Unreadable;
+use crate::segment::file::ActiveSegment;
+use crate::segment::reader::{FrameReader, ScanError, read_segment_header};
+use crate::stats::ScrubStats;
+
+/// File name inside the data directory.
+const SCRUB_NAME: &str = "scrub";
+const FORMAT: &str = "1";
+
+/// The scrub of one store.
+#[derive(Debug)]
+pub(crate) struct Scrub {
+    io: Io,
+    dir: PathBuf,
+    /// In the order of their numbers.
+    buckets: Vec<Arc<Bucket>>,
+    state: Mutex<State>,
+    /// The pace has changed.
+    changed: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    /// Zero: no pass goes on by itself.
+    interval: Duration,
+    bytes_per_second: u64,
+    /// All before it was read in this pass.
+    next: Position,
+    /// Where the pass leaves the bucket that it is in: a log may grow faster than it is read.
+    last_in_bucket: Option<u64>,
+    haste: Haste,
+    passes: u64,
+    read_bytes: u64,
+}
+
+/// Whether an operator waits for a pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Haste {
+    No,
+    /// It begins behind the segment that is being read.
+    Wanted,
+    /// It makes no pauses between segments.
+    Begun,
+}
+
+/// A segment in the order of a pass.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    bucket: u16,
+    segment: u64,
+}
+
+/// A segment with committed frames.
+struct Target<'a> {
+    bucket: &'a Bucket,
+    file: Arc<DataFile>,
+    /// Where they end.
+    end_offset: u64,
+    sealed: Option<Arc<SealedSegment>>,
+}
+
+impl Scrub {
+    pub(crate) fn new(io: Io, dir: PathBuf, buckets: Vec<Arc<Bucket>>) -> Arc<Self> {
+        let state = Mutex::new(State {
+            interval: DEFAULT_SCRUB_INTERVAL,
+            bytes_per_second: DEFAULT_SCRUB_BYTES_PER_SECOND,
+            next: Position::default(),
+            last_in_bucket: None,
+            haste: Haste::No,
+            passes: 0,
+            read_bytes: 0,
+        });
+        Arc::new(Self { io, dir, buckets, state, changed: Notify::new() })
+    }
+
+    pub(crate) fn set_pace(&self, interval: Duration, bytes_per_second: u64) {
+        let mut state = self.state();
+        state.interval = interval.min(MAX_SCRUB_INTERVAL);
+        state.bytes_per_second = bytes_per_second.max(1);
+        drop(state);
+        self.changed.notify_one();
+    }
+
+    /// Has a whole pass made without pauses, unless such a one is under way.
+    pub(crate) fn hurry(&self) {
+        let mut state = self.state();
+        if state.haste == Haste::No {
+            state.haste = Haste::Wanted;
+        }
+        drop(state);
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn stats(&self) -> ScrubStats {
+        let State { next, haste, passes, read_bytes, .. } = *self.state();
+        let next = if haste == Haste::Wanted { Position::default() } else { next };
+        let (mut segments, mut segments_read) = (0, 0);
+        for bucket in &self.buckets {
+            let last = last_segment(bucket);
+            segments += last;
+            segments_read += next.first_in(bucket.id).map_or(last, |first| last.min(first - 1));
+        }
+        ScrubStats { segments, segments_read, is_hurried: haste != Haste::No, passes, read_bytes }
+    }
+
+    /// Reads segment after segment until `stop`.
+    pub(crate) async fn run(self: Arc<Self>, stop: Shutdown) {
+        let mut noted_at = self.io.clock().now();
+        // A process that never lives through a whole pause would never read anything.
+        let first_pause = self.pause(noted_at, SCRUB_FIRST_PAUSE);
+        if stop.run_until_cancelled(first_pause).await.is_none() {
+            return;
+        }
+        self.recall().await;
+        loop {
+            let begun = self.io.clock().now();
+            if stop.run_until_cancelled(self.step()).await.is_none() {
+                return;
+            }
+            let now = self.io.clock().now();
+            if now.since(noted_at) >= SCRUB_NOTE_INTERVAL {
+                self.note().await;
+                noted_at = now;
+            }
+            if stop.run_until_cancelled(self.pause(begun, MAX_SCRUB_INTERVAL)).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Waits until one segment's share of the interval has passed since `begun`, or `longest`.
+    async fn pause(&self, begun: Mono, longest: Duration) {
+        loop {
+            let State { interval, haste, .. } = *self.state();
+            if haste != Haste::No {
+                return;
+            }
+            let segments = u32::try_from(self.stats().segments.max(1)).unwrap_or(u32::MAX);
+            let (until, now) = (begun + (interval / segments).min(longest), self.io.clock().now());
+            if !interval.is_zero() && now >= until {
+                return;
+            }
+            let wake = until.min(now + SCRUB_FIRST_PAUSE); // more segments may have come by then
+            tokio::select! {
+                biased; // either way it is looked again
+                () = self.changed.notified() => {}
+                () = self.io.clock().sleep_until(wake), if !interval.is_zero() => {}
+            }
+        }
+    }
+
+    /// Reads the next segment, and ends the pass behind the last one.
+    async fn step(&self) {
+        let mut next = {
+            let mut state = self.state();
+            if state.haste == Haste::Wanted {
+                (state.haste, state.next) = (Haste::Begun, Position::default());
+                state.last_in_bucket = None;
+            }
+            state.next
+        };
+        if let Some(target) = self.target(next) {
+            if !mutant!(self.io, scrub_reads_nothing) {
+                self.read(&target).await;
+            }
+            next = self.behind(&target);
+        }
+        let is_over = self.target(next).is_none();
+        let mut state = self.state();
+        state.next = if is_over { Position::default() } else { next };
+        if is_over {
+            (state.passes, state.last_in_bucket) = (state.passes + 1, None);
+            state.haste = if state.haste == Haste::Begun { Haste::No } else { state.haste };
+            drop(state);
+            tracing::info!("the scrub has read all segments");
+        }
+    }
+
+    /// Where the pass goes on.
+    fn behind(&self, Target { bucket, file, .. }: &Target<'_>) -> Position {
+        let newest = last_segment(bucket);
+        let mut state = self.state();
+        if file.number < *state.last_in_bucket.get_or_insert(newest) {
+            return Position { bucket: bucket.id, segment: file.number + 1 };
+        }
+        state.last_in_bucket = None;
+        Position { bucket: bucket.id + 1, segment: 1 }
+    }
+
+    /// The first segment from `next` on.
+    fn target(&self, next: Position) -> Option<Target<'_>> {
+        self.buckets.iter().find_map(|bucket| {
+            let first = next.first_in(bucket.id)?;
+            let segments = bucket.segment_set.read();
+            let older = segments.sealed.partition_point(|it| it.file.number < first);
+            if let Some(sealed) = segments.sealed.get(older) {
+                let (file, end_offset) = (sealed.file.clone(), sealed.index.footer().used_len);
+                return Some(Target { bucket, file, end_offset, sealed: Some(sealed.clone()) });
+            }
+            let live =
+                segments.live.iter().find(|it| it.file.number >= first && it.end.is_some())?;
+            Some(Target {
+                bucket,
+                file: live.file.clone(),
+                end_offset: live.used_len,
+                sealed: None,
+            })
+        })
+    }
+
+    async fn read(&self, target: &Target<'_>) {
+        let Target { bucket, file, sealed, .. } = target;
+        if let Err(Finding { offset, cause }) = self.read_frames(target).await {
+            self.io.mark(site!("scrub.damage_found"));
+            bucket.segment_set.note_damage(file.number, offset, &cause);
+            bucket.segment_set.damages.remind(file.number);
+        }
+        if let Some(sealed) = sealed
+            && let Err(error) = self.read_index(&sealed.index).await
+        {
+            report(bucket, &Index::Segment(Arc::clone(sealed)), &error);
+        }
+    }
+
+    async fn read_index(&self, index: &SealedIndex) -> Result<(), IndexError> {
+        let mut unpaid = 0;
+        for page in 0..index.footer().pages {
+            index.check_page(page).await?;
+            unpaid += PAGE_LEN as u64;
+            if unpaid >= SCRUB_PIECE_BYTES {
+                self.pay(std::mem::take(&mut unpaid)).await;
+            }
+        }
+        self.pay(unpaid).await;
+        Ok(())
+    }
+
+    /// Ends at the first damage: where frames go on behind it, only a repair or `verify` finds out.
+    async fn read_frames(&self, target: &Target<'_>) -> Result<(), Finding> {
+        let file = &target.file.raw;
+        let header = read_segment_header(file.as_ref()).await.map_err(|it| Finding::at(0, it))?;
+        let reader = FrameReader::open(Arc::clone(file), ActiveSegment::new(header)).await;
+        let mut reader =
+            reader.map_err(|it| Finding::at(0, it))?.where_unreadable(Unreadable::IsDamage);
+        let mut paid = 0;
+        loop {
+            let offset = reader.segment().end().end_offset;
+            let is_at_end = offset >= target.end_offset;
+            if is_at_end || offset - paid >= SCRUB_PIECE_BYTES {
+                self.pay(offset - std::mem::replace(&mut paid, offset)).await;
+            }
+            if is_at_end {
+                return Ok(());
+            }
+            match reader.next().await {
+                Ok(Some(_)) => {}
+                Ok(None) => return Err(Finding::at(offset, "the file ends")),
+                Err(ScanError::Bad(bad)) => return Err(Finding::at(offset, bad.told())),
+                Err(ScanError::Disk(error)) => return Err(Finding::at(offset, error)),
+            }
+        }
+    }
+
+    /// Leaves the disk to others for as long as `bytes` may take.
+    async fn pay(&self, bytes: u64) {
+        let bytes_per_second = {
+            let mut state = self.state();
+            state.read_bytes += bytes;
+            state.bytes_per_second
+        };
+        let micros = bytes.saturating_mul(1_000_000) / bytes_per_second;
+        self.io.sleep(Duration::from_micros(micros)).await;
+    }
+
+    /// Goes on where the last process was. Without a note that can be read a pass begins.
+    async fn recall(&self) {
+        let bytes = lines::read(&self.io, (&self.dir, SCRUB_NAME), MAX_NOTE_BYTES).await;
+        let noted = bytes.ok().flatten().and_then(|bytes| Position::decode(&bytes));
+        self.state().next = noted.unwrap_or_default();
+    }
+
+    async fn note(&self) {
+        let Position { bucket, segment } = self.state().next;
+        let text = format!("format = {FORMAT}\nbucket = {bucket}\nsegment = {segment}\n");
+        let stored = lines::replace(&self.io, (&self.dir, SCRUB_NAME), lines::encode(&text)).await;
+        if let Err(error) = stored {
+            tracing::warn!(%error, "how far the scrub has come is not noted");
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Position {
+    /// The first segment of a bucket that is not before it; `None` if all are.
+    fn first_in(self, bucket: u16) -> Option<u64> {
+        let first = if bucket == self.bucket { self.segment.max(1) } else { 1 };
+        (bucket >= self.bucket).then_some(first)
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let fields = lines::decode(bytes).ok().filter(|it| it.get("format") == Some(&FORMAT))?;
+        let (bucket, segment) = (fields.get("bucket")?, fields.get("segment")?);
+        Some(Self { bucket: bucket.parse().ok()?, segment: segment.parse().ok()? })
+    }
+}
+
+/// Where a segment is damaged.
+struct Finding {
+    offset: u64,
+    cause: String,
+}
+
+impl Finding {
+    fn at(offset: u64, cause: impl ToString) -> Self {
+        Self { offset, cause: cause.to_string() }
+    }
+}
+
+/// Number of the newest segment with committed frames, and so how many there are.
+fn last_segment(bucket: &Bucket) -> u64 {
+    let segments = bucket.segment_set.read();
+    let live = segments.live.iter().rev().find(|it| it.end.is_some());
+    live.map_or(segments.last_sealed(), |live| live.file.number)
+}
