@@ -36,7 +36,10 @@ async fn watch(seat: Seat, leads: &RefCell<Leads>) {
         if node.id() != VICTIM {
             let leaders = (0..BUCKETS).filter_map(|bucket| node.leader(bucket));
             let led = leaders.filter(|(leader, _)| *leader == VICTIM).count();
-            let now = seat.machines.first().expect("machines run").world_time().as_secs();
+            let victim = seat.machines.first().expect("machines run");
+            // Others notice one bucket after the other that it is gone.
+            let led = if victim.is_up() { led } else { 0 };
+            let now = victim.world_time().as_secs();
             let mut leads = leads.borrow_mut();
             if node.id() == NodeId(2) && leads.last().map(|(_, before)| *before) != Some(led) {
                 leads.push((now, led));

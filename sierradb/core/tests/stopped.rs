@@ -256,7 +256,9 @@ fn an_append_whose_read_hangs_is_answered_in_time() {
         }
         db.close().await;
         drop(db);
-        let db = open(&host).await; // with nothing in memory
+        let io = host.boot();
+        let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+        io.sleep(Duration::from_secs(1)).await; // filters are read now, and nothing else is in memory
         let (target, fault) = (Target::Suffix(".idx".into()), OpFault::Stall(HANGS));
         host.inject(Fault::On { op: DiskOp::Read, target, after: 0, fault });
         let begun = host.world_time();
