@@ -61,9 +61,13 @@ impl DamageList {
         true
     }
 
-    /// A segment is still damaged: whoever has given up mending it tries again.
-    pub(crate) fn remind(&self, segment: u64) {
-        self.lock().to_mend.insert(segment);
+    /// If this place is known, it is still damaged: whoever has given up mending it tries again.
+    pub(crate) fn remind(&self, segment: u64, offset: u64) {
+        let mut noted = self.lock();
+        if noted.places.contains_key(&(segment, offset)) {
+            noted.to_mend.insert(segment);
+        }
+        drop(noted);
         self.came.notify_waiters();
     }
 
@@ -212,6 +216,9 @@ mod tests {
         list.note(2, 4096, "one");
         list.note(2, 8192, "another");
         assert_eq!(list.next_segment().now_or_never(), Some(2));
+        list.remind(3, 4096);
         assert_eq!(list.next_segment().now_or_never(), None);
+        list.remind(2, 4096);
+        assert_eq!(list.next_segment().now_or_never(), Some(2), "and again if it is met again");
     }
 }

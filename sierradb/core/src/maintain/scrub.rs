@@ -240,8 +240,8 @@ impl Scrub {
         let Target { bucket, file, sealed, .. } = target;
         if let Err(Finding { offset, cause }) = self.read_frames(target).await {
             self.io.mark(site!("scrub.damage_found"));
+            bucket.segment_set.damages.remind(file.number, offset);
             bucket.segment_set.note_damage(file.number, offset, &cause);
-            bucket.segment_set.damages.remind(file.number);
         }
         if let Some(sealed) = sealed
             && let Err(error) = self.read_index(&sealed.index).await
