@@ -326,7 +326,7 @@ pub const MAX_UNPROVEN_BYTES: usize = 64 << 20;
 pub const SEAL_ATTEMPTS: u32 = 16;
 
 /// In quiet times as much is made ready in front of a log as it is long, but no more than this: each start reads it.
-pub const SPACE_BURST_BYTES: u64 = 32 << 20;
+pub const SPACE_BURST_BYTES: u64 = 128 << 20;
 
 /// And no more than this part of the free space for each bucket.
 pub(crate) const SPACE_BURST_PART_OF_FREE: u64 = 64;

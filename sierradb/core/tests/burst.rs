@@ -52,7 +52,7 @@ async fn log_file_mib(io: &Io, bucket: u16) -> u64 {
 }
 
 #[test]
-fn a_log_that_rests_finds_space_for_a_burst() {
+fn a_log_that_rests_finds_as_much_space_as_it_is_long() {
     run(1, |host| async move {
         let io = host.boot();
         let db = open(&io, 1).await;
@@ -61,7 +61,7 @@ fn a_log_that_rests_finds_space_for_a_burst() {
         assert_eq!(log_file_mib(&io, 0).await, 48, "as far as a log at work needs");
         // Once nothing has come for a while, all steps follow at once.
         io.sleep(Duration::from_millis(800)).await;
-        assert_eq!(log_file_mib(&io, 0).await, 72, "and 32 MiB behind its end");
+        assert_eq!(log_file_mib(&io, 0).await, 78, "and as long again behind its end");
         db.close().await;
     });
 }

@@ -455,9 +455,9 @@ mod tests {
                 (0, 16), // an empty log needs none, and the step that it has is made anyway
                 (17, 31),
                 (30, 34),
-                (60, 36),
-                (90, 38),
-                (100, 28 + 16), // to the end of the file, and a step of its successor
+                (60, 68),
+                (90, 38 + 64), // to the end of the file, and four steps of its successor
+                (100, 28 + 80),
             ] {
                 let found = ready_in_quiet_times(&first, end * MIB, u64::MAX).await;
                 assert_eq!(found / MIB, ready, "in front of {end} MiB");
