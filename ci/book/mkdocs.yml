@@ -34,6 +34,7 @@ nav:
   - Event sourcing: guide/event-sourcing.md
   - Embedded: guide/embedded.md
   - Clusters: operate/cluster.md
+  - Change a cluster: operate/members.md
   - Operations: operate/operations.md
   - Performance: operate/performance.md
   - From 0.3.1: guide/migration.md
@@ -51,5 +52,6 @@ nav:
       - Decisions: internals/decisions.md
       - Storage: internals/storage.md
       - Replication: internals/replication.md
+      - Placement: internals/placement.md
       - Simulation: internals/simulation.md
       - Style: internals/style.md

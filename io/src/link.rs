@@ -4,6 +4,8 @@
 //! FIFO without duplicates per (peer, class, epoch); nothing of an epoch arrives after its `Down`; `Down` loses an
 //! unknown suffix; identity is proven before `Up`; queues are bounded (`Full`).
 
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 
 use crate::Fut;
@@ -90,4 +92,18 @@ pub trait ClusterLink: Send + Sync {
 
     /// The next event.
     fn recv(&self) -> Fut<'_, LinkEvent>;
+
+    /// Where other nodes connect to this one, if they need an address.
+    fn listens(&self) -> Option<SocketAddr> {
+        None
+    }
+
+    /// Where a peer that is connected can be reached, as [`set_peers`](Self::set_peers) takes it.
+    fn address_of(&self, _peer: NodeId) -> Option<String> {
+        None
+    }
+
+    /// Whether this process only waits to become the node of its number. Then its connections replace none of another
+    /// process with that number.
+    fn set_waiting(&self, _is_waiting: bool) {}
 }

@@ -20,7 +20,7 @@ pub use budget::{OutputBudget, OutputLease, WaitCount, Waiting};
 pub use connection::{Connection, Reading, Turn};
 #[cfg(feature = "libp2p")]
 pub use link::{Finding, P2pOptions};
-pub use link::{LinkOptions, Links, host_and_port, socket_addr};
+pub use link::{LinkOptions, Links, host_and_port, multiaddr, socket_addr};
 pub use listener::{Acceptor, Client, ClientCounts, ClientPlace};
 pub use outgoing::{Outgoing, PushClosed, PushSender, Replies};
 pub use resp::{Access, Decoder, Dialect, Encoder, ProtocolError};

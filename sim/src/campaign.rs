@@ -23,6 +23,8 @@ pub enum Lane {
     Replica,
     /// Lane 3: servers on simulated machines, clients over simulated TCP.
     Cluster,
+    /// Lane 4: as lane 2, while nodes join, leave and are replaced.
+    Members,
 }
 
 impl Lane {
@@ -32,6 +34,7 @@ impl Lane {
             1 => Some(Self::Disk),
             2 => Some(Self::Replica),
             3 => Some(Self::Cluster),
+            4 => Some(Self::Members),
             _ => None,
         }
     }
@@ -42,6 +45,7 @@ impl Lane {
             Self::Disk => 1,
             Self::Replica => 2,
             Self::Cluster => 3,
+            Self::Members => 4,
         }
     }
 }
@@ -171,6 +175,7 @@ impl Campaign {
         match self.lane {
             Lane::Disk => format!("{:?}", DiskSpec::new(seed, &self.mutants)),
             Lane::Replica => format!("{:?}", group::spec(seed)),
+            Lane::Members => group::changes::settings(seed),
             Lane::Cluster => format!("{:?}", self.spec(seed).settings),
         }
     }
@@ -180,6 +185,7 @@ impl Campaign {
         match self.lane {
             Lane::Disk => run_disk(seed, &self.mutants, self.trace_lines),
             Lane::Replica => group::run(seed, &self.mutants),
+            Lane::Members => group::changes::run(seed, &self.mutants),
             Lane::Cluster => run_cluster(&self.spec(seed), &self.mutants, self.trace_lines),
         }
     }

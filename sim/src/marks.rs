@@ -25,8 +25,12 @@ const fn cluster(name: &'static str, seeds: u64) -> MustHit {
     MustHit { lane: Lane::Cluster, name, seeds }
 }
 
+const fn members(name: &'static str, seeds: u64) -> MustHit {
+    MustHit { lane: Lane::Members, name, seeds }
+}
+
 /// Marks of all lanes.
-pub const MUST_HIT: [MustHit; 50] = [
+pub const MUST_HIT: [MustHit; 57] = [
     disk("append.cold_read", 50),
     disk("append.group_commit", 200),
     disk("append.refused_full", 2_000),
@@ -62,6 +66,13 @@ pub const MUST_HIT: [MustHit; 50] = [
     disk("space.sync_failed", 800),
     replica("scrub.damage_found", 200),
     replica("space.taken_back", 50),
+    members("node.gone", 100),
+    members("node.removed", 100),
+    members("node.waits", 200),
+    members("recovery.change_taken_back", 200),
+    members("replica.added", 20),
+    members("replica.change_cut", 1_000),
+    members("replica.deleted", 50),
     cluster("append.group_commit", 1_000),
     cluster("appends.exhausted", 400),
     cluster("checkpoint.extended", 50),

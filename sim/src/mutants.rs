@@ -31,6 +31,10 @@ const fn server(name: &'static str, breaks: &'static str, budget_seeds: u64) -> 
     Mutant { lane: Lane::Cluster, ..mutant(name, breaks, budget_seeds) }
 }
 
+const fn members(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
+    Mutant { lane: Lane::Members, ..mutant(name, breaks, budget_seeds) }
+}
+
 /// Only several servers have it.
 const fn servers(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
     Mutant { nodes: 3, ..server(name, breaks, budget_seeds) }
@@ -138,9 +142,22 @@ pub const LANE_3: [Mutant; 28] = [
     servers("parcel_reversed", "appends that travel together arrive in another order", 100),
 ];
 
+/// The bugs that lane 4 must catch.
+pub const LANE_4: [Mutant; 9] = [
+    members("change_not_noted", "a change of members is stored, and not noted for a start", 20),
+    members("learner_votes_empty", "a learner votes before it has the log", 50),
+    members("replica_id_reused", "a new replica gets an id that was used before", 50),
+    members("second_node_votes", "two voters are left alone", 100),
+    members("working_voter_leaves_first", "a voter leaves before its successor votes", 200),
+    members("removed_leader_stays", "a leader goes on after its own removal", 200),
+    members("removed_goes_at_once", "a removed voter is deleted while others may need it", 200),
+    members("old_table_amended", "two newcomers get one number", 100),
+    members("holder_forgotten", "a node is forgotten while it votes", 100),
+];
+
 /// All of them.
 pub fn all() -> impl Iterator<Item = &'static Mutant> {
-    LANE_1.iter().chain(&LANE_2).chain(&LANE_3)
+    LANE_1.iter().chain(&LANE_2).chain(&LANE_3).chain(&LANE_4)
 }
 
 /// Bugs that their seeds need not notice, and why: where one stays, it is for a reason that can be read.

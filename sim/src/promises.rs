@@ -26,7 +26,7 @@ const fn promise(
 }
 
 /// All of them.
-pub const PROMISES: [Promise; 21] = [
+pub const PROMISES: [Promise; 22] = [
     promise(
         "P1",
         "An answered append is never lost, moved or changed",
@@ -167,5 +167,12 @@ pub const PROMISES: [Promise; 21] = [
         &["times"],
         "K W N E F S Z C",
         &[1, 3],
+    ),
+    promise(
+        "P22",
+        "While nodes join, leave and are replaced, each answered append is on a majority of the voters of its time, and buckets come to rest where they should be",
+        &["members"],
+        "K W N D S Z C R",
+        &[4],
     ),
 ];

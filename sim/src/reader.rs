@@ -5,6 +5,7 @@
 //! means (clean, torn, damaged) is not its business.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -28,6 +29,34 @@ pub struct StoredFrame {
     pub len: u64,
     /// Its events; none unless it is a transaction.
     pub events: Vec<Seen>,
+    /// The members that it names, if it does.
+    pub change: Option<Arc<Change>>,
+}
+
+/// The members of a bucket from some entry on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Change {
+    /// That entry.
+    pub index: u64,
+    /// Its term.
+    pub term: u64,
+    /// How many changes there were.
+    pub number: u64,
+    /// The voter that it has added or removed, or 0.
+    pub changed_voter: u64,
+    /// Ids of the voters.
+    pub voters: Vec<u64>,
+    /// Ids of the learners.
+    pub learners: Vec<u64>,
+}
+
+/// What the state file of a bucket says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Noted {
+    /// Id of the replica.
+    pub replica: u64,
+    /// The entry of the last members.
+    pub members_index: u64,
 }
 
 /// Why the log does not go on at some place.
@@ -48,10 +77,13 @@ pub struct LogReader {
     next_index: u64,
     term: u64,
     chain: u32,
+    /// The last one that was read.
+    change: Option<Arc<Change>>,
 }
 
 const HEADER_LEN: u64 = 4_096;
 const FRAME_HEADER_LEN: usize = 64;
+const SLOT_LEN: usize = 4_096;
 
 fn le<const N: usize>(bytes: &[u8], at: usize) -> u64 {
     let field = bytes.get(at..at + N).unwrap_or_default();
@@ -73,7 +105,15 @@ fn crc(bytes: &[u8], from: usize, to: usize) -> u32 {
 impl LogReader {
     /// A reader before the first frame of `bucket`.
     pub fn new(bucket: u16) -> Self {
-        Self { group: bucket + 1, segment: 1, offset: 0, next_index: 2, term: 1, chain: 0 }
+        Self {
+            group: bucket + 1,
+            segment: 1,
+            offset: 0,
+            next_index: 2,
+            term: 1,
+            chain: 0,
+            change: None,
+        }
     }
 
     /// A reader before the first frame of segment `number`, which is taken to continue whatever comes before it. `None` if
@@ -95,6 +135,11 @@ impl LogReader {
     /// Checksum of the last frame's header; the next frame names it.
     pub fn chain(&self) -> u32 {
         self.chain
+    }
+
+    /// The last change of members that was read.
+    pub fn change(&self) -> Option<&Arc<Change>> {
+        self.change.as_ref()
     }
 
     /// Where in the segment.
@@ -173,7 +218,9 @@ impl LogReader {
             return Err(End::Wrong(detail));
         }
         let events = if header[62] == 2 { events(&header, &body)? } else { Vec::new() };
-        let frame = StoredFrame { segment: self.segment, offset: self.offset, len, events };
+        let change = (header[62] == 3).then(|| Arc::new(change((index, term), &body)));
+        self.change = change.clone().or(self.change.take());
+        let frame = StoredFrame { segment: self.segment, offset: self.offset, len, events, change };
         (self.offset, self.next_index, self.term) = (self.offset + len, index + 1, term);
         self.chain = le32(&header, 4);
         Ok(frame)
@@ -187,6 +234,30 @@ pub fn frame_at(image: &impl Image, segment: u64, offset: u64) -> Option<u32> {
     let header_crc = le32(&header, 4);
     let is_one = header.get(..4) == Some(b"SFR1") && header_crc == crc(&header, 8, 64);
     is_one.then_some(header_crc)
+}
+
+/// The newer of the two slots of a state file that holds; `None` if neither does.
+pub fn noted(image: &impl Image) -> Option<Noted> {
+    let mut slots = vec![0; 2 * SLOT_LEN];
+    image.read("state", 0, &mut slots)?;
+    let holds =
+        |slot: &&[u8]| slot.starts_with(b"SIERSTAT") && le32(slot, 4_092) == crc(slot, 0, 4_092);
+    let slot = slots.chunks(SLOT_LEN).filter(holds).max_by_key(|slot| le::<8>(slot, 16))?;
+    Some(Noted { replica: le::<8>(slot, 48), members_index: le::<8>(slot, 72) })
+}
+
+fn change((index, term): (u64, u64), body: &[u8]) -> Change {
+    let [voters, learners] = [28, 30].map(|at| usize::from(le16(body, at)));
+    let ids = |range: Range<usize>| range.map(|nth| le::<8>(body, 32 + 8 * nth)).collect();
+    let (number, changed_voter) = (le::<4>(body, 24), le::<8>(body, 16));
+    Change {
+        index,
+        term,
+        number,
+        changed_voter,
+        voters: ids(0..voters),
+        learners: ids(voters..voters + learners),
+    }
 }
 
 /// File name of a segment.

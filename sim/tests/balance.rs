@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use sierradb::DatabaseOptions;
-use sierradb_cluster::{Node, NodeOptions};
+use sierradb_cluster::{Beginning, Node, NodeOptions};
 use sierradb_io::NodeId;
 use sim::lane::replica::{ReplicaSpec, Seat, run};
 use sim::link::queue::Weather;
@@ -19,18 +19,14 @@ const VICTIM: NodeId = NodeId(1);
 type Leads = Vec<(u64, usize)>;
 
 async fn watch(seat: Seat, leads: &RefCell<Leads>) {
-    let options = NodeOptions {
-        dir: "/data".into(),
-        database: DatabaseOptions {
-            partition_count: BUCKETS,
-            bucket_count: BUCKETS,
-            ..DatabaseOptions::default()
-        },
-        nodes: seat.nodes.iter().map(|node| (*node, String::new())).collect(),
-        factor: NODES.into(),
-        seed: 1,
-        client_address: String::new(),
+    let database = DatabaseOptions {
+        partition_count: BUCKETS,
+        bucket_count: BUCKETS,
+        ..DatabaseOptions::default()
     };
+    let beginning =
+        Beginning::Together { nodes: NODES.into(), factor: NODES.into(), cluster: 1 << 64 };
+    let options = NodeOptions::new("/data".into(), database, beginning);
     let node = Node::start(seat.io.clone(), seat.link.clone(), options).await.expect("it starts");
     loop {
         if node.id() != VICTIM {

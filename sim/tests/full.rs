@@ -7,7 +7,7 @@ use sierradb::{
     AppendError, AppendResult, Arrival, DatabaseOptions, ExpectedVersion, NewEvent, PartitionId,
     ReadRange, StreamId, Transaction,
 };
-use sierradb_cluster::{Node, NodeOptions};
+use sierradb_cluster::{Beginning, Node, NodeOptions};
 use sierradb_io::sim::Fault;
 use sierradb_io::{Io, NodeId};
 use sim::lane::replica::{ReplicaSpec, Seat, run};
@@ -22,20 +22,16 @@ const EVENTS: u64 = 200;
 const SOON: Duration = Duration::from_millis(500);
 
 fn options(seat: &Seat, min_free_bytes: u64) -> NodeOptions {
-    NodeOptions {
-        dir: "/data".into(),
-        database: DatabaseOptions {
-            partition_count: 1,
-            bucket_count: 1,
-            segment_size_bytes: 256 << 10,
-            min_free_bytes,
-            ..DatabaseOptions::default()
-        },
-        nodes: seat.nodes.iter().map(|node| (*node, String::new())).collect(),
-        factor: 3,
-        seed: 1,
-        client_address: String::new(),
-    }
+    let database = DatabaseOptions {
+        partition_count: 1,
+        bucket_count: 1,
+        segment_size_bytes: 256 << 10,
+        min_free_bytes,
+        ..DatabaseOptions::default()
+    };
+    let nodes = u16::try_from(seat.nodes.len()).expect("there are few");
+    let beginning = Beginning::Together { nodes, factor: 3, cluster: 1 << 64 };
+    NodeOptions::new("/data".into(), database, beginning)
 }
 
 async fn append(

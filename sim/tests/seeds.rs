@@ -12,6 +12,7 @@ const SEEDS: u64 = 100;
 const CLUSTER_SEEDS: u64 = 200;
 /// Groups of replicas take longer, and so do clusters of three servers.
 const REPLICA_SEEDS: u64 = 12;
+const MEMBERS_SEEDS: u64 = 12;
 const NODES_SEEDS: u64 = 20;
 
 /// Seeds that fail without a fix, each with its bug, found again after every change of sizes or workload. Every test
@@ -113,6 +114,19 @@ fn replicas_lose_and_reorder_nothing_under_faults() {
     if next_seed - first_seed >= REPLICA_SEEDS {
         assert!(summary.count("boots") > 50, "too few crashes to mean anything: {summary:?}");
         assert!(summary.count("acks") > 2_000, "too few appends to mean anything: {summary:?}");
+    }
+}
+
+#[test]
+fn clusters_that_change_lose_nothing_and_come_to_rest() {
+    let (first_seed, next_seed) = seeds(MEMBERS_SEEDS);
+    let campaign = Campaign::of(Lane::Members, first_seed, next_seed);
+    let summary = run(&campaign, &|| true);
+    let lines = failures(&campaign, &summary);
+    assert!(lines.is_empty(), "{}", lines.join("\n"));
+    if next_seed - first_seed >= MEMBERS_SEEDS {
+        assert!(summary.count("changes") > 100, "too few changes to mean anything: {summary:?}");
+        assert!(summary.count("acks") > 1_000, "too few appends to mean anything: {summary:?}");
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use sierradb::{
     Arrival, DatabaseOptions, ExpectedVersion, NewEvent, PendingAppend, StreamId, Transaction,
 };
-use sierradb_cluster::{Node, NodeOptions};
+use sierradb_cluster::{Beginning, Node, NodeOptions};
 use sim::lane::replica::{ReplicaSpec, Seat, run};
 use sim::link::queue::Weather;
 use sim::violation::{Violation, require};
@@ -33,20 +33,16 @@ fn append(node: &Node, seat: &Seat, number: u64) -> PendingAppend {
 
 /// Starts a node, and appends from its first moment on; counts what is answered.
 async fn append_from_the_start(seat: Seat, appended: &Cell<u64>) {
-    let options = NodeOptions {
-        dir: "/data".into(),
-        database: DatabaseOptions {
-            partition_count: 1,
-            bucket_count: 1,
-            min_free_bytes: 0,
-            append_timeout: Duration::from_secs(20),
-            ..DatabaseOptions::default()
-        },
-        nodes: seat.nodes.iter().map(|node| (*node, String::new())).collect(),
-        factor: 3,
-        seed: 1,
-        client_address: String::new(),
+    let database = DatabaseOptions {
+        partition_count: 1,
+        bucket_count: 1,
+        min_free_bytes: 0,
+        append_timeout: Duration::from_secs(20),
+        ..DatabaseOptions::default()
     };
+    let nodes = u16::try_from(seat.nodes.len()).expect("there are few");
+    let beginning = Beginning::Together { nodes, factor: 3, cluster: 1 << 64 };
+    let options = NodeOptions::new("/data".into(), database, beginning);
     let node = Node::start(seat.io.clone(), seat.link.clone(), options).await.expect("it starts");
     let mut pending = Vec::new();
     for number in 0..APPENDS {

@@ -17,7 +17,7 @@ pub fn host_and_port(address: &str) -> Option<(String, u16)> {
 }
 
 /// The multiaddr of a socket address.
-pub(super) fn multiaddr(address: SocketAddr) -> String {
+pub fn multiaddr(address: SocketAddr) -> String {
     let ip = address.ip().to_canonical();
     let kind = if ip.is_ipv4() { "ip4" } else { "ip6" };
     format!("/{kind}/{ip}/tcp/{}", address.port())

@@ -11,6 +11,7 @@ const MAGIC: [u8; 4] = *b"SRL1";
 /// Version of everything that travels on links.
 const VERSION: u16 = 4;
 
+/// Bytes that every greeting has. One more may follow, which earlier versions neither send nor read.
 const LEN: usize = 52;
 
 /// What a node says of itself.
@@ -23,6 +24,8 @@ pub(super) struct Hello {
     pub(super) life: u64,
     /// Where it listens for other nodes; port 0 if it does not know yet.
     pub(super) listen: SocketAddr,
+    /// It waits to become that node, which may be another process still.
+    pub(super) is_waiting: bool,
 }
 
 /// Why a peer is refused.
@@ -42,7 +45,7 @@ pub(super) enum Refused {
 
 impl Hello {
     pub(super) fn encode(self) -> Bytes {
-        let mut out = BytesMut::with_capacity(LEN);
+        let mut out = BytesMut::with_capacity(LEN + 1);
         out.put_slice(&MAGIC);
         out.put_u16_le(VERSION);
         out.put_u128_le(self.cluster);
@@ -54,6 +57,7 @@ impl Hello {
         };
         out.put_slice(&ip.octets());
         out.put_u16_le(self.listen.port());
+        out.put_u8(u8::from(self.is_waiting));
         out.freeze()
     }
 
@@ -77,7 +81,7 @@ impl Hello {
         if node == self.node && life != self.life {
             return Err(Refused::Same { node });
         }
-        Ok(Self { cluster, node, life, listen })
+        Ok(Self { cluster, node, life, listen, is_waiting: bytes.first() == Some(&1) })
     }
 }
 
@@ -88,9 +92,12 @@ mod tests {
     #[test]
     fn only_other_nodes_of_the_same_cluster_are_let_in() {
         let listen = SocketAddr::from(([10, 0, 0, 7], 9191));
-        let own = Hello { cluster: 7, node: NodeId(1), life: 5, listen };
+        let own = Hello { cluster: 7, node: NodeId(1), life: 5, listen, is_waiting: false };
         let peer = Hello { node: NodeId(2), ..own };
         assert_eq!(own.check(&peer.encode()), Ok(peer));
+        assert_eq!(own.check(&peer.encode()[..LEN]), Ok(peer), "as 9d6349f greets");
+        let waiting = Hello { is_waiting: true, ..peer };
+        assert_eq!(own.check(&waiting.encode()), Ok(waiting));
         let stranger = Hello { cluster: 8, ..peer };
         assert_eq!(own.check(&stranger.encode()), Err(Refused::Cluster));
         let twin = Hello { life: 6, ..own };

@@ -1,6 +1,7 @@
 //! The links of a node: everybody connects to all peers it knows, and one connection per pair stays.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -42,6 +43,7 @@ pub(super) struct Shared {
     pub(super) io: Io,
     pub(super) wires: Arc<dyn Wires>,
     pub(super) own: Hello,
+    is_waiting: AtomicBool,
     state: Mutex<State>,
     pub(super) known: Known,
     /// Something came, or went.
@@ -79,11 +81,13 @@ impl Links {
     pub(super) fn start(io: Io, options: LinkOptions, wires: Arc<dyn Wires>) -> Self {
         let life = io.entropy().stream("link", 0).next_u64();
         let listen = options.listen;
-        let own = Hello { cluster: options.cluster, node: options.node, life, listen };
+        let own =
+            Hello { cluster: options.cluster, node: options.node, life, listen, is_waiting: false };
         let shared = Arc::new(Shared {
             io,
             wires,
             own,
+            is_waiting: AtomicBool::new(false),
             state: Mutex::default(),
             known: Known::default(),
             came: Notify::new(),
@@ -128,6 +132,18 @@ impl ClusterLink for Links {
         for (peer, address) in peers.iter().filter(|(_, address)| !address.is_empty()) {
             self.shared.keep(address.clone(), Some(*peer), Patience::Endless);
         }
+    }
+
+    fn listens(&self) -> Option<SocketAddr> {
+        Some(self.shared.wires.listens())
+    }
+
+    fn address_of(&self, peer: NodeId) -> Option<String> {
+        self.shared.lock().address_of(peer)
+    }
+
+    fn set_waiting(&self, is_waiting: bool) {
+        self.shared.is_waiting.store(is_waiting, Ordering::Relaxed);
     }
 
     fn try_send(&self, peer: NodeId, class: Class, body: Bytes) -> Result<(), SendError> {
@@ -215,7 +231,8 @@ impl Shared {
         stream: &mut Box<dyn Stream>,
         maker: Maker<'_>,
     ) -> Result<Option<(Hello, Way)>, session::Ended> {
-        let own = Hello { listen: self.wires.listens(), ..self.own };
+        let is_waiting = self.is_waiting.load(Ordering::Relaxed);
+        let own = Hello { listen: self.wires.listens(), is_waiting, ..self.own };
         match maker {
             Maker::Own(address, known) => {
                 let peer = session::meet(stream, own).await?;

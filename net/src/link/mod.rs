@@ -16,7 +16,7 @@ mod state;
 mod tests;
 mod wires;
 
-pub use address::{host_and_port, socket_addr};
+pub use address::{host_and_port, multiaddr, socket_addr};
 pub use links::{LinkOptions, Links};
 #[cfg(feature = "libp2p")]
 pub use p2p::{Finding, P2pOptions};

@@ -84,11 +84,12 @@ fn place(class: Class) -> usize {
 
 impl State {
     /// Takes a connection into use; `None` if there is a better one. Of two made at once, that of the lower node stays;
-    /// a peer that was started anew has no other.
+    /// a peer that was started anew has no other, and one that only waits for its number pushes nobody aside.
     pub(super) fn enter(&mut self, own: NodeId, peer: Hello, way: Way) -> Option<Ticket> {
         if let Some(known) = self.connections.get(&peer.node) {
             let is_same_life = known.life == peer.life;
-            if is_same_life && known.way.dialer == own.min(peer.node) {
+            let is_better = is_same_life && known.way.dialer == own.min(peer.node);
+            if is_better || (peer.is_waiting && !is_same_life) {
                 return None;
             }
             known.ticket.end.cancel();
@@ -139,6 +140,10 @@ impl State {
     /// Whether there is a link with this very life of a peer.
     pub(super) fn is_linked_with(&self, peer: &Hello) -> bool {
         self.connections.get(&peer.node).is_some_and(|known| known.life == peer.life)
+    }
+
+    pub(super) fn address_of(&self, peer: NodeId) -> Option<String> {
+        self.connections.get(&peer)?.way.address.clone()
     }
 
     pub(super) fn is_connected(&self, peer: NodeId) -> bool {
@@ -209,7 +214,7 @@ mod tests {
 
     fn hello(node: u32, life: u64) -> Hello {
         let listen = SocketAddr::from(([0; 4], 0));
-        Hello { cluster: 1, node: NodeId(node), life, listen }
+        Hello { cluster: 1, node: NodeId(node), life, listen, is_waiting: false }
     }
 
     fn way(dialer: NodeId) -> Way {
@@ -243,6 +248,17 @@ mod tests {
             LinkEvent::Up { peer, epoch },
         ];
         assert_eq!(events, expected);
+    }
+
+    #[test]
+    fn who_waits_for_a_number_does_not_disturb_who_has_it() {
+        let mut state = State::default();
+        let (member, waiting) = (hello(2, 20), Hello { is_waiting: true, ..hello(2, 21) });
+        let first = state.enter(OWN, waiting, way(NodeId(2))).unwrap();
+        let second = state.enter(OWN, member, way(NodeId(2))).unwrap();
+        assert!(first.end.is_cancelled());
+        assert!(state.enter(OWN, waiting, way(NodeId(2))).is_none());
+        assert!(!second.end.is_cancelled());
     }
 
     #[test]

@@ -150,6 +150,46 @@ pub const BALANCE_LOOK: Duration = Duration::from_secs(1);
 /// The longest wait, when a node stops, for others to lead what it led.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The highest number of a node, from 1.
+pub const MAX_NODE: u32 = 65_535;
+
+/// How often a node looks whether the buckets that it leads are where they should be, and so the least time between two
+/// steps of one.
+pub const RECONCILE_LOOK: Duration = Duration::from_millis(200);
+
+/// A report that is no news is sent again after this long.
+pub const REPORT_AGAIN: Duration = Duration::from_secs(1);
+
+/// An older report says nothing.
+pub const REPORT_STALE: Duration = Duration::from_secs(4);
+
+/// A replica that its leader has not heard for so many ticks is not level.
+pub const SILENT_TICKS: u32 = 10;
+
+/// A learner that has got nothing for so many ticks no longer keeps its node from taking another one.
+pub const FORSAKEN_TICKS: u32 = 50;
+
+/// Messages with entries on their way to a learner.
+pub const LEARNER_INFLIGHT_MESSAGES: usize = 16;
+
+/// What a leader reads for the learners of a bucket, unless it is told otherwise.
+pub const DEFAULT_COPY_BYTES_PER_SECOND: u64 = 64 << 20;
+
+/// A node that is away for so long is replaced where there are more nodes than copies, unless it is told otherwise.
+pub const DEFAULT_REPLACE_AFTER: Duration = Duration::from_secs(15 * 60);
+
+/// A newcomer that has got a number and is not seen for so long is forgotten.
+pub const JOIN_PATIENCE: Duration = Duration::from_secs(10 * 60);
+
+/// The longest wait for a change of the table of nodes.
+pub const AMEND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often it is looked meanwhile whether it has come about.
+pub const AMEND_AGAIN: Duration = Duration::from_millis(20);
+
+/// A replica that could not be opened or deleted is tried again after this long.
+pub const HOST_AGAIN: Duration = Duration::from_secs(1);
+
 const _: () = assert!(READ_WITHIN.as_millis() * 2 <= CALL_TIMEOUT.as_millis());
 const _: () = assert!(OWED_TIME.as_millis() < TICK.as_millis());
 const _: () = assert!(WATCH_TIMEOUT.as_millis() < CALL_TIMEOUT.as_millis());

@@ -1,51 +1,30 @@
 //! One node of a cluster: its database, its replicas, and the way to the other nodes.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use sierradb::replica::{LogStart, Members, ReplicaLog, Standing};
-use sierradb::{Database, DatabaseOptions, OpenError};
-use sierradb_io::{ClusterLink, Io, NodeId, Shutdown, TaskName, mutant, site};
+use bytes::Bytes;
+use sierradb::Database;
+use sierradb::replica::{LogStart, Membership, ReplicaLog, Standing};
+use sierradb_io::{Class, ClusterLink, Io, NodeId, Shutdown, TaskName, mutant, site};
+use tokio::sync::Notify;
 use uuid::Uuid;
 
 use crate::append::queue::AppendQueue;
 use crate::limits::{CALL_TIMEOUT, MEND_AGAIN};
-use crate::membership::bootstrap::{JoinError, Trust};
+use crate::membership::gossip::Gossip;
+use crate::membership::ids::{index_of, node_of};
 use crate::membership::overview::NodeView;
-use crate::membership::placement::{PlacementNode, place};
+use crate::membership::rebalance::Holders;
+use crate::membership::registry::Layout;
+use crate::membership::table::{Row, Table};
+use crate::membership::trust::Trust;
 use crate::replication::driver::Driver;
 use crate::replication::handle::ReplicaHandle;
 use crate::replication::replicas::Replicas;
 use crate::rpc::calls::Calls;
-
-/// What a node is made of.
-#[derive(Debug, Clone)]
-pub struct NodeOptions {
-    /// Its data directory.
-    pub dir: PathBuf,
-    /// Its storage; partitions, buckets and segment size are the same on all nodes.
-    pub database: DatabaseOptions,
-    /// All nodes of the cluster, this one included, with their addresses.
-    pub nodes: Vec<(NodeId, String)>,
-    /// How many nodes hold each bucket; all, if there are fewer.
-    pub factor: u16,
-    /// The same number on all nodes, other clusters have another.
-    pub seed: u64,
-    /// Where clients of this node connect, for operators who ask another one.
-    pub client_address: String,
-}
-
-/// Why a node did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// Its data directory was not opened.
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    /// It has no part in the cluster.
-    #[error(transparent)]
-    Join(#[from] JoinError),
-}
+use crate::start::NodeOptions;
 
 /// A running node. Cheap to clone; all clones share it.
 #[derive(Clone)]
@@ -60,151 +39,92 @@ pub(crate) struct Shared {
     pub(crate) calls: Calls,
     pub(crate) link: Arc<dyn ClusterLink>,
     pub(crate) replicas: Replicas,
-    pub(crate) seed: u64,
-    /// Names the cluster's database.
-    identity: Uuid,
+    pub(crate) gossip: Gossip,
+    /// Names this start.
+    pub(crate) life: u64,
+    /// Where each bucket was when the cluster began.
+    first_holders: Holders,
+    /// By the table that was noted last.
+    layout: Mutex<Arc<Layout>>,
+    /// A later table that is still to be noted.
+    offer: (Mutex<Option<Table>>, Notify),
+    /// What this node says of itself when it wants to hear the same.
+    greeting: Mutex<Bytes>,
     peers: Mutex<BTreeMap<NodeId, NodeView>>,
     /// Appends on their way, per bucket.
     pub(crate) lines: Vec<Arc<AppendQueue>>,
-    pub(crate) append_timeout: std::time::Duration,
+    pub(crate) append_timeout: Duration,
+    pub(crate) replace_after: Duration,
+    pub(crate) copy_bytes_per_second: u64,
     pub(crate) stop: Shutdown,
     /// It will stop soon, and asks for no more buckets to lead.
     pub(crate) closing: Shutdown,
     /// The replicas take no part any more: the node stops, or others know better what it has promised.
     pub(crate) dismissed: Shutdown,
+    /// The table has no row for this directory any more.
+    removed: Shutdown,
 }
 
-/// A node whose directory is open, and that has no links yet.
-pub struct OpenNode {
-    io: Io,
-    own: NodeId,
-    options: NodeOptions,
-    database: Database,
-    logs: Vec<ReplicaLog>,
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Node {
-    /// Opens the directory of node `own`.
-    ///
-    /// # Errors
-    /// [`OpenError`].
-    pub async fn open(io: Io, own: NodeId, options: NodeOptions) -> Result<OpenNode, OpenError> {
-        let voters = voters(&options);
-        let is_here = |voters: &Vec<u64>| voters.contains(&u64::from(own.0));
-        let held = voters.iter().filter(|(_, voters)| is_here(voters));
-        let held = held.map(|(bucket, voters)| (*bucket, voters.clone())).collect();
-        let members = Members { own: own.0.into(), voters: held };
-        let settings = options.database.clone();
-        let opened = Database::open_replicas(io.clone(), &options.dir, settings, members).await;
-        let (database, logs) = opened?;
-        Ok(OpenNode { io, own, options, database, logs })
-    }
-
-    /// Opens the directory of a node and lets its replicas take part.
-    ///
-    /// # Errors
-    /// [`StartError`].
-    pub async fn start(
+    /// Lets the replicas of a directory take part that has its place in a cluster.
+    pub(crate) fn run(
         io: Io,
         link: Arc<dyn ClusterLink>,
-        options: NodeOptions,
-    ) -> Result<Self, StartError> {
-        Ok(Self::open(io, link.local(), options).await?.join(link).await?)
-    }
-}
-
-impl OpenNode {
-    /// Lets its replicas take part. The first start of a cluster waits for all of its nodes.
-    ///
-    /// # Errors
-    /// [`JoinError`]; the directory is free again.
-    pub async fn join(self, link: Arc<dyn ClusterLink>) -> Result<Node, JoinError> {
-        let Self { io, own, options, database, logs } = self;
-        let append_timeout = options.database.append_timeout;
-        let nodes: Vec<NodeId> = options.nodes.iter().map(|(node, _)| *node).collect();
-        let (voters, seed) = (voters(&options), options.seed);
-        let peers = options.nodes.into_iter().filter(|(node, _)| *node != own);
-        link.set_peers(&peers.collect::<Vec<_>>());
-        let trust =
-            match Trust::begin(&io, link.as_ref(), (&options.dir, &options.client_address), &nodes)
-                .await
-            {
-                Ok(trust) => trust,
-                Err(error) => {
-                    database.close().await;
-                    return Err(error);
-                }
-            };
-        let stop = Shutdown::new();
-        let (mut handles, mut begun) = (BTreeMap::new(), Vec::new());
-        for log in logs {
-            let Some(mut start) = log.take_start() else { continue };
-            if mutant!(io, vote_forgotten) {
-                start.vote = 0;
-            }
-            let bucket = log.bucket_id();
-            let handle = ReplicaHandle::new(log);
-            handles.insert(bucket, Arc::clone(&handle));
-            begun.push((handle, start));
-        }
-        let calls = Calls::new(&io, Arc::clone(&link));
-        let lines = (0..database.bucket_count()).map(|_| Arc::default()).collect();
-        let peers = Mutex::new(first_views(&nodes, own, &options.client_address, trust.boot()));
-        let shared = Shared {
-            io,
-            database,
-            calls,
-            link,
-            replicas: Replicas::new(own, handles, voters),
-            seed,
-            identity: trust.identity(),
-            peers,
-            lines,
-            append_timeout,
-            stop,
+        (database, logs): (Database, Vec<ReplicaLog>),
+        (trust, options): (Trust, &NodeOptions),
+    ) -> Self {
+        let (own, layout) = (link.local(), Layout::new(trust.table().clone()));
+        let buckets = 0..database.bucket_count();
+        let known = buckets.clone().map(|bucket| {
+            let voters = layout.wish(bucket).iter().map(|node| node.0.into()).collect();
+            Membership { index: (layout.table.version == 0).into(), ..Membership::first(voters) }
+        });
+        let view = |row: &Row| NodeView::unheard(row.node(), row.state);
+        let mut peers: BTreeMap<_, _> =
+            layout.table.rows.iter().map(|it| (it.node(), view(it))).collect();
+        peers.entry(own).and_modify(|view| {
+            (view.is_up, view.boot) = (true, trust.boot());
+            view.client_address.clone_from(&options.client_address);
+        });
+        let shared = Arc::new(Shared {
+            calls: Calls::new(&io, Arc::clone(&link)),
+            replicas: Replicas::new(own, known),
+            gossip: Gossip::default(),
+            life: io.entropy().stream("life", 0).next_u64(),
+            first_holders: layout.table.charter.first_holders(),
+            layout: Mutex::new(Arc::new(layout)),
+            offer: (Mutex::default(), Notify::new()),
+            greeting: Mutex::new(trust.greeting(true).encode()),
+            peers: Mutex::new(peers),
+            lines: buckets.clone().map(|_| Arc::default()).collect(),
+            append_timeout: options.database.append_timeout,
+            replace_after: options.replace_after,
+            copy_bytes_per_second: options.copy_bytes_per_second,
+            stop: Shutdown::new(),
             closing: Shutdown::new(),
             dismissed: Shutdown::new(),
-        };
-        let node = Node { shared: Arc::new(shared) };
-        for (handle, start) in begun {
-            let key = handle.log.bucket_id().into();
-            node.shared.mind("mend", key, Arc::clone(&node.shared).mend(Arc::clone(&handle)));
-            let behind = Arc::clone(&node.shared).follow_while_behind(Arc::clone(&handle));
-            node.shared.mind("behind", key, behind);
-            let name = TaskName { role: "replica", key };
-            let (io, body) = (&node.shared.io, Arc::clone(&node.shared).take_part(handle, start));
-            io.spawner().spawn(name, Box::pin(body));
+            removed: Shutdown::new(),
+            io,
+            database,
+            link,
+        });
+        logs.into_iter().for_each(|log| shared.run_replica(log));
+        for bucket in buckets {
+            shared.mind("follow", bucket.into(), Arc::clone(&shared).follow_when_needed(bucket));
         }
-        let count = node.shared.database.bucket_count();
-        for bucket in (0..count).filter(|bucket| !node.shared.replicas.handles.contains_key(bucket))
-        {
-            node.shared.mind("follow", bucket.into(), Arc::clone(&node.shared).follow(bucket));
-        }
-        node.shared.mind("balance", 0, Arc::clone(&node.shared).balance());
-        let shared = Arc::clone(&node.shared);
+        shared.mind("balance", 0, Arc::clone(&shared).balance());
+        shared.mind("reconcile", 0, Arc::clone(&shared).reconcile());
+        shared.mind("host", 0, Arc::clone(&shared).host());
+        shared.mind("table", 0, Arc::clone(&shared).keep_table());
         let name = TaskName { role: "link", key: 0 };
-        node.shared.io.spawner().spawn(name, Box::pin(async move { shared.listen(trust).await }));
-        Ok(node)
+        shared.io.spawner().spawn(name, Box::pin(Arc::clone(&shared).listen(trust)));
+        Self { shared }
     }
-}
 
-/// What is known of the nodes before any was heard of.
-fn first_views(
-    nodes: &[NodeId],
-    own: NodeId,
-    own_address: &str,
-    own_boot: u64,
-) -> BTreeMap<NodeId, NodeView> {
-    let view = |node: &NodeId| {
-        let is_up = *node == own;
-        let client_address = if is_up { own_address.to_owned() } else { String::new() };
-        let boot = if is_up { own_boot } else { 0 };
-        (*node, NodeView { node: *node, is_up, client_address, boot, refused: None })
-    };
-    nodes.iter().map(view).collect()
-}
-
-impl Node {
     /// The database behind it, for what needs no agreement.
     pub fn database(&self) -> &Database {
         &self.shared.database
@@ -212,10 +132,10 @@ impl Node {
 
     /// Names the cluster's database: the same on all nodes, and on none of another cluster.
     pub fn identity(&self) -> Uuid {
-        self.shared.identity
+        self.shared.layout().table.charter.identity
     }
 
-    /// The nodes that hold a bucket, ascending.
+    /// The nodes that vote in a bucket, ascending.
     pub fn holders(&self, bucket_id: u16) -> Vec<NodeId> {
         self.shared.replicas.holders(bucket_id)
     }
@@ -225,7 +145,12 @@ impl Node {
         self.shared.replicas.leader(bucket_id)
     }
 
-    /// Hands over what it leads, takes no further part, finishes what is in work, and gives the directory free.
+    /// Waits until its directory is no member any more: it was removed, or replaced. It serves nobody then.
+    pub async fn removed(&self) {
+        self.shared.removed.cancelled().await;
+    }
+
+    /// Hands over what it leads, takes no further part, finishes what is in work, and releases the directory.
     pub async fn close(&self) {
         self.shared.closing.cancel();
         self.shared.hand_over_all().await;
@@ -242,58 +167,121 @@ impl Drop for Shared {
     }
 }
 
-/// The voters of each bucket, ascending. All nodes compute the same.
-fn voters(options: &NodeOptions) -> BTreeMap<u16, Vec<u64>> {
-    let id = |node: NodeId| Uuid::from_u64_pair(options.seed, node.0.into());
-    let nodes: Vec<PlacementNode> =
-        options.nodes.iter().map(|(node, _)| PlacementNode { id: id(*node), zone: None }).collect();
-    let placed = place(&nodes, options.database.bucket_count, options.factor);
-    let number = |id: &Uuid| id.as_u64_pair().1;
-    let voters = placed.buckets.iter().map(|bucket| {
-        let mut voters: Vec<u64> = bucket.iter().map(number).collect();
-        voters.sort_unstable();
-        voters
-    });
-    (0..).zip(voters).collect()
-}
-
 impl Shared {
     pub(crate) fn id(&self) -> NodeId {
         self.link.local()
     }
 
     pub(crate) fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeView>> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.peers)
     }
 
-    /// The life of a replica. While it takes no part, the node follows the others', as if it had none.
+    pub(crate) fn layout(&self) -> Arc<Layout> {
+        Arc::clone(&lock(&self.layout))
+    }
+
+    /// Tells a peer who this is, and asks the same. If it is not reached, one of the two tries again.
+    pub(crate) fn greet(&self, peer: NodeId) {
+        let greeting = lock(&self.greeting).clone();
+        self.link.try_send(peer, Class::Rpc, greeting).unwrap_or_default();
+    }
+
+    /// A table is committed. If it is later than the one here, it is noted soon.
+    pub(crate) fn offer(&self, table: Table) {
+        let mut offered = lock(&self.offer.0);
+        if offered.as_ref().is_none_or(|offered| table.follows(offered)) {
+            *offered = Some(table);
+            self.offer.1.notify_one();
+        }
+    }
+
+    /// Waits for an offer; for one caller. Cancel-safe.
+    pub(crate) async fn offered(&self) -> Table {
+        loop {
+            self.offer.1.notified().await;
+            if let Some(table) = lock(&self.offer.0).take() {
+                return table;
+            }
+        }
+    }
+
+    /// Goes by the table that `trust` has noted.
+    pub(crate) fn set_table(&self, trust: &Trust) {
+        let (table, before) = (trust.table(), self.layout());
+        for old in before.table.rows.iter().filter(|it| !table.knows(it.node(), it.incarnation)) {
+            let what = if table.row(old.node()).is_some() { "replaced" } else { "removed" };
+            tracing::info!("node {} was {what}", index_of(old.node()));
+            if old.node() != self.id() {
+                self.lose(old.node());
+                self.peers().remove(&old.node());
+            }
+        }
+        for row in &table.rows {
+            let (node, state) = (row.node(), row.state);
+            if before.table.row(node).is_none_or(|old| old.state != state) {
+                tracing::info!("node {} is {}", index_of(node), state.name());
+            }
+            self.peers().entry(node).or_insert(NodeView::unheard(node, state)).state = state;
+        }
+        *lock(&self.layout) = Arc::new(Layout::new(table.clone()));
+        *lock(&self.greeting) = trust.greeting(true).encode();
+        let peers = table.rows.iter().map(|row| (row.node(), String::new()));
+        self.link.set_peers(&peers.filter(|(node, _)| *node != self.id()).collect::<Vec<_>>());
+        if !trust.is_member() {
+            self.io.mark(site!("node.removed"));
+            self.dismissed.cancel();
+            self.removed.cancel();
+        }
+    }
+
+    /// Lets a replica take part, until it is retired.
+    pub(crate) fn run_replica(self: &Arc<Self>, log: ReplicaLog) {
+        let Some(mut start) = log.take_start() else { return };
+        if mutant!(self.io, vote_forgotten) {
+            start.vote = 0;
+        }
+        if !self.may_hold(&log, start.replica) {
+            start.standing = Standing::Forgotten;
+        }
+        let id = if start.standing == Standing::Forgotten { 0 } else { start.replica };
+        let (key, retired) = (log.bucket_id().into(), self.dismissed.child_token());
+        let handle = ReplicaHandle::new(log, id, retired.clone());
+        self.replicas.add(Arc::clone(&handle));
+        let mend = Arc::clone(self).mend(Arc::clone(&handle));
+        self.mind(
+            "mend",
+            key,
+            async move { retired.run_until_cancelled(mend).await.unwrap_or(()) },
+        );
+        let body = Arc::clone(self).take_part(handle, start);
+        self.io.spawner().spawn(TaskName { role: "replica", key }, Box::pin(body));
+    }
+
+    /// Whether a state can be of this cluster. One that was made for a server that is alone, by a repair say, would elect
+    /// itself beside the bucket's leader.
+    fn may_hold(&self, log: &ReplicaLog, id: u64) -> bool {
+        let (members, bucket) = (log.members_at_start(), usize::from(log.bucket_id()));
+        let voters = members.voters.iter().copied().map(node_of);
+        let is_first = |first: &Vec<NodeId>| voters.eq(first.iter().copied());
+        node_of(id) == self.id()
+            && (members.number > 0 || self.first_holders.get(bucket).is_some_and(is_first))
+    }
+
+    /// The life of a replica.
     async fn take_part(self: Arc<Self>, handle: Arc<ReplicaHandle>, start: LogStart) {
-        let (bucket, stop) = (handle.log.bucket_id(), self.stop.clone());
-        let whole = tokio::select! {
-            biased; // the end first
-            () = stop.cancelled() => return,
-            whole = self.make_whole(&handle, start) => whole,
-            () = Arc::clone(&self).follow(bucket) => return, // it never ends
-        };
-        let (node, dismissed) = (Arc::downgrade(&self), self.dismissed.clone());
-        if let Some(start) = whole {
-            let (io, link) = (self.io.clone(), Arc::clone(&self.link));
-            let driver = Driver::new(io, handle, link, &start, self.seed);
-            drop(self); // a replica must not keep alive what stops it
-            driver.run(dismissed).await;
-        }
-        let Some(node) = node.upgrade() else { return };
-        tokio::select! {
-            biased; // the end first
-            () = stop.cancelled() => {}
-            () = node.follow(bucket) => {}
-        }
+        let retired = handle.retired.clone();
+        let whole = retired.run_until_cancelled(self.make_whole(&handle, start)).await;
+        let Some(start) = whole.flatten() else { return };
+        let (io, link) = (self.io.clone(), Arc::clone(&self.link));
+        let driver = Driver::new(io, handle, link, &start, self.layout().table.charter.seed());
+        drop(self); // a replica must not keep alive what stops it
+        driver.run(retired).await;
     }
 
     /// Gets from others what a start found damaged. `None` if the replica can take no part.
     async fn make_whole(&self, handle: &ReplicaHandle, mut start: LogStart) -> Option<LogStart> {
         let bucket = handle.log.bucket_id();
-        while start.terms.is_empty() {
+        while start.terms.is_empty() && handle.id != 0 {
             // A damaged entry hides where a term begins. It is mended like any other.
             match handle.log.terms(&start).await {
                 Ok(terms) => start.terms = terms,
@@ -316,7 +304,10 @@ impl Shared {
                     .ok()
             }
             Standing::Forgotten => {
-                tracing::error!(bucket, "the replica has forgotten its votes: it takes no part");
+                tracing::error!(
+                    bucket,
+                    "the replica has forgotten its votes: it takes no part until a leader gives it a new id. If the other voters are no majority, see `sierradb recover`"
+                );
                 None
             }
         }

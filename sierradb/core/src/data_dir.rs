@@ -13,6 +13,9 @@ pub(crate) const BUCKETS_NAME: &str = "buckets";
 /// A file that is there while a repair replaces segments of its bucket.
 pub(crate) const REPLACING_NAME: &str = "replacing";
 
+/// What the state file of a replica is called while its files are deleted.
+pub(crate) const REMOVED_NAME: &str = "removed";
+
 /// Name of a bucket's directory.
 pub(crate) fn bucket_dir(dir: &Path, bucket_id: u16) -> PathBuf {
     dir.join(BUCKETS_NAME).join(format!("{bucket_id:05}"))

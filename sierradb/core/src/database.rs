@@ -1,5 +1,6 @@
 //! What programs ask of an open directory. Each request finds its bucket here.
 
+use std::borrow::Cow;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,11 +16,12 @@ use crate::bucket::waiters::PendingAppend;
 use crate::error::{AppendError, OpenError, ReadError};
 use crate::event::{AppendResult, EventBatch, EventRecord, EventVisitor, ReadRange, Visited};
 use crate::feed::{Watch, WatchAll};
+use crate::manifest::Manifest;
 use crate::options::DatabaseOptions;
 use crate::read::{event, scan};
-use crate::replica::{Members, ReplicaLog};
+use crate::replica::{Members, Membership, ReplicaLog};
 use crate::stats::{DamagedPlace, IndexStats, ScrubStats, Stats};
-use crate::store::Store;
+use crate::store::{Holding, Store};
 use crate::transaction::{Arrival, Transaction};
 
 /// An open event store: one directory, one process. Cheap to clone; all clones share it.
@@ -49,7 +51,15 @@ impl Database {
         sierradb_io::os::wait(async move { Self::open_with(Io::os(), &dir, options).await })
     }
 
-    /// The same in a given world.
+    /// The default options with the sizes of the directory `dir`; `None` if it holds no database.
+    ///
+    /// # Errors
+    /// [`OpenError`] if its manifest cannot be read.
+    pub async fn sizes_of(io: &Io, dir: &Path) -> Result<Option<DatabaseOptions>, OpenError> {
+        Ok(Manifest::load(io, dir).await?.map(|manifest| manifest.sizes()))
+    }
+
+    /// As [`Database::open`], in a given world.
     ///
     /// # Errors
     /// [`OpenError`].
@@ -58,7 +68,7 @@ impl Database {
         dir: &Path,
         options: DatabaseOptions,
     ) -> Result<Self, OpenError> {
-        Ok(Self { store: Store::open(io, dir, options, None).await? })
+        Ok(Self { store: Store::open(io, dir, options, Holding::Alone).await? })
     }
 
     /// Opens or creates the database as a part of a cluster: nothing is appended to a bucket, and nothing committed,
@@ -72,9 +82,55 @@ impl Database {
         options: DatabaseOptions,
         members: Members,
     ) -> Result<(Self, Vec<ReplicaLog>), OpenError> {
-        let store = Store::open(io, dir, options, Some(members)).await?;
-        let replicas = store.replicas().to_vec();
+        let store = Store::open(io, dir, options, Holding::Listed(members)).await?;
+        let replicas = store.replicas();
         Ok((Self { store }, replicas))
+    }
+
+    /// As [`Database::open_replicas`], and with whichever other replicas the directory holds: each says itself whose it is.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn open_all_replicas(
+        io: Io,
+        dir: &Path,
+        options: DatabaseOptions,
+        members: Members,
+    ) -> Result<(Self, Vec<ReplicaLog>), OpenError> {
+        let store = Store::open(io, dir, options, Holding::Found(members)).await?;
+        let replicas = store.replicas();
+        Ok((Self { store }, replicas))
+    }
+
+    /// In a cluster: holds a bucket as replica `id` from now on, which was never used before. `members` are committed, and
+    /// changes up to them are passed over. A log that is here is kept.
+    ///
+    /// It waits until all clones of the bucket's former [`ReplicaLog`] are dropped. One call at a time for a bucket, of this
+    /// and [`Database::remove_replica`].
+    ///
+    /// # Errors
+    /// [`OpenError`]; the bucket is not open then.
+    ///
+    /// # Panics
+    /// If there is no such bucket, or the database is no part of a cluster.
+    pub async fn add_replica(
+        &self,
+        bucket_id: u16,
+        id: u64,
+        members: Membership,
+    ) -> Result<ReplicaLog, OpenError> {
+        self.store.add_replica(bucket_id, id, members).await
+    }
+
+    /// In a cluster: deletes the replica of a bucket with all its events, once all clones of its [`ReplicaLog`] are dropped.
+    ///
+    /// # Errors
+    /// [`OpenError`]; the bucket is not open then, and files may be left until the next attempt.
+    ///
+    /// # Panics
+    /// If the database is no part of a cluster.
+    pub async fn remove_replica(&self, bucket_id: u16) -> Result<(), OpenError> {
+        self.store.remove_replica(bucket_id).await
     }
 
     /// Appends a transaction: all its events or none. On return they are durable: written and synced.
@@ -120,8 +176,8 @@ impl Database {
     /// # Errors
     /// [`ReadError`].
     pub async fn read_event(&self, event_id: Uuid) -> Result<Option<EventRecord>, ReadError> {
-        event::read_event(&self.store.buckets, self.store.partition_of_key(event_id), event_id)
-            .await
+        let hinted = self.store.partition_of_key(event_id);
+        event::read_event(&self.store.buckets(), hinted, event_id).await
     }
 
     /// Events of a stream by version.
@@ -285,6 +341,18 @@ impl Database {
         self.store.settings().bucket_count
     }
 
+    /// The size of its segments, which is fixed when its directory is created.
+    pub fn segment_size_bytes(&self) -> u64 {
+        self.store.settings().segment_size_bytes
+    }
+
+    /// Why a bucket takes no appends here; `None` if it does, or is held elsewhere.
+    pub fn refusal(&self, bucket_id: u16) -> Option<String> {
+        let bucket = self.store.bucket(PartitionId::new(bucket_id))?;
+        let refusal = bucket.admission().health().refusal(bucket.id);
+        refusal.map(|refusal| refusal.to_string())
+    }
+
     /// The transaction limit in force, in bytes.
     pub fn max_transaction_bytes(&self) -> u64 {
         self.store.max_transaction_bytes()
@@ -336,7 +404,7 @@ impl Database {
         let of_bucket = |bucket: &Arc<Bucket>| {
             std::iter::repeat(bucket.id).zip(bucket.segment_set.damaged_places())
         };
-        self.store.buckets.iter().flat_map(of_bucket).collect()
+        self.store.buckets().iter().flat_map(of_bucket).collect()
     }
 
     /// Refuses new appends, finishes those in work (at most 5 s), syncs, notes where the log ends, and gives the
@@ -360,7 +428,10 @@ impl Database {
         }
     }
 
-    fn check(&self, transaction: &Transaction) -> Result<(&Arc<Bucket>, PartitionId), AppendError> {
+    fn check(
+        &self,
+        transaction: &Transaction,
+    ) -> Result<(Cow<'_, Arc<Bucket>>, PartitionId), AppendError> {
         if self.store.is_closing.load(Ordering::Acquire) {
             return Err(AppendError::Closing);
         }
@@ -374,7 +445,7 @@ impl Database {
         Ok((bucket, partition))
     }
 
-    fn bucket_or_error(&self, partition: PartitionId) -> Result<&Arc<Bucket>, ReadError> {
+    fn bucket_or_error(&self, partition: PartitionId) -> Result<Cow<'_, Arc<Bucket>>, ReadError> {
         let is_refused = |bucket: &Bucket| {
             mutant!(self.store.io, full_stops_reads)
                 && matches!(bucket.admission().health(), Health::Full { .. })

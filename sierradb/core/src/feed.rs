@@ -68,6 +68,14 @@ impl Feed {
         }
     }
 
+    /// The events of a partition have left this node. Those who follow it still know how far it went.
+    pub(crate) fn forget(&self, partition: PartitionId) {
+        if let Some(cell) = self.cell(partition) {
+            cell.told.fetch_max(self.watermark(partition), Ordering::AcqRel);
+            cell.next_sequence.store(0, Ordering::Release);
+        }
+    }
+
     /// Wakes the waiters of `partition`; called after the lock is gone.
     pub(crate) fn wake(&self, partition: PartitionId) {
         if let Some(cell) = self.cell(partition) {

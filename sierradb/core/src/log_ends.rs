@@ -145,6 +145,11 @@ impl Ends {
         }
     }
 
+    /// Says nothing of a bucket any more; whether it did.
+    pub(crate) fn forget(&mut self, bucket_id: u16) -> bool {
+        self.by_bucket.remove(&bucket_id).is_some()
+    }
+
     /// Replaces the notes in `dir`. Durable on return.
     ///
     /// # Errors

@@ -1,36 +1,52 @@
 //! Opens a directory, runs its buckets, and closes it.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sierradb_io::{DirLock, Fut, Io, Shutdown, Task, TaskName, mutant_flag, site};
+use sierradb_io::{DirLock, Fut, Io, Shutdown, Task, TaskName};
 use sierradb_protocol::PartitionId;
 use tokio::sync::{Notify, oneshot};
 use uuid::Uuid;
 
-use crate::bucket::admission::{Admission, AdmissionLimits};
-use crate::bucket::planner::Planner;
-use crate::bucket::recovery::{self, Recovered, RecoveredReplica, RecoverySettings};
+use crate::bucket::admission::AdmissionLimits;
+use crate::bucket::open_buckets::OpenBuckets;
+use crate::bucket::recovery::{self, Recovered, RecoverySettings};
 use crate::bucket::running::Bucket;
-use crate::bucket::writer::{ActiveWriters, Writer, start_writers};
-use crate::data_dir::{self, locked};
+use crate::bucket::writer::{ActiveWriters, start_writers};
+use crate::data_dir::{self, bucket_dir, locked};
 use crate::error::OpenError;
 use crate::feed::Feed;
 use crate::index::damage_notes;
 use crate::index::page::Section;
-use crate::limits::{CLOSE_DEADLINE, KEPT_HEADS};
+use crate::limits::CLOSE_DEADLINE;
 use crate::log_ends::{self, Ends};
 use crate::maintain::{Indexes, Maintenance, Notes, Scrub, SpaceWatch};
 use crate::manifest::{Manifest, raise_transaction_limit};
 use crate::options::DatabaseOptions;
 use crate::read::block_cache::{BlockCache, CacheOptions};
-use crate::replica::{Members, ReplicaLog, ReplicaWriter};
+use crate::replica::{Members, ReplicaLog};
 use crate::stats::{BucketStats, CacheStats, Stats};
 
 mod folders;
+mod launcher;
+mod replicas;
 
 use folders::{create, create_dirs, lock, make_missing};
+use launcher::{Launcher, Running};
+
+/// Which buckets a store opens, and as what.
+#[derive(Debug)]
+pub(crate) enum Holding {
+    /// All, for itself.
+    Alone,
+    /// These replicas.
+    Listed(Members),
+    /// These, and whichever others the directory has.
+    Found(Members),
+}
 
 /// One open directory.
 #[derive(Debug)]
@@ -39,7 +55,9 @@ pub(crate) struct Store {
     pub(crate) settings: Manifest,
     pub(crate) max_transaction_bytes: u64,
     pub(crate) feed: Arc<Feed>,
-    pub(crate) buckets: Vec<Arc<Bucket>>,
+    buckets: Arc<OpenBuckets>,
+    /// The same if it is alone. Then they never change, and requests find them without a lock.
+    fixed: Option<Vec<Arc<Bucket>>>,
     pub(crate) indexes: Arc<Indexes>,
     pub(crate) scrub: Arc<Scrub>,
     cache: Arc<BlockCache>,
@@ -50,20 +68,18 @@ pub(crate) struct Store {
     writers: Vec<Task>,
     helpers: Vec<Task>,
     lock: Mutex<Option<Arc<DirLock>>>,
-    /// In a cluster: the logs of its buckets.
-    replicas: Vec<ReplicaLog>,
+    running: Mutex<BTreeMap<u16, Running>>,
+    launcher: Launcher,
+    recovery: Arc<RecoverySettings>,
+    notes: Arc<Notes>,
 }
 
 /// What a start found, before any task runs.
 struct Opened {
-    dir: PathBuf,
     lock: Arc<DirLock>,
-    settings: Manifest,
     max_transaction_bytes: u64,
-    feed: Arc<Feed>,
-    cache: Arc<BlockCache>,
+    recovery: Arc<RecoverySettings>,
     recovered: Vec<Recovered>,
-    ends: Ends,
 }
 
 impl Store {
@@ -75,94 +91,74 @@ impl Store {
         io: Io,
         dir: &Path,
         options: DatabaseOptions,
-        members: Option<Members>,
+        holding: Holding,
     ) -> Result<Arc<Self>, OpenError> {
         options.validate()?;
         let opened = {
             let (io, dir, options) = (io.clone(), dir.to_owned(), options.clone());
             let world = io.clone();
-            on_own_thread(&world, async move { prepare(io, dir, options, members).await }).await?
+            on_own_thread(&world, async move { prepare(io, dir, options, holding).await }).await?
         };
         Ok(Arc::new(Self::start(io, &options, opened)))
     }
 
     fn start(io: Io, options: &DatabaseOptions, opened: Opened) -> Self {
-        let Opened { dir, lock, settings, max_transaction_bytes, feed, cache, recovered, ends } =
-            opened;
-        let limits = AdmissionLimits {
-            in_flight: options.append_buffer_count,
-            timeout: options.append_timeout,
-        };
+        let Opened { lock, max_transaction_bytes, recovery, recovered } = opened;
+        let RecoverySettings { dir, manifest: settings, feed, cache, ends, .. } =
+            (*recovery).clone();
         let (stop, maintain_wake) = (Shutdown::new(), Arc::new(Notify::new()));
-        let mut buckets = Vec::with_capacity(recovered.len());
-        let mut writers = Vec::with_capacity(recovered.len());
-        let (mut rooms, mut dirs) = (Vec::new(), Vec::new());
-        let (mut helpers, active) = (Vec::new(), ActiveWriters::default());
-        let (mut replicas, mut log_writers) = (Vec::new(), Vec::new());
+        let buckets = Arc::<OpenBuckets>::default();
+        let launcher = Launcher {
+            io: io.clone(),
+            settings: settings.clone(),
+            limits: AdmissionLimits {
+                in_flight: options.append_buffer_count,
+                timeout: options.append_timeout,
+            },
+            feed: feed.clone(),
+            buckets: buckets.clone(),
+            maintain_wake: maintain_wake.clone(),
+            active: ActiveWriters::default(),
+            stop: stop.clone(),
+        };
+        let (mut running, mut writers) = (BTreeMap::new(), Vec::new());
         for recovered in recovered {
-            let Recovered { segment_set, start, health, log, replica } = recovered;
-            let last_append_time_ns = start.last_append_time_ns;
-            let mut planner = Planner::new(
-                segment_set.bucket_id(),
-                settings.bucket_count,
-                settings.hash_seed,
-                start,
-            );
-            let kept_heads = u64::try_from(KEPT_HEADS).unwrap_or(u64::MAX);
-            planner.keep_heads(io.knob(site!("planner.kept_heads"), kept_heads, 1));
-            planner.bugs.identity.ignores_metadata = mutant_flag!(io, metadata_not_compared);
-            planner.bugs.identity.ignores_rest = mutant_flag!(io, rest_not_compared);
-            planner.bugs.tidies_open = mutant_flag!(io, open_heads_forgotten);
-            let mut admission = Admission::new(segment_set.bucket_id(), limits, planner, health);
-            admission.tells_early = mutant_flag!(io, wrongver_from_tail);
-            admission.hides_doubt = mutant_flag!(io, unknown_as_refused);
-            admission.is_forgetful = mutant_flag!(io, retry_in_flight_refused);
-            admission.denies_defeat = mutant_flag!(io, deposed_leader_acks);
-            admission.ignores_term = mutant_flag!(io, old_term_accepted);
-            let wake = maintain_wake.clone();
-            let bucket =
-                Arc::new(Bucket::new(io.clone(), segment_set, feed.clone(), admission, wake));
-            let name = TaskName { role: "bucket", key: u64::from(bucket.id) };
-            let serve = bucket.clone().serve_waiting(stop.clone());
-            helpers.push(io.spawner().spawn(name, Box::pin(serve)));
-            rooms.push((bucket.clone(), log.space.clone()));
-            dirs.push((bucket.clone(), log.dir.clone()));
-            buckets.push(bucket.clone());
-            let Some(replica) = replica else {
-                writers.push(Writer::new(bucket, log, active.clone()));
-                continue;
-            };
-            let RecoveredReplica { tail, marks, start, segment } = replica;
-            let place = (bucket, log.dir.clone());
-            let replica =
-                ReplicaLog::new(place, (tail, log.active), marks, (start, last_append_time_ns));
-            replica.follow();
-            let writer = ReplicaWriter::new(&replica, log, segment).run();
-            let name = TaskName { role: "log", key: u64::from(replica.bucket_id()) };
-            log_writers.push(io.spawner().dedicated(name, locked(&lock, writer)));
-            replicas.push(replica);
+            let bucket_id = recovered.segment_set.bucket_id();
+            let (started, writer) = launcher.start(recovered, &lock);
+            running.insert(bucket_id, started);
+            writers.extend(writer);
         }
         let disk_free_bytes = Arc::new(AtomicU64::new(u64::MAX));
-        let notes = Notes::new(&io, &dir, ends);
-        let indexes = Indexes::new(io.clone(), dirs.clone(), cache.clone(), options.min_free_bytes);
-        let maintenance = Maintenance::new((io.clone(), notes), dirs, cache.clone(), maintain_wake);
+        let notes = Arc::new(Notes::new(&io, &dir, ends));
+        let sources = (buckets.clone(), recovery.sources_changed.clone());
+        let indexes = Indexes::new(io.clone(), sources, cache.clone(), options.min_free_bytes);
+        let maintenance = Maintenance::new(
+            (io.clone(), notes.clone()),
+            buckets.clone(),
+            cache.clone(),
+            maintain_wake,
+        );
         let scrub = Scrub::new(io.clone(), dir.clone(), buckets.clone());
         let limits = (options.min_free_bytes, settings.segment_size_bytes);
-        let space = SpaceWatch::new(io.clone(), rooms, dir, limits, disk_free_bytes.clone());
+        let logs = (buckets.clone(), recovery.space_wanted.clone());
+        let space = SpaceWatch::new(io.clone(), logs, dir, limits, disk_free_bytes.clone());
+        let mut helpers = Vec::new();
         let dedicated = |role, body| io.spawner().dedicated(TaskName { role, key: 0 }, body);
         helpers.push(dedicated("maintain", locked(&lock, maintenance.run(stop.clone()))));
         helpers.push(dedicated("space", locked(&lock, space.run(stop.clone()))));
         helpers.push(dedicated("index", locked(&lock, indexes.clone().run(stop.clone()))));
         helpers.push(dedicated("scrub", locked(&lock, scrub.clone().run(stop.clone()))));
         let threads = options.write_threads.unwrap_or(buckets.len());
-        let mut writers = start_writers(&io, writers, threads, &lock);
-        writers.append(&mut log_writers);
+        let writers = start_writers(&io, writers, threads, &lock);
+        let all = || buckets.each().map(|open| open.bucket.clone()).collect();
+        let fixed = recovery.members.is_none().then(all);
         Self {
             io,
             settings,
             max_transaction_bytes,
             feed,
             buckets,
+            fixed,
             indexes,
             scrub,
             cache,
@@ -173,13 +169,34 @@ impl Store {
             writers,
             helpers,
             lock: Mutex::new(Some(lock)),
-            replicas,
+            running: Mutex::new(running),
+            launcher,
+            recovery,
+            notes,
         }
     }
 
     /// In a cluster: the logs of its buckets.
-    pub(crate) fn replicas(&self) -> &[ReplicaLog] {
-        &self.replicas
+    pub(crate) fn replicas(&self) -> Vec<ReplicaLog> {
+        self.running().values().filter_map(|running| running.log.clone()).collect()
+    }
+
+    fn running(&self) -> MutexGuard<'_, BTreeMap<u16, Running>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The lock of the directory, for work that must end before another process begins; `None` once it closes.
+    fn dir_lock(&self) -> Option<Arc<DirLock>> {
+        let lock = self.lock.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        lock.filter(|_| !self.is_closing.load(Ordering::Acquire))
+    }
+
+    /// The buckets that are open, by number.
+    pub(crate) fn buckets(&self) -> Cow<'_, [Arc<Bucket>]> {
+        match &self.fixed {
+            Some(fixed) => Cow::Borrowed(fixed),
+            None => self.buckets.each().map(|open| open.bucket.clone()).collect(),
+        }
     }
 
     pub(crate) fn settings(&self) -> &Manifest {
@@ -194,18 +211,18 @@ impl Store {
         PartitionId::of_key(partition_key, self.settings.partition_count)
     }
 
-    pub(crate) fn bucket(&self, partition: PartitionId) -> Option<&Arc<Bucket>> {
+    pub(crate) fn bucket(&self, partition: PartitionId) -> Option<Cow<'_, Arc<Bucket>>> {
         let number = partition.get();
         let id = number.checked_rem(self.settings.bucket_count)?;
-        let is_it = |bucket: &&Arc<Bucket>| bucket.id == id;
-        // In its own place unless some are held elsewhere.
-        let found = self.buckets.get(usize::from(id)).filter(is_it);
-        let found = found.or_else(|| self.buckets.iter().find(is_it));
+        let found = match &self.fixed {
+            Some(fixed) => fixed.get(usize::from(id)).map(Cow::Borrowed),
+            None => self.buckets.get(id).map(Cow::Owned),
+        };
         found.filter(|_| number < self.settings.partition_count)
     }
 
     pub(crate) fn stats(&self) -> Stats {
-        let buckets = self.buckets.iter().map(|bucket| self.bucket_stats(bucket)).collect();
+        let buckets = self.buckets().iter().map(|bucket| self.bucket_stats(bucket)).collect();
         let cache = self.cache.stats();
         Stats {
             buckets,
@@ -267,21 +284,24 @@ impl Store {
     /// Ends in order: no new appends, those in work finished (bounded), tasks ended, lock released.
     pub(crate) async fn close(&self) {
         self.is_closing.store(true, Ordering::Release);
-        for bucket in &self.buckets {
-            bucket.close();
-        }
-        self.replicas.iter().for_each(ReplicaLog::close);
+        let replicas = self.replicas(); // first: one that is being added is among them now, or never
+        self.buckets().iter().for_each(|bucket| bucket.close());
+        replicas.iter().for_each(ReplicaLog::close);
+        let (log_writers, helpers): (Vec<_>, Vec<_>) =
+            self.running().values().map(|it| (it.writer.clone(), it.helper.clone())).unzip();
+        let mut writers: Vec<&Task> = self.writers.iter().collect();
+        writers.extend(log_writers.iter().filter_map(Option::as_deref));
         let all_written = async {
-            for writer in &self.writers {
+            for writer in &writers {
                 writer.finished().await;
             }
         };
         if self.io.timeout(CLOSE_DEADLINE, all_written).await.is_none() {
             tracing::warn!("appends in work were not finished in time; their outcome is unknown");
-            self.writers.iter().for_each(Task::cancel);
+            writers.into_iter().for_each(Task::cancel);
         }
         self.stop.cancel();
-        for helper in &self.helpers {
+        for helper in helpers.iter().map(Arc::as_ref).chain(&self.helpers) {
             helper.finished().await;
         }
         drop(self.lock.lock().unwrap_or_else(PoisonError::into_inner).take());
@@ -293,10 +313,12 @@ impl Drop for Store {
         // As a crash would: nothing is written here. The tasks hold no reference to the store, so tell them.
         self.stop.cancel();
         self.cache.clear();
-        self.buckets.iter().for_each(|bucket| bucket.is_dropped.store(true, Ordering::Release));
-        for task in self.writers.iter().chain(&self.helpers) {
-            task.cancel();
+        self.buckets().iter().for_each(|bucket| bucket.is_dropped.store(true, Ordering::Release));
+        self.writers.iter().for_each(Task::cancel);
+        for running in self.running().values() {
+            running.writer.iter().chain([&running.helper]).for_each(|task| task.cancel());
         }
+        self.helpers.iter().for_each(Task::cancel);
     }
 }
 
@@ -318,7 +340,7 @@ async fn prepare(
     io: Io,
     dir: PathBuf,
     options: DatabaseOptions,
-    members: Option<Members>,
+    holding: Holding,
 ) -> Result<Opened, OpenError> {
     create_dirs(&io, &dir).await?;
     let lock = lock(&io, &dir).await?;
@@ -337,24 +359,23 @@ async fn prepare(
         capacity_bytes: options.cache_capacity_bytes,
         block_bytes: options.cache_block_bytes,
     }));
-    let is_held = |id: &u16| members.as_ref().is_none_or(|members| members.voters.contains_key(id));
-    let held: Vec<u16> = (0..settings.bucket_count).filter(is_held).collect();
+    let (held, members) = held_buckets(&io, &dir, settings.bucket_count, holding).await?;
     let ends = Ends::load(&io, &dir, &held).await?;
-    let voters_of = |id: &u16| members.as_ref().and_then(|members| members.voters.get(id));
-    let is_alone = |id: &u16| voters_of(id).is_none_or(|voters| voters.len() <= 1);
+    let is_sole = |members: &Members, id| members.voters.get(&id).is_some_and(|it| it.len() <= 1);
+    let is_alone = |id: &u16| members.as_ref().is_none_or(|members| is_sole(members, *id));
     log_ends::check(&io, (&dir, &ends), held.iter().copied().filter(is_alone)).await?;
     make_missing(&io, &dir, &held).await?;
     let lock = Arc::new(data_dir::hold_buckets(&io, &dir, lock).await?);
     let shared = Arc::new(RecoverySettings {
-        dir: dir.clone(),
-        manifest: settings.clone(),
-        feed: feed.clone(),
-        cache: cache.clone(),
+        dir,
+        manifest: settings,
+        feed,
+        cache,
         preallocate: options.preallocate,
         space_wanted: Arc::new(Notify::new()),
         sources_changed: Arc::default(),
         members,
-        ends: ends.clone(),
+        ends,
     });
     let mut running = Vec::with_capacity(held.len());
     for bucket_id in held {
@@ -375,5 +396,27 @@ async fn prepare(
     for Recovered { segment_set, log, .. } in &recovered {
         segment_set.recall_damages(damage_notes::load(&io, &log.dir).await);
     }
-    Ok(Opened { dir, lock, settings, max_transaction_bytes, feed, cache, recovered, ends })
+    Ok(Opened { lock, max_transaction_bytes, recovery: shared, recovered })
+}
+
+/// The buckets that are opened, and in a cluster whose replicas some of them must be.
+async fn held_buckets(
+    io: &Io,
+    dir: &Path,
+    count: u16,
+    holding: Holding,
+) -> Result<(Vec<u16>, Option<Members>), OpenError> {
+    let (members, takes_found) = match holding {
+        Holding::Alone => return Ok(((0..count).collect(), None)),
+        Holding::Listed(members) => (members, false),
+        Holding::Found(members) => (members, true),
+    };
+    let mut held = Vec::new();
+    for id in 0..count {
+        let is_found = takes_found && replicas::has_replica(io, &bucket_dir(dir, id)).await?;
+        if is_found || members.voters.contains_key(&id) {
+            held.push(id);
+        }
+    }
+    Ok((held, Some(members)))
 }

@@ -4,7 +4,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::bundle::BundleArgs;
 use crate::config::path;
-use crate::tool::{BenchArgs, DumpFilter, ImportArgs, PingArgs, ServerArgs};
+use crate::tool::{BenchArgs, ClusterArgs, DumpFilter, ImportArgs, PingArgs, ServerArgs};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -46,6 +46,13 @@ Examples:
       50 connections with one append each, for ten seconds.
   sierradb bench --clients 64 --pipeline 16 --payload 1000
       As many appends as go through.";
+
+const CLUSTER_EXAMPLES: &str = "\
+Examples:
+  sierradb cluster wait
+      Follow the buckets until nodes that have joined hold their share.
+  sierradb cluster remove 3 --server 10.0.0.1:9090
+      Move all away from node 3, and forget it.";
 
 const COMPLETIONS_EXAMPLES: &str = "\
 Examples:
@@ -89,6 +96,12 @@ pub struct ServeFlags {
     /// Which of them this is, from 0; required with more than one
     #[arg(short = 'i', long, value_name = "I")]
     pub node_index: Option<u64>,
+    /// Make this single server the first node of a cluster, so that others can join it
+    #[arg(long)]
+    pub allow_join: bool,
+    /// Client address of any node of a cluster: an empty directory joins that
+    #[arg(long, value_name = "HOST:PORT")]
+    pub join: Option<String>,
     /// Address of another node; may be repeated
     #[arg(long, value_name = "MULTIADDR")]
     pub seed: Vec<String>,
@@ -135,6 +148,11 @@ pub enum Command {
     ///
     /// Checks readiness; with --alive, only liveness. Exit codes: 0 yes, 3 no, with the reason.
     Ping(PingArgs),
+    /// Show the nodes of a running cluster, or change them and follow the buckets that move
+    ///
+    /// Exit codes: 0 done, 3 refused or not possible. Moves go on if this is interrupted.
+    #[command(after_help = CLUSTER_EXAMPLES)]
+    Cluster(ClusterArgs),
     /// Print a script that completes commands and flags in a shell
     #[command(after_help = COMPLETIONS_EXAMPLES)]
     Completions {
@@ -147,6 +165,12 @@ pub enum Command {
     ///
     /// Exit codes: 0 nothing to do or done, 1 shown only, 3 not possible.
     Repair(RepairArgs),
+    /// Show what is left of a cluster that has lost its majority for good, and make one server of it if told so
+    ///
+    /// The last resort: appends that were answered may be missing afterwards. No node of the cluster may run.
+    ///
+    /// Exit codes: 0 done, 1 shown only, 3 not possible.
+    Recover(RecoverArgs),
     /// Pack what is needed to look into a fault, beside a running server or without one
     ///
     /// Payloads, metadata, passwords and the node's key are not in it. Exit codes: 0 written, 3 not possible.
@@ -176,6 +200,23 @@ pub struct RepairArgs {
     /// Write the manifest found
     #[arg(long, requires = "manifest", conflicts_with = "bucket")]
     pub accept: bool,
+}
+
+/// Arguments of `recover`.
+#[derive(Debug, Clone, Args)]
+pub struct RecoverArgs {
+    /// Data directory of a node that is left
+    #[arg(value_name = "DIR")]
+    pub dir: String,
+    /// That of another one, or a copy of it; may be repeated. The most advanced log of each bucket is taken
+    #[arg(long, value_name = "DIR")]
+    pub with: Vec<String>,
+    /// Make DIR the directory of one server, which no node of the old cluster can meet
+    #[arg(long)]
+    pub new_quorum: bool,
+    /// Go on although of some buckets only a part is left, or nothing
+    #[arg(long, requires = "new_quorum")]
+    pub accept_lost_buckets: bool,
 }
 
 /// Arguments of `verify`.
@@ -217,7 +258,9 @@ impl Command {
             Self::Import(args) => Some(&mut args.server),
             Self::Bench(args) => Some(&mut args.server),
             Self::Ping(args) => Some(&mut args.server),
+            Self::Cluster(args) => Some(args.action.server()),
             Self::Serve(_)
+            | Self::Recover(_)
             | Self::Verify(_)
             | Self::Completions { .. }
             | Self::Repair(_)
@@ -238,6 +281,8 @@ impl ServeFlags {
             ("--log", "log", self.log.clone()),
             ("--node-count", "node.count", number(self.node_count)),
             ("--node-index", "node.index", number(self.node_index)),
+            ("--allow-join", "cluster.allow_join", self.allow_join.then(|| "true".to_owned())),
+            ("--join", "cluster.join", self.join.clone()),
             ("--seed", "cluster.seeds", seeds),
             ("--mdns", "network.mdns", self.mdns.map(|on| on.to_string())),
         ];

@@ -23,6 +23,7 @@ mod node_key;
 pub mod offline;
 mod ops;
 pub mod process;
+pub mod recover;
 pub mod repair;
 mod run;
 mod session;

@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use sierradb_cluster::{Node, NodeOptions};
+use sierradb_cluster::{Beginning, Belonging, Charter, Node, NodeOptions, Welcome, new_name};
 use sierradb_io::{Io, NodeId, TaskName};
 #[cfg(feature = "libp2p")]
 use sierradb_net::{Finding, P2pOptions};
 use sierradb_net::{LinkOptions, Links};
+use sierradb_protocol::command::ECluster;
 use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -16,26 +17,115 @@ use crate::config::{ClusterConfig, Config};
 use crate::config::{LooksAround, Transport};
 use crate::node_key::{self, IdentityError};
 use crate::run::StartError;
+use crate::tool::{ServerArgs, ask_to_join};
+
+/// The cluster that a server is a node of, by its settings or by its directory.
+pub(crate) async fn cluster_of(
+    io: &Io,
+    config: &Config,
+) -> Result<Option<ClusterConfig>, StartError> {
+    if config.cluster.as_ref().is_some_and(|cluster| cluster.is_wanted) {
+        return Ok(config.cluster.clone());
+    }
+    let known = Node::belonging(io, &config.dir).await?.filter(|known| known.has_peers);
+    match (config.cluster.clone(), known) {
+        (Some(cluster), Some(_)) => Ok(Some(cluster)),
+        (None, Some(known)) => {
+            Err(StartError::Member { dir: config.dir.clone(), node: known.node.0 - 1 })
+        }
+        (Some(cluster), None) if !cluster.seeds.is_empty() => {
+            Err(StartError::Config { text: "cluster.seeds need node.count above 1".to_owned() })
+        }
+        (_, None) => Ok(None),
+    }
+}
 
 /// Starts the member that `config` describes. The first start of a cluster waits for all of its nodes.
 pub(crate) async fn start(
     io: &Io,
-    config: &Config,
+    config: &mut Config,
     cluster: &ClusterConfig,
 ) -> Result<(Node, String), StartError> {
-    let id = cluster_id(config, cluster);
-    let options = NodeOptions {
-        dir: config.dir.clone(),
-        database: config.database.clone(),
-        nodes: (0..cluster.count).map(|index| (node_of(index), String::new())).collect(),
-        factor: cluster.factor,
-        seed: u64::try_from(id >> 64).expect("64 bits remain"),
-        client_address: config.network.client_address.clone(),
+    let known = Node::belonging(io, &config.dir).await?;
+    let member = known.as_ref().filter(|known| known.is_member);
+    let index = cluster.index.map(node_of);
+    let (own, beginning) = match (&cluster.join, member) {
+        (Some(address), None) => {
+            let welcome = join(io, (config, cluster), address, known.as_ref()).await?;
+            take_sizes(config, welcome.charter());
+            (welcome.node(), Beginning::Joining(Box::new(welcome)))
+        }
+        (Some(_), Some(member)) if !member.has_peers && !member.has_changed => {
+            return Err(StartError::Founder { dir: config.dir.clone() });
+        }
+        (None, _) if cluster.count > 1 => {
+            let (nodes, factor) = (cluster.count, cluster.factor);
+            let cluster = cluster_id(config, cluster);
+            (index.unwrap_or(node_of(0)), Beginning::Together { nodes, factor, cluster })
+        }
+        (join, member) => {
+            if join.is_none() && member.is_some_and(|member| member.has_peers) {
+                tracing::warn!(
+                    "if its disk is not mounted one day, this node begins a new, empty database: give it --join with the client address of another one"
+                );
+            }
+            if let Some(Belonging { charter: Some(charter), has_peers: true, .. }) = member {
+                take_sizes(config, charter);
+            }
+            let own = index.or(member.map(|member| member.node)).unwrap_or(node_of(0));
+            (own, Beginning::Alone { factor: cluster.factor })
+        }
     };
-    let opened = Node::open(io.clone(), node_of(cluster.index), options).await?;
+    let options = NodeOptions {
+        client_address: config.network.client_address.clone(),
+        replace_after: cluster.replace_after,
+        copy_bytes_per_second: cluster.copy_bytes_per_second,
+        ..NodeOptions::new(config.dir.clone(), config.database.clone(), beginning)
+    };
+    let opened = Node::open(io.clone(), own, options).await?;
     let (secret, peer_id) = identity(io, &config.dir).await?;
-    let links = links(io, cluster, id, secret).await?;
+    let links = links(io, cluster, (own, opened.cluster()), secret).await?;
     Ok((opened.join(Arc::new(links)).await?, peer_id))
+}
+
+/// Asks the node at `address` for a place. A directory that could not take one is refused first: it would keep a number.
+async fn join(
+    io: &Io,
+    (config, cluster): (&Config, &ClusterConfig),
+    address: &str,
+    known: Option<&Belonging>,
+) -> Result<Welcome, StartError> {
+    if known.is_none() {
+        Node::require_empty(io, &config.dir).await?;
+    }
+    let incarnation = known.map_or_else(|| new_name(io), |known| known.incarnation);
+    let (server, password) = (Some(address.to_owned()), config.password.clone());
+    let server = ServerArgs { server, password, config: None };
+    let asked = ask_to_join(io, &server, ECluster::Join { incarnation, node: cluster.index }).await;
+    let welcome =
+        asked.map_err(|cause| StartError::NotAdmitted { address: address.to_owned(), cause })?;
+    tracing::info!("joining the cluster of {address} as node {}", welcome.node().0 - 1);
+    Ok(welcome)
+}
+
+/// The sizes that are fixed in a cluster count, whatever is configured here.
+fn take_sizes(config: &mut Config, charter: &Charter) {
+    let database = &mut config.database;
+    database.partition_count = charter.partition_count;
+    database.bucket_count = charter.bucket_count;
+    database.segment_size_bytes = charter.segment_size_bytes;
+    // What other nodes take must fit here.
+    let most = database.max_transaction_bytes.unwrap_or(0).max(charter.max_transaction_bytes);
+    let most = most.min(charter.segment_size_bytes / 4);
+    database.max_transaction_bytes = Some(most);
+    let sizes = [
+        ("partition.count", charter.partition_count.into()),
+        ("bucket.count", charter.bucket_count.into()),
+        ("segment.size_bytes", charter.segment_size_bytes),
+        ("append.max_transaction_bytes", most),
+        ("replication.factor", charter.factor.into()),
+    ];
+    config.shown.extend(sizes.map(|(key, value): (_, u64)| (key, value.to_string())));
 }
 
 /// The secret key of the data directory, and what follows from it.
@@ -60,19 +150,15 @@ async fn identity(io: &Io, dir: &Path) -> Result<([u8; 32], String), StartError>
 async fn links(
     io: &Io,
     cluster: &ClusterConfig,
-    id: u128,
+    (node, id): (NodeId, u128),
     #[cfg_attr(
         not(feature = "libp2p"),
         expect(unused_variables, reason = "sockets prove nothing")
     )]
     secret: [u8; 32],
 ) -> Result<Links, StartError> {
-    let options = LinkOptions {
-        node: node_of(cluster.index),
-        cluster: id,
-        listen: cluster.listen,
-        seeds: cluster.seeds.clone(),
-    };
+    let options =
+        LinkOptions { node, cluster: id, listen: cluster.listen, seeds: cluster.seeds.clone() };
     #[cfg(feature = "libp2p")]
     if cluster.transport == Transport::Libp2p {
         let finding = match cluster.looks_around {

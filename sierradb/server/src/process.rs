@@ -16,7 +16,7 @@ use crate::config::{self, Config, ConfigError};
 use crate::flags::{Command, Flags, ServeFlags};
 use crate::stop::{self, Signals};
 use crate::tool::ServerArgs;
-use crate::{bundle, hints, logging, offline, repair, run, tool};
+use crate::{bundle, hints, logging, offline, recover, repair, run, tool};
 
 /// Turns of tasks after which a thread looks for tasks that other threads have woken: those whose sync is over. The next
 /// one should begin while the connections that are ready are served, not behind them.
@@ -61,6 +61,8 @@ fn run_other(command: &Command) -> ExitCode {
             Command::Verify(args) => offline::run_verify(&io, args).await,
             Command::Dump(args) => offline::run_dump(&io, args).await,
             Command::Repair(args) => repair::run_repair(&io, args).await,
+            Command::Recover(args) => recover::run_recover(&io, args).await,
+            Command::Cluster(args) => tool::run_cluster(&io, args).await,
             Command::DebugBundle(args) => bundle::run_debug_bundle(&io, args).await,
             Command::Import(args) => tool::run_import(&io, args).await,
             Command::Bench(args) => tool::run_bench(&io, args).await,

@@ -8,6 +8,7 @@ use sierradb::repair::{
     accept_hole, accept_tail_loss, find_hole_loss, find_holes, find_manifest, find_tail_loss,
     finish_repair, rebuild_manifest,
 };
+use sierradb_cluster::Node;
 use sierradb_io::Io;
 
 use crate::flags::RepairArgs;
@@ -26,6 +27,18 @@ const CANNOT_RUN: u8 = 3;
 /// If stdout takes no more; nothing is changed before everything was shown.
 pub async fn run_repair(io: &Io, args: &RepairArgs) -> std::io::Result<u8> {
     let dir = Path::new(&args.dir);
+    // A bucket that has lost its state does not say whose it is.
+    if let (Some(_), Ok(Some(known))) = (args.bucket, Node::belonging(io, dir).await)
+        && known.has_peers
+        && known.charter.is_some_and(|charter| charter.factor > 1)
+    {
+        let dir = dir.display();
+        writeln!(
+            std::io::stderr(),
+            "error: data directory {dir} belongs to a cluster, whose other nodes mend it. If they are gone: sierradb recover"
+        )?;
+        return Ok(CANNOT_RUN);
+    }
     let result = match args.bucket {
         Some(bucket_id) => repair_log(io, dir, args, bucket_id).await,
         None => repair_manifest(io, dir, args.accept).await,

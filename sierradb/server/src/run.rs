@@ -58,6 +58,16 @@ pub enum StartError {
     OpenFiles { needed: u64, limit: u64 },
     #[error("no links to other nodes: {cause}")]
     Links { cause: String },
+    #[error("{address} does not let this node join: {cause}")]
+    NotAdmitted { address: String, cause: String },
+    #[error(
+        "data directory {dir} belongs to a cluster, as its node {node}: start it with the settings that it had there", dir = dir.display()
+    )]
+    Member { dir: PathBuf, node: u32 },
+    #[error(
+        "data directory {dir} has begun a cluster of its own, and cannot join another: leave out --join, or take an empty directory", dir = dir.display()
+    )]
+    Founder { dir: PathBuf },
     #[error("the start was interrupted")]
     Interrupted,
 }
@@ -82,8 +92,9 @@ impl Server {
         if let Some(warning) = Config::openness(config.password.as_deref(), address) {
             tracing::warn!(target: "sierradb", "{warning}");
         }
-        let opened = match &config.cluster {
-            Some(cluster) => join(&io, &config, cluster).await,
+        config.cluster = member::cluster_of(&io, &config).await?;
+        let opened = match config.cluster.clone() {
+            Some(cluster) => join(&io, &mut config, &cluster).await,
             None => open(&io, &config).await,
         };
         let (database, peer_id) = match opened {
@@ -193,7 +204,7 @@ impl Server {
     }
 }
 
-/// Serves until `stop` is cancelled, then stops in order.
+/// Serves until `stop` is cancelled or the node is removed from its cluster, then stops in order.
 ///
 /// # Errors
 /// [`StartError`].
@@ -203,7 +214,15 @@ pub async fn run(io: Io, config: Config, stop: Shutdown) -> Result<(), StartErro
         () = stop.cancelled() => return Ok(()),
         server = Server::start(io, config) => server?,
     };
-    stop.cancelled().await;
+    let removed = async {
+        match server.shared.database.node() {
+            Some(node) => node.removed().await,
+            None => std::future::pending().await,
+        }
+    };
+    if stop.run_until_cancelled(removed).await.is_some() {
+        tracing::warn!(target: "sierradb", "this node is no member of its cluster any more: it stops");
+    }
     server.stop().await;
     Ok(())
 }
@@ -221,7 +240,7 @@ async fn resolve(io: &Io, config: &Config) -> Result<SocketAddr, StartError> {
 /// Starts this node's part of a cluster.
 async fn join(
     io: &Io,
-    config: &Config,
+    config: &mut Config,
     cluster: &ClusterConfig,
 ) -> Result<(Store, String), StartError> {
     let (node, peer_id) = member::start(io, config, cluster).await?;

@@ -56,16 +56,13 @@ impl Store {
 
     /// Why buckets take no appends through this node, one cause for each. `stats` are those of this store.
     pub(crate) fn refusing(&self, stats: &Stats) -> Vec<String> {
-        let own = &stats.buckets;
         let Some(node) = &self.node else {
-            return own.iter().filter_map(|bucket| bucket.refusing.clone()).collect();
+            return stats.buckets.iter().filter_map(|bucket| bucket.refusing.clone()).collect();
         };
         // What this node's disk refuses, another leader takes.
         let causes = node.buckets().into_iter().filter_map(|bucket| match bucket.leader {
             None => Some(format!("bucket {} has no leader: {}", bucket.bucket, no_leader(node))),
-            Some((leader, _)) if leader == node.id() => {
-                own.get(usize::from(bucket.bucket)).and_then(|stats| stats.refusing.clone())
-            }
+            Some((leader, _)) if leader == node.id() => self.database.refusal(bucket.bucket),
             Some(_) => None,
         });
         causes.collect()

@@ -50,6 +50,8 @@ enum Command {
     Reproduce(reproduce::ReproduceArgs),
     /// Runs deliberate bugs and tells which of them are caught (needs feature `mutants`).
     Mutants(mutants::MutantArgs),
+    /// Writes the page on placement and its picture; run it from the root of the sources.
+    Placement,
 }
 
 impl Cli {
@@ -68,6 +70,7 @@ impl Cli {
             Command::Corpus(args) => replay::corpus(&args),
             Command::Reproduce(args) => reproduce::reproduce(&args),
             Command::Mutants(args) => mutants::run(&args),
+            Command::Placement => view::placement(),
         };
         result.unwrap_or_else(|wrong| {
             say(&format!("error: {wrong}"));

@@ -46,3 +46,13 @@ pub(super) fn timeline(args: &TimelineArgs) -> Result<u8, Wrong> {
     say(&format!("timeline {}", path.display()));
     Ok(0)
 }
+
+/// Writes the page on placement.
+pub(super) fn placement() -> Result<u8, Wrong> {
+    for (path, text) in crate::placement::PATHS.into_iter().zip(crate::placement::page()) {
+        let written = crate::files::write(path.as_ref(), &text);
+        written.map_err(|source| Wrong::File { path: path.into(), source })?;
+        say(&format!("wrote    {path}"));
+    }
+    Ok(0)
+}

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use sierradb::{
-    AppendError, AppendResult, Arrival, CurrentVersion, DatabaseOptions, EventDraft, EventName,
-    ExpectedVersion, IdOrigin, PendingAppend, StreamId, Transaction,
+    AppendError, AppendResult, Arrival, CurrentVersion, EventDraft, EventName, ExpectedVersion,
+    IdOrigin, PendingAppend, StreamId, Transaction,
 };
-use sierradb_cluster::{JoinError, Node, NodeOptions, StartError};
+use sierradb_cluster::{Beginning, Node, NodeOptions, StartError};
 use sierradb_io::sim::{Fault, SimHost};
 use sierradb_io::{NodeId, Prng};
 use uuid::Uuid;
@@ -19,11 +19,13 @@ use self::sizes::Sizes;
 use super::replica::{self, Insight, ReplicaSpec, Seat};
 use crate::campaign::{Outcome, Tally};
 use crate::nemesis::replicas::{alone_then_down, play, rotten_play, unreadable};
+use crate::oracle::members::Members;
 use crate::oracle::quorum::{Bookmarks, Logs, frames_of};
 use crate::reader::segment_name;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::payload::payload;
 
+pub mod changes;
 mod checks;
 mod loss;
 mod reads;
@@ -84,6 +86,8 @@ struct Book {
     outsider: Option<usize>,
     /// Appends that had no answer when that happened: the disk may have been one of their majority.
     under_way: BTreeSet<u128>,
+    /// Where members change: what the disks have shown of them.
+    members: Option<Members>,
 }
 
 impl Book {
@@ -224,28 +228,16 @@ fn carry_out(spec: &ReplicaSpec, sizes: &Sizes) -> Outcome {
 
 /// One life of a node and its clients.
 async fn live(seat: Seat, sizes: &Sizes, book: &RefCell<Book>, (seed, life): (u64, u64)) {
-    let options = NodeOptions {
-        dir: DIR.into(),
-        database: DatabaseOptions {
-            partition_count: sizes.partitions,
-            bucket_count: sizes.buckets,
-            segment_size_bytes: sizes.segment_size_bytes,
-            min_free_bytes: 0,
-            append_timeout: Duration::from_secs(4),
-            ..DatabaseOptions::default()
-        },
-        nodes: seat.nodes.iter().map(|node| (*node, String::new())).collect(),
-        factor: sizes.factor,
-        seed,
-        client_address: String::new(),
-    };
+    let nodes = u16::try_from(seat.nodes.len()).unwrap_or(u16::MAX);
+    let beginning =
+        Beginning::Together { nodes, factor: sizes.factor, cluster: u128::from(seed) << 64 };
+    let options = NodeOptions::new(DIR.into(), sizes.database(), beginning);
     loss::strike(&seat, sizes.victim, book, (seed, life));
-    let node = match Node::start(seat.io.clone(), seat.link.clone(), options).await {
+    // An emptied disk waits for an operator, and none comes.
+    let start = Node::start(seat.io.clone(), seat.link.clone(), options);
+    let Some(started) = seat.stop.run_until_cancelled(start).await else { return };
+    let node = match started {
         Ok(node) => node,
-        Err(StartError::Join(JoinError::Stranger { .. })) if book.borrow().outsider.is_some() => {
-            book.borrow_mut().count("refused");
-            return seat.stop.cancelled().await;
-        }
         // The next start may read what this one could not.
         Err(StartError::Open(_)) if sizes.is_unreadable && !seat.calm.is_cancelled() => {
             return book.borrow_mut().count("unreadable start");
@@ -264,18 +256,27 @@ async fn live(seat: Seat, sizes: &Sizes, book: &RefCell<Book>, (seed, life): (u6
         let holders = holders.map(|node| usize::try_from(node.0 - 1).unwrap_or(0)).collect();
         book.borrow_mut().holders.insert(bucket, holders);
     }
-    let clients = (0..sizes.clients.0).map(|number| {
-        let key = (life << 8) | number;
-        let draw = Prng::new(seed ^ key.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        let is_calm = false;
-        Client { node: &node, seat: &seat, sizes, book, draw, key, ops: 0, is_calm }.work()
-    });
     tokio::select! {
         biased; // the end first
         () = seat.stop.cancelled() => node.close().await,
         () = watch(&seat, &node, sizes, book) => {}
-        _ = futures_util::future::join_all(clients) => seat.stop.cancelled().await,
+        () = clients((&seat, &node), sizes, book, (seed, life)) => seat.stop.cancelled().await,
     }
+}
+
+/// The clients of one life of a node.
+async fn clients(
+    (seat, node): (&Seat, &Node),
+    sizes: &Sizes,
+    book: &RefCell<Book>,
+    (seed, life): (u64, u64),
+) {
+    let clients = (0..sizes.clients.0).map(|number| {
+        let key = (life << 8) | number;
+        let draw = Prng::new(seed ^ key.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        Client { node, seat, sizes, book, draw, key, ops: 0, is_calm: false }.work()
+    });
+    futures_util::future::join_all(clients).await;
 }
 
 /// Notes when the node leads, and does what an operator would. Returns once it leads where that cannot be.
@@ -293,7 +294,7 @@ async fn watch(seat: &Seat, node: &Node, sizes: &Sizes, book: &RefCell<Book>) {
                 return;
             }
         }
-        if sizes.is_scrubbed && sizes.victim.is_none() {
+        if sizes.is_scrubbed && sizes.victim.is_none() && book.borrow().members.is_none() {
             loss::rot_unread(seat, &mut book.borrow_mut());
         }
         if loss::needs_restart(seat, node, &book.borrow()) {
@@ -473,7 +474,11 @@ impl Client<'_> {
                 book.place(place, id)?;
                 let lost = book.outsider.filter(|_| book.under_way.contains(&id));
                 let logs = Logs::new(&self.seat.machines, DIR, book.holders.clone()).trusting(lost);
-                let checked = logs.require_quorum(&mut book.bookmarks, place, id);
+                let Book { members, bookmarks, .. } = &mut *book;
+                let checked = match members {
+                    Some(members) => members.require_quorum(&self.seat.machines, (place, id), lost),
+                    None => logs.require_quorum(bookmarks, place, id),
+                };
                 if checked.is_err() && book.is_mending(&self.seat.machines) {
                     book.count("mending");
                     return Ok(());

@@ -29,6 +29,9 @@ const FAULTS_MS: u64 = 13_000;
 /// How long a program that ended by itself stays down.
 const START_AGAIN_MS: u64 = 100;
 
+/// How long programs may need for their own work once all is healthy, and how often they are asked.
+const SETTLE_MS: (u64, u64) = (60_000, 500);
+
 /// A run of lane 2.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -55,6 +58,11 @@ impl ReplicaSpec {
     pub fn draw(seed: u64) -> Self {
         let mut draw = Prng::new(seed ^ 0x6c61_6e65_0000_0002);
         let nodes = draw.pick(&[3, 3, 3, 5]).copied().unwrap_or(3);
+        Self::draw_on(seed, nodes, &mut draw)
+    }
+
+    /// The same for so many machines.
+    pub fn draw_on(seed: u64, nodes: u8, draw: &mut Prng) -> Self {
         let longest = draw.pick(&[500, 5_000, 80_000]).copied().unwrap_or(500);
         let mut permille = || draw.pick(&[0, 0, 10, 200]).copied().unwrap_or(0);
         let (lost_permille, repeated_permille) = (permille(), permille());
@@ -119,6 +127,11 @@ pub trait Insight {
 
     /// Flips a bit of a stored frame, as in [`Act::Rot`].
     fn rot(&self, numbered: (usize, &SimHost), back: u64, byte_and_bit: (u64, u8));
+
+    /// Whether the programs have nothing left to do by themselves: only then does the run come to its end, or after a minute.
+    fn is_settled(&self) -> bool {
+        true
+    }
 }
 
 /// Programs that nobody leads, and whose files nobody knows.
@@ -377,8 +390,13 @@ async fn strike<I: Insight>(
     }
     hours.calm.cancel();
     until(world, spec.faults_ms + spec.quiet_ms * 6 / 10).await;
+    let mut late_ms = 0;
+    while !stage.insight.is_settled() && late_ms < SETTLE_MS.0 {
+        late_ms += SETTLE_MS.1;
+        world_sleep(Duration::from_millis(SETTLE_MS.1)).await;
+    }
     hours.rest.cancel();
-    until(world, spec.faults_ms + spec.quiet_ms).await;
+    until(world, spec.faults_ms + spec.quiet_ms + late_ms).await;
 }
 
 async fn until(world: &SimHost, at_ms: u64) {

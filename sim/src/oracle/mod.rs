@@ -10,6 +10,7 @@ pub mod idempotent;
 pub mod index_scan;
 pub mod invention;
 pub mod ledger;
+pub mod members;
 pub mod poison;
 pub mod quorum;
 pub mod recovery;

@@ -31,9 +31,16 @@ pub struct Logs<'a> {
 }
 
 /// The durable files of a bucket.
-struct Durable<'a> {
+pub(super) struct Durable<'a> {
     machine: &'a SimHost,
     dir: String,
+}
+
+impl<'a> Durable<'a> {
+    /// Those below the data directory `dir` of a machine.
+    pub(super) fn new(machine: &'a SimHost, dir: &str, bucket: u16) -> Self {
+        Self { machine, dir: format!("{dir}/buckets/{bucket:05}") }
+    }
 }
 
 impl Image for Durable<'_> {
@@ -72,7 +79,7 @@ impl<'a> Logs<'a> {
     }
 
     fn image(&self, machine: &'a SimHost, bucket: u16) -> Durable<'a> {
-        Durable { machine, dir: format!("{}/buckets/{bucket:05}", self.dir) }
+        Durable::new(machine, self.dir, bucket)
     }
 
     /// An event that was answered is durable on a majority of machines.
@@ -203,7 +210,7 @@ pub fn frames_of(machine: &SimHost, dir: &str) -> Vec<StoredFrame> {
 }
 
 /// Looks for an event from `reader` on. A reader some frames before it.
-fn find(
+pub(super) fn find(
     image: &Durable<'_>,
     mut reader: LogReader,
     place: (u16, u64),

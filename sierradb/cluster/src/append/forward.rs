@@ -221,7 +221,7 @@ impl Shared {
                 && forwarded.place.is_first()
                 && let Some(leader) = self.ask_who_leads(forwarded.bucket_id).await
             {
-                self.replicas.hints().insert(forwarded.bucket_id, leader);
+                self.replicas.hint(forwarded.bucket_id, leader);
             }
             let Some(leader) = self.who_plans(forwarded.bucket_id) else { continue };
             if forwarded.was_sent && forwarded.looked_back != Some(leader) {
@@ -240,7 +240,7 @@ impl Shared {
     async fn wait_for_change(&self, forwarded: &ForwardedAppend) {
         let until = (self.io.clock().now() + LEADER_WAIT).min(forwarded.deadline);
         let changed = async {
-            match self.replicas.handles.get(&forwarded.bucket_id) {
+            match self.replicas.handle(forwarded.bucket_id) {
                 Some(handle) => handle.changed.notified().await,
                 None => std::future::pending().await,
             }
@@ -255,8 +255,7 @@ impl Shared {
 
     /// Who plans the appends of a bucket as far as is known here, and in which term.
     fn who_plans(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
-        let planning =
-            self.replicas.handles.get(&bucket_id).and_then(|handle| handle.status().planning);
+        let planning = self.replicas.handle(bucket_id).and_then(|handle| handle.status().planning);
         match planning {
             Some(term) => Some((self.id(), term)),
             None => self.replicas.leader(bucket_id).filter(|(node, _)| *node != self.id()),
@@ -283,12 +282,12 @@ impl Shared {
         let is_again = forwarded.was_sent && !mutant!(self.io, retry_unchecked);
         let transactions = forwarded.left.iter().map(|open| &open.transaction);
         if node == self.id() {
-            let handle = self.replicas.handles.get(&bucket_id)?;
+            let handle = self.replicas.handle(bucket_id)?;
             let copy = |it: &Transaction| if is_again { it.again() } else { it.clone() };
             let begin =
                 |_| Some((0, self.begin_here(term, transactions.map(copy), forwarded.arrival)));
             let pending = forwarded.place.set_out(leader, begin)?;
-            let (shared, handle) = (Arc::clone(self), Arc::clone(handle));
+            let shared = Arc::clone(self);
             let in_work = Calls::begin_work(self, node, bucket_id);
             let is_alone = self.replicas.others(bucket_id).is_empty();
             let outcomes = async move {
@@ -390,17 +389,10 @@ impl Shared {
 
     /// Waits until a bucket has a leader of another term than this.
     pub(crate) async fn led_anew(&self, bucket_id: u16, term: u64) {
-        let Some(handle) = self.replicas.handles.get(&bucket_id) else {
+        let Some(handle) = self.replicas.active(bucket_id) else {
             return std::future::pending().await;
         };
-        loop {
-            let changed = handle.changed.notified();
-            let known = handle.status().leadership;
-            if known.leader != 0 && known.term != term {
-                return;
-            }
-            changed.await;
-        }
+        handle.until(|it| it.leadership.leader != 0 && it.leadership.term != term).await;
     }
 }
 
@@ -468,8 +460,8 @@ pub(crate) fn answer(
         let answers = transactions.iter().map(|_| Err(error.clone())).collect();
         shared.calls.answer(peer, number, Content::Appended(answers));
     };
-    let handle = shared.replicas.handles.get(&bucket_id);
-    let Some((handle, leads_in)) = handle.and_then(|it| Some((it, it.status().planning?))) else {
+    let handle = shared.replicas.handle(bucket_id);
+    let Some((leads_in, handle)) = handle.and_then(|it| Some((it.status().planning?, it))) else {
         // Not noted as the last one: if this node begins to lead before the next one comes, that is refused as well.
         shared.io.mark(site!("append.before_lead"));
         return refuse(Refused::NotLeader { bucket_id });
@@ -484,7 +476,7 @@ pub(crate) fn answer(
     // Here, not in the task: what comes first is planned first.
     let pending = shared.begin_here(term, transactions.into_iter(), arrival);
     let in_work = Calls::begin_work(shared, peer, bucket_id);
-    let (shared, handle) = (Arc::clone(shared), Arc::clone(handle));
+    let shared = Arc::clone(shared);
     let name = TaskName { role: "forwarded", key: peer.0.into() };
     let io = shared.io.clone();
     let body = async move {

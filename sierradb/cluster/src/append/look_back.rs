@@ -85,7 +85,7 @@ impl Shared {
         (bucket_id, term): (u16, u64),
         marks: Vec<Mark>,
     ) -> Option<Vec<bool>> {
-        let handle = self.replicas.handles.get(&bucket_id)?;
+        let handle = self.replicas.handle(bucket_id)?;
         let leads = || handle.status().planning == Some(term);
         if !leads() {
             return None;

@@ -69,7 +69,7 @@ impl Shared {
                 return;
             }
             let now = self.io.clock().now();
-            let own = self.replicas.handles.values().filter(|handle| self.leads(handle)).count();
+            let own = self.replicas.all().iter().filter(|handle| handle.leads()).count();
             let Some((leader, handle)) = self.due_lead(own, patience.setbacks) else {
                 patience.short_since = None;
                 continue;
@@ -77,16 +77,12 @@ impl Shared {
             if !patience.is_over(now, own) {
                 continue;
             }
-            match self.take_over(leader, handle).await {
+            match self.take_over(leader, &handle).await {
                 Some(true) => patience.has_taken = own + 1,
                 Some(false) => patience.set_back(now),
                 None => patience.short_since = None,
             }
         }
-    }
-
-    fn leads(&self, handle: &ReplicaHandle) -> bool {
-        handle.status().leadership.leader == u64::from(self.id().0)
     }
 
     /// Asks `leader` to let this node lead a bucket, and says whether that came about. `None` if it did not ask.
@@ -100,17 +96,18 @@ impl Shared {
         self.io.mark(site!("balance.asked"));
         tracing::info!(bucket, from = leader.0.saturating_sub(1), "this node asks to lead");
         self.ask_to_hand_over(bucket, leader, self.id());
-        Some(self.io.timeout(CALL_TIMEOUT, handle.led_by(self.id().0.into())).await.is_some())
+        let led = handle.until(|status| status.leadership.leader == handle.id);
+        Some(self.io.timeout(CALL_TIMEOUT, led).await.is_some())
     }
 
     /// A bucket that this node, which leads `own`, should lead, and who does. `None` if nobody leads two more, and if this
     /// one could not do the work.
-    fn due_lead(&self, own: usize, setbacks: usize) -> Option<(NodeId, &ReplicaHandle)> {
-        let mut led: BTreeMap<NodeId, Vec<&ReplicaHandle>> = BTreeMap::new();
-        for bucket_id in self.replicas.handles.keys() {
+    fn due_lead(&self, own: usize, setbacks: usize) -> Option<(NodeId, Arc<ReplicaHandle>)> {
+        let mut led: BTreeMap<NodeId, Vec<Arc<ReplicaHandle>>> = BTreeMap::new();
+        for bucket_id in 0..self.database.bucket_count() {
             // One that takes no part, perhaps never again, does not keep the others from work.
-            let Some(handle) = self.replicas.active(*bucket_id) else { continue };
-            let Some((leader, _)) = self.replicas.leader(*bucket_id) else { continue };
+            let Some(handle) = self.replicas.active(bucket_id) else { continue };
+            let Some((leader, _)) = self.replicas.leader(bucket_id) else { continue };
             if handle.status().is_behind || !handle.log.takes_appends() {
                 return None;
             }
@@ -122,9 +119,11 @@ impl Shared {
         }
         // Whoever leads should reach all others. Where one of them is down, all stays as it is.
         buckets.retain(|handle| self.reaches_all(handle.log.bucket_id()));
+        let layout = self.layout();
+        buckets.retain(|handle| layout.wish(handle.log.bucket_id()).contains(&self.id()));
         // Two that are short should not ask for the same one, nor one for the same again and again.
         let turn = usize::try_from(self.id().0).unwrap_or(0) + setbacks;
-        buckets.get(turn % buckets.len().max(1)).map(|handle| (leader, *handle))
+        buckets.get(turn % buckets.len().max(1)).map(|handle| (leader, Arc::clone(handle)))
     }
 
     fn reaches_all(&self, bucket_id: u16) -> bool {

@@ -2,10 +2,10 @@
 
 use sierradb_io::{NodeId, site};
 
+use super::ids::node_of;
 use crate::limits::{CALL_TIMEOUT, HANDOVER_TIMEOUT, LEADER_WAIT};
 use crate::message::rpc::Content;
 use crate::node::Shared;
-use crate::rpc::outbox::node_of;
 
 impl Shared {
     /// Who leads a bucket, also if it is held elsewhere.
@@ -34,20 +34,20 @@ impl Shared {
 
     /// Asks the leader of a bucket to let another node lead.
     pub(crate) fn ask_to_hand_over(&self, bucket_id: u16, leader: NodeId, to: NodeId) {
-        let to = u64::from(to.0);
         if leader == self.id() {
             self.hand_over(bucket_id, to);
-        } else if let Err(error) = self.calls.ask(leader, Content::HandOver { bucket_id, to }) {
+        } else if let Err(error) =
+            self.calls.ask(leader, Content::HandOver { bucket_id, to: to.0.into() })
+        {
             tracing::debug!(%error, "the leader was not asked to hand over");
         }
     }
 
-    /// Lets another replica lead, if this one does.
-    pub(crate) fn hand_over(&self, bucket_id: u16, to: u64) {
-        if let Some(handle) = self.replicas.handles.get(&bucket_id)
-            && handle.status().leadership.leader == self.id().0.into()
-        {
-            handle.put(|inbox| inbox.transfer = Some(to));
+    /// Lets the voter of another node lead, if this one does.
+    pub(crate) fn hand_over(&self, bucket_id: u16, to: NodeId) {
+        if let Some(handle) = self.replicas.handle(bucket_id).filter(|handle| handle.leads()) {
+            let heir = handle.members().voters.into_iter().find(|id| node_of(*id) == to);
+            handle.put(|inbox| inbox.transfer = heir);
         }
     }
 
@@ -56,20 +56,15 @@ impl Shared {
         let deadline = self.io.clock().now() + HANDOVER_TIMEOUT;
         loop {
             let mut is_leading = false;
-            for (bucket_id, handle) in &self.replicas.handles {
-                let status = handle.status();
-                let own = u64::from(self.id().0);
-                if status.leadership.leader != own {
-                    continue;
-                }
+            for handle in self.replicas.all().into_iter().filter(|handle| handle.leads()) {
+                let voters = handle.members().voters;
+                let is_up = |id| self.peers().get(&node_of(id)).is_some_and(|peer| peer.is_up);
+                let others = handle.progress().into_iter().filter(|it| it.id != handle.id);
                 // Whoever has most of the log takes over soonest.
-                let others = handle.progress().into_iter().filter(|(id, _)| *id != own);
-                let others = others.filter(|(id, _)| {
-                    self.peers().get(&node_of(*id)).is_some_and(|peer| peer.is_up)
-                });
-                if let Some((next, _)) = others.max_by_key(|(_, matched)| *matched) {
+                let heirs = others.filter(|it| voters.contains(&it.id) && is_up(it.id));
+                if let Some(heir) = heirs.max_by_key(|it| it.matched) {
                     is_leading = true;
-                    self.hand_over(*bucket_id, next);
+                    self.hand_over(handle.log.bucket_id(), node_of(heir.id));
                 }
             }
             if !is_leading {

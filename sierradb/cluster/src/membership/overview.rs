@@ -1,7 +1,13 @@
 //! What a node knows of its cluster, for operators.
 
-use sierradb_io::NodeId;
+use std::net::SocketAddr;
 
+use sierradb_io::NodeId;
+use uuid::Uuid;
+
+use super::ids::node_of;
+use super::table::{Charter, NodeState};
+use crate::message::report::{Movement, Stage};
 use crate::node::{Node, Shared};
 
 /// A node as another one sees it.
@@ -17,6 +23,28 @@ pub struct NodeView {
     pub boot: u64,
     /// Why it is refused.
     pub refused: Option<&'static str>,
+    /// What is to become of it.
+    pub state: NodeState,
+    /// It runs a version that cannot follow changes of members.
+    pub is_outdated: bool,
+    /// The empty directory that waits to take its place.
+    pub waiting: Option<Uuid>,
+}
+
+impl NodeView {
+    /// A node that has said nothing yet.
+    pub fn unheard(node: NodeId, state: NodeState) -> Self {
+        Self {
+            node,
+            is_up: false,
+            client_address: String::new(),
+            boot: 0,
+            refused: None,
+            state,
+            is_outdated: false,
+            waiting: None,
+        }
+    }
 }
 
 /// A bucket and its replicas.
@@ -28,9 +56,11 @@ pub struct BucketView {
     pub leader: Option<(NodeId, u64)>,
     /// The last entry of its log that is visible here; 0 if it is held elsewhere.
     pub applied: u64,
-    /// The nodes that hold it, and the last entry that each is known to have; only a leader knows.
+    /// The nodes that vote in it, and the last entry that each is known to have; only a leader knows.
     pub replicas: Vec<(NodeId, Option<u64>)>,
-    /// Whether the replica of this node, if it has one, takes part.
+    /// The same of those that only get its entries.
+    pub learners: Vec<(NodeId, Option<u64>)>,
+    /// Whether the replica of this node, if it should have one, takes part.
     pub takes_part: bool,
 }
 
@@ -42,7 +72,47 @@ impl Node {
 
     /// Names the cluster.
     pub fn cluster_id(&self) -> u64 {
-        self.shared.seed
+        self.charter().seed()
+    }
+
+    /// What is fixed in the cluster.
+    pub fn charter(&self) -> Charter {
+        self.shared.layout().table.charter.clone()
+    }
+
+    /// Where other nodes connect to this one.
+    pub fn listens(&self) -> Option<SocketAddr> {
+        self.shared.link.listens()
+    }
+
+    /// The nodes that should hold a bucket, ascending.
+    pub fn wish(&self, bucket_id: u16) -> Vec<NodeId> {
+        self.shared.layout().wish(bucket_id).to_vec()
+    }
+
+    /// Whether an operator has paused all moves.
+    pub fn is_paused(&self) -> bool {
+        self.shared.layout().table.is_paused
+    }
+
+    /// The buckets whose replicas are not as wished, as their leaders have told.
+    pub fn moves(&self) -> Vec<(u16, Movement)> {
+        let shared = &self.shared;
+        let (reports, version) =
+            (shared.gossip.fresh(shared.io.clock().now()), shared.layout().table.version);
+        let leaders = reports.leaders();
+        let movement = |bucket| match leaders.get(&bucket) {
+            Some(leader) if leader.table_version >= version => leader.lead.movement.clone(),
+            None if version == 0 => None,
+            Some(_) | None => Some(Movement {
+                stage: Stage::AwaitsLeader,
+                node: 0,
+                entries: 0,
+                entries_left: 0,
+                bytes_per_second: 0,
+            }),
+        };
+        (0..shared.database.bucket_count()).filter_map(|it| Some((it, movement(it)?))).collect()
     }
 
     /// All nodes, ascending.
@@ -52,8 +122,7 @@ impl Node {
 
     /// All buckets.
     pub fn buckets(&self) -> Vec<BucketView> {
-        let view = |(bucket, voters): (&u16, &Vec<u64>)| self.shared.bucket(*bucket, voters);
-        self.shared.replicas.voters.iter().map(view).collect()
+        (0..self.shared.database.bucket_count()).map(|bucket| self.shared.bucket(bucket)).collect()
     }
 
     /// Lets another node lead a bucket; `true` once it does.
@@ -79,20 +148,25 @@ impl Node {
 }
 
 impl Shared {
-    fn bucket(&self, bucket: u16, voters: &[u64]) -> BucketView {
-        let handle = self.replicas.handles.get(&bucket);
-        let status = handle.map(|handle| handle.status()).unwrap_or_default();
+    fn bucket(&self, bucket: u16) -> BucketView {
+        let (handle, members) = (self.replicas.handle(bucket), self.replicas.members(bucket));
+        let status = handle.as_ref().map(|handle| handle.status()).unwrap_or_default();
         let progress = handle.map(|handle| handle.progress()).unwrap_or_default();
-        let replica = |voter: &u64| {
-            let known = progress.iter().find(|(id, _)| id == voter);
-            (crate::rpc::outbox::node_of(*voter), known.map(|(_, matched)| *matched))
+        let list = |ids: &[u64]| {
+            let matched = |id: &u64| progress.iter().find(|it| it.id == *id).map(|it| it.matched);
+            let mut list: Vec<_> = ids.iter().map(|id| (node_of(*id), matched(id))).collect();
+            list.sort_unstable();
+            list
         };
+        let replicas = list(&members.voters);
+        let is_voter = replicas.iter().any(|it| it.0 == self.id());
         BucketView {
             bucket,
             leader: self.replicas.leader(bucket),
             applied: status.applied,
-            replicas: voters.iter().map(replica).collect(),
-            takes_part: handle.is_none() || status.takes_part,
+            replicas,
+            learners: list(&members.learners),
+            takes_part: !is_voter || status.serves(),
         }
     }
 }

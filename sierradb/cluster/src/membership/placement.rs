@@ -1,11 +1,11 @@
-//! Which nodes should hold a bucket: highest random weight, zones apart, load capped.
+//! Which nodes hold a bucket when a cluster begins: highest random weight, zones apart, load capped.
 //!
 //! Every node scores every bucket by a hash of its identity and the bucket; the best nodes hold it, in different
 //! zones as long as there are such, and none holds more than 110 % of its even share (rounded up). Scores do not
 //! depend on who else is there, so a node that comes or goes moves little besides its own share.
 //!
-//! The result is a wish. [`moves`] compares it with what is; whoever carries moves out does so one at a time and
-//! with proof that no quorum breaks. Nothing is recomputed behind anybody's back.
+//! Later placements [follow from the one before](super::rebalance): computed anew, the limit of load would move more
+//! than must move. [`moves`] compares two.
 //!
 //! Invariants: each bucket gets `min(factor, nodes)` distinct nodes; no node is above [`Placement::load_limit`].
 //! The limit wins over zones: with one small zone, not every bucket can have a replica there.
@@ -145,7 +145,7 @@ fn choose(
 
     let mut candidates: Vec<_> =
         nodes.values().filter(|node| room.get(&node.id) > Some(&0)).collect();
-    candidates.sort_by_key(|node| std::cmp::Reverse((score(node.id, bucket), node.id)));
+    candidates.sort_by_cached_key(|node| std::cmp::Reverse((score(node.id, bucket), node.id)));
     let mut chosen: Vec<Uuid> = Vec::new();
     let mut zones = BTreeSet::new();
     // First the best of each zone, then the best of the rest.

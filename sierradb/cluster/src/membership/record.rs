@@ -12,6 +12,7 @@ use sierradb_io::{DiskError, DiskErrorKind, Fut, Io, NodeId, OpenOptions, TaskNa
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
+use super::table::Table;
 use crate::limits::REMEMBERED_LIVES;
 
 /// File name inside the data directory.
@@ -19,12 +20,12 @@ const NAME: &str = "cluster";
 const TEMPORARY_NAME: &str = "cluster.tmp";
 
 /// Longest file that is read.
-const MAX_BYTES: usize = 1 << 20;
+const MAX_BYTES: usize = 32 << 20;
 
 /// The record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// Format of the file.
+    /// Format of the file: 2 once its nodes are no longer those of the configuration, which earlier versions must not miss.
     format: u32,
     /// This node.
     pub(crate) node: u32,
@@ -34,12 +35,18 @@ pub(crate) struct Record {
     pub(crate) boot: u64,
     /// Names of the last ones, this one at the end.
     pub(crate) lives: Vec<u64>,
+    /// `sierradb recover` is at work on the directory, which is no member any more.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_recovering: bool,
     /// All nodes, by number, once they have found each other; none before.
     pub(crate) members: BTreeMap<String, Member>,
+    /// The latest one that was heard of. Version 9d6349f wrote none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) table: Option<Table>,
 }
 
 /// A node as it was known last.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
     /// Its directory.
     pub(crate) incarnation: Uuid,
@@ -47,6 +54,9 @@ pub(crate) struct Member {
     pub(crate) boot: u64,
     /// Names that start: whoever does not have it in its past is a copy from before.
     pub(crate) life: u64,
+    /// Where it was reached, in a cluster whose nodes have changed.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) address: String,
 }
 
 /// Why there is no record.
@@ -60,28 +70,71 @@ pub(crate) enum RecordError {
 
 impl Record {
     /// A directory that has not met anybody.
-    fn fresh(io: &Io, node: NodeId) -> Self {
-        let incarnation = uuid::Builder::from_random_bytes(chance(io)).into_uuid();
-        let (lives, members) = (Vec::new(), BTreeMap::new());
-        Self { format: 1, node: node.0, incarnation, boot: 0, lives, members }
+    pub(crate) fn fresh(node: NodeId, incarnation: Uuid) -> Self {
+        Self {
+            format: 1,
+            node: node.0,
+            incarnation,
+            boot: 0,
+            lives: Vec::new(),
+            is_recovering: false,
+            members: BTreeMap::new(),
+            table: None,
+        }
     }
 
-    /// Reads the record in `dir`, or makes a new one, and counts this start. Durable on return.
-    pub(crate) async fn open(io: &Io, dir: &Path, node: NodeId) -> Result<Self, RecordError> {
+    /// Reads the record in `dir`, if there is one.
+    pub(crate) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, RecordError> {
         let (world, dir) = (io.clone(), dir.to_owned());
-        let opened = on_own_thread(io, async move {
-            let mut record = match Self::read(&world, &dir).await? {
-                Some(record) => record,
-                None => Self::fresh(&world, node),
-            };
-            record.boot += 1;
-            record.lives.push(u32::from_le_bytes(chance(&world)).into());
-            let forgotten = record.lives.len().saturating_sub(REMEMBERED_LIVES);
-            record.lives.drain(..forgotten);
-            record.replace(&world, &dir).await?;
-            Ok(record)
-        });
-        opened.await.unwrap_or_else(|| Err(RecordError::Damaged { cause: "interrupted".into() }))
+        let read = on_own_thread(io, async move { Self::read(&world, &dir).await });
+        read.await.unwrap_or_else(|| Err(RecordError::Damaged { cause: "interrupted".into() }))
+    }
+
+    /// Counts this start.
+    pub(crate) fn begin_life(&mut self, io: &Io) {
+        self.boot += 1;
+        self.lives.push(u32::from_le_bytes(chance(io)).into());
+        let forgotten = self.lives.len().saturating_sub(REMEMBERED_LIVES);
+        self.lives.drain(..forgotten);
+    }
+
+    /// Goes by `table` from now on. What was heard of directories that stay is kept.
+    pub(crate) fn set_table(&mut self, table: Table) {
+        let mut before = std::mem::take(&mut self.members);
+        for row in &table.rows {
+            let (name, incarnation) = (row.node().0.to_string(), row.incarnation);
+            let known = before.remove(&name).filter(|it| it.incarnation == incarnation);
+            self.members.insert(name, known.unwrap_or(Member { incarnation, ..Member::default() }));
+        }
+        self.format = if table.version > 0 { 2 } else { self.format };
+        self.table = Some(table);
+    }
+
+    pub(crate) fn member(&mut self, node: NodeId) -> Option<&mut Member> {
+        self.members.get_mut(&node.0.to_string())
+    }
+
+    /// The directories of all nodes, by number.
+    pub(crate) fn directories(&self) -> BTreeMap<u32, Uuid> {
+        let number = |name: &String| name.parse().unwrap_or(0);
+        self.members.iter().map(|(name, it)| (number(name), it.incarnation)).collect()
+    }
+
+    /// Names the database of its cluster.
+    pub(crate) fn identity(&self) -> Uuid {
+        let stored = self.table.as_ref().map(|table| table.charter.identity);
+        stored.unwrap_or_else(|| identity_of(&self.directories()))
+    }
+
+    /// From now on no version starts the directory as a node.
+    pub(crate) fn begin_recovery(&mut self) {
+        (self.format, self.is_recovering) = (2, true);
+    }
+
+    /// Deletes the record in `dir`. Durable on return.
+    pub(crate) async fn remove(io: &Io, dir: &Path) -> Result<(), DiskError> {
+        io.disk().remove(&dir.join(NAME)).await?;
+        io.disk().sync_dir(dir).await
     }
 
     async fn read(io: &Io, dir: &Path) -> Result<Option<Self>, RecordError> {
@@ -103,8 +156,8 @@ impl Record {
             return Err(format!("its last line is {last:?}, expected {actual:?}"));
         }
         let record: Self = toml::from_str(content).map_err(|error| error.to_string())?;
-        if record.format != 1 {
-            return Err(format!("it has format {}, this version reads 1", record.format));
+        if !(1..=2).contains(&record.format) {
+            return Err(format!("it has format {}, this version reads 1 and 2", record.format));
         }
         Ok(record)
     }
@@ -143,6 +196,16 @@ impl Record {
     }
 }
 
+/// A name for a new directory, or a new cluster.
+pub fn new_name(io: &Io) -> Uuid {
+    uuid::Builder::from_random_bytes(chance(io)).into_uuid()
+}
+
+/// Names the database of a cluster that begins with these directories.
+pub(crate) fn identity_of(directories: &BTreeMap<u32, Uuid>) -> Uuid {
+    Uuid::from_u128(directories.values().fold(0, |all, it| all ^ it.as_u128()))
+}
+
 fn chance<const LEN: usize>(io: &Io) -> [u8; LEN] {
     let mut bytes = [0; LEN];
     io.entropy().fill_secret(&mut bytes);
@@ -171,15 +234,10 @@ mod tests {
 
     #[test]
     fn a_record_is_read_back_and_damage_noticed() {
-        let member = Member { incarnation: Uuid::from_u128(2), boot: 7, life: 9 };
-        let record = Record {
-            format: 1,
-            node: 1,
-            incarnation: Uuid::from_u128(1),
-            boot: 3,
-            lives: vec![4, 5, 6],
-            members: BTreeMap::from([("2".to_owned(), member)]),
-        };
+        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        record.set_table(crate::membership::table::tests::table(3, 3));
+        let member = record.member(NodeId(2)).unwrap();
+        (member.boot, member.address) = (7, "/ip4/10.0.0.2/tcp/9191".to_owned());
         let bytes = record.encode();
         assert_eq!(Record::decode(&bytes), Ok(record));
         let damaged = String::from_utf8(bytes.to_vec()).unwrap().replace("boot = 7", "boot = 8");
@@ -191,14 +249,7 @@ mod tests {
         run(1, |host| async move {
             let (io, dir) = (host.boot(), Path::new("/data"));
             io.disk().create_dir(dir).await.unwrap();
-            let record = Record {
-                format: 1,
-                node: 1,
-                incarnation: Uuid::from_u128(1),
-                boot: 3,
-                lives: Vec::new(),
-                members: BTreeMap::new(),
-            };
+            let record = Record::fresh(NodeId(1), Uuid::from_u128(1));
             for op in [DiskOp::Write, DiskOp::Sync] {
                 let target = Target::Suffix(TEMPORARY_NAME.to_owned());
                 host.inject(Fault::On { op, target, after: 0, fault: OpFault::Eio });

@@ -2,5 +2,6 @@
 
 pub(crate) mod raft;
 pub(crate) mod read;
+pub(crate) mod report;
 pub(crate) mod rpc;
 pub(crate) mod transactions;

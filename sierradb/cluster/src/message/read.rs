@@ -8,11 +8,30 @@ use uuid::Uuid;
 /// What is to be read.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Question {
-    Event { event_id: Uuid },
-    Stream { partition: u16, stream_id: Bytes, range: Range },
-    Partition { partition: u16, range: Range },
-    Version { partition: u16, stream_id: Bytes },
-    Sequence { partition: u16 },
+    Event {
+        event_id: Uuid,
+    },
+    Stream {
+        partition: u16,
+        stream_id: Bytes,
+        range: Range,
+    },
+    Partition {
+        partition: u16,
+        range: Range,
+    },
+    Version {
+        partition: u16,
+        stream_id: Bytes,
+    },
+    Sequence {
+        partition: u16,
+    },
+    /// As `Event`, of a node that must hold this bucket.
+    EventIn {
+        bucket_id: u16,
+        event_id: Uuid,
+    },
 }
 
 /// Which events, and how many.

@@ -1,6 +1,7 @@
 //! Requests of nodes and their answers.
 //!
-//! Encoded by a library in a compact form: fields in order, variants by number. New variants come last.
+//! Encoded by a library in a compact form: fields in order, variants by number. New variants come last, and go
+//! only to nodes whose greeting shows that they know them.
 
 use bytes::{Buf, Bytes, BytesMut, TryGetError};
 use serde::de::Error as _;
@@ -13,8 +14,10 @@ use smallvec::SmallVec;
 use uuid::Uuid;
 
 use super::read::{Found, Question};
+use super::report::Report;
 use crate::append::batch::Mark;
-use crate::membership::bootstrap::Greeting;
+use crate::membership::table::{AmendError, Amendment, Table};
+use crate::membership::trust::Greeting;
 
 /// A request, or the answer to one.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -67,6 +70,12 @@ pub(crate) enum Content {
     Stored { bucket_id: u16, term: u64, marks: Vec<Mark> },
     /// Those; none if it does not lead in that term.
     StoredAre(Option<Vec<bool>>),
+    /// How the replicas of the sending node stand; its number rises, and nobody answers.
+    Report(Report),
+    /// For the leader of bucket 0.
+    Amend(Amendment),
+    /// A table that is as wished, or why there is none; nothing if this node does not lead.
+    Amended(Option<Result<Table, AmendError>>),
 }
 
 /// An envelope whose content is short has no more bytes than this.

@@ -29,14 +29,12 @@ impl Node {
         let mut lowest: Option<EventRecord> = None;
         for bucket_id in 0..database.bucket_count() {
             let partition = PartitionId::new(bucket_id);
-            let found = match shared.catch_up(partition).await {
-                Ok(()) => database.read_event(event_id).await,
-                Err(error) => Err(error),
-            };
+            let found = shared.event_here(bucket_id, event_id, true).await;
             let found = match found {
                 Ok(found) => found,
                 Err(error) => {
-                    let batch = shared.ask(partition, Question::Event { event_id }, error).await?;
+                    let question = Question::EventIn { bucket_id, event_id };
+                    let batch = shared.ask(partition, question, error).await?;
                     batch.events.into_iter().next()
                 }
             };
@@ -164,6 +162,30 @@ impl Node {
 }
 
 impl Shared {
+    /// An event of any bucket here; `None` is certain of this one.
+    async fn event_here(
+        &self,
+        bucket_id: u16,
+        event_id: Uuid,
+        may_leave: bool,
+    ) -> Result<Option<EventRecord>, ReadError> {
+        let handle = self.replicas.handle(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
+        self.caught_up(PartitionId::new(bucket_id), may_leave).await?;
+        match self.database.read_event(event_id).await? {
+            None if handle.retired.is_cancelled() => Err(ReadError::NoLeader { bucket_id }),
+            found => Ok(found),
+        }
+    }
+
+    /// A question in words that `node` knows.
+    fn worded_for(&self, node: NodeId, question: &Question) -> Question {
+        let is_outdated = || self.peers().get(&node).is_some_and(|peer| peer.is_outdated);
+        match *question {
+            Question::EventIn { event_id, .. } if is_outdated() => Question::Event { event_id },
+            _ => question.clone(),
+        }
+    }
+
     /// Waits until all that is committed by now is visible here. Refused while the disk keeps this node behind.
     async fn catch_up(&self, partition: PartitionId) -> Result<(), ReadError> {
         self.caught_up(partition, true).await
@@ -195,19 +217,24 @@ impl Shared {
         let bucket_id = partition.get() % self.database.bucket_count();
         self.io.mark(site!("read.elsewhere"));
         let deadline = self.io.clock().now() + self.append_timeout;
-        let (mut open, mut failed) = (self.replicas.others(bucket_id), None);
-        // First the leader: one whose disk hangs does not lead for long.
-        let leader = self.replicas.leader(bucket_id).map(|(leader, _)| leader);
-        open.sort_by_key(|node| Some(*node) != leader);
+        let (mut unable, mut failed) = (Vec::new(), None);
         loop {
+            // Anew each time: the bucket may move. First the leader: one whose disk hangs does not lead for long.
+            let mut open = self.replicas.others(bucket_id);
+            let leader = self.replicas.leader(bucket_id).map(|(leader, _)| leader);
+            open.retain(|node| !unable.contains(node));
+            open.sort_by_key(|node| Some(*node) != leader);
             for node in std::mem::take(&mut open) {
-                let asked = self.calls.ask(node, Content::Read(question.clone()));
+                let asked = self.calls.ask(node, Content::Read(self.worded_for(node, &question)));
                 let told = match asked {
                     Ok(asked) => self.io.timeout(CALL_TIMEOUT, asked).await,
                     Err(_) => None,
                 };
                 match told {
-                    Some(Ok(Content::Found(answer @ Found::Failed(_)))) => failed = Some(answer),
+                    Some(Ok(Content::Found(answer @ Found::Failed(_)))) => {
+                        unable.push(node);
+                        failed = Some(answer);
+                    }
                     Some(Ok(Content::Found(Found::NotNow))) => open.push(node),
                     Some(Ok(Content::Found(found))) => return Some(found),
                     _ => open.push(node),
@@ -267,6 +294,10 @@ impl Shared {
                 let event = database.read_event(event_id).await?;
                 EventBatch { events: event.into_iter().collect(), has_more: false }.into()
             }
+            Question::EventIn { bucket_id, event_id } => {
+                let event = self.event_here(bucket_id, event_id, false).await?;
+                EventBatch { events: event.into_iter().collect(), has_more: false }.into()
+            }
             Question::Stream { partition, stream_id, range } => {
                 let partition = PartitionId::new(partition);
                 self.catch_up_for_another(partition).await?;
@@ -313,7 +344,7 @@ pub(crate) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64), questi
             // An event may be in any partition: all that are here must be up to date.
             (Question::Event { .. }, count) => {
                 let mut caught_up = Ok(());
-                for bucket_id in (0..count).filter(|id| shared.replicas.handles.contains_key(id)) {
+                for bucket_id in (0..count).filter(|id| shared.replicas.handle(*id).is_some()) {
                     caught_up = caught_up
                         .and(shared.catch_up_for_another(PartitionId::new(bucket_id)).await);
                 }
@@ -325,7 +356,8 @@ pub(crate) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64), questi
             _ => shared.find(question).await,
         };
         let found = found.unwrap_or_else(|error| match error {
-            ReadError::NoLeader { .. } => Found::NotNow,
+            // The second one: its bucket has left this node a moment ago.
+            ReadError::NoLeader { .. } | ReadError::NoSuchPartition { .. } => Found::NotNow,
             other => Found::Failed(other.to_string()),
         });
         shared.calls.answer(peer, number, Content::Found(found));

@@ -102,6 +102,11 @@ impl Reads {
         }
     }
 
+    /// Nobody tells this replica what is committed: all who wait learn it.
+    pub(crate) fn send_all_away(&mut self) {
+        self.keep(|_| false);
+    }
+
     /// Entries up to `index` are visible: tells those who waited for that.
     pub(crate) fn applied(&mut self, index: u64) {
         let is_early = self.answers_early.is_on();

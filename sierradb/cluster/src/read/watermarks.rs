@@ -5,10 +5,10 @@ use std::sync::Arc;
 use sierradb::PartitionId;
 use sierradb_io::{NodeId, site};
 
-use crate::limits::{CALL_TIMEOUT, WATCH_TIMEOUT};
+use crate::limits::{CALL_TIMEOUT, LEADER_WAIT, WATCH_TIMEOUT};
 use crate::message::rpc::Content;
 use crate::node::Shared;
-use crate::replication::handle::ReplicaHandle;
+use crate::replication::handle::{ReplicaHandle, Status};
 
 impl Shared {
     /// The partitions of a bucket, ascending.
@@ -23,10 +23,10 @@ impl Shared {
     }
 
     /// Learns of what is appended to a bucket of which no replica takes part here, for as long as it is polled.
-    pub(crate) async fn follow(self: Arc<Self>, bucket_id: u16) {
+    async fn follow(&self, bucket_id: u16) {
         loop {
             if let Some(leader) = self.ask_who_leads(bucket_id).await {
-                self.replicas.hints().insert(bucket_id, leader);
+                self.replicas.hint(bucket_id, leader);
             }
             for node in self.replicas.others(bucket_id) {
                 let known = self.watermarks(bucket_id);
@@ -40,20 +40,38 @@ impl Shared {
                 // A node that has nothing new may be cut off from those that have: the next one is asked.
             }
             // With nobody there it is not asked in circles.
-            self.io.sleep(std::time::Duration::from_millis(10)).await;
+            let is_alone = self.replicas.others(bucket_id).is_empty();
+            self.io.sleep(if is_alone { LEADER_WAIT } else { LEADER_WAIT / 10 }).await;
         }
     }
 
-    /// The same for a replica that takes part, whenever it is behind.
-    pub(crate) async fn follow_while_behind(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
-        let bucket = handle.log.bucket_id();
-        while !self.replicas.others(bucket).is_empty() {
-            handle.behind(true).await;
-            self.io.mark(site!("replica.behind"));
+    /// Follows a bucket elsewhere whenever this node has no replica of it that serves and keeps up. Never ends.
+    pub(crate) async fn follow_when_needed(self: Arc<Self>, bucket_id: u16) {
+        loop {
+            let handle = tokio::select! {
+                biased; // nobody is asked for what is here
+                handle = self.replicas.added(bucket_id) => handle,
+                () = self.follow(bucket_id) => continue,
+            };
+            handle.retired.run_until_cancelled(self.follow_while_behind(&handle)).await;
+            drop(handle);
+            if self.dismissed.is_cancelled() {
+                return self.follow(bucket_id).await;
+            }
+        }
+    }
+
+    async fn follow_while_behind(&self, handle: &ReplicaHandle) {
+        let keeps_up = |status: &Status| status.serves() && !status.is_behind;
+        loop {
+            handle.until(|status| !keeps_up(status)).await;
+            if handle.status().is_behind {
+                self.io.mark(site!("replica.behind"));
+            }
             tokio::select! {
                 biased; // the end first
-                () = handle.behind(false) => {}
-                () = Arc::clone(&self).follow(bucket) => {}
+                () = handle.until(keeps_up) => {}
+                () = self.follow(handle.log.bucket_id()) => {}
             }
         }
     }

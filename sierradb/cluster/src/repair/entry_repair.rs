@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use sierradb::replica::{Mender, ReplicaEntry};
-use sierradb_io::{NodeId, TaskName, mutant};
+use sierradb_io::{NodeId, Shutdown, TaskName, mutant};
 use tokio::sync::oneshot;
 
 use crate::limits::{CALL_TIMEOUT, MEND_AGAIN, MEND_ATTEMPTS};
+use crate::membership::ids::node_of;
 use crate::message::rpc::{Content, EntryParts};
 use crate::node::Shared;
 use crate::replication::handle::ReplicaHandle;
@@ -14,11 +15,11 @@ use crate::replication::handle::ReplicaHandle;
 impl Shared {
     /// Mends what reads find damaged, for as long as it is polled, if any other node has it.
     pub(crate) async fn mend(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
-        if self.replicas.others(handle.log.bucket_id()).is_empty() {
-            return;
-        }
         loop {
             let mender = handle.log.damaged().await;
+            while self.keepers(handle.log.bucket_id()).is_empty() {
+                self.io.sleep(MEND_AGAIN).await; // another node may join
+            }
             if mutant!(self.io, damage_left) {
                 return;
             }
@@ -26,8 +27,9 @@ impl Shared {
             let (shared, bucket) = (Arc::clone(&self), handle.log.bucket_id());
             // It keeps copies of what it replaces, and waits for the disk.
             let name = TaskName { role: "mend", key: bucket.into() };
+            let retired = handle.retired.clone();
             let body = async move {
-                shared.mend_segment(bucket, mender).await;
+                shared.mend_segment(bucket, mender, &retired).await;
                 drop(tell);
             };
             self.io.spawner().dedicated(name, Box::pin(body));
@@ -35,9 +37,9 @@ impl Shared {
         }
     }
 
-    async fn mend_segment(&self, bucket: u16, mut mender: Mender) {
+    async fn mend_segment(&self, bucket: u16, mut mender: Mender, retired: &Shutdown) {
         let (segment, mut failures) = (mender.segment(), 0);
-        while !self.stop.is_cancelled() && failures < MEND_ATTEMPTS {
+        while !retired.is_cancelled() && failures < MEND_ATTEMPTS {
             let index = match mender.next().await {
                 Ok(Some(index)) => index,
                 Ok(None) => return tracing::info!(bucket, segment, "the segment is whole"),
@@ -59,8 +61,14 @@ impl Shared {
         }
     }
 
+    /// The other nodes that have entries of a bucket, learners too.
+    fn keepers(&self, bucket_id: u16) -> Vec<NodeId> {
+        let members = self.replicas.members(bucket_id);
+        members.replicas().map(node_of).filter(|node| *node != self.id()).collect()
+    }
+
     async fn ask_for_entry(&self, bucket_id: u16, index: u64) -> Option<ReplicaEntry> {
-        for node in self.replicas.others(bucket_id) {
+        for node in self.keepers(bucket_id) {
             let asked = self.calls.ask(node, Content::Entry { bucket_id, index });
             let Ok(asked) = asked else { continue }; // down, or far behind
             let told = self.io.timeout(CALL_TIMEOUT, asked).await;
@@ -84,8 +92,10 @@ pub(crate) fn answer(
     let node = Arc::clone(shared);
     let body = async move {
         let shared = &node;
-        let handle =
-            shared.replicas.active(bucket_id).filter(|handle| handle.status().applied >= index);
+        let handle = shared
+            .replicas
+            .handle(bucket_id)
+            .filter(|it| it.takes_part() && it.status().applied >= index);
         let found = match handle {
             Some(handle) => handle.log.fetch(index, index + 1, 1).await.unwrap_or_default(),
             None => Vec::new(),

@@ -79,7 +79,12 @@ impl Shared {
             handle.log.stored(ticket - 1).await?;
             whole.committed = refill.committed.min(from - 1).max(whole.committed);
             handle.log.commit(whole.committed);
-            whole.open.retain(|entry| entry.index > whole.committed);
+            for entry in whole.open.extract_if(.., |entry| entry.index <= whole.committed) {
+                let change = entry.members().map(|(members, _)| members);
+                if let Some(members) = change.filter(|it| it.index > handle.members().index) {
+                    handle.set_members(members);
+                }
+            }
             if refill.is_last {
                 self.io.mark(site!("replica.refilled"));
                 tracing::info!(bucket_id, last = from - 1, "the replica is whole again");
@@ -144,7 +149,7 @@ pub(crate) fn answer(
     let body = async move {
         let shared = &node;
         let refill = match shared.replicas.active(bucket_id) {
-            Some(handle) => shared.entries_from(handle, from).await,
+            Some(handle) => shared.entries_from(&handle, from).await,
             None => None,
         };
         shared.calls.answer(peer, number, Content::Refilled(refill));

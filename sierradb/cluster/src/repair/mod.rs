@@ -5,3 +5,4 @@
 
 pub(crate) mod entry_repair;
 pub(crate) mod log_recovery;
+pub(crate) mod new_quorum;

@@ -1,8 +1,9 @@
 //! All that can happen to a replica, and all that it can want done.
 
 use raft::eraftpb::{Message, MessageType};
-use sierradb::replica::{Order, ReplicaEntry};
+use sierradb::replica::{Membership, Order, ReplicaEntry};
 
+use super::change::Proposal;
 use crate::replication::log_storage::Wanted;
 
 /// What happened.
@@ -23,6 +24,8 @@ pub(crate) enum Input {
     Fetched(Wanted, Vec<ReplicaEntry>),
     /// Another replica is to lead.
     Transfer(u64),
+    /// The members are to change.
+    Propose(Proposal),
 }
 
 /// What is to be done, in this order.
@@ -44,6 +47,8 @@ pub(crate) enum Effect {
         /// The entry.
         index: u64,
     },
+    /// These members are in force from now on.
+    Members(Membership),
     /// To be read from disk.
     Fetch(Wanted),
     /// Another replica counts on entries that this one does not hold. It must have acknowledged them, and lost them.

@@ -24,7 +24,7 @@ impl ElectionSlots {
 
     /// Ticks without a leader after which `own` stands for election in `term`: 11 to 19.
     ///
-    /// `voters` are the ids of all voters, ascending; of both configurations while the group is joint. Who is none of
+    /// `voters` are the ids of all voters, ascending. Who is none of
     /// them gets the last slot: it never stands, but raft wants a number.
     ///
     /// # Panics

@@ -1,11 +1,13 @@
 //! One replica of one bucket: consensus without clock, chance, disk or network.
 
+mod change;
 mod effect;
 mod election;
 mod library_log;
 mod owed;
 mod step;
 
+pub(crate) use change::{Progress, Proposal};
 pub(crate) use effect::{Effect, Input, is_vote};
 pub use election::ElectionSlots;
 pub(crate) use owed::Owed;

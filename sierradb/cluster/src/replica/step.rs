@@ -14,9 +14,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Config, NO_LIMIT, RawNode, ReadOnlyOption, StateRole};
-use sierradb::replica::{LogStart, Order, ReplicaEntry};
+use sierradb::replica::{LogStart, Membership, Order, ReplicaEntry};
 use sierradb_io::MutantFlag;
 
+use super::change::Proposal;
 use super::effect::{Effect, Input};
 use super::election::ElectionSlots;
 use super::library_log::library_log;
@@ -29,9 +30,14 @@ use crate::replication::log_storage::{LogStorage, from_raft, into_raft, limited}
 
 /// A replica.
 pub(crate) struct Replica {
-    node: RawNode<LogStorage>,
+    pub(super) node: RawNode<LogStorage>,
     slots: ElectionSlots,
-    voters: Vec<u64>,
+    /// In force: those of the last change that was applied, or later ones that were told.
+    pub(super) members: Membership,
+    /// A change that waits until all before it is applied.
+    pub(super) proposal: Option<Proposal>,
+    /// While it leads: since when each of the others was not heard.
+    pub(super) silent_ticks: BTreeMap<u64, u32>,
     /// Makes the names of read requests differ between lives.
     nonce: u64,
     /// Tickets of orders that are not durable yet, with the bytes of their entries.
@@ -46,10 +52,10 @@ pub(crate) struct Replica {
     stored_vote: (u64, u64),
     vote_tickets: VecDeque<(u64, (u64, u64))>,
     /// The term in which appends are planned here.
-    planning: Option<u64>,
+    pub(super) planning: Option<u64>,
     /// While this replica leads: up to where the others were told that entries are committed. If they forgot it, the next
     /// heartbeat says it again.
-    told_commits: BTreeMap<u64, u64>,
+    pub(super) told_commits: BTreeMap<u64, u64>,
     /// The log says once that it lacks what others count on.
     is_lacking_told: bool,
     /// Deliberate bugs.
@@ -69,6 +75,8 @@ pub(crate) struct Bugs {
     pub(crate) commits_tail: MutantFlag,
     /// Others are told of commits beyond what they are known to hold.
     pub(crate) tells_unmatched: MutantFlag,
+    /// A leader goes on after its own removal.
+    pub(crate) leads_removed: MutantFlag,
 }
 
 /// Who leads, as far as a replica knows.
@@ -81,7 +89,12 @@ pub(crate) struct Leadership {
 
 impl Replica {
     /// A replica that goes on where its log ends. `seed` is the cluster's, `nonce` differs in every life.
-    pub(crate) fn new(start: &LogStart, group: u64, (seed, nonce): (u64, u64)) -> Self {
+    pub(crate) fn new(
+        start: &LogStart,
+        members: Membership,
+        group: u64,
+        (seed, nonce): (u64, u64),
+    ) -> Self {
         let config = Config {
             id: start.replica,
             election_tick: ELECTION_TICKS,
@@ -96,12 +109,14 @@ impl Replica {
             skip_bcast_commit: true, // see `tell_commit`
             ..Config::default()
         };
-        let storage = LogStorage::new(start);
+        let storage = LogStorage::new(start, &members);
         let node = RawNode::new(&config, storage, &library_log(group));
         let mut replica = Self {
             node: node.expect("the configuration is valid"),
             slots: ElectionSlots::new(seed, group),
-            voters: start.voters.clone(),
+            members,
+            proposal: None,
+            silent_ticks: BTreeMap::new(),
             nonce,
             unstored: VecDeque::new(),
             held: VecDeque::new(),
@@ -115,13 +130,14 @@ impl Replica {
             is_lacking_told: false,
             bugs: Bugs::default(),
         };
+        replica.limit_inflight();
         replica.keep_slot();
         replica
     }
 
     /// Stands for election at once if nobody else votes: there is no need to wait.
     pub(crate) fn begin(&mut self, effects: &mut Vec<Effect>) {
-        if self.voters.len() == 1 {
+        if self.members.voters == [self.node.raft.id] {
             let stood = self.node.campaign();
             assert!(stood.is_ok(), "a replica alone cannot stand for election: {stood:?}");
         }
@@ -133,21 +149,10 @@ impl Replica {
         Leadership { term: self.node.raft.term, leader: self.node.raft.leader_id }
     }
 
-    /// While it leads: the last entry that each replica is known to have.
-    pub(crate) fn progress(&self) -> Vec<(u64, u64)> {
-        if self.node.raft.state != StateRole::Leader {
-            return Vec::new();
-        }
-        let known = self.node.raft.prs().iter().map(|(id, progress)| (*id, progress.matched));
-        let mut known: Vec<(u64, u64)> = known.collect();
-        known.sort_unstable(); // the library keeps them in an order of its own
-        known
-    }
-
     /// While it leads: who should do so instead. Of those that were heard of lately, the one with most of the log.
     pub(crate) fn successor(&self) -> Option<u64> {
         let raft = &self.node.raft;
-        let others = raft.prs().iter().filter(|(id, _)| **id != raft.id);
+        let others = raft.prs().iter().filter(|(id, _)| **id != raft.id && self.may_succeed(**id));
         let next = others.max_by_key(|(id, known)| (known.recent_active, known.matched, **id));
         next.map(|(id, _)| *id).filter(|_| raft.state == StateRole::Leader)
     }
@@ -158,9 +163,9 @@ impl Replica {
         log.last_index() - log.committed
     }
 
-    /// The replicas of other nodes.
+    /// The other voters.
     pub(crate) fn others(&self) -> Vec<u64> {
-        self.voters.iter().copied().filter(|voter| *voter != self.node.raft.id).collect()
+        self.members.voters.iter().copied().filter(|voter| *voter != self.node.raft.id).collect()
     }
 
     /// While it leads: the last entry that another replica is known to have.
@@ -184,6 +189,7 @@ impl Replica {
         match input {
             Input::Tick => {
                 self.node.tick();
+                self.count_silence();
             }
             Input::Peer(message) if !self.is_possible(&message) => {
                 if !std::mem::replace(&mut self.is_lacking_told, true) {
@@ -193,6 +199,7 @@ impl Replica {
             Input::Peer(message) if self.is_too_much(&message) => {}
             Input::Peer(message) => {
                 tracing::trace!(?message, "from another replica");
+                self.silent_ticks.remove(&message.from);
                 let (is_notice, answers) = (is_notice(&message), self.node.raft.msgs.len());
                 // Late or strange messages change nothing.
                 if let Err(error) = self.node.step(message) {
@@ -215,7 +222,9 @@ impl Replica {
                     contexts.into_iter().for_each(|it| self.node.on_entries_fetched(it));
                 }
             }
-            Input::Transfer(peer) => self.node.transfer_leader(peer),
+            Input::Transfer(peer) if self.may_succeed(peer) => self.node.transfer_leader(peer),
+            Input::Transfer(_) => {} // whoever wants it asks again
+            Input::Propose(proposal) => self.want(proposal),
         }
         self.finish(effects);
     }
@@ -228,14 +237,14 @@ impl Replica {
             return;
         }
         let committed = raft.raft_log.committed;
-        for peer in self.voters.iter().filter(|peer| **peer != raft.id) {
-            let matched = self.matched(*peer);
+        for peer in self.members.replicas().filter(|peer| *peer != raft.id) {
+            let matched = self.matched(peer);
             let is_careless = self.bugs.tells_unmatched.is_on();
             let commit = if is_careless { committed } else { matched.min(committed) };
-            let told = self.told_commits.entry(*peer).or_default();
+            let told = self.told_commits.entry(peer).or_default();
             if *told < commit {
                 *told = commit;
-                effects.push(Effect::Send(notice((raft.id, *peer), raft.term, commit)));
+                effects.push(Effect::Send(notice((raft.id, peer), raft.term, commit)));
             }
         }
     }
@@ -247,6 +256,11 @@ impl Replica {
         }
         let next = self.node.raft.raft_log.last_index() + 1;
         assert_eq!(first.index, next, "entries are planned behind the last one");
+        self.append(entries);
+    }
+
+    /// Puts entries at the end of a leader's log.
+    pub(super) fn append(&mut self, entries: Vec<ReplicaEntry>) {
         let committed = self.node.raft.raft_log.committed;
         self.told_commits.values_mut().for_each(|told| *told = committed);
         let mut entries: Vec<Entry> = entries.into_iter().map(into_raft).collect();
@@ -276,12 +290,13 @@ impl Replica {
         loop {
             self.tell_durable(effects);
             self.send_unbound(effects);
-            if !self.node.has_ready() {
+            if !self.node.has_ready() && !self.append_change() {
                 break;
             }
             self.take_ready(effects);
         }
         self.keep_slot();
+        self.leave(effects); // it may have applied its own removal
         self.lead(effects);
         effects.extend(self.node.mut_store().take_wanted().into_iter().map(Effect::Fetch));
     }
@@ -304,13 +319,14 @@ impl Replica {
         if !held.is_empty() {
             self.hold(ticket, held, effects);
         }
-        let committed = ready.take_committed_entries().last().map(|entry| entry.index);
+        let committed = ready.take_committed_entries();
         if self.bugs.commits_tail.is_on() && self.unstored.is_empty() {
             effects.push(Effect::Commit(self.node.raft.raft_log.persisted));
         }
         self.node.advance_append_async(ready);
-        if let Some(index) = committed {
+        if let Some(index) = committed.last().map(|entry| entry.index) {
             effects.push(Effect::Commit(index));
+            committed.iter().for_each(|entry| self.apply_change(entry, effects));
             self.node.advance_apply();
             let held = self.held_by_all();
             self.node.mut_store().apply(index, held);
@@ -393,7 +409,7 @@ impl Replica {
     /// The library draws its own times for elections, after nearly every call.
     fn keep_slot(&mut self) {
         let (id, term) = (self.node.raft.id, self.node.raft.term);
-        let ticks = self.slots.timeout_ticks(&self.voters, id, term);
+        let ticks = self.slots.timeout_ticks(&self.members.voters, id, term);
         let ticks = usize::try_from(ticks).expect("a slot is below twenty");
         self.node.raft.set_randomized_election_timeout(ticks);
     }
@@ -418,23 +434,27 @@ impl Replica {
             && (self.unstored.len() >= MAX_UNSTORED || bytes() >= MAX_UNSTORED_BYTES)
     }
 
-    fn is_leading(&self) -> bool {
+    pub(super) fn is_leading(&self) -> bool {
         self.node.raft.state == StateRole::Leader && self.node.raft.lead_transferee.is_none()
     }
 
     fn leave(&mut self, effects: &mut Vec<Effect>) {
         let term = self.node.raft.term;
-        if self.planning.is_some_and(|planning| planning != term || !self.is_leading()) {
+        let goes_on = self.is_leading() && self.proposal.is_none();
+        if self.planning.is_some_and(|planning| planning != term || !goes_on) {
             self.planning = None;
             effects.push(Effect::Follow);
         }
     }
 
-    fn lead(&mut self, effects: &mut Vec<Effect>) {
+    /// Whether all of its log is applied, and ends in this term.
+    pub(super) fn is_applied(&self) -> bool {
         let log = &self.node.raft.raft_log;
-        let is_applied =
-            log.applied() == log.last_index() && log.last_term() == self.node.raft.term;
-        let is_applied = is_applied || self.bugs.plans_early.is_on();
+        log.applied() == log.last_index() && log.last_term() == self.node.raft.term
+    }
+
+    fn lead(&mut self, effects: &mut Vec<Effect>) {
+        let is_applied = self.is_applied() || self.bugs.plans_early.is_on();
         if self.planning.is_none() && self.is_leading() && is_applied {
             self.planning = Some(self.node.raft.term);
             effects.push(Effect::Lead(self.node.raft.term));

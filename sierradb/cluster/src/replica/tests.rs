@@ -1,8 +1,8 @@
 use bytes::Bytes;
 use raft::eraftpb::{Entry, MessageType};
-use sierradb::replica::{LogStart, ReplicaEntry, Standing};
+use sierradb::replica::{LogStart, Membership, ReplicaEntry, Standing};
 
-use super::{Effect, Input, Message, Replica};
+use super::{Effect, Input, Message, Proposal, Replica};
 use crate::limits::{
     ELECTION_FIRST_TICK, ELECTION_SPREAD_TICKS, MAX_HELD, MAX_MESSAGE_BYTES, MAX_UNSTORED,
 };
@@ -54,7 +54,7 @@ fn replica() -> Replica {
         terms: vec![(1, 1)],
         standing: Standing::Sound,
     };
-    Replica::new(&start, 1, (1, 1))
+    Replica::new(&start, Membership::first(start.voters.clone()), 1, (1, 1))
 }
 
 /// An entry from the leader of term 2, or none: then only the place behind which it would stand.
@@ -129,4 +129,66 @@ fn entries_planned_together_leave_in_messages_of_bounded_size() {
         let bytes = u64::try_from(lens.iter().sum::<usize>()).unwrap();
         assert!(lens.len() == 1 || bytes <= MAX_MESSAGE_BYTES, "{lens:?}");
     }
+}
+
+fn with_learner() -> Membership {
+    Membership { number: 1, learners: vec![1 << 32 | 4], ..Membership::first(vec![1, 2, 3]) }
+}
+
+#[test]
+fn a_change_is_appended_behind_all_that_was_planned_and_planning_goes_on_behind_it() {
+    let mut replica = replica();
+    let mut ticks = 0..=ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS;
+    let term = ticks.find_map(|_| settle(&mut replica, Input::Tick).1).expect("it is elected");
+    let proposal = Proposal { term, next: with_learner(), table: None };
+    let mut effects = Vec::new();
+    let planned = ReplicaEntry::from_checked_frame((3, term), Bytes::from(vec![7; 100]));
+    replica.step(Input::Planned(vec![planned]), &mut effects);
+    replica.step(Input::Propose(proposal.clone()), &mut effects);
+    assert!(matches!(effects.last(), Some(Effect::Follow)) && replica.open_count() == 1);
+    let mut led = None;
+    for effect in effects {
+        let input = match effect {
+            Effect::Store(order) => Some(Input::Stored(order.ticket)),
+            Effect::Send(message) if message.to == 2 => agree(&message).map(Input::Peer),
+            _ => None,
+        };
+        led = led.or(input.and_then(|input| settle(&mut replica, input).1));
+    }
+    assert_eq!((led, &replica.members), (Some(term), &Membership { index: 4, ..with_learner() }));
+    let (sent, led) = settle(&mut replica, Input::Propose(proposal));
+    assert!(sent.is_empty() && led.is_none(), "it was made for the members before");
+}
+
+#[test]
+fn nobody_stands_for_election_before_it_has_applied_a_committed_change() {
+    let change = ReplicaEntry::change(2, &Membership { index: 2, ..with_learner() }, &[]);
+    let entries = vec![crate::replication::log_storage::into_raft(change)].into();
+    let message = Message { commit: 2, entries, ..from_leader(1, false) };
+    let (mut replica, mut effects) = (replica(), Vec::new());
+    replica.step(Input::Peer(message), &mut effects);
+    let stands = |replica: &mut Replica| {
+        (0..40).for_each(|_| replica.step(Input::Tick, &mut Vec::new()));
+        replica.node.raft.state == raft::StateRole::PreCandidate
+    };
+    assert!(!stands(&mut replica), "its disk is slow, so the change is not applied");
+    replica.step(Input::Stored(1), &mut effects);
+    assert!(replica.members.number == 1 && stands(&mut replica));
+}
+
+/// Seed 0x17d of lane 4: an operator who wanted a lost voter to lead kept the bucket from replacing it.
+#[test]
+fn appends_do_not_wait_for_a_successor_that_is_silent() {
+    let mut replica = replica();
+    let mut ticks = 0..=ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS;
+    let term = ticks.find_map(|_| settle(&mut replica, Input::Tick).1).expect("it is elected");
+    for _ in 0..crate::limits::SILENT_TICKS {
+        let alive = Message { msg_type: MessageType::MsgHeartbeatResponse, term, ..heartbeat() };
+        settle(&mut replica, Input::Peer(alive));
+        settle(&mut replica, Input::Tick);
+    }
+    settle(&mut replica, Input::Transfer(3));
+    assert_eq!(replica.planning, Some(term));
+    settle(&mut replica, Input::Transfer(2));
+    assert_eq!(replica.planning, None);
 }

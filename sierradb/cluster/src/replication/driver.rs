@@ -2,17 +2,26 @@
 //! disk, so a slow one stops no heartbeats.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use sierradb::replica::LogStart;
 use sierradb_io::{Clock, ClusterLink, Fut, Io, Mono, Shutdown, mutant_flag, site};
+use tokio::sync::oneshot;
 
 use crate::limits::{FETCH_BYTES, FEW_ENTRIES, TICK, UNFIT_TICKS};
+use crate::membership::ids::{index_of, node_of};
 use crate::read::committed::Reads;
-use crate::replica::{Bugs, Effect, Input, Owed, Replica, is_vote};
+use crate::replica::{Bugs, Effect, Input, Leadership, Owed, Replica, is_vote};
 use crate::replication::fetches::{Fetched, Fetches};
 use crate::replication::handle::{ReplicaHandle, Status};
 use crate::replication::pace::Pace;
 use crate::rpc::outbox::Outbox;
+
+/// So much of the time before a read for learners counts as the pause behind it.
+const COPY_CREDIT_NS: u64 = 20_000_000;
+
+/// Voters wait behind learners for the disk, so one huge entry must not pause all for long.
+const LONGEST_COPY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Drives a replica.
 pub(crate) struct Driver {
@@ -30,7 +39,11 @@ pub(crate) struct Driver {
     /// A vote for another is about to be sent.
     has_voted: bool,
     status: Status,
+    /// What the log has said last of leading here; a change of members only interrupts that.
+    announced: Leadership,
     fetches: Fetches,
+    /// Entries for learners are not read before then.
+    next_copy: Mono,
     pace: Pace,
     owed: Owed,
 }
@@ -73,13 +86,16 @@ impl Driver {
     ) -> Self {
         let group = handle.log.bucket_id() + 1;
         let nonce = io.entropy().stream("replica", u64::from(group)).next_u64();
-        let mut replica = Replica::new(start, u64::from(group), (seed, nonce));
+        let members = handle.members();
+        let (applied, is_voter) = (start.committed, members.voters.contains(&handle.id));
+        let mut replica = Replica::new(start, members, u64::from(group), (seed, nonce));
         replica.bugs = Bugs {
             acks_early: mutant_flag!(io, follower_acks_early),
             counts_early: mutant_flag!(io, leader_counts_early),
             plans_early: mutant_flag!(io, leader_plans_early),
             commits_tail: mutant_flag!(io, commit_from_tail),
             tells_unmatched: mutant_flag!(io, commit_told_unmatched),
+            leads_removed: mutant_flag!(io, removed_leader_stays),
         };
         let mut reads = Reads::default();
         reads.answers_early = mutant_flag!(io, read_before_applied);
@@ -95,8 +111,10 @@ impl Driver {
             ordered: 0,
             fitness: Fitness::default(),
             has_voted: false,
-            status: Status { applied: start.committed, takes_part: true, ..Status::default() },
+            announced: Leadership::default(),
+            status: Status { applied, takes_part: true, is_voter, ..Status::default() },
             fetches: Fetches::default(),
+            next_copy: Mono(0),
             owed: Owed::default(),
         }
     }
@@ -120,6 +138,7 @@ impl Driver {
                     let successor = self.replica.successor(); // a tick may forget who was heard of
                     self.step(Input::Tick);
                     self.handle.set_progress(self.replica.progress());
+                    self.handle.count_tick();
                     self.look_at_disk();
                     self.leave_if_unfit(successor);
                     if let Some(question) = self.reads.tick() {
@@ -155,6 +174,9 @@ impl Driver {
                 }
                 Event::Fetched((wanted, entries)) => {
                     self.fitness.is_unreadable |= entries.is_empty();
+                    if self.replica.is_for_learners(wanted.index) {
+                        self.pay_for_copy(entries.iter().map(|entry| entry.stored_len()).sum());
+                    }
                     self.step(Input::Fetched(wanted, entries));
                 }
             }
@@ -176,6 +198,17 @@ impl Driver {
         if let Some(owed) = self.owed.spare(replica) {
             self.post.add(&owed);
         }
+    }
+
+    /// Leaves disk and processor to clients for as long as so many bytes may take.
+    fn pay_for_copy(&mut self, bytes: u64) {
+        self.handle.count_copied(bytes);
+        let rate = self.handle.copy_bytes_per_second();
+        let micros = bytes.saturating_mul(1_000_000).checked_div(rate).unwrap_or(0);
+        // What the read itself took counts, but no time in which nothing was wanted.
+        let begun =
+            self.next_copy.max(Mono(self.io.clock().now().0.saturating_sub(COPY_CREDIT_NS)));
+        self.next_copy = begun + Duration::from_micros(micros).min(LONGEST_COPY_PAUSE);
     }
 
     /// Finds out whether what others have will be missing here for a while.
@@ -209,7 +242,7 @@ impl Driver {
             self.io.mark(site!("replica.unfit_to_lead"));
             tracing::warn!(
                 bucket,
-                next = next - 1,
+                next = index_of(node_of(next)),
                 "the disk of this node holds appends up: another node shall lead"
             );
             self.step(Input::Transfer(next));
@@ -250,6 +283,10 @@ impl Driver {
         if let Some(peer) = inbox.transfer {
             self.step(Input::Transfer(peer));
         }
+        if let Some(proposal) = inbox.proposal {
+            self.step(Input::Propose(proposal));
+        }
+        self.status.is_voter &= !inbox.is_removed;
         self.reads.add(inbox.readers);
         self.fitness.is_unreadable |= inbox.is_unreadable;
         for asked in inbox.refills {
@@ -274,6 +311,9 @@ impl Driver {
             }
             if std::mem::take(&mut self.has_voted) {
                 self.io.mark(site!("replica.voted"));
+            }
+            if !self.status.is_voter {
+                self.reads.send_all_away();
             }
             if self.status.is_behind {
                 self.reads.send_away(self.status.applied);
@@ -307,7 +347,7 @@ impl Driver {
                 let bucket = log.bucket_id();
                 tracing::error!(
                     bucket,
-                    node = node - 1,
+                    node = index_of(node_of(node)),
                     "another node counts on entries that this one does not hold: its disk has lost some"
                 );
             }
@@ -318,13 +358,19 @@ impl Driver {
             }
             Effect::Lead(term) => {
                 let bucket = log.bucket_id();
-                tracing::info!(bucket, term, "this node leads");
-                self.io.event("raft.lead", &[("b", u64::from(bucket)), ("term", term)]);
+                if self.replica.leadership() != self.announced {
+                    tracing::info!(bucket, term, "this node leads");
+                    self.io.event("raft.lead", &[("b", u64::from(bucket)), ("term", term)]);
+                }
+                self.announced = self.replica.leadership();
                 log.lead(term);
                 self.status.planning = Some(term);
             }
             Effect::Follow => {
-                tracing::info!(bucket = log.bucket_id(), "this node no longer leads");
+                if !self.replica.is_changing() {
+                    tracing::info!(bucket = log.bucket_id(), "this node no longer leads");
+                    self.announced = Leadership::default();
+                }
                 self.status.planning = None;
                 log.follow();
                 self.spare(None);
@@ -333,6 +379,16 @@ impl Driver {
                 self.reads.answer(request, index);
                 self.reads.applied(self.status.applied);
             }
+            Effect::Members(members) => {
+                self.io.mark(site!("replica.change_applied"));
+                self.status.is_voter = members.voters.contains(&self.handle.id);
+                self.handle.set_members(members);
+                self.handle.set_progress(self.replica.progress());
+            }
+            // The library asks again.
+            Effect::Fetch(wanted)
+                if self.handle.copy_bytes_per_second() == 0
+                    && self.replica.is_for_learners(wanted.index) => {}
             Effect::Fetch(wanted) => self.fetches.ask(wanted),
         }
     }
@@ -341,9 +397,15 @@ impl Driver {
         let (io, log, end) = (&self.io, &self.handle.log, self.status.applied + 1);
         self.fetches.begin(|index| {
             io.mark(site!("replica.catch_up_from_disk"));
-            let log = log.clone();
+            let (io, log) = (io.clone(), log.clone());
+            let not_before = self.replica.is_for_learners(index).then_some(self.next_copy);
             Box::pin(async move {
-                log.fetch(index, end, FETCH_BYTES).await.unwrap_or_else(|error| {
+                wait_until(io.clock(), not_before).await;
+                let (tell, told) = oneshot::channel();
+                let read = async move { drop(tell.send(log.fetch(index, end, FETCH_BYTES).await)) };
+                // A thousand frames are checked and made anew: appends must not wait for that.
+                io.spawner().apart(Box::pin(read)).await;
+                told.await.unwrap_or(Ok(Vec::new())).unwrap_or_else(|error| {
                     tracing::warn!(%error, "entries for another replica cannot be read");
                     Vec::new()
                 })

@@ -1,25 +1,38 @@
 //! What the driver of a bucket's replica shares with the rest of its node.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sierradb::replica::ReplicaLog;
+use sierradb::replica::{Membership, ReplicaLog};
+use sierradb_io::Shutdown;
 use tokio::sync::{Notify, oneshot};
 
-use crate::limits::MAX_INBOX_MESSAGES;
+use crate::limits::{DEFAULT_COPY_BYTES_PER_SECOND, FORSAKEN_TICKS, MAX_INBOX_MESSAGES};
 use crate::read::committed::Reader;
 use crate::repair::log_recovery::OpenEntries;
-use crate::replica::{Leadership, Message};
+use crate::replica::{Leadership, Message, Progress, Proposal};
 
 /// A bucket that this node holds a replica of.
 pub(crate) struct ReplicaHandle {
     pub(crate) log: ReplicaLog,
+    /// Id of the replica; 0 if it has forgotten what it promised.
+    pub(crate) id: u64,
+    /// It takes no part any more, and all work on it ends.
+    pub(crate) retired: Shutdown,
+    /// In force here.
+    members: Mutex<Membership>,
+    /// How fast entries are read for learners, and how many bytes have been.
+    copy_bytes_per_second: AtomicU64,
+    copied_bytes: AtomicU64,
+    /// Ticks since it applied anything.
+    idle_ticks: AtomicU32,
     inbox: Mutex<Inbox>,
     /// Something came.
     pub(crate) came: Notify,
     status: Mutex<Status>,
-    /// While it leads: the last entry that each replica has.
-    progress: Mutex<Vec<(u64, u64)>>,
+    /// While it leads.
+    progress: Mutex<Vec<Progress>>,
     /// The status changed.
     pub(crate) changed: Notify,
 }
@@ -30,10 +43,14 @@ pub(crate) struct Inbox {
     pub(crate) messages: VecDeque<Message>,
     /// Told once all that is committed by now is visible here.
     pub(crate) readers: Vec<Reader>,
-    /// Peers whose link is down.
+    /// Replicas whose link is down.
     pub(crate) unreachable: BTreeSet<u64>,
     /// Who shall lead.
     pub(crate) transfer: Option<u64>,
+    /// Which change of members is wanted.
+    pub(crate) proposal: Option<Proposal>,
+    /// Others know that this replica is no member any more.
+    pub(crate) is_removed: bool,
     /// Told what lies behind the applied entries, if this replica leads.
     pub(crate) refills: Vec<oneshot::Sender<OpenEntries>>,
     /// Entries that another replica needs could not be read.
@@ -50,14 +67,30 @@ pub(crate) struct Status {
     pub(crate) applied: u64,
     /// Whether it takes part: its log is whole, and its disk works.
     pub(crate) takes_part: bool,
+    /// Whether it votes, by all that is known here.
+    pub(crate) is_voter: bool,
     /// Whether others have what will be missing here for a while, for want of room on the disk, say.
     pub(crate) is_behind: bool,
 }
 
+impl Status {
+    /// Whether its node reads and follows the bucket here.
+    pub(crate) fn serves(&self) -> bool {
+        self.takes_part && self.is_voter
+    }
+}
+
 impl ReplicaHandle {
-    pub(crate) fn new(log: ReplicaLog) -> Arc<Self> {
+    pub(crate) fn new(log: ReplicaLog, id: u64, retired: Shutdown) -> Arc<Self> {
+        let members = if id == 0 { Membership::default() } else { log.members_at_start().clone() };
         Arc::new(Self {
             log,
+            id,
+            retired,
+            members: Mutex::new(members),
+            copy_bytes_per_second: AtomicU64::new(DEFAULT_COPY_BYTES_PER_SECOND),
+            copied_bytes: AtomicU64::new(0),
+            idle_ticks: AtomicU32::new(0),
             inbox: Mutex::default(),
             came: Notify::new(),
             status: Mutex::default(),
@@ -94,11 +127,11 @@ impl ReplicaHandle {
         *self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn progress(&self) -> Vec<(u64, u64)> {
+    pub(crate) fn progress(&self) -> Vec<Progress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn set_progress(&self, progress: Vec<(u64, u64)>) {
+    pub(crate) fn set_progress(&self, progress: Vec<Progress>) {
         *self.progress.lock().unwrap_or_else(PoisonError::into_inner) = progress;
     }
 
@@ -108,34 +141,66 @@ impl ReplicaHandle {
             let mut current = self.status.lock().unwrap_or_else(PoisonError::into_inner);
             std::mem::replace(&mut *current, status)
         };
-        let news = |it: &Status| (it.leadership, it.planning, it.is_behind);
+        let news = |it: &Status| (it.leadership, it.planning, it.is_behind, it.serves());
         if news(&before) != news(&status) {
             self.changed.notify_waiters();
         }
+        if before.applied != status.applied {
+            self.idle_ticks.store(0, Ordering::Relaxed);
+        }
     }
-}
 
-impl ReplicaHandle {
+    pub(crate) fn members(&self) -> Membership {
+        self.members.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_members(&self, members: Membership) {
+        if members.replicas().count() > 1 {
+            self.log.expect_mender();
+        }
+        *self.members.lock().unwrap_or_else(PoisonError::into_inner) = members;
+    }
+
+    /// Sets how fast entries are read for learners; not at all with 0.
+    pub(crate) fn pace_learners(&self, bytes_per_second: u64) {
+        self.copy_bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
+    }
+
+    pub(crate) fn copy_bytes_per_second(&self) -> u64 {
+        self.copy_bytes_per_second.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_copied(&self, bytes: u64) {
+        self.copied_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn copied_bytes(&self) -> u64 {
+        self.copied_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_tick(&self) {
+        let ticks = self.idle_ticks.load(Ordering::Relaxed);
+        self.idle_ticks.store(ticks.saturating_add(1), Ordering::Relaxed);
+    }
+
+    /// Whether it has got nothing for some seconds.
+    pub(crate) fn is_forsaken(&self) -> bool {
+        self.idle_ticks.load(Ordering::Relaxed) >= FORSAKEN_TICKS
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.id != 0 && self.status().leadership.leader == self.id
+    }
+
     pub(crate) fn takes_part(&self) -> bool {
         self.status().takes_part
     }
 
-    /// Waits until the replica is behind for a while, or no longer is.
-    pub(crate) async fn behind(&self, is_behind: bool) {
+    /// Waits until its status is as wanted, as far as that is about leaders and service.
+    pub(crate) async fn until(&self, is_it: impl Fn(&Status) -> bool) {
         loop {
             let changed = self.changed.notified();
-            if self.status().is_behind == is_behind {
-                return;
-            }
-            changed.await;
-        }
-    }
-
-    /// Waits until `replica` leads, as far as this one knows.
-    pub(crate) async fn led_by(&self, replica: u64) {
-        loop {
-            let changed = self.changed.notified();
-            if self.status().leadership.leader == replica {
+            if is_it(&self.status()) {
                 return;
             }
             changed.await;
@@ -151,6 +216,6 @@ impl ReplicaHandle {
     pub(crate) async fn visible(&self, may_leave: bool) -> bool {
         let (tell, told) = oneshot::channel();
         self.put(|inbox| inbox.readers.push(Reader { tell, may_leave }));
-        told.await.is_ok()
+        self.retired.run_until_cancelled(told).await.is_some_and(|told| told.is_ok())
     }
 }

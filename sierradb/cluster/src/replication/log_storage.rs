@@ -6,9 +6,9 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
-use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
+use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
-use sierradb::replica::{LogStart, ReplicaEntry};
+use sierradb::replica::{LogStart, Membership, ReplicaEntry};
 
 use crate::limits::{
     FETCH_CONTEXTS, MAX_COMMITTED_BYTES, MAX_MESSAGE_BYTES, RING_BYTES, RING_SPARE_BYTES,
@@ -58,10 +58,11 @@ pub(crate) struct LogStorage {
 }
 
 impl LogStorage {
-    pub(crate) fn new(start: &LogStart) -> Self {
+    pub(crate) fn new(start: &LogStart, members: &Membership) -> Self {
         let mut hard = HardState::default();
         (hard.term, hard.vote, hard.commit) = (start.term, start.vote, start.committed);
-        let conf = ConfState { voters: start.voters.clone(), ..ConfState::default() };
+        let (voters, learners) = (members.voters.clone(), members.learners.clone());
+        let conf = ConfState { voters, learners, ..ConfState::default() };
         let mut storage = Self {
             state: RaftState::new(hard, conf),
             terms: start.terms.clone(),
@@ -79,6 +80,11 @@ impl LogStorage {
     /// Index of the last entry.
     pub(crate) fn last(&self) -> u64 {
         self.last_index
+    }
+
+    /// Index of the last entry that is not in memory.
+    pub(crate) fn last_on_disk_only(&self) -> u64 {
+        self.ring.front().map_or(self.last_index, |first| first.index - 1)
     }
 
     /// Entries behind `index`, all of which are in memory.
@@ -178,8 +184,11 @@ pub(crate) fn limited<'a>(
     })
 }
 
-/// An entry without its content.
+/// An entry without its content, unless it is a change of members: the library must know those by their type.
 fn place_of(entry: &Entry) -> Entry {
+    if ReplicaEntry::is_change(&entry.data) {
+        return Entry { entry_type: EntryType::EntryConfChangeV2, ..entry.clone() };
+    }
     Entry { index: entry.index, term: entry.term, ..Entry::default() }
 }
 
@@ -251,6 +260,8 @@ impl Storage for LogStorage {
     }
 
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<Snapshot> {
+        // A log never loses its beginning, so every replica can be fed with entries.
+        tracing::error!("raft wants a snapshot, and there are none");
         Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
     }
 }

@@ -3,56 +3,146 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use sierradb::replica::Membership;
 use sierradb_io::NodeId;
+use tokio::sync::Notify;
 
+use crate::membership::ids::{has_part, is_removed, node_of};
 use crate::replication::handle::ReplicaHandle;
-use crate::rpc::outbox::node_of;
 
 /// The buckets of a cluster as one of its nodes sees them.
 pub(crate) struct Replicas {
     own: NodeId,
-    /// Replicas held here, by bucket.
-    pub(crate) handles: BTreeMap<u16, Arc<ReplicaHandle>>,
-    /// Who holds which bucket.
-    pub(crate) voters: BTreeMap<u16, Vec<u64>>,
+    /// By number.
+    buckets: Vec<Slot>,
     /// Who led buckets that are held elsewhere, when they were asked last.
     hints: Mutex<BTreeMap<u16, (NodeId, u64)>>,
 }
 
+/// One bucket.
+struct Slot {
+    /// The replica held here.
+    handle: Mutex<Option<Arc<ReplicaHandle>>>,
+    /// The latest members that anybody has told of; a guess while their index is 0.
+    known: Mutex<Membership>,
+    /// A replica came.
+    added: Notify,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 impl Replicas {
-    pub(crate) fn new(
-        own: NodeId,
-        handles: BTreeMap<u16, Arc<ReplicaHandle>>,
-        voters: BTreeMap<u16, Vec<u64>>,
-    ) -> Self {
-        Self { own, handles, voters, hints: Mutex::default() }
+    /// No replica yet, and what is known of the members of each bucket.
+    pub(crate) fn new(own: NodeId, known: impl Iterator<Item = Membership>) -> Self {
+        let slot =
+            |it| Slot { handle: Mutex::default(), known: Mutex::new(it), added: Notify::new() };
+        Self { own, buckets: known.map(slot).collect(), hints: Mutex::default() }
     }
 
-    pub(crate) fn hints(&self) -> MutexGuard<'_, BTreeMap<u16, (NodeId, u64)>> {
-        self.hints.lock().unwrap_or_else(PoisonError::into_inner)
+    fn slot(&self, bucket_id: u16) -> Option<&Slot> {
+        self.buckets.get(usize::from(bucket_id))
+    }
+
+    /// The replica held here, if there is one.
+    pub(crate) fn handle(&self, bucket_id: u16) -> Option<Arc<ReplicaHandle>> {
+        lock(&self.slot(bucket_id)?.handle).clone()
+    }
+
+    /// The same if it takes part, and votes. Else this node reads and follows the bucket elsewhere.
+    pub(crate) fn active(&self, bucket_id: u16) -> Option<Arc<ReplicaHandle>> {
+        self.handle(bucket_id).filter(|handle| handle.status().serves())
+    }
+
+    /// All that are held here, by bucket.
+    pub(crate) fn all(&self) -> Vec<Arc<ReplicaHandle>> {
+        self.buckets.iter().filter_map(|slot| lock(&slot.handle).clone()).collect()
+    }
+
+    pub(crate) fn add(&self, handle: Arc<ReplicaHandle>) {
+        let (bucket_id, members) = (handle.log.bucket_id(), handle.members());
+        let Some(slot) = self.slot(bucket_id) else { return };
+        *lock(&slot.handle) = Some(handle);
+        self.learn(bucket_id, &members);
+        slot.added.notify_waiters();
+    }
+
+    /// Waits until a bucket has a replica here.
+    pub(crate) async fn added(&self, bucket_id: u16) -> Arc<ReplicaHandle> {
+        let Some(slot) = self.slot(bucket_id) else { return std::future::pending().await };
+        loop {
+            let added = slot.added.notified();
+            if let Some(handle) = self.handle(bucket_id) {
+                return handle;
+            }
+            added.await;
+        }
+    }
+
+    /// Ends the replica of a bucket, if there is one.
+    pub(crate) fn retire(&self, bucket_id: u16) {
+        if let Some(handle) = self.slot(bucket_id).and_then(|slot| lock(&slot.handle).take()) {
+            self.learn(bucket_id, &handle.members());
+            handle.retired.cancel();
+        }
+    }
+
+    /// These members are committed. A replica here that is none of them may never hear it from its leader.
+    pub(crate) fn learn(&self, bucket_id: u16, members: &Membership) {
+        let Some(slot) = self.slot(bucket_id) else { return };
+        let mut known = lock(&slot.known);
+        if members.index > known.index {
+            known.clone_from(members);
+        }
+        let handle = self.handle(bucket_id).filter(|it| is_removed(it.id, &known));
+        if let Some(handle) = handle.filter(|handle| handle.status().serves()) {
+            handle.put(|inbox| inbox.is_removed = true);
+        }
+    }
+
+    /// The latest members of a bucket that are known here.
+    pub(crate) fn members(&self, bucket_id: u16) -> Membership {
+        let Some(slot) = self.slot(bucket_id) else { return Membership::default() };
+        let own = self.handle(bucket_id).map(|handle| handle.members());
+        let known = lock(&slot.known);
+        own.filter(|own| own.index >= known.index).unwrap_or_else(|| known.clone())
+    }
+
+    /// Whether no bucket is known to have changed its members, and this node holds all that it began with.
+    pub(crate) fn are_as_at_first(&self) -> bool {
+        (0..).zip(&self.buckets).all(|(bucket_id, slot)| {
+            let is_held = self.handle(bucket_id).is_some_and(|handle| handle.id != 0);
+            let known = lock(&slot.known);
+            known.number == 0 && is_held == has_part(self.own, &known)
+        })
+    }
+
+    /// Somebody led a bucket a moment ago, in this term.
+    pub(crate) fn hint(&self, bucket_id: u16, leader: (NodeId, u64)) {
+        let mut hints = lock(&self.hints);
+        let known = hints.entry(bucket_id).or_insert(leader);
+        *known = if known.1 <= leader.1 { leader } else { *known };
     }
 
     /// Who leads a bucket as far as is known here, and in which term.
     pub(crate) fn leader(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
         let Some(handle) = self.active(bucket_id) else {
-            return self.hints().get(&bucket_id).copied();
+            return lock(&self.hints).get(&bucket_id).copied();
         };
         let leadership = handle.status().leadership;
         let is_known = leadership.leader != 0;
         is_known.then(|| (node_of(leadership.leader), leadership.term))
     }
 
-    /// The replica held here, if there is one and it takes part.
-    pub(crate) fn active(&self, bucket_id: u16) -> Option<&Arc<ReplicaHandle>> {
-        self.handles.get(&bucket_id).filter(|handle| handle.takes_part())
-    }
-
-    /// The nodes that hold a bucket, ascending.
+    /// The nodes that vote in a bucket, ascending.
     pub(crate) fn holders(&self, bucket_id: u16) -> Vec<NodeId> {
-        self.voters.get(&bucket_id).into_iter().flatten().map(|voter| node_of(*voter)).collect()
+        let mut holders: Vec<_> = self.members(bucket_id).voters.into_iter().map(node_of).collect();
+        holders.sort_unstable();
+        holders
     }
 
-    /// The other nodes that hold it.
+    /// The other nodes that do.
     pub(crate) fn others(&self, bucket_id: u16) -> Vec<NodeId> {
         let mut holders = self.holders(bucket_id);
         holders.retain(|holder| *holder != self.own);

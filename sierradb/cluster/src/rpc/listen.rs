@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
-use sierradb_io::{Class, LinkEvent, NodeId, mutant, site};
+use sierradb_io::{Class, LinkEpoch, LinkEvent, NodeId, mutant, site};
 
 use crate::append::{forward, look_back};
-use crate::membership::bootstrap::{NOT_NOTED, Trust};
+use crate::membership::ids::{index_of, node_of};
+use crate::membership::registry;
+use crate::membership::table::Row;
+use crate::membership::trust::{BOOT_WENT_BACK, Greeting, NOT_NOTED, Trust};
 use crate::message::raft::take as take_message;
 use crate::message::rpc::{Content, Envelope};
 use crate::node::Shared;
@@ -15,82 +18,119 @@ use crate::repair::{entry_repair, log_recovery};
 impl Shared {
     /// Takes what comes from other nodes, until the node stops.
     pub(crate) async fn listen(self: Arc<Self>, mut trust: Trust) {
-        for peer in trust.peers() {
-            self.greet(&trust, peer, true); // of what they said at the first start, no more than that was kept
-        }
+        // Links that came up while it waited for its place are not told again, and of greetings little was kept.
+        let nodes = trust.table().rows.iter().map(Row::node);
+        nodes.filter(|node| *node != self.id()).for_each(|peer| self.greet(peer));
         loop {
             let event = tokio::select! {
                 biased; // the end first: nobody will ask again
                 () = self.stop.cancelled() => return,
+                table = self.offered() => {
+                    let before: Vec<NodeId> = trust.peers().collect();
+                    // One that cannot be noted now comes again: from the log, or with a greeting.
+                    trust.adopt(&table, self.link.as_ref()).await.unwrap_or_default();
+                    self.follow_table(&trust, &before);
+                    continue;
+                }
                 event = self.link.recv() => event,
             };
             match event {
                 LinkEvent::Up { peer, .. } => {
-                    tracing::info!("node {} connected", peer.0.saturating_sub(1));
-                    self.greet(&trust, peer, true);
+                    tracing::info!("node {} connected", index_of(peer));
+                    self.greet(peer);
                 }
                 LinkEvent::Down { peer, .. } => {
-                    tracing::info!("node {} disconnected", peer.0.saturating_sub(1));
-                    self.peers().entry(peer).and_modify(|it| it.is_up = false);
-                    self.calls.lost(peer);
-                    for handle in self.replicas.handles.values() {
-                        handle.put(|inbox| inbox.unreachable.extend([u64::from(peer.0)]));
-                    }
+                    tracing::info!("node {} disconnected", index_of(peer));
+                    self.lose(peer);
                 }
                 LinkEvent::Frame { peer, epoch, class: Class::Raft, body } => {
                     if trust.is_trusted(peer, epoch) {
                         self.pass_on(peer, body);
                     } else {
-                        self.greet(&trust, peer, true); // its greeting was lost, or it has none yet
+                        self.greet(peer); // its greeting was lost, or it has none yet
                     }
                 }
                 LinkEvent::Frame { peer, epoch, body, .. } => match Envelope::decode(&body) {
                     Ok(Envelope { content: Content::Greeting(greeting), .. }) => {
-                        let heard = trust.hear((peer, epoch), &greeting).await;
-                        self.peers().entry(peer).and_modify(|it| {
-                            (it.is_up, it.refused) = (heard.is_ok(), heard.err());
-                            it.boot = heard.unwrap_or(it.boot);
-                            it.client_address.clone_from(&greeting.client_address);
-                        });
-                        if let Err(reason) = heard
-                            && reason != NOT_NOTED
-                        {
-                            self.dismiss(peer, reason);
-                        }
-                        if greeting.asks_back {
-                            self.greet(&trust, peer, false);
-                        }
+                        self.hear_greeting(&mut trust, (peer, epoch), greeting).await;
                     }
                     Ok(envelope) if trust.is_trusted(peer, epoch) => {
                         self.take_call((peer, epoch), envelope);
                     }
-                    Ok(_) => self.greet(&trust, peer, true), // the same
+                    Ok(_) => self.greet(peer), // its greeting was lost, or it has none yet
                     Err(error) => tracing::warn!(peer = peer.0, %error, "request not understood"),
                 },
             }
         }
     }
 
-    /// Tells a peer who this is. If it is not reached, one of the two tries again.
-    fn greet(&self, trust: &Trust, peer: NodeId, asks_back: bool) {
-        let greeting = trust.greeting(asks_back).encode();
-        self.link.try_send(peer, Class::Rpc, greeting).unwrap_or_default();
+    async fn hear_greeting(
+        &self,
+        trust: &mut Trust,
+        (peer, epoch): (NodeId, LinkEpoch),
+        greeting: Greeting,
+    ) {
+        let before: Vec<NodeId> = trust.peers().collect();
+        let heard = trust.hear((peer, epoch), &greeting, self.link.as_ref()).await;
+        self.follow_table(trust, &before);
+        self.peers().entry(peer).and_modify(|it| {
+            (it.is_up, it.refused) = (heard.is_ok(), heard.err());
+            it.boot = heard.unwrap_or(it.boot);
+            it.client_address.clone_from(&greeting.client_address);
+            it.is_outdated = greeting.is_outdated();
+            it.waiting = greeting.newcomer().filter(|_| heard.is_err());
+        });
+        if let Err(reason) = heard
+            && reason != NOT_NOTED
+        {
+            self.dismiss(peer, reason);
+        }
+        if greeting.asks_back {
+            self.send(peer, trust.greeting(false));
+        }
+    }
+
+    /// Goes by the table that was noted last, if that is news. `peers` were trusted before: they are told, and say again
+    /// who they are.
+    fn follow_table(&self, trust: &Trust, peers: &[NodeId]) {
+        if trust.table().version > self.layout().table.version {
+            self.set_table(trust);
+            peers.iter().for_each(|peer| self.greet(*peer));
+        }
+    }
+
+    /// Nothing more comes from a peer: its link is down, or another directory has its number.
+    pub(crate) fn lose(&self, peer: NodeId) {
+        self.peers().entry(peer).and_modify(|it| (it.is_up, it.waiting) = (false, None));
+        self.calls.lost(peer);
+        self.gossip.forget(peer);
+        for handle in self.replicas.all() {
+            let members = handle.members();
+            let there = members.replicas().filter(|id| node_of(*id) == peer);
+            handle.put(|inbox| inbox.unreachable.extend(there));
+        }
+    }
+
+    /// Sends what wants no answer. If it is lost, one of the two greets again.
+    fn send(&self, peer: NodeId, envelope: Envelope) {
+        self.link.try_send(peer, Class::Rpc, envelope.encode()).unwrap_or_default();
     }
 
     /// Tells a peer that it has forgotten what it promised, so that it does no harm among those who do not know.
     fn dismiss(&self, peer: NodeId, reason: &str) {
         let content = Content::Dismissed { reason: reason.to_owned() };
-        let told = self.link.try_send(peer, Class::Rpc, Envelope { number: 0, content }.encode());
-        told.unwrap_or_default(); // it greets again
+        self.send(peer, Envelope { number: 0, content });
     }
 
     /// A peer that is trusted does not trust this node.
     fn dismissed_by(&self, peer: NodeId, reason: &str) {
-        if !self.dismissed.is_cancelled() {
+        // Once there are tables, they say who is a member: that peer has an older one.
+        let is_told_by_table = self.layout().table.version > 0 && reason != BOOT_WENT_BACK;
+        if !self.dismissed.is_cancelled() && !is_told_by_table {
             self.io.mark(site!("node.dismissed"));
             tracing::error!(
                 "{reason}: node {} knows this node by newer promises than its data directory holds: it takes no part",
-                peer.0.saturating_sub(1)
+                index_of(peer)
             );
             self.dismissed.cancel();
         }
@@ -107,12 +147,11 @@ impl Shared {
                     return;
                 }
             };
-            let handle = group.checked_sub(1).and_then(|bucket| self.replicas.handles.get(&bucket));
-            let own = u64::from(self.link.local().0);
+            let handle = group.checked_sub(1).and_then(|bucket| self.replicas.handle(bucket));
             // Reads are passed on by whoever leads no more, in the name of who asked.
-            let is_meant = message.to == own && message.from != own;
+            let is_meant = |id: u64| message.to == id && message.from != id;
             // One that takes no part would keep them for ever.
-            if let Some(handle) = handle.filter(|handle| is_meant && handle.takes_part()) {
+            if let Some(handle) = handle.filter(|it| is_meant(it.id) && it.takes_part()) {
                 handle.message(message);
             }
         }
@@ -120,7 +159,7 @@ impl Shared {
 
     fn take_call(
         self: &Arc<Self>,
-        (peer, epoch): (NodeId, sierradb_io::LinkEpoch),
+        (peer, epoch): (NodeId, LinkEpoch),
         Envelope { number, content }: Envelope,
     ) {
         match content {
@@ -144,7 +183,7 @@ impl Shared {
                 let content = Content::Leads { leader: leader.0.into(), term };
                 self.calls.answer(peer, number, content);
             }
-            Content::HandOver { bucket_id, to } => self.hand_over(bucket_id, to),
+            Content::HandOver { bucket_id, to } => self.hand_over(bucket_id, node_of(to)),
             Content::Refill { bucket_id, from } => {
                 log_recovery::answer(self, (peer, number), bucket_id, from);
             }
@@ -155,7 +194,15 @@ impl Shared {
             Content::Watch { bucket_id, known } => {
                 watermarks::answer(self, (peer, number), bucket_id, known);
             }
+            Content::Report(report) => self.hear_report(peer, (epoch, number), report),
+            Content::Amend(amendment) => {
+                // One that was overtaken may undo what an operator has said since.
+                if self.calls.is_next(peer, epoch, number) {
+                    registry::answer(self, (peer, number), amendment);
+                }
+            }
             Content::Appended(_)
+            | Content::Amended(_)
             | Content::Leads { .. }
             | Content::Refilled(_)
             | Content::Found(_)

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use sierradb_io::{Class, ClusterLink, NodeId};
+use sierradb_io::{Class, ClusterLink};
 
 use crate::limits::MAX_FRAME_BYTES;
+use crate::membership::ids::node_of;
 use crate::message::raft::put;
 use crate::replica::Message;
 
@@ -49,9 +50,4 @@ impl Outbox {
             self.lost.push(peer);
         }
     }
-}
-
-/// The node of a replica: both have the same number.
-pub(crate) fn node_of(replica: u64) -> NodeId {
-    NodeId(u32::try_from(replica).unwrap_or(u32::MAX))
 }

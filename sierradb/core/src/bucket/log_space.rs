@@ -144,11 +144,6 @@ impl LogSpace {
         zeros(len).pop().filter(|_| is_ready).unwrap_or_default()
     }
 
-    /// Waits until some bucket's log has grown noticeably.
-    pub(crate) async fn wanted(&self) {
-        self.wanted.notified().await;
-    }
-
     /// The log will grow up to `end_offset`; whether it may without any wait.
     fn try_claim(&self, end_offset: u64) -> bool {
         let mut claim = self.claim();

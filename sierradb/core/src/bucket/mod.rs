@@ -14,6 +14,7 @@ pub(crate) mod health;
 mod identity;
 pub(crate) mod log_space;
 pub(crate) mod log_writer;
+pub(crate) mod open_buckets;
 mod overlay;
 pub(crate) mod planned;
 pub(crate) mod planner;

@@ -8,6 +8,7 @@
 //! A crash during recovery leads to the same log: all that is written here is what was read, where nothing proves that it
 //! was synced, the lengths of files, index files that the data determines, and copies.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -36,14 +37,14 @@ use crate::read::block_cache::{BlockCache, CacheOptions};
 use crate::replica::log::Mark;
 use crate::replica::tail::{Tail, TailRun, TailSegment};
 use crate::replica::terms::terms;
-use crate::replica::{LogStart, Members, ReplicaEntry, Standing};
+use crate::replica::{LogStart, Members, Membership, ReplicaEntry, Standing};
 use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentFile, SegmentHeader};
 use crate::segment::frame::Bugs;
 use crate::segment::space::SegmentSpace;
 
 /// What all buckets of a start share.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct RecoverySettings {
     pub(crate) dir: PathBuf,
     pub(crate) manifest: Manifest,
@@ -54,13 +55,19 @@ pub(crate) struct RecoverySettings {
     pub(crate) space_wanted: Arc<Notify>,
     /// Wakes the task that merges indexes and keeps filters; shared likewise.
     pub(crate) sources_changed: Arc<Notify>,
-    /// In a cluster: whose replicas these are.
+    /// In a cluster: whose replicas some of these must be. The others say themselves whose they are.
     pub(crate) members: Option<Members>,
     /// Where the logs ended at least.
     pub(crate) ends: Ends,
 }
 
 impl RecoverySettings {
+    /// The same for a replica that has its id from a leader, and has promised nothing yet.
+    pub(crate) fn for_new_replica(&self) -> Self {
+        let members = Some(Members { own: 0, voters: BTreeMap::new() });
+        Self { members, ends: Ends::default(), ..self.clone() }
+    }
+
     /// Settings for a look at a directory that nobody serves.
     pub(crate) fn to_look(dir: &Path, manifest: Manifest, ends: Ends) -> Self {
         let cache = CacheOptions { capacity_bytes: DEFAULT_CACHE_BYTES, ..CacheOptions::default() };
@@ -94,6 +101,8 @@ pub(crate) struct RecoveredReplica {
     /// Where unsealed segments begin.
     pub(crate) marks: Vec<Mark>,
     pub(crate) start: LogStart,
+    /// In force at what is known to be committed.
+    pub(crate) members: Membership,
     /// The segment that is written to.
     pub(crate) segment: Arc<TailSegment>,
 }
@@ -146,22 +155,34 @@ async fn read_state(
     settings: &RecoverySettings,
 ) -> Result<State, OpenError> {
     let mut fresh = State::solo(bucket_id + 1, settings.manifest.incarnation);
-    if let Some(members) = &settings.members {
-        fresh.replica_id = members.own;
-        fresh.voters = members.voters.get(&bucket_id).cloned().unwrap_or_default();
-        fresh.flags = 0;
+    let listed = settings.members.as_ref().map(|it| (it.own, it.voters.get(&bucket_id)));
+    match listed {
+        None => {}
+        Some((own, Some(voters))) => {
+            (fresh.replica_id, fresh.flags) = (own, 0);
+            fresh.members = Membership::first(voters.clone());
+        }
+        Some((_, None)) => {
+            (fresh.replica_id, fresh.flags) = (0, FLAG_QUARANTINED);
+            fresh.members = Membership::default();
+        }
     }
+    let is_shared = !fresh.is_alone();
     let mut is_stored = false;
-    let state = match Slots::read(io, dir, unreadable).await? {
+    // The state was durable before the first segment was made.
+    let has_begun = async || {
+        Ok::<_, DiskError>(settings.ends.of(bucket_id).is_some() || has_segments(io, dir).await?)
+    };
+    let found = match Slots::read(io, dir, unreadable).await? {
+        Found::BothDamaged if is_shared && !has_begun().await? => Found::Nothing, // its first write was torn
+        found => found,
+    };
+    let state = match found {
         Found::State(state) => {
             is_stored = true;
             state
         }
-        // The state was durable before the first segment was made.
-        Found::Nothing
-            if fresh.voters.len() > 1
-                && (settings.ends.of(bucket_id).is_some() || has_segments(io, dir).await?) =>
-        {
+        Found::Nothing if is_shared && has_begun().await? => {
             tracing::error!(bucket = bucket_id, "the state file is gone");
             State { flags: FLAG_QUARANTINED, ..fresh }
         }
@@ -178,22 +199,20 @@ async fn read_state(
             slots.current().clone()
         }
         // Another start may read what this replica has promised.
-        Found::Unreadable(error) if fresh.voters.len() > 1 => return Err(error.into()),
+        Found::Unreadable(error) if is_shared => return Err(error.into()),
         Found::BothDamaged | Found::Unreadable(_) => {
             tracing::warn!(
                 bucket = bucket_id,
                 "both state slots are damaged: made anew from the log"
             );
             io.mark(site!("recovery.both_slots_bad"));
-            fresh.flags |= if fresh.voters.len() > 1 { FLAG_QUARANTINED } else { 0 };
+            fresh.flags |= if is_shared { FLAG_QUARANTINED } else { 0 };
             fresh
         }
     };
-    let Some(members) = &settings.members else {
-        return alone(state, bucket_id, settings);
-    };
-    if state.replica_id != members.own || Some(&state.voters) != members.voters.get(&bucket_id) {
-        let (dir, found, voters) = (settings.dir.clone(), state.replica_id, state.voters);
+    let Some((own, voters)) = listed else { return alone(state, bucket_id, settings) };
+    if voters.is_some_and(|voters| state.replica_id != own || state.members.voters != *voters) {
+        let (dir, found, voters) = (settings.dir.clone(), state.replica_id, state.members.voters);
         return Err(OpenError::OtherMembers { dir, bucket_id, found, voters });
     }
     if !is_stored || state.is_alone() {
@@ -217,7 +236,7 @@ pub(super) fn alone(
     settings: &RecoverySettings,
 ) -> Result<State, OpenError> {
     if !state.is_alone() {
-        let (dir, voters) = (settings.dir.clone(), state.voters.len());
+        let (dir, voters) = (settings.dir.clone(), state.members.voters.len());
         return Err(OpenError::Clustered { dir, bucket_id, voters });
     }
     Ok(state)
@@ -306,12 +325,14 @@ impl Walk<'_> {
             }
             None => Standing::Sound,
         };
+        let committed = tail.committed().min(end.next_index - 1);
+        let members = state.members_at(committed).clone();
         let start = LogStart {
             replica: state.replica_id,
-            voters: state.voters.clone(),
+            voters: members.voters.clone(),
             term: state.term.max(end.last_term),
             vote: state.vote,
-            committed: tail.committed().min(end.next_index - 1),
+            committed,
             open: tail
                 .runs()
                 .flat_map(TailRun::read_back)
@@ -321,7 +342,7 @@ impl Walk<'_> {
             terms,
             standing,
         };
-        Ok(Some(RecoveredReplica { tail, marks, start, segment }))
+        Ok(Some(RecoveredReplica { tail, marks, start, members, segment }))
     }
 
     async fn finish(mut self, state: State) -> Result<Recovered, OpenError> {
@@ -357,7 +378,11 @@ impl Walk<'_> {
         let wanted = settings.space_wanted.clone();
         let place = (self.dir.clone(), size);
         let log_space = LogSpace::new(io.clone(), place, mode, (number, space), wanted);
-        let slots = Slots::open(io, &self.dir, state).await?;
+        let mut slots = Slots::open(io, &self.dir, state).await?;
+        if slots.current().has_change_behind(active.end().next_index - 1) {
+            io.mark(site!("recovery.change_taken_back"));
+            slots.promise(State::take_change_back).await?;
+        }
         let term = slots.current().term.max(active.end().last_term);
         let segments = Segments {
             live: std::mem::take(&mut self.live),

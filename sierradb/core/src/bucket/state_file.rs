@@ -5,14 +5,15 @@
 //!
 //! | Offset | Size | Field | | Offset | Size | Field |
 //! |--:|--:|---|---|--:|--:|---|
-//! | 0 | 8+2+2 | `SIERSTAT`, major, minor | | 56 | 16 | incarnation |
-//! | 12 | 2 | group | | 72 | 8 | conf index |
-//! | 14 | 2 | flags: 1 quarantined, 2 repairing, 4 written solo | | 80 | 8+8 | log base index, term |
-//! | 16 | 8 | generation | | 96 | 8 | first segment number |
-//! | 24 | 8 | term | | 104 | 4 | counts u8: voters, outgoing, learners, learners next |
-//! | 32 | 8 | vote (0 none) | | 108 | 1 | auto leave |
-//! | 40 | 8 | min(commit, durable index) | | 112 | 8·n | ids in that order (n ≤ 64) |
-//! | 48 | 8 | own replica id | | 4092 | 4 | CRC32C of 0..4092 |
+//! | 0 | 8+2+2 | `SIERSTAT`, major, minor | | 72 | 8 | index of the members |
+//! | 12 | 2 | group | | 80 | 8+8 | log base index, term |
+//! | 14 | 2 | flags: 1 quarantined, 2 repairing, 4 written solo | | 96 | 8 | first segment number |
+//! | 16 | 8 | generation | | 104 | 4 | counts u8: voters, those before, learners, those before |
+//! | 24 | 8 | term | | 112 | 8·n | ids in that order (n ≤ 64) |
+//! | 32 | 8 | vote (0 none) | | 624 | 4+8+8 | members: number, changed_voter, table index |
+//! | 40 | 8 | min(commit, durable index) | | 644 | 4+8+8 | the same of those before |
+//! | 48 | 8 | own replica id | | 664 | 8 | index of those before |
+//! | 56 | 16 | incarnation | | 4092 | 4 | CRC32C of 0..4092 |
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions};
 use uuid::Uuid;
 
+use crate::replica::membership::Membership;
 use crate::segment::around::{Around, Unreadable};
 
 /// File name inside a bucket's directory.
@@ -34,7 +36,8 @@ const MAJOR: u16 = 1;
 const MINOR: u16 = 0;
 const MAX_IDS: usize = 64;
 const FIXED_LEN: usize = 112;
-const _: () = assert!(FIXED_LEN + 8 * MAX_IDS <= CRC_AT);
+const CHANGES_AT: usize = FIXED_LEN + 8 * MAX_IDS;
+const _: () = assert!(CHANGES_AT == 624);
 
 /// What it promised before is not known any more: it must never vote again under its id.
 pub(crate) const FLAG_QUARANTINED: u16 = 1;
@@ -55,15 +58,13 @@ pub(crate) struct State {
     pub(crate) durable_commit: u64,
     pub(crate) replica_id: u64,
     pub(crate) incarnation: Uuid,
-    pub(crate) conf_index: u64,
     pub(crate) base_index: u64,
     pub(crate) base_term: u64,
     pub(crate) first_segment: u64,
-    pub(crate) voters: Vec<u64>,
-    pub(crate) outgoing: Vec<u64>,
-    pub(crate) learners: Vec<u64>,
-    pub(crate) learners_next: Vec<u64>,
-    pub(crate) auto_leave: bool,
+    /// Those of the last change in the log; it is noted here before its frame is written.
+    pub(crate) members: Membership,
+    /// Those before, which are committed; `None` if `members` are known to be.
+    pub(crate) members_before: Option<Membership>,
 }
 
 /// Why bytes are not a slot.
@@ -93,24 +94,36 @@ impl State {
             durable_commit: 1,
             replica_id: 1,
             incarnation,
-            conf_index: 1,
             base_index: 1,
             base_term: 1,
             first_segment: 1,
-            voters: vec![1],
-            outgoing: Vec::new(),
-            learners: Vec::new(),
-            learners_next: Vec::new(),
-            auto_leave: false,
+            members: Membership::first(vec![1]),
+            members_before: None,
         }
     }
 
     /// Whether nobody but this replica votes or learns.
     pub(crate) fn is_alone(&self) -> bool {
-        self.voters.len() <= 1
-            && self.outgoing.is_empty()
-            && self.learners.is_empty()
-            && self.learners_next.is_empty()
+        let mut all = self.members_before.iter().chain([&self.members]);
+        self.flags & FLAG_QUARANTINED == 0 && all.all(|it| it.replicas().eq([self.replica_id]))
+    }
+
+    /// The members in force once entries up to `committed` are.
+    pub(crate) fn members_at(&self, committed: u64) -> &Membership {
+        let before = self.members_before.as_ref().filter(|_| committed < self.members.index);
+        before.unwrap_or(&self.members)
+    }
+
+    /// Whether a change is noted that a log which ends with entry `last` does not hold.
+    pub(crate) fn has_change_behind(&self, last: u64) -> bool {
+        self.members_before.is_some() && last < self.members.index
+    }
+
+    /// The last change is not in the log, or no longer.
+    pub(crate) fn take_change_back(&mut self) {
+        if let Some(before) = self.members_before.take() {
+            self.members = before;
+        }
     }
 
     /// The slot's 4,096 bytes.
@@ -126,20 +139,27 @@ impl State {
             out.put_u64_le(number);
         }
         out.put_slice(self.incarnation.as_bytes());
-        for number in [self.conf_index, self.base_index, self.base_term, self.first_segment] {
+        for number in [self.members.index, self.base_index, self.base_term, self.first_segment] {
             out.put_u64_le(number);
         }
-        let members = [&self.voters, &self.outgoing, &self.learners, &self.learners_next];
+        let (last, before) = (&self.members, self.members_before.clone().unwrap_or_default());
+        let members = [&last.voters, &before.voters, &last.learners, &before.learners];
         let count: usize = members.iter().map(|ids| ids.len()).sum();
         assert!(count <= MAX_IDS, "{count} member ids exceed the slot's limit");
         for ids in members {
             out.put_u8(u8::try_from(ids.len()).expect("at most 64, checked above"));
         }
-        out.put_u8(u8::from(self.auto_leave));
-        out.put_bytes(0, 3);
+        out.put_bytes(0, 4);
         for id in members.into_iter().flatten() {
             out.put_u64_le(*id);
         }
+        out.resize(CHANGES_AT, 0);
+        for members in [last, &before] {
+            out.put_u32_le(members.number);
+            out.put_u64_le(members.changed_voter);
+            out.put_u64_le(members.table_index);
+        }
+        out.put_u64_le(before.index);
         out.resize(CRC_AT, 0);
         let crc = crc32c::crc32c(&out);
         out.put_u32_le(crc);
@@ -173,14 +193,21 @@ impl State {
         let (conf_index, base_index) = (body.get_u64_le(), body.get_u64_le());
         let (base_term, first_segment) = (body.get_u64_le(), body.get_u64_le());
         let counts = [body.get_u8(), body.get_u8(), body.get_u8(), body.get_u8()].map(usize::from);
-        let auto_leave = body.get_u8() != 0;
-        body.advance(3);
+        body.advance(4);
         let count = counts.iter().sum();
         if count > MAX_IDS {
             return Err(SlotError::Members { count });
         }
-        let [voters, outgoing, learners, learners_next] =
+        let [voters, voters_before, learners, learners_before] =
             counts.map(|count| (0..count).map(|_| body.get_u64_le()).collect());
+        body.advance(8 * (MAX_IDS - count));
+        let mut take = |voters, learners| {
+            let number = body.get_u32_le();
+            let (changed_voter, table_index) = (body.get_u64_le(), body.get_u64_le());
+            Membership { index: conf_index, number, voters, learners, changed_voter, table_index }
+        };
+        let (members, before) = (take(voters, learners), take(voters_before, learners_before));
+        let before = Membership { index: body.get_u64_le(), ..before };
         Ok(Self {
             group,
             flags,
@@ -190,15 +217,11 @@ impl State {
             durable_commit,
             replica_id,
             incarnation: Uuid::from_bytes(incarnation),
-            conf_index,
             base_index,
             base_term,
             first_segment,
-            voters,
-            outgoing,
-            learners,
-            learners_next,
-            auto_leave,
+            members,
+            members_before: (!before.voters.is_empty()).then_some(before),
         })
     }
 }
@@ -320,9 +343,20 @@ mod tests {
         State {
             vote: 3,
             generation: 9,
-            voters: vec![1, 2, 3],
-            learners: vec![1000],
-            auto_leave: true,
+            members: Membership {
+                index: 70,
+                number: 5,
+                voters: vec![1, 2, 3],
+                learners: vec![1000],
+                changed_voter: 4,
+                table_index: 33,
+            },
+            members_before: Some(Membership {
+                index: 60,
+                number: 4,
+                table_index: 33,
+                ..Membership::first(vec![1, 2, 3, 4])
+            }),
             ..State::solo(5, Uuid::from_u128(0x0102))
         }
     }

@@ -19,8 +19,8 @@ pub(super) async fn keep(indexes: &Indexes) {
     loop {
         let (changed, now) = (indexes.changed.notified(), indexes.io.clock().now());
         let share = indexes.share_of(indexes.filter_max_bytes.load(Ordering::Relaxed));
-        for (bucket, _) in &indexes.buckets {
-            fit(bucket, share, &mut retries, now).await;
+        for open in indexes.buckets.each() {
+            fit(&open.bucket, share, &mut retries, now).await;
         }
         indexes.wait(changed, retries.next_after(now)).await;
     }

@@ -1,7 +1,6 @@
 //! The task that keeps look-ups cheap while logs grow: it [merges](super::merge) index files and keeps
 //! [filters](super::filters) in memory. No append, read or seal waits for it, and none of its errors reaches them.
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -11,6 +10,7 @@ use tokio::sync::futures::Notified;
 
 use super::retries::Retries;
 use super::{filters, merge};
+use crate::bucket::open_buckets::OpenBuckets;
 use crate::bucket::running::Bucket;
 use crate::index::page::Keys;
 use crate::index::pages::IndexError;
@@ -23,8 +23,7 @@ use crate::stats::IndexStats;
 #[derive(Debug)]
 pub(crate) struct Indexes {
     pub(super) io: Io,
-    /// Each with its folder.
-    pub(super) buckets: Vec<(Arc<Bucket>, PathBuf)>,
+    pub(super) buckets: Arc<OpenBuckets>,
     pub(super) cache: Arc<BlockCache>,
     /// Below this appends are refused.
     pub(super) min_free_bytes: u64,
@@ -40,13 +39,12 @@ pub(crate) struct Indexes {
 impl Indexes {
     pub(crate) fn new(
         io: Io,
-        buckets: Vec<(Arc<Bucket>, PathBuf)>,
+        (buckets, changed): (Arc<OpenBuckets>, Arc<Notify>),
         cache: Arc<BlockCache>,
         min_free_bytes: u64,
     ) -> Arc<Self> {
-        let shared = buckets.first().map(|(bucket, _)| &bucket.segment_set.sources_changed);
         let indexes = Self {
-            changed: shared.cloned().unwrap_or_default(),
+            changed,
             run_inputs: io.knob(site!("index.run_inputs"), RUN_INPUTS, 2),
             io,
             buckets,
@@ -71,15 +69,24 @@ impl Indexes {
     pub(crate) fn set_head_memory(&self, max_bytes: u64) {
         let max_bytes = self.io.knob(site!("index.head_bytes"), max_bytes, 0);
         self.head_max_bytes.store(max_bytes, Ordering::Relaxed);
-        for (bucket, _) in &self.buckets {
-            bucket.segment_set.heads.set_max_bytes(self.share_of(max_bytes));
-        }
+        self.share_head_memory();
+    }
+
+    fn share_head_memory(&self) {
+        let share = self.share_of(self.head_max_bytes.load(Ordering::Relaxed));
+        self.buckets.each().for_each(|open| open.bucket.segment_set.heads.set_max_bytes(share));
+    }
+
+    /// A bucket was opened or closed: the shares of all are others now.
+    pub(crate) fn buckets_changed(&self) {
+        self.share_head_memory();
+        self.changed.notify_waiters();
     }
 
     /// Takes over the runs that a start finds, then works whenever sources change.
     pub(crate) async fn run(self: Arc<Self>, stop: Shutdown) {
-        for (bucket, dir) in &self.buckets {
-            merge::adopt_runs(&self, bucket, dir).await;
+        for open in self.buckets.each() {
+            merge::adopt_runs(&self, &open).await;
         }
         // Side by side, since a merge may take an hour. The others write nothing, so they may end at any point.
         let filters = stop.run_until_cancelled(filters::keep(&self));
@@ -94,7 +101,8 @@ impl Indexes {
             head_max_bytes: self.head_max_bytes.load(Ordering::Relaxed),
             ..IndexStats::default()
         };
-        for (bucket, _) in &self.buckets {
+        for open in self.buckets.each() {
+            let bucket = &open.bucket;
             let sealed = bucket.segment_set.read().sealed.clone();
             stats.sources = stats.sources.max(sealed.sources().len() as u64);
             stats.merges_due += sealed.due_runs(self.run_inputs).count() as u64;

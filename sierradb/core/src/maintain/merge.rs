@@ -15,6 +15,7 @@ use bytes::Bytes;
 use sierradb_io::{File, Shutdown, site};
 
 use super::indexes::{Indexes, report};
+use crate::bucket::open_buckets::OpenBucket;
 use crate::bucket::running::Bucket;
 use crate::index::index_file::Draft;
 use crate::index::page::{Keys, PAGE_LEN};
@@ -29,8 +30,12 @@ use crate::limits::{
 const RETIRE_LOOKS: u32 = 100;
 const RETIRE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Takes over the runs in the folder of a bucket.
-pub(super) async fn adopt_runs(indexes: &Indexes, bucket: &Bucket, dir: &Path) {
+/// Takes over the runs in the folder of a bucket, once.
+pub(super) async fn adopt_runs(indexes: &Indexes, open: &OpenBucket) {
+    if open.has_adopted_runs.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    let OpenBucket { bucket, dir, .. } = open;
     let names = run_files(bucket, dir).await;
     let mut spans: Vec<Span> = names.iter().filter_map(|name| Span::parse(name)).collect();
     spans.sort_by_key(|span| Reverse(span.count()));
@@ -67,7 +72,8 @@ pub(super) async fn adopt_runs(indexes: &Indexes, bucket: &Bucket, dir: &Path) {
 pub(super) async fn drop_failed_runs(indexes: &Indexes) {
     loop {
         let changed = indexes.changed.notified();
-        for (bucket, _) in &indexes.buckets {
+        for open in indexes.buckets.each() {
+            let bucket = &open.bucket;
             let failed =
                 bucket.segment_set.read().sealed.runs().find(|it| it.has_failed()).cloned();
             let Some(run) = failed else { continue };
@@ -86,7 +92,9 @@ pub(super) async fn drop_failed_runs(indexes: &Indexes) {
 pub(super) async fn keep_merging(indexes: &Indexes, stop: &Shutdown) {
     while !stop.is_cancelled() {
         let (changed, now) = (indexes.changed.notified(), indexes.io.clock().now());
-        for (bucket, dir) in indexes.buckets.iter().take_while(|_| !stop.is_cancelled()) {
+        for open in indexes.buckets.each().take_while(|_| !stop.is_cancelled()) {
+            adopt_runs(indexes, &open).await;
+            let OpenBucket { bucket, dir, stop, .. } = &*open;
             Merger { indexes, bucket, dir, stop }.merge_next().await;
         }
         let retry = indexes.merge_retries().next_after(now);
@@ -181,7 +189,7 @@ impl Merger<'_> {
         let of_bucket = |bucket: &Bucket| -> u64 {
             bucket.segment_set.read().sealed.runs().map(|run| run.file_bytes()).sum()
         };
-        let others: u64 = self.indexes.buckets.iter().map(|(bucket, _)| of_bucket(bucket)).sum();
+        let others: u64 = self.indexes.buckets.each().map(|open| of_bucket(&open.bucket)).sum();
         let needed = bytes.saturating_sub(written) + bytes + others;
         let has_room = free.saturating_sub(self.indexes.min_free_bytes) >= needed;
         has_room.then_some(()).ok_or(MergeError::GivenUp { why: "the disk has too little space" })

@@ -5,7 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use sierradb_io::{Io, site};
+use sierradb_io::{DiskError, Io, site};
+use tokio::sync::Mutex;
 
 use crate::bucket::running::Bucket;
 use crate::index::damage_notes;
@@ -15,33 +16,49 @@ use crate::segment::file::FIRST_FRAME_OFFSET;
 use crate::segment::reader::{read_frame, read_segment_header};
 
 /// The notes of a directory.
+#[derive(Debug)]
 pub(crate) struct Notes {
     io: Io,
     dir: PathBuf,
     /// As the file has them.
-    ends: Ends,
+    ends: Mutex<Ends>,
 }
 
 impl Notes {
     pub(crate) fn new(io: &Io, dir: &Path, ends: Ends) -> Self {
-        Self { io: io.clone(), dir: dir.to_owned(), ends }
+        Self { io: io.clone(), dir: dir.to_owned(), ends: Mutex::new(ends) }
     }
 
     /// Notes how far the logs of `buckets` go, if they have grown.
-    pub(super) async fn note_ends(&mut self, buckets: impl Iterator<Item = &Bucket>) {
-        let mut ends = self.ends.clone();
+    pub(super) async fn note_ends(&self, buckets: impl Iterator<Item = &Bucket>) {
+        let mut noted = self.ends.lock().await;
+        let mut ends = noted.clone();
         for bucket in buckets {
             if let Some(end) = end_of(bucket) {
                 ends.raise(bucket.id, end);
             }
         }
-        if ends == self.ends {
+        if ends == *noted {
             return;
         }
         match ends.store(&self.io, &self.dir).await {
-            Ok(()) => self.ends = ends,
+            Ok(()) => *noted = ends,
             Err(error) => tracing::warn!(%error, "where the logs end is not noted"),
         }
+    }
+
+    /// Forgets how far the log of a bucket went, which is not open. Durable on return.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub(crate) async fn forget_end(&self, bucket_id: u16) -> Result<(), DiskError> {
+        let mut noted = self.ends.lock().await;
+        let mut ends = noted.clone();
+        if ends.forget(bucket_id) {
+            ends.store(&self.io, &self.dir).await?;
+            *noted = ends;
+        }
+        Ok(())
     }
 
     /// Notes the damaged places of a bucket, if there are others than before.

@@ -8,7 +8,6 @@
 //! would tell nobody. All that it holds stays readable. A cut or sync that fails is never tried again: it poisons the
 //! bucket.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use sierradb_io::{Io, Mono, Shutdown, site};
@@ -16,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::checkpoint::extend_checkpoint;
 use super::notes::{Notes, look_again};
-use crate::bucket::running::Bucket;
+use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::seal::{SealError, mend, note, oldest_rolled, seal_next};
 use crate::index::repairs::Outcome;
 use crate::limits::{
@@ -29,7 +28,9 @@ use crate::read::block_cache::BlockCache;
 /// The maintenance task.
 pub(crate) struct Maintenance {
     io: Io,
-    notes: Notes,
+    notes: Arc<Notes>,
+    open: Arc<OpenBuckets>,
+    /// Those that were open at the last look.
     buckets: Vec<Kept>,
     cache: Arc<BlockCache>,
     wake: Arc<Notify>,
@@ -39,8 +40,7 @@ pub(crate) struct Maintenance {
 
 /// A bucket that is looked after.
 struct Kept {
-    bucket: Arc<Bucket>,
-    dir: PathBuf,
+    open: Arc<OpenBucket>,
     sealing: Sealing,
     growth: Growth,
 }
@@ -67,31 +67,44 @@ enum Sealing {
 
 impl Maintenance {
     pub(crate) fn new(
-        (io, notes): (Io, Notes),
-        buckets: Vec<(Arc<Bucket>, PathBuf)>,
+        (io, notes): (Io, Arc<Notes>),
+        open: Arc<OpenBuckets>,
         cache: Arc<BlockCache>,
         wake: Arc<Notify>,
     ) -> Self {
-        let kept =
-            |(bucket, dir)| Kept { bucket, dir, sealing: Sealing::Well, growth: Growth::default() };
-        let buckets = buckets.into_iter().map(kept).collect();
-        Self { io, notes, buckets, cache, wake, has_sealed: false }
+        Self { io, notes, open, buckets: Vec::new(), cache, wake, has_sealed: false }
+    }
+
+    /// Lets go of buckets that were closed, and takes up new ones.
+    fn look_at_buckets(&mut self) {
+        let mut before = std::mem::take(&mut self.buckets).into_iter().peekable();
+        for open in self.open.each() {
+            while before.next_if(|kept| kept.open.bucket.id < open.bucket.id).is_some() {}
+            let kept = before.next_if(|kept| Arc::ptr_eq(&kept.open, &open));
+            let new = || Kept { open, sealing: Sealing::Well, growth: Growth::default() };
+            self.buckets.push(kept.unwrap_or_else(new));
+        }
+    }
+
+    fn each(&self) -> impl Iterator<Item = &OpenBucket> {
+        self.buckets.iter().map(|kept| kept.open.as_ref())
     }
 
     /// Works whenever something was rolled or grew, and on idle. Ends tidily: with checkpoints up to the end.
     pub(crate) async fn run(mut self, stop: Shutdown) {
         loop {
+            self.look_at_buckets();
             self.mend_all().await;
             let now = self.io.clock().now();
             let idle_from = now + CHECKPOINT_IDLE_INTERVAL;
-            let deadline = self.seal_all(now, &stop).await.unwrap_or(idle_from).min(idle_from);
+            let deadline = self.seal_all(now).await.unwrap_or(idle_from).min(idle_from);
             let is_idle = tokio::select! {
                 biased; // the end first: what is due by then is done below
                 () = stop.cancelled() => break,
                 () = self.wake.notified() => false,
                 () = self.io.clock().sleep_until(deadline) => deadline == idle_from,
             };
-            for Kept { bucket, dir, .. } in &self.buckets {
+            for OpenBucket { bucket, dir, .. } in self.each() {
                 extend_checkpoint(bucket, dir, is_idle).await;
                 if is_idle {
                     look_again(bucket).await;
@@ -100,7 +113,7 @@ impl Maintenance {
             let has_sealed = std::mem::take(&mut self.has_sealed);
             self.note(is_idle || has_sealed).await;
         }
-        for Kept { bucket, dir, .. } in &self.buckets {
+        for OpenBucket { bucket, dir, .. } in self.each() {
             bucket.segment_set.repairs.end();
             extend_checkpoint(bucket, dir, true).await;
         }
@@ -108,18 +121,19 @@ impl Maintenance {
     }
 
     /// Notes for the next start what is known of damage, and, if `is_time`, where the logs end.
-    async fn note(&mut self, is_time: bool) {
-        for Kept { bucket, dir, .. } in &self.buckets {
+    async fn note(&self, is_time: bool) {
+        for OpenBucket { bucket, dir, .. } in self.each() {
             self.notes.note_damage(bucket, dir).await;
         }
         if is_time {
-            self.notes.note_ends(self.buckets.iter().map(|kept| kept.bucket.as_ref())).await;
+            let buckets: Vec<_> = self.each().map(|open| open.bucket.as_ref()).collect();
+            self.notes.note_ends(buckets.into_iter()).await;
         }
     }
 
     /// Builds index files anew that were found damaged.
     async fn mend_all(&self) {
-        for Kept { bucket, dir, .. } in &self.buckets {
+        for OpenBucket { bucket, dir, .. } in self.each() {
             while let Some(segment) = bucket.segment_set.repairs.next() {
                 let outcome = match mend(bucket, dir, &self.cache, segment).await {
                     Ok(()) => Outcome::Rebuilt,
@@ -141,16 +155,16 @@ impl Maintenance {
     }
 
     /// Seals what can be sealed; returns when to look again, if something is left.
-    async fn seal_all(&mut self, now: Mono, stop: &Shutdown) -> Option<Mono> {
+    async fn seal_all(&mut self, now: Mono) -> Option<Mono> {
         let mut next_look: Option<Mono> = None;
         let mut look_at = |at: Mono| next_look = Some(next_look.map_or(at, |next| next.min(at)));
         for kept in &mut self.buckets {
-            while kept.next_try().is_some_and(|at| at <= now) && !stop.is_cancelled() {
+            while kept.next_try().is_some_and(|at| at <= now) && !kept.open.stop.is_cancelled() {
                 if kept.may_wait(now) {
                     look_at(now + SEAL_WATCH_INTERVAL);
                     break;
                 }
-                match seal_next(&kept.bucket, &kept.dir, &self.cache).await {
+                match seal_next(&kept.open.bucket, &kept.open.dir, &self.cache).await {
                     Ok(true) => (kept.sealing, self.has_sealed) = (Sealing::Well, true),
                     Ok(false) => break,
                     Err(error) => kept.failed(&self.io, &error),
@@ -192,7 +206,7 @@ impl Kept {
             return false;
         }
         let (rolled, is_worth_it, end) = {
-            let segments = self.bucket.segment_set.read();
+            let segments = self.open.bucket.segment_set.read();
             let rolled = segments.live.iter().filter(|segment| segment.is_rolled).count();
             let is_worth_it = segments.live.first().is_some_and(|first| {
                 first.is_rolled
@@ -213,7 +227,7 @@ impl Kept {
     /// When to try the oldest rolled segment; `None` if never in this life: after an error, and around damage that
     /// the start found, segment files stay as they are.
     fn next_try(&self) -> Option<Mono> {
-        if self.bucket.is_read_only() {
+        if self.open.bucket.is_read_only() {
             return None;
         }
         match self.sealing {
@@ -226,22 +240,22 @@ impl Kept {
     fn failed(&mut self, io: &Io, error: &SealError) {
         if let SealError::Cut(_) = error {
             io.mark(site!("segment.seal_sync_failed"));
-            self.bucket.poison(&error.to_string());
+            self.open.bucket.poison(&error.to_string());
             return;
         }
-        let bucket = self.bucket.id;
-        let segment = oldest_rolled(&self.bucket).unwrap_or(0);
+        let bucket = self.open.bucket.id;
+        let segment = oldest_rolled(&self.open.bucket).unwrap_or(0);
         let attempts = match self.sealing {
             Sealing::Failing { attempts, .. } => attempts.saturating_add(1),
             Sealing::Well => 1,
         };
-        note(&self.bucket, segment, error);
-        let is_mended = error.is_in_frames() && self.bucket.segment_set.damages.has_mender();
+        note(&self.open.bucket, segment, error);
+        let is_mended = error.is_in_frames() && self.open.bucket.segment_set.damages.has_mender();
         let may_pass = error.may_pass() || is_mended;
         if !may_pass || (attempts >= SEAL_ATTEMPTS && !error.is_shortage()) {
             io.mark(site!("segment.seal_hopeless"));
             tracing::error!(bucket, segment, attempts, %error, "segment not sealed: appends refused");
-            self.bucket.stop_appends(&format!("segment {segment} cannot be sealed: {error}"));
+            self.open.bucket.stop_appends(&format!("segment {segment} cannot be sealed: {error}"));
             return;
         }
         if attempts == 1 {

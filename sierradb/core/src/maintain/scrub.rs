@@ -15,6 +15,7 @@ use sierradb_io::{Io, Mono, Shutdown, mutant, site};
 use tokio::sync::Notify;
 
 use super::indexes::report;
+use crate::bucket::open_buckets::OpenBuckets;
 use crate::bucket::running::Bucket;
 use crate::index::lookup::{DataFile, SealedSegment};
 use crate::index::page::PAGE_LEN;
@@ -40,8 +41,7 @@ const FORMAT: &str = "1";
 pub(crate) struct Scrub {
     io: Io,
     dir: PathBuf,
-    /// In the order of their numbers.
-    buckets: Vec<Arc<Bucket>>,
+    buckets: Arc<OpenBuckets>,
     state: Mutex<State>,
     /// The pace has changed.
     changed: Notify,
@@ -79,8 +79,8 @@ struct Position {
 }
 
 /// A segment with committed frames.
-struct Target<'a> {
-    bucket: &'a Bucket,
+struct Target {
+    bucket: Arc<Bucket>,
     file: Arc<DataFile>,
     /// Where they end.
     end_offset: u64,
@@ -88,7 +88,7 @@ struct Target<'a> {
 }
 
 impl Scrub {
-    pub(crate) fn new(io: Io, dir: PathBuf, buckets: Vec<Arc<Bucket>>) -> Arc<Self> {
+    pub(crate) fn new(io: Io, dir: PathBuf, buckets: Arc<OpenBuckets>) -> Arc<Self> {
         let state = Mutex::new(State {
             interval: DEFAULT_SCRUB_INTERVAL,
             bytes_per_second: DEFAULT_SCRUB_BYTES_PER_SECOND,
@@ -123,7 +123,8 @@ impl Scrub {
         let State { next, haste, passes, read_bytes, .. } = *self.state();
         let next = if haste == Haste::Wanted { Position::default() } else { next };
         let (mut segments, mut segments_read) = (0, 0);
-        for bucket in &self.buckets {
+        for open in self.buckets.each() {
+            let bucket = &open.bucket;
             let last = last_segment(bucket);
             segments += last;
             segments_read += next.first_in(bucket.id).map_or(last, |first| last.min(first - 1));
@@ -205,7 +206,7 @@ impl Scrub {
     }
 
     /// Where the pass goes on.
-    fn behind(&self, Target { bucket, file, .. }: &Target<'_>) -> Position {
+    fn behind(&self, Target { bucket, file, .. }: &Target) -> Position {
         let newest = last_segment(bucket);
         let mut state = self.state();
         if file.number < *state.last_in_bucket.get_or_insert(newest) {
@@ -216,10 +217,11 @@ impl Scrub {
     }
 
     /// The first segment from `next` on.
-    fn target(&self, next: Position) -> Option<Target<'_>> {
-        self.buckets.iter().find_map(|bucket| {
+    fn target(&self, next: Position) -> Option<Target> {
+        self.buckets.each().find_map(|open| {
+            let bucket = Arc::clone(&open.bucket);
             let first = next.first_in(bucket.id)?;
-            let segments = bucket.segment_set.read();
+            let segments = open.bucket.segment_set.read();
             let older = segments.sealed.partition_point(|it| it.file.number < first);
             if let Some(sealed) = segments.sealed.get(older) {
                 let (file, end_offset) = (sealed.file.clone(), sealed.index.footer().used_len);
@@ -236,7 +238,7 @@ impl Scrub {
         })
     }
 
-    async fn read(&self, target: &Target<'_>) {
+    async fn read(&self, target: &Target) {
         let Target { bucket, file, sealed, .. } = target;
         if let Err(Finding { offset, cause }) = self.read_frames(target).await {
             self.io.mark(site!("scrub.damage_found"));
@@ -264,7 +266,7 @@ impl Scrub {
     }
 
     /// Ends at the first damage: where frames go on behind it, only a repair or `verify` finds out.
-    async fn read_frames(&self, target: &Target<'_>) -> Result<(), Finding> {
+    async fn read_frames(&self, target: &Target) -> Result<(), Finding> {
         let file = &target.file.raw;
         let header = read_segment_header(file.as_ref()).await.map_err(|it| Finding::at(0, it))?;
         let reader = FrameReader::open(Arc::clone(file), ActiveSegment::new(header)).await;

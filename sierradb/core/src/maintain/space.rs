@@ -4,16 +4,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use sierradb_io::{DiskError, DiskErrorKind, Io, Mono, Shutdown, site};
+use tokio::sync::Notify;
 
 use crate::bucket::health::{Health, stops_bucket};
 use crate::bucket::log_space::LogSpace;
+use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::running::Bucket;
 use crate::limits::{SPACE_CHECK_INTERVAL, SPACE_QUIET_BYTES, SPACE_QUIET_TIME, SPACE_STEP_BYTES};
 
 /// The task that looks after space.
 pub(crate) struct SpaceWatch {
     io: Io,
-    buckets: Vec<(Arc<Bucket>, Arc<LogSpace>)>,
+    buckets: Arc<OpenBuckets>,
+    /// Some log has grown noticeably.
+    grown: Arc<Notify>,
     dir: std::path::PathBuf,
     min_free_bytes: u64,
     /// What one step needs at most: 16 MiB, or a whole segment if that is smaller.
@@ -33,7 +37,7 @@ struct Quiet {
 impl Quiet {
     /// `None` while times are quiet and something may be made ready; else when that may begin.
     fn begins(&mut self, now: Mono, grown_bytes: u64) -> Option<Mono> {
-        if grown_bytes - self.grown_bytes >= SPACE_QUIET_BYTES {
+        if grown_bytes.abs_diff(self.grown_bytes) >= SPACE_QUIET_BYTES {
             *self = Self { since: now, grown_bytes, is_used: false };
         }
         let begins = if self.is_used { Mono(u64::MAX) } else { self.since + SPACE_QUIET_TIME };
@@ -44,13 +48,13 @@ impl Quiet {
 impl SpaceWatch {
     pub(crate) fn new(
         io: Io,
-        buckets: Vec<(Arc<Bucket>, Arc<LogSpace>)>,
+        (buckets, grown): (Arc<OpenBuckets>, Arc<Notify>),
         dir: std::path::PathBuf,
         (min_free_bytes, segment_size_bytes): (u64, u64),
         free_bytes: Arc<AtomicU64>,
     ) -> Self {
         let step_bytes = SPACE_STEP_BYTES.min(segment_size_bytes);
-        Self { io, buckets, dir, min_free_bytes, step_bytes, free_bytes }
+        Self { io, buckets, grown, dir, min_free_bytes, step_bytes, free_bytes }
     }
 
     /// Looks once a second. Makes space ready then, and whenever a log has grown; in quiet times some for a burst.
@@ -65,7 +69,8 @@ impl SpaceWatch {
                 quiet.is_used = false; // there may be more free space than before
             }
             let mut is_behind = false;
-            for (bucket, space) in &self.buckets {
+            for open in self.buckets.each() {
+                let OpenBucket { bucket, space, .. } = &*open;
                 // Nothing will be written there, and around damage nothing may change.
                 if bucket.is_read_only() {
                     continue;
@@ -82,7 +87,7 @@ impl SpaceWatch {
             tokio::select! {
                 biased; // the end first: nothing is owed; then what is urgent
                 () = stop.cancelled() => return,
-                () = self.grown() => {}
+                () = self.grown.notified() => {}
                 () = std::future::ready(()), if has_more => {}
                 () = self.io.clock().sleep_until(wake) => {}
             }
@@ -94,8 +99,9 @@ impl SpaceWatch {
         let free_bytes = self.free_bytes.load(Ordering::Relaxed);
         let spare_bytes = free_bytes.saturating_sub(self.min_free_bytes);
         let mut has_more = false;
-        for (bucket, space) in &self.buckets {
-            if self.grown_bytes() - grown_then >= SPACE_QUIET_BYTES {
+        for open in self.buckets.each() {
+            let OpenBucket { bucket, space, .. } = &*open;
+            if self.grown_bytes().abs_diff(grown_then) >= SPACE_QUIET_BYTES {
                 return false;
             }
             if bucket.is_read_only() {
@@ -109,7 +115,7 @@ impl SpaceWatch {
     }
 
     fn grown_bytes(&self) -> u64 {
-        self.buckets.iter().map(|(_, space)| space.grown_bytes()).sum()
+        self.buckets.each().map(|open| open.space.grown_bytes()).sum()
     }
 
     /// What follows from an attempt to make space ready.
@@ -128,21 +134,14 @@ impl SpaceWatch {
         }
     }
 
-    async fn grown(&self) {
-        match self.buckets.first() {
-            Some((_, space)) => space.wanted().await,
-            None => std::future::pending().await,
-        }
-    }
-
     /// The data directory was moved or replaced: what is written now goes where no start looks.
     fn stop_all(&self) {
-        for (bucket, space) in self.buckets.iter().filter(|(bucket, _)| !bucket.is_read_only()) {
-            bucket.poison(&format!(
+        for open in self.buckets.each().filter(|open| !open.bucket.is_read_only()) {
+            open.bucket.poison(&format!(
                 "{dir} was moved, removed or replaced while the server ran",
                 dir = self.dir.display()
             ));
-            space.stop();
+            open.space.stop();
         }
     }
 
@@ -157,7 +156,8 @@ impl SpaceWatch {
         let is_low = free_bytes < self.min_free_bytes;
         // Back to work only with space for a step as well, or the next append would be refused again.
         let needed_bytes = self.min_free_bytes.saturating_add(self.step_bytes);
-        for (bucket, _) in &self.buckets {
+        for open in self.buckets.each() {
+            let bucket = &open.bucket;
             let mut admission = bucket.admission();
             let was_full = matches!(admission.health(), Health::Full { .. });
             let health = if is_low || (was_full && free_bytes < needed_bytes) {

@@ -5,7 +5,9 @@
 
 use bytes::Bytes;
 
+use super::membership::{MAX_CHANGED_MEMBERS, Membership};
 use crate::segment::event_codec::{EventError, check_events};
+use crate::segment::file::FIRST_FRAME_OFFSET;
 use crate::segment::frame::{
     self, Bugs, Frame, FrameError, FrameHeader, FrameKind, FramePlace, LogEntry,
 };
@@ -52,6 +54,31 @@ impl ReplicaEntry {
         Self { index, term, frame: Bytes::new() }
     }
 
+    /// The entry that names `members`, and carries `table` unless that is empty. All before it are committed.
+    ///
+    /// # Panics
+    /// With more than [`MAX_CHANGED_MEMBERS`], or an index of 0.
+    pub fn change(term: u64, members: &Membership, table: &[u8]) -> Self {
+        assert!(members.replicas().count() <= MAX_CHANGED_MEMBERS, "too many: {members:?}");
+        let (index, body) = (members.index, [&members.encode(), table].concat());
+        let entry = LogEntry::without_events(FrameKind::Membership, index - 1, body.into());
+        // Each replica makes the frame anew for its place.
+        let place = FramePlace { index, term, prev_crc: 0, offset: FIRST_FRAME_OFFSET };
+        let mut frame = Vec::new();
+        frame::append(&entry, place, &mut frame);
+        Self { index, term, frame: frame.into() }
+    }
+
+    /// Whether a [frame](Self::frame) that was checked names members.
+    pub fn is_change(frame: &[u8]) -> bool {
+        frame::is_of_kind(frame, FrameKind::Membership)
+    }
+
+    /// The members that it names, if it does, with the table that it carries; that is empty if it has none.
+    pub fn members(&self) -> Option<(Membership, Vec<u8>)> {
+        members_in(&self.frame)
+    }
+
     /// The entry with this [frame](Self::frame); that is empty for one without effect.
     ///
     /// # Errors
@@ -61,7 +88,7 @@ impl ReplicaEntry {
             return Ok(Self::no_op(index, term));
         }
         let header = frame::decode_header(&frame)?;
-        if header.kind != FrameKind::Transaction {
+        if !matches!(header.kind, FrameKind::Transaction | FrameKind::Membership) {
             return Err(EntryError::Kind);
         }
         if (header.index, header.term) != (index, term) {
@@ -73,7 +100,14 @@ impl ReplicaEntry {
             let cause = format!("{} bytes for a frame of {}", frame.len(), header.frame_len());
             return Err(EntryError::Damaged { cause });
         }
-        check_events(&header, &body)?;
+        if header.kind == FrameKind::Transaction {
+            check_events(&header, &body)?;
+        } else {
+            let fits =
+                |it: &Membership| it.index == index && it.replicas().count() <= MAX_CHANGED_MEMBERS;
+            let damaged = || EntryError::Damaged { cause: "it names no members".to_owned() };
+            Membership::decode(&mut &*body).filter(fits).ok_or_else(damaged)?;
+        }
         drop(body);
         Ok(Self { index, term, frame })
     }
@@ -127,6 +161,16 @@ impl ReplicaEntry {
         let frame = frame::decode(self.frame.clone(), 0);
         frame.expect("an entry is checked when it comes").entry()
     }
+}
+
+/// As [`ReplicaEntry::members`], of a frame that was checked.
+pub(super) fn members_in(frame: &[u8]) -> Option<(Membership, Vec<u8>)> {
+    if !ReplicaEntry::is_change(frame) {
+        return None;
+    }
+    let body = frame::plain_body(&frame::decode_header(frame).ok()?, frame);
+    let mut rest = &*body;
+    Some((Membership::decode(&mut rest)?, rest.to_vec()))
 }
 
 /// Bytes in the log of an entry whose frame has so many; one without effect has none yet.

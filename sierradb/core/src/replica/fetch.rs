@@ -9,6 +9,7 @@ use super::entry::ReplicaEntry;
 use super::log::{Mark, ReplicaLog};
 use crate::error::ReadError;
 use crate::index::lookup::{DataFile, WantedPartition};
+use crate::limits::MARKED_ENTRIES;
 use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, LogEnd};
 use crate::segment::reader::{FrameReader, ReadFrameError, ScanError, read_frame};
@@ -79,9 +80,25 @@ impl ReplicaLog {
             }
             bytes += frame.header.frame_len();
             if frame.header.index >= end || (bytes > max_bytes && !found.is_empty()) {
+                let (index, offset) = (frame.header.index, frame.offset);
+                if index < end {
+                    self.mark(Mark { index, segment: file.number, offset });
+                }
                 return Ok(found);
             }
             found.push(ReplicaEntry::read(&frame));
+        }
+    }
+
+    /// Remembers where the next read will begin. A start knows no place in an unsealed segment but its first, and each read
+    /// would walk through all that lies before it.
+    fn mark(&self, mark: Mark) {
+        let is_sealed = mark.segment <= self.shared.bucket.segment_set.read().last_sealed();
+        let marks = &mut self.shared.lock().marks;
+        let at = marks.partition_point(|known| known.index <= mark.index);
+        let before = at.checked_sub(1).and_then(|at| marks.get(at));
+        if !is_sealed && before.is_none_or(|known| known.index + MARKED_ENTRIES <= mark.index) {
+            marks.insert(at, mark);
         }
     }
 

@@ -1,20 +1,24 @@
 //! What consensus holds of a bucket.
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
 use super::entry::{Packed, ReplicaEntry};
+use super::membership::Membership;
 use super::start::LogStart;
 use super::tail::Tail;
 use crate::bucket::admission::Wakes;
 use crate::bucket::health::Health;
+use crate::bucket::open_buckets::OpenBucket;
 use crate::bucket::planner::PlanStart;
 use crate::bucket::running::Bucket;
 use crate::feed::WatchAll;
 use crate::segment::file::ActiveSegment;
+
+/// Index of the first entry of any log.
+const FIRST_INDEX: u64 = 2;
 
 /// What is to be made durable, in this order: the state, then the cut, then the entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -46,8 +50,10 @@ pub struct ReplicaLog {
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) bucket: Arc<Bucket>,
-    /// Where its files are.
-    pub(super) dir: PathBuf,
+    /// Its files, which stay while anybody holds this.
+    pub(super) files: Arc<OpenBucket>,
+    /// As the start found them.
+    members: Membership,
     state: Mutex<State>,
     /// An order came.
     pub(super) ordered: Notify,
@@ -84,12 +90,13 @@ pub(crate) struct Mark {
 
 impl ReplicaLog {
     pub(crate) fn new(
-        (bucket, dir): (Arc<Bucket>, PathBuf),
+        files: Arc<OpenBucket>,
         (tail, end): (Tail, ActiveSegment),
         marks: Vec<Mark>,
-        (start, last_append_time_ns): (LogStart, u64),
+        (start, members, last_append_time_ns): (LogStart, Membership, u64),
     ) -> Self {
-        if start.voters.len() > 1 {
+        let bucket = Arc::clone(&files.bucket);
+        if members.replicas().count() > 1 {
             bucket.segment_set.damages.expect_mender();
         }
         let state = State {
@@ -105,7 +112,7 @@ impl ReplicaLog {
         };
         let (ordered, carried_out) = (Notify::new(), Notify::new());
         let state = Mutex::new(state);
-        Self { shared: Arc::new(Shared { bucket, dir, state, ordered, carried_out }) }
+        Self { shared: Arc::new(Shared { bucket, files, members, state, ordered, carried_out }) }
     }
 
     /// Number of the bucket.
@@ -121,6 +128,21 @@ impl ReplicaLog {
     /// What the start found; for the first who asks.
     pub fn take_start(&self) -> Option<LogStart> {
         self.shared.lock().start.take()
+    }
+
+    /// The members that were in force at the start. Changes up to their index are to be passed over.
+    pub fn members_at_start(&self) -> &Membership {
+        &self.shared.members
+    }
+
+    /// Whether it holds no entry.
+    pub fn is_empty(&self) -> bool {
+        self.shared.lock().end.end().next_index <= FIRST_INDEX
+    }
+
+    /// Other nodes have its entries from now on, and damage will be mended from there.
+    pub fn expect_mender(&self) {
+        self.shared.bucket.segment_set.damages.expect_mender();
     }
 
     /// Queues an order.

@@ -160,7 +160,7 @@ impl Mender {
         if !start.is_multiple_of(PAGE_BYTES) {
             read(file.as_ref(), start - 1, 1).await?; // its page keeps what lies before
         }
-        keep_copy(io, &shared.dir, (self.file.number, file), start..end).await?;
+        keep_copy(io, &shared.files.dir, (self.file.number, file), start..end).await?;
         let mut bytes = vec![std::mem::take(&mut self.pending).into()];
         bytes.extend(zeros(usize::try_from(pad).unwrap_or(0)));
         file.write_all_at(bytes, start).await?;

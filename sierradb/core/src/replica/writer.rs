@@ -8,8 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{DiskError, DiskErrorKind, Io, mutant, site};
 
-use super::entry::{Packed, ReplicaEntry, stored_len};
+use super::entry::{Packed, ReplicaEntry, members_in, stored_len};
 use super::log::{Order, ReplicaLog, Shared};
+use super::membership::Membership;
 use super::tail::{Content, TailFrame, TailRun, TailSegment};
 use crate::bucket::damaged::keep_copy;
 use crate::bucket::log_writer::{Failure, Log, LogWriter, Patience};
@@ -140,6 +141,10 @@ impl ReplicaWriter {
             }
             if let Some(index) = order.cut_from {
                 self.cut(index).await?;
+                if self.writer.log.slots.current().has_change_behind(index - 1) {
+                    self.io.mark(site!("replica.change_cut"));
+                    self.writer.log.slots.promise(SlotState::take_change_back).await?;
+                }
             }
             entries.push(packed);
             ticket = order.ticket;
@@ -172,9 +177,13 @@ impl ReplicaWriter {
             for ((term, len), index) in places.into_iter().zip(first..) {
                 let stored_len = stored_len(len);
                 let is_rolled = !self.writer.log.active.fits(stored_len);
-                if is_rolled || !batch.has_room(stored_len) {
+                let change = members_in(run.next(len));
+                if is_rolled || !batch.has_room(stored_len) || change.is_some() {
                     batch.add(run.end());
                     self.flush(batch).await?;
+                    if let Some((members, _)) = change {
+                        self.note_change(members).await?;
+                    }
                     if is_rolled {
                         self.roll().await?;
                     }
@@ -185,6 +194,21 @@ impl ReplicaWriter {
             batch.add(run.end());
         }
         self.flush(batch).await
+    }
+
+    /// Notes the members of the entry that is written next, so that a start knows them without a search. Those before are
+    /// committed, or no leader would have made it. Durable on return.
+    async fn note_change(&mut self, members: Membership) -> Result<(), Failure> {
+        let slots = &mut self.writer.log.slots;
+        if members.index <= slots.current().members.index || mutant!(self.io, change_not_noted) {
+            return Ok(());
+        }
+        let change = |state: &mut SlotState| {
+            state.members_before = Some(std::mem::replace(&mut state.members, members));
+        };
+        slots.promise(change).await?;
+        self.io.mark(site!("replica.change_noted"));
+        Ok(())
     }
 
     /// Puts the next entry of `run`, with this index and term and so long a frame, at the end of the log. A frame that was

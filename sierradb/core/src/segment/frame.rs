@@ -72,6 +72,12 @@ pub(crate) fn unverified_frame_len(bytes: &[u8]) -> Option<usize> {
     usize::try_from(frame_len(body_len)).ok()
 }
 
+/// Whether a frame that was checked before is of this kind.
+pub(crate) fn is_of_kind(frame: &[u8], kind: FrameKind) -> bool {
+    const KIND_AT: usize = 62;
+    frame.get(KIND_AT) == Some(&kind.code())
+}
+
 /// Pad behind a body of `body_len` bytes.
 pub(crate) fn pad_for(body_len: usize) -> &'static [u8] {
     // The header is a multiple of 8, so only the body decides.
@@ -464,7 +470,7 @@ pub(crate) enum FrameKind {
     Transaction = 2,
     /// A change of the replica set.
     Membership = 3,
-    /// A command of the meta group.
+    /// Reserved; nothing writes it.
     Control = 4,
 }
 

@@ -47,8 +47,8 @@ pub(super) async fn make_missing(io: &Io, dir: &Path, buckets: &[u16]) -> Result
     for bucket_id in buckets {
         match io.disk().list(&bucket_dir(dir, *bucket_id)).await {
             Err(error) if error.kind == DiskErrorKind::NotFound => {
-                make_dir(io, &bucket_dir(dir, *bucket_id)).await?;
-                io.disk().sync_dir(&dir.join(BUCKETS_NAME)).await?;
+                // Tools that copy a directory may leave out folders without files.
+                create_dirs(io, &bucket_dir(dir, *bucket_id)).await?;
             }
             listed => drop(listed?),
         }

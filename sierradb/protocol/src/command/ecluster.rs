@@ -1,5 +1,7 @@
 //! `ECLUSTER`: what operators ask of a cluster, from any of its nodes.
 
+use uuid::Uuid;
+
 use crate::args::{Args, parse_number};
 use crate::command::arguments::partition;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
@@ -12,18 +14,59 @@ use crate::partition::PartitionSelector;
 /// What the subcommands have in common.
 const ONE: Spec = Spec { arity: 2, flags: &[Flag::Admin], group: "cluster", ..BASE };
 
+/// What those have in common that are about one node.
+const OF_NODE: Spec = Spec { arity: 3, arguments: &[Argument::new("node", Kind::Integer)], ..ONE };
+
 pub(super) const SPEC: Spec = Spec {
     name: "ECLUSTER",
     flags: &[Flag::Admin, Flag::Repeatable],
     arity: -2,
-    summary: "Shows the cluster, and moves the lead of a bucket.",
+    summary: "Shows the cluster, and changes its nodes and leaders.",
     examples: &["ECLUSTER STATUS", "ECLUSTER WHERE 21", "ECLUSTER TRANSFER 0 2"],
     subcommands: &[
+        Spec {
+            name: "DRAIN",
+            summary: "Moves all replicas away from a node.",
+            parse: |args| Ok(Command::ECluster(ECluster::Drain(number(args)?))),
+            ..OF_NODE
+        },
         Spec { parse: |_| Ok(Command::ECluster(ECluster::Help)), ..HELP },
+        Spec {
+            name: "JOIN",
+            arity: -3,
+            summary: "Gives a new data directory its place; sent by a server that is started with --join.",
+            arguments: &[
+                Argument::new("directory_id", Kind::String),
+                Argument::new("node", Kind::Integer).optional(),
+            ],
+            parse: ECluster::join,
+            ..ONE
+        },
+        Spec {
+            name: "KEEP",
+            summary: "Gives a node that was drained its share again.",
+            parse: |args| Ok(Command::ECluster(ECluster::Keep(number(args)?))),
+            ..OF_NODE
+        },
         Spec {
             name: "LEADERS",
             summary: "Returns which node leads each bucket.",
             parse: |_| Ok(Command::ECluster(ECluster::Leaders)),
+            ..ONE
+        },
+        Spec {
+            name: "MOVES",
+            arity: -2,
+            summary: "Returns the buckets whose replicas move; PAUSE and RESUME stop and start that.",
+            arguments: &[Argument::new(
+                "action",
+                Kind::OneOf(&[
+                    Argument::token("PAUSE", "pause"),
+                    Argument::token("RESUME", "resume"),
+                ]),
+            )
+            .optional()],
+            parse: ECluster::moves,
             ..ONE
         },
         Spec {
@@ -39,6 +82,18 @@ pub(super) const SPEC: Spec = Spec {
             arguments: &[Argument::new("partition", Kind::String).optional()],
             parse: ECluster::partitions,
             ..ONE
+        },
+        Spec {
+            name: "REMOVE",
+            summary: "Moves all replicas away from a node, then forgets it.",
+            parse: |args| Ok(Command::ECluster(ECluster::Remove(number(args)?))),
+            ..OF_NODE
+        },
+        Spec {
+            name: "REPLACE",
+            summary: "Lets the empty directory that waits under a node's number take its place.",
+            parse: |args| Ok(Command::ECluster(ECluster::Replace(number(args)?))),
+            ..OF_NODE
         },
         Spec {
             name: "SCRUB",
@@ -103,6 +158,33 @@ pub enum ECluster {
     Scrub,
     /// A pass of it shall begin.
     ScrubNow,
+    /// A new data directory wants a place.
+    Join {
+        /// Names the directory.
+        incarnation: Uuid,
+        /// The node, from 0, whose place it wants to wait for; without one it gets a new number.
+        node: Option<u16>,
+    },
+    /// The directory that waits under the number of this node takes its place.
+    Replace(u16),
+    /// This node shall hold nothing.
+    Drain(u16),
+    /// It shall hold its share again.
+    Keep(u16),
+    /// It shall hold nothing, and then be forgotten.
+    Remove(u16),
+    /// The buckets whose replicas move.
+    Moves,
+    /// None shall, for now.
+    MovesPause,
+    /// They may again.
+    MovesResume,
+}
+
+/// A bucket, or a node.
+fn number(args: &mut Args<'_>) -> Result<u16, ParseError> {
+    let number = parse_number(&args.word()?).and_then(|number| number.try_into().ok());
+    number.ok_or(ParseError::NotInteger)
 }
 
 impl ECluster {
@@ -127,15 +209,36 @@ impl ECluster {
     }
 
     pub(crate) fn transfer(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        let mut number = || -> Result<u16, ParseError> {
-            let number = parse_number(&args.word()?).and_then(|number| number.try_into().ok());
-            number.ok_or(ParseError::NotInteger)
-        };
-        let (bucket, node) = (number()?, number()?);
+        let (bucket, node) = (number(args)?, number(args)?);
         Ok(Command::ECluster(Self::Transfer { bucket, node }))
     }
 
+    pub(crate) fn join(args: &mut Args<'_>) -> Result<Command, ParseError> {
+        let incarnation = args.uuid("JOIN", "directory id")?;
+        let node = if args.is_empty() { None } else { Some(number(args)?) };
+        args.finish()?;
+        Ok(Command::ECluster(Self::Join { incarnation, node }))
+    }
+
+    pub(crate) fn moves(args: &mut Args<'_>) -> Result<Command, ParseError> {
+        let query = match args.next_word() {
+            None => Self::Moves,
+            Some(_) if !args.is_empty() => return Err(args.wrong_arity()),
+            Some(word) if word.eq_ignore_ascii_case(b"PAUSE") => Self::MovesPause,
+            Some(word) if word.eq_ignore_ascii_case(b"RESUME") => Self::MovesResume,
+            Some(word) => {
+                let known = &["PAUSE", "RESUME"];
+                return Err(unknown_option(args.command(), known, &word, Place::Elsewhere));
+            }
+        };
+        Ok(Command::ECluster(query))
+    }
+
     pub(crate) fn encode(self, words: &mut Words) {
+        let of_node = |words: &mut Words, name, node: u16| {
+            words.keyword(name);
+            words.text(node);
+        };
         match self {
             Self::Status => words.keyword("STATUS"),
             Self::Nodes => words.keyword("NODES"),
@@ -152,6 +255,20 @@ impl ECluster {
                 words.keyword("TRANSFER");
                 words.text(bucket);
                 words.text(node);
+            }
+            Self::Join { incarnation, node } => {
+                words.keyword("JOIN");
+                words.text(incarnation);
+                node.into_iter().for_each(|it| words.text(it));
+            }
+            Self::Replace(node) => of_node(words, "REPLACE", node),
+            Self::Drain(node) => of_node(words, "DRAIN", node),
+            Self::Keep(node) => of_node(words, "KEEP", node),
+            Self::Remove(node) => of_node(words, "REMOVE", node),
+            Self::Moves => words.keyword("MOVES"),
+            Self::MovesPause => ["MOVES", "PAUSE"].into_iter().for_each(|word| words.keyword(word)),
+            Self::MovesResume => {
+                ["MOVES", "RESUME"].into_iter().for_each(|word| words.keyword(word))
             }
             Self::Help => words.keyword("HELP"),
             Self::Scrub => words.keyword("SCRUB"),
@@ -183,6 +300,17 @@ mod tests {
             ("ECLUSTER TRANSFER 1 2", ECluster::Transfer { bucket: 1, node: 2 }),
             ("ECLUSTER SCRUB", ECluster::Scrub),
             ("ECLUSTER SCRUB now", ECluster::ScrubNow),
+            (
+                "ECLUSTER JOIN 00000000-0000-0000-0000-000000000007 2",
+                ECluster::Join { incarnation: Uuid::from_u128(7), node: Some(2) },
+            ),
+            ("ECLUSTER REPLACE 1", ECluster::Replace(1)),
+            ("ECLUSTER DRAIN 2", ECluster::Drain(2)),
+            ("ECLUSTER KEEP 3", ECluster::Keep(3)),
+            ("ECLUSTER REMOVE 4", ECluster::Remove(4)),
+            ("ECLUSTER MOVES", ECluster::Moves),
+            ("ECLUSTER MOVES pause", ECluster::MovesPause),
+            ("ECLUSTER MOVES RESUME", ECluster::MovesResume),
             ("ECLUSTER HELP", ECluster::Help),
         ];
         for (text, expected) in asked {
@@ -192,6 +320,9 @@ mod tests {
         }
         for text in ["ECLUSTER TRANSFER 1", "ECLUSTER TRANSFER 1 x", "ECLUSTER WHERE", "ECLUSTER X"]
         {
+            assert!(parsed(text).is_err(), "{text}");
+        }
+        for text in ["ECLUSTER DRAIN", "ECLUSTER DRAIN -1", "ECLUSTER MOVES X", "ECLUSTER JOIN 7"] {
             assert!(parsed(text).is_err(), "{text}");
         }
         assert!(parsed("ECLUSTER SCRUB SOON").is_err() && parsed("ECLUSTER SCRUB NOW 1").is_err());

@@ -53,7 +53,7 @@ pub struct Config {
     pub op_log_bytes: u64,
     /// For replies: name of the configuration file, empty if none.
     pub config_file: String,
-    /// For replies: every key with the value in force, without secrets, sorted by name.
+    /// For replies: every key that has a value, without secrets, sorted by name.
     pub shown: BTreeMap<&'static str, String>,
     /// For replies: number of this process; 0 where there is none.
     pub process_id: u32,
@@ -61,15 +61,23 @@ pub struct Config {
     pub warnings: Vec<String>,
 }
 
-/// A node that is one of several.
+/// A node that is one of several, or may be.
 #[derive(Debug, Clone)]
 pub struct ClusterConfig {
     /// Nodes of another name are refused.
     pub name: String,
-    /// Which node this is, from 0.
-    pub index: u16,
-    /// How many there are.
+    /// Which node this is, from 0; `None` if its directory or its cluster says that.
+    pub index: Option<u16>,
+    /// How many begin the cluster together.
     pub count: u16,
+    /// Whether the settings make it a node. Else it is one only if its directory has peers.
+    pub is_wanted: bool,
+    /// Client address of a node whose cluster this one joins, if its directory is new.
+    pub join: Option<String>,
+    /// A node that is away for so long is replaced where there are more nodes than copies; never with zero.
+    pub replace_after: Duration,
+    /// How fast the log of a bucket is read for new replicas.
+    pub copy_bytes_per_second: u64,
     /// Copies of each event.
     pub factor: u16,
     /// Where other nodes connect; port 0 takes any free one.
@@ -204,7 +212,7 @@ pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
     let mut settings = Settings { map: loaded.settings };
     let mut warnings = loaded.warnings;
     let cluster = check_nodes(&mut settings, loaded.node_entries, &mut warnings)?;
-    check_sizes(&mut settings)?;
+    check_sizes(&mut settings, cluster.as_ref().filter(|it| it.is_wanted))?;
     let threads = if machine.cores <= ONE_THREAD_CORES { 1 } else { machine.cores };
     settings.default("threads.serve", Value::Number(threads));
     let dir = match (settings.text("dir"), &machine.default_dir) {
@@ -249,21 +257,27 @@ fn check_nodes(
 ) -> Result<Option<ClusterConfig>, ConfigError> {
     settings.default("node.count", Value::Number(entries.max(1)));
     let count = settings.number("node.count");
-    if count > 1 && settings.text("node.index").is_none() {
+    let join = settings.text("cluster.join").filter(|join| !join.is_empty());
+    let has_index = settings.text("node.index").is_some();
+    if count > 1 && !has_index && join.is_none() {
         return fail(
             "node.index is required when node.count > 1 (use --node-index or set it in the config file)"
                 .to_owned(),
         );
     }
-    settings.default("node.index", Value::Number(0));
+    // Who joins without one is given a number; with 0 it would ask for the place of the first node.
+    if join.is_none() {
+        settings.default("node.index", Value::Number(0));
+    }
     let index = settings.number("node.index");
-    if index >= count {
+    if index >= count && join.is_none() {
         return fail(format!(
             "node index {index} is out of bounds for count {count} (the first node has index 0)"
         ));
     }
     let seeds = settings.list("cluster.seeds");
-    settings.default("network.mdns", Value::Switch(count > 1 && seeds.is_empty()));
+    settings
+        .default("network.mdns", Value::Switch(count > 1 && seeds.is_empty() && join.is_none()));
     if let Some(seed) = seeds.iter().find(|seed| host_and_port(seed).is_none()) {
         return fail(format!("invalid seed address: {seed}"));
     }
@@ -284,23 +298,42 @@ fn check_nodes(
     if count > 1 && !settings.switch("network.cluster_enabled") {
         return fail("network.cluster_enabled = false needs node.count 1".to_owned());
     }
-    if count == 1 && !seeds.is_empty() {
+    let may_grow = count == 1 && listen.port() != 0 && settings.switch("network.cluster_enabled");
+    if let Some(join) = join.as_ref().filter(|it| !is_client_address(it)) {
+        return fail(format!(
+            "cluster.join is the client address of a node, as 10.0.0.1:9090; found {join}"
+        ));
+    }
+    let is_first = count == 1 && settings.switch("cluster.allow_join");
+    if is_first || join.is_some() {
+        check_reachable(
+            if is_first { "cluster.allow_join" } else { "cluster.join" },
+            listen,
+            settings,
+        )?;
+    }
+    if count == 1 && !may_grow && !seeds.is_empty() {
         return fail("cluster.seeds need node.count above 1".to_owned());
     }
-    settings.default("replication.factor", Value::Number(count.min(3)));
+    // The most copies that there can be.
+    let nodes = if is_first || join.is_some() { u64::from(u16::MAX) } else { count };
+    settings.default("replication.factor", Value::Number(nodes.min(3)));
     let factor = settings.number("replication.factor");
-    if factor > count {
+    if factor > nodes {
         warnings.push(format!(
             "replication.factor {factor} is more than node.count {count}; {count} is used"
         ));
     }
     let small = |number: u64| u16::try_from(number).expect("numbers of nodes are below 65536");
-    let (index, factor) = (small(index), small(factor.min(count)));
-    Ok((count > 1).then_some(ClusterConfig {
+    Ok((count > 1 || may_grow).then(|| ClusterConfig {
         name,
-        index,
+        index: has_index.then(|| small(index)),
         count: small(count),
-        factor,
+        is_wanted: count > 1 || is_first || join.is_some(),
+        join,
+        replace_after: Duration::from_millis(settings.number("cluster.replace_after_ms")),
+        copy_bytes_per_second: settings.number("replication.copy_bytes_per_second"),
+        factor: small(factor.min(nodes)),
         listen,
         seeds,
         looks_around,
@@ -308,7 +341,27 @@ fn check_nodes(
     }))
 }
 
-fn check_sizes(settings: &mut Settings) -> Result<(), ConfigError> {
+fn is_client_address(address: &str) -> bool {
+    !address.starts_with('/') && split_address(address).is_some_and(|(_, port)| port != 0)
+}
+
+/// Nodes that are not in each other's settings remember where they have met.
+fn check_reachable(key: &str, listen: SocketAddr, settings: &Settings) -> Result<(), ConfigError> {
+    if !settings.switch("network.cluster_enabled") {
+        return fail(format!("{key} needs network.cluster_enabled = true"));
+    }
+    if listen.port() == 0 {
+        return fail(format!(
+            "{key} needs a port where others find this node again: add --cluster-address /ip4/0.0.0.0/tcp/9191"
+        ));
+    }
+    Ok(())
+}
+
+fn check_sizes(
+    settings: &mut Settings,
+    cluster: Option<&ClusterConfig>,
+) -> Result<(), ConfigError> {
     let buckets = settings.number("bucket.count");
     let partitions = settings.number("partition.count");
     if partitions < buckets {
@@ -336,7 +389,7 @@ fn check_sizes(settings: &mut Settings) -> Result<(), ConfigError> {
             "append.max_transaction_bytes {transaction} is more than a quarter of segment.size_bytes {segment}"
         ));
     }
-    if settings.number("node.count") > 1 && transaction > MOST_BETWEEN_NODES {
+    if cluster.is_some() && transaction > MOST_BETWEEN_NODES {
         return fail(format!(
             "append.max_transaction_bytes {transaction} is more than the {MOST_BETWEEN_NODES} that fit between nodes"
         ));
@@ -456,7 +509,7 @@ impl Settings {
 
     fn shown(&self) -> BTreeMap<&'static str, String> {
         let open = keys::KEYS.iter().filter(|key| key.kind != Kind::Secret);
-        open.map(|key| (key.name, self.text(key.name).unwrap_or_default())).collect()
+        open.filter_map(|key| Some((key.name, self.text(key.name)?))).collect()
     }
 }
 

@@ -87,7 +87,25 @@ pub const KEYS: &[Key] = &[
         Some("100663296"),
         "most memory for streams' last versions",
     ),
+    key(
+        "cluster.allow_join",
+        Kind::Switch,
+        Some("false"),
+        "a single server is the first node of a cluster",
+    ),
+    key(
+        "cluster.join",
+        Kind::Text,
+        None,
+        "client address of a node whose cluster an empty directory joins",
+    ),
     key("cluster.name", Kind::Text, Some("sierradb"), "nodes of another name are refused"),
+    key(
+        "cluster.replace_after_ms",
+        at_least(0),
+        Some("900000"),
+        "others get the share of a node that is away so long; 0 never",
+    ),
     key("cluster.seeds", Kind::List, Some(""), "addresses of other nodes"),
     key(
         "debug.op_log_bytes",
@@ -161,7 +179,18 @@ pub const KEYS: &[Key] = &[
         Some("8000"),
         "longest wait for a place, a leader, a commit",
     ),
-    key("replication.factor", number(1, 65_535), None, "copies of each event (min(node.count, 3))"),
+    key(
+        "replication.copy_bytes_per_second",
+        at_least(1_048_576),
+        Some("67108864"),
+        "most that is read of a bucket for new replicas",
+    ),
+    key(
+        "replication.factor",
+        number(1, 65_535),
+        None,
+        "copies of each event (min(node.count, 3); 3 where others may join one server)",
+    ),
     key("scrub.bytes_per_second", at_least(1), Some("16777216"), "most that the scrub reads"),
     key(
         "scrub.interval_hours",

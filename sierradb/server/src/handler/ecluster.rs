@@ -1,8 +1,9 @@
 //! ECLUSTER: the cluster as this node sees it. A node that is alone is a cluster of one.
 
 use sierradb::{DamagedPlace, Database};
-use sierradb_cluster::{BucketView, Node, NodeView};
+use sierradb_cluster::{AmendError, BucketView, Movement, Node, NodeState, NodeView};
 use sierradb_io::NodeId;
+use sierradb_net::multiaddr;
 use sierradb_protocol::command::ECluster;
 use sierradb_protocol::{PartitionId, PartitionSelector, Refusal, Value};
 
@@ -44,6 +45,17 @@ pub(crate) fn run(caller: &Caller<'_>, query: ECluster) -> Work {
             shared.database.scrub_now();
             Reply::OK
         }
+        ECluster::Moves => {
+            let moves = shared.database.node().map(Node::moves).unwrap_or_default();
+            Reply::Tree(Value::Array(moves.into_iter().map(movement).collect()))
+        }
+        ECluster::Join { .. }
+        | ECluster::Replace(_)
+        | ECluster::Drain(_)
+        | ECluster::Keep(_)
+        | ECluster::Remove(_)
+        | ECluster::MovesPause
+        | ECluster::MovesResume => return change(shared, query),
         ECluster::Help => Reply::Help("ECLUSTER"),
     })
 }
@@ -70,6 +82,58 @@ fn transfer(shared: &Shared, bucket: u16, node: u16) -> Work {
         }
     });
     Work::Read { future, partition: None }
+}
+
+/// Changes the table of nodes.
+fn change(shared: &Shared, query: ECluster) -> Work {
+    let Some(member) = shared.database.node().cloned() else {
+        let rule = "this server is alone: start it with --allow-join and --cluster-address, and others can join it";
+        return Work::Done(Refusal::Invalid { rule: rule.to_owned() }.into());
+    };
+    let future = Box::pin(async move {
+        amend(&member, query).await.unwrap_or_else(|error| match error {
+            AmendError::NoLeader => Refusal::PartitionUnavailable.into(),
+            error => Refusal::Invalid { rule: error.to_string() }.into(),
+        })
+    });
+    Work::Read { future, partition: None }
+}
+
+async fn amend(member: &Node, query: ECluster) -> Result<Reply, AmendError> {
+    match query {
+        ECluster::Join { incarnation, node } => {
+            let welcome = match node {
+                Some(node) => member.admit_as(node_of(node), incarnation)?,
+                None => member.admit(incarnation).await?,
+            };
+            return Ok(Reply::Tree(map([
+                ("node_id", index(welcome.node())),
+                ("cluster_address", key(&member.listens().map(multiaddr).unwrap_or_default())),
+                ("ticket", Value::Bulk(welcome.encode().into())),
+            ])));
+        }
+        ECluster::Replace(node) => member.replace(node_of(node)).await?,
+        ECluster::Drain(node) => member.drain(node_of(node)).await?,
+        ECluster::Keep(node) => member.keep(node_of(node)).await?,
+        ECluster::Remove(node) => member.remove(node_of(node)).await?,
+        ECluster::MovesPause => member.pause_moves().await?,
+        ECluster::MovesResume => member.resume_moves().await?,
+        _ => {} // they change nothing
+    }
+    Ok(Reply::OK)
+}
+
+fn movement((bucket, it): (u16, Movement)) -> Value {
+    let (step, reason) = it.stage.told();
+    map([
+        ("bucket", number(bucket)),
+        ("step", key(step)),
+        ("node", if it.node == 0 { Value::Null } else { index(NodeId(it.node)) }),
+        ("reason", key(reason)),
+        ("entries", number(it.entries)),
+        ("entries_left", number(it.entries_left)),
+        ("bytes_per_second", number(it.bytes_per_second)),
+    ])
 }
 
 fn scrub(database: &Database) -> Value {
@@ -113,17 +177,17 @@ impl<'a> Cluster<'a> {
     fn new(shared: &'a Shared) -> Self {
         let member = shared.database.node();
         let alone = || NodeView {
-            node: node_of(0),
             is_up: true,
             client_address: shared.config.network.client_address.clone(),
             boot: 1,
-            refused: None,
+            ..NodeView::unheard(node_of(0), NodeState::Active)
         };
         let own_bucket = |bucket| BucketView {
             bucket,
             leader: Some((node_of(0), 1)),
             applied: 0,
             replicas: vec![(node_of(0), None)],
+            learners: Vec::new(),
             takes_part: true,
         };
         let count = shared.database.bucket_count();
@@ -143,18 +207,22 @@ impl<'a> Cluster<'a> {
         let is_ready = database.refusing(&database.stats()).is_empty();
         let member = database.node();
         let name = self.shared.config.cluster.as_ref().map_or("sierradb", |it| it.name.as_str());
-        let factor = self.buckets.iter().map(|bucket| bucket.replicas.len()).max().unwrap_or(1);
+        let copies = self.buckets.iter().map(|bucket| bucket.replicas.len()).min().unwrap_or(1);
+        let moves = member.map(Node::moves).unwrap_or_default();
         map([
             ("cluster_id", key(&format!("{:016x}", member.map_or(0, Node::cluster_id)))),
             ("name", key(name)),
             ("node_id", index(member.map_or(node_of(0), Node::id))),
             ("nodes_up", number(up)),
             ("nodes_total", number(self.nodes.len())),
-            ("factor", number(factor)),
+            ("factor", number(member.map_or(1, |it| it.charter().factor))),
             ("buckets", number(self.buckets.len())),
             ("without_leader", count(|bucket| bucket.leader.is_none())),
             ("quarantined", count(|bucket| !bucket.takes_part)),
             ("ready", Value::Boolean(is_ready)),
+            ("voters", number(copies)),
+            ("moving", number(moves.len())),
+            ("paused", Value::Boolean(member.is_some_and(Node::is_paused))),
         ])
     }
 
@@ -181,6 +249,7 @@ impl<'a> Cluster<'a> {
                 ("boot", number(node.boot)),
                 ("leaders", number(led_by(node.node))),
                 ("replicas", number(held_by(node.node))),
+                ("state", key(node.state.name())),
             ])
         };
         Value::Array(self.nodes.iter().map(one).collect())
@@ -222,6 +291,7 @@ impl<'a> Cluster<'a> {
             ("leader", bucket.leader.map_or(Value::Null, |(leader, _)| index(leader))),
             ("commit", number(bucket.applied)),
             ("replicas", Value::Array(bucket.replicas.iter().map(replica).collect())),
+            ("learners", Value::Array(bucket.learners.iter().map(replica).collect())),
         ])
     }
 

@@ -1,10 +1,12 @@
-//! What the binary does as a client of a running server: `dump`, `import` and `bench`.
+//! What the binary does as a client of a running server: `dump`, `import`, `bench`, `ping` and `cluster`.
 
 mod args;
 mod bench;
+mod cluster;
 mod dump;
 mod import;
 mod intake;
+mod join;
 mod peer;
 mod ping;
 mod settle;
@@ -13,7 +15,9 @@ mod verdict;
 
 pub use args::{BenchArgs, DumpFilter, ImportArgs, PingArgs, ServerArgs};
 pub use bench::run_bench;
+pub use cluster::{ClusterAction, ClusterArgs, NodeArgs, run_cluster};
 pub use dump::run_dump_events;
 pub use import::run_import;
+pub(crate) use join::ask_to_join;
 pub use ping::run_ping;
 pub use time::parse_time;

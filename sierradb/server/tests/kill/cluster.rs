@@ -3,7 +3,7 @@
 //! whoever follows a node gets all of it once and in order.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -291,7 +291,7 @@ impl Campaign {
     }
 
     /// A node comes back with an old copy of its directory, and then with none: both are refused by name, and the others
-    /// go on.
+    /// go on. The empty one takes the place once an operator says so.
     fn lose_a_disk(&mut self, old: &Path) {
         let dir = self.cluster.dir_of(0);
         self.cluster.nodes[0].take().unwrap().kill();
@@ -305,10 +305,12 @@ impl Campaign {
         self.cluster.wait_until(1, &["ECLUSTER", "NODES"], is_refused);
         self.cluster.nodes[0].take().unwrap().kill();
         std::fs::remove_dir_all(&dir).unwrap();
-        let mut child = self.cluster.begin(0).child;
-        let log = BufReader::new(child.stdout.take().unwrap());
-        let is_named = log.lines().any(|line| line.unwrap().contains("INCARNATION_CHANGED"));
-        assert!(is_named && !child.wait().unwrap().success());
+        let waiting = self.cluster.begin(0);
+        let is_waiting = |nodes: &Reply| {
+            let Reply::List(nodes) = nodes else { panic!("{nodes:?}") };
+            nodes[0].get("reason") == &Reply::Text(b"INCARNATION_CHANGED".to_vec())
+        };
+        self.cluster.wait_until(1, &["ECLUSTER", "NODES"], is_waiting);
         let (sender, receiver) = sync_channel(64);
         let (writer, addr) = (&mut self.writers[0], self.cluster.process(1).addr);
         std::thread::scope(|scope| {
@@ -316,6 +318,15 @@ impl Campaign {
             assert_eq!(receiver.iter().take(100).count(), 100);
             drop(receiver);
         });
+        let is_done = |reply: &Reply| !matches!(reply, Reply::Error(_));
+        self.cluster.wait_until(1, &["ECLUSTER", "REPLACE", "0"], is_done);
+        self.cluster.nodes[0] = Some(waiting.ready());
+        self.cluster
+            .wait_until(0, &["ECLUSTER", "MOVES"], |moves| *moves == Reply::List(Vec::new()));
+        self.cluster.read_all();
+        self.cluster.nodes[1].take().unwrap().kill();
+        let mut connection = Connection::open(self.cluster.process(0).addr).unwrap();
+        assert!(!read_all(&mut connection).is_empty(), "it makes a majority with the third one");
     }
 }
 

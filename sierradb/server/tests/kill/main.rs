@@ -14,6 +14,7 @@ mod anywhere;
 mod cables;
 mod cluster;
 mod follower;
+mod members;
 mod raw;
 mod released;
 mod rot;

@@ -72,6 +72,17 @@ fn the_directories_of_a_cluster_of_format_1_0_open_whole() {
         for index in 0..3 {
             std::fs::rename(dir.join(format!("node{index}")), dir.join(index.to_string())).unwrap();
         }
+        // A start with a wrong name leaves nothing behind that the right one would contradict.
+        let node = [
+            ("SIERRA_NODE_COUNT", "3"),
+            ("SIERRA_NODE_INDEX", "0"),
+            ("SIERRA_NETWORK_MDNS", "false"),
+        ];
+        let wrong = [
+            ("SIERRA_CLUSTER_NAME", "wrong"),
+            ("SIERRA_NETWORK_CLUSTER_ADDRESS", "/ip4/127.0.0.1/tcp/0"),
+        ];
+        Process::begin(&dir.join("0"), &[&SETTINGS[..], &node, &wrong].concat()).ready().kill();
     });
     cluster.addrs().into_iter().for_each(has_all);
 }

@@ -19,7 +19,7 @@ pub(super) fn check_marks(
         "a replica does not hold what another counts on".to_owned()
     })?;
     let is_trusted = is_restored && hits("node.dismissed") == 0
-        || counts.contains_key("emptied") && !counts.contains_key("refused");
+        || counts.contains_key("emptied") && hits("node.waits") == 0;
     require(!is_trusted, "acked", "trusted", || {
         "a node takes part although its disk was emptied, or went back in time".to_owned()
     })?;

@@ -1,10 +1,14 @@
 //! How large the clusters of lane 2 are, and what they store.
 
+use std::time::Duration;
+
+use sierradb::DatabaseOptions;
 use sierradb_io::Prng;
 
 use super::loss::Loss;
 
 /// Sizes of a run.
+#[derive(Debug)]
 pub(super) struct Sizes {
     pub(super) buckets: u16,
     pub(super) partitions: u16,
@@ -25,6 +29,18 @@ pub(super) struct Sizes {
 }
 
 impl Sizes {
+    /// The storage of each node.
+    pub(super) fn database(&self) -> DatabaseOptions {
+        DatabaseOptions {
+            partition_count: self.partitions,
+            bucket_count: self.buckets,
+            segment_size_bytes: self.segment_size_bytes,
+            min_free_bytes: 0,
+            append_timeout: Duration::from_secs(4),
+            ..DatabaseOptions::default()
+        }
+    }
+
     /// Those of a seed.
     pub(super) fn draw(seed: u64, nodes: u8) -> Self {
         let mut draw = Prng::new(seed ^ 0x6772_6f75_7000_0001);

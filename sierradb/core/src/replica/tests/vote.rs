@@ -49,3 +49,20 @@ fn a_vote_whose_sync_failed_is_forgotten_by_the_next_start_or_never() {
         });
     }
 }
+
+/// Seed 0xc7ee4 of lane 2: the replica took no part for ever.
+#[test]
+fn a_first_start_that_was_torn_has_forgotten_nothing() {
+    simulated(async |host| {
+        drop(open(&host.boot(), 1).await);
+        host.power_loss();
+        let bucket = host.files().into_iter().filter(|(path, _)| path.starts_with("/data/buckets"));
+        bucket.for_each(|(path, _)| assert!(host.remove_file(path)));
+        host.put_file(
+            format!("{DIR}/buckets/00000/state"),
+            &[vec![0; 4_096], vec![7; 512]].concat(),
+        );
+        let (_, log) = open(&host.boot(), 1).await;
+        assert_eq!(log.take_start().unwrap().standing, Standing::Sound);
+    });
+}

@@ -1,0 +1,83 @@
+//! The last [`Report`] of each node. They are hints: a stale one wastes work, never data.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use sierradb_io::{LinkEpoch, Mono, NodeId};
+use tokio::sync::Notify;
+
+use crate::limits::REPORT_STALE;
+use crate::message::report::{Held, Lead, Report};
+
+/// Reports of all nodes, of this one too.
+#[derive(Default)]
+pub(crate) struct Gossip {
+    heard: Mutex<BTreeMap<NodeId, Heard>>,
+    /// One has come; for one who waits.
+    pub(crate) came: Notify,
+}
+
+struct Heard {
+    /// Its link and its number there.
+    place: (LinkEpoch, u64),
+    at: Mono,
+    report: Arc<Report>,
+}
+
+/// The reports that were fresh at one moment.
+pub(crate) struct Reports(BTreeMap<NodeId, Arc<Report>>);
+
+impl Gossip {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Heard>> {
+        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes a report, unless a later one has overtaken it.
+    pub(crate) fn hear(&self, node: NodeId, place: (LinkEpoch, u64), at: Mono, report: Report) {
+        let mut heard = self.lock();
+        if heard.get(&node).is_none_or(|known| known.place < place) {
+            heard.insert(node, Heard { place, at, report: Arc::new(report) });
+            self.came.notify_one();
+        }
+    }
+
+    /// A node is down, or another one by now.
+    pub(crate) fn forget(&self, node: NodeId) {
+        self.lock().remove(&node);
+    }
+
+    pub(crate) fn fresh(&self, now: Mono) -> Reports {
+        let heard = self.lock();
+        let fresh = heard.iter().filter(|(_, it)| now.since(it.at) < REPORT_STALE);
+        Reports(fresh.map(|(node, it)| (*node, Arc::clone(&it.report))).collect())
+    }
+}
+
+impl Reports {
+    pub(crate) fn of(&self, node: NodeId) -> Option<&Report> {
+        self.0.get(&node).map(Arc::as_ref)
+    }
+
+    /// The latest leader of each bucket.
+    pub(crate) fn leaders(&self) -> BTreeMap<u16, Leader<'_>> {
+        let mut leaders: BTreeMap<u16, Leader<'_>> = BTreeMap::new();
+        for report in self.0.values() {
+            for held in &report.replicas {
+                let Some(lead) = &held.lead else { continue };
+                if leaders.get(&held.bucket_id).is_none_or(|known| known.lead.term < lead.term) {
+                    let table_version = report.table_version;
+                    leaders.insert(held.bucket_id, Leader { held, lead, table_version });
+                }
+            }
+        }
+        leaders
+    }
+}
+
+/// What the leader of a bucket has reported.
+pub(crate) struct Leader<'a> {
+    pub(crate) held: &'a Held,
+    pub(crate) lead: &'a Lead,
+    /// The table that it went by.
+    pub(crate) table_version: u64,
+}

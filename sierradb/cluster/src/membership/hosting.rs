@@ -1,0 +1,124 @@
+//! The task that opens the replicas to which leaders invite this node, and deletes those that nobody needs any more.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use sierradb::replica::Membership;
+use sierradb_io::{mutant, site};
+
+use super::gossip::Leader;
+use super::ids::{has_part, is_removed, node_of};
+use super::table::NodeState;
+use crate::limits::HOST_AGAIN;
+use crate::node::Shared;
+use crate::replication::handle::ReplicaHandle;
+
+impl Shared {
+    /// Looks whenever a report has come, until the node stops.
+    pub(crate) async fn host(self: Arc<Self>) {
+        // Buckets that are not open, and may have files.
+        let mut litter = BTreeSet::new();
+        loop {
+            self.gossip.came.notified().await;
+            if self.closing.is_cancelled() || self.dismissed.is_cancelled() {
+                return;
+            }
+            let handles = self.replicas.all().into_iter().filter(|it| self.is_needless(it));
+            let needless: Vec<u16> = handles.map(|handle| handle.log.bucket_id()).collect();
+            let mut has_failed = false;
+            if let Some((bucket, id, members)) = self.invitation() {
+                litter.remove(&bucket);
+                has_failed = !self.take_replica(bucket, id, members).await;
+                litter.extend(has_failed.then_some(bucket));
+            } else {
+                litter.extend(needless);
+            }
+            let is_kept =
+                |bucket: &u16| self.is_wished(*bucket) && self.replicas.handle(*bucket).is_none();
+            for bucket in litter.clone().into_iter().filter(|bucket| !is_kept(bucket)) {
+                match self.delete_replica(bucket).await {
+                    true => drop(litter.remove(&bucket)),
+                    false => has_failed = true,
+                }
+            }
+            if has_failed {
+                self.io.sleep(HOST_AGAIN).await;
+            }
+        }
+    }
+
+    fn is_wished(&self, bucket_id: u16) -> bool {
+        self.layout().wish(bucket_id).contains(&self.id())
+    }
+
+    /// Whether a replica was removed, and a majority has stored that this is committed. The log of one that is wished here
+    /// stays for its successor.
+    fn is_needless(&self, handle: &ReplicaHandle) -> bool {
+        let bucket_id = handle.log.bucket_id();
+        let members = self.replicas.members(bucket_id);
+        let is_awaited =
+            members.changed_voter == handle.id && !mutant!(self.io, removed_goes_at_once);
+        let is_out = match handle.id {
+            0 => members.number > 0 && !has_part(self.id(), &members),
+            id => is_removed(id, &members) && !is_awaited,
+        };
+        is_out && !self.is_wished(bucket_id)
+    }
+
+    /// The next replica to take: one at a time, since each reads and writes as fast as it may.
+    fn invitation(&self) -> Option<(u16, u64, Membership)> {
+        let state = self.layout().table.row(self.id())?.state;
+        let is_copying = self.replicas.all().iter().any(|handle| self.is_copying(handle));
+        if is_copying || matches!(state, NodeState::Draining | NodeState::Leaving) {
+            return None;
+        }
+        let reports = self.gossip.fresh(self.io.clock().now());
+        reports.leaders().into_iter().find_map(|(bucket_id, Leader { held, lead, .. })| {
+            let is_own = |(id, life): &&(u64, u64)| node_of(*id) == self.id() && *life == self.life;
+            let (id, _) = *lead.invitations.iter().find(is_own)?;
+            let members = self.replicas.members(bucket_id);
+            let here = self.replicas.handle(bucket_id).map(|handle| handle.id);
+            let is_free = here.is_none_or(|here| here == 0 || is_removed(here, &members));
+            let is_due = is_free && members.learners.contains(&id);
+            is_due.then(|| (bucket_id, id, held.members.clone()))
+        })
+    }
+
+    /// Whether a learner here gets entries, and has not reached the change that added it.
+    fn is_copying(&self, handle: &ReplicaHandle) -> bool {
+        let (status, members) = (handle.status(), self.replicas.members(handle.log.bucket_id()));
+        let is_fed = status.takes_part && !status.is_behind && !handle.is_forsaken();
+        is_fed && members.learners.contains(&handle.id) && status.applied < handle.members().index
+    }
+
+    async fn take_replica(self: &Arc<Self>, bucket: u16, id: u64, members: Membership) -> bool {
+        self.replicas.retire(bucket);
+        match self.database.add_replica(bucket, id, members).await {
+            Ok(log) => {
+                self.io.mark(site!("replica.added"));
+                tracing::info!(bucket, "this node gets a replica");
+                self.run_replica(log);
+                true
+            }
+            Err(error) => {
+                tracing::error!(bucket, %error, "a new replica cannot be opened");
+                false
+            }
+        }
+    }
+
+    async fn delete_replica(&self, bucket: u16) -> bool {
+        self.replicas.retire(bucket);
+        let removed = self.database.remove_replica(bucket).await;
+        match &removed {
+            Ok(()) => {
+                self.io.mark(site!("replica.deleted"));
+                tracing::info!(bucket, "other nodes hold this bucket now: its files are deleted");
+            }
+            Err(error) => {
+                tracing::error!(bucket, %error, "a replica that has left is not deleted yet")
+            }
+        }
+        removed.is_ok()
+    }
+}

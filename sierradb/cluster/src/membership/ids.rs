@@ -1,0 +1,48 @@
+//! Ids of replicas: the number of the change that added one, times 2³², plus the number of its node.
+//!
+//! So none is used twice, without a counter, and nobody needs a list of those that were removed. The first replicas of a
+//! cluster are those of change 0, and have the numbers of their nodes.
+
+use sierradb::replica::Membership;
+use sierradb_io::NodeId;
+
+/// The replica that change `number` puts on a node.
+pub(crate) fn replica_id(number: u32, node: NodeId) -> u64 {
+    u64::from(number) << 32 | u64::from(node.0)
+}
+
+/// The node of a replica.
+pub(crate) fn node_of(replica: u64) -> NodeId {
+    NodeId(u32::try_from(replica & u64::from(u32::MAX)).expect("the upper half is gone"))
+}
+
+/// Whether a replica was removed by `members` or before. One that is newer than they are was not.
+pub(crate) fn is_removed(replica: u64, members: &Membership) -> bool {
+    let is_known = members.index > 0 && replica >> 32 <= u64::from(members.number);
+    is_known && members.replicas().all(|id| id != replica)
+}
+
+/// Whether a node has a replica among `members`, or one that is still leaving.
+pub(crate) fn has_part(node: NodeId, members: &Membership) -> bool {
+    members.replicas().chain([members.changed_voter]).any(|id| node_of(id) == node)
+}
+
+/// What operators call a node.
+pub(crate) fn index_of(node: NodeId) -> u32 {
+    node.0.saturating_sub(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_replica_that_is_not_newer_than_the_members_can_have_been_removed() {
+        let (old, new) = (replica_id(3, NodeId(4)), replica_id(6, NodeId(4)));
+        assert_eq!((node_of(old), replica_id(0, NodeId(2))), (NodeId(4), 2));
+        let members = Membership { number: 5, ..Membership::first(vec![1, 2]) };
+        let removed = [1, 3, old, new].map(|id| is_removed(id, &members));
+        assert_eq!(removed, [false, true, true, false]);
+        assert!(!is_removed(3, &Membership { index: 0, ..members }), "a guess says nothing");
+    }
+}

@@ -1,0 +1,120 @@
+use proptest::prelude::*;
+
+use super::*;
+
+/// A bucket whose learners are level at once.
+struct Bucket {
+    members: Membership,
+    leader: u64,
+    lost: Vec<u64>,
+    /// Neither level nor given up.
+    slow: Vec<u64>,
+}
+
+impl Bucket {
+    fn of(voters: &[u64], lost: &[u64]) -> Self {
+        let members = Membership::first(voters.to_vec());
+        let leader = voters.iter().copied().find(|id| !lost.contains(id)).unwrap();
+        Self { members, leader, lost: lost.to_vec(), slow: Vec::new() }
+    }
+
+    fn verdict(&self, wish: &[u32], voter_count: usize) -> Verdict {
+        let wish: Vec<NodeId> = wish.iter().copied().map(NodeId).collect();
+        let is_level = |id: &u64| !self.lost.contains(id) && !self.slow.contains(id);
+        let situation = Situation {
+            members: &self.members,
+            own: self.leader,
+            wish: &wish,
+            voter_count,
+            level: self.members.replicas().filter(is_level).collect(),
+            lost: self.lost.clone(),
+            reachable: &wish,
+            bugs: Bugs::default(),
+        };
+        situation.verdict()
+    }
+
+    /// Takes steps while there are any, and tells them by nodes.
+    fn settle(&mut self, wish: &[u32], voter_count: usize) -> String {
+        let mut told = Vec::new();
+        while let Verdict::Take(step) = self.verdict(wish, voter_count) {
+            let word = format!("{step:?}");
+            told.push(format!("{} {}", word.split('(').next().unwrap(), node_of(step.replica()).0));
+            assert!(told.len() < 50 && step != Step::Remove(self.leader), "{told:?}");
+            match step {
+                Step::HandOver(heir) => self.leader = heir,
+                step => self.members = step.applied_to(&self.members),
+            }
+        }
+        told.join(", ")
+    }
+}
+
+#[test]
+fn a_voter_that_works_leaves_after_its_successor_votes() {
+    let steps = Bucket::of(&[1, 2, 3], &[]).settle(&[1, 2, 4], 3);
+    assert_eq!(steps, "AddLearner 4, Promote 4, Remove 3, Confirm 3");
+}
+
+#[test]
+fn a_lost_voter_leaves_before_its_successor_votes() {
+    let steps = Bucket::of(&[1, 2, 3], &[3]).settle(&[1, 2, 3], 3);
+    assert_eq!(steps, "AddLearner 3, Remove 3, Promote 3, Confirm 3");
+}
+
+#[test]
+fn a_leader_hands_over_and_is_removed_by_the_next_one() {
+    let steps = Bucket::of(&[1], &[]).settle(&[2], 1);
+    assert_eq!(steps, "AddLearner 2, Promote 2, HandOver 2, Remove 1, Confirm 1");
+}
+
+#[test]
+fn a_second_node_learns_until_there_is_a_third() {
+    let mut bucket = Bucket::of(&[1], &[]);
+    assert_eq!(bucket.settle(&[1, 2], 1), "AddLearner 2");
+    assert!(matches!(bucket.verdict(&[1, 2], 1), Verdict::Learning(_)));
+    assert_eq!(bucket.settle(&[1, 2, 3], 3), "AddLearner 3, Promote 2, Promote 3, Confirm 3");
+    assert_eq!(Bucket::of(&[1], &[]).settle(&[1, 2], 2), "AddLearner 2, Promote 2, Confirm 2");
+}
+
+#[test]
+fn no_step_costs_the_majority() {
+    let mut bucket = Bucket { slow: vec![2], ..Bucket::of(&[1, 2, 3], &[]) };
+    assert_eq!(bucket.settle(&[1, 2, 4], 3), "AddLearner 4, Promote 4, Remove 3, Confirm 3");
+    let mut bucket = Bucket { slow: vec![2], ..Bucket::of(&[1, 2, 3], &[3]) };
+    assert_eq!(bucket.settle(&[1, 2, 4], 3), "");
+    assert!(matches!(bucket.verdict(&[1, 2, 4], 3), Verdict::AwaitsMajority(_)));
+}
+
+#[test]
+fn a_learner_that_is_not_level_does_not_vote() {
+    let learner = replica_id(1, NodeId(4));
+    let mut bucket = Bucket { slow: vec![learner], ..Bucket::of(&[1, 2, 3], &[]) };
+    assert_eq!(bucket.settle(&[1, 2, 4], 3), "AddLearner 4");
+    assert_eq!(bucket.verdict(&[1, 2, 4], 3), Verdict::Copying(learner));
+    assert_eq!(bucket.settle(&[1, 2, 3], 3), "Remove 4", "the wish is another one now");
+}
+
+proptest! {
+    #[test]
+    fn from_any_majority_the_wish_is_reached(
+        factor in 1..=5_usize,
+        before in Just((1..=8).collect::<Vec<u64>>()).prop_shuffle(),
+        after in Just((1..=8).collect::<Vec<u32>>()).prop_shuffle(),
+        lost in 0..3_usize,
+    ) {
+        let (mut voters, mut wish) = (before[..factor].to_vec(), after[..factor].to_vec());
+        let lost = voters[..lost.min((factor - 1) / 2)].to_vec();
+        voters.sort_unstable();
+        wish.sort_unstable();
+        let mut bucket = Bucket::of(&voters, &lost);
+        let steps = bucket.settle(&wish, factor);
+        prop_assert_eq!(bucket.verdict(&wish, factor), Verdict::Rest, "{}", steps);
+        let mut nodes: Vec<u32> = bucket.members.replicas().map(|id| node_of(id).0).collect();
+        nodes.sort_unstable();
+        prop_assert_eq!(&nodes, &wish);
+        let is_kept = |node: &&u32| voters.contains(&(**node).into()) && !lost.contains(&(**node).into());
+        let moved = factor - wish.iter().filter(is_kept).count();
+        prop_assert_eq!(steps.matches("AddLearner").count(), moved, "{}", steps);
+    }
+}

@@ -1,0 +1,277 @@
+//! The task that lets each bucket which is led here take its [next step](super::plan), and tells all nodes how the replicas
+//! here stand. In a cluster that never changed and lacks nothing it sends nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use sierradb::replica::Membership;
+use sierradb_io::{LinkEpoch, Mono, NodeId, mutant, mutant_flag, site};
+
+use super::gossip::Reports;
+use super::ids::{index_of, node_of};
+use super::plan::{Bugs, Situation, Step, Verdict};
+use super::registry::Layout;
+use super::table::NodeState;
+use crate::limits::{RECONCILE_LOOK, REPORT_AGAIN};
+use crate::message::report::{Held, Lead, Movement, Report, Stage};
+use crate::message::rpc::Content;
+use crate::node::Shared;
+use crate::replica::{Progress, Proposal};
+use crate::replication::handle::ReplicaHandle;
+
+/// What the task remembers.
+struct Reconciler {
+    shared: Arc<Shared>,
+    /// By bucket, while it is led here.
+    leads: BTreeMap<u16, Leading>,
+    /// The last report, when it left, and how many have.
+    sent: (Report, Mono, u64),
+}
+
+/// One term in which a bucket is led here.
+#[derive(Default)]
+struct Leading {
+    term: u64,
+    /// Learners that were proposed in it and are not taken yet, each with the life of its node that may take it.
+    invited: BTreeMap<u64, u64>,
+    /// Bytes read for learners up to some moment, and their rate before it.
+    copied: (u64, Option<Mono>, u64),
+    /// What the log has said last.
+    told: Option<(Stage, u32)>,
+}
+
+/// What is known at one look.
+struct Look {
+    now: Mono,
+    layout: Arc<Layout>,
+    reports: Reports,
+    /// Nodes whose reports are fresh.
+    reachable: Vec<NodeId>,
+    /// One that is up, and cannot follow changes.
+    outdated: Option<NodeId>,
+}
+
+impl Shared {
+    /// Looks a few times in a second, until the node stops.
+    pub(crate) async fn reconcile(self: Arc<Self>) {
+        let sent = (Report::default(), Mono(0), 0);
+        let mut reconciler = Reconciler { shared: Arc::clone(&self), leads: BTreeMap::new(), sent };
+        while !self.dismissed.is_cancelled() {
+            self.io.sleep(RECONCILE_LOOK).await;
+            reconciler.look();
+        }
+    }
+
+    /// Takes in what another node reports.
+    pub(crate) fn hear_report(&self, peer: NodeId, place: (LinkEpoch, u64), report: Report) {
+        for Held { bucket_id, members, lead, .. } in &report.replicas {
+            self.replicas.learn(*bucket_id, members);
+            if let Some(lead) = lead {
+                self.replicas.hint(*bucket_id, (peer, lead.term));
+            }
+        }
+        if report.table_version < self.layout().table.version {
+            self.greet(peer);
+        }
+        self.gossip.hear(peer, place, self.io.clock().now(), report);
+    }
+}
+
+impl Reconciler {
+    fn look(&mut self) {
+        let shared = Arc::clone(&self.shared);
+        let (now, layout) = (shared.io.clock().now(), shared.layout());
+        let reports = shared.gossip.fresh(now);
+        let nodes = layout.table.rows.iter().map(|row| row.node());
+        let reachable = nodes.filter(|node| reports.of(*node).is_some()).collect();
+        let look = Look { now, reports, reachable, outdated: shared.outdated_peer(), layout };
+        let mut before = std::mem::take(&mut self.leads);
+        let mut replicas = Vec::new();
+        for handle in shared.replicas.all().into_iter().filter(|handle| handle.id != 0) {
+            let (bucket_id, status) = (handle.log.bucket_id(), handle.status());
+            let (term, members) = (status.leadership.term, handle.members());
+            shared.replicas.learn(bucket_id, &members);
+            let lead = (status.leadership.leader == handle.id).then(|| {
+                let leading = before.remove(&bucket_id).filter(|it| it.term == term);
+                let mut leading = leading.unwrap_or(Leading { term, ..Leading::default() });
+                let lead = leading.lead(&shared, &look, &handle, &members);
+                self.leads.insert(bucket_id, leading);
+                lead
+            });
+            replicas.push(Held { bucket_id, id: handle.id, members, lead });
+        }
+        let table_version = look.layout.table.version;
+        if table_version > 0 || !shared.replicas.are_as_at_first() {
+            self.send(now, Report { life: shared.life, table_version, replicas });
+        }
+    }
+
+    /// Sends a report that is news, and any other one from time to time: one may be lost.
+    fn send(&mut self, now: Mono, report: Report) {
+        let (shared, (last, at, count)) = (&self.shared, &mut self.sent);
+        let is_due = now.since(*at) >= REPORT_AGAIN;
+        if *last == report && !is_due {
+            return;
+        }
+        *count += 1;
+        let peers: Vec<_> = shared.peers().values().cloned().collect();
+        for peer in peers.into_iter().filter(|peer| peer.node != shared.id()) {
+            match peer.is_up {
+                true if peer.is_outdated => {}
+                true => shared.calls.answer(peer.node, *count, Content::Report(report.clone())),
+                // It may have greeted before this node had heard of it.
+                false if is_due => shared.greet(peer.node),
+                false => {}
+            }
+        }
+        shared.gossip.hear(shared.id(), (LinkEpoch(0), *count), now, report.clone());
+        (*last, *at) = (report, if is_due { now } else { *at });
+    }
+}
+
+impl Leading {
+    /// Takes the next step of a bucket, if one is due.
+    fn lead(
+        &mut self,
+        shared: &Shared,
+        look: &Look,
+        handle: &ReplicaHandle,
+        members: &Membership,
+    ) -> Lead {
+        let (io, table, bucket_id) = (&shared.io, &look.layout.table, handle.log.bucket_id());
+        self.invited.retain(|id, life| {
+            let report = look.reports.of(node_of(*id));
+            report.is_none_or(|it| it.life == *life && !it.holds(bucket_id, *id))
+        });
+        let (wish, progress) = (look.layout.wish(bucket_id), handle.progress());
+        let is_level = |it: &&Progress| it.is_level || mutant!(io, learner_votes_empty);
+        let is_lost = |it: &&Progress| it.is_silent && self.is_given_up(look, bucket_id, it.id);
+        let situation = Situation {
+            members,
+            own: handle.id,
+            wish,
+            voter_count: table.charter.voter_count(wish.len()),
+            level: progress.iter().filter(is_level).map(|it| it.id).collect(),
+            lost: progress.iter().filter(is_lost).map(|it| it.id).collect(),
+            reachable: &look.reachable,
+            bugs: Bugs {
+                leaves_two_voters: mutant_flag!(io, second_node_votes),
+                removes_first: mutant_flag!(io, working_voter_leaves_first),
+                reuses_ids: mutant_flag!(io, replica_id_reused),
+            },
+        };
+        let (verdict, is_planning) = (situation.verdict(), handle.status().planning.is_some());
+        let stage = self.stage(look, members, verdict);
+        let is_held_up = table.is_paused || look.outdated.is_some();
+        if let Verdict::Take(step) = verdict
+            && is_planning
+            && !is_held_up
+        {
+            self.take(shared, look, (handle, members), step);
+        }
+        handle.pace_learners(if table.is_paused { 0 } else { shared.copy_bytes_per_second });
+        self.tell(bucket_id, stage);
+        let is_member = |(id, _): &(u64, u64)| members.learners.contains(id);
+        let invitations = self.invited.iter().map(|(id, life)| (*id, *life)).filter(is_member);
+        let invitations = invitations.collect();
+        let movement = stage.map(|stage| self.movement(stage, look.now, handle, members));
+        Lead { term: self.term, is_planning, invitations, movement }
+    }
+
+    /// Whether a replica's node says that it does not hold it, or is to hold nothing.
+    fn is_given_up(&self, look: &Look, bucket_id: u16, id: u64) -> bool {
+        let node = node_of(id);
+        let is_active = look.layout.table.row(node).is_some_and(|it| it.state == NodeState::Active);
+        let is_disowned = look.reports.of(node).is_some_and(|it| !it.holds(bucket_id, id));
+        !is_active || (is_disowned && !self.invited.contains_key(&id))
+    }
+
+    fn take(
+        &mut self,
+        shared: &Shared,
+        look: &Look,
+        (handle, members): (&ReplicaHandle, &Membership),
+        mut step: Step,
+    ) {
+        match step {
+            // A follower may be elected just before it applies its removal. Simulations get there this way.
+            Step::HandOver(_) if shared.io.knob(site!("members.hands_over"), 1, 0) == 0 => {
+                step = Step::Remove(handle.id);
+            }
+            Step::HandOver(heir) => return handle.put(|inbox| inbox.transfer = Some(heir)),
+            Step::AddLearner(id) => {
+                let Some(report) = look.reports.of(node_of(id)) else { return };
+                self.invited.retain(|id, _| members.learners.contains(id));
+                self.invited.insert(id, report.life);
+            }
+            Step::Promote(_) | Step::Remove(_) | Step::Confirm(_) => {}
+        }
+        let next = step.applied_to(members);
+        handle.put(|inbox| inbox.proposal = Some(Proposal { term: self.term, next, table: None }));
+    }
+
+    /// What operators are told, and of which node.
+    fn stage(&self, look: &Look, members: &Membership, verdict: Verdict) -> Option<(Stage, u32)> {
+        let (stage, node) = match verdict {
+            Verdict::Rest => return None,
+            Verdict::Learning(id) => (Stage::Learning, node_of(id)),
+            _ if look.layout.table.is_paused => (Stage::Paused, NodeId(0)),
+            _ if let Some(node) = look.outdated => (Stage::AwaitsUpgrade, node),
+            Verdict::Take(step) => {
+                let stage = match step {
+                    Step::AddLearner(_) => Stage::Adding,
+                    Step::Promote(_) => Stage::Promoting,
+                    Step::Confirm(id) if members.voters.contains(&id) => Stage::Promoting,
+                    Step::HandOver(_) => Stage::HandingOver,
+                    Step::Remove(_) | Step::Confirm(_) => Stage::Removing,
+                };
+                (stage, node_of(step.replica()))
+            }
+            Verdict::Copying(id) if !look.reachable.contains(&node_of(id)) => {
+                (Stage::AwaitsNode, node_of(id))
+            }
+            Verdict::Copying(id) if self.invited.contains_key(&id) => (Stage::Queued, node_of(id)),
+            Verdict::Copying(id) => (Stage::Copying, node_of(id)),
+            Verdict::AwaitsNode(node) => (Stage::AwaitsNode, node),
+            Verdict::AwaitsMajority(step) => (Stage::AwaitsMajority, node_of(step.replica())),
+        };
+        Some((stage, node.0))
+    }
+
+    /// One line in the log for each stage.
+    fn tell(&mut self, bucket: u16, stage: Option<(Stage, u32)>) {
+        if std::mem::replace(&mut self.told, stage) == stage {
+            return;
+        }
+        match stage {
+            Some((stage, node)) => {
+                let ((step, reason), node) =
+                    (stage.told(), (node > 0).then(|| index_of(NodeId(node))));
+                tracing::info!(bucket, step, node, "the bucket moves: {reason}");
+            }
+            None => tracing::info!(bucket, "the bucket is where it should be"),
+        }
+    }
+
+    fn movement(
+        &mut self,
+        (stage, node): (Stage, u32),
+        now: Mono,
+        handle: &ReplicaHandle,
+        members: &Membership,
+    ) -> Movement {
+        let (bytes, (before, since, rate)) = (handle.copied_bytes(), &mut self.copied);
+        match since.map(|since| now.since(since)) {
+            Some(passed) if passed < REPORT_AGAIN => {}
+            passed => {
+                let millis = passed.and_then(|it| u64::try_from(it.as_millis()).ok());
+                *rate = millis.map_or(0, |millis| (bytes - *before).saturating_mul(1_000) / millis);
+                (*before, *since) = (bytes, Some(now));
+            }
+        }
+        let (entries, progress) = (handle.status().applied, handle.progress());
+        let learners = progress.iter().filter(|it| members.learners.contains(&it.id));
+        let left = learners.filter(|it| !it.is_level).map(|it| entries.saturating_sub(it.matched));
+        Movement { stage, node, entries, entries_left: left.sum(), bytes_per_second: *rate }
+    }
+}

@@ -1,0 +1,346 @@
+//! How the [table](super::table) changes: any node passes a wish on to the leader of bucket 0, which makes it an entry of its
+//! log. That leader also decides what needs no operator: a newcomer has come, a node is gone or back, one has left.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use sierradb_io::{Mono, NodeId, mutant, site};
+use uuid::Uuid;
+
+use super::ids::{has_part, index_of, node_of};
+use super::plan::repeated;
+use super::table::{AmendError, Amendment, Charter, NodeState, Row, Table};
+use crate::limits::{
+    AMEND_AGAIN, AMEND_TIMEOUT, CALL_TIMEOUT, JOIN_PATIENCE, LEADER_WAIT, RECONCILE_LOOK,
+};
+use crate::message::rpc::Content;
+use crate::node::{Node, Shared};
+use crate::replica::Proposal;
+
+/// The bucket whose log keeps the table.
+const TABLE_BUCKET: u16 = 0;
+
+/// A table, and where buckets should be by it.
+pub(crate) struct Layout {
+    pub(crate) table: Table,
+    wish: Vec<Vec<NodeId>>,
+}
+
+/// What a new directory must know to take its place in a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Welcome {
+    node: u32,
+    pub(crate) incarnation: Uuid,
+    pub(crate) table: Table,
+    /// The node that has given it.
+    pub(crate) from: u32,
+    /// Where other nodes reach that one, as a multiaddr; for whoever has asked to fill in.
+    pub address: String,
+}
+
+impl Layout {
+    pub(crate) fn new(table: Table) -> Self {
+        Self { wish: table.wish(), table }
+    }
+
+    /// The nodes that should hold a bucket.
+    pub(crate) fn wish(&self, bucket_id: u16) -> &[NodeId] {
+        self.wish.get(usize::from(bucket_id)).map_or(&[], Vec::as_slice)
+    }
+}
+
+impl Welcome {
+    /// The newcomer's number.
+    pub fn node(&self) -> NodeId {
+        NodeId(self.node)
+    }
+
+    /// What is fixed in its cluster.
+    pub fn charter(&self) -> &Charter {
+        &self.table.charter
+    }
+
+    /// As it travels.
+    ///
+    /// # Panics
+    /// Never: it is plain data.
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_extend(self, Vec::new()).expect("a welcome is plain data")
+    }
+
+    /// `None` if these bytes are none.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let welcome: Self = postcard::from_bytes(bytes).ok()?;
+        welcome.table.row(welcome.node()).is_some().then_some(welcome)
+    }
+}
+
+impl Node {
+    /// Gives a new directory a number. Asked again, it gets the same one.
+    ///
+    /// # Errors
+    /// [`AmendError`].
+    pub async fn admit(&self, incarnation: Uuid) -> Result<Welcome, AmendError> {
+        let table = self.shared.amend(Amendment::Admit { incarnation }).await?;
+        let row = table.rows.iter().find(|row| row.incarnation == incarnation);
+        let node = row.ok_or(AmendError::NoLeader)?.node();
+        Ok(self.welcome(node, incarnation, table))
+    }
+
+    /// Tells a new directory what it needs to wait for [`replace`](Self::replace). Nothing changes.
+    ///
+    /// # Errors
+    /// [`AmendError::NoSuchNode`].
+    pub fn admit_as(&self, node: NodeId, incarnation: Uuid) -> Result<Welcome, AmendError> {
+        let table = self.shared.layout().table.clone();
+        table.row(node).ok_or(AmendError::NoSuchNode { node: index_of(node) })?;
+        Ok(self.welcome(node, incarnation, table))
+    }
+
+    fn welcome(&self, node: NodeId, incarnation: Uuid, table: Table) -> Welcome {
+        Welcome { node: node.0, incarnation, table, from: self.id().0, address: String::new() }
+    }
+
+    /// Lets the empty directory that waits under the number of `node` take the place of the one that is lost.
+    ///
+    /// # Errors
+    /// [`AmendError`].
+    pub async fn replace(&self, node: NodeId) -> Result<(), AmendError> {
+        let (shared, index) = (&self.shared, index_of(node));
+        let view = shared.peers().get(&node).cloned();
+        let view = view.ok_or(AmendError::NoSuchNode { node: index })?;
+        if view.is_up {
+            return Err(AmendError::IsUp { node: index });
+        }
+        let incarnation = view.waiting.ok_or(AmendError::NobodyWaits { node: index })?;
+        let buckets = 0..shared.database.bucket_count();
+        let buckets: Vec<u16> = buckets.filter(|it| shared.rests_on(*it, node)).collect();
+        if !buckets.is_empty() {
+            return Err(AmendError::NoMajority { node: index, buckets });
+        }
+        shared.amend(Amendment::Replace { node: node.0, incarnation }).await.map(drop)
+    }
+
+    /// Moves all replicas away from a node, whether it is up or not.
+    ///
+    /// # Errors
+    /// [`AmendError`].
+    pub async fn drain(&self, node: NodeId) -> Result<(), AmendError> {
+        self.set(node, NodeState::Draining).await
+    }
+
+    /// The same; then the node is forgotten, and stops.
+    ///
+    /// # Errors
+    /// [`AmendError`].
+    pub async fn remove(&self, node: NodeId) -> Result<(), AmendError> {
+        self.set(node, NodeState::Leaving).await
+    }
+
+    /// Takes either back: the node gets its share again.
+    ///
+    /// # Errors
+    /// [`AmendError`].
+    pub async fn keep(&self, node: NodeId) -> Result<(), AmendError> {
+        self.set(node, NodeState::Active).await
+    }
+
+    /// Lets all replicas stay where they are, and learners as far as they have come.
+    ///
+    /// # Errors
+    /// [`AmendError`].
+    pub async fn pause_moves(&self) -> Result<(), AmendError> {
+        self.shared.amend(Amendment::Pause(true)).await.map(drop)
+    }
+
+    /// Lets them move again.
+    ///
+    /// # Errors
+    /// [`AmendError`].
+    pub async fn resume_moves(&self) -> Result<(), AmendError> {
+        self.shared.amend(Amendment::Pause(false)).await.map(drop)
+    }
+
+    async fn set(&self, node: NodeId, state: NodeState) -> Result<(), AmendError> {
+        self.shared.amend(Amendment::Set { node: node.0, state }).await.map(drop)
+    }
+}
+
+impl Shared {
+    /// Whether a bucket has no majority without a node that is down.
+    fn rests_on(&self, bucket_id: u16, node: NodeId) -> bool {
+        let (voters, reports) =
+            (self.replicas.members(bucket_id).voters, self.gossip.fresh(self.io.clock().now()));
+        let is_held = |id: &&u64| {
+            let is_up = self.peers().get(&node_of(**id)).is_some_and(|peer| peer.is_up);
+            // A node that lacks one says so.
+            is_up && reports.of(node_of(**id)).is_none_or(|it| it.holds(bucket_id, **id))
+        };
+        let held = voters.iter().filter(is_held).count();
+        voters.iter().any(|id| node_of(*id) == node) && 2 * held <= voters.len()
+    }
+
+    /// A node that is up, and would not understand a change.
+    pub(crate) fn outdated_peer(&self) -> Option<NodeId> {
+        self.peers().values().find(|peer| peer.is_up && peer.is_outdated).map(|peer| peer.node)
+    }
+
+    /// Has the table amended, and returns a version that is as wished; this node goes by it then, if its disk lets it.
+    async fn amend(&self, amendment: Amendment) -> Result<Table, AmendError> {
+        let asked = async {
+            loop {
+                if let Some(node) = self.outdated_peer() {
+                    return Err(AmendError::Outdated { node: index_of(node) });
+                }
+                if let Some(outcome) = self.ask_to_amend(amendment).await {
+                    return outcome;
+                }
+                self.io.sleep(LEADER_WAIT).await;
+            }
+        };
+        let table = self.io.timeout(AMEND_TIMEOUT, asked).await.ok_or(AmendError::NoLeader)??;
+        self.offer(table.clone());
+        let adopted = async {
+            while self.layout().table.version < table.version {
+                self.io.sleep(AMEND_AGAIN).await;
+            }
+        };
+        self.io.timeout(CALL_TIMEOUT, adopted).await;
+        Ok(table)
+    }
+
+    async fn ask_to_amend(&self, amendment: Amendment) -> Option<Result<Table, AmendError>> {
+        let leader = self.leader_for_sure(TABLE_BUCKET).await?;
+        if leader == self.id() {
+            return self.io.timeout(CALL_TIMEOUT, self.amend_here(amendment)).await?;
+        }
+        let asked = self.calls.ask(leader, Content::Amend(amendment)).ok()?;
+        match self.io.timeout(CALL_TIMEOUT, asked).await? {
+            Ok(Content::Amended(outcome)) => outcome,
+            _ => None,
+        }
+    }
+
+    /// The same on the leader; `None` once this node is not. It may take for ever.
+    async fn amend_here(&self, amendment: Amendment) -> Option<Result<Table, AmendError>> {
+        let handle = self.replicas.active(TABLE_BUCKET)?;
+        loop {
+            if let Some(node) = self.outdated_peer() {
+                return Some(Err(AmendError::Outdated { node: index_of(node) }));
+            }
+            let is_current = handle.committed().await;
+            let (status, members) = (handle.status(), handle.members());
+            if !is_current || status.leadership.leader != handle.id {
+                return None;
+            }
+            let table = self.layout().table.clone();
+            if table.version >= members.table_index || mutant!(self.io, old_table_amended) {
+                let next = match table.amended(amendment) {
+                    Ok(Some(next)) => next,
+                    Ok(None) => return Some(Ok(table)),
+                    Err(error) => return Some(Err(error)),
+                };
+                let (term, table) = (status.leadership.term, Some(next.encode()));
+                let proposal = Proposal { term, next: repeated(&members), table };
+                handle.put(|inbox| inbox.proposal = Some(proposal));
+            }
+            self.io.sleep(AMEND_AGAIN).await;
+            self.read_table().await;
+        }
+    }
+
+    /// Takes a later table out of the log here, if that has one.
+    async fn read_table(&self) {
+        let Some(handle) = self.replicas.handle(TABLE_BUCKET) else { return };
+        let index = handle.members().table_index;
+        if index <= self.layout().table.version || index > handle.status().applied {
+            return;
+        }
+        match handle.log.fetch(index, index + 1, 1).await {
+            Ok(entries) => {
+                let change = entries.first().and_then(|entry| entry.members());
+                let table = change.and_then(|(_, table)| Table::decode(index, &table));
+                table.into_iter().for_each(|table| self.offer(table));
+            }
+            Err(error) => tracing::warn!(%error, "the table of nodes cannot be read yet"),
+        }
+    }
+
+    /// Keeps the table here as late as the log, and decides on nodes while bucket 0 is led here. Never ends.
+    pub(crate) async fn keep_table(self: Arc<Self>) {
+        let (begun, mut seen) = (self.io.clock().now(), BTreeMap::<NodeId, Mono>::new());
+        loop {
+            self.io.sleep(RECONCILE_LOOK).await;
+            self.read_table().await;
+            let (now, layout) = (self.io.clock().now(), self.layout());
+            let last_seen = |(node, is_up): (NodeId, bool)| {
+                let unseen = if layout.table.version == 0 { begun } else { now };
+                (node, if is_up { now } else { seen.get(&node).copied().unwrap_or(unseen) })
+            };
+            seen = self.peers().values().map(|it| last_seen((it.node, it.is_up))).collect();
+            if !self.replicas.handle(TABLE_BUCKET).is_some_and(|handle| handle.leads()) {
+                continue;
+            }
+            let advance = |row: &Row| {
+                let to = self.next_state(&layout.table, row, (now, &seen))?;
+                Some(Amendment::Advance { node: row.node().0, from: row.state, to })
+            };
+            if let Some(amendment) = layout.table.rows.iter().find_map(advance) {
+                self.io.timeout(CALL_TIMEOUT, self.amend_here(amendment)).await;
+            }
+        }
+    }
+
+    /// What a node becomes by now, if anything; `Some(None)` if it is forgotten. `seen` is when each was up last.
+    fn next_state(
+        &self,
+        table: &Table,
+        row: &Row,
+        (now, seen): (Mono, &BTreeMap<NodeId, Mono>),
+    ) -> Option<Option<NodeState>> {
+        let is_up = |node: &NodeId| self.peers().get(node).is_some_and(|peer| peer.is_up);
+        let away = now.since(*seen.get(&row.node())?);
+        match row.state {
+            NodeState::Joining | NodeState::Gone if is_up(&row.node()) => {
+                Some(Some(NodeState::Active))
+            }
+            NodeState::Joining if away >= JOIN_PATIENCE => Some(None),
+            NodeState::Active if !self.replace_after.is_zero() && away >= self.replace_after => {
+                let others = table.active().into_iter().filter(is_up).count();
+                let is_spare = others >= usize::from(table.charter.factor) && !table.is_paused;
+                is_spare.then(|| {
+                    self.io.mark(site!("node.gone"));
+                    Some(NodeState::Gone)
+                })
+            }
+            NodeState::Leaving if self.holds_nothing(row.node(), table, now) => Some(None),
+            _ => None,
+        }
+    }
+
+    /// Whether the leaders of all buckets go by `table`, and have no replica on a node; nor has it files, if it can tell.
+    fn holds_nothing(&self, node: NodeId, table: &Table, now: Mono) -> bool {
+        let reports = self.gossip.fresh(now);
+        let leaders = reports.leaders();
+        let is_free = |bucket_id| {
+            leaders.get(&bucket_id).is_some_and(|it| {
+                let is_current = it.table_version == table.version && it.lead.is_planning;
+                is_current && !has_part(node, &it.held.members) && node_of(it.held.id) != node
+            })
+        };
+        let is_empty = reports.of(node).is_none_or(|report| report.replicas.is_empty());
+        is_empty && (0..self.database.bucket_count()).all(is_free)
+            || mutant!(self.io, holder_forgotten)
+    }
+}
+
+/// Amends the table for another node.
+pub(crate) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64), amendment: Amendment) {
+    let node = Arc::clone(shared);
+    let body = async move {
+        let outcome = node.amend_here(amendment).await;
+        node.calls.answer(peer, number, Content::Amended(outcome));
+    };
+    shared.serve("amend", peer, body);
+}

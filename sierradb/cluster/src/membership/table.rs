@@ -1,0 +1,416 @@
+//! The table of a cluster's nodes, and how operators and the leader of bucket 0 amend it.
+//!
+//! Each version is an entry in the log of bucket 0, whole, so all agree on their order. Nodes keep a copy in their
+//! [record](super::record) and pass it on. It says whose directories are trusted, and where buckets *should* be; where they
+//! are, each bucket's own log says.
+
+use serde::{Deserialize, Serialize};
+use sierradb_io::NodeId;
+use uuid::Uuid;
+
+use super::ids::index_of;
+use super::placement::{PlacementNode, place};
+use super::rebalance::{Holders, rebalance};
+use crate::limits::MAX_NODE;
+
+/// What is fixed when a cluster begins.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Charter {
+    /// Nodes of other clusters get no link.
+    pub cluster: Uuid,
+    /// Names the database.
+    pub identity: Uuid,
+    /// How many nodes it began with.
+    pub founders: u16,
+    /// Copies of each bucket, once there are as many nodes.
+    pub factor: u16,
+    /// Partitions of the database.
+    pub partition_count: u16,
+    /// Its buckets.
+    pub bucket_count: u16,
+    /// Size of their segments.
+    pub segment_size_bytes: u64,
+    /// The limit of transactions that it began with.
+    pub max_transaction_bytes: u64,
+}
+
+/// One version of the table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Table {
+    /// Its entry in the log of bucket 0; 0 for the one that the cluster began with.
+    pub(crate) version: u64,
+    /// No number is given twice.
+    next_node: u32,
+    /// Whether replicas stay where they are for now.
+    pub(crate) is_paused: bool,
+    /// Where buckets should be as of the last node that has joined or was forgotten; empty before there was one. A node
+    /// that is away for a while, or is drained and kept, gets back what it had.
+    holders: Vec<Vec<u32>>,
+    pub(crate) charter: Charter,
+    /// By number.
+    pub(crate) rows: Vec<Row>,
+}
+
+/// A node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Row {
+    node: u32,
+    /// Its directory.
+    pub(crate) incarnation: Uuid,
+    pub(crate) state: NodeState,
+    /// Whether the cluster began with that directory.
+    pub(crate) is_founder: bool,
+}
+
+/// What is to become of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum NodeState {
+    /// It has a number, and was not seen yet.
+    Joining,
+    /// It gets its share of the buckets.
+    Active,
+    /// It has been away for so long that others get its share, until it is back.
+    Gone,
+    /// An operator wants it to hold nothing.
+    Draining,
+    /// The same, and then it is forgotten.
+    Leaving,
+}
+
+/// A wish for the next version. One that is fulfilled already changes nothing, so each may be repeated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Amendment {
+    /// A directory gets a number.
+    Admit {
+        incarnation: Uuid,
+    },
+    /// A directory takes the place of the one that a node had.
+    Replace {
+        node: u32,
+        incarnation: Uuid,
+    },
+    /// An operator decides on a node.
+    Set {
+        node: u32,
+        state: NodeState,
+    },
+    /// The leader decides on one that is still as it was seen; without `to` it is forgotten.
+    Advance {
+        node: u32,
+        from: NodeState,
+        to: Option<NodeState>,
+    },
+    Pause(bool),
+}
+
+/// Why a cluster is not changed as it was told.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each message names its fields")]
+pub enum AmendError {
+    #[error("node {node} does not exist: ECLUSTER NODES lists those that do")]
+    NoSuchNode { node: u32 },
+    #[error(
+        "without node {node} there would be {left} nodes for {copies} copies: let another one join first"
+    )]
+    TooFew { node: u32, left: usize, copies: usize },
+    #[error("all numbers of nodes have been given")]
+    NoNumber,
+    #[error("the table of nodes would take {len} bytes, and a quarter of a segment has {most}")]
+    TooLarge { len: u64, most: u64 },
+    #[error("node {node} runs an earlier version, which cannot follow changes: upgrade it first")]
+    Outdated { node: u32 },
+    #[error("node {node} is up with the directory that it has: stop it and empty that first")]
+    IsUp { node: u32 },
+    #[error(
+        "no empty directory waits as node {node}: start it with --node-index {node}, and ask a node that it reaches"
+    )]
+    NobodyWaits { node: u32 },
+    #[error(
+        "without node {node} buckets {buckets:?} have no majority: start their other nodes, or see `sierradb recover`"
+    )]
+    NoMajority { node: u32, buckets: Vec<u16> },
+    #[error("bucket 0, which keeps the table of nodes, has no leader: the change may be made yet")]
+    NoLeader,
+}
+
+impl NodeState {
+    /// What operators read.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Joining => "joining",
+            Self::Active => "active",
+            Self::Gone => "gone",
+            Self::Draining => "draining",
+            Self::Leaving => "leaving",
+        }
+    }
+}
+
+impl Charter {
+    /// Makes the choices of this cluster differ from those of others.
+    pub(crate) fn seed(&self) -> u64 {
+        self.cluster.as_u64_pair().0
+    }
+
+    /// The nodes that it began with.
+    pub(crate) fn founders(&self) -> impl Iterator<Item = NodeId> + use<> {
+        (1..=u32::from(self.founders)).map(NodeId)
+    }
+
+    /// Where each bucket was then. All nodes compute the same.
+    pub fn first_holders(&self) -> Holders {
+        let id = |node: NodeId| Uuid::from_u64_pair(self.seed(), node.0.into());
+        let all: Vec<_> =
+            self.founders().map(|it| PlacementNode { id: id(it), zone: None }).collect();
+        let placed = place(&all, self.bucket_count, self.factor);
+        let node = |id: &Uuid| NodeId(u32::try_from(id.as_u64_pair().1).unwrap_or(0));
+        let sorted = |bucket: &Vec<Uuid>| {
+            let mut holders: Vec<NodeId> = bucket.iter().map(node).collect();
+            holders.sort_unstable();
+            holders
+        };
+        placed.buckets.iter().map(sorted).collect()
+    }
+
+    /// How many of so many nodes vote in a bucket. Of two voters either loss stops appends, so a second node only learns,
+    /// unless an even number was asked for.
+    pub(crate) fn voter_count(&self, nodes: usize) -> usize {
+        let copies = nodes.min(self.factor.into());
+        if self.factor % 2 == 1 && copies.is_multiple_of(2) { copies.max(1) - 1 } else { copies }
+    }
+}
+
+impl Row {
+    pub(crate) fn node(&self) -> NodeId {
+        NodeId(self.node)
+    }
+}
+
+impl Table {
+    /// The table of a cluster that begins with these directories, from node 1 on.
+    pub(crate) fn first(charter: Charter, directories: impl Iterator<Item = Uuid>) -> Self {
+        let row = |(node, incarnation)| Row {
+            node,
+            incarnation,
+            state: NodeState::Active,
+            is_founder: true,
+        };
+        let (rows, next_node) = ((1..).zip(directories).map(row), u32::from(charter.founders) + 1);
+        Self {
+            version: 0,
+            next_node,
+            is_paused: false,
+            holders: Vec::new(),
+            charter,
+            rows: rows.collect(),
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        postcard::to_extend(self, Vec::new()).expect("a table is plain data")
+    }
+
+    /// The table that entry `version` carries.
+    pub(crate) fn decode(version: u64, bytes: &[u8]) -> Option<Self> {
+        postcard::from_bytes(bytes).ok().map(|table| Self { version, ..table })
+    }
+
+    /// Whether this is a later table of the same cluster.
+    pub(crate) fn follows(&self, other: &Self) -> bool {
+        let names = |it: &Self| (it.charter.cluster, it.charter.identity, it.charter.bucket_count);
+        self.version > other.version && names(self) == names(other)
+    }
+
+    pub(crate) fn row(&self, node: NodeId) -> Option<&Row> {
+        self.rows.iter().find(|row| row.node == node.0)
+    }
+
+    /// Whether a node is this directory.
+    pub(crate) fn knows(&self, node: NodeId, incarnation: Uuid) -> bool {
+        self.row(node).is_some_and(|row| row.incarnation == incarnation)
+    }
+
+    /// The nodes that get a share.
+    pub(crate) fn active(&self) -> Vec<NodeId> {
+        self.rows.iter().filter(|row| row.state == NodeState::Active).map(Row::node).collect()
+    }
+
+    /// Where each bucket should be.
+    pub(crate) fn wish(&self) -> Holders {
+        let (charter, active) = (&self.charter, self.active());
+        let nodes = |it: &Vec<u32>| it.iter().copied().map(NodeId).collect();
+        let before = match self.holders.len() == usize::from(charter.bucket_count) {
+            true => self.holders.iter().map(nodes).collect(),
+            false if charter.founders().eq(active.iter().copied()) => {
+                return charter.first_holders();
+            }
+            false => charter.first_holders(),
+        };
+        rebalance(&before, &active, charter.factor, charter.seed())
+    }
+
+    /// The next version, without its number; `None` if this one is as wished.
+    ///
+    /// # Errors
+    /// [`AmendError`].
+    pub(crate) fn amended(&self, amendment: Amendment) -> Result<Option<Self>, AmendError> {
+        let mut next = self.clone();
+        match amendment {
+            Amendment::Admit { incarnation } => next.admit(incarnation)?,
+            Amendment::Replace { node, incarnation } => {
+                let row = next.row_mut(node)?;
+                row.is_founder &= row.incarnation == incarnation;
+                row.incarnation = incarnation;
+            }
+            Amendment::Set { node, state } => {
+                next.row_mut(node)?.state = state;
+                next.check_copies(self, node)?;
+            }
+            Amendment::Advance { node, from, to } => {
+                let is_it = |row: &Row| (row.node, row.state) == (node, from);
+                match to {
+                    Some(to) => {
+                        next.rows.iter_mut().filter(|it| is_it(it)).for_each(|it| it.state = to)
+                    }
+                    None => next.rows.retain(|row| !is_it(row)),
+                }
+                next.check_copies(self, node)?;
+                if next != *self && (from == NodeState::Joining || to.is_none()) {
+                    let numbers = |it: Vec<NodeId>| it.into_iter().map(|node| node.0).collect();
+                    next.holders = next.wish().into_iter().map(numbers).collect();
+                }
+            }
+            Amendment::Pause(is_paused) => next.is_paused = is_paused,
+        }
+        let (len, most) = (next.encode().len() as u64, self.charter.segment_size_bytes / 4);
+        if len > most && len > self.encode().len() as u64 {
+            return Err(AmendError::TooLarge { len, most });
+        }
+        Ok((next != *self).then_some(next))
+    }
+
+    fn admit(&mut self, incarnation: Uuid) -> Result<(), AmendError> {
+        if self.rows.iter().any(|row| row.incarnation == incarnation) {
+            return Ok(());
+        }
+        if self.next_node > MAX_NODE {
+            return Err(AmendError::NoNumber);
+        }
+        let (node, state) = (self.next_node, NodeState::Joining);
+        self.rows.push(Row { node, incarnation, state, is_founder: false });
+        self.next_node += 1;
+        Ok(())
+    }
+
+    fn row_mut(&mut self, node: u32) -> Result<&mut Row, AmendError> {
+        let found = self.rows.iter_mut().find(|row| row.node == node);
+        found.ok_or(AmendError::NoSuchNode { node: index_of(NodeId(node)) })
+    }
+
+    /// No bucket gets fewer voters for a node that leaves.
+    fn check_copies(&self, before: &Self, node: u32) -> Result<(), AmendError> {
+        let (left, copies) = (self.active().len(), self.charter.voter_count(before.active().len()));
+        match left < copies {
+            true => Err(AmendError::TooFew { node: index_of(NodeId(node)), left, copies }),
+            false => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::NodeState::{Active, Draining, Gone, Joining, Leaving};
+    use super::*;
+
+    pub(crate) fn table(nodes: u16, factor: u16) -> Table {
+        let charter = Charter {
+            cluster: Uuid::from_u64_pair(77, 1),
+            identity: Uuid::from_u128(5),
+            founders: nodes,
+            factor,
+            partition_count: 32,
+            bucket_count: 4,
+            segment_size_bytes: 1 << 20,
+            max_transaction_bytes: 1 << 18,
+        };
+        Table::first(charter, (1..=nodes).map(|it| Uuid::from_u128(it.into())))
+    }
+
+    fn amend(table: &Table, amendment: Amendment) -> Table {
+        let next = table.amended(amendment).unwrap().expect("it is new");
+        assert_eq!(next.amended(amendment), Ok(None), "{amendment:?} may be repeated");
+        next
+    }
+
+    #[test]
+    fn no_number_is_given_twice() {
+        let admit = |number| Amendment::Admit { incarnation: Uuid::from_u128(number) };
+        let table = amend(&table(3, 3), admit(40));
+        assert_eq!(table.row(NodeId(4)).map(|row| row.state), Some(Joining));
+        let table = amend(&table, Amendment::Advance { node: 4, from: Joining, to: None });
+        let table = amend(&table, admit(50));
+        assert!(table.row(NodeId(4)).is_none() && table.knows(NodeId(5), Uuid::from_u128(50)));
+        let full = Table { next_node: MAX_NODE + 1, ..table };
+        assert_eq!(full.amended(admit(60)), Err(AmendError::NoNumber));
+    }
+
+    #[test]
+    fn a_node_leaves_only_if_the_others_can_hold_all_copies() {
+        let set = |node, state| Amendment::Set { node, state };
+        let three = amend(&table(4, 3), set(2, Draining));
+        let too_few = Err(AmendError::TooFew { node: 0, left: 2, copies: 3 });
+        assert_eq!(three.amended(set(1, Leaving)), too_few);
+        let gone = Amendment::Advance { node: 1, from: Active, to: Some(Gone) };
+        assert_eq!(three.amended(gone), too_few);
+        amend(&amend(&three, set(2, Active)), gone);
+        amend(&table(2, 3), set(1, Leaving)); // the second one only learned
+        assert!(table(2, 2).amended(set(1, Leaving)).is_err());
+        assert!(table(1, 3).amended(set(1, Leaving)).is_err());
+        assert_eq!(three.amended(set(9, Active)), Err(AmendError::NoSuchNode { node: 8 }));
+    }
+
+    #[test]
+    fn what_an_operator_decided_meanwhile_stands() {
+        let kept = table(4, 3);
+        assert_eq!(kept.amended(Amendment::Advance { node: 2, from: Leaving, to: None }), Ok(None));
+    }
+
+    #[test]
+    fn a_directory_that_replaces_another_one_is_no_founder() {
+        let incarnation = Uuid::from_u128(99);
+        let table = amend(&table(3, 3), Amendment::Replace { node: 2, incarnation });
+        assert!(table.knows(NodeId(2), incarnation) && !table.row(NodeId(2)).unwrap().is_founder);
+        assert_eq!(Table::decode(7, &table.encode()), Some(Table { version: 7, ..table }));
+    }
+
+    #[test]
+    fn a_newcomer_gets_some_of_few_buckets_and_a_node_that_is_kept_gets_back_what_it_had() {
+        let mut table = table(1, 3);
+        for node in 2..=5 {
+            table = amend(&table, Amendment::Admit { incarnation: Uuid::from_u128(node.into()) });
+            table = amend(&table, Amendment::Advance { node, from: Joining, to: Some(Active) });
+        }
+        let holders = table.wish().concat();
+        let load = |node| holders.iter().filter(|it| it.0 == node).count();
+        assert!((1..=5).all(|node| (2..=3).contains(&load(node))), "{holders:?}");
+        let drained = amend(&table, Amendment::Set { node: 2, state: Leaving });
+        assert!(!drained.wish().concat().contains(&NodeId(2)));
+        assert_eq!(amend(&drained, Amendment::Set { node: 2, state: Active }).wish(), table.wish());
+        let forgotten = amend(&drained, Amendment::Advance { node: 2, from: Leaving, to: None });
+        assert_eq!(forgotten.wish(), drained.wish());
+    }
+
+    #[test]
+    fn a_table_fits_into_a_segment() {
+        let mut table = table(3, 3);
+        table.charter.segment_size_bytes = 4 * 200;
+        let admit = |table: Table, number| {
+            table
+                .amended(Amendment::Admit { incarnation: Uuid::from_u128(number) })
+                .map(Option::unwrap)
+        };
+        assert!(matches!((10..20).try_fold(table, admit), Err(AmendError::TooLarge { .. })));
+    }
+}

@@ -1,0 +1,383 @@
+//! Whom a node trusts: the directories of its [table](super::table), each as far as it has not gone back in time.
+//!
+//! A node whose directory is another, or an older copy of its own, has forgotten what it promised: it is refused by name, and
+//! the others go on without it. Greetings carry the table, so whoever was away learns of newcomers from themselves.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Deserializer, Serialize};
+use sierradb_io::{ClusterLink, Io, LinkEpoch, Mono, NodeId, mutant};
+use uuid::Uuid;
+
+use super::ids::index_of;
+use super::record::{Member, Record};
+use super::table::Table;
+use crate::limits::NOTE_AGAIN;
+use crate::message::rpc::{Content, Envelope};
+
+/// Why a peer has to wait although nothing is wrong with it.
+pub(crate) const NOT_NOTED: &str = "NOT_NOTED";
+
+/// Why an older copy of a directory is refused.
+pub(crate) const BOOT_WENT_BACK: &str = "BOOT_WENT_BACK";
+
+/// What a node says of itself on every new link.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    pub(super) incarnation: Uuid,
+    pub(super) boot: u64,
+    /// Names of its last starts.
+    pub(super) lives: Vec<u64>,
+    /// Directories by node, if its cluster has begun.
+    pub(super) members: BTreeMap<u32, Uuid>,
+    /// Where its clients connect.
+    pub(crate) client_address: String,
+    /// It has not heard who this is.
+    pub(crate) asks_back: bool,
+    /// Version 9d6349f ends before this, and does not read it.
+    #[serde(deserialize_with = "if_there")]
+    pub(super) sequel: Option<Sequel>,
+}
+
+/// What a node says beside that, if it can follow changes of members.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Sequel {
+    /// If its cluster has begun.
+    pub(super) table: Option<Table>,
+}
+
+fn if_there<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Sequel>, D::Error> {
+    Ok(Option::deserialize(deserializer).unwrap_or(None))
+}
+
+impl Greeting {
+    /// That of the directory with this record.
+    pub(super) fn envelope(record: &Record, client_address: &str, asks_back: bool) -> Envelope {
+        let content = Content::Greeting(Self {
+            incarnation: record.incarnation,
+            boot: record.boot,
+            lives: record.lives.clone(),
+            members: record.directories(),
+            client_address: client_address.to_owned(),
+            asks_back,
+            sequel: Some(Sequel { table: record.table.clone() }),
+        });
+        Envelope { number: 0, content }
+    }
+
+    /// Whether its node cannot follow changes of members.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.sequel.is_none()
+    }
+
+    /// Its directory, if that is of no cluster yet and waits for a place in one.
+    pub(crate) fn newcomer(&self) -> Option<Uuid> {
+        (self.members.is_empty() && !self.is_outdated()).then_some(self.incarnation)
+    }
+
+    pub(super) fn table(&self) -> Option<&Table> {
+        self.sequel.as_ref()?.table.as_ref()
+    }
+
+    /// Whether the start that was heard of last is in its past. What lies too far back for either side counts as known.
+    fn remembers(&self, known: &Member) -> bool {
+        let Some(since) = self.boot.checked_sub(known.boot) else { return false };
+        let since = usize::try_from(since).unwrap_or(usize::MAX);
+        known.boot == 0 || self.lives.iter().rev().nth(since).is_none_or(|life| *life == known.life)
+    }
+}
+
+/// Whom a node trusts.
+pub(crate) struct Trust {
+    io: Io,
+    dir: PathBuf,
+    /// Has a table.
+    record: Record,
+    /// Whether the table is on the disk. One that follows from the configuration is not, until a peer has the same.
+    pub(crate) is_table_noted: bool,
+    client_address: String,
+    /// Peers that have greeted on their present link, and may take part.
+    trusted: BTreeMap<NodeId, LinkEpoch>,
+    /// Links on which a refusal was logged: whoever is refused greets again and again.
+    told: BTreeMap<NodeId, LinkEpoch>,
+    /// The record could not be written: until then it is not tried again.
+    note_again: Mono,
+}
+
+impl Trust {
+    /// For a directory whose `record` has a table, and that has met `trusted`.
+    pub(crate) fn new(
+        io: Io,
+        (dir, client_address): (PathBuf, String),
+        record: Record,
+        trusted: BTreeMap<NodeId, LinkEpoch>,
+    ) -> Self {
+        Self {
+            io,
+            dir,
+            record,
+            is_table_noted: true,
+            client_address,
+            trusted,
+            told: BTreeMap::new(),
+            note_again: Mono(0),
+        }
+    }
+
+    pub(crate) fn table(&self) -> &Table {
+        self.record.table.as_ref().expect("trust begins with a table")
+    }
+
+    /// Whether this directory has a row in it.
+    pub(crate) fn is_member(&self) -> bool {
+        self.table().knows(NodeId(self.record.node), self.record.incarnation)
+            || mutant!(self.io, stranger_trusted)
+    }
+
+    /// What this node says of itself, to one that it trusts already or asks back.
+    pub(crate) fn greeting(&self, asks_back: bool) -> Envelope {
+        Greeting::envelope(&self.record, &self.client_address, asks_back)
+    }
+
+    /// Goes by a committed table from now on, if it is a later one. Durable on return.
+    ///
+    /// # Errors
+    /// [`NOT_NOTED`].
+    pub(crate) async fn adopt(
+        &mut self,
+        table: &Table,
+        link: &dyn ClusterLink,
+    ) -> Result<(), &'static str> {
+        if !table.follows(self.table()) {
+            return Ok(());
+        }
+        let (mut next, mut trusted) = (self.record.clone(), self.trusted.clone());
+        next.set_table(table.clone());
+        trusted.retain(|node, _| {
+            self.table().row(*node).is_some_and(|row| table.knows(*node, row.incarnation))
+        });
+        for node in trusted.keys() {
+            if let Some((member, address)) = next.member(*node).zip(link.address_of(*node)) {
+                member.address = address;
+            }
+        }
+        self.note(next).await?;
+        self.trusted = trusted;
+        Ok(())
+    }
+
+    /// A peer says who it is, and may take part from now on.
+    ///
+    /// # Errors
+    /// Why it may not.
+    pub(crate) async fn hear(
+        &mut self,
+        (peer, epoch): (NodeId, LinkEpoch),
+        greeting: &Greeting,
+        link: &dyn ClusterLink,
+    ) -> Result<u64, &'static str> {
+        if let Some(table) = greeting.table() {
+            self.adopt(table, link).await?;
+        }
+        let is_news = self.told.insert(peer, epoch) != Some(epoch);
+        let known = self.record.member(peer).cloned();
+        let known = self.check(known, greeting).inspect_err(|reason| {
+            if is_news {
+                tell_refusal(index_of(peer), reason, greeting);
+            }
+        })?;
+        let mut member = known.clone();
+        if greeting.boot > member.boot {
+            member.boot = greeting.boot;
+            member.life = greeting.lives.last().copied().unwrap_or(0);
+        }
+        // The configuration names the first nodes only.
+        if let Some(address) = link.address_of(peer).filter(|_| self.table().version > 0) {
+            member.address = address;
+        }
+        if member != known || !self.is_table_noted {
+            let mut next = self.record.clone();
+            next.members.insert(peer.0.to_string(), member);
+            self.note(next).await?;
+        }
+        self.trusted.insert(peer, epoch);
+        Ok(greeting.boot)
+    }
+
+    /// Whether a greeting is of the directory that was known under its number.
+    fn check(&self, known: Option<Member>, greeting: &Greeting) -> Result<Member, &'static str> {
+        let known = known.ok_or("NO_MEMBER")?;
+        if known.incarnation != greeting.incarnation && !mutant!(self.io, stranger_trusted) {
+            return Err("INCARNATION_CHANGED");
+        }
+        if !greeting.remembers(&known) && !mutant!(self.io, older_copy_trusted) {
+            return Err(BOOT_WENT_BACK);
+        }
+        Ok(known)
+    }
+
+    /// Replaces the record. Durable on return.
+    async fn note(&mut self, next: Record) -> Result<(), &'static str> {
+        let now = self.io.clock().now();
+        if now < self.note_again {
+            return Err(NOT_NOTED);
+        }
+        if let Err(error) = next.store(&self.io, &self.dir).await {
+            self.note_again = now + NOTE_AGAIN;
+            tracing::error!(%error, "news of other nodes was not noted: they have to wait");
+            return Err(NOT_NOTED);
+        }
+        (self.record, self.is_table_noted) = (next, true);
+        Ok(())
+    }
+
+    /// Starts of this directory.
+    pub(crate) fn boot(&self) -> u64 {
+        self.record.boot
+    }
+
+    /// Peers that may take part.
+    pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> {
+        self.trusted.keys().copied()
+    }
+
+    /// Whether a peer has greeted on this link and may take part.
+    pub(crate) fn is_trusted(&self, peer: NodeId, epoch: LinkEpoch) -> bool {
+        self.trusted.get(&peer) == Some(&epoch)
+    }
+}
+
+fn tell_refusal(index: u32, reason: &str, greeting: &Greeting) {
+    match reason {
+        BOOT_WENT_BACK => tracing::error!(
+            "BOOT_WENT_BACK: node {index} is refused: its data directory is an older copy"
+        ),
+        "NO_MEMBER" => tracing::warn!("node {index} is refused: it is no member of this cluster"),
+        _ if greeting.newcomer().is_some() => tracing::error!(
+            "{reason}: node {index} is refused: its data directory was emptied or replaced. If the old one is lost for good: ECLUSTER REPLACE {index}"
+        ),
+        _ => tracing::error!(
+            "{reason}: node {index} is refused: its data directory was emptied or replaced"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use sierradb_io::sim::Fault;
+    use sierradb_io::{Class, Fut, LinkEvent, SendError};
+
+    use super::*;
+    use crate::membership::table::Amendment;
+    use crate::membership::table::tests::table;
+
+    /// Nothing travels.
+    struct NoLink;
+
+    impl ClusterLink for NoLink {
+        fn local(&self) -> NodeId {
+            NodeId(1)
+        }
+
+        fn set_peers(&self, _: &[(NodeId, String)]) {}
+
+        fn try_send(&self, _: NodeId, _: Class, _: Bytes) -> Result<(), SendError> {
+            Err(SendError::Down)
+        }
+
+        fn ready(&self, _: NodeId, _: Class) -> Fut<'_, ()> {
+            Box::pin(async {})
+        }
+
+        fn recv(&self) -> Fut<'_, LinkEvent> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    /// Of the directory of node 2, as version 9d6349f greets.
+    fn greeting(boot: u64, lives: &[u64]) -> Greeting {
+        Greeting {
+            incarnation: Uuid::from_u128(2),
+            boot,
+            lives: lives.to_vec(),
+            members: BTreeMap::new(),
+            client_address: String::new(),
+            asks_back: false,
+            sequel: None,
+        }
+    }
+
+    /// That of node 1 of three.
+    fn trust(io: &Io) -> Trust {
+        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        record.set_table(table(3, 3));
+        Trust::new(io.clone(), ("/data".into(), String::new()), record, BTreeMap::new())
+    }
+
+    #[test]
+    fn an_older_copy_is_known_by_its_past_however_often_it_starts() {
+        let known = Member { boot: 7, life: 70, ..Member::default() };
+        let original = [(7, vec![60, 70]), (9, vec![70, 80, 90]), (200, vec![1990, 2000])];
+        for (boot, lives) in original {
+            assert!(greeting(boot, &lives).remembers(&known), "{boot}");
+        }
+        let copies = [(6, vec![60]), (7, vec![60, 71]), (8, vec![60, 71, 81])];
+        for (boot, lives) in copies {
+            assert!(!greeting(boot, &lives).remembers(&known), "{boot}");
+        }
+        let unheard = Member { boot: 0, life: 0, ..known };
+        assert!(greeting(1, &[10]).remembers(&unheard));
+    }
+
+    #[test]
+    fn greetings_of_the_released_version_are_understood_and_it_understands_these() {
+        let new =
+            Greeting { sequel: Some(Sequel { table: Some(table(3, 3)) }), ..greeting(1, &[9]) };
+        let old = (new.incarnation, 1_u64, vec![9_u64], new.members.clone(), String::new(), false);
+        let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
+        assert_eq!(postcard::from_bytes(&bytes), Ok(greeting(1, &[9])));
+        let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
+        assert_eq!(
+            (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),
+            (Ok(old), Ok(new))
+        );
+    }
+
+    #[test]
+    fn a_start_that_was_not_noted_is_trusted_once_it_is() {
+        sierradb_io::sim::run(1, |host| async move {
+            let (io, peer) = (host.boot(), NodeId(2));
+            host.make_dir("/data");
+            let (mut trust, link) = (trust(&io), (peer, LinkEpoch(1)));
+            let second_start = greeting(2, &[10, 20]);
+            host.inject(Fault::Fill { free_bytes: 0 });
+            for _ in 0..3 {
+                assert_eq!(trust.hear(link, &second_start, &NoLink).await, Err(NOT_NOTED));
+                assert!(!trust.is_trusted(peer, LinkEpoch(1)));
+                io.sleep(NOTE_AGAIN).await;
+            }
+            host.inject(Fault::Free);
+            assert_eq!(trust.hear(link, &second_start, &NoLink).await, Ok(2));
+            assert!(trust.is_trusted(peer, LinkEpoch(1)));
+        });
+    }
+
+    #[test]
+    fn a_directory_that_was_replaced_is_trusted_no_more_and_its_successor_proves_itself() {
+        sierradb_io::sim::run(1, |host| async move {
+            let (io, peer, incarnation) = (host.boot(), NodeId(2), Uuid::from_u128(22));
+            host.make_dir("/data");
+            let (mut trust, old) = (trust(&io), greeting(1, &[10]));
+            assert_eq!(trust.hear((peer, LinkEpoch(1)), &old, &NoLink).await, Ok(1));
+            let next = table(3, 3).amended(Amendment::Replace { node: 2, incarnation });
+            let table = Table::decode(50, &next.unwrap().unwrap().encode());
+            let new = Greeting { incarnation, sequel: Some(Sequel { table }), ..old.clone() };
+            assert_eq!(trust.hear((peer, LinkEpoch(2)), &new, &NoLink).await, Ok(1));
+            let refused = trust.hear((peer, LinkEpoch(3)), &old, &NoLink).await;
+            assert_eq!(refused, Err("INCARNATION_CHANGED"));
+            assert!(![1, 3].into_iter().any(|epoch| trust.is_trusted(peer, LinkEpoch(epoch))));
+        });
+    }
+}

@@ -1,0 +1,120 @@
+//! What each node tells all others of its replicas, once a cluster has changed or needs to.
+
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use sierradb::replica::Membership;
+
+/// All that a node holds.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// Names this start of its process.
+    pub(crate) life: u64,
+    pub(crate) table_version: u64,
+    /// By bucket.
+    pub(crate) replicas: Vec<Held>,
+}
+
+/// A replica.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Held {
+    pub(crate) bucket_id: u16,
+    pub(crate) id: u64,
+    /// In force there, and so committed.
+    #[serde(serialize_with = "put_members", deserialize_with = "take_members")]
+    pub(crate) members: Membership,
+    /// If it leads.
+    pub(crate) lead: Option<Lead>,
+}
+
+/// What only a leader knows.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Lead {
+    pub(crate) term: u64,
+    /// No change is under way.
+    pub(crate) is_planning: bool,
+    /// Learners that their nodes have not taken yet, each with the one life of its node that may. Any other one might have
+    /// held it before, and forgotten what it promised.
+    pub(crate) invitations: Vec<(u64, u64)>,
+    pub(crate) movement: Option<Movement>,
+}
+
+/// How far a bucket is on the way to its placement.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Movement {
+    /// What happens now.
+    pub stage: Stage,
+    /// The number of the node that this is about, from 1; 0 if there is none.
+    pub node: u32,
+    /// Entries of the log.
+    pub entries: u64,
+    /// Those that its learners lack, all together.
+    pub entries_left: u64,
+    /// What they got lately.
+    pub bytes_per_second: u64,
+}
+
+/// What happens in a bucket whose replicas are not as wished.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    /// A node gets a learner.
+    Adding,
+    /// A learner gets the log.
+    Copying,
+    /// It begins to vote.
+    Promoting,
+    /// The leader shall leave, and lets another node lead.
+    HandingOver,
+    /// A replica leaves.
+    Removing,
+    /// A learner is level, and votes once a third node is there.
+    Learning,
+    /// Its node has not taken it yet.
+    Queued,
+    /// A node that is needed is down.
+    AwaitsNode,
+    /// Too few voters are level.
+    AwaitsMajority,
+    /// A node runs a version that cannot follow.
+    AwaitsUpgrade,
+    /// Nobody leads the bucket, or has heard of the last change of nodes.
+    AwaitsLeader,
+    /// An operator has paused all moves.
+    Paused,
+}
+
+impl Report {
+    /// Whether its node holds this replica of a bucket.
+    pub(crate) fn holds(&self, bucket_id: u16, id: u64) -> bool {
+        let at = self.replicas.binary_search_by_key(&bucket_id, |held| held.bucket_id);
+        at.ok().and_then(|at| self.replicas.get(at)).is_some_and(|held| held.id == id)
+    }
+}
+
+impl Stage {
+    /// A word for programs, and the reason for people.
+    pub fn told(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Adding => ("adding", "the node gets a new replica"),
+            Self::Copying => ("copying", "the node gets the log"),
+            Self::Promoting => ("promoting", "the node begins to vote"),
+            Self::HandingOver => ("handing_over", "the leader shall leave: the node takes over"),
+            Self::Removing => ("removing", "the replica of the node leaves"),
+            Self::Learning => ("learning", "the node has a copy, and votes once another one joins"),
+            Self::Queued => ("waiting", "the node has not begun: it copies one bucket at a time"),
+            Self::AwaitsNode => ("waiting", "the node is down"),
+            Self::AwaitsMajority => ("waiting", "too few of the voters are up and level"),
+            Self::AwaitsUpgrade => ("waiting", "the node runs an earlier version"),
+            Self::AwaitsLeader => ("waiting", "its leader has not reported yet"),
+            Self::Paused => ("paused", "ECLUSTER MOVES RESUME goes on"),
+        }
+    }
+}
+
+fn put_members<S: Serializer>(members: &Membership, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(&members.encode())
+}
+
+fn take_members<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Membership, D::Error> {
+    let members = Membership::decode(&mut <&[u8]>::deserialize(deserializer)?);
+    members.ok_or_else(|| D::Error::custom("no members of a bucket"))
+}

@@ -1,0 +1,396 @@
+//! From a directory to a running node: which replicas it opens, and how it gets a table if it has none.
+//!
+//! Ids of replicas come from the first start of a cluster or from a leader, never from the configuration of a later start: a
+//! bucket whose state is lost is not made anew under the id that it had.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use sierradb::replica::{Members, ReplicaLog};
+use sierradb::{Database, DatabaseOptions, OpenError};
+use sierradb_io::{ClusterLink, Io, LinkEpoch, NodeId};
+use uuid::Uuid;
+
+use crate::limits::{DEFAULT_COPY_BYTES_PER_SECOND, DEFAULT_REPLACE_AFTER};
+use crate::membership::bootstrap::{Applicant, JoinError, first_table, note_met};
+use crate::membership::ids::index_of;
+use crate::membership::record::{Record, new_name};
+use crate::membership::registry::Welcome;
+use crate::membership::table::{Charter, Table};
+use crate::membership::trust::Trust;
+use crate::node::Node;
+
+/// What a node is made of.
+#[derive(Debug, Clone)]
+pub struct NodeOptions {
+    /// Its data directory.
+    pub dir: PathBuf,
+    /// Its storage; partitions, buckets and segment size are the same on all nodes.
+    pub database: DatabaseOptions,
+    /// How it becomes a member, if it is none yet.
+    pub beginning: Beginning,
+    /// Where clients of this node connect, for operators who ask another one.
+    pub client_address: String,
+    /// A node that is away for so long is replaced where there are more nodes than copies; never with zero.
+    pub replace_after: Duration,
+    /// How fast a leader reads the log of a bucket for new replicas.
+    pub copy_bytes_per_second: u64,
+}
+
+/// How a directory becomes a member of a cluster.
+#[derive(Debug, Clone)]
+pub enum Beginning {
+    /// With nodes 1 to `nodes`, all new.
+    Together {
+        /// How many there are.
+        nodes: u16,
+        /// How many of them hold each bucket; all, if there are fewer.
+        factor: u16,
+        /// The same on all of them; other clusters have another.
+        cluster: u128,
+    },
+    /// As the first node of a cluster that others will join. It may hold the events of a server that was alone.
+    Alone {
+        /// How many nodes hold each bucket, once there are as many.
+        factor: u16,
+    },
+    /// As a node of a cluster has told it.
+    Joining(Box<Welcome>),
+}
+
+/// What a directory knows of its cluster.
+#[derive(Debug, Clone)]
+pub struct Belonging {
+    /// Its number there.
+    pub node: NodeId,
+    /// Names the directory.
+    pub incarnation: Uuid,
+    /// Whether it has, or had, its place; else it only began to look for one.
+    pub is_member: bool,
+    /// Whether it shares its history with other directories.
+    pub has_peers: bool,
+    /// Whether its nodes have ever changed.
+    pub has_changed: bool,
+    /// What is fixed there; `None` before it is a member, and after a start by version 9d6349f.
+    pub charter: Option<Charter>,
+}
+
+/// Why a node did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// Its data directory was not opened.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// It has no part in the cluster.
+    #[error(transparent)]
+    Join(#[from] JoinError),
+}
+
+/// A node whose directory is open, and that has no links yet.
+pub struct OpenNode {
+    io: Io,
+    options: NodeOptions,
+    database: Database,
+    logs: Vec<ReplicaLog>,
+    record: Record,
+    charter: Charter,
+}
+
+impl NodeOptions {
+    /// The usual options for a node with this directory.
+    pub fn new(dir: PathBuf, database: DatabaseOptions, beginning: Beginning) -> Self {
+        Self {
+            dir,
+            database,
+            beginning,
+            client_address: String::new(),
+            replace_after: DEFAULT_REPLACE_AFTER,
+            copy_bytes_per_second: DEFAULT_COPY_BYTES_PER_SECOND,
+        }
+    }
+
+    /// What the configuration says of the cluster; nothing of its identity, unless a node has told it.
+    fn charter(&self, io: &Io) -> Charter {
+        let (cluster, founders, factor) = match &self.beginning {
+            Beginning::Joining(welcome) => return welcome.charter().clone(),
+            Beginning::Together { nodes, factor, cluster } => {
+                (Uuid::from_u128(*cluster), *nodes, *factor.min(nodes))
+            }
+            Beginning::Alone { factor } => (new_name(io), 1, *factor),
+        };
+        let DatabaseOptions { partition_count, bucket_count, segment_size_bytes, .. } =
+            self.database;
+        Charter {
+            cluster,
+            identity: Uuid::nil(),
+            founders,
+            factor,
+            partition_count,
+            bucket_count,
+            segment_size_bytes,
+            max_transaction_bytes: 0,
+        }
+    }
+}
+
+impl Node {
+    /// What the directory `dir` knows of a cluster, if anything. Changes nothing.
+    ///
+    /// # Errors
+    /// [`JoinError`] if that cannot be read, or a recovery has not finished.
+    pub async fn belonging(io: &Io, dir: &Path) -> Result<Option<Belonging>, JoinError> {
+        let Some(record) = load(io, dir).await? else { return Ok(None) };
+        let node = NodeId(record.node);
+        Ok(Some(Belonging {
+            node,
+            incarnation: record.incarnation,
+            is_member: record.is_formed(),
+            has_peers: record.directories().keys().any(|it| *it != node.0),
+            has_changed: record.table.as_ref().is_some_and(|table| table.version > 0),
+            charter: record.table.map(|table| table.charter),
+        }))
+    }
+
+    /// Makes sure that the directory `dir`, which is of no cluster, could join one. It is opened for that.
+    ///
+    /// # Errors
+    /// [`JoinError::NotEmpty`] if it holds a database.
+    pub async fn require_empty(io: &Io, dir: &Path) -> Result<(), StartError> {
+        let Some(options) = Database::sizes_of(io, dir).await? else { return Ok(()) };
+        let members = Members { own: 0, voters: BTreeMap::new() };
+        let (database, logs) =
+            Database::open_all_replicas(io.clone(), dir, options, members).await?;
+        let is_empty = logs.iter().all(ReplicaLog::is_empty);
+        database.close().await;
+        Ok(is_empty.then_some(()).ok_or(JoinError::NotEmpty { dir: dir.to_owned() })?)
+    }
+
+    /// Opens the directory of node `own`.
+    ///
+    /// # Errors
+    /// [`StartError`]; the directory is free again.
+    pub async fn open(io: Io, own: NodeId, options: NodeOptions) -> Result<OpenNode, StartError> {
+        let (dir, found) = (&options.dir, load(&io, &options.dir).await?);
+        let configured = options.charter(&io);
+        let member = found.as_ref().filter(|record| record.is_formed());
+        if let Some(record) = member {
+            check_member(record, own, (&options, &configured))?;
+        }
+        let table = member.and_then(|record| record.table.as_ref());
+        let charter = table.map_or(configured, |table| table.charter.clone());
+        let members = first_replicas(own, table, (&options, &charter));
+        let settings = options.database.clone();
+        let (database, logs) =
+            Database::open_all_replicas(io.clone(), dir, settings, members).await?;
+        let record = Record::fresh(own, new_name(&io));
+        let mut node = OpenNode { io, options, database, logs, record, charter };
+        match node.begin_life(found).await {
+            Ok(()) => Ok(node),
+            Err(error) => {
+                node.database.close().await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Opens the directory of a node and lets its replicas take part.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub async fn start(
+        io: Io,
+        link: Arc<dyn ClusterLink>,
+        options: NodeOptions,
+    ) -> Result<Self, StartError> {
+        Self::open(io, link.local(), options).await?.join(link).await
+    }
+}
+
+impl OpenNode {
+    /// The same on all nodes of its cluster, and on no others.
+    pub fn cluster(&self) -> u128 {
+        self.charter.cluster.as_u128()
+    }
+
+    /// Lets its replicas take part. The first start of a cluster waits for all of its nodes, an empty directory in the place
+    /// of another one for an operator.
+    ///
+    /// # Errors
+    /// [`StartError`]; the directory is free again.
+    pub async fn join(mut self, link: Arc<dyn ClusterLink>) -> Result<Node, StartError> {
+        // As version 9d6349f has left it. Its settings may be wrong in this start, and right in the next.
+        let is_table_derived = self.record.is_formed() && self.record.table.is_none();
+        if is_table_derived {
+            self.record.set_table(first_table(&self.charter, &self.record.directories()));
+        }
+        link.set_peers(&self.peers());
+        let trusted = match self.find_place(link.as_ref()).await {
+            Ok(trusted) => trusted,
+            Err(error) => {
+                self.database.close().await;
+                return Err(error);
+            }
+        };
+        let Self { io, options, database, logs, record, .. } = self;
+        let place = (options.dir.clone(), options.client_address.clone());
+        let mut trust = Trust::new(io.clone(), place, record, trusted);
+        trust.is_table_noted = !is_table_derived;
+        Ok(Node::run(io, link, (database, logs), (trust, &options)))
+    }
+
+    /// Counts this start in the record, and takes the table if there is one without other nodes. Durable on return.
+    async fn begin_life(&mut self, found: Option<Record>) -> Result<(), StartError> {
+        let (own, dir) = (self.record.node, self.options.dir.clone());
+        // It was read before the directory was locked.
+        if load(&self.io, &dir).await? != found {
+            return Err(OpenError::Locked { dir }.into());
+        }
+        self.record = found.unwrap_or_else(|| self.record.clone());
+        self.record.node = own; // one that only began to look for a place may look for another
+        self.record.begin_life(&self.io);
+        if self.record.table.is_none() && self.charter.identity.is_nil() {
+            self.charter.segment_size_bytes = self.database.segment_size_bytes();
+            self.charter.max_transaction_bytes = self.database.max_transaction_bytes();
+        }
+        match self.options.beginning.clone() {
+            Beginning::Alone { factor } if let Some(table) = &mut self.record.table => {
+                if (table.version, table.charter.founders) == (0, 1) {
+                    table.charter.factor = factor; // nobody else has heard of it yet
+                }
+            }
+            _ if self.record.is_formed() => {}
+            Beginning::Together { .. } => {}
+            Beginning::Alone { .. } => {
+                let charter =
+                    Charter { identity: self.database.identity(), ..self.charter.clone() };
+                self.record.set_table(Table::first(charter, [self.record.incarnation].into_iter()));
+            }
+            Beginning::Joining(_) if self.has_entries() => {
+                return Err(JoinError::NotEmpty { dir }.into());
+            }
+            Beginning::Joining(welcome) => {
+                self.record.incarnation = welcome.incarnation;
+                if welcome.table.knows(welcome.node(), welcome.incarnation) {
+                    self.take_place(welcome.table).await?;
+                }
+            }
+        }
+        Ok(self.record.store(&self.io, &dir).await.map_err(JoinError::from)?)
+    }
+
+    /// Waits for a table, if there is none. Returns the links of nodes that need not greet again.
+    async fn find_place(
+        &mut self,
+        link: &dyn ClusterLink,
+    ) -> Result<BTreeMap<NodeId, LinkEpoch>, StartError> {
+        if self.record.table.is_some() {
+            return Ok(BTreeMap::new());
+        }
+        let is_founder = matches!(self.options.beginning, Beginning::Together { .. });
+        link.set_waiting(!is_founder);
+        let applicant = Applicant {
+            io: &self.io,
+            link,
+            dir: &self.options.dir,
+            client_address: &self.options.client_address,
+            record: &self.record,
+            charter: &self.charter,
+            peers: self.peers().into_iter().map(|(node, _)| node).collect(),
+            is_founder,
+            has_entries: self.has_entries(),
+        };
+        let (table, met) = applicant.find_place().await?;
+        self.take_place(table).await?;
+        let trusted = note_met(&mut self.record, met);
+        self.record.store(&self.io, &self.options.dir).await.map_err(JoinError::from)?;
+        link.set_peers(&self.peers());
+        Ok(trusted)
+    }
+
+    /// Becomes a member by `table`, once the record is stored. Only a founder keeps the replicas that it has opened: they
+    /// have the ids of the first ones.
+    async fn take_place(&mut self, table: Table) -> Result<(), OpenError> {
+        if !table.row(NodeId(self.record.node)).is_some_and(|row| row.is_founder) {
+            let logs = std::mem::take(&mut self.logs).into_iter();
+            for bucket_id in logs.map(|log| log.bucket_id()).collect::<Vec<_>>() {
+                self.database.remove_replica(bucket_id).await?;
+            }
+        }
+        self.record.set_table(table);
+        if let Beginning::Joining(welcome) = &self.options.beginning
+            && let Some(member) = self.record.member(NodeId(welcome.from))
+        {
+            member.address.clone_from(&welcome.address);
+        }
+        Ok(())
+    }
+
+    fn has_entries(&self) -> bool {
+        self.logs.iter().any(|log| !log.is_empty())
+    }
+
+    /// The other nodes, each with its address if that is known.
+    fn peers(&self) -> Vec<(NodeId, String)> {
+        let peers: Vec<(NodeId, String)> = match (&self.record.table, &self.options.beginning) {
+            (Some(table), _) => {
+                let known = |node: NodeId| self.record.members.get(&node.0.to_string());
+                let address = |node| known(node).map(|it| it.address.clone()).unwrap_or_default();
+                table.rows.iter().map(|row| (row.node(), address(row.node()))).collect()
+            }
+            (None, Beginning::Joining(welcome)) => {
+                let is_host = |node: NodeId| node.0 == welcome.from;
+                let address =
+                    |it| if is_host(it) { welcome.address.clone() } else { String::new() };
+                welcome.table.rows.iter().map(|row| (row.node(), address(row.node()))).collect()
+            }
+            (None, _) => self.charter.founders().map(|node| (node, String::new())).collect(),
+        };
+        peers.into_iter().filter(|(node, _)| node.0 != self.record.node).collect()
+    }
+}
+
+async fn load(io: &Io, dir: &Path) -> Result<Option<Record>, JoinError> {
+    match Record::load(io, dir).await? {
+        Some(record) if record.is_recovering => Err(JoinError::Recovering { dir: dir.to_owned() }),
+        found => Ok(found),
+    }
+}
+
+/// Whether a directory that has its place is started as what it is.
+fn check_member(
+    record: &Record,
+    own: NodeId,
+    (options, configured): (&NodeOptions, &Charter),
+) -> Result<(), JoinError> {
+    let (dir, node) = (options.dir.clone(), index_of(NodeId(record.node)));
+    if record.node != own.0 {
+        return Err(JoinError::OtherNode { dir, found: node, expected: index_of(own) });
+    }
+    let is_together = matches!(options.beginning, Beginning::Together { .. });
+    let fits = match &record.table {
+        Some(table) if !table.knows(own, record.incarnation) => {
+            return Err(JoinError::Removed { dir, node });
+        }
+        Some(table) => !is_together || table.charter.cluster == configured.cluster,
+        None => is_together && record.members.len() == usize::from(configured.founders),
+    };
+    fits.then_some(()).ok_or(JoinError::OtherSettings { dir })
+}
+
+/// The replicas that a directory must have under their first ids. With a `table` only those that nobody else has: their state
+/// can be made anew from their log.
+fn first_replicas(
+    own: NodeId,
+    table: Option<&Table>,
+    (options, charter): (&NodeOptions, &Charter),
+) -> Members {
+    let is_fixed = |holders: &Vec<NodeId>| match table {
+        Some(table) => table.version == 0 && *holders == [own],
+        None => holders.contains(&own) && !matches!(options.beginning, Beginning::Joining(_)),
+    };
+    let buckets = (0..).zip(charter.first_holders()).filter(|(_, holders)| is_fixed(holders));
+    let ids = |holders: Vec<NodeId>| holders.into_iter().map(|node| node.0.into()).collect();
+    Members { own: own.0.into(), voters: buckets.map(|(it, holders)| (it, ids(holders))).collect() }
+}

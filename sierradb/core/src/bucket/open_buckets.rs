@@ -1,0 +1,77 @@
+//! The buckets that are open in a store. In a cluster they come and go while it runs.
+
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use sierradb_io::Shutdown;
+
+use super::log_space::LogSpace;
+use super::running::Bucket;
+
+/// A bucket with its files. Whoever writes to them holds this, so they are left alone once the last holder is gone.
+#[derive(Debug)]
+pub(crate) struct OpenBucket {
+    pub(crate) bucket: Arc<Bucket>,
+    pub(crate) dir: PathBuf,
+    pub(crate) space: Arc<LogSpace>,
+    /// Its store stops, or closes this bucket: long work ends early.
+    pub(crate) stop: Shutdown,
+    /// Merged indexes in its folder were looked for.
+    pub(crate) has_adopted_runs: AtomicBool,
+    /// Cancelled when the last holder is gone.
+    pub(crate) released: Shutdown,
+}
+
+impl Drop for OpenBucket {
+    fn drop(&mut self) {
+        self.released.cancel();
+    }
+}
+
+/// All of them, by number.
+#[derive(Debug, Default)]
+pub(crate) struct OpenBuckets {
+    open: RwLock<Vec<Arc<OpenBucket>>>,
+}
+
+impl OpenBuckets {
+    fn read(&self) -> RwLockReadGuard<'_, Vec<Arc<OpenBucket>>> {
+        self.open.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.read().len()
+    }
+
+    pub(crate) fn get(&self, id: u16) -> Option<Arc<Bucket>> {
+        let open = self.read();
+        let at = open.binary_search_by_key(&id, |it| it.bucket.id).ok()?;
+        open.get(at).map(|it| Arc::clone(&it.bucket))
+    }
+
+    /// One after the other, as they are when their turn comes: long work on one holds none of the others.
+    pub(crate) fn each(&self) -> impl Iterator<Item = Arc<OpenBucket>> {
+        let mut last = None;
+        std::iter::from_fn(move || {
+            let open = self.read();
+            let next = open.get(open.partition_point(|it| Some(it.bucket.id) <= last))?;
+            last = Some(next.bucket.id);
+            Some(Arc::clone(next))
+        })
+    }
+
+    /// # Panics
+    /// If one of its number is open.
+    pub(crate) fn insert(&self, bucket: Arc<OpenBucket>) {
+        let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
+        let found = open.binary_search_by_key(&bucket.bucket.id, |it| it.bucket.id);
+        open.insert(found.expect_err("a bucket is open once"), bucket);
+    }
+
+    pub(crate) fn remove(&self, id: u16) -> Option<Arc<OpenBucket>> {
+        let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
+        let at = open.binary_search_by_key(&id, |it| it.bucket.id).ok()?;
+        Some(open.remove(at))
+    }
+}

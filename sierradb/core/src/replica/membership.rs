@@ -1,0 +1,126 @@
+//! Who votes in a bucket, and who only gets its entries. A log entry of kind *membership* names them anew.
+//!
+//! The body of such an entry, little endian:
+//!
+//! | Off | Size | Field | | Off | Size | Field |
+//! |--:|--:|---|---|--:|--:|---|
+//! | 0 | 8 | index of this entry | | 28 | 2+2 | how many voters, how many learners |
+//! | 8 | 8 | index of the last entry with a table | | 32 | 8·n | their ids, each list ascending |
+//! | 16 | 8 | the voter added or removed, or 0 | | … | … | the table, if this entry has one |
+//! | 24 | 4 | number of this change | | | | |
+
+use bytes::{Buf, BufMut};
+
+/// Most replicas that a change may name: the state file holds two sets.
+pub const MAX_CHANGED_MEMBERS: usize = 32;
+
+/// The replicas of one bucket from some entry of its log on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Membership {
+    /// That entry; 1 for the first members, which no entry names.
+    pub index: u64,
+    /// How many changes there were, this one included.
+    pub number: u32,
+    /// Those who make majorities, ascending.
+    pub voters: Vec<u64>,
+    /// Those who get entries without counting, ascending.
+    pub learners: Vec<u64>,
+    /// The voter that this change added or removed, or 0. Until the next change, a start may not know that this one is
+    /// committed, and go by the voters before it.
+    pub changed_voter: u64,
+    /// The last entry that carries a table of the cluster's nodes, or 0.
+    pub table_index: u64,
+}
+
+impl Membership {
+    /// The members with which a log begins.
+    pub fn first(voters: Vec<u64>) -> Self {
+        Self { index: 1, voters, ..Self::default() }
+    }
+
+    /// Voters, then learners.
+    pub fn replicas(&self) -> impl Iterator<Item = u64> {
+        self.voters.iter().chain(&self.learners).copied()
+    }
+
+    /// Its bytes.
+    ///
+    /// # Panics
+    /// With 65,536 voters or learners.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        [self.index, self.table_index, self.changed_voter]
+            .into_iter()
+            .for_each(|it| out.put_u64_le(it));
+        out.put_u32_le(self.number);
+        for ids in [&self.voters, &self.learners] {
+            out.put_u16_le(u16::try_from(ids.len()).expect("a bucket has few replicas"));
+        }
+        self.replicas().for_each(|id| out.put_u64_le(id));
+        out
+    }
+
+    /// Takes one from the front of `bytes`; `None` if they begin with none that a bucket can have.
+    pub fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        let mut next = || bytes.try_get_u64_le().ok();
+        let (index, table_index, changed_voter) = (next()?, next()?, next()?);
+        let number = bytes.try_get_u32_le().ok()?;
+        let counts = [bytes.try_get_u16_le().ok()?, bytes.try_get_u16_le().ok()?];
+        let [voters, learners] = counts.map(|count| -> Option<Vec<u64>> {
+            let ids: Vec<u64> = (0..count).map_while(|_| bytes.try_get_u64_le().ok()).collect();
+            let is_sound = ids.is_sorted_by(|a, b| a < b) && ids.first() != Some(&0);
+            (is_sound && ids.len() == usize::from(count)).then_some(ids)
+        });
+        let (voters, learners) = (voters?, learners?);
+        let is_twice = learners.iter().any(|id| voters.binary_search(id).is_ok());
+        let is_sound = !is_twice && !voters.is_empty() && table_index <= index;
+        is_sound.then_some(Self { index, number, voters, learners, changed_voter, table_index })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn sample() -> Membership {
+        let (voters, learners) = (vec![1, 2, 5 << 32 | 3], vec![7 << 32 | 4]);
+        Membership { index: 900, number: 7, voters, learners, changed_voter: 3, table_index: 40 }
+    }
+
+    #[test]
+    fn what_was_written_is_read_back_and_the_rest_is_left() {
+        let bytes = [sample().encode(), b"table".to_vec()].concat();
+        let mut rest = bytes.as_slice();
+        assert_eq!(Membership::decode(&mut rest), Some(sample()));
+        assert_eq!(rest, b"table");
+    }
+
+    #[test]
+    fn members_that_no_bucket_can_have_are_refused() {
+        let impossible = [
+            Membership { voters: Vec::new(), ..sample() },
+            Membership { voters: vec![2, 1], ..sample() },
+            Membership { voters: vec![0, 1], ..sample() },
+            Membership { learners: vec![2], ..sample() },
+            Membership { table_index: 901, ..sample() },
+        ];
+        for members in impossible {
+            assert_eq!(Membership::decode(&mut members.encode().as_slice()), None, "{members:?}");
+        }
+        let bytes = sample().encode();
+        assert!((0..bytes.len()).all(|len| Membership::decode(&mut &bytes[..len]).is_none()));
+    }
+
+    proptest! {
+        #[test]
+        fn whatever_is_read_is_written_the_same_way(at in 0..64_usize, byte: u8) {
+            let mut bytes = sample().encode();
+            bytes[at] = byte;
+            if let Some(members) = Membership::decode(&mut bytes.as_slice()) {
+                prop_assert!(bytes.starts_with(&members.encode()));
+            }
+        }
+    }
+}

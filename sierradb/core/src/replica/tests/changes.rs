@@ -1,0 +1,131 @@
+//! A start knows its members without a search, and replicas come and go while a store runs.
+
+use super::*;
+
+fn with_learner(index: u64) -> Membership {
+    Membership { index, number: 1, learners: vec![1 << 32 | 4], ..Membership::first(vec![1, 2, 3]) }
+}
+
+async fn open_found(io: &Io) -> (Database, Vec<ReplicaLog>) {
+    let none = Members { own: 1, voters: BTreeMap::new() };
+    Database::open_all_replicas(io.clone(), Path::new(DIR), options(), none).await.unwrap()
+}
+
+/// The members that a start after a loss of power goes by.
+async fn members_after_crash(host: &SimHost) -> Membership {
+    host.power_loss();
+    let (_, logs) = open_found(&host.boot()).await;
+    logs[0].members_at_start().clone()
+}
+
+#[test]
+fn a_change_counts_at_a_start_once_it_is_known_to_be_committed() {
+    simulated(async |host| {
+        let (database, log) = open(&host.boot(), 1).await;
+        let entries = vec![ReplicaEntry::change(2, &with_learner(2), b"table")];
+        store(&log, Order { ticket: 1, vote: Some((2, 0)), entries, ..Order::default() }).await;
+        drop((database, log));
+        assert_eq!(members_after_crash(&host).await, Membership::first(vec![1, 2, 3]));
+
+        host.kill();
+        let (database, logs) = open_found(&host.boot()).await;
+        let open = logs[0].take_start().unwrap().open;
+        assert_eq!(open[0].members(), Some((with_learner(2), b"table".to_vec())));
+        let next = Membership { number: 2, ..with_learner(3) };
+        let entries = vec![ReplicaEntry::change(2, &next, &[])];
+        store(&logs[0], Order { ticket: 1, entries, ..Order::default() }).await;
+        drop((database, logs));
+        assert_eq!(members_after_crash(&host).await, with_learner(2), "the next one proves it");
+    });
+}
+
+#[test]
+fn a_change_that_was_cut_is_forgotten_whatever_takes_its_place() {
+    simulated(async |host| {
+        let (database, log) = open(&host.boot(), 1).await;
+        let entries = vec![ReplicaEntry::change(2, &with_learner(2), &[])];
+        store(&log, Order { ticket: 1, vote: Some((2, 0)), entries, ..Order::default() }).await;
+        let (entries, vote) = (vec![ReplicaEntry::no_op(2, 3)], Some((3, 0)));
+        store(&log, Order { ticket: 2, vote, cut_from: Some(2), entries, ..Order::default() })
+            .await;
+        log.commit(2);
+        database.close().await;
+        assert_eq!(members_after_crash(&host).await, Membership::first(vec![1, 2, 3]));
+    });
+}
+
+/// A replica with three events that are committed.
+async fn with_events(io: &Io) -> Database {
+    let (database, log) = open(io, 1).await;
+    log.lead(2);
+    let entries = planned(io, &database, &log, &[1, 2, 3]);
+    store(&log, Order { ticket: 1, vote: Some((2, 1)), entries, ..Order::default() }).await;
+    log.commit(4);
+    log.follow();
+    database
+}
+
+#[test]
+fn a_replica_with_a_new_id_keeps_its_log_and_one_that_was_removed_begins_empty() {
+    simulated(async |host| {
+        let (partition, id) = (PartitionId::new(0), 1 << 32 | 4);
+        let database = with_events(&host.boot()).await;
+        let start =
+            database.add_replica(0, id, with_learner(9)).await.unwrap().take_start().unwrap();
+        assert_eq!((start.replica, start.vote, start.last), (id, 0, (4, 2)));
+        assert_eq!(database.partition_sequence(partition), Ok(Some(2)));
+
+        database.remove_replica(0).await.unwrap();
+        assert!(database.partition_sequence(partition).is_err());
+        assert!(host.files().iter().all(|(path, _)| !path.starts_with("/data/buckets")));
+        let log = database.add_replica(0, id + (1 << 32), with_learner(9)).await.unwrap();
+        assert_eq!(
+            log.take_start().map(|it| (it.last, it.standing)),
+            Some(((1, 1), Standing::Sound))
+        );
+        assert!(!database.is_level(partition), "followers know that there is more");
+        assert_eq!(members_after_crash(&host).await, with_learner(9));
+    });
+}
+
+#[test]
+fn a_removal_that_is_interrupted_leaves_the_whole_replica_or_nothing() {
+    let mut found = std::collections::BTreeSet::new();
+    for operation in 1..30 {
+        found.insert(sierradb_io::sim::run(operation, |host| async move {
+            let database = with_events(&host.boot()).await;
+            host.crash_at(CrashPoint::Completion(operation), CrashKind::Power);
+            host.until_crash(database.remove_replica(0)).await;
+            host.heal();
+            host.power_loss();
+            drop(database);
+            let (_, logs) = open_found(&host.boot()).await;
+            let start = logs.first().and_then(ReplicaLog::take_start);
+            let is_whole = |it: &LogStart| (it.last, &it.standing) == ((4, 2), &Standing::Sound);
+            assert!(start.as_ref().is_none_or(is_whole), "operation {operation}: {start:?}");
+            start.is_some()
+        }));
+    }
+    assert_eq!(found.len(), 2, "crashes came before it and in it");
+}
+
+/// A new replica got 3 MB in a second from a leader that had just started.
+#[test]
+fn reading_an_unsealed_segment_piece_by_piece_does_not_begin_at_its_start_each_time() {
+    simulated(async |host| {
+        let (database, log) = open(&host.boot(), 1).await;
+        let entries = (2..702).map(|index| ReplicaEntry::no_op(index, 2)).collect();
+        store(&log, Order { ticket: 1, vote: Some((2, 0)), entries, ..Order::default() }).await;
+        log.commit(701);
+        database.close().await;
+        host.kill();
+        let (_database, log) = open(&host.boot(), 1).await;
+        let piece_bytes = 100 * ReplicaEntry::no_op(2, 2).stored_len();
+        for first in [2, 102] {
+            assert_eq!(log.fetch(first, 702, piece_bytes).await.map(|it| it.len()), Ok(100));
+        }
+        // Whoever walks through the first entry again fails.
+        assert!(host.flip_bit(format!("{DIR}/buckets/00000/0000000001.seg"), 4_096 + 40, 1));
+        assert_eq!(log.fetch(202, 702, piece_bytes).await.map(|it| it.len()), Ok(100));
+    });
+}

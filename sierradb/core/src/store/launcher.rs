@@ -1,0 +1,105 @@
+//! Makes a bucket that was recovered a running one.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use sierradb_io::{DirLock, Io, Shutdown, Task, TaskName, mutant_flag, site};
+use tokio::sync::Notify;
+
+use crate::bucket::admission::{Admission, AdmissionLimits};
+use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
+use crate::bucket::planner::{PlanStart, Planner};
+use crate::bucket::recovery::{Recovered, RecoveredReplica};
+use crate::bucket::running::Bucket;
+use crate::bucket::writer::{ActiveWriters, Writer};
+use crate::data_dir::locked;
+use crate::feed::Feed;
+use crate::limits::KEPT_HEADS;
+use crate::manifest::Manifest;
+use crate::replica::{ReplicaLog, ReplicaWriter};
+
+/// What all buckets of a store are started with.
+pub(super) struct Launcher {
+    pub(super) io: Io,
+    pub(super) settings: Manifest,
+    pub(super) limits: AdmissionLimits,
+    pub(super) feed: Arc<Feed>,
+    pub(super) buckets: Arc<OpenBuckets>,
+    pub(super) maintain_wake: Arc<Notify>,
+    pub(super) active: ActiveWriters,
+    pub(super) stop: Shutdown,
+}
+
+/// The tasks of one bucket.
+#[derive(Debug)]
+pub(super) struct Running {
+    pub(super) helper: Arc<Task>,
+    /// In a cluster: the task that writes its log.
+    pub(super) writer: Option<Arc<Task>>,
+    /// In a cluster, until the bucket is closed.
+    pub(super) log: Option<ReplicaLog>,
+    /// As [`OpenBucket::released`].
+    pub(super) released: Shutdown,
+}
+
+impl Launcher {
+    /// Adds a bucket to those that are open. Its writer is returned if it is no replica: such ones share threads.
+    pub(super) fn start(
+        &self,
+        recovered: Recovered,
+        lock: &Arc<DirLock>,
+    ) -> (Running, Option<Writer>) {
+        let Recovered { segment_set, start, health, log, replica } = recovered;
+        let (io, id) = (&self.io, segment_set.bucket_id());
+        let last_append_time_ns = start.last_append_time_ns;
+        let mut admission = Admission::new(id, self.limits, self.planner(id, start), health);
+        admission.tells_early = mutant_flag!(io, wrongver_from_tail);
+        admission.hides_doubt = mutant_flag!(io, unknown_as_refused);
+        admission.is_forgetful = mutant_flag!(io, retry_in_flight_refused);
+        admission.denies_defeat = mutant_flag!(io, deposed_leader_acks);
+        admission.ignores_term = mutant_flag!(io, old_term_accepted);
+        let (feed, wake) = (self.feed.clone(), self.maintain_wake.clone());
+        let bucket = Arc::new(Bucket::new(io.clone(), segment_set, feed, admission, wake));
+        let open = Arc::new(OpenBucket {
+            bucket: bucket.clone(),
+            dir: log.dir.clone(),
+            space: log.space.clone(),
+            stop: self.stop.child_token(),
+            has_adopted_runs: AtomicBool::new(false),
+            released: Shutdown::new(),
+        });
+        let name = |role| TaskName { role, key: u64::from(id) };
+        let serve = bucket.clone().serve_waiting(open.stop.clone());
+        let helper = Arc::new(io.spawner().spawn(name("bucket"), Box::pin(serve)));
+        let running = Running { helper, writer: None, log: None, released: open.released.clone() };
+        let Some(RecoveredReplica { tail, marks, start, members, segment }) = replica else {
+            self.buckets.insert(open);
+            return (running, Some(Writer::new(bucket, log, self.active.clone())));
+        };
+        let begun = (start, members, last_append_time_ns);
+        let replica = ReplicaLog::new(Arc::clone(&open), (tail, log.active), marks, begun);
+        replica.follow();
+        self.buckets.insert(open);
+        self.maintain_wake.notify_one();
+        let writer = ReplicaWriter::new(&replica, log, segment).run();
+        let writer = Arc::new(io.spawner().dedicated(name("log"), locked(lock, writer)));
+        (Running { writer: Some(writer), log: Some(replica), ..running }, None)
+    }
+
+    fn planner(&self, id: u16, start: PlanStart) -> Planner {
+        let (io, settings) = (&self.io, &self.settings);
+        let mut planner = Planner::new(id, settings.bucket_count, settings.hash_seed, start);
+        let kept_heads = u64::try_from(KEPT_HEADS).unwrap_or(u64::MAX);
+        planner.keep_heads(io.knob(site!("planner.kept_heads"), kept_heads, 1));
+        planner.bugs.identity.ignores_metadata = mutant_flag!(io, metadata_not_compared);
+        planner.bugs.identity.ignores_rest = mutant_flag!(io, rest_not_compared);
+        planner.bugs.tidies_open = mutant_flag!(io, open_heads_forgotten);
+        planner
+    }
+}
+
+impl std::fmt::Debug for Launcher {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Launcher").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,147 @@
+//! Replicas that are added to a running store, and taken from it.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use sierradb_io::{DiskError, DiskErrorKind, EntryKind, Io, site};
+
+use super::folders::make_missing;
+use super::{Store, on_own_thread};
+use crate::bucket::recovery;
+use crate::bucket::state_file::{Found, STATE_NAME, Slots, State};
+use crate::data_dir::{REMOVED_NAME, bucket_dir};
+use crate::error::OpenError;
+use crate::log_ends::files_of;
+use crate::replica::{Membership, ReplicaLog};
+use crate::segment::around::Unreadable;
+use crate::segment::file::SegmentFile;
+
+impl Store {
+    /// Opens a bucket as replica `id`, which has promised nothing so far. A log that is there is kept.
+    pub(crate) async fn add_replica(
+        &self,
+        bucket_id: u16,
+        id: u64,
+        members: Membership,
+    ) -> Result<ReplicaLog, OpenError> {
+        assert!(bucket_id < self.settings.bucket_count, "there is no bucket {bucket_id}");
+        self.close_replica(bucket_id).await;
+        let lock = self.dir_lock().ok_or(OpenError::Interrupted)?;
+        let (io, notes, held) = (self.io.clone(), Arc::clone(&self.notes), Arc::clone(&lock));
+        let settings = self.recovery.for_new_replica();
+        let work = async move {
+            let dir = bucket_dir(&settings.dir, bucket_id);
+            make_missing(&io, &settings.dir, &[bucket_id]).await?;
+            finish_removal(&io, &dir).await?;
+            notes.forget_end(bucket_id).await?;
+            let fresh = State::solo(bucket_id + 1, settings.manifest.incarnation);
+            renew_state(&io, &dir, State { replica_id: id, members, flags: 0, ..fresh }).await?;
+            let recovered = recovery::recover(&io, bucket_id, &settings).await;
+            drop(held);
+            recovered
+        };
+        let recovered = on_own_thread(&self.io, work).await?;
+        let mut running = self.running();
+        if self.is_closing.load(Ordering::Acquire) {
+            return Err(OpenError::Interrupted);
+        }
+        let (started, _) = self.launcher.start(recovered, &lock);
+        let log = started.log.clone().ok_or(OpenError::Interrupted)?;
+        running.insert(bucket_id, started);
+        drop(running);
+        self.indexes.buckets_changed();
+        Ok(log)
+    }
+
+    /// Closes a bucket, if it is open, and deletes its files.
+    pub(crate) async fn remove_replica(&self, bucket_id: u16) -> Result<(), OpenError> {
+        self.close_replica(bucket_id).await;
+        let lock = self.dir_lock().ok_or(OpenError::Interrupted)?;
+        let (io, notes) = (self.io.clone(), Arc::clone(&self.notes));
+        let dir = bucket_dir(&self.recovery.dir, bucket_id);
+        let work = async move {
+            if files_of(&io, &dir).await?.is_empty() {
+                return Ok(notes.forget_end(bucket_id).await?);
+            }
+            // A rename needs no room, and a start finds either the replica or the word that it is gone.
+            match io.disk().rename(&dir.join(STATE_NAME), &dir.join(REMOVED_NAME)).await {
+                Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error.into()),
+                Ok(()) | Err(_) => {}
+            }
+            io.disk().sync_dir(&dir).await?;
+            io.mark(site!("replica.being_deleted"));
+            delete_files(&io, &dir).await?;
+            let forgotten = notes.forget_end(bucket_id).await;
+            drop(lock);
+            Ok(forgotten?)
+        };
+        on_own_thread(&self.io, work).await
+    }
+
+    /// Returns once nothing works on the files of a bucket any more.
+    async fn close_replica(&self, bucket_id: u16) {
+        assert!(self.fixed.is_none(), "a database that is alone holds all of its buckets");
+        if let Some(open) = self.buckets.remove(bucket_id) {
+            open.bucket.close();
+            open.stop.cancel();
+            open.bucket.segment_set.repairs.end();
+            open.bucket.maintain_wake.notify_one();
+        }
+        let ending = self.running().get_mut(&bucket_id).map(|running| {
+            running.log.take().iter().for_each(ReplicaLog::close);
+            running.released.clone()
+        });
+        if let Some(released) = ending {
+            released.cancelled().await;
+            self.running().remove(&bucket_id);
+            self.indexes.buckets_changed();
+        }
+        for partition in self.feed.partitions_of(bucket_id, self.settings.bucket_count) {
+            self.feed.forget(partition);
+        }
+    }
+}
+
+/// Whether the folder of a bucket holds a replica, or what is left of one. A removal that was interrupted is finished.
+///
+/// # Errors
+/// The disk's.
+pub(super) async fn has_replica(io: &Io, dir: &Path) -> Result<bool, DiskError> {
+    let entries = files_of(io, dir).await?;
+    if entries.iter().any(|entry| entry.name == REMOVED_NAME) {
+        return delete_files(io, dir).await.map(|()| false);
+    }
+    let is_log = |name: &str| matches!(SegmentFile::parse(name), Some((SegmentFile::Log, _)));
+    Ok(entries.iter().any(|entry| entry.name == STATE_NAME || is_log(&entry.name)))
+}
+
+async fn finish_removal(io: &Io, dir: &Path) -> Result<(), DiskError> {
+    has_replica(io, dir).await.map(drop)
+}
+
+/// Deletes the files of a bucket, last the one that says so. Folders stay: they hold copies for people. Durable on return.
+async fn delete_files(io: &Io, dir: &Path) -> Result<(), DiskError> {
+    let files = files_of(io, dir).await?.into_iter().filter(|entry| entry.kind == EntryKind::File);
+    let (last, first): (Vec<_>, Vec<_>) = files.partition(|entry| entry.name == REMOVED_NAME);
+    for entries in [first, last] {
+        for entry in entries {
+            io.disk().remove(&dir.join(entry.name)).await?;
+        }
+        io.disk().sync_dir(dir).await?;
+    }
+    Ok(())
+}
+
+/// Puts a new state file in the place of the old one. What that knew of the log is kept. Durable on return.
+async fn renew_state(io: &Io, dir: &Path, mut state: State) -> Result<(), DiskError> {
+    if let Found::State(old) = Slots::read(io, dir, Unreadable::IsDamage).await? {
+        (state.term, state.durable_commit) = (old.term, old.durable_commit);
+    }
+    match io.disk().remove(&dir.join(STATE_NAME)).await {
+        Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error),
+        Ok(()) | Err(_) => {}
+    }
+    Slots::open(io, dir, state).await?.promise(|_| {}).await?;
+    io.disk().sync_dir(dir).await
+}

@@ -1,0 +1,169 @@
+//! What happens to the cluster of a seed beside the usual faults.
+
+use std::time::Duration;
+
+use sierradb_io::{NodeId, Prng};
+
+use crate::lane::group::sizes::Sizes;
+use crate::lane::replica::ReplicaSpec;
+use crate::link::queue::Weather;
+use crate::nemesis::act::{Act, Moment, Scheduled};
+use crate::nemesis::replicas::{play, rotten_play};
+
+/// Moments at which a crash leaves something half done.
+const DELICATE: [&str; 5] = [
+    "replica.change_noted",
+    "replica.change_noted",
+    "replica.change_applied",
+    "replica.added",
+    "replica.being_deleted",
+];
+
+/// Where others take the share of a node that is away, they do so after this long.
+const SOON: Duration = Duration::from_secs(3);
+
+/// What an operator wants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wish {
+    /// One more node; which machine it becomes, the cluster decides.
+    Join,
+    Drain(NodeId),
+    Keep(NodeId),
+    Remove(NodeId),
+    /// Until the faults are over.
+    Pause,
+}
+
+/// What befalls one machine, once every bucket can bear it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Blow {
+    /// The state file of a bucket is lost.
+    Votes,
+    /// The whole disk is, and an operator replaces it.
+    Disk,
+    /// The same, and then somebody starts the old one once more.
+    DiskReturns,
+    /// It never starts again, and nobody does anything.
+    Death,
+}
+
+/// A run.
+#[derive(Debug)]
+pub(super) struct Story {
+    pub(super) spec: ReplicaSpec,
+    pub(super) sizes: Sizes,
+    /// So many machines begin the cluster; a single one has been a server alone.
+    pub(super) founders: u16,
+    /// Each with its time, in order.
+    pub(super) wishes: Vec<(u64, Wish)>,
+    /// Machine, earliest time, and what.
+    pub(super) blow: Option<(usize, u64, Blow)>,
+    /// Zero for never.
+    pub(super) replace_after: Duration,
+    /// Nothing goes wrong.
+    pub(super) is_undisturbed: bool,
+}
+
+impl Story {
+    pub(super) fn draw(seed: u64) -> Self {
+        let mut draw = Prng::new(seed ^ 0x6c61_6e65_0000_0004);
+        let pick = |draw: &mut Prng, all: &[u16]| draw.pick(all).copied().unwrap_or(1);
+        let machines = pick(&mut draw, &[2, 3, 3, 4, 4, 4, 5, 5, 6]);
+        let founders = pick(&mut draw, &[1, 1, 3, 3, 4]);
+        let founders = if founders > machines { 1 } else { founders };
+        let factor = pick(&mut draw, &[3, 3, 3, 3, 3, 3, 3, 1, 2, 5]);
+        let factor = if founders > 1 { factor.min(founders) } else { factor };
+        let buckets = pick(&mut draw, &[1, 2, 2, 3]);
+        let sizes = Sizes {
+            buckets,
+            partitions: buckets,
+            segment_size_bytes: if draw.chance(2, 3) { 64 << 10 } else { 1 << 20 },
+            factor,
+            payload_bytes: (0, pick(&mut draw, &[100, 100, 4_000]).into()),
+            streams: 8,
+            clients: if draw.chance(1, 2) { (1, 400) } else { (4, 1_500) },
+            victim: None,
+            is_unreadable: false,
+            is_scrubbed: true,
+        };
+        let spec = ReplicaSpec::draw_on(seed, u8::try_from(machines).unwrap_or(u8::MAX), &mut draw);
+        let mut story = Self {
+            spec,
+            sizes,
+            founders,
+            wishes: Vec::new(),
+            blow: None,
+            replace_after: if draw.chance(1, 4) { SOON } else { Duration::ZERO },
+            is_undisturbed: draw.chance(1, 8),
+        };
+        story.draw_faults(&mut draw);
+        story.draw_wishes(&mut draw);
+        story
+    }
+
+    fn draw_faults(&mut self, draw: &mut Prng) {
+        let (machines, spec) = (self.spec.nodes, &mut self.spec);
+        if self.is_undisturbed {
+            (spec.nemesis, spec.weather) = (Vec::new(), Weather::default());
+            return;
+        }
+        if draw.chance(1, 3) {
+            spec.nemesis.clear();
+        }
+        let can_bear_loss = self.sizes.factor >= 3 && machines >= 3;
+        let has_spare = u16::from(machines) > self.sizes.factor;
+        let blows = [Blow::Votes, Blow::Disk, Blow::DiskReturns, Blow::Death];
+        let blow = draw.pick(&blows).copied().filter(|it| *it != Blow::Death || has_spare);
+        if let Some(blow) = blow.filter(|_| can_bear_loss && draw.chance(2, 3)) {
+            let machine = usize::try_from(draw.below(machines.into())).unwrap_or(0);
+            self.blow = Some((machine, draw.between(3_000, 11_000), blow));
+            self.replace_after = if blow == Blow::Death { SOON } else { self.replace_after };
+        }
+        if machines >= 3 {
+            let is_rotten = can_bear_loss && self.blow.is_none() && draw.chance(1, 3);
+            spec.nemesis.extend(match is_rotten {
+                true => rotten_play(draw, machines, self.sizes.factor),
+                false => play(draw, machines),
+            });
+        }
+        for _ in 0..draw.below(5) {
+            let name = draw.pick(&DELICATE).copied().unwrap_or_default().to_owned();
+            let act = Act::Crash {
+                node: u8::try_from(draw.below(machines.into())).unwrap_or(0),
+                point: Moment::Mark(name, draw.between(1, 4)),
+                power: draw.chance(2, 3),
+                down_ms: draw.between(1, 1_500),
+            };
+            spec.nemesis.push(Scheduled { at_ms: draw.between(1_000, 11_000), act });
+        }
+        spec.nemesis.sort_by_key(|it| it.at_ms);
+    }
+
+    fn draw_wishes(&mut self, draw: &mut Prng) {
+        let machines = u16::from(self.spec.nodes);
+        let mut at_ms = draw.between(1_500, 4_000);
+        for _ in self.founders..machines {
+            self.wishes.push((at_ms, Wish::Join));
+            at_ms += if draw.chance(1, 2) { 0 } else { draw.below(2_500) };
+        }
+        // A machine that dies needs one that is spare.
+        let needed = self.sizes.factor + u16::from(matches!(self.blow, Some((.., Blow::Death))));
+        for _ in 0..machines.saturating_sub(needed).min(2) {
+            let node = NodeId(u32::try_from(draw.between(1, machines.into())).unwrap_or(1));
+            at_ms += draw.below(3_000);
+            match draw.below(5) {
+                0 => {}
+                1 => self.wishes.push((at_ms, Wish::Drain(node))),
+                2 => {
+                    let kept_ms = at_ms + draw.below(3_000);
+                    self.wishes.extend([(at_ms, Wish::Drain(node)), (kept_ms, Wish::Keep(node))]);
+                }
+                _ => self.wishes.push((at_ms, Wish::Remove(node))),
+            }
+        }
+        if draw.chance(1, 10) {
+            self.wishes.push((draw.between(3_000, 10_000), Wish::Pause));
+        }
+        self.wishes.sort_by_key(|(at_ms, _)| *at_ms);
+    }
+}

@@ -1,0 +1,264 @@
+//! Who was a member of which bucket and when, as the disks show it to the independent reader.
+//!
+//! Machine `n`, from 0, is node `n + 1`, and the lower half of a replica's id is its node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use sierradb_io::sim::SimHost;
+
+use super::quorum::{Bookmarks, Durable, find};
+use crate::reader::{Change, LogReader, frame_at, noted};
+use crate::violation::{Checked, Violation, require};
+
+/// What was seen so far.
+pub struct Members {
+    dir: &'static str,
+    /// The members that each bucket began with.
+    first: Vec<Arc<Change>>,
+    /// By machine and bucket.
+    disks: BTreeMap<(usize, u16), Disk>,
+    /// All changes that any disk has held, by bucket, index and term.
+    changes: BTreeMap<(u16, u64, u64), Arc<Change>>,
+    /// Replicas that were on a disk, and are no more.
+    ended: BTreeSet<(u16, u64)>,
+    bookmarks: Bookmarks,
+    /// A machine whose disk has lost something, or may show another time: it proves nothing, for or against.
+    pub unsound: Option<usize>,
+    /// Copies of each bucket, if nothing goes wrong in this run: then none ever has fewer voters than before and than this.
+    pub undisturbed: Option<usize>,
+}
+
+/// How far the files of one bucket on one machine were read.
+struct Disk {
+    reader: LogReader,
+    /// Segment and offset of the last frame.
+    last: Option<(u64, u64)>,
+    /// The highest number of a change that it ever held.
+    reached: u64,
+    replica: Option<u64>,
+}
+
+/// The machine of a replica.
+pub fn machine_of(replica: u64) -> usize {
+    usize::try_from((replica & u64::from(u32::MAX)).saturating_sub(1)).unwrap_or(usize::MAX)
+}
+
+impl Members {
+    /// For data directories `dir`, whose buckets begin with these voters.
+    pub fn new(dir: &'static str, first: Vec<Vec<u64>>) -> Self {
+        let change = |voters| Arc::new(Change { index: 1, voters, ..Change::default() });
+        Self {
+            dir,
+            first: first.into_iter().map(change).collect(),
+            disks: BTreeMap::new(),
+            changes: BTreeMap::new(),
+            ended: BTreeSet::new(),
+            bookmarks: Bookmarks::new(),
+            unsound: None,
+            undisturbed: None,
+        }
+    }
+
+    fn buckets(&self) -> std::ops::Range<u16> {
+        0..u16::try_from(self.first.len()).unwrap_or(u16::MAX)
+    }
+
+    /// The last members that a reader has passed.
+    fn in_force(&self, bucket: u16, reader: &LogReader) -> Arc<Change> {
+        reader.change().or(self.first.get(usize::from(bucket))).cloned().unwrap_or_default()
+    }
+
+    /// How many changes were seen.
+    pub fn count(&self) -> u64 {
+        self.changes.len() as u64
+    }
+
+    /// The last members of a bucket on any disk.
+    pub fn latest(&self, bucket: u16) -> Arc<Change> {
+        let all = self.changes.range((bucket, 0, 0)..=(bucket, u64::MAX, u64::MAX));
+        let latest = all.map(|(_, change)| change).max_by_key(|it| (it.number, it.term));
+        latest.or(self.first.get(usize::from(bucket))).cloned().unwrap_or_default()
+    }
+
+    /// The last members of a bucket on one disk.
+    pub fn on(&self, machine: usize, bucket: u16) -> Option<Arc<Change>> {
+        let disk = self.disks.get(&(machine, bucket)).filter(|disk| disk.replica.is_some())?;
+        Some(self.in_force(bucket, &disk.reader))
+    }
+
+    /// Whether every bucket would outlast the loss of any one disk, by the last members that each disk has.
+    pub fn is_redundant(&self) -> bool {
+        let is_redundant = |bucket| {
+            let latest = self.latest(bucket);
+            let knows = |id: &u64| self.on(machine_of(*id), bucket).is_some_and(|it| it == latest);
+            latest.voters.len() >= 3 && latest.changed_voter == 0 && latest.voters.iter().all(knows)
+        };
+        self.buckets().all(is_redundant)
+    }
+
+    /// Reads what is new on all disks.
+    ///
+    /// # Errors
+    /// A rule of changes is broken.
+    pub fn look(&mut self, machines: &[SimHost]) -> Checked {
+        for bucket in self.buckets() {
+            let (mut new, mut ended) = (Vec::new(), Vec::new());
+            for (number, machine) in machines.iter().enumerate() {
+                let image = Durable::new(machine, self.dir, bucket);
+                new.extend(self.read_on((number, bucket), &image));
+                ended.extend(self.read_state((number, bucket), &image)?);
+            }
+            new.iter()
+                .try_for_each(|(before, change)| self.check_change(bucket, before, change))?;
+            ended.into_iter().try_for_each(|replica| self.check_end(bucket, replica))?;
+        }
+        Ok(())
+    }
+
+    /// Returns changes that no disk has shown before, each behind the members before it.
+    fn read_on(
+        &mut self,
+        key: (usize, u16),
+        image: &Durable<'_>,
+    ) -> Vec<(Arc<Change>, Arc<Change>)> {
+        let fresh =
+            || Disk { reader: LogReader::new(key.1), last: None, reached: 0, replica: None };
+        let mut disk = self.disks.remove(&key).unwrap_or_else(fresh);
+        if disk.last.is_some_and(|it| frame_at(image, it.0, it.1) != Some(disk.reader.chain())) {
+            (disk.reader, disk.last) = (LogReader::new(key.1), None); // it was cut, or deleted
+        }
+        let (mut new, mut before) = (Vec::new(), self.in_force(key.1, &disk.reader));
+        while let Ok(frame) = disk.reader.next_frame(image) {
+            disk.last = Some((frame.segment, frame.offset));
+            let Some(change) = frame.change else { continue };
+            disk.reached = disk.reached.max(change.number);
+            if self.changes.insert((key.1, change.index, change.term), change.clone()).is_none() {
+                new.push((before, change.clone()));
+            }
+            before = change;
+        }
+        self.disks.insert(key, disk);
+        new
+    }
+
+    /// Returns the replica that was here and is no more.
+    fn read_state(
+        &mut self,
+        key: (usize, u16),
+        image: &Durable<'_>,
+    ) -> Result<Option<u64>, Violation> {
+        let ((machine, bucket), state) = (key, noted(image));
+        let Some(disk) = self.disks.get_mut(&key) else { return Ok(None) };
+        let replica = state.map(|state| state.replica).filter(|id| *id != 0);
+        let before = std::mem::replace(&mut disk.replica, replica);
+        if self.unsound == Some(machine) {
+            return Ok(None);
+        }
+        let last = disk.reader.change().map_or(0, |change| change.index);
+        require(state.is_none_or(|it| it.members_index >= last), "members", "not-noted", || {
+            format!(
+                "machine {machine} holds change {last} of bucket {bucket}, and its state is {state:?}"
+            )
+        })?;
+        require(
+            replica.is_none_or(|id| !self.ended.contains(&(bucket, id))),
+            "members",
+            "id-again",
+            || format!("replica {replica:x?} of bucket {bucket} was deleted, and is there again"),
+        )?;
+        Ok(before.filter(|_| before != replica))
+    }
+
+    /// Whether a machine has ever held the change with this number, or a later one.
+    fn has_reached(&self, replica: u64, bucket: u16, number: u64) -> bool {
+        let machine = machine_of(replica);
+        let disk = self.disks.get(&(machine, bucket));
+        self.unsound == Some(machine) || disk.is_some_and(|disk| disk.reached >= number)
+    }
+
+    fn check_change(&self, bucket: u16, before: &Change, change: &Change) -> Checked {
+        let rule = |holds: bool, name: &'static str| {
+            require(holds, "members", name, || {
+                format!("bucket {bucket}: from {before:x?} to {change:x?}")
+            })
+        };
+        let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
+        let (voters, voters_before) = (set(&change.voters), set(&before.voters));
+        let is_step = voters.symmetric_difference(&voters_before).count() <= 1;
+        rule(is_step && change.number == before.number + 1, "no-step")?;
+        let mut added = change.learners.iter().filter(|id| !before.learners.contains(id));
+        rule(added.all(|id| id >> 32 == change.number), "id-again")?;
+        let is_ripe =
+            |id: &u64| before.learners.contains(id) && self.has_reached(*id, bucket, before.number);
+        rule(voters.difference(&voters_before).all(is_ripe), "votes-without-log")?;
+        let least = self.undisturbed.unwrap_or(0).min(voters_before.len());
+        rule(voters.len() >= least, "too-few-voters")
+    }
+
+    /// A replica may go once a majority has stored that its removal is committed: by a change behind it.
+    fn check_end(&mut self, bucket: u16, replica: u64) -> Checked {
+        self.ended.insert((bucket, replica));
+        let all =
+            || self.changes.range((bucket, 0, 0)..=(bucket, u64::MAX, u64::MAX)).map(|(_, it)| it);
+        let is_stored = |change: &Change, number| {
+            let holders = change.voters.iter().filter(|id| self.has_reached(**id, bucket, number));
+            2 * holders.count() > change.voters.len()
+        };
+        let is_without = |change: &&Arc<Change>| {
+            let mut named =
+                change.voters.iter().chain(&change.learners).chain([&change.changed_voter]);
+            change.number > replica >> 32 && named.all(|id| *id != replica)
+        };
+        let is_free = all().filter(is_without).any(|it| is_stored(it, it.number));
+        require(is_free, "members", "deleted-early", || {
+            format!("replica {replica:x} of bucket {bucket} is gone at {:x?}", self.latest(bucket))
+        })
+    }
+
+    /// An event that was answered is durable on a majority of the voters of its time; or of later ones, if the answer came
+    /// late. The machine `lost` is taken to hold it.
+    ///
+    /// # Errors
+    /// It is not.
+    pub fn require_quorum(
+        &mut self,
+        machines: &[SimHost],
+        (place, id): ((u16, u64), u128),
+        lost: Option<usize>,
+    ) -> Checked {
+        let bucket = place.0 % self.buckets().end.max(1);
+        let (mut holders, mut times) = (BTreeSet::from_iter(lost), Vec::new());
+        for is_from_start in [false, true] {
+            for (number, machine) in machines.iter().enumerate() {
+                let image = Durable::new(machine, self.dir, bucket);
+                let mark =
+                    self.bookmarks.get(&(number, bucket)).filter(|_| !is_from_start).cloned();
+                let start = mark.unwrap_or_else(|| LogReader::new(bucket));
+                let Some(mut reader) = find(&image, start, place, id) else { continue };
+                self.bookmarks.insert((number, bucket), reader.clone());
+                holders.insert(number);
+                while reader
+                    .next_frame(&image)
+                    .is_ok_and(|it| it.events.iter().all(|it| it.id != id))
+                {}
+                times.push(self.in_force(bucket, &reader));
+                let rest = std::iter::from_fn(|| reader.next_frame(&image).ok());
+                times.extend(rest.filter_map(|frame| frame.change));
+                let has_majority = |members: &Arc<Change>| {
+                    let voters =
+                        members.voters.iter().filter(|id| holders.contains(&machine_of(**id)));
+                    2 * voters.count() > members.voters.len()
+                };
+                if times.iter().any(has_majority) {
+                    return Ok(());
+                }
+            }
+        }
+        let detail = format!(
+            "{id:x} at {place:?} was answered, but is on machines {holders:?} of {:x?}",
+            times.first()
+        );
+        Err(Violation::new("ghost-quorum", "not-durable", detail))
+    }
+}

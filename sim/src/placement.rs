@@ -1,0 +1,160 @@
+//! The page on placement: what moves when nodes come and go in a large cluster, by the product's own functions.
+
+use std::fmt::Write;
+
+use sierradb_cluster::{Charter, Holders, Rehearsal, rebalance, rehearse};
+use sierradb_io::NodeId;
+use uuid::Uuid;
+
+/// Where the page and its picture lie, from the root of the sources.
+pub const PATHS: [&str; 2] =
+    ["sierradb/docs/internals/placement.md", "sierradb/docs/internals/placement.svg"];
+
+const NODES: u16 = 100;
+const BUCKETS: u16 = 1_000;
+const FACTOR: u16 = 3;
+const SEED: u64 = 1;
+
+/// Height of one change in the picture, and of a replica in its bars.
+const ROW: usize = 84;
+const UNIT: usize = 2;
+
+const INTRODUCTION: &str = "\
+# Placement
+
+What moves when the nodes of a cluster change, for 100 nodes, 1,000 buckets and three copies. \
+`cargo run --package sim -- placement` writes this page and its picture with the functions that servers use.
+
+A cluster begins with the nodes that score highest for each bucket, none more than a tenth above its share \
+(`membership/placement`). From then on each placement follows from the one before (`membership/rebalance`): the replicas \
+of a node that leaves go to those that hold least, and a newcomer takes its share from those that hold most.
+
+![Replicas per node after each change: those that stayed, and those that came](placement.svg)
+
+| Change | Nodes | Copied | Share of all | Least possible | Scored anew | Replicas per node | Steps | Rounds |
+|---|--:|--:|--:|--:|--:|--:|--:|--:|
+";
+
+const LEGEND: &str = "
+- *Least possible*: the replicas of the nodes that leave, or the even share of those that join, rounded down.
+- *Scored anew*: what would be copied if the first placement were computed again for the new number of nodes. That is why it is not.
+- *Steps* until all rests: changes of members and of leaders by the [rules](replication.md#changes-of-members), in all buckets \
+together. A bucket takes one every 200 ms, and buckets do not wait for each other.
+- *Rounds*: copies one after the other, since a node takes one at a time. A round lasts as long as one bucket's log takes at \
+`replication.copy_bytes_per_second`.
+";
+
+/// Nodes come or go.
+struct Change {
+    name: &'static str,
+    before: Holders,
+    after: Holders,
+    nodes: Vec<NodeId>,
+    least: usize,
+    scored_anew: usize,
+}
+
+fn first(nodes: u16) -> Holders {
+    let charter = Charter {
+        cluster: Uuid::from_u64_pair(SEED, 0),
+        identity: Uuid::nil(),
+        founders: nodes,
+        factor: FACTOR,
+        partition_count: BUCKETS,
+        bucket_count: BUCKETS,
+        segment_size_bytes: 0,
+        max_transaction_bytes: 0,
+    };
+    charter.first_holders()
+}
+
+fn up_to(nodes: u16) -> Vec<NodeId> {
+    (1..=nodes).map(|number| NodeId(number.into())).collect()
+}
+
+fn load(holders: &Holders, node: NodeId) -> usize {
+    holders.iter().filter(|it| it.contains(&node)).count()
+}
+
+impl Change {
+    /// From the first placement of `from` nodes to `to` nodes; those with the highest numbers come or go.
+    fn new(name: &'static str, from: u16, to: u16) -> Self {
+        let (before, nodes) = (first(from), up_to(to));
+        let after = rebalance(&before, &nodes, FACTOR, SEED);
+        let leaving = up_to(from).into_iter().skip(to.into()).map(|node| load(&before, node));
+        let share = usize::from(BUCKETS) * usize::from(FACTOR) / usize::from(to);
+        let least = leaving.sum::<usize>() + usize::from(to.saturating_sub(from)) * share;
+        let scored_anew = rehearse(&before, &first(to)).copies;
+        Self { name, before, after, nodes, least, scored_anew }
+    }
+
+    fn line(&self) -> String {
+        let Self { name, least, scored_anew, .. } = self;
+        let Rehearsal { copies, steps, rounds } = rehearse(&self.before, &self.after);
+        let loads = || self.nodes.iter().map(|node| load(&self.after, *node));
+        let (fewest, most) = (loads().min().unwrap_or(0), loads().max().unwrap_or(0));
+        let permille = copies * 1_000 / (usize::from(BUCKETS) * usize::from(FACTOR));
+        let (nodes, whole, tenth) = (self.nodes.len(), permille / 10, permille % 10);
+        format!(
+            "| {name} | {nodes} | {copies} | {whole}.{tenth} % | {least} | {scored_anew} | {fewest} to {most} | {steps} | {rounds} |\n"
+        )
+    }
+
+    /// One bar per node, standing on `floor`.
+    fn bars(&self, floor: usize) -> String {
+        let mut shapes = format!("<text x=\"8\" y=\"{}\">{}</text>\n", floor - 12, self.name);
+        let (mut stayed, mut came) = (String::new(), String::new());
+        for (node, x) in self.nodes.iter().zip((190..).step_by(6)) {
+            let both = self.before.iter().zip(&self.after);
+            let old =
+                UNIT * both.filter(|(was, is)| was.contains(node) && is.contains(node)).count();
+            let new = UNIT * load(&self.after, *node) - old;
+            write!(stayed, "M{x} {floor}v-{old}").unwrap_or_default();
+            write!(came, "M{x} {}v-{new}", floor - old).unwrap_or_default();
+        }
+        for (class, path) in [("stayed", stayed), ("came", came)] {
+            writeln!(shapes, "<path class=\"{class}\" d=\"{path}\"/>").unwrap_or_default();
+        }
+        shapes
+    }
+}
+
+/// The page, and its picture.
+pub fn page() -> [String; 2] {
+    let changes = [
+        Change::new("The first start", NODES, NODES),
+        Change::new("One node joins", NODES, NODES + 1),
+        Change::new("Ten join at once", NODES, NODES + 10),
+        Change::new("One leaves", NODES, NODES - 1),
+        Change::new("Ten leave at once", NODES, NODES - 10),
+        Change::new("50 nodes become 100", NODES / 2, NODES),
+    ];
+    let lines: String = changes.iter().map(Change::line).collect();
+    let height = ROW * changes.len() + 50;
+    let bars: String = changes.iter().zip(1..).map(|(it, nth)| it.bars(30 + nth * ROW)).collect();
+    let picture = format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 860 {height}\" font-family=\"sans-serif\" font-size=\"14\">\n\
+         <style>path{{stroke-width:5}}.stayed{{stroke:#8fa3b5}}.came{{stroke:#d9580d}}</style>\n\
+         <rect width=\"860\" height=\"{height}\" fill=\"#fff\"/>\n\
+         <text x=\"188\" y=\"24\">One bar per node: its replicas that stayed</text><path class=\"stayed\" d=\"M480 26v-14\"/>\n\
+         <text x=\"500\" y=\"24\">and those that were copied to it</text><path class=\"came\" d=\"M724 26v-14\"/>\n\
+         {bars}</svg>\n"
+    );
+    [format!("{INTRODUCTION}{lines}{LEGEND}"), picture]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    #[test]
+    fn the_page_shows_what_the_product_does() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        for (path, text) in PATHS.into_iter().zip(page()) {
+            let kept = crate::files::read(&root.join(path), 1 << 20).unwrap();
+            assert!(kept == text.as_bytes(), "{path}: run `cargo run --package sim -- placement`");
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! A cluster loses its majority for good: what is left becomes one server, whenever the power goes meanwhile.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use sierradb::replica::{Members, Membership};
+use sierradb::{
+    Database, DatabaseOptions, ExpectedVersion, NewEvent, PartitionId, ReadRange, StreamId,
+    Transaction,
+};
+use sierradb_cluster::{Beginning, Node, NodeOptions, Recovery};
+use sierradb_io::Io;
+use sierradb_io::sim::{CrashKind, CrashPoint, SimHost};
+use sim::lane::replica::{ReplicaSpec, Seat, run};
+use sim::link::queue::Weather;
+use sim::nemesis::act::{Act, Parted, Scheduled};
+use uuid::Uuid;
+
+const BUCKETS: u16 = 2;
+
+/// Event ids by partition and sequence.
+type Events = BTreeMap<(u16, u64), Uuid>;
+
+/// The files of a machine.
+type Files = Vec<(PathBuf, Vec<u8>)>;
+
+fn options() -> DatabaseOptions {
+    DatabaseOptions {
+        partition_count: BUCKETS,
+        bucket_count: BUCKETS,
+        segment_size_bytes: 64 << 10,
+        min_free_bytes: 0,
+        ..DatabaseOptions::default()
+    }
+}
+
+fn event(event_id: Uuid, partition: u16) -> Transaction {
+    let event = NewEvent {
+        event_id,
+        stream_id: StreamId::new(event_id.to_string()).expect("a valid id"),
+        stream_version: ExpectedVersion::Any,
+        event_name: "Placed".to_owned(),
+        timestamp: 1,
+        payload: vec![7; 2_000],
+        metadata: Vec::new(),
+    };
+    Transaction::new(event_id, PartitionId::new(partition), [event]).expect("a valid transaction")
+}
+
+async fn append(seat: Seat, answered: &RefCell<Events>) {
+    let beginning = Beginning::Together { nodes: 5, factor: 5, cluster: 1 };
+    let options = NodeOptions::new("/data".into(), options(), beginning);
+    let node = Node::start(seat.io.clone(), seat.link.clone(), options).await.expect("it starts");
+    for number in 0_u16.. {
+        let event_id = Uuid::from_u64_pair(node.id().0.into(), number.into());
+        if let Ok(result) = node.append_events(event(event_id, number % BUCKETS)).await {
+            let place = (result.partition_id.get(), result.first_partition_sequence);
+            answered.borrow_mut().insert(place, event_id);
+        }
+        seat.io.sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Five nodes, the first of which is cut off half of the time. Returns what was answered, and the disks of three of them.
+fn cluster(seed: u64) -> (Events, Vec<Files>) {
+    let part = |peer| Scheduled {
+        at_ms: 4_000,
+        act: Act::Part { node: 0, peer, how: Parted::Both, for_ms: 9_000 },
+    };
+    let spec = ReplicaSpec {
+        nodes: 5,
+        faults_ms: 8_000,
+        quiet_ms: 0,
+        weather: Weather::default(),
+        nemesis: (1..5).map(part).collect(),
+        ..ReplicaSpec::draw(seed)
+    };
+    let (answered, mut disks) = (RefCell::default(), Vec::new());
+    let files = |machine: &SimHost| -> Files {
+        let image = |(path, _): (PathBuf, u64)| machine.durable_image(&path).map(|it| (path, it));
+        machine.files().into_iter().filter_map(image).collect()
+    };
+    let outcome = run(
+        &spec,
+        &(),
+        |seat| append(seat, &answered),
+        |machines| {
+            disks.extend(machines.iter().take(3).map(files));
+            Ok(())
+        },
+    );
+    assert_eq!(outcome.result, Ok(()));
+    (answered.into_inner(), disks)
+}
+
+async fn recover(io: Io) {
+    let others = ["/1", "/2"].map(PathBuf::from);
+    let recovery = Recovery::open(&io, Path::new("/0"), &others).await.expect("they open");
+    recovery.carry_out().await.expect("it is recovered");
+}
+
+async fn read_all(database: &Database) -> Events {
+    let mut events = Events::new();
+    for partition in 0..BUCKETS {
+        let all = ReadRange::from(0, 1_000_000);
+        let batch =
+            database.read_partition(PartitionId::new(partition), all).await.expect("it reads");
+        events.extend(
+            batch.events.iter().map(|it| ((partition, it.partition_sequence), it.event_id)),
+        );
+    }
+    events
+}
+
+#[test]
+fn a_majority_of_directories_holds_all_that_was_answered_and_a_crash_leaves_nothing_half_done() {
+    let mut interrupted = 0;
+    for seed in 0..3 {
+        let (answered, disks) = cluster(seed);
+        assert!(answered.len() > 50, "seed {seed}: {} events", answered.len());
+        for operation in (seed * 11..500).step_by(37) {
+            let (answered, disks) = (&answered, &disks);
+            interrupted += sierradb_io::sim::run(operation, |host| async move {
+                for (number, files) in disks.iter().enumerate() {
+                    let moved = |path: &Path| {
+                        path.to_string_lossy().replace("/data", &format!("/{number}"))
+                    };
+                    files.iter().for_each(|(path, bytes)| host.put_file(moved(path), bytes));
+                }
+                let io = host.boot();
+                host.crash_at(CrashPoint::Completion(operation + 1), CrashKind::Power);
+                host.until_crash(recover(io)).await;
+                host.heal();
+                host.power_loss();
+                let (io, dir) = (host.boot(), Path::new("/0"));
+                let known = Node::belonging(&io, dir).await;
+                if !matches!(known, Ok(None)) {
+                    recover(io.clone()).await;
+                }
+                assert!(
+                    matches!(Node::belonging(&io, dir).await, Ok(None)),
+                    "it has left its cluster"
+                );
+                let database = Database::open_with(io, dir, options()).await.expect("it is alone");
+                let events = read_all(&database).await;
+                let lost = answered.iter().find(|(place, id)| events.get(place) != Some(id));
+                assert_eq!(lost, None, "seed {seed}, operation {operation}");
+                database
+                    .append_events(event(Uuid::from_u64_pair(9, 0), 0))
+                    .await
+                    .expect("it takes more");
+                u32::from(known.is_err())
+            });
+        }
+    }
+    assert!(interrupted > 0, "no crash came while it was at work, when no server may start");
+}
+
+#[test]
+fn a_replica_that_was_still_being_copied_is_not_taken_for_the_bucket() {
+    let (_, disks) = cluster(0);
+    sierradb_io::sim::run(0, |host| async move {
+        disks.iter().take(1).flatten().for_each(|(path, bytes)| host.put_file(path, bytes));
+        let (io, dir) = (host.boot(), Path::new("/data"));
+        let none = Members { own: 1, voters: BTreeMap::new() };
+        let (database, _) =
+            Database::open_all_replicas(io.clone(), dir, options(), none).await.unwrap();
+        database.remove_replica(1).await.unwrap();
+        let (id, voters) = (3 << 32 | 1, vec![2, 3, 4]);
+        let invited =
+            Membership { index: 900, number: 3, learners: vec![id], ..Membership::first(voters) };
+        database.add_replica(1, id, invited).await.unwrap();
+        database.close().await;
+        let salvage = Recovery::open(&io, dir, &[]).await.unwrap().salvage();
+        let told: Vec<_> = salvage.iter().map(|it| (it.reached, it.is_bystander)).collect();
+        assert_eq!(told, [(None, false), (Some(900), true)]);
+    });
+}
