@@ -5,7 +5,6 @@
 //! come last, so whoever is woken finds everything in place.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use sierradb_io::mutant;
@@ -43,7 +42,6 @@ impl Bucket {
     /// If an entry is not the next one in flight.
     pub(crate) fn apply(&self, written: &Written) -> Option<Applied> {
         let last_frame_offset = *written.offsets.last()?;
-        self.syncs.fetch_add(1, Ordering::Relaxed);
         let mut applied: Vec<Planned> = Vec::with_capacity(written.offsets.len());
         {
             let mut admission = self.admission();

@@ -8,6 +8,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use sierradb_io::{DiskError, DiskErrorKind, File, mutant, site};
@@ -135,6 +136,7 @@ impl LogWriter {
 
     /// A batch of `count` entries was stored: all of the log is durable up to the end of `active`.
     pub(crate) fn stored(&mut self, active: ActiveSegment, count: usize) {
+        self.bucket.syncs.fetch_add(1, Ordering::Relaxed);
         self.log.active = active;
         self.log.has_header = true;
         let LogEnd { next_index, end_offset, .. } = active.end();

@@ -93,6 +93,7 @@ fn an_entry_is_visible_once_it_is_committed_and_its_append_answered() {
         assert_eq!(entries.iter().map(|it| (it.index, it.term)).collect::<Vec<_>>(), [(2, 2)]);
         store(&log, Order { ticket: 1, entries, ..Order::default() }).await;
         assert_eq!(visible(&database).await, [0; 0]);
+        assert_eq!(database.stats().buckets[0].syncs, 1);
         log.commit(2);
         assert_eq!(visible(&database).await, [1]);
         assert_eq!(pending.await.unwrap().first_partition_sequence, 0);
