@@ -36,6 +36,7 @@ nav:
   - Clusters: operate/cluster.md
   - Change a cluster: operate/members.md
   - Operations: operate/operations.md
+  - Security: operate/security.md
   - Performance: operate/performance.md
   - From 0.3.1: guide/migration.md
   - Questions: guide/questions.md
@@ -43,6 +44,7 @@ nav:
       - Commands: reference/commands.md
       - Configuration: reference/configuration.md
       - Command line: reference/command-line.md
+      - Metrics: reference/metrics.md
       - Protocol: reference/wire.md
   - Inside:
       - Contributing: CONTRIBUTING.md

@@ -48,6 +48,8 @@ pub struct Connection {
     chunk: usize,
     received_bytes: u64,
     sent_bytes: u64,
+    /// The stream may still hold some of them, as one that encrypts does.
+    is_unflushed: bool,
 }
 
 impl Connection {
@@ -60,6 +62,7 @@ impl Connection {
             chunk: limits::READ_CHUNK_MIN_BYTES,
             received_bytes: 0,
             sent_bytes: 0,
+            is_unflushed: false,
         }
     }
 
@@ -98,6 +101,11 @@ impl Connection {
     /// Bytes handed to the socket so far.
     pub fn sent_bytes(&self) -> u64 {
         self.sent_bytes
+    }
+
+    /// Whether all that was written is with the system, which sends it also if the socket is closed.
+    pub fn is_flushed(&self) -> bool {
+        !self.is_unflushed
     }
 
     /// Writes what waits and reads what comes, until there is something to do: see [`Turn`]. Goes on writing pushes
@@ -157,6 +165,10 @@ impl Connection {
         while written_bytes < limits::WRITE_TURN_BYTES {
             self.outgoing.collect(context);
             if self.outgoing.is_empty() {
+                if self.is_unflushed {
+                    self.is_unflushed =
+                        Pin::new(&mut self.stream).poll_flush(context)?.is_pending();
+                }
                 return Ok(());
             }
             let written = match self.outgoing.only_replies() {
@@ -171,6 +183,7 @@ impl Connection {
                 Poll::Ready(count) => {
                     self.sent_bytes += u64::try_from(count).unwrap_or(0);
                     self.outgoing.written(count);
+                    self.is_unflushed = true;
                     written_bytes += count;
                 }
                 Poll::Pending => return Ok(()),

@@ -2,7 +2,8 @@
 //!
 //! [`Decoder`] turns bytes of a client into requests, within limits; [`Encoder`] turns replies into bytes of RESP2 or
 //! RESP3. Both are free of sockets. [`Outgoing`] keeps the order and the byte budgets of what waits to be written,
-//! [`Connection`] moves bytes between all these and a socket, and [`Acceptor`] lets clients in.
+//! [`Connection`] moves bytes between all these and a socket, and [`Acceptor`] lets clients in. [`TlsAcceptor`] encrypts
+//! for them.
 //!
 //! [`Links`] keeps nodes connected.
 //!
@@ -14,7 +15,9 @@ pub mod limits;
 mod link;
 mod listener;
 mod outgoing;
+mod peeked;
 mod resp;
+mod tls;
 
 pub use budget::{OutputBudget, OutputLease, WaitCount, Waiting};
 pub use connection::{Connection, Reading, Turn};
@@ -23,4 +26,6 @@ pub use link::{Finding, P2pOptions};
 pub use link::{LinkOptions, Links, host_and_port, multiaddr, socket_addr};
 pub use listener::{Acceptor, Client, ClientCounts, ClientPlace};
 pub use outgoing::{Outgoing, PushClosed, PushSender, Replies};
+pub use peeked::peek;
 pub use resp::{Access, Decoder, Dialect, Encoder, ProtocolError};
+pub use tls::{Pems, TlsAcceptor, TlsConnector, TlsError, TlsFiles};

@@ -19,6 +19,8 @@ struct Wire {
     writes: usize,
     /// Bytes the client's side still takes.
     window: usize,
+    /// Flushes that are not ready yet.
+    slow_flushes: usize,
 }
 
 #[derive(Clone)]
@@ -88,7 +90,10 @@ impl AsyncWrite for Scripted {
     }
 
     fn poll_flush(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+        let mut wire = self.0.lock().unwrap();
+        let Some(left) = wire.slow_flushes.checked_sub(1) else { return Poll::Ready(Ok(())) };
+        wire.slow_flushes = left;
+        Poll::Pending
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -149,6 +154,17 @@ fn all_that_is_ready_leaves_in_one_write() {
     assert_eq!(sent(&stream), format!("{}>push\r\n", "+OK\r\n".repeat(16)));
     assert_eq!(stream.0.lock().unwrap().writes, 1);
     assert_eq!(connection.sent_bytes(), 16 * 5 + 7);
+}
+
+#[test]
+fn a_stream_that_keeps_what_it_took_is_flushed_until_it_has_none() {
+    let (mut connection, stream) = connection();
+    stream.0.lock().unwrap().slow_flushes = 2;
+    connection.outgoing().reply(Dialect::Resp3).word("OK");
+    for is_flushed in [false, false, true] {
+        assert_eq!(turn(&mut connection, Reading::On), Poll::Pending);
+        assert_eq!(connection.is_flushed(), is_flushed);
+    }
 }
 
 #[test]

@@ -13,6 +13,7 @@ pub mod flags;
 mod handler;
 pub mod hints;
 mod host;
+pub mod http;
 mod ids;
 pub mod limits;
 pub mod logging;

@@ -113,6 +113,18 @@ pub const SUBSCRIPTION_BATCH_EVENTS: usize = 256;
 /// Bytes of events a subscription reads at a time, but at least one event.
 pub const SUBSCRIPTION_BATCH_BYTES: usize = 1 << 20;
 
+/// A client that has not finished its TLS handshake after so long is hung up on.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// So often the files of TLS are looked at.
+pub const TLS_FILES_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Subscriptions whose lag is a metric; one that begins while there are so many has none.
+pub const LAG_SUBSCRIPTIONS: usize = 1_000;
+
+/// So long their lags are looked up for one request; the rest is left out.
+pub const LAG_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Buckets of a latency histogram: eight per power of two, up to about a minute.
 pub const LATENCY_BUCKETS: usize = 200;
 

@@ -100,7 +100,12 @@ async fn join(
     }
     let incarnation = known.map_or_else(|| new_name(io), |known| known.incarnation);
     let (server, password) = (Some(address.to_owned()), config.password.clone());
-    let server = ServerArgs { server, password, config: None };
+    let mut server = ServerArgs { server, password, ..ServerArgs::default() };
+    if let Some(authorities) = &config.join_authorities {
+        let own = config.tls.as_ref().map(|tls| tls.files.clone()).unwrap_or_default();
+        (server.cacert, server.cert, server.key) =
+            (Some(authorities.clone()), own.certificate, own.key);
+    }
     let asked = ask_to_join(io, &server, ECluster::Join { incarnation, node: cluster.index }).await;
     let welcome =
         asked.map_err(|cause| StartError::NotAdmitted { address: address.to_owned(), cause })?;

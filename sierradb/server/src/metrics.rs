@@ -301,6 +301,21 @@ impl CommandStats {
         steps
     }
 
+    /// How many calls took less than each power of two from 32 µs to 17 s and no less than the one before; last, all
+    /// others. The steps are always the same, so that those of several servers can be added up.
+    #[cfg(feature = "http")]
+    pub(crate) fn fixed_steps(&self) -> Vec<(Option<Duration>, u64)> {
+        let (mut counts, mut taken) = (self.latency.iter().map(Counter::get), 0);
+        let step = |micros: u64| {
+            let buckets = bucket_of(micros) - taken;
+            taken += buckets;
+            (Some(Duration::from_micros(micros)), counts.by_ref().take(buckets).sum())
+        };
+        let mut steps: Vec<_> = (5..=24).map(|exponent| 1 << exponent).map(step).collect();
+        steps.push((None, counts.sum()));
+        steps
+    }
+
     /// The latency in microseconds that `permille` of 1,000 requests did not exceed; within 13 %.
     pub(crate) fn percentile(&self, permille: u64) -> u64 {
         let total: u64 = self.latency.iter().map(Counter::get).sum();
@@ -375,6 +390,21 @@ mod tests {
         assert!((99..=111).contains(&stats.percentile(990)));
         assert_eq!(metrics.errors().collect::<Vec<_>>(), [(ErrorCode::NoAuth, 1)]);
         assert_eq!(metrics.commands.get(), 101);
+    }
+
+    #[test]
+    #[cfg(feature = "http")]
+    fn each_call_is_in_the_first_fixed_step_above_it() {
+        let stats = CommandStats::new("PING");
+        for micros in [0, 31, 32, 63, 64, (1 << 24) - 1, 1 << 24, 1 << 40] {
+            stats.note(Duration::from_micros(micros));
+        }
+        let used = stats.fixed_steps().into_iter().filter(|(_, count)| *count > 0);
+        let used: Vec<_> = used.map(|(top, count)| (top.map(|it| it.as_micros()), count)).collect();
+        assert_eq!(
+            used,
+            [(Some(32), 2), (Some(64), 2), (Some(128), 1), (Some(1 << 24), 1), (None, 2)]
+        );
     }
 
     #[test]

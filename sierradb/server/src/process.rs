@@ -8,19 +8,37 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::CommandFactory;
+use sd_notify::NotifyState;
 use sierradb_io::os::{self, OsOptions, Syncs};
 use sierradb_io::{Io, Shutdown};
 use tokio::runtime::Builder;
 
 use crate::config::{self, Config, ConfigError};
 use crate::flags::{Command, Flags, ServeFlags};
+use crate::run::run_and_tell;
 use crate::stop::{self, Signals};
 use crate::tool::ServerArgs;
-use crate::{bundle, hints, logging, offline, recover, repair, run, tool};
+use crate::{bundle, hints, logging, offline, recover, repair, tool};
 
 /// Turns of tasks after which a thread looks for tasks that other threads have woken: those whose sync is over. The next
 /// one should begin while the connections that are ready are served, not behind them.
 const TURNS_PER_LOOK_OUTSIDE: u32 = 4;
+
+/// Exit code for wrong settings under a service manager that waits for readiness: the unit does not start again after it.
+/// Everybody else gets 1, as for any other refused start.
+const WRONG_SETTINGS: u8 = 78;
+
+/// Why the server did not run.
+struct Failure {
+    text: String,
+    is_of_settings: bool,
+}
+
+impl From<String> for Failure {
+    fn from(text: String) -> Self {
+        Self { text, is_of_settings: false }
+    }
+}
 
 /// What the binary `sierradb` does.
 #[must_use]
@@ -36,15 +54,13 @@ pub fn main() -> ExitCode {
         Some(Command::Serve(serve)) => serve,
         Some(command) => return run_other(command),
     };
-    let served =
-        configure(serve_flags).map_err(|error| format!("config error: {error}")).and_then(serve);
-    match served {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(text) => {
-            logging::last_words(&text);
-            ExitCode::from(1)
-        }
-    }
+    let wrong = |error| Failure { text: format!("config error: {error}"), is_of_settings: true };
+    let Err(failure) = configure(serve_flags).map_err(wrong).and_then(serve) else {
+        return ExitCode::SUCCESS;
+    };
+    logging::last_words(&failure.text);
+    let is_managed = std::env::var_os("NOTIFY_SOCKET").is_some();
+    ExitCode::from(if failure.is_of_settings && is_managed { WRONG_SETTINGS } else { 1 })
 }
 
 /// What is no server. A closed stdout ends it early, without a word: there is nobody to say it to.
@@ -80,7 +96,7 @@ fn run_other(command: &Command) -> ExitCode {
     code.map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
-fn serve(mut config: Config) -> Result<(), String> {
+fn serve(mut config: Config) -> Result<(), Failure> {
     end_process_on_panic();
     config.leave_open_files_to_data(os::raise_open_files_limit());
     // With one thread a write and its sync run between requests, and no append changes threads.
@@ -105,8 +121,19 @@ fn serve(mut config: Config) -> Result<(), String> {
             Signals::install().map_err(|error| format!("cannot handle signals: {error}"))?;
         let stop = Shutdown::new();
         tokio::spawn(signals.watch(stop.clone()));
-        run(io, config, stop).await.map_err(|error| error.to_string())
+        let served = run_and_tell(io, config, stop, tell_readiness).await;
+        served.map_err(|error| Failure {
+            text: error.to_string(),
+            is_of_settings: error.is_of_settings(),
+        })
     })
+}
+
+/// To the service manager, if one waits for it.
+fn tell_readiness() {
+    if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
+        tracing::warn!(target: "sierradb", "the service manager was not told of readiness: {error}");
+    }
 }
 
 /// Merges all sources and starts logging.

@@ -9,17 +9,18 @@ use serde_json::json;
 use sierradb::{Database, OpenError};
 use sierradb_io::{Io, Listener, NetError, Shutdown, TaskName, site};
 use sierradb_net::limits::OWN_OUTPUT_BYTES;
-use sierradb_net::{Acceptor, OutputBudget};
+use sierradb_net::{Acceptor, OutputBudget, TlsError};
 use tokio::sync::oneshot;
 
 use crate::bridge::Bridge;
 use crate::budget::Budget;
 use crate::clients::Clients;
-use crate::config::{ClusterConfig, Config};
-use crate::conn;
+use crate::config::{ClusterConfig, Config, split_address};
+use crate::conn::{self, Tls};
 use crate::debug::Debug;
 use crate::debug::watch::watch;
 use crate::host;
+use crate::http::HttpPort;
 use crate::limits::{DRAIN_TIMEOUT, OUTPUT_LEAST_BYTES};
 use crate::logins::Logins;
 use crate::member;
@@ -29,6 +30,7 @@ use crate::ops::slow::Slow;
 use crate::ops::tuning::Tuning;
 use crate::shared::{LastScan, Shared};
 use crate::store::Store;
+use crate::subscription::lag::Positions;
 use crate::subscription::turns::Turns;
 use crate::times::Times;
 use crate::uploads::Uploads;
@@ -40,6 +42,8 @@ use crate::uploads::Uploads;
 pub enum StartError {
     #[error("config error: {text}")]
     Config { text: String },
+    #[error("config error: TLS: {0}")]
+    Tls(#[from] TlsError),
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(transparent)]
@@ -72,9 +76,43 @@ pub enum StartError {
     Interrupted,
 }
 
+impl StartError {
+    /// Whether only other settings help. What may pass, as a port that is taken, does not count.
+    pub(crate) fn is_of_settings(&self) -> bool {
+        match self {
+            Self::Config { .. } | Self::Member { .. } | Self::Founder { .. } => true,
+            Self::Open(error) => matches!(
+                error,
+                OpenError::Options { .. }
+                    | OpenError::Fixed { .. }
+                    | OpenError::Clustered { .. }
+                    | OpenError::OtherMembers { .. }
+            ),
+            // A certificate may be on its way.
+            Self::Tls(error) => !matches!(error, TlsError::Disk(_)),
+            Self::Join(_)
+            | Self::Identity { .. }
+            | Self::Listen { .. }
+            | Self::OpenFiles { .. }
+            | Self::Links { .. }
+            | Self::NotAdmitted { .. }
+            | Self::Interrupted => false,
+        }
+    }
+}
+
 /// A running server.
 pub struct Server {
     shared: Arc<Shared>,
+    /// Open until the server has stopped.
+    http: Option<HttpPort>,
+}
+
+/// Where a server is reached.
+struct Ports {
+    listener: Box<dyn Listener>,
+    tls: Option<Arc<Tls>>,
+    http: Option<HttpPort>,
 }
 
 impl Server {
@@ -88,10 +126,19 @@ impl Server {
         for warning in &config.warnings {
             tracing::warn!(target: "sierradb", "{warning}");
         }
-        let address = resolve(&io, &config).await?;
-        if let Some(warning) = Config::openness(config.password.as_deref(), address) {
+        let address = resolve(&io, &config.network.client_address).await?;
+        let openness = Config::openness(config.password.as_deref(), address);
+        if let Some(warning) = openness.filter(|_| !config.wants_certificates()) {
             tracing::warn!(target: "sierradb", "{warning}");
         }
+        let tls = match &config.tls {
+            Some(tls) => Some(Arc::new(Tls::load(&io, tls).await?)),
+            None => None,
+        };
+        let http = match &config.http_address {
+            Some(address) => Some(HttpPort::open(&io, address).await?),
+            None => None,
+        };
         config.cluster = member::cluster_of(&io, &config).await?;
         let opened = match config.cluster.clone() {
             Some(cluster) => join(&io, &mut config, &cluster).await,
@@ -118,16 +165,11 @@ impl Server {
             }
         };
         announce(&database, &peer_id);
-        Ok(Self::serve(io, config, database, peer_id, listener))
+        Ok(Self::serve(io, config, database, peer_id, Ports { listener, tls, http }))
     }
 
-    fn serve(
-        io: Io,
-        config: Config,
-        database: Store,
-        peer_id: String,
-        listener: Box<dyn Listener>,
-    ) -> Self {
+    fn serve(io: Io, config: Config, database: Store, peer_id: String, ports: Ports) -> Self {
+        let Ports { listener, tls, http } = ports;
         let addr = listener.local_addr();
         let max_clients = u32::try_from(config.network.max_clients).unwrap_or(u32::MAX);
         let acceptor = Acceptor::new(io.clone(), listener, max_clients);
@@ -158,6 +200,8 @@ impl Server {
             uploads: Uploads::new(&io, config.network.max_request_bytes),
             output,
             turns: Turns::new(),
+            positions: Positions::default(),
+            tls,
             clients: Clients::default(),
             stopping: Shutdown::new(),
             io,
@@ -178,8 +222,18 @@ impl Server {
         shared.io.spawner().spawn(TaskName { role: "rounds", key: 0 }, Box::pin(body));
         let body = watch(Arc::clone(&shared));
         shared.io.spawner().spawn(TaskName { role: "watch", key: 0 }, Box::pin(body));
+        if let Some(tls) = shared.tls.clone() {
+            let stopping = shared.stopping.clone();
+            let body = async move {
+                stopping.run_until_cancelled(tls.follow_files()).await.unwrap_or_default()
+            };
+            shared.io.spawner().spawn(TaskName { role: "certificates", key: 0 }, Box::pin(body));
+        }
+        if let Some(http) = &http {
+            http.show(&shared);
+        }
         tracing::info!(target: "sierradb", "ready to receive connections on {addr}");
-        Self { shared }
+        Self { shared, http }
     }
 
     /// Where clients connect, with the real port.
@@ -200,6 +254,7 @@ impl Server {
         shared.debug.note(&shared.io, "stop", json!({}));
         shared.debug.close(&shared.io).await; // before the directory may have another owner
         shared.database.close().await;
+        drop(self.http);
         tracing::info!(target: "sierradb", "goodbye :)");
     }
 }
@@ -209,11 +264,22 @@ impl Server {
 /// # Errors
 /// [`StartError`].
 pub async fn run(io: Io, config: Config, stop: Shutdown) -> Result<(), StartError> {
+    run_and_tell(io, config, stop, || {}).await
+}
+
+/// The same; calls `ready` once requests are served.
+pub(crate) async fn run_and_tell(
+    io: Io,
+    config: Config,
+    stop: Shutdown,
+    ready: impl FnOnce(),
+) -> Result<(), StartError> {
     let server = tokio::select! {
         biased; // a cluster may wait for long until all of its nodes are there
         () = stop.cancelled() => return Ok(()),
         server = Server::start(io, config) => server?,
     };
+    ready();
     let removed = async {
         match server.shared.database.node() {
             Some(node) => node.removed().await,
@@ -227,14 +293,14 @@ pub async fn run(io: Io, config: Config, stop: Shutdown) -> Result<(), StartErro
     Ok(())
 }
 
-async fn resolve(io: &Io, config: &Config) -> Result<SocketAddr, StartError> {
-    let network = &config.network;
-    let found = io.net().resolve(&network.client_host, network.client_port).await;
-    let address = network.client_address.clone();
-    let found = found.map_err(|source| StartError::Listen { address, source })?;
-    found.first().copied().ok_or_else(|| StartError::Config {
-        text: format!("invalid client address: {}", network.client_address),
-    })
+/// Where to listen for `host:port`.
+pub(crate) async fn resolve(io: &Io, address: &str) -> Result<SocketAddr, StartError> {
+    let invalid = || StartError::Config { text: format!("invalid address: {address}") };
+    let (host, port) = split_address(address).ok_or_else(invalid)?;
+    let found = io.net().resolve(host, port).await;
+    let found =
+        found.map_err(|source| StartError::Listen { address: address.to_owned(), source })?;
+    found.first().copied().ok_or_else(invalid)
 }
 
 /// Starts this node's part of a cluster.

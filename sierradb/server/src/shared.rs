@@ -11,12 +11,14 @@ use crate::bridge::Bridge;
 use crate::budget::Budget;
 use crate::clients::Clients;
 use crate::config::Config;
+use crate::conn::Tls;
 use crate::debug::Debug;
 use crate::logins::Logins;
 use crate::metrics::Metrics;
 use crate::ops::slow::Slow;
 use crate::ops::tuning::Tuning;
 use crate::store::Store;
+use crate::subscription::lag::Positions;
 use crate::subscription::turns::Turns;
 use crate::times::Times;
 use crate::uploads::Uploads;
@@ -50,6 +52,10 @@ pub(crate) struct Shared {
     pub(crate) output: OutputBudget,
     /// Whose turn it is among subscriptions that have events to read.
     pub(crate) turns: Turns,
+    /// Where they are.
+    pub(crate) positions: Positions,
+    /// If clients may or must encrypt.
+    pub(crate) tls: Option<Arc<Tls>>,
     /// What is written down for debug bundles.
     pub(crate) debug: Debug,
     /// Who this data directory is.

@@ -112,6 +112,23 @@ fn the_reference_of_the_configuration_is_current() {
 }
 
 #[test]
+#[cfg(feature = "http")]
+fn the_reference_of_metrics_is_current() {
+    use sierradb_server::http::{METRICS, Metric};
+    use sierradb_server::limits::LAG_SUBSCRIPTIONS;
+
+    let mut text = format!(
+        "# Metrics\n\nWhat `/metrics` shows once [`http.address` is set](../operate/operations.md#prometheus). Counters \
+         begin at 0 with each start and after `CONFIG RESETSTAT`. Lags are shown for up to {LAG_SUBSCRIPTIONS} \
+         subscriptions, by their ids.\n\n| name | kind | labels | |\n|---|---|---|---|\n",
+    );
+    for Metric { name, kind, labels, help, .. } in METRICS {
+        writeln!(text, "| `{name}` | {kind} | {} | {help} |", labels.join(", ")).unwrap();
+    }
+    is_current("metrics.md", &text);
+}
+
+#[test]
 fn the_reference_of_the_command_line_is_current() {
     let mut text = String::from("# Command line\n\nWhat `--help` says.\n");
     let mut command = Flags::command().term_width(100);

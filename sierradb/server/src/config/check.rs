@@ -8,11 +8,12 @@ use std::time::Duration;
 use crate::config::below_home;
 use crate::config::keys::{self, Kind, SEGMENT_SIZE_BYTES};
 use crate::config::load::{ConfigError, Loaded};
+use crate::config::tls::{AllowPlain, TlsConfig};
 use crate::config::value::{Origin, Setting, Value};
 use crate::limits::OP_LOG_MIN_BYTES;
 use crate::logging::LogControl;
 use sierradb_net::limits::MAX_LINK_FRAME_BYTES;
-use sierradb_net::{host_and_port, socket_addr};
+use sierradb_net::{TlsFiles, host_and_port, socket_addr};
 
 /// Everything `run` needs to know, checked.
 #[derive(Debug, Clone)]
@@ -25,6 +26,12 @@ pub struct Config {
     pub log_control: Option<LogControl>,
     /// Where clients connect.
     pub network: NetworkConfig,
+    /// Whether and how they encrypt.
+    pub tls: Option<TlsConfig>,
+    /// Authorities of the node that is asked to let this one join; without them it is asked in plain text.
+    pub join_authorities: Option<PathBuf>,
+    /// Where metrics and health are shown: `host:port`.
+    pub http_address: Option<String>,
     /// The store.
     pub database: sierradb::DatabaseOptions,
     /// Most memory for its filters.
@@ -144,6 +151,13 @@ impl Config {
         })
     }
 
+    /// Whether clients of other machines must show a certificate.
+    pub(crate) fn wants_certificates(&self) -> bool {
+        let wants =
+            |tls: &TlsConfig| tls.files.authorities.is_some() && tls.plain != AllowPlain::Anybody;
+        self.tls.as_ref().is_some_and(wants)
+    }
+
     /// Leaves a quarter of the files that this process may have open to data: without one, a log could not go on.
     pub fn leave_open_files_to_data(&mut self, limit: u64) {
         self.open_files = limit;
@@ -222,6 +236,10 @@ pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
     };
     settings.default("dir", Value::Text(dir.display().to_string()));
     let network = check_network(&settings)?;
+    let http_address = settings.text("http.address");
+    if let Some(address) = http_address.as_ref().filter(|it| split_address(it).is_none()) {
+        return fail(format!("http.address is host and port, as 127.0.0.1:9190; found {address}"));
+    }
     let database = database(&settings)?;
     database.validate().map_err(|err| ConfigError(err.to_string()))?;
     Ok(Config {
@@ -229,6 +247,9 @@ pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
         log: settings.text("log").unwrap_or_default(),
         log_control: None,
         network,
+        tls: check_tls(&settings, machine)?,
+        join_authorities: settings.path("cluster.join_ca_file", machine),
+        http_address,
         database,
         filter_bytes: settings.number("cache.filter_bytes"),
         head_bytes: settings.number("cache.head_bytes"),
@@ -426,6 +447,26 @@ fn check_network(settings: &Settings) -> Result<NetworkConfig, ConfigError> {
     })
 }
 
+fn check_tls(settings: &Settings, machine: &Machine) -> Result<Option<TlsConfig>, ConfigError> {
+    let files = TlsFiles {
+        certificate: settings.path("tls.certificate_file", machine),
+        key: settings.path("tls.key_file", machine),
+        authorities: settings.path("tls.client_ca_file", machine),
+    };
+    let plain = match settings.text("tls.allow_plain").as_deref() {
+        Some("nobody") => AllowPlain::Nobody,
+        Some("anybody") => AllowPlain::Anybody,
+        _ => AllowPlain::Local,
+    };
+    if files == TlsFiles::default() && plain != AllowPlain::Nobody {
+        return Ok(None);
+    }
+    if files.certificate.is_none() || files.key.is_none() {
+        return fail("TLS needs both tls.certificate_file and tls.key_file".to_owned());
+    }
+    Ok(Some(TlsConfig { files, plain }))
+}
+
 /// Host and port of `host:port` or `[v6]:port`.
 pub(crate) fn split_address(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
@@ -487,6 +528,10 @@ impl Settings {
 
     fn text(&self, name: &str) -> Option<String> {
         self.map.get(name).map(|setting| setting.value.to_string())
+    }
+
+    fn path(&self, name: &str, machine: &Machine) -> Option<PathBuf> {
+        self.text(name).map(|path| below_home(&path, machine.home.as_deref()).into())
     }
 
     fn number(&self, name: &str) -> u64 {

@@ -99,6 +99,12 @@ pub const KEYS: &[Key] = &[
         None,
         "client address of a node whose cluster an empty directory joins",
     ),
+    key(
+        "cluster.join_ca_file",
+        Kind::Text,
+        None,
+        "join by TLS, and trust the authorities in this PEM file",
+    ),
     key("cluster.name", Kind::Text, Some("sierradb"), "nodes of another name are refused"),
     key(
         "cluster.replace_after_ms",
@@ -114,6 +120,7 @@ pub const KEYS: &[Key] = &[
         "keep this much of the latest requests for debug bundles, without payloads; 0 (off) or from 1048576",
     ),
     key("dir", Kind::Text, None, "data directory (~/.local/share/sierradb/db)"),
+    key("http.address", Kind::Text, None, "host and port of /metrics, /livez and /readyz (off)"),
     key("log", Kind::Text, Some("info"), "log filter, as info or sierradb=debug,warn"),
     key(
         "network.client_address",
@@ -219,6 +226,25 @@ pub const KEYS: &[Key] = &[
         "threads that serve connections; with 1 it also writes and syncs (1 with up to 2 cores)",
     ),
     key("threads.write", number(1, 65_535), None, "threads that write and sync (bucket.count)"),
+    key(
+        "tls.allow_plain",
+        Kind::Word(&["nobody", "local", "anybody"]),
+        Some("local"),
+        "who may do without TLS once it is on",
+    ),
+    key(
+        "tls.certificate_file",
+        Kind::Text,
+        None,
+        "PEM file with the server's certificate and its chain; switches TLS on",
+    ),
+    key(
+        "tls.client_ca_file",
+        Kind::Text,
+        None,
+        "PEM file with authorities: clients must show a certificate of one",
+    ),
+    key("tls.key_file", Kind::Text, None, "PEM file with the server's private key"),
 ];
 
 /// Keys of older versions: accepted, without effect, with a warning.

@@ -9,6 +9,7 @@ mod ambient;
 pub mod check;
 pub mod keys;
 pub mod load;
+mod tls;
 mod value;
 
 pub(crate) use ambient::{below_home, path};
@@ -17,4 +18,5 @@ pub(crate) use check::split_address;
 pub use check::{ClusterConfig, Config, LooksAround, Machine, Transport, check};
 pub(crate) use keys::Kind;
 pub use load::{ConfigError, ConfigFile, FileFormat, Loaded, Sources, load};
+pub use tls::{AllowPlain, TlsConfig};
 pub use value::{Origin, Setting, Value};

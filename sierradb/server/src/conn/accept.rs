@@ -23,9 +23,22 @@ pub(crate) async fn accept(shared: Arc<Shared>, acceptor: Acceptor) {
 }
 
 fn admit(shared: &Arc<Shared>, accepted: Client) {
+    accepted.stream.set_nodelay(true);
+    accepted.stream.set_keepalive_secs(KEEP_ALIVE_SECS);
+    let Some(tls) = shared.tls.clone() else { return begin(shared, accepted) };
+    let (name, owner) =
+        (TaskName { role: "handshake", key: shared.counts.accepted() }, Arc::clone(shared));
+    let body = async move {
+        let Client { stream, peer, place } = accepted;
+        if let Some(Some(stream)) = owner.stopping.run_until_cancelled(tls.open(stream)).await {
+            begin(&owner, Client { stream, peer, place });
+        }
+    };
+    shared.io.spawner().spawn(name, Box::pin(body));
+}
+
+fn begin(shared: &Arc<Shared>, accepted: Client) {
     let Client { stream, peer, place } = accepted;
-    stream.set_nodelay(true);
-    stream.set_keepalive_secs(KEEP_ALIVE_SECS);
     let ends = Ends { addr: peer, laddr: stream.local_addr() };
     let connection = Connection::new(stream, shared.config.network.max_request_bytes);
     let mut connection = connection.within(shared.output.clone());

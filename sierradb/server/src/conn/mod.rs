@@ -5,5 +5,7 @@ mod gather;
 mod quiet;
 pub(crate) mod relief;
 mod task;
+mod tls;
 
 pub(crate) use accept::accept;
+pub(crate) use tls::Tls;

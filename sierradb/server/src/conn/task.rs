@@ -278,8 +278,9 @@ impl ConnectionTask {
         if !is_last || !self.session.is_idle() || !self.session.subscriptions_ended(context) {
             return Poll::Pending;
         }
+        let is_flushed = self.connection.is_flushed();
         let outgoing = self.connection.outgoing();
-        if !outgoing.is_empty() || outgoing.waiting_push_bytes() > 0 {
+        if !is_flushed || !outgoing.is_empty() || outgoing.waiting_push_bytes() > 0 {
             return Poll::Pending;
         }
         let ended = if self.session.is_closing() { Ended::AfterAnswer } else { Ended::Gone };

@@ -2,6 +2,7 @@
 
 pub(crate) mod ahead;
 pub(crate) mod handle;
+pub(crate) mod lag;
 pub(crate) mod read;
 pub(crate) mod registry;
 mod share;

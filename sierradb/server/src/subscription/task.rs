@@ -19,6 +19,7 @@ use crate::session::fields;
 use crate::shared::Shared;
 use crate::subscription::ahead::{self, Ahead};
 use crate::subscription::handle::Subscription;
+use crate::subscription::lag::Position;
 use crate::subscription::read::{read_on, wait_for_events};
 use crate::subscription::share::Share;
 
@@ -139,6 +140,7 @@ async fn deliver(
     let feed = shared.database.watch_all();
     sources.skips_overtaken = mutant_flag!(shared.io, handover_gap);
     let begun: Vec<u64> = sources.iter().map(|source| source.next).collect();
+    let position = Position::enter(shared, subscription.id, sources);
     let (mut is_caught_up, mut share) = (false, Share::Usual);
     loop {
         if !is_caught_up && !sources.is_behind(|partition| feed.watermark(partition)) {
@@ -193,6 +195,9 @@ async fn deliver(
             subscription.queued(cursor);
         }
         shared.metrics.events_sent.add_len(batch.events.len());
+        if let Some(position) = &position {
+            position.advance(turn.source(), turn.source().next_after(&batch));
+        }
         if turn.delivered(&batch) {
             shared.io.mark(site!("subscription.overtaken"));
         }

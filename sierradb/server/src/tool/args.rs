@@ -1,5 +1,7 @@
 //! The command lines of `dump`, `import`, `bench` and `ping`.
 
+use std::path::PathBuf;
+
 use clap::Args;
 
 use crate::config::{self, ConfigError, Loaded, Origin, Value, path};
@@ -27,6 +29,15 @@ pub struct ServerArgs {
     /// The server's configuration [default: ./sierra.toml, else ~/.config/sierradb/sierra.toml]
     #[arg(long, value_name = "FILE", value_parser = path)]
     pub config: Option<String>,
+    /// Connect by TLS, and trust the authorities in this PEM file
+    #[arg(long, value_name = "FILE")]
+    pub cacert: Option<PathBuf>,
+    /// Certificate to show to a server that wants one
+    #[arg(long, value_name = "FILE", requires = "cacert", requires = "key")]
+    pub cert: Option<PathBuf>,
+    /// Its private key
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub key: Option<PathBuf>,
 }
 
 impl ServerArgs {

@@ -6,6 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use redis_protocol::resp3::decode::complete::decode_bytes_mut;
 use redis_protocol::resp3::types::BytesFrame;
 use sierradb_io::{Io, Stream};
+use sierradb_net::{TlsConnector, TlsError, TlsFiles};
 use sierradb_protocol::reply::HelloReply;
 use sierradb_protocol::{Command, ErrorCode, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -33,6 +34,8 @@ pub(super) enum PeerError {
         "{address} does not take this password: that of the server is in its settings, as auth.password"
     )]
     PasswordWrong { address: String },
+    #[error("no TLS with {address}: {cause}")]
+    Tls { address: String, cause: String },
     #[error("{code} {text}")]
     Refused { code: ErrorCode, text: String },
 }
@@ -42,7 +45,7 @@ impl PeerError {
     pub(super) fn passes_by_itself(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Broken { .. } => true,
-            Self::PasswordMissing { .. } | Self::PasswordWrong { .. } => false,
+            Self::PasswordMissing { .. } | Self::PasswordWrong { .. } | Self::Tls { .. } => false,
             Self::Refused { code, .. } => {
                 matches!(code, ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout)
             }
@@ -71,8 +74,22 @@ impl Peer {
             split_address(&address).ok_or_else(|| unreachable("expected host:port".to_owned()))?;
         let stream = io.timeout(CONNECT_TIMEOUT, io.net().connect(host, port)).await;
         let stream = stream.ok_or_else(|| unreachable("it takes too long".to_owned()))?;
-        let stream = stream.map_err(|error| unreachable(error.kind.to_string()))?;
+        let mut stream = stream.map_err(|error| unreachable(error.kind.to_string()))?;
         stream.set_nodelay(true);
+        if server.cacert.is_some() {
+            let no_tls = |cause: String| PeerError::Tls { address: address.clone(), cause };
+            let connector = connector(io, server).await.map_err(|it| no_tls(it.to_string()))?;
+            stream = match io.timeout(CONNECT_TIMEOUT, connector.connect(host, stream)).await {
+                Some(Ok(stream)) => stream,
+                Some(Err(error)) if is_of_tls(&error) => return Err(no_tls(error.to_string())),
+                Some(Err(error)) => return Err(unreachable(error.to_string())),
+                None => {
+                    return Err(unreachable(
+                        "it does not answer TLS: has it a certificate?".to_owned(),
+                    ));
+                }
+            };
+        }
         let (requests, replies) = (BytesMut::new(), BytesMut::new());
         let mut peer = Self { io: io.clone(), stream, address, requests, replies, partitions: 0 };
         let mut hello = vec!["HELLO", "3"];
@@ -142,7 +159,7 @@ impl Peer {
     async fn next(&mut self) -> Result<Value, PeerError> {
         if !self.requests.is_empty() {
             let requests = self.requests.split();
-            let sent = self.stream.write_all(&requests).await;
+            let sent = self.stream.write_all(&requests).await.and(self.stream.flush().await);
             sent.map_err(|error| self.broken(&error.to_string()))?;
         }
         loop {
@@ -156,6 +173,13 @@ impl Peer {
             match self.stream.read_buf(&mut self.replies).await {
                 Ok(0) => return Err(self.broken("the server closed it")),
                 Ok(_) => {}
+                // That a server does not take the certificate comes behind the handshake.
+                Err(error) if is_of_tls(&error) => {
+                    return Err(PeerError::Tls {
+                        address: self.address.clone(),
+                        cause: error.to_string(),
+                    });
+                }
                 Err(error) => return Err(self.broken(&error.to_string())),
             }
         }
@@ -164,6 +188,16 @@ impl Peer {
     fn broken(&self, cause: &str) -> PeerError {
         PeerError::Broken { address: self.address.clone(), cause: cause.to_owned() }
     }
+}
+
+async fn connector(io: &Io, server: &ServerArgs) -> Result<TlsConnector, TlsError> {
+    let ServerArgs { cacert, cert, key, .. } = server.clone();
+    TlsConnector::new(&TlsFiles { certificate: cert, key, authorities: cacert }.read(io).await?)
+}
+
+/// No plain socket gives this kind.
+fn is_of_tls(error: &std::io::Error) -> bool {
+    error.kind() == std::io::ErrorKind::InvalidData
 }
 
 /// A reply as a tree of ours; `None` for what SierraDB never sends.

@@ -15,6 +15,8 @@ mod directory;
 mod follow;
 mod harness;
 mod hostile;
+#[cfg(feature = "http")]
+mod http;
 mod incomplete;
 mod large;
 mod machine;
@@ -28,5 +30,7 @@ mod pull;
 mod read;
 mod table;
 mod threads;
+#[cfg(feature = "tls")]
+mod tls;
 mod transaction;
 mod transfer;

@@ -49,6 +49,13 @@ impl Process {
         Self { child, stdout: Some(stdout), log, addr }
     }
 
+    /// Waits for a line of the log with these words.
+    #[cfg(feature = "tls")]
+    pub(crate) fn read_log_until(&mut self, words: &str) {
+        let mut lines = self.stdout.as_mut().unwrap().lines();
+        assert!(lines.any(|line| line.unwrap().contains(words)), "it ended without: {words}");
+    }
+
     /// Reads no further line of the log, and lets the server notice.
     pub(crate) fn hang_up(&mut self) {
         self.stdout = None;
@@ -97,7 +104,7 @@ fn timed(line: &str) -> String {
 }
 
 /// Exit code and last line of a start that is refused.
-fn refused(dir: &Path, more: &[&str], environment: &[(&str, &str)]) -> (i32, String) {
+pub(crate) fn refused(dir: &Path, more: &[&str], environment: &[(&str, &str)]) -> (i32, String) {
     let output = command(dir, more).envs(environment.iter().copied()).output().unwrap();
     let log = String::from_utf8(output.stdout).unwrap();
     assert!(!log.contains("ready to receive"), "{log}");

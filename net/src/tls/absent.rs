@@ -1,0 +1,49 @@
+//! A build without TLS: the same names, of types that have no values.
+
+use std::io;
+
+use sierradb_io::Stream;
+
+use super::files::{Pems, TlsError};
+
+/// The server's side.
+pub enum TlsAcceptor {}
+
+impl TlsAcceptor {
+    /// Refuses.
+    ///
+    /// # Errors
+    /// [`TlsError::NotBuilt`].
+    pub fn new(_: &Pems) -> Result<Self, TlsError> {
+        Err(TlsError::NotBuilt)
+    }
+
+    /// Cannot be called.
+    ///
+    /// # Errors
+    /// None.
+    pub async fn accept(&self, _: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+        match *self {}
+    }
+}
+
+/// The caller's side.
+pub enum TlsConnector {}
+
+impl TlsConnector {
+    /// Refuses.
+    ///
+    /// # Errors
+    /// [`TlsError::NotBuilt`].
+    pub fn new(_: &Pems) -> Result<Self, TlsError> {
+        Err(TlsError::NotBuilt)
+    }
+
+    /// Cannot be called.
+    ///
+    /// # Errors
+    /// None.
+    pub async fn connect(&self, _: &str, _: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+        match *self {}
+    }
+}

@@ -1,0 +1,85 @@
+//! The files that TLS needs, and what can be wrong with them.
+
+use std::path::{Path, PathBuf};
+
+use bytes::{Buf, Bytes, BytesMut};
+use sierradb_io::{DiskError, Io, OpenOptions};
+
+/// Several times the list of all public authorities.
+const MAX_FILE_BYTES: usize = 1 << 20;
+
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// Where the PEM files of one side lie.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TlsFiles {
+    /// Its own certificate, and behind it those of the authorities in between.
+    pub certificate: Option<PathBuf>,
+    /// The private key of that.
+    pub key: Option<PathBuf>,
+    /// Authorities, one of which must have signed the certificate of the other side.
+    pub authorities: Option<PathBuf>,
+}
+
+/// What these files held at one moment. No `Debug`: there is a key in it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Pems {
+    pub(super) certificate: Option<Pem>,
+    pub(super) key: Option<Pem>,
+    pub(super) authorities: Option<Pem>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Pem {
+    pub(super) path: PathBuf,
+    pub(super) text: Bytes,
+}
+
+/// Why TLS cannot be spoken with these files.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each message names its fields")]
+pub enum TlsError {
+    #[error("this build has no TLS: build it with the feature tls")]
+    NotBuilt,
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error("{path} has more than {MAX_FILE_BYTES} bytes: it is no PEM file", path = path.display())]
+    TooLarge { path: PathBuf },
+    #[error("{path} has no {wanted} that can be used: {cause}", path = path.display())]
+    Unusable { path: PathBuf, wanted: &'static str, cause: String },
+    #[error(
+        "the key in {key} is not that of the first certificate in {certificate}",
+        key = key.display(), certificate = certificate.display()
+    )]
+    OtherKey { certificate: PathBuf, key: PathBuf },
+    #[error("the file with the {wanted} is not named")]
+    Missing { wanted: &'static str },
+}
+
+impl TlsFiles {
+    /// Reads all that are named.
+    ///
+    /// # Errors
+    /// [`TlsError::Disk`], [`TlsError::TooLarge`].
+    pub async fn read(&self, io: &Io) -> Result<Pems, TlsError> {
+        Ok(Pems {
+            certificate: read(io, self.certificate.as_deref()).await?,
+            key: read(io, self.key.as_deref()).await?,
+            authorities: read(io, self.authorities.as_deref()).await?,
+        })
+    }
+}
+
+async fn read(io: &Io, path: Option<&Path>) -> Result<Option<Pem>, TlsError> {
+    let Some(path) = path else { return Ok(None) };
+    let file = io.disk().open(path, OpenOptions::READ).await?;
+    let len = usize::try_from(file.len().await?).ok().filter(|len| *len <= MAX_FILE_BYTES);
+    let len = len.ok_or_else(|| TlsError::TooLarge { path: path.to_owned() })?;
+    let (mut text, read) = file.read_at(BytesMut::zeroed(len), 0).await;
+    read?;
+    if text.starts_with(BYTE_ORDER_MARK) {
+        text.advance(BYTE_ORDER_MARK.len());
+    }
+    Ok(Some(Pem { path: path.to_owned(), text: text.freeze() }))
+}

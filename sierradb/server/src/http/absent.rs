@@ -1,0 +1,21 @@
+//! A build without the HTTP port: the same name, of a type that has no values.
+
+use std::sync::Arc;
+
+use sierradb_io::Io;
+
+use crate::run::StartError;
+use crate::shared::Shared;
+
+pub(crate) enum HttpPort {}
+
+impl HttpPort {
+    pub(crate) async fn open(_: &Io, _: &str) -> Result<Self, StartError> {
+        let text = "http.address is set, and this build lacks the feature http".to_owned();
+        Err(StartError::Config { text })
+    }
+
+    pub(crate) fn show(&self, _: &Arc<Shared>) {
+        match *self {}
+    }
+}

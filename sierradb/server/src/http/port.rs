@@ -1,0 +1,165 @@
+//! Takes connections, and answers one request on each.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Response, StatusCode, Uri};
+use hyper_util::rt::TokioIo;
+use sierradb_io::{Io, Listener, Shutdown, Stream, TaskName};
+use sierradb_net::limits::ACCEPT_PAUSE;
+use tokio::sync::Semaphore;
+
+use super::encode::encode;
+use super::table::Snapshot;
+use crate::run::{StartError, resolve};
+use crate::shared::Shared;
+
+/// Connections at a time; more wait in the system's queue.
+const CONNECTIONS: usize = 64;
+
+/// Snapshots at a time: clients must not pay for many. Other requests wait.
+const SNAPSHOTS: usize = 1;
+
+/// So long a connection may take, from its first moment to its last byte.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Longest head of a request; a longer one gets 431.
+const HEAD_BYTES: usize = 16 << 10;
+
+const TEXT: &str = "text/plain; charset=utf-8";
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Open until it is dropped.
+pub(crate) struct HttpPort(Arc<Site>);
+
+struct Site {
+    io: Io,
+    /// Leads nowhere until the server serves.
+    server: Mutex<Weak<Shared>>,
+    snapshots: Semaphore,
+    closed: Shutdown,
+}
+
+impl HttpPort {
+    pub(crate) async fn open(io: &Io, address: &str) -> Result<Self, StartError> {
+        let bound = io.net().bind(resolve(io, address).await?).await;
+        let listener =
+            bound.map_err(|source| StartError::Listen { address: address.to_owned(), source })?;
+        tracing::info!(target: "sierradb", "metrics are at http://{}/metrics", listener.local_addr());
+        let site = Arc::new(Site {
+            io: io.clone(),
+            server: Mutex::default(),
+            snapshots: Semaphore::new(SNAPSHOTS),
+            closed: Shutdown::new(),
+        });
+        site.spawn(0, Arc::clone(&site).accept(listener));
+        Ok(Self(site))
+    }
+
+    /// From now on it tells of this server.
+    pub(crate) fn show(&self, shared: &Arc<Shared>) {
+        *self.0.server() = Arc::downgrade(shared);
+    }
+}
+
+impl Drop for HttpPort {
+    fn drop(&mut self) {
+        self.0.closed.cancel();
+    }
+}
+
+impl Site {
+    fn server(&self) -> MutexGuard<'_, Weak<Shared>> {
+        self.server.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn spawn(&self, key: u64, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.closed.clone().run_until_cancelled_owned(task);
+        let body = async move { task.await.unwrap_or_default() };
+        self.io.spawner().spawn(TaskName { role: "http", key }, Box::pin(body));
+    }
+
+    async fn accept(self: Arc<Self>, listener: Box<dyn Listener>) {
+        let places = Arc::new(Semaphore::new(CONNECTIONS));
+        for number in 1.. {
+            let place = Arc::clone(&places).acquire_owned().await;
+            let Ok((stream, _)) = listener.accept().await else {
+                self.io.sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            let site = Arc::clone(&self);
+            self.spawn(number, async move {
+                site.io.timeout(CONNECTION_TIMEOUT, site.serve(stream)).await;
+                drop(place);
+            });
+        }
+    }
+
+    async fn serve(&self, stream: Box<dyn Stream>) {
+        let service = service_fn(|request: hyper::Request<_>| {
+            let (method, uri) = (request.method().clone(), request.uri().clone());
+            async move { Ok::<_, Infallible>(self.answer(&method, &uri).await) }
+        });
+        let mut builder = http1::Builder::new();
+        // Neither its clock nor its timers: those come from `Io`.
+        builder.auto_date_header(false).header_read_timeout(None);
+        builder.keep_alive(false).half_close(true).max_buf_size(HEAD_BYTES);
+        if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
+            tracing::debug!(%error, "an HTTP request was not answered");
+        }
+    }
+
+    async fn answer(&self, method: &Method, uri: &Uri) -> Response<Full<Bytes>> {
+        if method != Method::GET && method != Method::HEAD {
+            let mut response = line(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD");
+            response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+            return response;
+        }
+        let server = self.server().upgrade();
+        match (uri.path(), server) {
+            ("/livez", _) => line(StatusCode::OK, "alive"),
+            ("/readyz" | "/metrics", None) => line(StatusCode::SERVICE_UNAVAILABLE, "starting"),
+            ("/readyz", Some(shared)) => readiness(&shared),
+            ("/metrics", Some(shared)) => {
+                let _turn = self.snapshots.acquire().await;
+                let text = encode(Snapshot::take(shared).await);
+                response(StatusCode::OK, OPEN_METRICS, text)
+            }
+            _ => line(StatusCode::NOT_FOUND, "there are /metrics, /livez and /readyz"),
+        }
+    }
+}
+
+/// As `sierradb ping` judges: a server that takes some appends is of use.
+fn readiness(shared: &Shared) -> Response<Full<Bytes>> {
+    if shared.stopping.is_cancelled() {
+        return line(StatusCode::SERVICE_UNAVAILABLE, "stopping");
+    }
+    let refusing = shared.database.refusing(&shared.database.stats());
+    match refusing.first() {
+        None => line(StatusCode::OK, "ready"),
+        Some(cause) if refusing.len() < shared.database.bucket_count().into() => {
+            line(StatusCode::OK, &format!("some appends are refused: {cause}"))
+        }
+        Some(cause) => {
+            line(StatusCode::SERVICE_UNAVAILABLE, &format!("appends are refused: {cause}"))
+        }
+    }
+}
+
+fn line(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
+    response(status, TEXT, format!("{text}\n"))
+}
+
+fn response(status: StatusCode, kind: &'static str, text: String) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(text.into()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}

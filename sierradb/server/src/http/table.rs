@@ -1,0 +1,274 @@
+//! Every metric: its name, its labels, a line of help, and where its value comes from. The only home of these facts.
+//!
+//! Labels are numbers, ids and words of ours, never text of a user.
+
+use std::fmt::{self, Display};
+use std::sync::Arc;
+use std::time::Duration;
+
+use sierradb::{BucketStats, IndexStats, ScrubStats, Stats};
+use sierradb_cluster::{BucketView, NodeView};
+use sierradb_io::NodeId;
+use sierradb_protocol::ErrorCode;
+
+use crate::host::{self, Usage};
+use crate::metrics::CommandStats;
+use crate::shared::Shared;
+use crate::subscription::lag::{self, Lag};
+
+/// One metric.
+pub struct Metric {
+    /// As a query names it.
+    pub name: &'static str,
+    /// Shown as `counter`, `gauge` or `histogram`.
+    pub kind: Kind,
+    /// Names of its labels.
+    pub labels: &'static [&'static str],
+    /// One line for people.
+    pub help: &'static str,
+    pub(super) read: fn(&Snapshot) -> Samples,
+}
+
+/// How the values of a metric behave.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// They rise from the start of the server, or from `CONFIG RESETSTAT`.
+    Counter,
+    /// They rise and fall.
+    Gauge,
+    /// Counters of how many took at most so long.
+    Histogram,
+}
+
+/// Values, each behind those of its labels.
+type Samples = Vec<(Vec<String>, Value)>;
+
+pub(super) enum Value {
+    Number(u64),
+    Time(Duration),
+    Latencies { sum: Duration, steps: Vec<(Option<Duration>, u64)> },
+}
+
+/// What is looked up once for all metrics.
+pub(super) struct Snapshot {
+    server: Arc<Shared>,
+    usage: Usage,
+    stats: Stats,
+    index: IndexStats,
+    scrub: ScrubStats,
+    /// Empty for a server that is alone, as `buckets` is.
+    nodes: Vec<NodeView>,
+    buckets: Vec<BucketView>,
+    lags: Vec<Lag>,
+}
+
+const fn counter(name: &'static str, help: &'static str, read: fn(&Snapshot) -> Samples) -> Metric {
+    Metric { name, kind: Kind::Counter, labels: &[], help, read }
+}
+
+const fn gauge(name: &'static str, help: &'static str, read: fn(&Snapshot) -> Samples) -> Metric {
+    Metric { kind: Kind::Gauge, ..counter(name, help, read) }
+}
+
+impl Metric {
+    const fn by(self, labels: &'static [&'static str]) -> Self {
+        Self { labels, ..self }
+    }
+}
+
+/// All that `/metrics` shows.
+pub const METRICS: &[Metric] = &[
+    gauge("sierradb_build_info", "Always 1.", |_| vec![labelled(env!("CARGO_PKG_VERSION"), 1_u64)])
+        .by(&["version"]),
+    gauge("sierradb_uptime_seconds", "Since the server began to serve.", |it| {
+        one(it.server.io.clock().now().since(it.server.metrics.started))
+    }),
+    counter("process_cpu_seconds_total", "Processor time, of user and system.", |it| {
+        one(it.usage.user_time + it.usage.system_time)
+    }),
+    gauge("process_resident_memory_bytes", "Memory present.", |it| one(it.usage.resident_bytes)),
+    Metric {
+        name: "sierradb_command_duration_seconds",
+        kind: Kind::Histogram,
+        labels: &["command"],
+        help: "From a request to its reply, with syncs, other nodes and the wait of a read that blocks.",
+        read: |it| it.server.metrics.commands().map(latencies).collect(),
+    },
+    counter("sierradb_errors_total", "Error replies.", |it| {
+        let sent: Vec<_> = it.server.metrics.errors().collect();
+        let count = |code| sent.iter().find(|it| it.0 == code).map_or(0, |it| it.1);
+        ErrorCode::ALL.into_iter().map(|code| labelled(code, count(code))).collect()
+    })
+    .by(&["code"]),
+    gauge("sierradb_connections", "Clients that are connected.", |it| one(it.server.counts.open())),
+    gauge("sierradb_connections_limit", "Clients that may be.", |it| {
+        one(it.server.config.network.max_clients)
+    }),
+    counter("sierradb_connections_refused_total", "Clients beyond that limit.", |it| {
+        one(it.server.counts.rejected())
+    }),
+    counter("sierradb_logins_refused_total", "Wrong passwords.", |it| {
+        one(it.server.logins.refused.get())
+    }),
+    counter("sierradb_tls_refused_total", "Failed handshakes, and plain text turned away.", |it| {
+        one(it.server.tls.as_ref().map_or(0, |tls| tls.refused.get()))
+    }),
+    counter("sierradb_received_bytes_total", "From clients.", |it| {
+        one(it.server.metrics.input_bytes.get())
+    }),
+    counter("sierradb_sent_bytes_total", "To clients.", |it| {
+        one(it.server.metrics.output_bytes.get())
+    }),
+    gauge("sierradb_output_buffer_bytes", "What clients have yet to read.", |it| {
+        one(it.server.output.used_bytes())
+    }),
+    counter("sierradb_slow_clients_closed_total", "Closed because they did not read.", |it| {
+        one(it.server.metrics.closed_slow.get())
+    }),
+    gauge("sierradb_append_buffer_bytes", "Size of the appends in work.", |it| {
+        one(it.server.budget.used_bytes())
+    }),
+    gauge("sierradb_appends_in_flight", "Appends that wait for the disk or a quorum.", |it| {
+        one(it.sum(|bucket| bucket.append_in_flight))
+    }),
+    gauge("sierradb_buckets_refusing", "Buckets that take no appends through this server.", |it| {
+        one(it.server.database.refusing(&it.stats).len())
+    }),
+    gauge("sierradb_disk_refusing", "1 if this disk is full, at a limit or has failed.", |it| {
+        one(u64::from(it.stats.buckets.iter().any(|bucket| bucket.refusing.is_some())))
+    }),
+    counter("sierradb_syncs_total", "Syncs of logs.", |it| one(it.sum(|bucket| bucket.syncs))),
+    gauge("sierradb_events", "Events stored on this server.", |it| one(it.stats.events())),
+    gauge("sierradb_log_bytes", "What its logs take.", |it| one(it.sum(|bucket| bucket.log_bytes))),
+    gauge("sierradb_disk_free_bytes", "Free space for its data.", |it| {
+        one(it.stats.disk_free_bytes)
+    }),
+    gauge("sierradb_disk_min_free_bytes", "Below so much, appends are refused.", |it| {
+        one(it.server.config.database.min_free_bytes)
+    }),
+    gauge("sierradb_damaged_places", "Damage that a start, a read or the scrub has met.", |it| {
+        one(it.sum(|bucket| bucket.damaged_ranges))
+    }),
+    counter("sierradb_scrub_read_bytes_total", "Read by the scrub.", |it| one(it.scrub.read_bytes)),
+    counter("sierradb_cache_hits_total", "Blocks found in memory.", |it| one(it.stats.cache.hits)),
+    counter("sierradb_cache_misses_total", "Blocks read from files.", |it| {
+        one(it.stats.cache.misses)
+    }),
+    gauge("sierradb_index_merges_due", "Merges of index files that wait.", |it| {
+        one(it.index.merges_due)
+    }),
+    gauge("sierradb_subscriptions", "Subscriptions and channels.", |it| {
+        one(it.server.clients.subscriptions())
+    }),
+    counter("sierradb_subscription_events_total", "Events sent to them.", |it| {
+        one(it.server.metrics.events_sent.get())
+    }),
+    counter(
+        "sierradb_subscription_throttled_total",
+        "How often one waited for its client.",
+        |it| one(it.server.metrics.throttled.get()),
+    ),
+    gauge("sierradb_subscription_lag_events", "Events that it has yet to be sent.", |it| {
+        it.lags.iter().map(|lag| labelled(lag.subscription, lag.events)).collect()
+    })
+    .by(&["subscription"]),
+    gauge(
+        "sierradb_subscription_lag_seconds",
+        "Age of the next of them by its timestamp, in the stream or partition that is most behind.",
+        |it| it.lags.iter().map(|lag| labelled(lag.subscription, lag.age)).collect(),
+    )
+    .by(&["subscription"]),
+    gauge("sierradb_node_up", "1 if this node reaches that one, and it takes part.", |it| {
+        it.nodes.iter().map(|node| labelled(index(node.node), u64::from(node.is_up))).collect()
+    })
+    .by(&["node"]),
+    gauge("sierradb_buckets_led", "Buckets of a cluster that this node leads.", |it| {
+        one(it.led().count())
+    }),
+    gauge("sierradb_buckets_moving", "Buckets that are on their way to other nodes.", |it| {
+        one(it.server.database.node().map_or(0, |node| node.moves().len()))
+    }),
+    gauge(
+        "sierradb_replication_lag_entries",
+        "Entries that a replica lacks of the longest log; shown by the leader.",
+        |it| it.led().flat_map(replication_lags).collect(),
+    )
+    .by(&["bucket", "node"]),
+];
+
+impl Snapshot {
+    pub(super) async fn take(server: Arc<Shared>) -> Self {
+        let (usage, lags) = (host::usage(&server.io).await, lag::measure(&server).await);
+        let store = &server.database;
+        let (nodes, buckets) =
+            store.node().map(|it| (it.nodes(), it.buckets())).unwrap_or_default();
+        let (stats, index, scrub) = (store.stats(), store.index_stats(), store.scrub_stats());
+        Self { server, usage, stats, index, scrub, nodes, buckets, lags }
+    }
+
+    fn sum(&self, of: fn(&BucketStats) -> u64) -> u64 {
+        self.stats.buckets.iter().map(of).sum()
+    }
+
+    fn led(&self) -> impl Iterator<Item = &BucketView> {
+        let own = self.server.database.node().map(|node| node.id());
+        self.buckets.iter().filter(move |it| it.leader.map(|(leader, _)| leader) == own)
+    }
+}
+
+fn latencies(stats: &CommandStats) -> (Vec<String>, Value) {
+    let (sum, steps) = (Duration::from_micros(stats.micros.get()), stats.fixed_steps());
+    (vec![stats.name.to_ascii_lowercase()], Value::Latencies { sum, steps })
+}
+
+fn replication_lags(bucket: &BucketView) -> Samples {
+    let replicas = || bucket.replicas.iter().chain(&bucket.learners);
+    // Not what is applied: that is of another moment.
+    let longest = replicas().filter_map(|(_, has)| *has).max();
+    let lag = |(node, has): &(NodeId, Option<u64>)| {
+        let labels = vec![bucket.bucket.to_string(), index(*node).to_string()];
+        Some((labels, Value::Number(longest? - (*has)?)))
+    };
+    replicas().filter_map(lag).collect()
+}
+
+/// As operators count nodes: from 0.
+fn index(node: NodeId) -> u32 {
+    node.0.saturating_sub(1)
+}
+
+fn one(value: impl Into<Value>) -> Samples {
+    vec![(Vec::new(), value.into())]
+}
+
+fn labelled(label: impl Display, value: impl Into<Value>) -> (Vec<String>, Value) {
+    (vec![label.to_string()], value.into())
+}
+
+impl From<u64> for Value {
+    fn from(number: u64) -> Self {
+        Self::Number(number)
+    }
+}
+
+impl From<usize> for Value {
+    fn from(count: usize) -> Self {
+        Self::Number(count as u64)
+    }
+}
+
+impl From<Duration> for Value {
+    fn from(time: Duration) -> Self {
+        Self::Time(time)
+    }
+}
+
+impl Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Counter => "counter",
+            Self::Gauge => "gauge",
+            Self::Histogram => "histogram",
+        })
+    }
+}
