@@ -36,6 +36,7 @@ nav:
   - Clusters: operate/cluster.md
   - Change a cluster: operate/members.md
   - Operations: operate/operations.md
+  - Backups: operate/backup.md
   - Security: operate/security.md
   - Performance: operate/performance.md
   - From 0.3.1: guide/migration.md

@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { Redis } from "ioredis";
 import { attempt, calm, check, collect, connections, field, haveServer, hear } from "./steps.mjs";
-import { damagedPort, lockedPort, password, port, stream } from "./steps.mjs";
+import { boardUrl, ca, damagedPort, lockedPort, onlyOrders, password, port, stream } from "./steps.mjs";
 
 const client = new Redis(port, { connectionName: "table" });
 client.on("error", () => {}); // a lost connection is made again
@@ -16,6 +16,12 @@ async function login() {
   const locked = new Redis(lockedPort, { password });
   check((await locked.ping()) === "PONG", "no PONG");
   locked.disconnect();
+}
+
+async function rights() {
+  const board = new Redis(boardUrl, { tls: { ca } });
+  await onlyOrders((words) => board.call(...words));
+  board.disconnect();
 }
 
 async function append() {
@@ -102,4 +108,4 @@ async function damage() {
   other.disconnect();
 }
 
-await attempt([connect, login, append, conflict, pipeline, subscribe, resume, stop, kill, damage]);
+await attempt([connect, login, rights, append, conflict, pipeline, subscribe, resume, stop, kill, damage]);

@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { createClient } from "redis";
 import { attempt, calm, check, collect, connections, field, haveServer, hear } from "./steps.mjs";
-import { damagedPort, lockedPort, password, port, stream } from "./steps.mjs";
+import { boardUrl, ca, damagedPort, lockedPort, onlyOrders, password, port, stream } from "./steps.mjs";
 
 const url = `redis://127.0.0.1:${port}`;
 const client = createClient({ url, RESP: 3, name: "table" });
@@ -19,6 +19,12 @@ async function login() {
   await locked.connect();
   check((await locked.ping()) === "PONG", "no PONG");
   locked.destroy();
+}
+
+async function rights() {
+  const board = await createClient({ url: boardUrl, socket: { tls: true, ca }, RESP: 3 }).connect();
+  await onlyOrders((words) => board.sendCommand(words));
+  board.destroy();
 }
 
 async function append() {
@@ -106,4 +112,4 @@ async function damage() {
   other.destroy();
 }
 
-await attempt([connect, login, append, conflict, pipeline, subscribe, resume, stop, kill, damage]);
+await attempt([connect, login, rights, append, conflict, pipeline, subscribe, resume, stop, kill, damage]);

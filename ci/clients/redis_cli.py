@@ -10,7 +10,7 @@ import sys
 import termios
 import time
 
-from steps import LOCKED_PORT, PASSWORD, PORT, STREAM, attempt
+from steps import AUTHORITY, BOARD_URL, FORBIDDEN, LOCKED_PORT, PASSWORD, PORT, STREAM, attempt
 
 PROTOCOL = sys.argv[1]
 
@@ -56,6 +56,15 @@ def login():
     assert cli("--no-auth-warning", "-a", PASSWORD, "PING", port=LOCKED_PORT) == "PONG"
 
 
+def rights():
+    def board(line):
+        return cli("--no-auth-warning", "-u", BOARD_URL, "--cacert", AUTHORITY, *line.split())
+
+    assert "events" in board("ESCAN order-1 - +")
+    for line in FORBIDDEN:
+        assert board(line).startswith("NOPERM User board has no permissions to "), board(line)
+
+
 def append():
     assert "stream_version" in cli("EAPPEND", STREAM, "Created", "PAYLOAD", "{}")
     assert "Created" in cli("ESCAN", STREAM, "-", "+")
@@ -92,5 +101,5 @@ def measure():
     assert "keys" in "".join(lines) and lines[-1].split()[0].isdigit(), lines
 
 
-for step in (connect, login, append, conflict, pipeline, subscribe, measure):
+for step in (connect, login, rights, append, conflict, pipeline, subscribe, measure):
     attempt(step.__name__, step)

@@ -7,6 +7,7 @@ import uuid
 
 import redis
 
+from steps import AUTHORITY, BOARD_URL, FORBIDDEN
 from steps import DAMAGED_PORT, LOCKED_PORT, PASSWORD, PORT, STREAM, attempt, calm, have_server
 
 PROTOCOL = int(sys.argv[1])
@@ -34,6 +35,18 @@ def login():
     except redis.AuthenticationError:
         return
     raise AssertionError("it got in without a password")
+
+
+def rights():
+    board = redis.Redis.from_url(BOARD_URL, ssl_ca_certs=AUTHORITY, protocol=PROTOCOL)
+    assert board.acl_whoami() in ("board", b"board")
+    assert mapping(board.execute_command("ESCAN", "order-1", "-", "+"))["events"] == []
+    for line in FORBIDDEN:
+        try:
+            board.execute_command(*line.split())
+        except redis.exceptions.NoPermissionError:
+            continue
+        raise AssertionError(f"{line} was allowed")
 
 
 def append():
@@ -130,5 +143,5 @@ def damage():
     calm(other.info("stats")["total_connections_received"] - before)
 
 
-for step in (connect, login, append, conflict, pipeline, subscribe, resume, stop, kill, damage):
+for step in (connect, login, rights, append, conflict, pipeline, subscribe, resume, stop, kill, damage):
     attempt(step.__name__, step)

@@ -1,13 +1,27 @@
 // What every client's script prints: one line per step, `ok <step>` or `failed <step> <why>`.
 
+import { readFileSync } from "node:fs";
+
 export const port = Number(process.env.SIERRADB_PORT);
 export const damagedPort = Number(process.env.SIERRADB_DAMAGED_PORT);
 export const lockedPort = Number(process.env.SIERRADB_LOCKED_PORT);
 export const password = process.env.SIERRADB_PASSWORD;
+export const boardUrl = process.env.SIERRADB_BOARD_URL;
+export const ca = readFileSync(process.env.SIERRADB_AUTHORITY);
 export const stream = process.env.SIERRADB_STREAM;
 
 export function check(isRight, what) {
   if (!isRight) throw new Error(typeof what === "string" ? what : JSON.stringify(what));
+}
+
+/** `send` is of a user who may read only `order-*`. */
+export async function onlyOrders(send) {
+  const page = await send(["ESCAN", "order-1", "-", "+"]);
+  check(field(page, "events").length === 0, page);
+  for (const line of ["ESVER salary-1", "EAPPEND order-1 Placed", "EALL 0", "CONFIG GET dir"]) {
+    const refused = await send(line.split(" ")).catch((error) => error.message);
+    check(String(refused).startsWith("NOPERM User board has no permissions to "), `${line}: ${refused}`);
+  }
 }
 
 /** The same for maps as Map, as object and as flat array. */

@@ -8,6 +8,10 @@ PORT = int(os.environ["SIERRADB_PORT"])
 DAMAGED_PORT = int(os.environ["SIERRADB_DAMAGED_PORT"])
 LOCKED_PORT = int(os.environ["SIERRADB_LOCKED_PORT"])
 PASSWORD = os.environ["SIERRADB_PASSWORD"]
+# A user who may read only `order-*`, on a server that takes TLS only.
+BOARD_URL = os.environ["SIERRADB_BOARD_URL"]
+AUTHORITY = os.environ["SIERRADB_AUTHORITY"]
+FORBIDDEN = ("ESVER salary-1", "EAPPEND order-1 Placed", "EALL 0", "CONFIG GET dir")
 # Each client writes to streams of its own.
 STREAM = os.environ["SIERRADB_STREAM"]
 

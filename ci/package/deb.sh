@@ -13,7 +13,7 @@ root=$work/root
 install -m 755 "$binary" "$root/usr/bin/sierradb"
 install -m 644 ci/package/sierradb.service "$root/usr/lib/systemd/system/"
 install -m 640 ci/package/sierra.toml "$root/etc/sierradb/"
-install -m 644 ci/package/alerts.yml "$root/usr/share/doc/sierradb/"
+install -m 644 ci/package/alerts.yml ci/package/dashboard.json "$root/usr/share/doc/sierradb/"
 install -m 644 LICENSE "$root/usr/share/doc/sierradb/copyright"
 "$binary" completions bash > "$root/usr/share/bash-completion/completions/sierradb"
 echo /etc/sierradb/sierra.toml > "$root/DEBIAN/conffiles"

@@ -26,7 +26,8 @@ pub(crate) struct Mutants {
 /// Lanes with as many seeds as asked for: one store that is crashed everywhere, groups of replicas, and servers with
 /// clients, alone and as a cluster.
 pub(crate) fn run(root: &Path, seeds: &Seeds) -> Result<(), Failure> {
-    let lanes: [&[&str]; 5] = [&["1"], &["2"], &["3"], &["3", "--nodes", "3"], &["4"]];
+    let lanes: [&[&str]; 7] =
+        [&["1"], &["2"], &["3"], &["3", "--nodes", "3"], &["4"], &["5"], &["6"]];
     lanes.into_iter().try_for_each(|lane| {
         let options = [&["--seeds", seeds.seeds.as_str(), "--lane"], lane].concat();
         cargo(root, &run_command(&options))

@@ -33,7 +33,7 @@ pub use disk::{
 };
 pub use handle::{Fut, Io};
 pub use indexmap::Equivalent;
-pub use link::{Class, ClusterLink, LinkEpoch, LinkEvent, NodeId, SendError};
+pub use link::{Class, ClusterLink, LinkEpoch, LinkEvent, NodeId, Proof, SendError};
 pub use map::{Map, map};
 pub use net::{Listener, Net, NetError, NetErrorKind, NetFut, Stream};
 pub use prng::{Entropy, Prng};

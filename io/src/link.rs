@@ -59,6 +59,17 @@ pub enum LinkEvent {
     },
 }
 
+/// What the peer on a link has proven beside its number.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Proof {
+    /// It has the secret part of this key.
+    Key(String),
+    /// Nothing: links of this kind have no keys.
+    Nothing,
+    /// The link has ended, and nobody can tell any more.
+    Gone,
+}
+
 /// Why a frame was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
@@ -101,6 +112,11 @@ pub trait ClusterLink: Send + Sync {
     /// Where a peer that is connected can be reached, as [`set_peers`](Self::set_peers) takes it.
     fn address_of(&self, _peer: NodeId) -> Option<String> {
         None
+    }
+
+    /// What the peer of this epoch has proven.
+    fn proof_of(&self, _peer: NodeId, _epoch: LinkEpoch) -> Proof {
+        Proof::Nothing
     }
 
     /// Whether this process only waits to become the node of its number. Then its connections replace none of another

@@ -10,7 +10,7 @@ use serde::Serialize;
 use sierradb_io::{Site, sim};
 
 use crate::config::DiskSpec;
-use crate::lane::{cluster, disk, group};
+use crate::lane::{backup, cluster, disk, group, rights};
 use crate::spec::RunSpec;
 use crate::violation::Violation;
 
@@ -25,6 +25,10 @@ pub enum Lane {
     Cluster,
     /// Lane 4: as lane 2, while nodes join, leave and are replaced.
     Members,
+    /// Lane 5: backups and restores of single databases and of clusters.
+    Backup,
+    /// Lane 6: one server whose users change.
+    Rights,
 }
 
 impl Lane {
@@ -35,6 +39,8 @@ impl Lane {
             2 => Some(Self::Replica),
             3 => Some(Self::Cluster),
             4 => Some(Self::Members),
+            5 => Some(Self::Backup),
+            6 => Some(Self::Rights),
             _ => None,
         }
     }
@@ -46,6 +52,8 @@ impl Lane {
             Self::Replica => 2,
             Self::Cluster => 3,
             Self::Members => 4,
+            Self::Backup => 5,
+            Self::Rights => 6,
         }
     }
 }
@@ -176,6 +184,8 @@ impl Campaign {
             Lane::Disk => format!("{:?}", DiskSpec::new(seed, &self.mutants)),
             Lane::Replica => format!("{:?}", group::spec(seed)),
             Lane::Members => group::changes::settings(seed),
+            Lane::Backup => backup::settings(seed),
+            Lane::Rights => format!("{:?}", sim::SimConfig::swarm(seed)),
             Lane::Cluster => format!("{:?}", self.spec(seed).settings),
         }
     }
@@ -186,6 +196,8 @@ impl Campaign {
             Lane::Disk => run_disk(seed, &self.mutants, self.trace_lines),
             Lane::Replica => group::run(seed, &self.mutants),
             Lane::Members => group::changes::run(seed, &self.mutants),
+            Lane::Backup => backup::run(seed, &self.mutants),
+            Lane::Rights => rights::run(seed, &self.mutants),
             Lane::Cluster => run_cluster(&self.spec(seed), &self.mutants, self.trace_lines),
         }
     }

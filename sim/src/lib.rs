@@ -1,7 +1,8 @@
 //! Simulation of SierraDB: seeded faults, oracles, replay.
 //!
 //! Lane 1 runs one embedded store on a simulated disk and crashes it everywhere; lane 2 is the frame for programs that speak
-//! by messages; lane 3 runs whole servers with clients; lane 4 is lane 2 with nodes that come and go. Checkers compare what clients were told, what the device truly
+//! by messages; lane 3 runs whole servers with clients; lane 4 is lane 2 with nodes that come and go;
+//! lane 5 makes backups beside appends; lane 6 changes the rights of users. Checkers compare what clients were told, what the device truly
 //! holds and what an independent reader makes of it; see `oracle`. A run is a function of one number.
 
 #[cfg(not(tokio_unstable))]

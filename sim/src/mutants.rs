@@ -35,6 +35,14 @@ const fn members(name: &'static str, breaks: &'static str, budget_seeds: u64) ->
     Mutant { lane: Lane::Members, ..mutant(name, breaks, budget_seeds) }
 }
 
+const fn backup(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
+    Mutant { lane: Lane::Backup, ..mutant(name, breaks, budget_seeds) }
+}
+
+const fn rights(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
+    Mutant { lane: Lane::Rights, ..mutant(name, breaks, budget_seeds) }
+}
+
 /// Only several servers have it.
 const fn servers(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
     Mutant { nodes: 3, ..server(name, breaks, budget_seeds) }
@@ -155,9 +163,27 @@ pub const LANE_4: [Mutant; 9] = [
     members("holder_forgotten", "a node is forgotten while it votes", 100),
 ];
 
+/// The bugs that lane 5 must catch.
+pub const LANE_5: [Mutant; 5] = [
+    backup("ends_read_one_by_one", "a backup asks one bucket after the other", 20),
+    backup("moment_not_confirmed", "a backup of a cluster believes its first count", 100),
+    backup("copy_not_synced", "a backup counts before its files are synced", 20),
+    backup("manifest_before_logs", "a directory opens before all is restored", 20),
+    backup("history_kept", "a restored database has the name of the old one", 5),
+];
+
+/// The bugs that lane 6 must catch.
+pub const LANE_6: [Mutant; 5] = [
+    rights("later_streams_unjudged", "only the first stream of a transaction needs a right", 20),
+    rights("event_unjudged", "an event is shown to whoever knows its id", 20),
+    rights("rights_of_login_kept", "a connection keeps rights that its user has lost", 20),
+    rights("subscription_outlives_right", "events are pushed to who has lost the right", 20),
+    rights("users_not_synced", "a change of users is answered before it is durable", 20),
+];
+
 /// All of them.
 pub fn all() -> impl Iterator<Item = &'static Mutant> {
-    LANE_1.iter().chain(&LANE_2).chain(&LANE_3).chain(&LANE_4)
+    LANE_1.iter().chain(&LANE_2).chain(&LANE_3).chain(&LANE_4).chain(&LANE_5).chain(&LANE_6)
 }
 
 /// Bugs that their seeds need not notice, and why: where one stays, it is for a reason that can be read.

@@ -26,7 +26,7 @@ const fn promise(
 }
 
 /// All of them.
-pub const PROMISES: [Promise; 22] = [
+pub const PROMISES: [Promise; 24] = [
     promise(
         "P1",
         "An answered append is never lost, moved or changed",
@@ -174,5 +174,19 @@ pub const PROMISES: [Promise; 22] = [
         &["members"],
         "K W N D S Z C R",
         &[4],
+    ),
+    promise(
+        "P23",
+        "A backup has all that was answered before it began, and no event without those answered before it was sent; nothing half done passes for whole",
+        &["backup"],
+        "K W N D S Z C",
+        &[5],
+    ),
+    promise(
+        "P24",
+        "A user gets what its rules allow and nothing else, from the answer to their change on",
+        &["rights"],
+        "W",
+        &[6],
     ),
 ];

@@ -42,6 +42,7 @@ pub(super) const FIRST: &str = "connect";
 pub(super) const STEPS: &[(&str, &str)] = &[
     (FIRST, "connect"),
     ("login", "password"),
+    ("rights", "TLS, a user, NOPERM"),
     ("append", "append, scan"),
     ("conflict", "conflict"),
     ("pipeline", "1,000 in a pipeline"),

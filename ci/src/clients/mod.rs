@@ -8,6 +8,7 @@
 
 mod books;
 mod damage;
+mod guarded;
 mod host;
 mod install;
 mod list;

@@ -4,7 +4,7 @@ use super::host::{Fault, Host};
 use super::install::install;
 use super::list::{CLIENTS, Client, FIRST, Kit};
 use super::report::{self, Row};
-use super::{damage, page, version};
+use super::{damage, guarded, page, version};
 use crate::bench::server::Server;
 use crate::error::Failure;
 use crate::shell;
@@ -15,6 +15,9 @@ use std::process::{Child, Command, Stdio};
 
 /// Of the server that asks for one.
 const PASSWORD: &str = "a secret";
+
+/// That of the user `board`.
+const BOARD_PASSWORD: &str = "hush";
 
 /// Options of `cargo ci clients`.
 #[derive(clap::Args)]
@@ -43,6 +46,8 @@ struct Servers {
     locked: Server,
     /// The first event of its stream `damaged` cannot be read.
     damaged: Server,
+    /// With the file of its authority.
+    guarded: (Server, PathBuf),
 }
 
 /// Tries all clients; fails if one of them cannot do what it should.
@@ -64,6 +69,7 @@ pub(crate) fn try_all(root: &Path, options: &Options) -> Result<(), Failure> {
         open: Host::start(&binary, &data.join("open"))?,
         locked: Server::start_with(&binary, &data.join("locked"), &login)?,
         damaged: damage::start(&binary, &data.join("damaged"))?,
+        guarded: guarded::start(&binary, &data.join("guarded"), BOARD_PASSWORD)?,
     };
     let mut kits = Kits::new();
     let mut rows = Vec::new();
@@ -117,6 +123,11 @@ fn attempt(
         .env("SIERRADB_PORT", servers.open.port.to_string())
         .env("SIERRADB_LOCKED_PORT", servers.locked.address.port().to_string())
         .env("SIERRADB_DAMAGED_PORT", servers.damaged.address.port().to_string())
+        .env(
+            "SIERRADB_BOARD_URL",
+            format!("rediss://board:{BOARD_PASSWORD}@{}", servers.guarded.0.address),
+        )
+        .env("SIERRADB_AUTHORITY", &servers.guarded.1)
         .env("SIERRADB_PASSWORD", PASSWORD)
         .env("SIERRADB_STREAM", format!("client{number}"))
         .stdin(Stdio::piped())

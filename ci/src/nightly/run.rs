@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 /// Shares of the time that is left when everything is built, in percent; the fuzz targets have the rest.
-const LANES: [(u64, u32); 3] = [(1, 20), (3, 35), (4, 15)];
+const LANES: [(u64, u32); 5] = [(1, 20), (3, 35), (4, 15), (5, 5), (6, 1)];
 /// A search ends by its own clock; a build or a shrinking under way may go on a little longer.
 const LEAST: Duration = Duration::from_secs(5);
 /// Each day has as many seeds of its own.

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use sierradb_io::{
-    Class, ClusterLink, Fut, Io, LinkEpoch, LinkEvent, NetError, NodeId, SendError, Shutdown,
-    Stream, TaskName, site,
+    Class, ClusterLink, Fut, Io, LinkEpoch, LinkEvent, NetError, NodeId, Proof, SendError,
+    Shutdown, TaskName, site,
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
@@ -17,7 +17,7 @@ use super::handshake::Hello;
 use super::introduction::address_of;
 use super::session;
 use super::state::{State, Way};
-use super::wires::{Sockets, Wires};
+use super::wires::{Sockets, Wire, Wires};
 use crate::limits::{LINK_DIAL_TIMEOUT, LINK_RETRY_MAX, LINK_STRANGERS};
 
 /// What a node needs for its links.
@@ -142,6 +142,10 @@ impl ClusterLink for Links {
         self.shared.lock().address_of(peer)
     }
 
+    fn proof_of(&self, peer: NodeId, epoch: LinkEpoch) -> Proof {
+        self.shared.lock().proof_of(peer, epoch)
+    }
+
     fn set_waiting(&self, is_waiting: bool) {
         self.shared.is_waiting.store(is_waiting, Ordering::Relaxed);
     }
@@ -206,8 +210,8 @@ impl Shared {
                     let body = async move {
                         let arrived = shared.io.timeout(LINK_DIAL_TIMEOUT, arriving).await;
                         let ended = match arrived {
-                            Some(Ok(stream)) => {
-                                shared.serve(stream, Maker::Other(from, place)).await.err()
+                            Some(Ok(wire)) => {
+                                shared.serve(wire, Maker::Other(from, place)).await.err()
                             }
                             Some(Err(cause)) => Some(cause),
                             None => Some("it does not prove who it is".to_owned()),
@@ -228,7 +232,7 @@ impl Shared {
     /// caller has a link with that node already, it leaves without a word, and that link is not disturbed.
     async fn greet(
         &self,
-        stream: &mut Box<dyn Stream>,
+        Wire { stream, key }: &mut Wire,
         maker: Maker<'_>,
     ) -> Result<Option<(Hello, Way)>, session::Ended> {
         let is_waiting = self.is_waiting.load(Ordering::Relaxed);
@@ -241,12 +245,14 @@ impl Shared {
                     return Ok(None);
                 }
                 session::greet(stream, own).await?;
-                Ok(Some((peer, Way { dialer: own.node, address: Some(address.to_owned()) })))
+                let address = Some(address.to_owned());
+                Ok(Some((peer, Way { dialer: own.node, address, key: key.take() })))
             }
             Maker::Other(ip, _place) => {
                 session::greet(stream, own).await?;
                 let peer = session::meet(stream, own).await?;
-                let way = Way { dialer: peer.node, address: address_of(ip, peer.listen) };
+                let address = address_of(ip, peer.listen);
+                let way = Way { dialer: peer.node, address, key: key.take() };
                 Ok((peer.node != own.node).then_some((peer, way)))
             }
         }
@@ -255,10 +261,10 @@ impl Shared {
     /// Uses a connection until it ends; an error if it was never used.
     pub(super) async fn serve(
         &self,
-        mut stream: Box<dyn Stream>,
+        mut wire: Wire,
         maker: Maker<'_>,
     ) -> Result<(), session::Ended> {
-        let greeted = self.io.timeout(LINK_DIAL_TIMEOUT, self.greet(&mut stream, maker)).await;
+        let greeted = self.io.timeout(LINK_DIAL_TIMEOUT, self.greet(&mut wire, maker)).await;
         let greeted = greeted.ok_or_else(|| "it does not say who it is".to_owned())??;
         let Some((peer, way)) = greeted else { return Ok(()) };
         let entered = self.lock().enter(self.own.node, peer, way);
@@ -270,7 +276,7 @@ impl Shared {
         let ended = tokio::select! {
             biased; // another one has taken its place
             () = ticket.end.cancelled() => "another connection is used".to_owned(),
-            ended = session::run(self, stream, (peer.node, &ticket)) => ended,
+            ended = session::run(self, wire.stream, (peer.node, &ticket)) => ended,
         };
         tracing::debug!(peer = peer.node.0, %ended, "link down");
         self.lock().leave(peer.node, ticket.epoch);

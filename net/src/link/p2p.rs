@@ -21,7 +21,7 @@ use sierradb_io::{Fut, Io, Stream};
 
 use super::address::{host_and_port, multiaddr, socket_addr};
 use super::secure::secure;
-use super::wires::{Arriving, NoWire, Wires};
+use super::wires::{Arriving, NoWire, Wire, Wires};
 use crate::limits::{LINK_FOUND, MDNS_QUERY_INTERVAL};
 
 /// What both sides must mean when they prove who they are.
@@ -39,10 +39,12 @@ pub enum Finding {
 }
 
 /// What libp2p needs beside the options of all links.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct P2pOptions {
     /// Secret of the node's ed25519 key.
     pub secret: [u8; 32],
+    /// No handshake succeeds with a node that has another one, or none. It is never sent.
+    pub password: Option<String>,
     /// Whom to look for.
     pub finding: Finding,
 }
@@ -71,12 +73,14 @@ struct Finder {
 impl P2p {
     /// Listens on `listen`.
     pub(super) fn start(io: Io, listen: SocketAddr, options: P2pOptions) -> Result<Self, String> {
-        let P2pOptions { mut secret, finding } = options;
+        let P2pOptions { mut secret, password, finding } = options;
         let key = identity::Keypair::ed25519_from_bytes(&mut secret);
         let key = key.map_err(|error| format!("the node's key is of no use: {error}"))?;
         let own = key.public().to_peer_id();
         let noise = noise::Config::new(&key).map_err(|error| error.to_string())?;
-        let noise = noise.with_prologue(PROTOCOL.to_vec());
+        // All keys of a connection follow from the prologue as well.
+        let prologue = [PROTOCOL, password.unwrap_or_default().as_bytes()].concat();
+        let noise = noise.with_prologue(prologue);
         let mut connections = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
             .and_then(move |socket, point| Box::pin(secure(noise, socket, point.is_dialer())))
             .boxed();
@@ -156,6 +160,10 @@ impl Finder {
     }
 }
 
+fn wire(peer: PeerId, stream: Box<dyn Stream>) -> Wire {
+    Wire { stream, key: Some(peer.to_string()) }
+}
+
 fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
     address.iter().find_map(|part| match part {
         Protocol::Ip4(ip) => Some(ip.into()),
@@ -165,7 +173,7 @@ fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
 }
 
 impl Wires for P2p {
-    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Box<dyn Stream>, NoWire>> {
+    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Wire, NoWire>> {
         Box::pin(async move {
             let addresses = match self.look_up(address) {
                 Some(found) => found.await.map_err(NoWire::Failed)?,
@@ -174,7 +182,7 @@ impl Wires for P2p {
             let mut last = NoWire::Failed("the name has no such address".to_owned());
             for address in addresses {
                 match self.dial(&address).await {
-                    Ok((peer, stream)) if peer != self.own => return Ok(stream),
+                    Ok((peer, stream)) if peer != self.own => return Ok(wire(peer, stream)),
                     Ok(_) => last = NoWire::Own,
                     Err(cause) => last = NoWire::Failed(cause),
                 }
@@ -195,7 +203,7 @@ impl Wires for P2p {
                     TransportEvent::Incoming { upgrade, send_back_addr, .. } => {
                         let arriving: Arriving = Box::pin(async {
                             let made = upgrade.await.map_err(|error| error.to_string());
-                            made.map(|(_, stream)| stream)
+                            made.map(|(peer, stream)| wire(peer, stream))
                         });
                         return Ok((arriving, ip_of(&send_back_addr)));
                     }

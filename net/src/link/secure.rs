@@ -41,7 +41,11 @@ pub(super) async fn secure(
         true => noise.upgrade_outbound(reader, NAME).await,
         false => noise.upgrade_inbound(reader, NAME).await,
     };
-    let (peer, mut secured) = proven.map_err(io::Error::other)?;
+    let (peer, mut secured) = proven.map_err(|error| {
+        io::Error::other(format!(
+            "no handshake ({error}): do both nodes have the same cluster.secret?"
+        ))
+    })?;
     let mut word = [u8::from(is_same)];
     if is_dialer {
         say(&mut secured, word).await?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{Class, LinkEpoch, LinkEvent, NodeId, SendError, Shutdown};
+use sierradb_io::{Class, LinkEpoch, LinkEvent, NodeId, Proof, SendError, Shutdown};
 use tokio::sync::Notify;
 
 use super::frame::Kind;
@@ -62,6 +62,8 @@ pub(super) struct Way {
     pub(super) dialer: NodeId,
     /// Where the peer can be reached, as far as is known.
     pub(super) address: Option<String>,
+    /// The key that the peer has proven on it.
+    pub(super) key: Option<String>,
 }
 
 /// What whoever serves a connection needs to know of it.
@@ -146,6 +148,13 @@ impl State {
         self.connections.get(&peer)?.way.address.clone()
     }
 
+    pub(super) fn proof_of(&self, peer: NodeId, epoch: LinkEpoch) -> Proof {
+        match self.connections.get(&peer).filter(|known| known.ticket.epoch == epoch) {
+            Some(known) => known.way.key.clone().map_or(Proof::Nothing, Proof::Key),
+            None => Proof::Gone,
+        }
+    }
+
     pub(super) fn is_connected(&self, peer: NodeId) -> bool {
         self.connections.contains_key(&peer)
     }
@@ -218,7 +227,7 @@ mod tests {
     }
 
     fn way(dialer: NodeId) -> Way {
-        Way { dialer, address: None }
+        Way { dialer, address: None, key: None }
     }
 
     #[test]

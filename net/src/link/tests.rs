@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use sierradb_io::sim::{SimConfig, converse, run_with};
-use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEvent, NodeId, Stream, TaskName, os};
+use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEvent, NodeId, TaskName, os};
 use tokio::sync::oneshot;
 
-use super::wires::{Arriving, NoWire, Sockets, Wires};
+use super::wires::{Arriving, NoWire, Sockets, Wire, Wires};
 use super::{LinkOptions, Links};
 
 const NODES: u32 = 3;
@@ -68,7 +68,7 @@ fn by_libp2p(io: Io, options: LinkOptions) -> Fut<'static, Links> {
     use super::{Finding, P2pOptions};
 
     let node = u8::try_from(options.node.0).unwrap();
-    let p2p = P2pOptions { secret: [node; 32], finding: Finding::Off };
+    let p2p = P2pOptions { secret: [node; 32], password: None, finding: Finding::Off };
     Box::pin(async { Links::over_libp2p(io, options, p2p).unwrap() })
 }
 
@@ -199,7 +199,7 @@ struct SeesOnce {
 }
 
 impl Wires for SeesOnce {
-    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Box<dyn Stream>, NoWire>> {
+    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Wire, NoWire>> {
         self.sockets.connect(address)
     }
 

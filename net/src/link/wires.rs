@@ -9,7 +9,7 @@ use super::address::host_and_port;
 /// Connections of some kind.
 pub(super) trait Wires: Send + Sync {
     /// Connects to whoever is at an address.
-    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Box<dyn Stream>, NoWire>>;
+    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Wire, NoWire>>;
 
     /// The next connection that another node makes, and where it comes from.
     fn accept(&self) -> Fut<'_, Result<(Arriving, Option<IpAddr>), String>>;
@@ -28,8 +28,15 @@ pub(super) trait Wires: Send + Sync {
     }
 }
 
+/// A connection.
+pub(super) struct Wire {
+    pub(super) stream: Box<dyn Stream>,
+    /// The key that the other side has proven, if any.
+    pub(super) key: Option<String>,
+}
+
 /// A connection that another node is making.
-pub(super) type Arriving = Fut<'static, Result<Box<dyn Stream>, String>>;
+pub(super) type Arriving = Fut<'static, Result<Wire, String>>;
 
 /// Why there is no connection.
 pub(super) enum NoWire {
@@ -58,14 +65,15 @@ impl Sockets {
 }
 
 impl Wires for Sockets {
-    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Box<dyn Stream>, NoWire>> {
+    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Wire, NoWire>> {
         Box::pin(async move {
             let failed = |cause: String| NoWire::Failed(cause);
             let Some((host, port)) = host_and_port(address) else {
                 return Err(failed("it is no address of TCP".to_owned()));
             };
             let connected = self.io.net().connect(&host, port).await;
-            connected.map_err(|error| failed(error.to_string()))
+            let stream = connected.map_err(|error| failed(error.to_string()))?;
+            Ok(Wire { stream, key: None })
         })
     }
 
@@ -73,7 +81,7 @@ impl Wires for Sockets {
         Box::pin(async move {
             let accepted = self.listener.accept().await;
             let (stream, from) = accepted.map_err(|error| error.to_string())?;
-            let arriving: Arriving = Box::pin(async { Ok(stream) });
+            let arriving: Arriving = Box::pin(async { Ok(Wire { stream, key: None }) });
             Ok((arriving, Some(from.ip())))
         })
     }

@@ -66,12 +66,19 @@ struct Link {
 pub struct ClientOptions {
     urls: Vec<String>,
     retry_for: Duration,
+    #[cfg(feature = "tls")]
+    pub(crate) tls: crate::tls::Certificates,
 }
 
 impl ClientOptions {
     /// The node at a URL like `redis://localhost:9090` or `redis://default:password@host:9090`.
     pub fn new(url: &str) -> Self {
-        Self { urls: vec![url.to_owned()], retry_for: RETRY_FOR }
+        Self {
+            urls: vec![url.to_owned()],
+            retry_for: RETRY_FOR,
+            #[cfg(feature = "tls")]
+            tls: crate::tls::Certificates::default(),
+        }
     }
 
     /// A further node of the same cluster, for when others cannot be reached.
@@ -95,7 +102,10 @@ impl ClientOptions {
     ///
     /// If a URL is none, no node can be reached within 5 s each, or it refuses the login.
     pub async fn connect(self) -> Result<SierraClient, ClientError> {
-        let nodes = self.urls.iter().map(|url| node(url)).collect::<Result<_, _>>()?;
+        let nodes = self.urls.iter().map(|url| node(url));
+        #[cfg(feature = "tls")]
+        let nodes = nodes.map(|node| self.tls.secure(node?));
+        let nodes = nodes.collect::<Result<_, _>>()?;
         let link = Link { connection: None, number: 0, node: 0 };
         let client = SierraClient {
             shared: Arc::new(Shared {

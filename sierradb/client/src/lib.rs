@@ -52,6 +52,8 @@ mod repeat;
 mod request;
 mod routes;
 mod subscription;
+#[cfg(feature = "tls")]
+mod tls;
 
 pub use client::{ClientOptions, SierraClient};
 pub use commands::SierraAsyncClientExt;

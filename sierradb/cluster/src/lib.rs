@@ -6,6 +6,7 @@
 #![deny(clippy::float_arithmetic)]
 
 mod append;
+mod backup;
 #[doc(hidden)]
 pub mod codecs;
 pub mod limits;

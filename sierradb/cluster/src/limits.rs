@@ -190,6 +190,12 @@ pub const AMEND_AGAIN: Duration = Duration::from_millis(20);
 /// A replica that could not be opened or deleted is tried again after this long.
 pub const HOST_AGAIN: Duration = Duration::from_secs(1);
 
+/// New appends wait for at most so long while a backup looks for its moment.
+pub const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often appends are held for one moment, and how long they flow in between; then the backup is told to try again.
+pub const HOLDS: (u32, Duration) = (3, Duration::from_secs(1));
+
 const _: () = assert!(READ_WITHIN.as_millis() * 2 <= CALL_TIMEOUT.as_millis());
 const _: () = assert!(OWED_TIME.as_millis() < TICK.as_millis());
 const _: () = assert!(WATCH_TIMEOUT.as_millis() < CALL_TIMEOUT.as_millis());

@@ -11,6 +11,7 @@ use sierradb_io::{Class, ClusterLink, Io, NodeId, Shutdown, TaskName, mutant, si
 use tokio::sync::Notify;
 use uuid::Uuid;
 
+use crate::append::gate::Gate;
 use crate::append::queue::AppendQueue;
 use crate::limits::{CALL_TIMEOUT, MEND_AGAIN};
 use crate::membership::gossip::Gossip;
@@ -53,6 +54,8 @@ pub(crate) struct Shared {
     peers: Mutex<BTreeMap<NodeId, NodeView>>,
     /// Appends on their way, per bucket.
     pub(crate) lines: Vec<Arc<AppendQueue>>,
+    /// What they pass before they set out.
+    pub(crate) gate: Gate,
     pub(crate) append_timeout: Duration,
     pub(crate) replace_after: Duration,
     pub(crate) copy_bytes_per_second: u64,
@@ -101,6 +104,7 @@ impl Node {
             greeting: Mutex::new(trust.greeting(true).encode()),
             peers: Mutex::new(peers),
             lines: buckets.clone().map(|_| Arc::default()).collect(),
+            gate: Gate::default(),
             append_timeout: options.database.append_timeout,
             replace_after: options.replace_after,
             copy_bytes_per_second: options.copy_bytes_per_second,

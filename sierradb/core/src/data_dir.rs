@@ -3,10 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sierradb_io::{DirLock, DiskError, DiskErrorKind, Fut, Io};
+use sierradb_io::{DirLock, DiskError, DiskErrorKind, Entry, EntryKind, Fut, Io};
+
+use crate::error::OpenError;
 
 /// File name of the lock inside the data directory.
-const LOCK_NAME: &str = "LOCK";
+pub(crate) const LOCK_NAME: &str = "LOCK";
 /// Name of the directory of the buckets.
 pub(crate) const BUCKETS_NAME: &str = "buckets";
 
@@ -15,6 +17,21 @@ pub(crate) const REPLACING_NAME: &str = "replacing";
 
 /// What the state file of a replica is called while its files are deleted.
 pub(crate) const REMOVED_NAME: &str = "removed";
+
+/// The file that makes a directory a backup.
+pub(crate) const CATALOG_NAME: &str = "backup";
+
+/// Refuses a backup where a data directory without a manifest is looked at: it must not be mended into one.
+///
+/// # Errors
+/// [`OpenError::Backup`], or the disk's.
+pub(crate) async fn refuse_backup(io: &Io, dir: &Path) -> Result<(), OpenError> {
+    let is_catalog = |entry: &Entry| entry.name == CATALOG_NAME && entry.kind == EntryKind::File;
+    match io.disk().list(dir).await?.iter().any(is_catalog) {
+        true => Err(OpenError::Backup { dir: dir.to_owned() }),
+        false => Ok(()),
+    }
+}
 
 /// Name of a bucket's directory.
 pub(crate) fn bucket_dir(dir: &Path, bucket_id: u16) -> PathBuf {

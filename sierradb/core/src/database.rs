@@ -31,7 +31,7 @@ use crate::transaction::{Arrival, Transaction};
 /// makes the next start faster.
 #[derive(Debug, Clone)]
 pub struct Database {
-    store: Arc<Store>,
+    pub(crate) store: Arc<Store>,
 }
 
 impl Database {

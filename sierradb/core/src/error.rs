@@ -194,6 +194,10 @@ pub enum OpenError {
         "data directory {dir} has lost its manifest and all buckets, which held events: put them back, or remove {notes} to begin anew", dir = dir.display(), notes = notes.display()
     )]
     Emptied { dir: PathBuf, notes: PathBuf },
+    #[error("a restore into {dir} was interrupted: run the same `sierradb restore` again", dir = dir.display())]
+    Restoring { dir: PathBuf },
+    #[error("{dir} is a backup: `sierradb restore {dir} <new directory>` makes a data directory of it", dir = dir.display())]
+    Backup { dir: PathBuf },
     #[error(transparent)]
     Disk(#[from] DiskError),
     #[error("a task of the start ended early")]

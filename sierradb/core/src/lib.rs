@@ -1,5 +1,6 @@
 //! Embeddable event store: gapless streams and partitions in one durable log per bucket.
 
+pub mod backup;
 mod bucket;
 #[doc(hidden)]
 pub mod codecs;

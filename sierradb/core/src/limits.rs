@@ -400,3 +400,19 @@ pub(crate) const LONE_BATCH_BYTES: u64 = 32 << 10;
 /// Of committed entries in unsealed segments, every so many-th place is remembered in a cluster, for replicas that ask for
 /// them again.
 pub(crate) const MARKED_ENTRIES: u64 = 64;
+
+/// A backup gets so much of a log at once, or one frame that is longer.
+pub const BACKUP_READ_BYTES: usize = 512 << 10;
+
+/// A copy of a log is synced after so many bytes: a server on the same disk never waits behind more.
+pub const BACKUP_SYNC_BYTES: u64 = 4 << 20;
+
+/// How often a restore looks whether its last full segments are sealed, and for how long; else the next start seals them.
+pub const RESTORE_SEALS: (Duration, Duration) =
+    (Duration::from_millis(20), Duration::from_secs(600));
+
+/// Moments that a backup remembers; beyond that, older ones are thinned out.
+pub const BACKUP_MOMENTS: usize = 256;
+
+/// Longest list of a backup's moments, or of a restored directory's partitions, that is read.
+pub const MAX_CATALOG_BYTES: usize = 8 << 20;

@@ -22,6 +22,9 @@ const FORMAT_MINOR: u32 = 0;
 /// Names of optional features this version understands in `requires`.
 const KNOWN_FEATURES: [&str; 0] = [];
 
+/// Required while a restore is at work: no version knows it, so none opens the directory.
+const RESTORING: &str = "end-of-restore";
+
 /// Fixed settings of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Manifest {
@@ -52,6 +55,8 @@ pub(crate) enum ManifestError {
     Format { needs: String },
     #[error("no database has such sizes: {rule}")]
     Sizes { rule: String },
+    #[error("a restore has not ended")]
+    Restoring,
 }
 
 impl Manifest {
@@ -101,6 +106,9 @@ impl Manifest {
             return unknown(format.to_owned());
         }
         let requires = text_of(&fields, "requires")?;
+        if requires == RESTORING {
+            return Err(ManifestError::Restoring);
+        }
         let missing = requires.split_whitespace().find(|name| !KNOWN_FEATURES.contains(name));
         if let Some(name) = missing {
             return unknown(format!("{major}.{minor} with '{name}'"));
@@ -141,6 +149,15 @@ impl Manifest {
         Ok(lines::replace(io, (dir, MANIFEST_NAME), self.encode()).await?)
     }
 
+    /// Keeps everybody from opening `dir` until a manifest is stored there. Durable on return.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub(crate) async fn begin_restore(io: &Io, dir: &Path) -> Result<(), OpenError> {
+        let body = format!("format = {FORMAT_MAJOR}.{FORMAT_MINOR}\nrequires = {RESTORING}\n");
+        Ok(lines::replace(io, (dir, MANIFEST_NAME), lines::encode(&body)).await?)
+    }
+
     /// Reads the file; `None` if the directory has none.
     ///
     /// # Errors
@@ -158,6 +175,7 @@ impl Manifest {
             Err(ManifestError::Format { needs }) => {
                 Err(OpenError::Format { dir: dir.to_owned(), needs })
             }
+            Err(ManifestError::Restoring) => Err(OpenError::Restoring { dir: dir.to_owned() }),
             Err(cause) => {
                 Err(OpenError::Manifest { dir: dir.to_owned(), cause: cause.to_string() })
             }

@@ -30,7 +30,7 @@ use crate::read::block_cache::{BlockCache, CacheOptions};
 use crate::replica::{Members, ReplicaLog};
 use crate::stats::{BucketStats, CacheStats, Stats};
 
-mod folders;
+pub(crate) mod folders;
 mod launcher;
 mod replicas;
 

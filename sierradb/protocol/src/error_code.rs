@@ -36,6 +36,8 @@ pub enum ErrorCode {
     WriteErr,
     /// `EXECABORT`: `EXEC` of a transaction in which a command was refused, nothing written.
     ExecAbort,
+    /// `NOPERM`: the user of this connection has no right to it, nothing written.
+    NoPerm,
 }
 
 /// What a client may do with a refused request.
@@ -55,7 +57,7 @@ pub enum Retry {
 
 impl ErrorCode {
     /// All codes, in the order of the contract.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Err,
         Self::NoProto,
         Self::NoAuth,
@@ -71,6 +73,7 @@ impl ErrorCode {
         Self::ReadErr,
         Self::WriteErr,
         Self::ExecAbort,
+        Self::NoPerm,
     ];
 
     /// The word on the wire, upper-case ASCII.
@@ -91,6 +94,7 @@ impl ErrorCode {
             Self::ReadErr => "READERR",
             Self::WriteErr => "WRITEERR",
             Self::ExecAbort => "EXECABORT",
+            Self::NoPerm => "NOPERM",
         }
     }
 
@@ -110,7 +114,8 @@ impl ErrorCode {
             | Self::DupEvent
             | Self::NotFound
             | Self::WriteErr
-            | Self::ExecAbort => Retry::Never,
+            | Self::ExecAbort
+            | Self::NoPerm => Retry::Never,
             Self::WrongVer => Retry::AfterReading,
             Self::TryAgain | Self::ClusterDown | Self::MisConf => Retry::Later,
             Self::Timeout => Retry::WithSameIds,

@@ -60,6 +60,20 @@ pub enum Refusal {
     Discarded,
     #[error("Transaction discarded because of: {cause}")]
     DiscardedFor { cause: String },
+    #[error("User {user} has no permissions to run the '{command}' command")]
+    CommandDenied { user: String, command: String },
+    #[error("User {user} has no permissions to {access} the stream {stream_id}")]
+    StreamDenied { user: String, access: &'static str, stream_id: Quoted },
+    #[error(
+        "User {user} has no permissions to read all streams that this may show: name streams, or give the user ~*"
+    )]
+    StreamsDenied { user: String },
+    #[error("User {user} has no permissions to read the stream of this event")]
+    EventDenied { user: String },
+    #[error("no user was changed: {cause}")]
+    UsersUnchanged { cause: String },
+    #[error("Unknown category {category}: ACL CAT lists them")]
+    NoSuchCategory { category: Quoted },
     /// A bug of ours; the log has the same id.
     #[error("internal error {id}: a bug of the server, whose log says more under this number")]
     Internal { id: String },
@@ -124,6 +138,10 @@ pub enum Refusal {
     )]
     CursorAhead { partition: String, next: u64, end: u64 },
     #[error(
+        "the cursor is from before this database was restored, and has seen events that it lacks: undo what came of them, and go on from {back}"
+    )]
+    CursorUndone { back: String },
+    #[error(
         "channel {channel} begins with event {next}, but the next one will be {end}: it would pass over those in between; say from={end} or less"
     )]
     ChannelAhead { channel: Quoted, next: u64, end: u64 },
@@ -143,6 +161,10 @@ pub enum Refusal {
     TooManyAppends { partition: PartitionId },
     #[error("a later append to partition {partition} came first: nothing was written, try again")]
     Outrun { partition: PartitionId },
+    #[error(
+        "the logs did not stand still for a moment: try again; ECLUSTER STATUS shows the nodes"
+    )]
+    NoMoment,
     #[error("server is shutting down")]
     ShuttingDown,
     #[error(
@@ -196,8 +218,14 @@ impl Refusal {
             | Self::NoWatch
             | Self::StrayPattern { .. }
             | Self::PatternOption { .. }
+            | Self::UsersUnchanged { .. }
+            | Self::NoSuchCategory { .. }
             | Self::Internal { .. } => ErrorCode::Err,
             Self::Discarded | Self::DiscardedFor { .. } => ErrorCode::ExecAbort,
+            Self::CommandDenied { .. }
+            | Self::StreamDenied { .. }
+            | Self::StreamsDenied { .. }
+            | Self::EventDenied { .. } => ErrorCode::NoPerm,
             Self::WrongLogin => ErrorCode::WrongPass,
             Self::NotLoggedIn | Self::HelloNotLoggedIn => ErrorCode::NoAuth,
             Self::WrongVersion { .. } => ErrorCode::WrongVer,
@@ -214,6 +242,7 @@ impl Refusal {
             | Self::ForeignCursor
             | Self::ChangedCursor
             | Self::CursorAhead { .. }
+            | Self::CursorUndone { .. }
             | Self::ChannelAhead { .. }
             | Self::TooManySubscriptions { .. }
             | Self::CursorBehind { .. }
@@ -222,6 +251,7 @@ impl Refusal {
             Self::TooManyAppends { .. }
             | Self::TooManyQueued
             | Self::Outrun { .. }
+            | Self::NoMoment
             | Self::ShuttingDown => ErrorCode::TryAgain,
             Self::PartitionUnavailable => ErrorCode::ClusterDown,
             Self::OutcomeUnknown => ErrorCode::Timeout,

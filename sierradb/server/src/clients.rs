@@ -1,6 +1,6 @@
 //! The connections there are: what `CLIENT LIST` shows and `CLIENT KILL` ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -55,6 +55,10 @@ pub(crate) struct Named {
     pub(crate) lib_name: String,
     /// Set by `CLIENT SETINFO`.
     pub(crate) lib_ver: String,
+    /// Who it is logged in as; `default` before that.
+    pub(crate) user: String,
+    /// Users as whom it has subscribed, waited for events or begun a transaction.
+    pub(crate) lasting: BTreeSet<String>,
     /// RESP version spoken.
     pub(crate) resp: u64,
 }
@@ -84,7 +88,8 @@ pub(crate) struct Filter {
     pub(crate) laddr: Option<String>,
     /// `None`: any; else `normal` or `pubsub`.
     pub(crate) is_pubsub: Option<bool>,
-    /// Matches nobody: a user or kind that no connection has.
+    pub(crate) user: Option<String>,
+    /// Matches nobody: a kind that no connection has.
     pub(crate) nobody: bool,
     pub(crate) except: Option<u64>,
 }
@@ -230,7 +235,7 @@ impl Client {
         let written = writeln!(
             line,
             "id={} addr={} laddr={} name={} age={} idle={idle} flags={flags} db=0 sub={} psub={} esub={} \
-             multi={multi} qbuf={} omem={} cmd={} user=default resp={} lib-name={} lib-ver={}",
+             multi={multi} qbuf={} omem={} cmd={} user={} resp={} lib-name={} lib-ver={}",
             self.id,
             self.addr,
             self.laddr,
@@ -242,6 +247,7 @@ impl Client {
             get(&gauges.query_bytes),
             self.waiting_bytes(),
             if command.is_empty() { "NULL".to_owned() } else { command.to_ascii_lowercase() },
+            named.user,
             named.resp,
             named.lib_name,
             named.lib_ver,
@@ -258,6 +264,7 @@ impl Filter {
         !self.nobody
             && self.except != Some(client.id)
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
+            && self.user.as_ref().is_none_or(|user| client.named(|named| named.user == *user))
             && same(&self.addr, client.addr)
             && same(&self.laddr, client.laddr)
             && self.is_pubsub.is_none_or(|wanted| wanted == (client.subscriptions() > 0))
@@ -292,6 +299,7 @@ mod tests {
         client.named(|named| {
             named.name = "n".into();
             named.resp = 3;
+            named.user = "default".into();
         });
         client.active(Mono(2_000_000_000));
         client.runs("CLIENT");

@@ -1,8 +1,8 @@
-//! Work on the second thread, and what comes of it.
+//! Work on another thread, and what comes of it.
 
 use std::future::Future;
 
-use sierradb_io::{Fut, Io};
+use sierradb_io::{Fut, Io, TaskName};
 use tokio::sync::oneshot;
 
 /// The result of `work`, which gives way to others now and then; see [`beside`](sierradb_io::Spawner::beside).
@@ -23,6 +23,17 @@ pub(crate) async fn apart<T: Send + 'static>(
     let (body, told) = telling(async move { work() });
     io.spawner().apart(body).await;
     told.await.expect("the work has ended, so it has told")
+}
+
+/// The result of `work`, which may wait for the disk, and is finished whether or not anybody waits; `None` if the process ends.
+pub(crate) async fn on_own_thread<T: Send + 'static>(
+    io: &Io,
+    role: &'static str,
+    work: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    let (body, told) = telling(work);
+    io.spawner().dedicated(TaskName { role, key: 0 }, body);
+    told.await.ok()
 }
 
 fn telling<T: Send + 'static>(

@@ -4,7 +4,9 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::bundle::BundleArgs;
 use crate::config::path;
-use crate::tool::{BenchArgs, ClusterArgs, DumpFilter, ImportArgs, PingArgs, ServerArgs};
+use crate::tool::{
+    BackupArgs, BenchArgs, ClusterArgs, DumpFilter, ImportArgs, PingArgs, RestoreArgs, ServerArgs,
+};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -139,6 +141,18 @@ pub enum Command {
     /// Exit codes: 0 all are stored, 2 command line, 3 not all are stored.
     #[command(after_help = IMPORT_EXAMPLES)]
     Import(ImportArgs),
+    /// Copy a running server or cluster into a directory, as it is at one moment
+    ///
+    /// A later run into the same directory adds what is new. One that is interrupted leaves the moments before it.
+    ///
+    /// Exit codes: 0 done, 2 the backup is damaged, 3 not possible.
+    Backup(BackupArgs),
+    /// Make the data directory of one server from a backup
+    ///
+    /// Other nodes can join that server afterwards. No node of the old cluster can meet it.
+    ///
+    /// Exit codes: 0 done, 2 the backup is damaged, 3 not possible.
+    Restore(RestoreArgs),
     /// Measure how many appends a running server takes, and how fast
     ///
     /// The events stay in its database: never measure one that you keep.
@@ -259,7 +273,9 @@ impl Command {
             Self::Bench(args) => Some(&mut args.server),
             Self::Ping(args) => Some(&mut args.server),
             Self::Cluster(args) => Some(args.action.server()),
+            Self::Backup(args) => (!args.check).then_some(&mut args.server),
             Self::Serve(_)
+            | Self::Restore(_)
             | Self::Recover(_)
             | Self::Verify(_)
             | Self::Completions { .. }

@@ -17,7 +17,6 @@ pub mod http;
 mod ids;
 pub mod limits;
 pub mod logging;
-mod logins;
 mod member;
 mod metrics;
 mod node_key;
@@ -35,8 +34,10 @@ mod subscription;
 mod times;
 pub mod tool;
 mod uploads;
+mod users;
 
 pub use run::{Server, StartError, run};
+pub use users::UsersError;
 
 /// The README's Rust examples compile.
 #[cfg(doctest)]

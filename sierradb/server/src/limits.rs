@@ -53,6 +53,42 @@ pub const MAX_ACTIVE_READS: usize = 16;
 /// Event data that reads of one connection bring before the others have their turn: some 0.1 ms of work.
 pub const MAX_TURN_READ_BYTES: usize = 32 << 10;
 
+/// Users in the file, and again in the settings; one more is refused.
+pub const MAX_USERS: usize = 1_000;
+
+/// Longest file of users that is read or written.
+pub const MAX_USERS_FILE_BYTES: usize = 4 << 20;
+
+/// Longest name of a user.
+pub const MAX_USER_NAME_BYTES: usize = 128;
+
+/// Rules in one `ACL SETUSER`.
+pub const MAX_RULES: usize = 512;
+
+/// Longest rule, a password included.
+pub const MAX_RULE_BYTES: usize = 1_024;
+
+/// Passwords of one user: each may cost a login one hash.
+pub const MAX_PASSWORDS: usize = 8;
+
+/// Patterns of one user: each stream of a request may be held against all of them.
+pub const MAX_STREAM_RULES: usize = 256;
+
+/// A longer password of a login is wrong without a look.
+pub const MAX_LOGIN_BYTES: usize = 64 << 10;
+
+/// Most memory that a stored hash may ask for, in KiB.
+pub const HASH_MAX_KIB: u32 = 256 << 10;
+
+/// Most passes over it.
+pub const HASH_MAX_PASSES: u32 = 16;
+
+/// Entries of `ACL LOG`; the oldest makes room.
+pub const DENIALS_KEPT: usize = 128;
+
+/// A refusal is counted with one that is alike and no older than this.
+pub const DENIALS_GROUPED_MS: u64 = 60_000;
+
 /// How long the answer to a wrong password waits; each further one waits twice as long.
 pub const LOGIN_DELAY_FIRST: Duration = Duration::from_millis(50);
 

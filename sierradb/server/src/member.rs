@@ -84,7 +84,9 @@ pub(crate) async fn start(
     };
     let opened = Node::open(io.clone(), own, options).await?;
     let (secret, peer_id) = identity(io, &config.dir).await?;
-    let links = links(io, cluster, (own, opened.cluster()), secret).await?;
+    let links =
+        links(io, cluster, (own, opened.cluster()), (secret, config.cluster_secret.clone()))
+            .await?;
     Ok((opened.join(Arc::new(links)).await?, peer_id))
 }
 
@@ -100,7 +102,8 @@ async fn join(
     }
     let incarnation = known.map_or_else(|| new_name(io), |known| known.incarnation);
     let (server, password) = (Some(address.to_owned()), config.password.clone());
-    let mut server = ServerArgs { server, password, ..ServerArgs::default() };
+    let mut server =
+        ServerArgs { server, user: config.join_user.clone(), password, ..ServerArgs::default() };
     if let Some(authorities) = &config.join_authorities {
         let own = config.tls.as_ref().map(|tls| tls.files.clone()).unwrap_or_default();
         (server.cacert, server.cert, server.key) =
@@ -160,7 +163,7 @@ async fn links(
         not(feature = "libp2p"),
         expect(unused_variables, reason = "sockets prove nothing")
     )]
-    secret: [u8; 32],
+    (secret, password): ([u8; 32], Option<String>),
 ) -> Result<Links, StartError> {
     let options =
         LinkOptions { node, cluster: id, listen: cluster.listen, seeds: cluster.seeds.clone() };
@@ -171,8 +174,14 @@ async fn links(
             LooksAround::Here => Finding::ThisMachine,
             LooksAround::Everywhere => Finding::Network,
         };
-        let links = Links::over_libp2p(io.clone(), options, P2pOptions { secret, finding });
+        let links =
+            Links::over_libp2p(io.clone(), options, P2pOptions { secret, password, finding });
         return links.map_err(|cause| StartError::Links { cause });
+    }
+    if password.is_some() {
+        let text =
+            "plain sockets cannot prove cluster.secret: links must be those of libp2p".to_owned();
+        return Err(StartError::Config { text });
     }
     let address = cluster.listen.to_string();
     let links = Links::over_tcp(io.clone(), options).await;

@@ -78,6 +78,8 @@ fn run_other(command: &Command) -> ExitCode {
             Command::Dump(args) => offline::run_dump(&io, args).await,
             Command::Repair(args) => repair::run_repair(&io, args).await,
             Command::Recover(args) => recover::run_recover(&io, args).await,
+            Command::Backup(args) => tool::run_backup(&io, args).await,
+            Command::Restore(args) => tool::run_restore(&io, args).await,
             Command::Cluster(args) => tool::run_cluster(&io, args).await,
             Command::DebugBundle(args) => bundle::run_debug_bundle(&io, args).await,
             Command::Import(args) => tool::run_import(&io, args).await,

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde_json::json;
+use sierradb::backup::Fork;
 use sierradb::{Database, OpenError};
 use sierradb_io::{Io, Listener, NetError, Shutdown, TaskName, site};
 use sierradb_net::limits::OWN_OUTPUT_BYTES;
@@ -20,9 +21,8 @@ use crate::conn::{self, Tls};
 use crate::debug::Debug;
 use crate::debug::watch::watch;
 use crate::host;
-use crate::http::HttpPort;
+use crate::http::{HttpPort, send_traces};
 use crate::limits::{DRAIN_TIMEOUT, OUTPUT_LEAST_BYTES};
-use crate::logins::Logins;
 use crate::member;
 use crate::metrics::Metrics;
 use crate::node_key::{self, IdentityError};
@@ -34,6 +34,9 @@ use crate::subscription::lag::Positions;
 use crate::subscription::turns::Turns;
 use crate::times::Times;
 use crate::uploads::Uploads;
+use crate::users::denials::Denials;
+use crate::users::logins::Logins;
+use crate::users::{Users, UsersError};
 
 /// Why a server did not start. The message is the last line of the log.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +47,8 @@ pub enum StartError {
     Config { text: String },
     #[error("config error: TLS: {0}")]
     Tls(#[from] TlsError),
+    #[error("config error: users: {0}")]
+    Users(#[from] UsersError),
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(transparent)]
@@ -90,6 +95,7 @@ impl StartError {
             ),
             // A certificate may be on its way.
             Self::Tls(error) => !matches!(error, TlsError::Disk(_)),
+            Self::Users(error) => !matches!(error, UsersError::Disk(_)),
             Self::Join(_)
             | Self::Identity { .. }
             | Self::Listen { .. }
@@ -108,9 +114,10 @@ pub struct Server {
     http: Option<HttpPort>,
 }
 
-/// Where a server is reached.
+/// Where a server is reached, and by whom.
 struct Ports {
     listener: Box<dyn Listener>,
+    users: Users,
     tls: Option<Arc<Tls>>,
     http: Option<HttpPort>,
 }
@@ -127,8 +134,10 @@ impl Server {
             tracing::warn!(target: "sierradb", "{warning}");
         }
         let address = resolve(&io, &config.network.client_address).await?;
+        let users = Users::load(&io, &config).await?;
         let openness = Config::openness(config.password.as_deref(), address);
-        if let Some(warning) = openness.filter(|_| !config.wants_certificates()) {
+        let is_open = users.without_login().is_some() && !config.wants_certificates();
+        if let Some(warning) = openness.filter(|_| is_open) {
             tracing::warn!(target: "sierradb", "{warning}");
         }
         let tls = match &config.tls {
@@ -165,11 +174,18 @@ impl Server {
             }
         };
         announce(&database, &peer_id);
-        Ok(Self::serve(io, config, database, peer_id, Ports { listener, tls, http }))
+        let fork = Fork::load(&io, &config.dir).await;
+        Ok(Self::serve(io, config, (database, fork), peer_id, Ports { listener, users, tls, http }))
     }
 
-    fn serve(io: Io, config: Config, database: Store, peer_id: String, ports: Ports) -> Self {
-        let Ports { listener, tls, http } = ports;
+    fn serve(
+        io: Io,
+        config: Config,
+        (database, fork): (Store, Option<Fork>),
+        peer_id: String,
+        ports: Ports,
+    ) -> Self {
+        let Ports { listener, users, tls, http } = ports;
         let addr = listener.local_addr();
         let max_clients = u32::try_from(config.network.max_clients).unwrap_or(u32::MAX);
         let acceptor = Acceptor::new(io.clone(), listener, max_clients);
@@ -193,6 +209,8 @@ impl Server {
             last_scan: LastScan::default(),
             times: Times::new(),
             slow: Slow::default(),
+            users: Arc::new(users),
+            denials: Denials::default(),
             logins: Logins::default(),
             tuning: Tuning::new(&config.log),
             bridge: Bridge::default(),
@@ -207,6 +225,7 @@ impl Server {
             io,
             config,
             database,
+            fork,
             peer_id,
         });
         let body = conn::accept(Arc::clone(&shared), acceptor);
@@ -229,6 +248,7 @@ impl Server {
             };
             shared.io.spawner().spawn(TaskName { role: "certificates", key: 0 }, Box::pin(body));
         }
+        send_traces(&shared);
         if let Some(http) = &http {
             http.show(&shared);
         }
@@ -254,6 +274,10 @@ impl Server {
         shared.debug.note(&shared.io, "stop", json!({}));
         shared.debug.close(&shared.io).await; // before the directory may have another owner
         shared.database.close().await;
+        #[cfg_attr(
+            not(feature = "http"),
+            expect(clippy::drop_non_drop, reason = "there is no port")
+        )]
         drop(self.http);
         tracing::info!(target: "sierradb", "goodbye :)");
     }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use sierradb::backup::Fork;
 use sierradb_io::{Io, Shutdown};
 use sierradb_net::{ClientCounts, OutputBudget};
 
@@ -13,7 +14,6 @@ use crate::clients::Clients;
 use crate::config::Config;
 use crate::conn::Tls;
 use crate::debug::Debug;
-use crate::logins::Logins;
 use crate::metrics::Metrics;
 use crate::ops::slow::Slow;
 use crate::ops::tuning::Tuning;
@@ -22,18 +22,27 @@ use crate::subscription::lag::Positions;
 use crate::subscription::turns::Turns;
 use crate::times::Times;
 use crate::uploads::Uploads;
+use crate::users::Users;
+use crate::users::denials::Denials;
+use crate::users::logins::Logins;
 
 /// One server.
 pub(crate) struct Shared {
     pub(crate) io: Io,
     pub(crate) config: Config,
     pub(crate) database: Store,
+    /// If it was restored from a backup.
+    pub(crate) fork: Option<Fork>,
     pub(crate) clients: Clients,
     /// How many connections there are and were.
     pub(crate) counts: Arc<ClientCounts>,
     pub(crate) metrics: Metrics,
     /// Requests that took long.
     pub(crate) slow: Slow,
+    /// Who may do what.
+    pub(crate) users: Arc<Users>,
+    /// What was refused to them.
+    pub(crate) denials: Denials,
     /// Wrong passwords.
     pub(crate) logins: Logins,
     /// What CONFIG SET changes.

@@ -3,6 +3,7 @@
 
 use std::ops::Deref;
 
+use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
 use sierradb::{
     AppendError, Arrival, Database, EventBatch, EventRecord, EventVisitor, PendingAppend,
     ReadError, ReadRange, Stats, Transaction, Visited,
@@ -181,6 +182,22 @@ impl Store {
         match &self.node {
             Some(node) => node.close().await,
             None => self.database.close().await,
+        }
+    }
+}
+
+impl Origin for Store {
+    async fn moment(&mut self) -> Result<Moment, BackupError> {
+        match &mut self.node {
+            Some(node) => node.moment().await,
+            None => self.database.moment().await,
+        }
+    }
+
+    async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
+        match &mut self.node {
+            Some(node) => node.frames(place).await,
+            None => self.database.frames(place).await,
         }
     }
 }

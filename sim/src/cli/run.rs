@@ -18,8 +18,9 @@ use crate::marks::missed;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RunArgs {
-    /// Which lane; 1 is one store on a simulated disk, 2 nodes that replicate, 3 servers with clients, 4 nodes that come and go.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=4))]
+    /// Which lane; 1 is one store on a simulated disk, 2 nodes that replicate, 3 servers with clients, 4 nodes that come and go,
+    /// 5 backups, 6 users.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=6))]
     lane: u8,
     /// Seeds, as `0..100` or `0x51f0..0x5200`.
     #[arg(long, default_value = "0..200", value_parser = parse_seeds)]

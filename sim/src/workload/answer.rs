@@ -328,6 +328,7 @@ fn failure(code: ErrorCode, text: &str) -> Option<Failure> {
         | ErrorCode::WrongPass
         | ErrorCode::InvalidArg
         | ErrorCode::NotFound
-        | ErrorCode::ExecAbort => return None,
+        | ErrorCode::ExecAbort
+        | ErrorCode::NoPerm => return None,
     })
 }

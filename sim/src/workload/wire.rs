@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use sierradb_protocol::{Command, Value};
-use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::resp::{self, Unread};
 use crate::net::WorldStream;
@@ -24,8 +24,8 @@ pub enum Broken {
 
 /// A connection.
 #[derive(Debug)]
-pub struct Wire {
-    stream: WorldStream,
+pub struct Wire<S = WorldStream> {
+    stream: S,
     input: BytesMut,
     /// Before there are so many bytes, it need not be looked at again.
     needed: usize,
@@ -35,9 +35,9 @@ pub struct Wire {
 /// Bytes taken from the socket at once.
 const READ_BYTES: usize = 16 << 10;
 
-impl Wire {
+impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     /// A client on this connection.
-    pub fn new(stream: WorldStream) -> Self {
+    pub fn new(stream: S) -> Self {
         Self { stream, input: BytesMut::new(), needed: 0, buffer: vec![0; READ_BYTES] }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use redis::{AsyncCommands as _, Commands as _, FromRedisValue, PubSubCommands as _, Value};
 use sierradb_client::{
-    ClientError, EAppendOptions, ErrorCode, ExpectedVersion, PulledEvents, SierraAsyncClientExt,
+    ClientError, ClientOptions, EAppendOptions, ErrorCode, ExpectedVersion, PulledEvents, SierraAsyncClientExt,
     SierraClient, Subscription,
 };
 
@@ -162,12 +162,26 @@ async fn kill_all(client: &redis::Client) -> Outcome {
     Ok(())
 }
 
+/// By TLS, as a user who may read only `order-*`.
+async fn only_orders() -> Outcome {
+    let options = ClientOptions::new(&setting("SIERRADB_BOARD_URL"));
+    require(options.clone().connect().await.is_err(), "an unknown authority is trusted")?;
+    let board = options.trust(std::fs::read(setting("SIERRADB_AUTHORITY"))?).connect().await?;
+    board.read_stream("order-1", 0).await?;
+    board.subscription_manager().await?.subscribe_to_stream_from_version("order-1", 0).await?;
+    let read = board.read_stream("salary-1", 0).await.err();
+    let appended = board.eappend("order-1", "Placed", EAppendOptions::new()).await.err();
+    let codes = [read, appended].map(|error| error.and_then(|error| error.code()));
+    require(codes == [Some(ErrorCode::NoPerm); 2], format!("{codes:?}"))
+}
+
 async fn ours(stream: &str) -> Outcome {
     let client = SierraClient::connect(&url("SIERRADB_PORT", "")).await?;
     report("connect", client.ping().await.map_err(Into::into));
     let login = format!(":{}@", setting("SIERRADB_PASSWORD"));
     let locked = SierraClient::connect(&url("SIERRADB_LOCKED_PORT", &login)).await;
     report("login", locked.map(drop).map_err(Into::into));
+    report("rights", only_orders().await);
     client.eappend(stream, "Created", EAppendOptions::new()).await?;
     let events = client.read_stream(stream, 0).await?;
     report("append", require(events.len() == 1, "not found"));

@@ -101,6 +101,7 @@ impl Node {
             let name = TaskName { role: "forwarded", key: bucket_id.into() };
             let io = shared.io.clone();
             let body = async move {
+                shared.gate.pass(&shared.io).await;
                 let Some(batch) = line.take() else { return };
                 let mut forwarded = ForwardedAppend::new(bucket_id, batch, shared.append_timeout);
                 if mutant!(shared.io, parcel_reversed) {

@@ -4,5 +4,6 @@
 
 pub(crate) mod batch;
 pub(crate) mod forward;
+pub(crate) mod gate;
 pub(crate) mod look_back;
 pub(crate) mod queue;

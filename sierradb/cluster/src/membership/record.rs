@@ -57,6 +57,9 @@ pub(crate) struct Member {
     /// Where it was reached, in a cluster whose nodes have changed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) address: String,
+    /// The key that it had when it was first met; empty where links have none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) key: String,
 }
 
 /// Why there is no record.

@@ -1,4 +1,5 @@
-//! Whom a node trusts: the directories of its [table](super::table), each as far as it has not gone back in time.
+//! Whom a node trusts: the directories of its [table](super::table), each by the key that it was first met with, and as
+//! far as it has not gone back in time.
 //!
 //! A node whose directory is another, or an older copy of its own, has forgotten what it promised: it is refused by name, and
 //! the others go on without it. Greetings carry the table, so whoever was away learns of newcomers from themselves.
@@ -7,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Deserializer, Serialize};
-use sierradb_io::{ClusterLink, Io, LinkEpoch, Mono, NodeId, mutant};
+use sierradb_io::{ClusterLink, Io, LinkEpoch, Mono, NodeId, Proof, mutant};
 use uuid::Uuid;
 
 use super::ids::index_of;
@@ -21,6 +22,9 @@ pub(crate) const NOT_NOTED: &str = "NOT_NOTED";
 
 /// Why an older copy of a directory is refused.
 pub(crate) const BOOT_WENT_BACK: &str = "BOOT_WENT_BACK";
+
+/// Why a node is refused that has not the key of its number.
+const KEY_CHANGED: &str = "KEY_CHANGED";
 
 /// What a node says of itself on every new link.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -177,17 +181,28 @@ impl Trust {
         greeting: &Greeting,
         link: &dyn ClusterLink,
     ) -> Result<u64, &'static str> {
+        let key = match link.proof_of(peer, epoch) {
+            Proof::Key(key) => Some(key),
+            Proof::Nothing => None,
+            Proof::Gone => return Err(NOT_NOTED),
+        };
+        let is_news = self.told.insert(peer, epoch) != Some(epoch);
+        if key.as_ref().is_some_and(|key| self.is_impostor(peer, greeting, key)) {
+            if is_news {
+                tell_refusal(index_of(peer), KEY_CHANGED, greeting);
+            }
+            return Err(KEY_CHANGED);
+        }
         if let Some(table) = greeting.table() {
             self.adopt(table, link).await?;
         }
-        let is_news = self.told.insert(peer, epoch) != Some(epoch);
         let known = self.record.member(peer).cloned();
         let known = self.check(known, greeting).inspect_err(|reason| {
             if is_news {
                 tell_refusal(index_of(peer), reason, greeting);
             }
         })?;
-        let mut member = known.clone();
+        let mut member = Member { key: key.unwrap_or_else(|| known.key.clone()), ..known.clone() };
         if greeting.boot > member.boot {
             member.boot = greeting.boot;
             member.life = greeting.lives.last().copied().unwrap_or(0);
@@ -203,6 +218,12 @@ impl Trust {
         }
         self.trusted.insert(peer, epoch);
         Ok(greeting.boot)
+    }
+
+    /// Whether somebody speaks as a directory that is known by another key.
+    fn is_impostor(&mut self, peer: NodeId, greeting: &Greeting, key: &str) -> bool {
+        let known = self.record.member(peer).filter(|it| it.incarnation == greeting.incarnation);
+        known.is_some_and(|known| !known.key.is_empty() && known.key != key)
     }
 
     /// Whether a greeting is of the directory that was known under its number.
@@ -252,6 +273,9 @@ fn tell_refusal(index: u32, reason: &str, greeting: &Greeting) {
     match reason {
         BOOT_WENT_BACK => tracing::error!(
             "BOOT_WENT_BACK: node {index} is refused: its data directory is an older copy"
+        ),
+        KEY_CHANGED => tracing::error!(
+            "KEY_CHANGED: node {index} is refused: it has another key than before. If its node.key is lost, empty its data directory and replace it: ECLUSTER REPLACE {index}"
         ),
         "NO_MEMBER" => tracing::warn!("node {index} is refused: it is no member of this cluster"),
         _ if greeting.newcomer().is_some() => tracing::error!(

@@ -76,6 +76,16 @@ pub(crate) enum Content {
     Amend(Amendment),
     /// A table that is as wished, or why there is none; nothing if this node does not lead.
     Amended(Option<Result<Table, AmendError>>),
+    /// Appends that begin on the receiving node wait, or go on; nobody answers.
+    Hold { is_on: bool },
+    /// How many events has a bucket, with all that is committed by now?
+    Count { bucket_id: u16 },
+    /// So many; none if this node cannot tell.
+    Counted(Option<u64>),
+    /// Committed frames behind a place of a log, for a backup.
+    Copy { bucket_id: u16, segment: u64, offset: u64, index: u64 },
+    /// Their segment, and they as they are stored; none if they cannot be read here.
+    Copied(Option<(u64, Bytes)>),
 }
 
 /// An envelope whose content is short has no more bytes than this.

@@ -196,7 +196,11 @@ impl Shared {
         self.caught_up(partition, false).await
     }
 
-    async fn caught_up(&self, partition: PartitionId, may_leave: bool) -> Result<(), ReadError> {
+    pub(crate) async fn caught_up(
+        &self,
+        partition: PartitionId,
+        may_leave: bool,
+    ) -> Result<(), ReadError> {
         let bucket_id = partition.get() % self.database.bucket_count();
         let refused = ReadError::NoLeader { bucket_id };
         let Some(handle) = self.replicas.active(bucket_id) else {

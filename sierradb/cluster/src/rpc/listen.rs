@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use sierradb::backup::LogPlace;
 use sierradb_io::{Class, LinkEpoch, LinkEvent, NodeId, mutant, site};
 
 use crate::append::{forward, look_back};
+use crate::backup;
 use crate::membership::ids::{index_of, node_of};
 use crate::membership::registry;
 use crate::membership::table::Row;
@@ -201,7 +203,15 @@ impl Shared {
                     registry::answer(self, (peer, number), amendment);
                 }
             }
+            Content::Hold { is_on } => self.gate.set(&self.io, is_on),
+            Content::Count { bucket_id } => backup::answer_count(self, (peer, number), bucket_id),
+            Content::Copy { bucket_id, segment, offset, index } => {
+                let place = LogPlace { bucket_id, segment, offset, index };
+                backup::answer_copy(self, (peer, number), place);
+            }
             Content::Appended(_)
+            | Content::Counted(_)
+            | Content::Copied(_)
             | Content::Amended(_)
             | Content::Leads { .. }
             | Content::Refilled(_)

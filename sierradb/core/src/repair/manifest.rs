@@ -93,6 +93,7 @@ async fn find(io: &Io, dir: &Path) -> Result<ManifestPlan, RepairError> {
         Err(error) => return Err(error.into()),
     }
     let bucket_count = count_buckets(io, dir).await?;
+    crate::data_dir::refuse_backup(io, dir).await?;
     let mut sizes = None;
     let (mut headers, mut hash_seed, mut incarnation) = (0, None, None);
     for bucket_id in 0..bucket_count {

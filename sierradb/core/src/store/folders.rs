@@ -22,6 +22,7 @@ pub(super) async fn create(
     for entry in io.disk().list(&buckets).await? {
         let inside = io.disk().list(&buckets.join(&entry.name)).await?;
         if inside.iter().any(|file| file.name.ends_with(".seg") && file.len > 0) {
+            data_dir::refuse_backup(io, dir).await?;
             let cause = format!("it is missing, but {}/{} has data", BUCKETS_NAME, entry.name);
             return Err(OpenError::Manifest { dir: dir.to_owned(), cause });
         }
@@ -66,7 +67,7 @@ async fn make_dir(io: &Io, dir: &Path) -> Result<(), OpenError> {
 
 /// Creates `dir` and its missing parents, each durably. The lowest one that is there may have been made by a process
 /// that was killed before its name was durable; those above it were durable before it was made.
-pub(super) async fn create_dirs(io: &Io, dir: &Path) -> Result<(), OpenError> {
+pub(crate) async fn create_dirs(io: &Io, dir: &Path) -> Result<(), OpenError> {
     let mut missing = Vec::new();
     let mut at = dir;
     let lowest = loop {
@@ -108,7 +109,7 @@ async fn sync_parent(io: &Io, dir: &Path) -> Result<(), OpenError> {
 ///
 /// # Errors
 /// [`OpenError::Locked`], or the disk's.
-pub(super) async fn lock(io: &Io, dir: &Path) -> Result<DirLock, OpenError> {
+pub(crate) async fn lock(io: &Io, dir: &Path) -> Result<DirLock, OpenError> {
     let latest = io.clock().now() + LOCK_PATIENCE;
     loop {
         match data_dir::lock(io, dir).await {

@@ -2,6 +2,7 @@
 //!
 //! A command is one file: its type, its entry in the [`table`] (arity, flags, documentation), how it is read and written. [`Command::from_args`] and [`Command::to_args`] are inverse to each other.
 
+mod acl;
 mod arguments;
 mod auth;
 mod client;
@@ -10,9 +11,11 @@ mod config;
 mod eack;
 mod eall;
 mod eappend;
+mod ebackup;
 mod ecluster;
 mod eget;
 mod emappend;
+mod entry;
 mod epscan;
 mod epseek;
 mod epseq;
@@ -47,6 +50,7 @@ mod words;
 #[cfg(test)]
 pub(crate) mod test_support;
 
+pub use acl::{Acl, Rules};
 pub use auth::Auth;
 pub use client::{
     ClientCommand, ClientFilter, ClientKind, ClientList, LibraryAttribute, ReplyMode, SkipMe,
@@ -57,9 +61,11 @@ pub use config::ConfigQuery;
 pub use eack::EAck;
 pub use eall::EAll;
 pub use eappend::EAppend;
+pub use ebackup::EBackup;
 pub use ecluster::ECluster;
 pub use eget::EGet;
 pub use emappend::EMAppend;
+pub use entry::{CATEGORIES, Entry};
 pub use epscan::EPScan;
 pub use epseek::EPSeek;
 pub use epseq::EPSeq;

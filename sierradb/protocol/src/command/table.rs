@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use crate::command::acl::{self, Acl};
 use crate::command::auth::{self, Auth};
 use crate::command::client::{self, ClientCommand};
 use crate::command::command_query::{self, CommandQuery};
@@ -10,6 +11,7 @@ use crate::command::config::{self, ConfigQuery};
 use crate::command::eack::{self, EAck};
 use crate::command::eall::{self, EAll};
 use crate::command::eappend::{self, EAppend};
+use crate::command::ebackup::{self, EBackup};
 use crate::command::ecluster::{self, ECluster};
 use crate::command::eget::{self, EGet};
 use crate::command::emappend::{self, EMAppend};
@@ -71,6 +73,8 @@ macro_rules! commands {
 }
 
 commands! {
+    /// Users and their rights.
+    Acl(Acl) = acl::SPEC;
     /// Log in.
     Auth(Auth) = auth::SPEC;
     /// Connections.
@@ -91,6 +95,8 @@ commands! {
     EAll(EAll) = eall::SPEC;
     /// Append one event.
     EAppend(EAppend) = eappend::SPEC;
+    /// What a backup asks.
+    EBackup(EBackup) = ebackup::SPEC;
     /// Answer with the message.
     Echo(Bytes) = redis::ECHO;
     /// `ECLUSTER …`.

@@ -1,7 +1,7 @@
 //! Replies of COMMAND, made from the table of commands.
 
 use crate::command::table::{COMMANDS, find};
-use crate::command::{Argument, ArgumentKind, CommandQuery, Flag, Spec};
+use crate::command::{Argument, ArgumentKind, CommandQuery, Entry};
 use crate::glob::glob_matches;
 use crate::value::Sink;
 
@@ -15,15 +15,17 @@ pub fn write_command_reply<S: Sink + ?Sized>(sink: &mut S, query: &CommandQuery)
         CommandQuery::Info(names) => {
             sink.array(names.len());
             for name in names {
-                match Named::find(name) {
-                    Some(named) => named.write_info(sink),
+                match Entry::find(name) {
+                    Some(entry) => entry.write_info(sink),
                     None => sink.null(),
                 }
             }
         }
-        CommandQuery::Docs(names) if names.is_empty() => write_docs(sink, &Named::all()),
+        CommandQuery::Docs(names) if names.is_empty() => {
+            write_docs(sink, &Entry::commands().collect::<Vec<_>>())
+        }
         CommandQuery::Docs(names) => {
-            let found: Vec<_> = names.iter().filter_map(|name| Named::find(name)).collect();
+            let found: Vec<_> = names.iter().filter_map(|name| Entry::find(name)).collect();
             write_docs(sink, &found);
         }
         CommandQuery::Help => write_help(sink, "COMMAND"),
@@ -43,63 +45,24 @@ pub fn write_help<S: Sink + ?Sized>(sink: &mut S, command: &str) {
 
 fn write_infos<S: Sink + ?Sized>(sink: &mut S) {
     sink.array(COMMANDS.len());
-    Named::all().iter().for_each(|named| named.write_info(sink));
+    Entry::commands().for_each(|entry| entry.write_info(sink));
 }
 
-fn write_docs<S: Sink + ?Sized>(sink: &mut S, commands: &[Named]) {
+fn write_docs<S: Sink + ?Sized>(sink: &mut S, commands: &[Entry]) {
     sink.map(commands.len());
-    commands.iter().for_each(|named| named.write_docs(sink));
+    commands.iter().for_each(|entry| entry.write_docs(sink));
 }
 
 fn write_names<S: Sink + ?Sized>(sink: &mut S, pattern: Option<&[u8]>) {
-    let with_subcommands = Named::all()
-        .into_iter()
-        .flat_map(|named| std::iter::once(named).chain(named.subcommands()));
-    let names: Vec<_> = with_subcommands
-        .map(Named::name)
+    let names: Vec<_> = Entry::all()
+        .map(Entry::name)
         .filter(|name| pattern.is_none_or(|glob| glob_matches(glob, name.as_bytes())))
         .collect();
     sink.array(names.len());
     names.iter().for_each(|name| sink.bulk(name.as_bytes()));
 }
 
-/// A command, or a subcommand with the command it belongs to.
-#[derive(Clone, Copy)]
-struct Named {
-    parent: Option<&'static Spec>,
-    spec: &'static Spec,
-}
-
-impl Named {
-    fn all() -> Vec<Self> {
-        COMMANDS.iter().map(|spec| Self { parent: None, spec }).collect()
-    }
-
-    /// By name, in any case; a subcommand as `client|id`.
-    fn find(name: &[u8]) -> Option<Self> {
-        let mut parts = name.splitn(2, |byte| *byte == b'|');
-        let spec = find(parts.next()?)?;
-        match parts.next() {
-            None => Some(Self { parent: None, spec }),
-            Some(part) => {
-                let subcommand = spec.subcommand(&part.to_ascii_uppercase())?;
-                Some(Self { parent: Some(spec), spec: subcommand })
-            }
-        }
-    }
-
-    fn subcommands(self) -> impl Iterator<Item = Self> {
-        self.spec.subcommands.iter().map(move |spec| Self { parent: Some(self.spec), spec })
-    }
-
-    fn name(self) -> String {
-        let name = self.spec.name.to_ascii_lowercase();
-        match self.parent {
-            Some(parent) => format!("{}|{name}", parent.name.to_ascii_lowercase()),
-            None => name,
-        }
-    }
-
+impl Entry {
     /// Ten elements: name, arity, flags, three key positions (none), categories, tips, keys, subcommands.
     fn write_info<S: Sink + ?Sized>(self, sink: &mut S) {
         sink.array(10);
@@ -109,11 +72,11 @@ impl Named {
         sink.integer(0);
         sink.integer(0);
         sink.integer(0);
-        write_words(sink, categories(self.spec));
+        write_words(sink, self.categories().map(|name| format!("@{name}")));
         sink.array(0);
         sink.array(0);
         sink.array(self.spec.subcommands.len());
-        self.subcommands().for_each(|named| named.write_info(sink));
+        self.subcommands().for_each(|entry| entry.write_info(sink));
     }
 
     fn write_docs<S: Sink + ?Sized>(self, sink: &mut S) {
@@ -131,36 +94,15 @@ impl Named {
         if !spec.subcommands.is_empty() {
             sink.bulk(b"subcommands");
             sink.map(spec.subcommands.len());
-            self.subcommands().for_each(|named| named.write_docs(sink));
+            self.subcommands().for_each(|entry| entry.write_docs(sink));
         }
     }
 }
 
-fn write_words<S: Sink + ?Sized>(sink: &mut S, words: impl Iterator<Item = &'static str>) {
+fn write_words<S: Sink + ?Sized>(sink: &mut S, words: impl Iterator<Item = impl AsRef<str>>) {
     let words: Vec<_> = words.collect();
     sink.array(words.len());
-    words.into_iter().for_each(|word| sink.word(word));
-}
-
-fn categories(spec: &Spec) -> impl Iterator<Item = &'static str> {
-    let of_flag = |flag: &Flag| match flag {
-        Flag::Write => Some("@write"),
-        Flag::ReadOnly => Some("@read"),
-        Flag::PubSub => Some("@pubsub"),
-        Flag::Admin => Some("@admin"),
-        Flag::NoAuth
-        | Flag::Fast
-        | Flag::InSubscriberMode
-        | Flag::Repeatable
-        | Flag::InTransaction => None,
-    };
-    let speed = if spec.flags.contains(&Flag::Fast) { "@fast" } else { "@slow" };
-    let family = match spec.group {
-        "connection" => Some("@connection"),
-        "transactions" => Some("@transaction"),
-        _ => None,
-    };
-    spec.flags.iter().filter_map(of_flag).chain([speed]).chain(family)
+    words.into_iter().for_each(|word| sink.simple(word.as_ref()));
 }
 
 fn write_arguments<S: Sink + ?Sized>(sink: &mut S, arguments: &[Argument]) {

@@ -15,6 +15,9 @@ use crate::logging::LogControl;
 use sierradb_net::limits::MAX_LINK_FRAME_BYTES;
 use sierradb_net::{TlsFiles, host_and_port, socket_addr};
 
+/// Whoever reaches a node can try guesses at home, so a short secret is none.
+const CLUSTER_SECRET_MIN_BYTES: usize = 16;
+
 /// Everything `run` needs to know, checked.
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -32,6 +35,8 @@ pub struct Config {
     pub join_authorities: Option<PathBuf>,
     /// Where metrics and health are shown: `host:port`.
     pub http_address: Option<String>,
+    /// Where traces are sent: `host:port`.
+    pub traces_address: Option<String>,
     /// The store.
     pub database: sierradb::DatabaseOptions,
     /// Most memory for its filters.
@@ -56,6 +61,14 @@ pub struct Config {
     pub require_event_id: bool,
     /// Password of user `default`.
     pub password: Option<String>,
+    /// Users that never change, a line for each.
+    pub users: Option<String>,
+    /// The file of the others, if it is not in the data directory.
+    pub users_file: Option<PathBuf>,
+    /// Who asks to join a cluster.
+    pub join_user: Option<String>,
+    /// What all nodes of its cluster must know.
+    pub cluster_secret: Option<String>,
     /// Bytes of requests kept for debug bundles; 0 if none are.
     pub op_log_bytes: u64,
     /// For replies: name of the configuration file, empty if none.
@@ -240,6 +253,20 @@ pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
     if let Some(address) = http_address.as_ref().filter(|it| split_address(it).is_none()) {
         return fail(format!("http.address is host and port, as 127.0.0.1:9190; found {address}"));
     }
+    let traces_address = settings.text("traces.address");
+    if let Some(address) =
+        traces_address.as_ref().filter(|it| it.contains('/') || split_address(it).is_none())
+    {
+        return fail(format!(
+            "traces.address is host and port, as 127.0.0.1:4318; found {address}"
+        ));
+    }
+    let cluster_secret = settings.text("cluster.secret");
+    if cluster_secret.as_ref().is_some_and(|secret| secret.len() < CLUSTER_SECRET_MIN_BYTES) {
+        return fail(format!(
+            "cluster.secret needs {CLUSTER_SECRET_MIN_BYTES} bytes or more: take what `openssl rand -hex 32` prints"
+        ));
+    }
     let database = database(&settings)?;
     database.validate().map_err(|err| ConfigError(err.to_string()))?;
     Ok(Config {
@@ -250,6 +277,7 @@ pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
         tls: check_tls(&settings, machine)?,
         join_authorities: settings.path("cluster.join_ca_file", machine),
         http_address,
+        traces_address,
         database,
         filter_bytes: settings.number("cache.filter_bytes"),
         head_bytes: settings.number("cache.head_bytes"),
@@ -262,6 +290,10 @@ pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
         strict_versioning: settings.switch("append.strict_versioning"),
         require_event_id: settings.switch("append.require_event_id"),
         password: settings.text("auth.password"),
+        users: settings.text("auth.users"),
+        users_file: settings.path("auth.users_file", machine),
+        join_user: settings.text("cluster.join_user"),
+        cluster_secret,
         op_log_bytes: settings.number("debug.op_log_bytes"),
         config_file: loaded.config_file.unwrap_or_default(),
         shown: settings.shown(),

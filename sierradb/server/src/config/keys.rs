@@ -78,6 +78,18 @@ pub const KEYS: &[Key] = &[
         "refuse appends that expect any or exists",
     ),
     key("auth.password", Kind::Secret, None, "password of user default; environment or file only"),
+    key(
+        "auth.users",
+        Kind::Secret,
+        None,
+        "users that no command changes: a line `user <name> <rule> …` for each",
+    ),
+    key(
+        "auth.users_file",
+        Kind::Text,
+        None,
+        "file of the other users, which must exist (users.acl in dir, which need not)",
+    ),
     key("bucket.count", number(1, 1_024), Some("4"), "logs on disk; fixed at the first start"),
     key("cache.capacity_bytes", at_least(0), Some("268435456"), "block cache for reads"),
     key("cache.filter_bytes", at_least(0), Some("268435456"), "most memory for filters of indexes"),
@@ -105,12 +117,24 @@ pub const KEYS: &[Key] = &[
         None,
         "join by TLS, and trust the authorities in this PEM file",
     ),
+    key(
+        "cluster.join_user",
+        Kind::Text,
+        Some("default"),
+        "the user that asks to join, with auth.password as its password",
+    ),
     key("cluster.name", Kind::Text, Some("sierradb"), "nodes of another name are refused"),
     key(
         "cluster.replace_after_ms",
         at_least(0),
         Some("900000"),
         "others get the share of a node that is away so long; 0 never",
+    ),
+    key(
+        "cluster.secret",
+        Kind::Secret,
+        None,
+        "only nodes with the same one get a link; 16 bytes or more",
     ),
     key("cluster.seeds", Kind::List, Some(""), "addresses of other nodes"),
     key(
@@ -245,6 +269,12 @@ pub const KEYS: &[Key] = &[
         "PEM file with authorities: clients must show a certificate of one",
     ),
     key("tls.key_file", Kind::Text, None, "PEM file with the server's private key"),
+    key(
+        "traces.address",
+        Kind::Text,
+        None,
+        "host and port of an OpenTelemetry collector (OTLP over HTTP) that gets the slow log (off)",
+    ),
 ];
 
 /// Keys of older versions: accepted, without effect, with a warning.

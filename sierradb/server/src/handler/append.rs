@@ -58,7 +58,11 @@ pub(crate) fn one(
             Some(Answer::One),
         );
     }
-    let given = Given::of(caller.shared, key.partition_key(), std::slice::from_ref(&command.event));
+    let given = Given::of(
+        (caller.shared, caller.state.user.as_ref()),
+        key.partition_key(),
+        std::slice::from_ref(&command.event),
+    );
     match transaction(caller, key, std::iter::once(command.event)) {
         Ok(transaction) => queue(caller, partition, transaction, (Answer::One, given)),
         Err(refusal) => Work::Done(refusal.into()),
@@ -72,7 +76,11 @@ pub(crate) fn many(caller: &mut Caller<'_>, partition: PartitionId, command: EMA
         return large::append(caller, (key, partition), command.events, None);
     }
     let streams = command.events.iter().map(|event| event.stream_id.detached()).collect();
-    let given = Given::of(caller.shared, command.partition_key, &command.events);
+    let given = Given::of(
+        (caller.shared, caller.state.user.as_ref()),
+        command.partition_key,
+        &command.events,
+    );
     match transaction(caller, &key, command.events.into_iter()) {
         Ok(transaction) => queue(caller, partition, transaction, (Answer::Many(streams), given)),
         Err(refusal) => Work::Done(refusal.into()),

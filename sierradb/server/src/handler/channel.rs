@@ -69,7 +69,7 @@ fn join(caller: &mut Caller<'_>, channels: Vec<(Form, Channel)>) -> Work {
         }
         Reply::Joined(frames, prepared)
     });
-    Work::Subscribe { future }
+    Work::Alone { future }
 }
 
 /// A channel in the words of ESUB and EPSUB: what they promise holds here, too.

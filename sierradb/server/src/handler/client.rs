@@ -81,7 +81,7 @@ fn kill(caller: &mut Caller<'_>, asked: &ClientFilter) -> Reply {
         ids: asked.id.map(|id| vec![id]),
         addr: asked.address.as_ref().map(text),
         laddr: asked.local_address.as_ref().map(text),
-        nobody: asked.user.as_ref().is_some_and(|user| user.as_ref() != b"default"),
+        user: asked.user.as_ref().map(text),
         except: (asked.skip_me != Some(SkipMe::No)).then_some(caller.client.id),
         ..Filter::default()
     };

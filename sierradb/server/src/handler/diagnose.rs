@@ -40,7 +40,7 @@ fn request(request: SlowRequest) -> Value {
     let stream_id = stream_id.map(|id| Value::Bulk(id.into()));
     Value::Array(vec![
         number(request.id),
-        number(request.at_secs),
+        number(request.at_ns / 1_000_000_000),
         number(request.micros),
         Value::Array(words.into_iter().chain([stream_id]).flatten().collect()),
         Value::Bulk(request.addr.to_string().into()),

@@ -8,8 +8,8 @@ use uuid::Uuid;
 use crate::errors;
 use crate::handler::append::AppendKey;
 use crate::handler::{
-    Caller, append, channel, client, config_get, diagnose, ecluster, follow, info, look, pull,
-    read, seek, system, transaction,
+    Caller, acl, append, channel, client, config_get, diagnose, ebackup, ecluster, follow, info,
+    look, pull, read, seek, system, transaction,
 };
 use crate::session::multi::Multi;
 use crate::session::order::Touches;
@@ -75,6 +75,7 @@ pub(crate) fn target(database: &Database, command: &Command) -> Target {
         Command::ESVer(version) => stream(&version.stream_id, version.partition_key),
         Command::EPSeq(sequence) => selected(sequence.partition),
         Command::ERead(_) | Command::EAll(_) | Command::EStreams(_) => Target::ReadAny,
+        Command::EBackup(_) => Target::ReadAny,
         Command::ESInfo(info) => stream(&info.stream_id, info.partition_key),
         Command::ESeek(seek) => stream(&seek.stream_id, seek.partition_key),
         Command::EPSeek(seek) => selected(seek.partition),
@@ -94,6 +95,7 @@ pub(crate) fn target(database: &Database, command: &Command) -> Target {
         | Command::Memory(Memory::Stats | Memory::Help)
         | Command::Hello(_)
         | Command::Auth(_)
+        | Command::Acl(_)
         | Command::DbSize
         | Command::Quit
         | Command::Reset
@@ -146,6 +148,8 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: Command, target: Target) -> 
         Command::ESub(command) => follow::streams(caller, command),
         Command::EPSub(command) => follow::partitions(caller, command),
         Command::ECluster(query) => ecluster::run(caller, query),
+        Command::EBackup(query) => ebackup::run(caller, query),
+        Command::Acl(command) => acl::run(caller, command),
         Command::Info(sections) => info::info(caller, &sections),
         Command::Hello(hello) => system::hello(caller, &hello),
         Command::Auth(auth) => system::auth(caller, &auth),

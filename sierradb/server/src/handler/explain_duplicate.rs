@@ -10,12 +10,15 @@ use uuid::Uuid;
 use crate::limits::EXPLAIN_TIMEOUT;
 use crate::session::Reply;
 use crate::shared::Shared;
+use crate::users::{Access, User};
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// The events of an append whose ids the client gave, until it is answered.
 pub(crate) struct Given {
     shared: Arc<Shared>,
+    /// Is told nothing of an event that it may not read.
+    user: Arc<User>,
     partition_key: Uuid,
     events: Vec<AppendEvent>,
 }
@@ -23,14 +26,14 @@ pub(crate) struct Given {
 impl Given {
     /// `None` if the client gave no id: then none can be taken.
     pub(super) fn of(
-        shared: &Arc<Shared>,
+        (shared, user): (&Arc<Shared>, Option<&Arc<User>>),
         partition_key: Uuid,
         events: &[AppendEvent],
     ) -> Option<Box<Self>> {
         let given = || events.iter().filter(|event| event.event_id.is_some());
         given().next()?;
         let (shared, events) = (Arc::clone(shared), given().cloned().collect());
-        Some(Box::new(Self { shared, partition_key, events }))
+        Some(Box::new(Self { shared, user: Arc::clone(user?), partition_key, events }))
     }
 
     /// The refusal, with what is known of the event that has the id.
@@ -39,6 +42,7 @@ impl Given {
         let stored = self.shared.io.timeout(EXPLAIN_TIMEOUT, read).await;
         let stored = stored.and_then(|read| read.ok().flatten());
         let stored = stored.filter(|event| event.partition_id == partition);
+        let stored = stored.filter(|event| self.user.may(Access::Read, &event.stream_id));
         let sent = self.events.iter().find(|event| event.event_id == Some(event_id));
         let first = stored.zip(sent).map(|(stored, sent)| {
             Box::new(FirstEvent {

@@ -44,7 +44,7 @@ pub(crate) fn streams(caller: &mut Caller<'_>, command: ESub) -> Work {
             Err(refusal) => refusal.into(),
         }
     });
-    Work::Subscribe { future }
+    Work::Alone { future }
 }
 
 /// EPSUB.
@@ -62,7 +62,7 @@ pub(crate) fn partitions(caller: &mut Caller<'_>, command: EPSub) -> Work {
             Err(refusal) => refusal.into(),
         }
     });
-    Work::Subscribe { future }
+    Work::Alone { future }
 }
 
 fn one_more(caller: &mut Caller<'_>) -> Result<(), Refusal> {

@@ -104,6 +104,7 @@ impl Report<'_> {
         text.line("arch_bits", usize::BITS);
         text.line("process_id", config.process_id);
         text.line("run_id", &self.shared.run_id);
+        text.line("database_id", self.shared.database.identity());
         text.line("tcp_port", self.shared.addr.port());
         text.line("uptime_in_seconds", uptime);
         text.line("uptime_in_days", uptime / 86_400);
@@ -157,6 +158,8 @@ impl Report<'_> {
         text.line("total_net_output_bytes", metrics.output_bytes.get());
         text.line("rejected_connections", self.shared.counts.rejected());
         text.line("acl_access_denied_auth", self.shared.logins.refused.get());
+        text.line("acl_access_denied_cmd", self.shared.denials.commands.get());
+        text.line("acl_access_denied_key", self.shared.denials.streams.get());
         text.line("client_query_buffer_limit_disconnections", metrics.closed_uploads.get());
         text.line("client_output_buffer_limit_disconnections", metrics.closed_slow.get());
         text.line("total_error_replies", errors);

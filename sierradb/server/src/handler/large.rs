@@ -16,6 +16,7 @@ use crate::handler::{Caller, Given};
 use crate::limits::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
 use crate::session::{Answer, Reply, Work, reply_to_append};
 use crate::shared::Shared;
+use crate::users::User;
 
 /// Whether these events are many, or long.
 pub(crate) fn is_large(events: &[AppendEvent]) -> bool {
@@ -39,7 +40,14 @@ pub(crate) fn append(
     let size_bytes = events.iter().map(AppendEvent::size_bytes).sum();
     let shared = Arc::clone(caller.shared);
     let dialect = caller.state.dialect;
-    let large = Large { shared: Arc::clone(&shared), key, events, ids, drafting };
+    let large = Large {
+        shared: Arc::clone(&shared),
+        user: caller.state.user.clone(),
+        key,
+        events,
+        ids,
+        drafting,
+    };
     let future = async move {
         let arrival = drafting.arrival();
         match apart(&shared.io, move || large.begin(arrival, answer)).await {
@@ -53,6 +61,7 @@ pub(crate) fn append(
 /// What is to be appended.
 struct Large {
     shared: Arc<Shared>,
+    user: Option<Arc<User>>,
     key: AppendKey,
     events: Vec<AppendEvent>,
     /// For events without one.
@@ -69,10 +78,10 @@ struct Begun {
 
 impl Large {
     fn begin(self, arrival: Arrival, answer: Option<Answer>) -> Result<Begun, Refusal> {
-        let Self { shared, key, events, ids, drafting } = self;
+        let Self { shared, user, key, events, ids, drafting } = self;
         let streams = || events.iter().map(|event| event.stream_id.detached()).collect();
         let answer = answer.unwrap_or_else(|| Answer::Many(streams()));
-        let given = Given::of(&shared, key.partition_key(), &events);
+        let given = Given::of((&shared, user.as_ref()), key.partition_key(), &events);
         let mut ids = ids.into_iter();
         let next_id = || ids.next().expect("as many were drawn as are needed");
         let transaction = drafting.transaction(&key, events.into_iter(), next_id)?;

@@ -1,5 +1,6 @@
 //! One function per command: what it does, as a [`Work`](crate::session::Work) whose reply the session sends.
 
+mod acl;
 pub(crate) mod append;
 mod caller;
 mod channel;
@@ -7,6 +8,7 @@ mod client;
 mod config_get;
 mod diagnose;
 mod dispatch;
+mod ebackup;
 mod ecluster;
 mod explain_duplicate;
 pub(crate) mod follow;

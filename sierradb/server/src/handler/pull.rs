@@ -231,16 +231,33 @@ async fn read_all(
 /// All partitions from where `cursor` says.
 fn sources_at(shared: &Shared, cursor: &Cursor) -> Result<Sources, Refusal> {
     let count = shared.database.partition_count();
-    let next =
-        cursor.positions(shared.database.identity(), count).map_err(|fault| match fault {
-            CursorFault::Partitions(cursor) => Refusal::OtherDatabase { cursor, count },
-            CursorFault::Database => Refusal::ForeignCursor,
-            CursorFault::Changed => Refusal::ChangedCursor,
-        })?;
+    let next = match cursor.positions(shared.database.identity(), count) {
+        Err(CursorFault::Database) => Ok(inherited(shared, cursor)?),
+        found => found,
+    };
+    let next = next.map_err(|fault| match fault {
+        CursorFault::Partitions(cursor) => Refusal::OtherDatabase { cursor, count },
+        CursorFault::Database => Refusal::ForeignCursor,
+        CursorFault::Changed => Refusal::ChangedCursor,
+    })?;
     let next = next.iter().copied().chain(std::iter::repeat(0));
     let all = (0..count).zip(next);
     let all = all.map(|(id, next)| Source::new(PartitionId::new(id), Subject::Partition, next));
     Ok(Sources::new(all.collect()).beginning_with(cursor.turn.into()))
+}
+
+/// The positions of a cursor of the database that this one was restored from, if they lie before the two have parted.
+fn inherited<'a>(shared: &Shared, cursor: &'a Cursor) -> Result<&'a [u64], Refusal> {
+    let fork = shared.fork.as_ref().ok_or(Refusal::ForeignCursor)?;
+    let next = cursor.positions(fork.parent, shared.database.partition_count());
+    let next = next.map_err(|_| Refusal::ForeignCursor)?;
+    let common: Vec<u64> =
+        next.iter().zip(&fork.next_sequences).map(|(next, end)| *next.min(end)).collect();
+    if common == next {
+        return Ok(next);
+    }
+    let back = Cursor::sealed(0, common, shared.database.identity());
+    Err(Refusal::CursorUndone { back: back.to_string() })
 }
 
 /// A cursor is made of positions that were reached. One that is not yet comes from before a restored copy, or from a

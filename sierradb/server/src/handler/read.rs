@@ -1,14 +1,16 @@
 //! EGET, ESCAN, EPSCAN, ESVER and EPSEQ.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
 use sierradb::{Direction, ReadError, ReadRange};
 use sierradb_io::{mutant, mutant_flag};
 use sierradb_net::limits::OWN_OUTPUT_BYTES;
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{EGet, EPScan, ESVer, EScan};
-use sierradb_protocol::{PartitionId, Range};
-use uuid::Uuid;
+use sierradb_protocol::{Command, PartitionId, Range, Refusal};
 
+use crate::clients::Client;
 use crate::compute::beside;
 use crate::errors;
 use crate::handler::Caller;
@@ -16,13 +18,16 @@ use crate::handler::meter::{LongRead, Meter, measured};
 use crate::handler::scan::{Scan, Source};
 use crate::limits::LONG_SCAN_EVENTS;
 use crate::session::{Reply, Work};
-use crate::store::Store;
+use crate::shared::Shared;
+use crate::users::{Access, User};
 
 /// EGET.
 pub(crate) fn event(caller: &Caller<'_>, command: EGet) -> Work {
     let read = Find {
-        database: caller.shared.database.clone(),
-        event_id: command.event_id,
+        shared: Arc::clone(caller.shared),
+        client: Arc::clone(caller.client),
+        user: caller.state.user.clone(),
+        command,
         dialect: caller.state.dialect,
     };
     let future = Box::pin(measured(caller.shared.output.clone(), read));
@@ -31,14 +36,26 @@ pub(crate) fn event(caller: &Caller<'_>, command: EGet) -> Work {
 
 /// Looks for one event.
 struct Find {
-    database: Store,
-    event_id: Uuid,
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    user: Option<Arc<User>>,
+    command: EGet,
     dialect: Dialect,
 }
 
 impl LongRead for Find {
     async fn read(&self, meter: &mut Meter) -> Reply {
-        match self.database.read_event(self.event_id).await {
+        let Shared { io, database, denials, .. } = &*self.shared;
+        let found = database.read_event(self.command.event_id).await;
+        if let (Ok(Some(event)), Some(user)) = (&found, &self.user)
+            && !user.may(Access::Read, &event.stream_id)
+            && !mutant!(io, event_unjudged)
+        {
+            let refusal = Refusal::EventDenied { user: user.name.clone() };
+            denials.request(io, &self.client, Command::EGet(self.command).spec(), &refusal);
+            return refusal.into();
+        }
+        match found {
             Ok(Some(event)) if event.data_len() > OWN_OUTPUT_BYTES => {
                 let mut bytes = BytesMut::new();
                 if meter.allows(event.data_len()) {

@@ -9,9 +9,7 @@ use sierradb_protocol::{Refusal, Value};
 use crate::handler::Caller;
 use crate::session::state::State;
 use crate::session::{Reply, Work};
-
-/// The only user there is.
-const USER: &[u8] = b"default";
+use crate::users::DEFAULT_USER;
 
 /// PING. In the subscriber mode of RESP2 the answer looks like a frame, as clients expect.
 pub(crate) fn ping(caller: &mut Caller<'_>, message: Option<Bytes>) -> Reply {
@@ -31,11 +29,8 @@ pub(crate) fn time(caller: &Caller<'_>) -> Reply {
 
 /// AUTH.
 pub(crate) fn auth(caller: &mut Caller<'_>, auth: &Auth) -> Work {
-    match check(caller, auth) {
-        Ok(()) => {
-            caller.state.is_authenticated = true;
-            Work::Done(Reply::OK)
-        }
+    match log_in(caller, auth) {
+        Ok(()) => Work::Done(Reply::OK),
         Err(refusal) => refuse(caller, refusal),
     }
 }
@@ -54,33 +49,30 @@ fn refuse(caller: &Caller<'_>, refusal: Refusal) -> Work {
     Work::Read { future: Box::pin(future), partition: None }
 }
 
-fn check(caller: &Caller<'_>, auth: &Auth) -> Result<(), Refusal> {
-    let is_user = auth.user.as_ref().is_none_or(|user| user.as_ref() == USER);
-    match (&caller.shared.config.password, &auth.user) {
-        (None, None) => Err(Refusal::NoPasswordConfigured),
-        (None, Some(_)) if is_user => Ok(()),
-        (Some(password), _) if is_user && is_same(password.as_bytes(), &auth.password) => Ok(()),
-        _ => Err(Refusal::WrongLogin),
-    }
-}
-
-/// Compares in a time that does not tell how many bytes agree.
-fn is_same(expected: &[u8], given: &[u8]) -> bool {
-    let different = expected.iter().zip(given).fold(0, |sum, (a, b)| sum | (a ^ b));
-    different == 0 && expected.len() == given.len()
+fn log_in(caller: &mut Caller<'_>, auth: &Auth) -> Result<(), Refusal> {
+    let shared = caller.shared;
+    let generation = shared.users.generation();
+    let user = shared.users.log_in(auth).inspect_err(|refusal| {
+        if *refusal == Refusal::WrongLogin {
+            let name = auth.user.as_deref().unwrap_or(DEFAULT_USER.as_bytes());
+            shared.denials.login(&shared.io, caller.client, name);
+        }
+    })?;
+    caller.client.named(|named| named.user.clone_from(&user.name));
+    (caller.state.user, caller.state.generation) = (Some(user), generation);
+    Ok(())
 }
 
 /// HELLO: all of its clauses or none.
 pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello) -> Work {
     if let Some(auth) = &hello.auth
-        && let Err(refusal) = check(caller, auth)
+        && let Err(refusal) = log_in(caller, auth)
     {
         return refuse(caller, refusal);
     }
-    if hello.auth.is_none() && !caller.state.is_authenticated {
+    if caller.state.user.is_none() {
         return Work::Done(Refusal::HelloNotLoggedIn.into());
     }
-    caller.state.is_authenticated = true;
     if let Some(version) = hello.version {
         let dialect = match version {
             RespVersion::V2 => Dialect::Resp2,
@@ -111,12 +103,13 @@ pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello) -> Work {
 /// RESET: as after connecting. Subscriptions end without a frame.
 pub(crate) fn reset(caller: &mut Caller<'_>) -> Reply {
     caller.subscriptions.end_all();
-    *caller.state = State::new(&caller.shared.config);
+    *caller.state = State::new(caller.shared);
     caller.subscriptions.lane().set_dialect(caller.state.dialect);
     let resp = caller.state.dialect.version();
     caller.client.named(|named| {
         named.resp = resp;
         named.name.clear();
+        DEFAULT_USER.clone_into(&mut named.user);
     });
     Reply::Word("RESET")
 }

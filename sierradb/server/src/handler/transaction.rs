@@ -76,7 +76,7 @@ pub(crate) fn execute(
         return large::append(caller, place, events, Some(Answer::Parts(parts)));
     }
     let rest = mutant!(caller.shared.io, exec_in_halves).then(|| events.split_off(1));
-    let given = Given::of(caller.shared, key, &events);
+    let given = Given::of((caller.shared, caller.state.user.as_ref()), key, &events);
     let key = AppendKey::Chosen(key);
     let answer = (Answer::Parts(parts), given);
     let work = match transaction(caller, &key, events.into_iter()) {

@@ -19,3 +19,9 @@ impl HttpPort {
         match *self {}
     }
 }
+
+pub(crate) fn send_traces(shared: &Arc<Shared>) {
+    if shared.config.traces_address.is_some() {
+        tracing::warn!(target: "sierradb", "no traces are sent: this build lacks the feature http");
+    }
+}

@@ -165,7 +165,7 @@ pub const METRICS: &[Metric] = &[
     }),
     counter(
         "sierradb_subscription_throttled_total",
-        "How often one waited for its client.",
+        "How often one waited because its client did not read; waits for EACK do not count.",
         |it| one(it.server.metrics.throttled.get()),
     ),
     gauge("sierradb_subscription_lag_events", "Events that it has yet to be sent.", |it| {
@@ -227,7 +227,8 @@ fn replication_lags(bucket: &BucketView) -> Samples {
     let longest = replicas().filter_map(|(_, has)| *has).max();
     let lag = |(node, has): &(NodeId, Option<u64>)| {
         let labels = vec![bucket.bucket.to_string(), index(*node).to_string()];
-        Some((labels, Value::Number(longest? - (*has)?)))
+        // A new leader begins with 0 for those that it has not heard of.
+        Some((labels, Value::Number(longest? - has.filter(|has| *has > 0)?)))
     };
     replicas().filter_map(lag).collect()
 }

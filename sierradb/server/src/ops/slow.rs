@@ -16,8 +16,8 @@ const SPIKES_KEPT: usize = 160;
 pub(crate) struct SlowRequest {
     /// Rises by one with each.
     pub(crate) id: u64,
-    /// Seconds since 1970 when it was answered.
-    pub(crate) at_secs: u64,
+    /// When it was answered, in ns since 1970.
+    pub(crate) at_ns: u64,
     pub(crate) micros: u64,
     /// The command.
     pub(crate) command: &'static str,
@@ -33,7 +33,7 @@ impl SlowRequest {
     /// To be filled in.
     fn about_nothing(addr: SocketAddr) -> Self {
         let (stream_id, name) = (Vec::new(), String::new());
-        Self { id: 0, at_secs: 0, micros: 0, command: "", stream_id, addr, name }
+        Self { id: 0, at_ns: 0, micros: 0, command: "", stream_id, addr, name }
     }
 }
 
@@ -68,7 +68,7 @@ impl Slow {
         &self,
         client: &Client,
         (command, stream_id): (&'static str, Option<&StreamId>),
-        (at_secs, micros): (u64, u64),
+        (at_ns, micros): (u64, u64),
         kept: usize,
     ) {
         let name = client.named(|named| named.name.clone());
@@ -82,7 +82,7 @@ impl Slow {
             inner.requests.rotate_right(kept.min(1));
         }
         let Some(request) = inner.requests.front_mut() else { return };
-        (request.id, request.at_secs, request.micros) = (id, at_secs, micros);
+        (request.id, request.at_ns, request.micros) = (id, at_ns, micros);
         (request.command, request.addr, request.name) = (command, client.addr, name);
         request.stream_id.clear();
         request.stream_id.extend_from_slice(stream_id.map_or(b"", StreamId::as_bytes));

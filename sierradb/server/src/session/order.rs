@@ -83,9 +83,9 @@ pub(crate) enum Work {
         /// What it reads; `None` for any partition.
         partition: Option<PartitionId>,
     },
-    /// A subscription whose starting points are being looked up; nothing else is in work meanwhile.
-    Subscribe {
-        /// [`Reply::Subscribed`], or an error.
+    /// What later requests must find done: a subscription is made, or users are changed. Nothing else is in work meanwhile.
+    Alone {
+        /// Its result.
         future: Fut<'static, Reply>,
     },
 }
@@ -177,7 +177,7 @@ impl Order {
                 self.append_bytes += size_bytes;
                 self.reads.push(number);
             }
-            Work::Read { .. } | Work::Subscribe { .. } => self.reads.push(number),
+            Work::Read { .. } | Work::Alone { .. } => self.reads.push(number),
         }
         self.slots.push_back(Slot { ticket, work, is_postponed: false });
     }
@@ -203,7 +203,7 @@ impl Order {
                 }
                 reply_to_append(result, std::mem::replace(answer, Answer::One))
             }
-            Work::Read { .. } | Work::Subscribe { .. } | Work::LargeAppend { .. } => return None,
+            Work::Read { .. } | Work::Alone { .. } | Work::LargeAppend { .. } => return None,
             Work::Done(reply) => {
                 let reply = std::mem::replace(reply, Reply::OK);
                 self.held_bytes = self.held_bytes.saturating_sub(reply.held_bytes());
@@ -239,7 +239,7 @@ impl Order {
             let slot = usize::try_from(number - first).ok().and_then(|at| slots.get_mut(at));
             let Some(slot) = slot else { return false };
             let (future, append_bytes) = match &mut slot.work {
-                Work::Read { future, .. } | Work::Subscribe { future } => (future, None),
+                Work::Read { future, .. } | Work::Alone { future } => (future, None),
                 Work::LargeAppend { future, size_bytes, .. } => (future, Some(*size_bytes)),
                 Work::Append { .. } | Work::Done(_) => return false,
             };
@@ -284,7 +284,7 @@ impl Work {
         match self {
             Self::Read { partition, .. } => partition.is_none_or(|it| it == of),
             Self::LargeAppend { partition, .. } => *partition == of,
-            Self::Append { .. } | Self::Subscribe { .. } | Self::Done(_) => false,
+            Self::Append { .. } | Self::Alone { .. } | Self::Done(_) => false,
         }
     }
 
@@ -293,7 +293,7 @@ impl Work {
             Self::Append { partition, .. } | Self::LargeAppend { partition, .. } => {
                 *partition == to
             }
-            Self::Read { .. } | Self::Subscribe { .. } | Self::Done(_) => false,
+            Self::Read { .. } | Self::Alone { .. } | Self::Done(_) => false,
         }
     }
 }

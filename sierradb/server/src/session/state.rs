@@ -1,10 +1,13 @@
 //! What a connection has agreed on: protocol version, login, what is not answered, what is queued.
 
+use std::sync::Arc;
+
 use sierradb_net::Dialect;
 
-use crate::config::Config;
 use crate::session::multi::Multi;
+use crate::shared::Shared;
 use crate::subscription::registry::Subscriptions;
+use crate::users::User;
 
 /// Whether replies are sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,8 +24,10 @@ pub(crate) enum ReplyMode {
 pub(crate) struct State {
     /// How replies and frames are written.
     pub(crate) dialect: Dialect,
-    /// Whether the login was given, or none is needed.
-    pub(crate) is_authenticated: bool,
+    /// Who it is; `None` until it has logged in, if it must.
+    pub(crate) user: Option<Arc<User>>,
+    /// The [generation](crate::users::Users::generation) of users that this one is from, or an earlier one.
+    pub(crate) generation: u64,
     /// Whether replies are sent.
     pub(crate) replies: ReplyMode,
     /// What waits for EXEC.
@@ -31,11 +36,12 @@ pub(crate) struct State {
 
 impl State {
     /// As after connecting.
-    pub(crate) fn new(config: &Config) -> Self {
-        let is_resp3 = config.network.default_resp3;
+    pub(crate) fn new(shared: &Shared) -> Self {
+        let is_resp3 = shared.config.network.default_resp3;
         Self {
             dialect: if is_resp3 { Dialect::Resp3 } else { Dialect::Resp2Unasked },
-            is_authenticated: config.password.is_none(),
+            generation: shared.users.generation(),
+            user: shared.users.without_login(),
             replies: ReplyMode::On,
             multi: None,
         }

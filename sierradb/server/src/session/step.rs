@@ -11,7 +11,7 @@ use bytes::Bytes;
 use sierradb::Arrival;
 use sierradb_io::{Fut, Mono, TaskName, mutant, mutant_flag};
 use sierradb_net::{Outgoing, ProtocolError};
-use sierradb_protocol::command::{Command, Spec, table};
+use sierradb_protocol::command::{Auth, Command, Spec, table};
 use sierradb_protocol::{ErrorCode, ParseError, Refusal, Request, StreamId, Word};
 
 use crate::bridge::form::of_channels;
@@ -30,6 +30,7 @@ use crate::shared::Shared;
 use crate::subscription::handle::Subscription;
 use crate::subscription::registry::Subscriptions;
 use crate::subscription::task::follow;
+use crate::users::{DEFAULT_USER, rights};
 
 /// The session of one connection.
 pub(crate) struct Session {
@@ -41,12 +42,14 @@ pub(crate) struct Session {
     arrival: Option<Arrival>,
     order: Order,
     subscriptions: Subscriptions,
-    /// A long request that another thread looks through.
+    /// A long request that another thread looks through, or a login whose password it hashes.
     unread: Option<Unread>,
+    /// That was done for the login that comes next.
+    has_hashed: bool,
     /// Understood, but must wait until something earlier has ended.
     waiting: Option<Waiting>,
-    /// A subscription is being made: what follows must find it.
-    is_subscribing: bool,
+    /// A subscription is being made, or users are changed: what follows must find it.
+    is_alone: bool,
     /// No further request is taken.
     is_closing: bool,
     /// The command started last.
@@ -70,16 +73,19 @@ struct Waiting {
 impl Session {
     /// The session of a new connection.
     pub(crate) fn new(shared: Arc<Shared>, client: Arc<Client>) -> Self {
-        let state = State::new(&shared.config);
-        client.named(|named| named.resp = state.dialect.version());
+        let state = State::new(&shared);
+        client.named(|named| {
+            (named.resp, named.user) = (state.dialect.version(), DEFAULT_USER.to_owned())
+        });
         Self {
             ids: Ids::new(&shared.io, client.id),
             arrival: None,
             subscriptions: Subscriptions::new(state.dialect, client.kill.clone()),
             order: Order::default(),
             unread: None,
+            has_hashed: false,
             waiting: None,
-            is_subscribing: false,
+            is_alone: false,
             is_closing: false,
             ran: None,
             journal: shared.debug.journal(client.id),
@@ -102,7 +108,7 @@ impl Session {
 
     /// Whether a further request may be given to [`Session::request`].
     pub(crate) fn takes_requests(&self) -> bool {
-        let is_open = !self.is_closing && !self.is_subscribing && self.unread.is_none();
+        let is_open = !self.is_closing && !self.is_alone && self.unread.is_none();
         is_open && self.waiting.is_none() && self.order.admits(Touches::Nothing)
     }
 
@@ -133,7 +139,7 @@ impl Session {
 
     /// Whether full-size requests are allowed.
     pub(crate) fn is_authenticated(&self) -> bool {
-        self.state.is_authenticated
+        self.state.user.is_some()
     }
 
     /// The server stops: no further request is taken, those that wait are dropped, those in work are answered, and
@@ -233,7 +239,7 @@ impl Session {
         let is_open =
             matches!(error, ParseError::UnknownCommand { .. } | ParseError::WrongArity { .. })
                 || table::find(name).is_some_and(|spec| spec.runs_before_login());
-        if self.state.is_authenticated || is_open {
+        if self.is_authenticated() || is_open {
             return (error.code(), error.to_string());
         }
         (Refusal::NotLoggedIn.code(), Refusal::NotLoggedIn.to_string())
@@ -241,14 +247,40 @@ impl Session {
 
     fn refuse(&mut self, command: &Command) -> Option<Refusal> {
         let spec = command.spec();
-        if !self.state.is_authenticated && !spec.runs_before_login() {
-            return Some(Refusal::NotLoggedIn);
+        // Noted first: a change of users then finds this connection, or this request finds the change.
+        if rights::lasts(command) && self.is_authenticated() {
+            self.client.named(|named| named.lasting.insert(named.user.clone()));
+        }
+        self.follow_users();
+        let Shared { io, denials, .. } = &*self.shared;
+        match self.state.user.as_ref().map(|user| rights::judge(io, user, command)) {
+            None if !spec.runs_before_login() => return Some(Refusal::NotLoggedIn),
+            Some(Err(refusal)) => {
+                denials.request(io, &self.client, spec, &refusal);
+                return Some(refusal);
+            }
+            None | Some(Ok(())) => {}
         }
         let is_subscriber = self.state.is_subscriber(&mut self.subscriptions);
         if is_subscriber && !spec.runs_in_subscriber_mode() {
             return Some(Refusal::SubscriberMode { command: spec.name });
         }
         None
+    }
+
+    /// Goes by what the user may do now. A connection that has changed its own user ends here as others do by the change.
+    fn follow_users(&mut self) {
+        let users = &self.shared.users;
+        let generation = users.generation();
+        if generation == self.state.generation || mutant!(self.shared.io, rights_of_login_kept) {
+            return;
+        }
+        self.state.generation = generation;
+        let Some(before) = self.state.user.take() else { return };
+        self.state.user = users.get(before.name.as_bytes());
+        let lives_on = self.state.multi.is_some() || self.subscriptions.count() > 0;
+        self.is_closing |=
+            self.state.user.as_ref().is_none_or(|now| lives_on && !now.covers(&before));
     }
 
     fn reject(
@@ -276,18 +308,38 @@ impl Session {
         Ticket { command, started, dialect: self.state.dialect, is_muted, stream_id: None }
     }
 
-    /// Starts the request that waits, if it may; true if it did.
+    /// Starts the request that waits once it is its turn, if its user still may; true if it waits no more.
     fn start_waiting(&mut self, now: Mono) -> bool {
         let order = &self.order;
         let Some(waiting) = self.waiting.take_if(|it| order.admits(it.target.touches())) else {
             return false;
         };
-        self.start(waiting.command, waiting.target, now);
+        let is_outdated = self.shared.users.generation() != self.state.generation;
+        match is_outdated.then(|| self.refuse(&waiting.command)).flatten() {
+            Some(refusal) => self.reject(
+                (refusal.code(), refusal.to_string()),
+                Some(waiting.command.spec()),
+                now,
+            ),
+            None => self.start(waiting.command, waiting.target, now),
+        }
         true
     }
 
     /// Starts a request that may be in work beside those before it.
     fn start(&mut self, command: Command, target: Target, now: Mono) {
+        if let Some(auth) = login_of(&command)
+            && !std::mem::take(&mut self.has_hashed)
+            && let Some(hashed) = self.shared.users.prepare(auth)
+        {
+            let command = Box::pin(async move {
+                hashed.await;
+                Ok(command)
+            });
+            self.unread = Some(Unread { command, name: Bytes::new(), received: now });
+            self.has_hashed = true;
+            return;
+        }
         let spec = command.spec();
         let mut before = self.ticket(Some(spec), now);
         before.stream_id = stream_of(&command).cloned();
@@ -312,7 +364,7 @@ impl Session {
         if self.client.subscriptions() > 0 {
             self.client.set_subscriptions(self.subscriptions.counts());
         }
-        self.is_subscribing |= matches!(work, Work::Subscribe { .. });
+        self.is_alone |= matches!(work, Work::Alone { .. });
         // HELLO answers in the version it switched to; CLIENT REPLY is itself answered as it says.
         let is_muted = if self.state.replies == replies_before {
             before.is_muted
@@ -371,19 +423,19 @@ impl Session {
             if !is_muted && !is_lost {
                 reply.write(replies.to(dialect));
             }
+            if std::mem::take(&mut self.is_alone) {
+                self.follow_users();
+            }
             match reply {
                 Reply::Long(long) => long.leases.into_iter().for_each(|it| replies.hold(it)),
                 Reply::Subscribed(prepared) => {
                     subscribed.push(*prepared);
-                    self.is_subscribing = false;
                     break;
                 }
                 Reply::Joined(_, mut prepared) => {
                     subscribed.append(&mut prepared);
-                    self.is_subscribing = false;
                     break;
                 }
-                Reply::Failed(..) => self.is_subscribing = false,
                 _ => {}
             }
             if replies.is_over_budget() {
@@ -425,13 +477,17 @@ impl Session {
         let Shared { tuning, slow, io, .. } = &*self.shared;
         let took = now.since(started);
         let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        let at_secs = || io.clock().wall_ns() / 1_000_000_000;
         if tuning.is_slow(took_ns) {
             let about = (command.name, stream_id.as_ref());
-            slow.keep(&self.client, about, (at_secs(), took_ns / 1_000), tuning.slowlog_len());
+            slow.keep(
+                &self.client,
+                about,
+                (io.clock().wall_ns(), took_ns / 1_000),
+                tuning.slowlog_len(),
+            );
         }
         if tuning.is_spike(took_ns) {
-            slow.spike(at_secs(), took_ns / 1_000_000);
+            slow.spike(io.clock().wall_ns() / 1_000_000_000, took_ns / 1_000_000);
         }
     }
 
@@ -476,6 +532,14 @@ fn end_transaction(state: &mut State, cause: String) -> (ErrorCode, String) {
     state.multi = None;
     let refusal = Refusal::DiscardedFor { cause };
     (refusal.code(), refusal.to_string())
+}
+
+fn login_of(command: &Command) -> Option<&Auth> {
+    match command {
+        Command::Auth(auth) => Some(auth),
+        Command::Hello(hello) => hello.auth.as_ref(),
+        _ => None,
+    }
 }
 
 /// The stream that a command is about, if it is about one.

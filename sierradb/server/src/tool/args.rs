@@ -23,6 +23,9 @@ pub struct ServerArgs {
     /// Where the server answers [default: as configured here, else 127.0.0.1:9090]
     #[arg(short, long, value_name = "HOST:PORT")]
     pub server: Option<String>,
+    /// Log in as this user [default: default]
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
     /// Its password [default: as configured here, unless --server is given]
     #[arg(long, value_name = "PASSWORD", env = "SIERRA_AUTH_PASSWORD", hide_env_values = true)]
     pub password: Option<String>,

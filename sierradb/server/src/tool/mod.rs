@@ -1,6 +1,7 @@
-//! What the binary does as a client of a running server: `dump`, `import`, `bench`, `ping` and `cluster`.
+//! What the binary does as a client of a running server: `backup`, `dump`, `import`, `bench`, `ping` and `cluster`.
 
 mod args;
+mod backup;
 mod bench;
 mod cluster;
 mod dump;
@@ -14,6 +15,7 @@ mod time;
 mod verdict;
 
 pub use args::{BenchArgs, DumpFilter, ImportArgs, PingArgs, ServerArgs};
+pub use backup::{BackupArgs, RestoreArgs, run_backup, run_restore};
 pub use bench::run_bench;
 pub use cluster::{ClusterAction, ClusterArgs, NodeArgs, run_cluster};
 pub use dump::run_dump_events;

@@ -13,6 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::config::split_address;
 use crate::tool::ServerArgs;
+use crate::users::DEFAULT_USER;
 
 /// Longer than a server takes to answer anything.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,7 +32,7 @@ pub(super) enum PeerError {
     #[error("{address} wants a password: give it with --password, or as SIERRA_AUTH_PASSWORD")]
     PasswordMissing { address: String },
     #[error(
-        "{address} does not take this password: that of the server is in its settings, as auth.password"
+        "{address} does not take this password: that of the server is in its settings, as auth.password; other users need --user"
     )]
     PasswordWrong { address: String },
     #[error("no TLS with {address}: {cause}")]
@@ -93,8 +94,10 @@ impl Peer {
         let (requests, replies) = (BytesMut::new(), BytesMut::new());
         let mut peer = Self { io: io.clone(), stream, address, requests, replies, partitions: 0 };
         let mut hello = vec!["HELLO", "3"];
-        if let Some(password) = &server.password {
-            hello.extend(["AUTH", "default", password]);
+        let user = server.user.as_deref().filter(|user| *user != DEFAULT_USER);
+        if user.is_some() || server.password.is_some() {
+            let password = server.password.as_deref().unwrap_or_default();
+            hello.extend(["AUTH", user.unwrap_or(DEFAULT_USER), password]);
         }
         peer.put(hello.into_iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect());
         let hello = peer.answer().await.map_err(|error| match error {

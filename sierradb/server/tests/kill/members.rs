@@ -1,6 +1,7 @@
 //! One server grows to five and shrinks again while writers and a subscriber go on, as the manual tells it; then the
 //! majority is lost.
 
+use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -107,6 +108,12 @@ fn while_writing<T>(writers: &mut [Writer], at: SocketAddr, meanwhile: impl FnOn
     result
 }
 
+fn back_up(site: &Site, at: SocketAddr) {
+    let mirror = site.dir.path().join("mirror");
+    let output = tool(&["backup", mirror.to_str().unwrap(), "--server", &at.to_string()]);
+    assert!(output.status.success(), "{output:?}");
+}
+
 fn replace_the_disk_of(site: &Site, node: Process, at: SocketAddr) -> Process {
     assert!(cluster(at, &["replace", "2"]).unwrap_err().contains("is up"));
     node.kill();
@@ -145,6 +152,7 @@ fn a_server_grows_to_a_cluster_that_heals_shrinks_and_is_recovered() {
         let (mut fourth, fifth) = (site.join(3, first.addr), site.join(4, third.addr));
         cluster(at, &["wait"]).unwrap();
         assert!(loads(at).iter().all(|(_, load)| (2..=3).contains(load)), "{:?}", loads(at));
+        back_up(&site, at); // through a node that lacks some buckets
         let third = replace_the_disk_of(&site, third, at);
         for (number, process) in [("0", &mut first), ("3", &mut fourth)] {
             cluster(at, &["remove", number]).unwrap();
@@ -160,6 +168,7 @@ fn a_server_grows_to_a_cluster_that_heals_shrinks_and_is_recovered() {
     assert!(writers.iter().flat_map(|it| &it.ops).all(|op| check(op, &all).is_some()));
     *goal.lock().unwrap() = Some(places(&all));
     assert!(following.join().unwrap().has_all(&places(&all)), "the subscription has ended");
+    back_up(&site, at);
     rest.into_iter().chain([second]).for_each(Process::kill);
 
     // Without seeds or --join they find each other where they were.
@@ -185,4 +194,45 @@ fn a_server_grows_to_a_cluster_that_heals_shrinks_and_is_recovered() {
     assert_eq!(loads(recovered.addr), [(0, 4), (1, 0)]);
     let status = Connection::open(old.addr).unwrap().call(&[b"ECLUSTER", b"STATUS"]).unwrap();
     assert_eq!(status.number("nodes_up"), 1, "a node of the old cluster meets none of the new");
+    drop((recovered, old, newcomer));
+
+    // A new cluster from the backup, whose logs have all changes of the old one.
+    let (new, mirror) = (Site::new(), site.dir.path().join("mirror"));
+    let restored = tool(&["restore", mirror.to_str().unwrap(), new.dir(0).to_str().unwrap()]);
+    assert!(restored.status.success(), "{restored:?}");
+    let first = new.begin(0, &[FIRST]).ready();
+    let others = [1, 2].map(|node| new.join(node, first.addr));
+    cluster(first.addr, &["wait"]).unwrap();
+    assert_eq!(loads(first.addr), [(0, 4), (1, 4), (2, 4)]);
+    first.kill();
+    assert!(read_all(&mut Connection::open(others[0].addr).unwrap()) == all);
+}
+
+/// Reads the log of a start up to a line with these words.
+fn read_until(starting: &mut Starting, words: &str) {
+    let mut lines = BufReader::new(starting.child.stdout.as_mut().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains(words)), "it ended without: {words}");
+}
+
+#[test]
+fn a_node_needs_the_secret_of_its_cluster_and_the_key_of_its_number() {
+    let (site, secret) = (Site::new(), ("SIERRA_CLUSTER_SECRET", "sixteen letters!"));
+    let first = site.begin(0, &[FIRST, secret]).ready();
+    let join = ("SIERRA_CLUSTER_JOIN", &*first.addr.to_string());
+    let second = site.begin(1, &[join, secret]).ready();
+    cluster(second.addr, &["wait"]).unwrap();
+    second.kill();
+    let nodes = || format!("{:?}", cluster(first.addr, &["status"]));
+    for settings in [&[][..], &[("SIERRA_CLUSTER_SECRET", "sixteen others!!")]] {
+        let mut stranger = site.begin(1, settings);
+        read_until(&mut stranger, "the same cluster.secret?");
+        stranger.child.kill().unwrap();
+        stranger.child.wait().unwrap();
+    }
+    std::fs::remove_file(site.dir(1).join("node.key")).unwrap();
+    let _impostor = site.begin(1, &[secret]).ready();
+    let late_at = Instant::now() + PATIENCE;
+    while !nodes().contains("KEY_CHANGED") {
+        assert!(Instant::now() < late_at, "{}", nodes());
+    }
 }

@@ -85,11 +85,14 @@ fn a_full_server_is_alive_and_not_ready() {
 }
 
 #[test]
-fn alarms_name_metrics_that_exist() {
-    let rules = include_str!("../../../../ci/package/alerts.yml");
+fn alarms_and_the_dashboard_name_metrics_that_exist() {
+    let rules = concat!(
+        include_str!("../../../../ci/package/alerts.yml"),
+        include_str!("../../../../ci/package/dashboard.json")
+    );
     let words = rules.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
     for word in words.filter(|word| word.starts_with("sierradb_")) {
-        let name = word.trim_end_matches("_bucket");
+        let name = word.trim_end_matches("_bucket").trim_end_matches("_count");
         assert!(METRICS.iter().any(|metric| metric.name == name), "{word}");
     }
 }
@@ -114,4 +117,35 @@ fn a_service_manager_hears_of_readiness_and_of_settings_that_no_retry_mends() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     assert_eq!(refused(dir, &FLAGS, &[managed, ("SIERRA_HTTP__ADDRESS", &address)]).0, 1);
+}
+
+#[test]
+fn a_collector_gets_each_slow_request_once() {
+    let collector = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = collector.local_addr().unwrap();
+    let server = crate::harness::TestServer::with(&format!("traces.address = '{address}'"));
+    let mut client = server.resp3();
+    client.call("CONFIG SET slowlog-log-slower-than 0");
+    for stream in ["order-1", "order-2"] {
+        client.call(&format!("EAPPEND {stream} Placed PAYLOAD hush"));
+        let spans = std::iter::repeat_with(|| exported(&collector))
+            .find(|it| it.contains("EAPPEND"))
+            .unwrap();
+        assert_eq!(spans.matches("order-").count(), 1, "{spans}");
+        assert!(spans.contains(stream) && !spans.contains("hush"), "{spans}");
+    }
+}
+
+/// The spans of the next request to a collector.
+fn exported(collector: &std::net::TcpListener) -> String {
+    let mut stream = std::io::BufReader::new(collector.accept().unwrap().0);
+    let head: Vec<_> = std::io::BufRead::lines(&mut stream)
+        .map(Result::unwrap)
+        .take_while(|line| !line.is_empty())
+        .collect();
+    assert_eq!(head[0], "POST /v1/traces HTTP/1.1");
+    let body: serde_json::Value =
+        serde_json::Deserializer::from_reader(&mut stream).into_iter().next().unwrap().unwrap();
+    stream.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").unwrap();
+    body["resourceSpans"][0]["scopeSpans"][0]["spans"].to_string()
 }

@@ -9,6 +9,7 @@
 )]
 
 mod append;
+mod backup;
 mod bundle;
 mod connection;
 mod directory;
@@ -34,3 +35,4 @@ mod threads;
 mod tls;
 mod transaction;
 mod transfer;
+mod users;

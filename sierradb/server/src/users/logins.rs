@@ -1,7 +1,7 @@
 //! Wrong passwords: their answers come later and later, and the log tells of them in few lines.
 //!
-//! They are counted for all connections together, so that a new connection brings no new patience. A right password is
-//! never held up: whoever guesses slows nobody else down. After a minute without a wrong one the count begins anew.
+//! They are counted for all connections together, so that a new connection brings no new patience. A right password
+//! never waits for that. After a minute without a wrong one the count begins anew.
 
 use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};

@@ -1,0 +1,39 @@
+//! A server that takes TLS only, with a user who may read nothing but orders.
+
+use crate::bench::server::Server;
+use crate::error::Failure;
+use crate::shell;
+use std::path::{Path, PathBuf};
+
+/// Where its clients find the authority to trust.
+const AUTHORITY: &str = "ca.crt";
+
+/// The server, and the file of its authority. Its user is `board`, with this password.
+pub(super) fn start(
+    binary: &Path,
+    dir: &Path,
+    password: &str,
+) -> Result<(Server, PathBuf), Failure> {
+    std::fs::create_dir_all(dir).map_err(Failure::file(dir))?;
+    let new = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1";
+    let authority = format!("{new} -subj /CN=authority -keyout ca.key -out {AUTHORITY}");
+    let own = format!(
+        "{new} -subj /CN=localhost -keyout server.key -out server.crt -CA {AUTHORITY} -CAkey ca.key \
+         -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost,IP:127.0.0.1"
+    );
+    for words in [authority, own] {
+        shell::output(dir, "openssl", &words.split(' ').collect::<Vec<_>>())?;
+    }
+    let [certificate, key] =
+        ["server.crt", "server.key"].map(|it| dir.join(it).display().to_string());
+    let users = format!(
+        "user default off\nuser board on >{password} %R~order-* +@read +@pubsub +@connection +info"
+    );
+    let settings = [
+        ("SIERRA_TLS_CERTIFICATE_FILE", certificate.as_str()),
+        ("SIERRA_TLS_KEY_FILE", &key),
+        ("SIERRA_TLS_ALLOW_PLAIN", "nobody"),
+        ("SIERRA_AUTH_USERS", &users),
+    ];
+    Ok((Server::start_with(binary, dir, &settings)?, dir.join(AUTHORITY)))
+}

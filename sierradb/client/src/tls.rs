@@ -1,0 +1,53 @@
+//! `rediss://`: whom the client trusts, and what it shows.
+
+use redis::{ClientTlsConfig, ConnectionAddr, TlsCertificates};
+use rustls::crypto::{CryptoProvider, ring};
+
+use crate::client::ClientOptions;
+use crate::error::ClientError;
+
+/// None means the authorities of the system, and no certificate of its own.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Certificates {
+    authorities: Option<Vec<u8>>,
+    own: Option<ClientTlsConfig>,
+}
+
+impl ClientOptions {
+    /// Trusts the authorities in this PEM text for `rediss://`, in place of those of the system.
+    #[must_use]
+    pub fn trust(mut self, authorities: impl Into<Vec<u8>>) -> Self {
+        self.tls.authorities = Some(authorities.into());
+        self
+    }
+
+    /// Shows this certificate to a server that wants one. Both are PEM texts.
+    #[must_use]
+    pub fn certificate(mut self, chain: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
+        self.tls.own = Some(ClientTlsConfig { client_cert: chain.into(), client_key: key.into() });
+        self
+    }
+}
+
+impl Certificates {
+    /// The same node with these certificates. Who names some and a URL without TLS is refused.
+    #[expect(
+        deprecated,
+        reason = "as the server: aws-lc has post-quantum key exchange, and a long C build"
+    )]
+    pub(crate) fn secure(&self, node: redis::Client) -> Result<redis::Client, ClientError> {
+        let info = node.get_connection_info();
+        if matches!(info.addr(), ConnectionAddr::TcpTls { .. })
+            && CryptoProvider::get_default().is_none()
+        {
+            // Where a program has two providers, rustls would not choose. Another thread may have been first: as good.
+            drop(ring::default_provider().install_default());
+        }
+        if self.authorities.is_none() && self.own.is_none() {
+            return Ok(node);
+        }
+        let certificates =
+            TlsCertificates { client_tls: self.own.clone(), root_cert: self.authorities.clone() };
+        Ok(redis::Client::build_with_tls(info.clone(), certificates)?)
+    }
+}

@@ -1,0 +1,54 @@
+//! The file `history` of a restored directory: which database it was restored from, and up to where it has that one's events.
+
+use std::path::Path;
+
+use sierradb_io::{DiskError, Io};
+use uuid::Uuid;
+
+use super::catalog::{joined, numbers, value};
+use crate::limits::MAX_CATALOG_BYTES;
+use crate::lines;
+
+/// File name inside the data directory.
+const HISTORY_NAME: &str = "history";
+
+/// Where a restored database left the history of the one that was backed up. Positions up to there mean the same events in
+/// both; later ones mean others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fork {
+    /// Names the database that was backed up.
+    pub parent: Uuid,
+    /// By partition, the first sequence that is not of it.
+    pub next_sequences: Vec<u64>,
+}
+
+impl Fork {
+    /// That of the data directory `dir`; `None` if it was not restored. So it is, with a warning, if the file cannot be
+    /// read: then no position of the other database is taken.
+    pub async fn load(io: &Io, dir: &Path) -> Option<Self> {
+        let read = lines::read(io, (dir, HISTORY_NAME), MAX_CATALOG_BYTES).await.transpose()?;
+        let fork = read.ok().and_then(|bytes| {
+            let fields = lines::decode(&bytes).ok().filter(|it| it.get("format") == Some(&"1"))?;
+            Some(Self {
+                parent: value(&fields, "parent")?,
+                next_sequences: numbers(&fields, "next")?,
+            })
+        });
+        if fork.is_none() {
+            tracing::warn!(
+                "the file `{HISTORY_NAME}` cannot be read: cursors from before the restore are refused"
+            );
+        }
+        fork
+    }
+
+    /// Durable on return.
+    pub(super) async fn store(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
+        let body = format!(
+            "format = 1\nparent = {}\nnext = {}\n",
+            self.parent,
+            joined(&self.next_sequences)
+        );
+        lines::replace(io, (dir, HISTORY_NAME), lines::encode(&body)).await
+    }
+}

@@ -1,0 +1,151 @@
+//! An open database as the origin of a backup.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sierradb_io::{File, mutant};
+use sierradb_protocol::PartitionId;
+
+use super::error::BackupError;
+use super::origin::{Frames, LogPlace, Moment, Origin};
+use crate::bucket::running::Bucket;
+use crate::database::Database;
+use crate::error::ReadError;
+use crate::index::lookup::Segments;
+use crate::limits::BACKUP_READ_BYTES;
+use crate::read::fetch::read;
+use crate::segment::file::FIRST_FRAME_OFFSET;
+use crate::segment::frame::{self, Bugs, FrameError, FrameHeader};
+
+/// Of a database that is alone; a cluster is asked through its node.
+impl Origin for Database {
+    async fn moment(&mut self) -> Result<Moment, BackupError> {
+        let buckets = (0..self.bucket_count()).map(|bucket_id| self.open_bucket(bucket_id));
+        let buckets = buckets.collect::<Result<Vec<_>, _>>()?;
+        if mutant!(self.store.io, ends_read_one_by_one) {
+            let mut events = Vec::new();
+            for bucket in &buckets {
+                events.push(self.count_events(bucket.id)?);
+                self.store.io.sleep(std::time::Duration::from_millis(20)).await;
+            }
+            return Ok(self.moment_of(events));
+        }
+        // Events become visible under these locks, and are answered afterwards. Nobody else takes two of them.
+        let locked: Vec<_> = buckets.iter().map(|bucket| bucket.segment_set.read()).collect();
+        let events = buckets.iter().zip(&locked).map(|(bucket, it)| self.count(bucket, it));
+        Ok(self.moment_of(events.collect::<Result<_, _>>()?))
+    }
+
+    async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
+        self.frames_at(place).await
+    }
+}
+
+impl Database {
+    /// Now, for buckets that have so many events.
+    pub fn moment_of(&self, events: Vec<u64>) -> Moment {
+        let settings = self.store.settings();
+        Moment {
+            database: self.identity(),
+            partition_count: settings.partition_count,
+            segment_size_bytes: settings.segment_size_bytes,
+            max_transaction_bytes: settings.max_transaction_bytes,
+            time_ms: self.store.io.clock().wall().0,
+            events,
+        }
+    }
+
+    /// How many events of a bucket are visible here.
+    ///
+    /// # Errors
+    /// [`ReadError`] if it is not open here, or damage hides its end.
+    pub fn count_events(&self, bucket_id: u16) -> Result<u64, ReadError> {
+        let bucket = self.open_bucket(bucket_id)?;
+        self.count(&bucket, &bucket.segment_set.read())
+    }
+
+    /// As [`Origin::frames`], of what is visible here.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn frames_at(&self, place: LogPlace) -> Result<Frames, BackupError> {
+        let bucket = self.open_bucket(place.bucket_id)?;
+        let stretch = |number| {
+            let segments = bucket.segment_set.read();
+            let sealed = segments.sealed.iter().map(|it| (&it.file, it.index.footer().used_len));
+            let live = segments.live.iter().map(|it| (&it.file, it.used_len));
+            let found = live.chain(sealed).find(|(file, _)| file.number == number);
+            found.map(|(file, end)| (Arc::clone(&file.raw), end))
+        };
+        let (place, found) = match stretch(place.segment) {
+            Some((_, end)) if end == place.offset => {
+                (place.of_next_segment(), stretch(place.segment.saturating_add(1)))
+            }
+            found => (place, found),
+        };
+        let (file, end) = found.ok_or_else(|| place.lacks("the log ends before it"))?;
+        read_frames(file.as_ref(), place, end).await
+    }
+
+    fn open_bucket(&self, bucket_id: u16) -> Result<Arc<Bucket>, ReadError> {
+        let bucket = self.store.bucket(PartitionId::new(bucket_id)).filter(|it| it.id == bucket_id);
+        bucket.map(std::borrow::Cow::into_owned).ok_or(ReadError::NoLeader { bucket_id })
+    }
+
+    fn count(&self, bucket: &Bucket, segments: &Segments) -> Result<u64, ReadError> {
+        if let Some(damage) = &segments.damage {
+            return Err(bucket.segment_set.damaged(damage));
+        }
+        let feed = &self.store.feed;
+        Ok(feed.partitions_of(bucket.id, self.bucket_count()).map(|it| feed.watermark(it)).sum())
+    }
+}
+
+impl LogPlace {
+    /// The same place if the next entry begins a segment.
+    pub(super) fn of_next_segment(self) -> Self {
+        Self { segment: self.segment.saturating_add(1), offset: FIRST_FRAME_OFFSET, ..self }
+    }
+
+    pub(super) fn lacks(self, cause: impl ToString) -> BackupError {
+        BackupError::NoFrame { place: self, cause: cause.to_string() }
+    }
+}
+
+/// Sound frames at `place` of a segment whose frames go up to `end`. The place may be wrong, so no damage is noted.
+pub(super) async fn read_frames(
+    file: &dyn File,
+    place: LogPlace,
+    end: u64,
+) -> Result<Frames, BackupError> {
+    let left = usize::try_from(end.saturating_sub(place.offset)).unwrap_or(usize::MAX);
+    if left == 0 {
+        return Err(place.lacks("the log ends before it"));
+    }
+    let mut bytes = read(file, place.offset, left.min(BACKUP_READ_BYTES)).await?;
+    let first = frame::decode_header(&bytes).map_err(|cause| place.lacks(cause))?;
+    if first.index != place.index {
+        return Err(place.lacks(format!("entry {} is there", first.index)));
+    }
+    if len_of(&first) > bytes.len() {
+        bytes = read(file, place.offset, left.min(len_of(&first))).await?;
+    }
+    let mut len = len_of(&sound(&bytes, 0).map_err(|cause| place.lacks(cause))?);
+    while let Ok(header) = sound(&bytes, len) {
+        len += len_of(&header);
+    }
+    bytes.truncate(len);
+    Ok(Frames { segment: place.segment, bytes })
+}
+
+/// The header of the frame at `at`, if all of it is there and is as it was written.
+pub(super) fn sound(bytes: &Bytes, at: usize) -> Result<FrameHeader, FrameError> {
+    let bytes = bytes.get(at..).unwrap_or_default();
+    let header = frame::decode_header(bytes)?;
+    Bugs::default().body(&header, bytes)?;
+    Ok(header)
+}
+
+pub(super) fn len_of(header: &FrameHeader) -> usize {
+    usize::try_from(header.frame_len()).unwrap_or(usize::MAX)
+}

@@ -1,0 +1,173 @@
+use std::path::Path;
+
+use sierradb_io::Io;
+use sierradb_io::sim::{SimHost, run};
+use uuid::Uuid;
+
+use super::catalog::Catalog;
+use super::*;
+use crate::limits::BACKUP_MOMENTS;
+use crate::{
+    Database, DatabaseOptions, ExpectedVersion, NewEvent, OpenError, PartitionId, StreamId,
+    Transaction,
+};
+
+const SEGMENT: &str = "/mirror/buckets/00000/0000000002.seg";
+
+fn options() -> DatabaseOptions {
+    DatabaseOptions {
+        partition_count: 2,
+        bucket_count: 2,
+        segment_size_bytes: 64 << 10,
+        min_free_bytes: 0,
+        ..DatabaseOptions::default()
+    }
+}
+
+/// Bucket 1 stays empty.
+async fn append(database: &Database, numbers: std::ops::Range<u64>) {
+    for number in numbers {
+        let event = NewEvent {
+            event_id: Uuid::from_u64_pair(0, number),
+            stream_id: StreamId::new("orders").unwrap(),
+            stream_version: ExpectedVersion::Any,
+            event_name: "Placed".to_owned(),
+            timestamp: 1,
+            payload: vec![7; 10_000],
+            metadata: Vec::new(),
+        };
+        let transaction = Transaction::new(Uuid::nil(), PartitionId::new(0), [event]).unwrap();
+        database.append_events(transaction).await.unwrap();
+    }
+}
+
+async fn run_into(io: &Io, database: &Database, dir: &str) -> Result<BackedUp, BackupError> {
+    back_up(io, &mut database.clone(), Path::new(dir), Pace::default(), &mut |_| {}).await
+}
+
+async fn restored(io: &Io, dir: &str, until_ms: Option<u64>) -> Result<u64, BackupError> {
+    restore(io, Path::new("/mirror"), Path::new(dir), until_ms, &mut |_| {}).await?;
+    let database = Database::open_with(io.clone(), Path::new(dir), options()).await?;
+    let count = database.count_events(0)?;
+    database.close().await;
+    Ok(count)
+}
+
+/// A database of 20 events, and its mirror with a moment at 8 and one at 20.
+async fn mirrored(host: &SimHost) -> (Io, Database, [Moment; 2]) {
+    let io = host.boot();
+    let database = Database::open_with(io.clone(), Path::new("/data"), options()).await.unwrap();
+    append(&database, 0..8).await;
+    let first = run_into(&io, &database, "/mirror").await.unwrap();
+    io.sleep(std::time::Duration::from_secs(1)).await;
+    append(&database, 8..20).await;
+    let second = run_into(&io, &database, "/mirror").await.unwrap();
+    assert_eq!((first.added.events, second.added.events), (8, 12));
+    (io, database, [first.moment, second.moment])
+}
+
+#[test]
+fn every_moment_of_a_mirror_can_be_restored() {
+    run(1, |host| async move {
+        let (io, database, moments) = mirrored(&host).await;
+        assert_eq!(check(&io, Path::new("/mirror"), &mut |_| {}).await.unwrap(), moments);
+        assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
+        assert_eq!(restored(&io, "/old", Some(moments[1].time_ms - 1)).await.unwrap(), 8);
+        let fork = Fork { parent: database.identity(), next_sequences: vec![8, 0] };
+        assert_eq!(Fork::load(&io, Path::new("/old")).await, Some(fork));
+        let early = restored(&io, "/older", Some(moments[0].time_ms - 1)).await;
+        assert!(matches!(early, Err(BackupError::TooEarly { .. })), "{early:?}");
+    });
+}
+
+#[test]
+fn what_others_keep_in_a_directory_is_never_written_over() {
+    run(2, |host| async move {
+        let (io, database, _) = mirrored(&host).await;
+        let other = Database::open_with(io.clone(), Path::new("/other"), options()).await.unwrap();
+        assert!(matches!(
+            run_into(&io, &other, "/mirror").await,
+            Err(BackupError::OtherDatabase { .. })
+        ));
+        other.close().await;
+        assert!(matches!(
+            run_into(&io, &database, "/other").await,
+            Err(BackupError::NotEmpty { .. })
+        ));
+        for dir in ["/other", "/mirror"] {
+            assert!(matches!(restored(&io, dir, None).await, Err(BackupError::NotEmpty { .. })));
+        }
+        let opened = Database::open_with(io.clone(), Path::new("/mirror"), options()).await;
+        assert!(matches!(opened, Err(OpenError::Backup { .. })), "{opened:?}");
+        assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
+        host.put_file("/mirror/manifest", b"as an older version would mend it");
+        assert!(matches!(
+            run_into(&io, &database, "/mirror").await,
+            Err(BackupError::NotEmpty { .. })
+        ));
+    });
+}
+
+#[test]
+fn damage_of_a_mirror_is_found_and_what_was_restored_of_it_does_not_open() {
+    run(3, |host| async move {
+        let (io, database, [first, _]) = mirrored(&host).await;
+        host.flip_bit(SEGMENT, 40_000, 1);
+        let checked = check(&io, Path::new("/mirror"), &mut |_| {}).await;
+        assert!(matches!(checked, Err(BackupError::Damaged { .. })), "{checked:?}");
+        assert!(matches!(restored(&io, "/new", None).await, Err(BackupError::Damaged { .. })));
+        let opened = Database::open_with(io.clone(), Path::new("/new"), options()).await;
+        assert!(matches!(opened, Err(OpenError::Restoring { .. })), "{opened:?}");
+        assert_eq!(
+            restored(&io, "/new", Some(first.time_ms)).await.unwrap(),
+            8,
+            "before the damage"
+        );
+        host.remove_file(SEGMENT);
+        assert!(matches!(
+            run_into(&io, &database, "/mirror").await,
+            Err(BackupError::Damaged { .. })
+        ));
+    });
+}
+
+#[test]
+fn a_log_that_went_another_way_does_not_continue_its_mirror() {
+    run(4, |host| async move {
+        let (io, database, [first, _]) = mirrored(&host).await;
+        restored(&io, "/copy", Some(first.time_ms)).await.unwrap();
+        // As a copy of the old directory would be: the same name, and later other events.
+        host.put_file("/copy/manifest", &host.durable_image("/data/manifest").unwrap());
+        drop(database);
+        let copy = Database::open_with(io.clone(), Path::new("/copy"), options()).await.unwrap();
+        for numbers in [100..101, 101..120] {
+            append(&copy, numbers).await;
+            assert!(matches!(
+                run_into(&io, &copy, "/mirror").await,
+                Err(BackupError::Diverged { .. })
+            ));
+        }
+    });
+}
+
+#[test]
+fn old_moments_are_thinned_out_and_the_first_one_stays() {
+    const HOUR_MS: u64 = 3_600_000;
+    let at = |hours: u64| Moment {
+        database: Uuid::nil(),
+        partition_count: 1,
+        segment_size_bytes: 1 << 20,
+        max_transaction_bytes: 1 << 10,
+        time_ms: hours * HOUR_MS,
+        events: vec![hours],
+    };
+    let mut catalog = Catalog::new(&at(0));
+    (1..=2_000).for_each(|hours| catalog.add(&at(hours)));
+    let hours: Vec<u64> = catalog.moments().map(|moment| moment.time_ms / HOUR_MS).collect();
+    assert_eq!((hours.len(), hours[0]), (BACKUP_MOMENTS, 1));
+    assert!(hours.ends_with(&(1_977..=2_000).collect::<Vec<_>>()), "{hours:?}");
+    assert!(
+        hours.windows(2).all(|pair| (pair[1] - pair[0] - 1) * 10 <= 2_000 - pair[0]),
+        "{hours:?}"
+    );
+}

@@ -1,0 +1,227 @@
+//! `ACL`: users, and what they may do.
+
+use bytes::Bytes;
+
+use crate::args::{Args, Upper, parse_number};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
+use crate::command::table::Command;
+use crate::command::words::Words;
+use crate::parse_error::ParseError;
+
+/// What most of these entries have in common.
+const ADMIN: Spec = Spec { arity: 2, flags: &[Flag::Admin], ..BASE };
+
+const USER: Argument = Argument::new("username", Kind::String);
+
+pub(super) const SPEC: Spec = Spec {
+    name: "ACL",
+    arity: -2,
+    flags: &[],
+    summary: "Shows and changes users and their rights.",
+    examples: &["ACL WHOAMI", "ACL CAT read"],
+    subcommands: &[
+        Spec {
+            name: "CAT",
+            arity: -2,
+            summary: "Lists the categories of commands, or the commands of one.",
+            arguments: &[Argument::new("category", Kind::String).optional()],
+            parse: Acl::parse_cat,
+            ..BASE
+        },
+        Spec {
+            name: "DELUSER",
+            arity: -3,
+            summary: "Removes users, and closes their connections.",
+            arguments: &[USER.multiple()],
+            parse: |args| Ok(Command::Acl(Acl::DelUser(rest(args)))),
+            ..ADMIN
+        },
+        Spec {
+            name: "GETUSER",
+            arity: 3,
+            summary: "Describes a user.",
+            arguments: &[USER],
+            parse: |args| Ok(Command::Acl(Acl::GetUser(args.word()?.to_bytes()))),
+            ..ADMIN
+        },
+        Spec { parse: |_| Ok(Command::Acl(Acl::Help)), ..HELP },
+        Spec {
+            name: "LIST",
+            summary: "Lists all users with their rules, as their file has them.",
+            parse: |_| Ok(Command::Acl(Acl::List)),
+            ..ADMIN
+        },
+        Spec {
+            name: "LOAD",
+            summary: "Reads the file of users again.",
+            parse: |_| Ok(Command::Acl(Acl::Load)),
+            ..ADMIN
+        },
+        Spec {
+            name: "LOG",
+            arity: -2,
+            summary: "Lists the newest refused logins and requests, or forgets them.",
+            arguments: &[Argument::new(
+                "operation",
+                Kind::OneOf(&[
+                    Argument::new("count", Kind::Integer),
+                    Argument::token("RESET", "reset"),
+                ]),
+            )
+            .optional()],
+            parse: Acl::parse_log,
+            ..ADMIN
+        },
+        Spec {
+            name: "SAVE",
+            summary: "Does nothing: each change is saved before it is answered.",
+            parse: |_| Ok(Command::Acl(Acl::Save)),
+            ..ADMIN
+        },
+        Spec {
+            name: "SETUSER",
+            arity: -3,
+            summary: "Makes a user or changes one, by all of the rules or by none.",
+            arguments: &[USER, Argument::new("rule", Kind::String).optional().multiple()],
+            parse: |args| {
+                let name = args.word()?.to_bytes();
+                Ok(Command::Acl(Acl::SetUser { name, rules: Rules(rest(args)) }))
+            },
+            ..ADMIN
+        },
+        Spec {
+            name: "USERS",
+            summary: "Lists the names of all users.",
+            parse: |_| Ok(Command::Acl(Acl::Users)),
+            ..ADMIN
+        },
+        Spec {
+            name: "WHOAMI",
+            arity: 2,
+            group: "connection",
+            summary: "Names the user of this connection.",
+            parse: |_| Ok(Command::Acl(Acl::WhoAmI)),
+            ..BASE
+        },
+    ],
+    ..BASE
+};
+
+/// Entries of the log that are shown unless a number is given.
+const LOG_SHOWN: u64 = 10;
+
+/// `ACL …`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Acl {
+    /// The categories, or the commands of this one.
+    Cat(Option<Bytes>),
+    /// Remove these users.
+    DelUser(Vec<Bytes>),
+    /// Describe this user.
+    GetUser(Bytes),
+    /// What else ACL can do.
+    Help,
+    /// All users with their rules.
+    List,
+    /// Read the file again.
+    Load,
+    /// The newest so many refusals.
+    Log(u64),
+    /// Forget them.
+    LogReset,
+    /// Accepted; changes are saved at once.
+    Save,
+    /// Make or change a user.
+    SetUser {
+        /// Which one.
+        name: Bytes,
+        /// Applied in order.
+        rules: Rules,
+    },
+    /// All names.
+    Users,
+    /// The user of this connection.
+    WhoAmI,
+}
+
+/// Rules as sent. They may hold passwords, so a debug print only counts them.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Rules(pub Vec<Bytes>);
+
+impl std::fmt::Debug for Rules {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{} rules", self.0.len())
+    }
+}
+
+impl Acl {
+    fn parse_cat(args: &mut Args<'_>) -> Result<Command, ParseError> {
+        let category = args.next_word().map(|word| word.to_bytes());
+        if args.is_empty() {
+            Ok(Command::Acl(Self::Cat(category)))
+        } else {
+            Err(args.wrong_arity())
+        }
+    }
+
+    fn parse_log(args: &mut Args<'_>) -> Result<Command, ParseError> {
+        let log = match args.next_word() {
+            None => Self::Log(LOG_SHOWN),
+            Some(word) if Upper::of(&word).as_bytes() == b"RESET" => Self::LogReset,
+            Some(word) => Self::Log(parse_number(&word).ok_or(ParseError::NotInteger)?),
+        };
+        if args.is_empty() { Ok(Command::Acl(log)) } else { Err(args.wrong_arity()) }
+    }
+
+    pub(crate) fn encode(&self, words: &mut Words) {
+        words.keyword(match self {
+            Self::Cat(_) => "CAT",
+            Self::DelUser(_) => "DELUSER",
+            Self::GetUser(_) => "GETUSER",
+            Self::Help => "HELP",
+            Self::List => "LIST",
+            Self::Load => "LOAD",
+            Self::Log(_) | Self::LogReset => "LOG",
+            Self::Save => "SAVE",
+            Self::SetUser { .. } => "SETUSER",
+            Self::Users => "USERS",
+            Self::WhoAmI => "WHOAMI",
+        });
+        match self {
+            Self::Cat(Some(word)) | Self::GetUser(word) => words.bytes(word.clone()),
+            Self::DelUser(names) => words.all(names),
+            Self::Log(count) => words.text(count),
+            Self::LogReset => words.keyword("RESET"),
+            Self::SetUser { name, rules } => {
+                words.bytes(name.clone());
+                words.all(&rules.0);
+            }
+            _ => {}
+        }
+    }
+}
+
+fn rest(args: &mut Args<'_>) -> Vec<Bytes> {
+    std::iter::from_fn(|| args.next_word()).map(|word| word.to_bytes()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::Command;
+    use crate::command::test_support::parsed;
+
+    #[test]
+    fn every_form_is_written_as_it_is_read() {
+        let lines = "CAT,CAT read,DELUSER a b,GETUSER a,HELP,LIST,LOAD,LOG 3,LOG RESET,SAVE,SETUSER a,SETUSER a on >x,USERS,WHOAMI";
+        for line in lines.split(',') {
+            let command = parsed(&format!("ACL {line}"));
+            assert_eq!(command.to_args().join(&b' '), format!("ACL {line}").as_bytes());
+            assert_eq!(Command::from_args(&command.to_args()), Ok(command));
+        }
+    }
+
+    #[test]
+    fn a_debug_print_shows_no_password() {
+        assert!(!format!("{:?}", parsed("ACL SETUSER a >hush")).contains("hush"));
+    }
+}

@@ -1,0 +1,81 @@
+//! `EBACKUP`: what `sierradb backup` asks of a server.
+
+use crate::args::{Args, parse_number};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
+use crate::command::table::Command;
+use crate::command::words::Words;
+use crate::parse_error::ParseError;
+
+/// What these entries have in common.
+const ADMIN: Spec = Spec { flags: &[Flag::Admin, Flag::Repeatable], ..BASE };
+
+pub(super) const SPEC: Spec = Spec {
+    name: "EBACKUP",
+    arity: -2,
+    summary: "Serves `sierradb backup`.",
+    examples: &["EBACKUP HELP"],
+    subcommands: &[
+        Spec { parse: |_| Ok(Command::EBackup(EBackup::Help)), ..HELP },
+        Spec {
+            name: "MOMENT",
+            arity: 2,
+            summary: "Tells how many events each bucket holds, all at one moment.",
+            parse: |_| Ok(Command::EBackup(EBackup::Moment)),
+            ..ADMIN
+        },
+        Spec {
+            name: "READ",
+            arity: 6,
+            summary: "Returns committed entries of a bucket's log, as they are stored.",
+            arguments: &[
+                Argument::new("bucket", Kind::Integer),
+                Argument::new("segment", Kind::Integer),
+                Argument::new("offset", Kind::Integer),
+                Argument::new("log_index", Kind::Integer),
+            ],
+            parse: EBackup::parse_read,
+            ..ADMIN
+        },
+    ],
+    ..ADMIN
+};
+
+/// `EBACKUP …`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EBackup {
+    /// What else EBACKUP can do.
+    Help,
+    /// How far all logs go.
+    Moment,
+    /// Entries from a place on.
+    Read {
+        /// Of which log.
+        bucket: u16,
+        /// The segment in which the entry before ends.
+        segment: u64,
+        /// Where it ends there.
+        offset: u64,
+        /// Log index of the first one.
+        index: u64,
+    },
+}
+
+impl EBackup {
+    fn parse_read(args: &mut Args<'_>) -> Result<Command, ParseError> {
+        let mut number = || parse_number(&args.word()?).ok_or(ParseError::NotInteger);
+        let bucket = u16::try_from(number()?).map_err(|_range| ParseError::NotInteger)?;
+        let (segment, offset, index) = (number()?, number()?, number()?);
+        Ok(Command::EBackup(Self::Read { bucket, segment, offset, index }))
+    }
+
+    pub(crate) fn encode(self, words: &mut Words) {
+        match self {
+            Self::Help => words.keyword("HELP"),
+            Self::Moment => words.keyword("MOMENT"),
+            Self::Read { bucket, segment, offset, index } => {
+                words.keyword("READ");
+                [bucket.into(), segment, offset, index].into_iter().for_each(|it| words.text(it));
+            }
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Commands and subcommands by their full names, and their categories: what `COMMAND` lists and what rights are given for.
+
+use crate::command::spec::{Flag, Spec};
+use crate::command::table::{COMMANDS, Command, find};
+
+/// All categories, without their `@`.
+pub const CATEGORIES: [&str; 9] =
+    ["read", "write", "pubsub", "admin", "dangerous", "fast", "slow", "connection", "transaction"];
+
+/// A command, or a subcommand with the command it belongs to.
+#[derive(Debug, Clone, Copy)]
+pub struct Entry {
+    /// Of a subcommand.
+    pub parent: Option<&'static Spec>,
+    /// Itself.
+    pub spec: &'static Spec,
+}
+
+impl Entry {
+    /// All commands, without their subcommands.
+    pub fn commands() -> impl Iterator<Item = Self> {
+        COMMANDS.iter().map(|spec| Self { parent: None, spec })
+    }
+
+    /// All commands, each followed by its subcommands.
+    pub fn all() -> impl Iterator<Item = Self> {
+        Self::commands().flat_map(|entry| std::iter::once(entry).chain(entry.subcommands()))
+    }
+
+    /// By name, in any case; a subcommand as `client|id`.
+    pub fn find(name: &[u8]) -> Option<Self> {
+        let mut parts = name.splitn(2, |byte| *byte == b'|');
+        let spec = find(parts.next()?)?;
+        match parts.next() {
+            None => Some(Self { parent: None, spec }),
+            Some(part) => {
+                let subcommand = spec.subcommand(&part.to_ascii_uppercase())?;
+                Some(Self { parent: Some(spec), spec: subcommand })
+            }
+        }
+    }
+
+    /// The one that a request was read by.
+    pub fn of(command: &Command) -> Self {
+        let spec = command.spec();
+        let named = || spec.subcommand(&command.to_args().get(1)?.to_ascii_uppercase());
+        match (!spec.subcommands.is_empty()).then(named).flatten() {
+            Some(subcommand) => Self { parent: Some(spec), spec: subcommand },
+            None => Self { parent: None, spec },
+        }
+    }
+
+    /// Its subcommands.
+    pub fn subcommands(self) -> impl Iterator<Item = Self> {
+        self.spec.subcommands.iter().map(move |spec| Self { parent: Some(self.spec), spec })
+    }
+
+    /// In lower case; of a subcommand, as `client|id`.
+    pub fn name(self) -> String {
+        let name = self.spec.name.to_ascii_lowercase();
+        match self.parent {
+            Some(parent) => format!("{}|{name}", parent.name.to_ascii_lowercase()),
+            None => name,
+        }
+    }
+
+    /// Those of [`CATEGORIES`] that it is in. What is for operators is in none that programs need.
+    pub fn categories(self) -> impl Iterator<Item = &'static str> {
+        let has = move |flag| self.spec.flags.contains(&flag);
+        let groups = [self.parent.map(|parent| parent.group), Some(self.spec.group)];
+        let is_of = move |group| groups.contains(&Some(group)) && !has(Flag::Admin);
+        CATEGORIES.into_iter().filter(move |category| match *category {
+            "read" => has(Flag::ReadOnly),
+            "write" => has(Flag::Write),
+            "pubsub" => has(Flag::PubSub) || is_of("pubsub"),
+            "admin" | "dangerous" => has(Flag::Admin),
+            "fast" => has(Flag::Fast),
+            "slow" => !has(Flag::Fast),
+            "connection" => is_of("connection"),
+            _ => is_of("transactions"),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::test_support::parsed;
+
+    #[test]
+    fn a_request_is_of_its_subcommand() {
+        let names =
+            ["ESVER s", "client kill id 3", "CLIENT KILL 1.2.3.4:5", "COMMAND", "ACL LOG RESET"]
+                .map(|line| Entry::of(&parsed(line)).name());
+        assert_eq!(names, ["esver", "client|kill", "client|kill", "command", "acl|log"]);
+    }
+
+    #[test]
+    fn what_programs_need_gives_no_power_over_others() {
+        let of =
+            |name: &str| Entry::find(name.as_bytes()).unwrap().categories().collect::<Vec<_>>();
+        assert_eq!(of("client|setinfo"), ["fast", "connection"]);
+        assert_eq!(of("client|kill"), ["admin", "dangerous", "slow"]);
+        assert_eq!(of("acl|setuser"), ["admin", "dangerous", "slow"]);
+        assert_eq!(of("exec"), ["slow", "transaction"]);
+    }
+}

@@ -1,0 +1,99 @@
+//! What `ACL LOG` shows: refused logins and requests, those of one kind counted together.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use sierradb_io::Io;
+use sierradb_protocol::command::Spec;
+use sierradb_protocol::{Quoted, Refusal};
+
+use crate::clients::Client;
+use crate::limits::{DENIALS_GROUPED_MS, DENIALS_KEPT};
+use crate::metrics::Counter;
+
+/// The newest refusals.
+#[derive(Debug, Default)]
+pub(crate) struct Denials {
+    /// For lack of a command, since the server started.
+    pub(crate) commands: Counter,
+    /// For lack of a stream.
+    pub(crate) streams: Counter,
+    /// The number of the next entry, and the entries, newest first.
+    log: Mutex<(u64, VecDeque<Denial>)>,
+}
+
+/// Refusals that are alike.
+#[derive(Debug, Clone)]
+pub(crate) struct Denial {
+    pub(crate) id: u64,
+    pub(crate) count: u64,
+    /// `auth`, `command` or `key`.
+    pub(crate) reason: &'static str,
+    /// The command or the stream.
+    pub(crate) object: String,
+    pub(crate) user: String,
+    /// The connection of the last one, as `CLIENT LIST` shows it.
+    pub(crate) client: String,
+    /// Of the first and the last, in ms since 1970.
+    pub(crate) times_ms: (u64, u64),
+}
+
+impl Denials {
+    /// Notes a wrong login as `user`.
+    pub(crate) fn login(&self, io: &Io, client: &Client, user: &[u8]) {
+        self.note(io, client, ("auth", "AUTH"), Quoted::new(user).as_str());
+    }
+
+    /// Notes the refusal of `command`, if it is for lack of a right.
+    pub(crate) fn request(&self, io: &Io, client: &Client, command: &Spec, refusal: &Refusal) {
+        let (counter, what, user) = match refusal {
+            Refusal::CommandDenied { user, command } => {
+                (&self.commands, ("command", command.as_str()), user)
+            }
+            Refusal::StreamDenied { user, stream_id, .. } => {
+                (&self.streams, ("key", stream_id.as_str()), user)
+            }
+            Refusal::StreamsDenied { user } | Refusal::EventDenied { user } => {
+                (&self.streams, ("key", command.name), user)
+            }
+            _ => return,
+        };
+        counter.add(1);
+        self.note(io, client, what, user);
+    }
+
+    /// The newest `count`, newest first.
+    pub(crate) fn newest(&self, count: usize) -> Vec<Denial> {
+        self.lock().1.iter().take(count).cloned().collect()
+    }
+
+    pub(crate) fn forget(&self) {
+        self.lock().1.clear();
+    }
+
+    fn note(&self, io: &Io, client: &Client, (reason, object): (&'static str, &str), user: &str) {
+        let (now_ms, client) =
+            (io.clock().wall().0, client.line(io.clock().now()).trim_end().to_owned());
+        let (next_id, entries) = &mut *self.lock();
+        let is_alike = |it: &Denial| {
+            (it.reason, it.object.as_str(), it.user.as_str()) == (reason, object, user)
+                && now_ms.saturating_sub(it.times_ms.1) < DENIALS_GROUPED_MS
+        };
+        let denial = match entries.iter().position(is_alike).and_then(|at| entries.remove(at)) {
+            Some(it) => {
+                Denial { count: it.count + 1, client, times_ms: (it.times_ms.0, now_ms), ..it }
+            }
+            None => {
+                let (id, object, user) =
+                    (std::mem::replace(next_id, *next_id + 1), object.to_owned(), user.to_owned());
+                Denial { id, count: 1, reason, object, user, client, times_ms: (now_ms, now_ms) }
+            }
+        };
+        entries.truncate(DENIALS_KEPT - 1);
+        entries.push_front(denial);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (u64, VecDeque<Denial>)> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

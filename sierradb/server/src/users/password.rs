@@ -1,0 +1,135 @@
+//! Passwords: stored as Argon2id, or as SHA-256 where they come so from Redis.
+//!
+//! Argon2id takes long on purpose. So the SHA-256 of a password stays in memory once it is known, and later logins, right or
+//! wrong, cost next to nothing.
+
+use std::fmt::Write;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use sha2::{Digest as _, Sha256};
+use sierradb_io::Io;
+
+type Digest = [u8; 32];
+
+/// One password of a user.
+#[derive(Clone)]
+pub(super) struct Password {
+    /// As it is stored; `None` for that of the settings, which never is.
+    hash: Option<String>,
+    digest: Arc<Mutex<Option<Digest>>>,
+}
+
+/// What somebody gives as a password.
+pub(super) struct Guess(Digest);
+
+impl Guess {
+    pub(super) fn of(text: &[u8]) -> Self {
+        Self(Sha256::digest(text).into())
+    }
+}
+
+impl Password {
+    /// `auth.password`.
+    pub(super) fn of_settings(text: &str) -> Self {
+        Self { hash: None, digest: Arc::new(Mutex::new(Some(Guess::of(text.as_bytes()).0))) }
+    }
+
+    /// One that is given as it is typed. Takes long.
+    pub(super) fn new(io: &Io, text: &[u8]) -> Self {
+        let Guess(digest) = Guess::of(text);
+        let hash = slow::hash(io, text).unwrap_or_else(|| hex(&digest));
+        Self { hash: Some(hash), digest: Arc::new(Mutex::new(Some(digest))) }
+    }
+
+    /// One that is given as it is stored; `None` if that is no hash that can be used.
+    pub(super) fn of_hash(hash: &str) -> Option<Self> {
+        let (hash, digest) = match unhex(hash) {
+            Some(digest) => (hex(&digest), Some(digest)),
+            None => (slow::is_usable(hash).then(|| hash.to_owned())?, None),
+        };
+        Some(Self { hash: Some(hash), digest: Arc::new(Mutex::new(digest)) })
+    }
+
+    pub(super) fn hash(&self) -> Option<&str> {
+        self.hash.as_deref()
+    }
+
+    /// Whether [`Self::is`] can tell.
+    pub(super) fn is_known(&self) -> bool {
+        self.digest().is_some()
+    }
+
+    /// Makes it known if it is `text`. Takes long.
+    pub(super) fn learn(&self, text: &[u8]) {
+        if !self.is_known() && self.hash().is_some_and(|hash| slow::verifies(hash, text)) {
+            *self.digest.lock().unwrap_or_else(PoisonError::into_inner) = Some(Guess::of(text).0);
+        }
+    }
+
+    /// Compares in a time that does not tell how many bytes agree.
+    pub(super) fn is(&self, Guess(given): &Guess) -> bool {
+        let differs = |own: Digest| own.iter().zip(given).fold(0, |sum, (a, b)| sum | (a ^ b));
+        self.digest().is_some_and(|own| differs(own) == 0)
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        *self.digest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn hex(digest: &Digest) -> String {
+    digest.iter().fold(String::new(), |mut text, byte| {
+        // Writing into a String cannot fail.
+        write!(text, "{byte:02x}").map_or_else(|_| String::new(), |()| text)
+    })
+}
+
+fn unhex(text: &str) -> Option<Digest> {
+    let digits: Vec<u32> = text.chars().map(|it| it.to_digit(16)).collect::<Option<_>>()?;
+    let (pairs, []) = digits.as_chunks() else { return None };
+    let bytes = pairs.iter().map(|[high, low]| u8::try_from(high << 4 | low).ok());
+    bytes.collect::<Option<Vec<u8>>>()?.try_into().ok()
+}
+
+#[cfg(feature = "argon2")]
+mod slow {
+    use argon2::{Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier};
+    use sierradb_io::Io;
+
+    use crate::limits::{HASH_MAX_KIB, HASH_MAX_PASSES};
+
+    /// With the library's parameters: 19 MiB, two passes.
+    pub(super) fn hash(io: &Io, text: &[u8]) -> Option<String> {
+        let mut salt = [0; 16];
+        io.entropy().fill_secret(&mut salt);
+        let hash: PasswordHash = Argon2::default().hash_password_with_salt(text, &salt).ok()?;
+        Some(hash.to_string())
+    }
+
+    pub(super) fn is_usable(hash: &str) -> bool {
+        let is_whole =
+            |it: &PasswordHash| it.algorithm == argon2::ARGON2ID_IDENT && it.hash.is_some();
+        let params = PasswordHash::new(hash).ok().filter(is_whole).map(|it| Params::try_from(&it));
+        matches!(params, Some(Ok(it)) if it.m_cost() <= HASH_MAX_KIB && it.t_cost() <= HASH_MAX_PASSES)
+    }
+
+    pub(super) fn verifies(hash: &str, text: &[u8]) -> bool {
+        Argon2::default().verify_password(text, hash).is_ok()
+    }
+}
+
+/// The simulator is built without it, and stores passwords as Redis does.
+#[cfg(not(feature = "argon2"))]
+mod slow {
+    pub(super) fn hash(_: &sierradb_io::Io, _: &[u8]) -> Option<String> {
+        None
+    }
+
+    pub(super) fn is_usable(_: &str) -> bool {
+        false
+    }
+
+    pub(super) fn verifies(_: &str, _: &[u8]) -> bool {
+        false
+    }
+}

@@ -1,0 +1,347 @@
+//! One user, and the rules that make and describe one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use sierradb_io::Io;
+use sierradb_protocol::command::{CATEGORIES, Entry};
+use sierradb_protocol::{Quoted, glob_matches_exactly};
+
+use super::password::{Guess, Password};
+use crate::limits::{MAX_PASSWORDS, MAX_RULE_BYTES, MAX_STREAM_RULES, MAX_USER_NAME_BYTES};
+
+/// What is done with a stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    Write,
+}
+
+/// Why a rule cannot be applied. No text repeats what may be a password.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum RuleError {
+    #[error("the name of a user has 1 to {MAX_USER_NAME_BYTES} bytes of UTF-8, without blanks")]
+    Name,
+    #[error(
+        "it is no rule; those are on, off, >password, ~pattern, %R~pattern, +command, -@category and the like"
+    )]
+    Unknown,
+    #[error("it has more than {MAX_RULE_BYTES} bytes")]
+    TooLong,
+    #[error("a pattern is UTF-8 without blanks, and not empty; ? stands for any byte")]
+    Pattern,
+    #[error("there is no command or category {0}: ACL CAT lists them")]
+    Command(Quoted),
+    #[error("a hash is 64 hex digits of SHA-256, or $argon2id$… as ACL LIST shows it")]
+    Hash,
+    #[error("a password cannot be empty: nopass lets in without one")]
+    EmptyPassword,
+    #[error("the user has no such password")]
+    NoSuchPassword,
+    #[error("a user has at most {MAX_PASSWORDS} passwords and {MAX_STREAM_RULES} patterns")]
+    TooMany,
+    #[error("channels need no rule: who may read a stream may subscribe to it")]
+    Channel,
+    #[error("there are no selectors: make a second user")]
+    Selector,
+}
+
+/// Streams that a user may use.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct StreamRule {
+    glob: String,
+    /// `None` for both.
+    only: Option<Access>,
+}
+
+/// A user. A new one is off, and may do nothing.
+#[derive(Clone)]
+pub(crate) struct User {
+    pub(crate) name: String,
+    is_enabled: bool,
+    takes_any_password: bool,
+    passwords: Vec<Password>,
+    /// Held by the login that waits for a hash, or makes one.
+    pub(super) hashing: Arc<tokio::sync::Mutex<()>>,
+    streams: Vec<StreamRule>,
+    /// As they were given, so that `+@read` also means what a later version adds.
+    command_rules: Vec<String>,
+    /// What follows from them: names of commands, and of their subcommands.
+    commands: BTreeSet<(&'static str, &'static str)>,
+    /// Whether it may do all there is.
+    is_unlimited: bool,
+}
+
+impl User {
+    pub(super) fn new(name: &[u8]) -> Result<Self, RuleError> {
+        let name = word(name).filter(|name| name.len() <= MAX_USER_NAME_BYTES);
+        Ok(Self {
+            name: name.ok_or(RuleError::Name)?.to_owned(),
+            is_enabled: false,
+            takes_any_password: false,
+            passwords: Vec::new(),
+            hashing: Arc::default(),
+            streams: Vec::new(),
+            command_rules: Vec::new(),
+            commands: BTreeSet::new(),
+            is_unlimited: false,
+        })
+    }
+
+    /// Applies one rule. One with a password takes long.
+    pub(super) fn apply(&mut self, io: &Io, rule: &[u8]) -> Result<(), RuleError> {
+        if rule.len() > MAX_RULE_BYTES {
+            return Err(RuleError::TooLong);
+        }
+        match rule {
+            [b'>'] => return Err(RuleError::EmptyPassword),
+            [b'>', text @ ..] => self.add_password(text, || Password::new(io, text))?,
+            [b'<', text @ ..] => {
+                self.learn(text);
+                self.remove_password(|it| it.is(&Guess::of(text)))?;
+            }
+            [b'#', hash @ ..] => self.add_hash(hash)?,
+            [b'!', hash @ ..] => {
+                let given = word(hash).and_then(Password::of_hash).ok_or(RuleError::Hash)?;
+                self.remove_password(|it| it.hash() == given.hash())?;
+            }
+            [b'~', glob @ ..] => self.add_streams(glob, None)?,
+            [b'%', rest @ ..] => {
+                let mut parts = rest.splitn(2, |byte| *byte == b'~');
+                let only = match parts.next().map(<[u8]>::to_ascii_uppercase).as_deref() {
+                    Some(b"R") => Some(Access::Read),
+                    Some(b"W") => Some(Access::Write),
+                    Some(b"RW" | b"WR") => None,
+                    _ => return Err(RuleError::Unknown),
+                };
+                self.add_streams(parts.next().unwrap_or_default(), only)?;
+            }
+            [b'+' | b'-', ..] => self.add_commands(rule)?,
+            b"&*" => {}
+            [b'&', ..] => return Err(RuleError::Channel),
+            [b'(', ..] => return Err(RuleError::Selector),
+            _ => self.apply_word(&rule.to_ascii_lowercase())?,
+        }
+        let has_all_streams =
+            [Access::Read, Access::Write].iter().all(|it| self.has_all_from(*it, b""));
+        self.is_unlimited = has_all_streams && self.commands.len() == Entry::all().count();
+        Ok(())
+    }
+
+    fn apply_word(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+        match rule {
+            b"on" | b"off" => self.is_enabled = rule == b"on",
+            b"nopass" | b"resetpass" => {
+                self.passwords.clear();
+                self.takes_any_password = rule == b"nopass";
+            }
+            b"allkeys" => self.add_streams(b"*", None)?,
+            b"resetkeys" => self.streams.clear(),
+            b"allcommands" => self.add_commands(b"+@all")?,
+            b"nocommands" => self.add_commands(b"-@all")?,
+            b"reset" => *self = Self::new(self.name.as_bytes())?,
+            // Files of Redis have them.
+            b"allchannels" | b"resetchannels" | b"clearselectors" => {}
+            b"sanitize-payload" | b"skip-sanitize-payload" => {}
+            _ => return Err(RuleError::Unknown),
+        }
+        Ok(())
+    }
+
+    fn add_password(
+        &mut self,
+        text: &[u8],
+        new: impl FnOnce() -> Password,
+    ) -> Result<(), RuleError> {
+        self.learn(text);
+        let guess = Guess::of(text);
+        if self.passwords.iter().any(|it| it.is(&guess)) {
+            Ok(())
+        } else {
+            self.push_password(new())
+        }
+    }
+
+    fn add_hash(&mut self, hash: &[u8]) -> Result<(), RuleError> {
+        let password = word(hash).and_then(Password::of_hash).ok_or(RuleError::Hash)?;
+        let is_there = self.passwords.iter().any(|it| it.hash() == password.hash());
+        if is_there { Ok(()) } else { self.push_password(password) }
+    }
+
+    fn push_password(&mut self, password: Password) -> Result<(), RuleError> {
+        if self.passwords.len() >= MAX_PASSWORDS {
+            return Err(RuleError::TooMany);
+        }
+        self.passwords.push(password);
+        self.takes_any_password = false;
+        Ok(())
+    }
+
+    fn remove_password(&mut self, is_it: impl Fn(&Password) -> bool) -> Result<(), RuleError> {
+        let count = self.passwords.len();
+        self.passwords.retain(|it| !is_it(it));
+        if self.passwords.len() < count { Ok(()) } else { Err(RuleError::NoSuchPassword) }
+    }
+
+    fn add_streams(&mut self, glob: &[u8], only: Option<Access>) -> Result<(), RuleError> {
+        let glob = word(glob).ok_or(RuleError::Pattern)?.to_owned();
+        if let Some(known) = self.streams.iter_mut().find(|it| it.glob == glob) {
+            known.only = known.only.filter(|_| known.only == only);
+        } else if self.streams.len() < MAX_STREAM_RULES {
+            self.streams.push(StreamRule { glob, only });
+        } else {
+            return Err(RuleError::TooMany);
+        }
+        Ok(())
+    }
+
+    /// `rule` begins with its sign.
+    fn add_commands(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+        let rule = String::from_utf8_lossy(rule).to_ascii_lowercase();
+        let target = rule.get(1..).unwrap_or_default();
+        let meant: Option<Vec<Entry>> = match target.strip_prefix('@') {
+            Some("all") => Some(Entry::all().collect()),
+            Some(category) => {
+                CATEGORIES.contains(&category).then(|| in_category(category).collect())
+            }
+            None => Entry::find(target.as_bytes()).map(|it| it.subcommands().chain([it]).collect()),
+        };
+        for entry in meant.ok_or_else(|| RuleError::Command(Quoted::new(target.as_bytes())))? {
+            match rule.starts_with('+') {
+                true => self.commands.insert(key(entry)),
+                false => self.commands.remove(&key(entry)),
+            };
+        }
+        // What an earlier rule said of the same commands counts no more.
+        self.command_rules.retain(|earlier| target != "@all" && earlier.get(1..) != Some(target));
+        self.command_rules.push(rule);
+        Ok(())
+    }
+
+    /// The same user with the password of the settings, and no other.
+    pub(super) fn with_password(&self, text: &str) -> Self {
+        Self {
+            passwords: vec![Password::of_settings(text)],
+            takes_any_password: false,
+            ..self.clone()
+        }
+    }
+
+    /// Whether everybody is let in.
+    pub(super) fn is_open(&self) -> bool {
+        self.is_enabled && self.takes_any_password
+    }
+
+    /// Whether it logs in with this, as far as its passwords are known.
+    pub(super) fn admits(&self, guess: &Guess) -> bool {
+        self.is_open() || (self.is_enabled && self.passwords.iter().any(|it| it.is(guess)))
+    }
+
+    /// Whether [`Self::learn`] may change what it admits.
+    pub(super) fn has_unknown_password(&self) -> bool {
+        self.is_enabled && !self.passwords.iter().all(Password::is_known)
+    }
+
+    /// Makes a password known if it is `text`. Takes long.
+    pub(super) fn learn(&self, text: &[u8]) {
+        self.passwords.iter().for_each(|password| password.learn(text));
+    }
+
+    pub(super) fn is_unlimited(&self) -> bool {
+        self.is_unlimited
+    }
+
+    pub(super) fn may_run(&self, entry: Entry) -> bool {
+        self.commands.contains(&key(entry))
+    }
+
+    pub(crate) fn may(&self, access: Access, stream_id: &[u8]) -> bool {
+        self.is_unlimited || self.globs(access).any(|glob| glob_matches_exactly(glob, stream_id))
+    }
+
+    /// Whether one of its patterns is a beginning of `prefix` and a star: then it has all streams that begin so.
+    pub(super) fn has_all_from(&self, access: Access, prefix: &[u8]) -> bool {
+        let is_above = |head: &[u8]| plain_head(head) == head && prefix.starts_with(head);
+        self.globs(access).any(|glob| glob.strip_suffix(b"*").is_some_and(is_above))
+    }
+
+    fn globs(&self, access: Access) -> impl Iterator<Item = &[u8]> {
+        let rules = self.streams.iter().filter(move |it| it.only.is_none_or(|only| only == access));
+        rules.map(|rule| rule.glob.as_bytes())
+    }
+
+    /// Whether it can be shown to have all that `other` has.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        let has = |access, glob| {
+            self.globs(access).any(|own| own == glob) || self.has_all_from(access, plain_head(glob))
+        };
+        let has_all = |access| other.globs(access).all(|glob| has(access, glob));
+        (self.is_enabled || !other.is_enabled)
+            && self.commands.is_superset(&other.commands)
+            && has_all(Access::Read)
+            && has_all(Access::Write)
+    }
+
+    /// `on` or `off`, and `nopass` if it is so.
+    pub(crate) fn flags(&self) -> impl Iterator<Item = &'static str> {
+        let state = if self.is_enabled { "on" } else { "off" };
+        [state].into_iter().chain(self.takes_any_password.then_some("nopass"))
+    }
+
+    pub(crate) fn hashes(&self) -> impl Iterator<Item = &str> {
+        self.passwords.iter().filter_map(Password::hash)
+    }
+
+    /// Its rules about streams.
+    pub(crate) fn stream_rules(&self) -> String {
+        let rule = |StreamRule { glob, only }: &StreamRule| match only {
+            None => format!("~{glob}"),
+            Some(Access::Read) => format!("%R~{glob}"),
+            Some(Access::Write) => format!("%W~{glob}"),
+        };
+        self.streams.iter().map(rule).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Its rules about commands, beginning with one about all.
+    pub(crate) fn command_rules(&self) -> String {
+        let is_based = self.command_rules.first().is_some_and(|rule| rule.ends_with("@all"));
+        let base = (!is_based).then_some("-@all");
+        base.into_iter()
+            .chain(self.command_rules.iter().map(String::as_str))
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+
+    /// The line that makes it again.
+    pub(crate) fn line(&self) -> String {
+        let mut words = vec!["user".to_owned(), self.name.clone()];
+        words.extend(self.flags().map(str::to_owned));
+        words.extend(self.hashes().map(|hash| format!("#{hash}")));
+        words.extend([self.stream_rules(), self.command_rules()]);
+        words.retain(|word| !word.is_empty());
+        words.join(" ")
+    }
+}
+
+/// The commands and subcommands of a category.
+pub(crate) fn in_category(category: &str) -> impl Iterator<Item = Entry> {
+    Entry::all().filter(move |entry| entry.categories().any(|it| it == category))
+}
+
+/// What all texts begin with that match a glob.
+pub(super) fn plain_head(glob: &[u8]) -> &[u8] {
+    glob.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
+}
+
+fn key(entry: Entry) -> (&'static str, &'static str) {
+    (entry.parent.map_or("", |parent| parent.name), entry.spec.name)
+}
+
+/// What stays one word in a line of a file.
+fn word(bytes: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(bytes).ok().filter(|text| !text.is_empty())?;
+    (!text.contains(|it: char| it.is_whitespace() || it.is_control())).then_some(text)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,93 @@
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngSeed};
+use sierradb_io::sim::run;
+
+use super::*;
+
+/// SHA-256 of `foobar`.
+const FOOBAR: &str = "#c3ab8ff13720e8ad9047dd39466b3c8974e592c2fa383d4a3960714caef0c4f2";
+
+/// A user by these rules, or by those of them that can be applied.
+fn made(rules: &str) -> (User, Result<(), RuleError>) {
+    run(0, |host| async move {
+        let (io, mut user) = (host.boot(), User::new(b"ann").unwrap());
+        let applied: Vec<_> =
+            rules.split(' ').map(|rule| user.apply(&io, rule.as_bytes())).collect();
+        (user, applied.into_iter().collect())
+    })
+}
+
+fn user(rules: &str) -> User {
+    let (user, applied) = made(rules);
+    applied.unwrap();
+    user
+}
+
+#[test]
+fn a_line_of_redis_makes_the_same_user() {
+    let user = user(&format!(
+        "on sanitize-payload {FOOBAR} ~order-* %R~invoice-? resetchannels &* -@all +@read -eall"
+    ));
+    assert!(user.admits(&Guess::of(b"foobar")) && !user.admits(&Guess::of(b"foobar ")));
+    assert_eq!(
+        user.line(),
+        format!("user ann on {FOOBAR} ~order-* %R~invoice-? -@all +@read -eall")
+    );
+    assert!(user.may(Access::Write, b"order-1") && !user.may(Access::Write, b"Order-1"));
+    assert!(user.may(Access::Read, b"invoice-1") && !user.may(Access::Write, b"invoice-1"));
+    let may_run = |name: &str| user.may_run(Entry::find(name.as_bytes()).unwrap());
+    assert_eq!(["escan", "eall", "eappend"].map(may_run), [true, false, false]);
+}
+
+#[test]
+fn wrong_rules_say_why() {
+    let wrong = [
+        ("hunter2", RuleError::Unknown),
+        (">", RuleError::EmptyPassword),
+        ("<none", RuleError::NoSuchPassword),
+        ("#abc", RuleError::Hash),
+        ("#$argon2id$v=19$m=4000000,t=2,p=1$c2FsdHNhbHQ$aGFzaGhhc2hoYXNoaGFzaA", RuleError::Hash),
+        ("~", RuleError::Pattern),
+        ("~a\nuser", RuleError::Pattern),
+        ("%X~a", RuleError::Unknown),
+        ("+get", RuleError::Command(Quoted::new(b"get"))),
+        ("-@keyspace", RuleError::Command(Quoted::new(b"@keyspace"))),
+        ("&news", RuleError::Channel),
+        ("(+escan", RuleError::Selector),
+    ];
+    for (rule, error) in wrong {
+        assert_eq!(made(rule).1, Err(error), "{rule}");
+    }
+}
+
+fn rules() -> impl Strategy<Value = String> {
+    let rule = prop_oneof![
+        "on|off|nopass|resetpass|reset|resetkeys|allkeys|allcommands",
+        "[+-](@all|@read|@write|@admin|@slow|escan|client|client\\|id)",
+        "(~|%R~|%W~)[ab*?\\\\\\[\\]]{1,3}",
+        "\\PC{0,6}".prop_filter("hashing takes long", |it| !it.contains('>')),
+    ];
+    proptest::collection::vec(rule, 0..8).prop_map(|rules| rules.join(" "))
+}
+
+proptest! {
+    #![proptest_config(Config { cases: 200, rng_seed: RngSeed::Fixed(45), failure_persistence: None, ..Config::default() })]
+
+    #[test]
+    fn the_line_of_a_user_makes_it_again(rules in rules()) {
+        let (first, _) = made(&rules);
+        let again = user(first.line().strip_prefix("user ann ").unwrap());
+        prop_assert_eq!(again.line(), first.line());
+        prop_assert_eq!((again.commands, again.streams), (first.commands, first.streams));
+    }
+
+    #[test]
+    fn who_covers_another_has_each_of_its_streams(own in rules(), other in rules(), stream in "[ab*]{1,3}") {
+        let ((own, _), (other, _), stream) = (made(&own), made(&other), stream.as_bytes());
+        for access in [Access::Read, Access::Write] {
+            prop_assert!(own.may(access, stream) || !own.covers(&other) || !other.may(access, stream));
+            let has_prefix = (0..=stream.len()).any(|len| own.has_all_from(access, &stream[..len]));
+            prop_assert!(own.may(access, stream) || !has_prefix);
+        }
+    }
+}
