@@ -18,6 +18,9 @@ use sierradb_net::{TlsFiles, host_and_port, socket_addr};
 /// Whoever reaches a node can try guesses at home, so a short secret is none.
 const CLUSTER_SECRET_MIN_BYTES: usize = 16;
 
+/// The value of `cluster.previous_secret` for a cluster that had no secret.
+const NO_SECRET: &str = "none";
+
 /// Everything `run` needs to know, checked.
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -67,8 +70,12 @@ pub struct Config {
     pub users_file: Option<PathBuf>,
     /// Who asks to join a cluster.
     pub join_user: Option<String>,
+    /// The password of that user, if it is not `auth.password`.
+    pub join_password: Option<String>,
     /// What all nodes of its cluster must know.
     pub cluster_secret: Option<String>,
+    /// A second secret that is accepted while the first is rolled out. `Some(None)` accepts nodes without a secret.
+    pub previous_cluster_secret: Option<Option<String>>,
     /// Bytes of requests kept for debug bundles; 0 if none are.
     pub op_log_bytes: u64,
     /// For replies: name of the configuration file, empty if none.
@@ -86,6 +93,8 @@ pub struct Config {
 pub struct ClusterConfig {
     /// Nodes of another name are refused.
     pub name: String,
+    /// Whether the operator has set the name.
+    pub is_name_chosen: bool,
     /// Which node this is, from 0; `None` if its directory or its cluster says that.
     pub index: Option<u16>,
     /// How many begin the cluster together.
@@ -261,12 +270,7 @@ pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
             "traces.address is host and port, as 127.0.0.1:4318; found {address}"
         ));
     }
-    let cluster_secret = settings.text("cluster.secret");
-    if cluster_secret.as_ref().is_some_and(|secret| secret.len() < CLUSTER_SECRET_MIN_BYTES) {
-        return fail(format!(
-            "cluster.secret needs {CLUSTER_SECRET_MIN_BYTES} bytes or more: take what `openssl rand -hex 32` prints"
-        ));
-    }
+    check_secrets(&settings, &mut warnings)?;
     let database = database(&settings)?;
     database.validate().map_err(|err| ConfigError(err.to_string()))?;
     Ok(Config {
@@ -293,13 +297,49 @@ pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
         users: settings.text("auth.users"),
         users_file: settings.path("auth.users_file", machine),
         join_user: settings.text("cluster.join_user"),
-        cluster_secret,
+        join_password: settings.text("cluster.join_password"),
+        cluster_secret: settings.text("cluster.secret"),
+        previous_cluster_secret: settings
+            .text("cluster.previous_secret")
+            .map(|secret| (secret != NO_SECRET).then_some(secret)),
         op_log_bytes: settings.number("debug.op_log_bytes"),
         config_file: loaded.config_file.unwrap_or_default(),
         shown: settings.shown(),
         process_id: machine.process_id,
         warnings,
     })
+}
+
+/// The secrets between nodes, and the password for joining.
+fn check_secrets(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), ConfigError> {
+    let is_short = |secret: &String| secret.len() < CLUSTER_SECRET_MIN_BYTES;
+    if settings.text("cluster.secret").as_ref().is_some_and(is_short) {
+        return fail(format!(
+            "cluster.secret needs {CLUSTER_SECRET_MIN_BYTES} bytes or more: take what `openssl rand -hex 32` prints"
+        ));
+    }
+    if let Some(previous) = settings.text("cluster.previous_secret") {
+        if previous != NO_SECRET && is_short(&previous) {
+            return fail(format!(
+                "cluster.previous_secret must be the old cluster.secret ({CLUSTER_SECRET_MIN_BYTES} bytes or more), or `{NO_SECRET}` if the cluster had no secret"
+            ));
+        }
+        warnings.push(
+            "cluster.previous_secret is set, so nodes without the current cluster.secret are still accepted; remove it once every node has the current secret"
+                .to_owned(),
+        );
+    }
+    let is_default = settings.text("cluster.join_user").is_none_or(|user| user == "default");
+    if !is_default
+        && !settings.is_chosen("cluster.join_password")
+        && settings.is_chosen("auth.password")
+    {
+        warnings.push(
+            "cluster.join_user logs in with auth.password, which is also the password of the user default, who has all permissions on this node; set cluster.join_password instead"
+                .to_owned(),
+        );
+    }
+    Ok(())
 }
 
 /// Nodes, replicas and links.
@@ -380,6 +420,7 @@ fn check_nodes(
     let small = |number: u64| u16::try_from(number).expect("numbers of nodes are below 65536");
     Ok((count > 1 || may_grow).then(|| ClusterConfig {
         name,
+        is_name_chosen: settings.is_chosen("cluster.name"),
         index: has_index.then(|| small(index)),
         count: small(count),
         is_wanted: count > 1 || is_first || join.is_some(),

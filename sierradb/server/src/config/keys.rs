@@ -118,12 +118,19 @@ pub const KEYS: &[Key] = &[
         "join by TLS, and trust the authorities in this PEM file",
     ),
     key(
-        "cluster.join_user",
-        Kind::Text,
-        Some("default"),
-        "the user that asks to join, with auth.password as its password",
+        "cluster.join_password",
+        Kind::Secret,
+        None,
+        "password of cluster.join_user; environment or file only (auth.password)",
     ),
+    key("cluster.join_user", Kind::Text, Some("default"), "the user that asks to join"),
     key("cluster.name", Kind::Text, Some("sierradb"), "nodes of another name are refused"),
+    key(
+        "cluster.previous_secret",
+        Kind::Secret,
+        None,
+        "also accepted while cluster.secret is changed node by node; none if there was no secret",
+    ),
     key(
         "cluster.replace_after_ms",
         at_least(0),
