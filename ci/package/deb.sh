@@ -24,11 +24,10 @@ cat > "$root/DEBIAN/control" <<CONTROL
 Package: sierradb
 Version: $version
 Architecture: $architecture
-Maintainer: The SierraDB authors <https://github.com/tqwewe/sierradb>
+Maintainer: The SierraDB authors <root@localhost>
 Depends: libc6 (>= 2.36), adduser, init-system-helpers
 Section: database
 Priority: optional
-Homepage: https://github.com/tqwewe/sierradb
 Installed-Size: $(du --summarize --block-size 1K "$root/usr" | cut -f 1)
 Description: event store that speaks the Redis protocol
  Keeps events in streams, durable and in order, and tells everybody who follows
