@@ -20,7 +20,7 @@ use crate::membership::overview::NodeView;
 use crate::membership::rebalance::Holders;
 use crate::membership::registry::Layout;
 use crate::membership::table::{Row, Table};
-use crate::membership::trust::Trust;
+use crate::membership::trust::{Greeting, Trust};
 use crate::replication::driver::Driver;
 use crate::replication::handle::ReplicaHandle;
 use crate::replication::replicas::Replicas;
@@ -52,6 +52,8 @@ pub(crate) struct Shared {
     /// What this node says of itself when it wants to hear the same.
     greeting: Mutex<Bytes>,
     peers: Mutex<BTreeMap<NodeId, NodeView>>,
+    /// The last greeting of each trusted peer on its current link.
+    greetings: Mutex<BTreeMap<NodeId, Greeting>>,
     /// Appends on their way, per bucket.
     pub(crate) lines: Vec<Arc<AppendQueue>>,
     /// What they pass before they set out.
@@ -103,6 +105,7 @@ impl Node {
             offer: (Mutex::default(), Notify::new()),
             greeting: Mutex::new(trust.greeting(true).encode()),
             peers: Mutex::new(peers),
+            greetings: Mutex::default(),
             lines: buckets.clone().map(|_| Arc::default()).collect(),
             gate: Gate::default(),
             append_timeout: options.database.append_timeout,
@@ -178,6 +181,15 @@ impl Shared {
 
     pub(crate) fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeView>> {
         lock(&self.peers)
+    }
+
+    pub(crate) fn greetings(&self) -> MutexGuard<'_, BTreeMap<NodeId, Greeting>> {
+        lock(&self.greetings)
+    }
+
+    /// Says which messages a peer understands: 0 for version 3d42a3d and older, and for a peer that is not trusted now.
+    pub(crate) fn protocol_of(&self, peer: NodeId) -> u32 {
+        self.greetings().get(&peer).map_or(0, Greeting::protocol)
     }
 
     pub(crate) fn layout(&self) -> Arc<Layout> {

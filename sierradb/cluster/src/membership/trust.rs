@@ -17,6 +17,9 @@ use super::table::Table;
 use crate::limits::NOTE_AGAIN;
 use crate::message::rpc::{Content, Envelope};
 
+/// Says which messages a node understands. A release that adds a kind of message raises it; earlier releases count as 0.
+const PROTOCOL: u32 = 1;
+
 /// Why a peer has to wait although nothing is wrong with it.
 pub(crate) const NOT_NOTED: &str = "NOT_NOTED";
 
@@ -42,6 +45,16 @@ pub(crate) struct Greeting {
     /// Version 9d6349f ends before this, and does not read it.
     #[serde(deserialize_with = "if_there")]
     pub(super) sequel: Option<Sequel>,
+    /// Version 3d42a3d ends before this field, and does not read it.
+    #[serde(deserialize_with = "if_there")]
+    pub(super) extras: Option<Extras>,
+}
+
+/// The part of a greeting that nodes send from protocol 1 on.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Extras {
+    /// The sender's [`PROTOCOL`].
+    protocol: u32,
 }
 
 /// What a node says beside that, if it can follow changes of members.
@@ -51,7 +64,9 @@ pub(super) struct Sequel {
     pub(super) table: Option<Table>,
 }
 
-fn if_there<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Sequel>, D::Error> {
+fn if_there<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
     Ok(Option::deserialize(deserializer).unwrap_or(None))
 }
 
@@ -66,6 +81,7 @@ impl Greeting {
             client_address: client_address.to_owned(),
             asks_back,
             sequel: Some(Sequel { table: record.table.clone() }),
+            extras: Some(Extras { protocol: PROTOCOL }),
         });
         Envelope { number: 0, content }
     }
@@ -73,6 +89,11 @@ impl Greeting {
     /// Whether its node cannot follow changes of members.
     pub(crate) fn is_outdated(&self) -> bool {
         self.sequel.is_none()
+    }
+
+    /// The [`PROTOCOL`] of its node.
+    pub(crate) fn protocol(&self) -> u32 {
+        self.extras.as_ref().map_or(0, |extras| extras.protocol)
     }
 
     /// Its directory, if that is of no cluster yet and waits for a place in one.
@@ -330,6 +351,7 @@ mod tests {
             client_address: String::new(),
             asks_back: false,
             sequel: None,
+            extras: None,
         }
     }
 

@@ -90,6 +90,10 @@ impl Shared {
         if greeting.asks_back {
             self.send(peer, trust.greeting(false));
         }
+        match heard {
+            Ok(_) => self.greetings().insert(peer, greeting),
+            Err(_) => self.greetings().remove(&peer),
+        };
     }
 
     /// Goes by the table that was noted last, if that is news. `peers` were trusted before: they are told, and say again
@@ -104,6 +108,7 @@ impl Shared {
     /// Nothing more comes from a peer: its link is down, or another directory has its number.
     pub(crate) fn lose(&self, peer: NodeId) {
         self.peers().entry(peer).and_modify(|it| (it.is_up, it.waiting) = (false, None));
+        self.greetings().remove(&peer);
         self.calls.lost(peer);
         self.gossip.forget(peer);
         for handle in self.replicas.all() {
