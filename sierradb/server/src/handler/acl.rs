@@ -1,16 +1,12 @@
 //! ACL: users are shown and changed.
 
-use std::sync::Arc;
-
-use sierradb_io::mutant;
 use sierradb_protocol::command::{Acl, CATEGORIES, Entry};
 use sierradb_protocol::{Quoted, Refusal, Value};
 
-use crate::clients::Filter;
 use crate::handler::Caller;
 use crate::session::{Reply, Work};
 use crate::users::denials::Denial;
-use crate::users::{Change, User, in_category};
+use crate::users::{Change, User, apply_change, in_category};
 
 /// Runs an ACL subcommand.
 pub(crate) fn run(caller: &Caller<'_>, command: Acl) -> Work {
@@ -43,37 +39,10 @@ pub(crate) fn run(caller: &Caller<'_>, command: Acl) -> Work {
     })
 }
 
-/// Changes users, and closes the other connections that live on what is taken away. The caller's own looks after itself.
+/// Changes users. Nothing else of this connection runs meanwhile.
 fn change(caller: &Caller<'_>, change: Change) -> Work {
-    let (shared, own) = (Arc::clone(caller.shared), caller.client.id);
-    let (users, counts) = (Arc::clone(&shared.users), matches!(change, Change::Remove(_)));
-    let by = caller.client.named(|named| named.user.clone());
-    let changed = users.change(change, move |before, after| {
-        let is_gone = |name: &String| before.contains_key(name) && !after.contains_key(name);
-        let is_changed = |(name, user): &(&String, &Arc<User>)| {
-            before.get(*name).is_none_or(|it| it.line() != user.line())
-        };
-        let names: Vec<_> = after
-            .iter()
-            .filter(is_changed)
-            .map(|(name, _)| name)
-            .chain(before.keys().filter(|name| is_gone(name)))
-            .collect();
-        tracing::info!(target: "sierradb", by, ?names, "users were changed");
-        let has_lost = |name: &&String| {
-            before.get(*name).is_some_and(|was| after.get(*name).is_none_or(|now| !now.covers(was)))
-        };
-        let losers: Vec<_> = names.iter().copied().filter(has_lost).collect();
-        for client in shared.clients.matching(&Filter { except: Some(own), ..Filter::default() }) {
-            let is_over = client.named(|it| {
-                is_gone(&it.user) || losers.iter().any(|name| it.lasting.contains(*name))
-            });
-            if is_over && !mutant!(shared.io, subscription_outlives_right) {
-                client.kill.cancel();
-            }
-        }
-        before.len().saturating_sub(after.len())
-    });
+    let counts = matches!(change, Change::Remove(_));
+    let changed = apply_change(caller.shared, change, Some(caller.client));
     let future = async move {
         match changed.await {
             Ok(removed) if counts => Reply::integer(u64::try_from(removed).unwrap_or(u64::MAX)),

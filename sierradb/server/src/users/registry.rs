@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
 use sierradb_io::{DiskErrorKind, Io};
 use sierradb_protocol::Refusal;
 use sierradb_protocol::command::Auth;
@@ -54,6 +55,10 @@ pub(crate) enum Change {
     Remove(Vec<Bytes>),
     /// To what the file says now.
     Load,
+    /// The same, but a server that has no stored users needs no file.
+    Reload,
+    /// Adds the users of these lines that are not defined here, and makes `default` need a login.
+    Adopt(String),
 }
 
 impl Users {
@@ -93,6 +98,30 @@ impl Users {
 
     pub(crate) fn get(&self, name: &[u8]) -> Option<Arc<User>> {
         self.all().get(std::str::from_utf8(name).ok()?).cloned()
+    }
+
+    /// A number below 2^53 that is equal on nodes whose users have the same names, flags, key patterns, permissions and
+    /// number of passwords. Nothing in it derives from a password.
+    pub(crate) fn digest(&self) -> u64 {
+        let text: String = self.all().values().map(|user| user.summary() + "\n").collect();
+        let hash = Sha256::digest(text);
+        hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte)) >> 11
+    }
+
+    /// All users as ACL lines, with hashed passwords. `auth.password` is left out.
+    pub(crate) fn export(&self) -> String {
+        self.all().values().map(|user| user.line() + "\n").collect()
+    }
+
+    /// Closes a new cluster node that would otherwise be open. The data directory must exist.
+    ///
+    /// This durably stores the users of another node's [`Self::export`] that this node does not define itself. If
+    /// `default` would still be open, it loses `nopass`: nobody can log in as `default` until `auth.password` is set.
+    ///
+    /// # Errors
+    /// If `auth.users` makes `default` open, if `lines` cannot be parsed, or if the file cannot be written.
+    pub(crate) async fn close_like(self: Arc<Self>, lines: String) -> Result<(), UsersError> {
+        self.change(Change::Adopt(lines), |_, _| ()).await
     }
 
     /// Who a new connection is; `None` if it must log in.
@@ -192,6 +221,17 @@ impl Sources {
     async fn changed(&self, mut stored: Table, change: Change) -> Result<Table, UsersError> {
         match change {
             Change::Load => return self.read().await,
+            Change::Reload => {
+                return match self.read().await {
+                    Err(UsersError::Disk(error))
+                        if error.kind == DiskErrorKind::NotFound && stored.is_empty() =>
+                    {
+                        Ok(stored)
+                    }
+                    read => read,
+                };
+            }
+            Change::Adopt(lines) => self.adopt(&mut stored, &lines)?,
             Change::Set { name, rules } => {
                 let user = self.set(&stored, &name, &rules).map_err(refused)?;
                 stored.insert(user.name.clone(), Arc::new(user));
@@ -210,6 +250,27 @@ impl Sources {
         }
         file::write(&self.io, &self.path, &stored).await?;
         Ok(stored)
+    }
+
+    fn adopt(&self, stored: &mut Table, lines: &str) -> Result<(), UsersError> {
+        for (name, user) in file::parse(&self.io, "the users of the other node", lines)? {
+            let has_password = name == DEFAULT_USER && self.password.is_some();
+            if !self.fixed.contains_key(&name) && !has_password {
+                stored.entry(name).or_insert(user);
+            }
+        }
+        if !self.with(stored).get(DEFAULT_USER).is_some_and(|user| user.is_open()) {
+            return Ok(());
+        }
+        if self.fixed.contains_key(DEFAULT_USER) {
+            return Err(refused(
+                "auth.users lets the user default in without a password: give it one there, or switch it off".to_owned(),
+            ));
+        }
+        let rules = [Bytes::from_static(b"resetpass")];
+        let closed = self.set(stored, DEFAULT_USER.as_bytes(), &rules).map_err(refused)?;
+        stored.insert(DEFAULT_USER.to_owned(), Arc::new(closed));
+        Ok(())
     }
 
     fn set(&self, stored: &Table, name: &[u8], rules: &[Bytes]) -> Result<User, String> {

@@ -294,12 +294,7 @@ impl User {
 
     /// Its rules about streams.
     pub(crate) fn stream_rules(&self) -> String {
-        let rule = |StreamRule { glob, only }: &StreamRule| match only {
-            None => format!("~{glob}"),
-            Some(Access::Read) => format!("%R~{glob}"),
-            Some(Access::Write) => format!("%W~{glob}"),
-        };
-        self.streams.iter().map(rule).collect::<Vec<_>>().join(" ")
+        self.streams.iter().map(StreamRule::text).collect::<Vec<_>>().join(" ")
     }
 
     /// Its rules about commands, beginning with one about all.
@@ -312,6 +307,17 @@ impl User {
             .join(" ")
     }
 
+    /// Describes the user without its passwords, which are only counted. The order of the rules makes no difference.
+    pub(super) fn summary(&self) -> String {
+        let mut streams = self.streams.clone();
+        streams.sort_by(|a, b| a.glob.cmp(&b.glob));
+        let mut words = vec![self.name.clone(), self.passwords.len().to_string()];
+        words.extend(self.flags().map(str::to_owned));
+        words.extend(streams.iter().map(StreamRule::text));
+        words.extend(self.commands.iter().map(|(parent, name)| format!("+{parent}|{name}")));
+        words.join(" ")
+    }
+
     /// The line that makes it again.
     pub(crate) fn line(&self) -> String {
         let mut words = vec!["user".to_owned(), self.name.clone()];
@@ -320,6 +326,17 @@ impl User {
         words.extend([self.stream_rules(), self.command_rules()]);
         words.retain(|word| !word.is_empty());
         words.join(" ")
+    }
+}
+
+impl StreamRule {
+    fn text(&self) -> String {
+        let glob = &self.glob;
+        match self.only {
+            None => format!("~{glob}"),
+            Some(Access::Read) => format!("%R~{glob}"),
+            Some(Access::Write) => format!("%W~{glob}"),
+        }
     }
 }
 
