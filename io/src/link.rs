@@ -89,7 +89,7 @@ pub trait ClusterLink: Send + Sync {
     /// This node.
     fn local(&self) -> NodeId;
 
-    /// Whom to be connected to, with addresses.
+    /// Names all other members. An empty address leaves the known one as it is.
     fn set_peers(&self, peers: &[(NodeId, String)]);
 
     /// Queues a frame without waiting.
@@ -122,4 +122,11 @@ pub trait ClusterLink: Send + Sync {
     /// Whether this process only waits to become the node of its number. Then its connections replace none of another
     /// process with that number.
     fn set_waiting(&self, _is_waiting: bool) {}
+
+    /// Marks the peer of this epoch as trusted. While it stays alive, another process with its number gets no link, and is
+    /// sent `for_rivals` as frames of [`Class::Rpc`].
+    fn accept_peer(&self, _peer: NodeId, _epoch: LinkEpoch, _for_rivals: Vec<Bytes>) {}
+
+    /// Marks the peer of this epoch as refused, so that another process with its number may take over the link.
+    fn refuse_peer(&self, _peer: NodeId, _epoch: LinkEpoch) {}
 }

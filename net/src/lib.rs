@@ -21,9 +21,11 @@ mod tls;
 
 pub use budget::{OutputBudget, OutputLease, WaitCount, Waiting};
 pub use connection::{Connection, Reading, Turn};
+pub use link::{
+    Call, LinkOptions, LinkPort, Links, ProbeError, host_and_port, multiaddr, socket_addr,
+};
 #[cfg(feature = "libp2p")]
 pub use link::{Finding, P2pOptions};
-pub use link::{LinkOptions, Links, host_and_port, multiaddr, socket_addr};
 pub use listener::{Acceptor, Client, ClientCounts, ClientPlace};
 pub use outgoing::{Outgoing, PushClosed, PushSender, Replies};
 pub use peeked::peek;

@@ -144,5 +144,22 @@ pub const LINK_INTRODUCED: usize = 1_024;
 /// Connections made by others that have not said yet who they are.
 pub const LINK_STRANGERS: usize = 64;
 
+/// Connections that wait because another process has a link under their node number. Further ones are closed.
+pub const LINK_RIVALS: usize = 64;
+
+/// Processes that are remembered as refused. The oldest is forgotten.
+pub const LINK_REFUSED: usize = 64;
+
+/// How long a new directory listens for members of an existing cluster. A member redials within
+/// [`LINK_DIAL_TIMEOUT`] plus [`LINK_RETRY_MAX`], and the rest is a margin.
+pub const LINK_CALL_WAIT: Duration = Duration::from_secs(4);
+
+/// The least time between two warnings about the same problem with links.
+pub const LINK_WARN_AGAIN: Duration = Duration::from_secs(30);
+
+const _: () = assert!(
+    LINK_CALL_WAIT.as_millis() > LINK_DIAL_TIMEOUT.as_millis() + LINK_RETRY_MAX.as_millis()
+);
+
 /// How often other nodes are asked to show themselves.
 pub const MDNS_QUERY_INTERVAL: Duration = Duration::from_secs(3);

@@ -30,6 +30,8 @@ pub(super) struct Known {
 pub(super) enum Patience {
     /// For ever: somebody has named it.
     Endless,
+    /// For as long as it is the last known address of a member.
+    Member,
     /// Not for long: it showed itself, or a name stood for it, and its turn comes again. Once it answers, its node is looked
     /// after.
     Short,
@@ -167,6 +169,9 @@ impl Shared {
             if patience == Patience::Introduced && self.is_outdated(wanted, address) {
                 return GivenUp::Other;
             }
+            if patience == Patience::Member && self.lock().member_at(address).is_none() {
+                return GivenUp::Other;
+            }
             if peer.is_some_and(|peer| self.lock().is_connected(peer)) {
                 self.io.sleep(LINK_WATCH_INTERVAL).await;
                 continue;
@@ -174,7 +179,7 @@ impl Shared {
             let connected = self.io.timeout(LINK_DIAL_TIMEOUT, self.wires.connect(address));
             let ended = match connected.await {
                 Some(Ok(wire)) => self.serve(wire, Maker::Own(address, &mut peer)).await,
-                Some(Err(NoWire::Failed(cause))) => Err(cause),
+                Some(Err(NoWire::Failed(cause) | NoWire::Handshake(cause))) => Err(cause),
                 Some(Err(NoWire::Own)) => {
                     peer = Some(self.own.node);
                     Ok(())
@@ -196,7 +201,8 @@ impl Shared {
             match ended {
                 Ok(()) => (pause, failures) = (LINK_RETRY_MIN, 0),
                 Err(cause) => {
-                    if cause != told && matches!(patience, Patience::Endless | Patience::Short) {
+                    if cause != told && !matches!(patience, Patience::Again | Patience::Introduced)
+                    {
                         tracing::info!("no link to {address}: {cause}");
                         told = cause;
                     }

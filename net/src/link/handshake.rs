@@ -5,13 +5,15 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use sierradb_io::NodeId;
 
+use super::links::Links;
+
 /// First bytes of every link.
 const MAGIC: [u8; 4] = *b"SRL1";
 
 /// Version of everything that travels on links.
 const VERSION: u16 = 4;
 
-/// Bytes that every greeting has. One more may follow, which earlier versions neither send nor read.
+/// Bytes that every greeting has. More may follow, which earlier versions neither send nor read.
 const LEN: usize = 52;
 
 /// What a node says of itself.
@@ -26,6 +28,8 @@ pub(super) struct Hello {
     pub(super) listen: SocketAddr,
     /// It waits to become that node, which may be another process still.
     pub(super) is_waiting: bool,
+    /// The member of its own cluster that it expected at the address it called, if it found another cluster there.
+    pub(super) expects: Option<NodeId>,
 }
 
 /// Why a peer is refused.
@@ -39,13 +43,15 @@ pub(super) enum Refused {
         "WRONG_CLUSTER: its cluster has another name, or other numbers of nodes, buckets or partitions, or another segment size or replication factor"
     )]
     Cluster,
+    #[error("it has an empty data directory, and no place in a cluster yet")]
+    Unassigned,
     #[error("NODE_ID_TAKEN: it is node {index} as well", index = node.0.saturating_sub(1))]
     Same { node: NodeId },
 }
 
 impl Hello {
     pub(super) fn encode(self) -> Bytes {
-        let mut out = BytesMut::with_capacity(LEN + 1);
+        let mut out = BytesMut::with_capacity(LEN + 5);
         out.put_slice(&MAGIC);
         out.put_u16_le(VERSION);
         out.put_u128_le(self.cluster);
@@ -58,11 +64,12 @@ impl Hello {
         out.put_slice(&ip.octets());
         out.put_u16_le(self.listen.port());
         out.put_u8(u8::from(self.is_waiting));
+        out.put_u32_le(self.expects.map_or(0, |node| node.0));
         out.freeze()
     }
 
-    /// Reads what a peer says, as far as `own` can live with it.
-    pub(super) fn check(self, mut bytes: &[u8]) -> Result<Self, Refused> {
+    /// Reads what a peer says.
+    pub(super) fn decode(mut bytes: &[u8]) -> Result<Self, Refused> {
         if bytes.len() < LEN || !bytes.starts_with(&MAGIC) {
             return Err(Refused::Magic);
         }
@@ -75,13 +82,23 @@ impl Hello {
         let (node, life) = (NodeId(bytes.get_u32_le()), bytes.get_u64_le());
         let ip = Ipv6Addr::from(bytes.get_u128()).to_canonical();
         let listen = SocketAddr::new(ip, bytes.get_u16_le());
-        if cluster != self.cluster {
+        let is_waiting = bytes.try_get_u8().is_ok_and(|byte| byte == 1);
+        let expects = bytes.try_get_u32_le().ok().filter(|node| *node != 0).map(NodeId);
+        Ok(Self { cluster, node, life, listen, is_waiting, expects })
+    }
+
+    /// Whether this node can have a link with `peer`.
+    pub(super) fn check(self, peer: Self) -> Result<Self, Refused> {
+        if peer.node == Links::UNASSIGNED {
+            return Err(Refused::Unassigned);
+        }
+        if peer.cluster != self.cluster {
             return Err(Refused::Cluster);
         }
-        if node == self.node && life != self.life {
-            return Err(Refused::Same { node });
+        if peer.node == self.node && peer.life != self.life {
+            return Err(Refused::Same { node: peer.node });
         }
-        Ok(Self { cluster, node, life, listen, is_waiting: bytes.first() == Some(&1) })
+        Ok(peer)
     }
 }
 
@@ -92,16 +109,24 @@ mod tests {
     #[test]
     fn only_other_nodes_of_the_same_cluster_are_let_in() {
         let listen = SocketAddr::from(([10, 0, 0, 7], 9191));
-        let own = Hello { cluster: 7, node: NodeId(1), life: 5, listen, is_waiting: false };
+        let own = Hello {
+            cluster: 7,
+            node: NodeId(1),
+            life: 5,
+            listen,
+            is_waiting: false,
+            expects: None,
+        };
+        let check = |bytes: &[u8]| Hello::decode(bytes).and_then(|peer| own.check(peer));
         let peer = Hello { node: NodeId(2), ..own };
-        assert_eq!(own.check(&peer.encode()), Ok(peer));
-        assert_eq!(own.check(&peer.encode()[..LEN]), Ok(peer), "as 9d6349f greets");
-        let waiting = Hello { is_waiting: true, ..peer };
-        assert_eq!(own.check(&waiting.encode()), Ok(waiting));
+        assert_eq!(check(&peer.encode()), Ok(peer));
+        assert_eq!(check(&peer.encode()[..LEN]), Ok(peer), "as 9d6349f greets");
+        let waiting = Hello { is_waiting: true, expects: Some(NodeId(1)), ..peer };
+        assert_eq!(check(&waiting.encode()), Ok(waiting));
         let stranger = Hello { cluster: 8, ..peer };
-        assert_eq!(own.check(&stranger.encode()), Err(Refused::Cluster));
+        assert_eq!(check(&stranger.encode()), Err(Refused::Cluster));
         let twin = Hello { life: 6, ..own };
-        assert_eq!(own.check(&twin.encode()), Err(Refused::Same { node: NodeId(1) }));
-        assert_eq!(own.check(b"*1\r\n$4\r\nPING\r\n, and something more"), Err(Refused::Magic));
+        assert_eq!(check(&twin.encode()), Err(Refused::Same { node: NodeId(1) }));
+        assert_eq!(check(b"*1\r\n$4\r\nPING\r\n, and something more"), Err(Refused::Magic));
     }
 }

@@ -6,19 +6,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use sierradb_io::{
-    Class, ClusterLink, Fut, Io, LinkEpoch, LinkEvent, NetError, NodeId, Proof, SendError,
-    Shutdown, TaskName, site,
+    Class, ClusterLink, Fut, Io, LinkEpoch, LinkEvent, NodeId, Proof, SendError, Shutdown,
+    TaskName, site,
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
+use super::calls::{Calls, Throttle};
 use super::dial::{Known, Patience};
 use super::frame::Kind;
-use super::handshake::Hello;
+use super::handshake::{Hello, Refused};
 use super::introduction::address_of;
 use super::session;
 use super::state::{State, Way};
-use super::wires::{Sockets, Wire, Wires};
-use crate::limits::{LINK_DIAL_TIMEOUT, LINK_RETRY_MAX, LINK_STRANGERS};
+use super::wires::{LinkPort, Wire, Wires};
+use crate::limits::{LINK_DIAL_TIMEOUT, LINK_RETRY_MAX, LINK_RIVALS, LINK_STRANGERS};
 
 /// What a node needs for its links.
 #[derive(Debug, Clone)]
@@ -27,15 +28,13 @@ pub struct LinkOptions {
     pub node: NodeId,
     /// Equal on all nodes of the cluster and on no others.
     pub cluster: u128,
-    /// Where other nodes connect; port 0 picks a free one.
-    pub listen: SocketAddr,
     /// Addresses, as multiaddrs, of nodes that may be any of them, this one included.
     pub seeds: Vec<String>,
 }
 
 /// Links to all other nodes.
 pub struct Links {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
 }
 
 /// What the tasks of all links share.
@@ -46,6 +45,11 @@ pub(super) struct Shared {
     is_waiting: AtomicBool,
     state: Mutex<State>,
     pub(super) known: Known,
+    /// Places for connections that wait for another process to give up its number.
+    pub(super) rivals: Semaphore,
+    pub(super) rival_warning: Throttle,
+    pub(super) calls: Calls,
+    pub(super) call_warning: Throttle,
     /// Something came, or went.
     came: Notify,
     /// There is room again, in either direction.
@@ -54,14 +58,12 @@ pub(super) struct Shared {
 }
 
 impl Links {
+    /// The number of a process that is no node yet. Its links only [probe](Self::probe) and listen for [calls](Self::call).
+    pub const UNASSIGNED: NodeId = NodeId(0);
+
     /// Listens for other nodes on plain sockets, and connects to the seeds.
-    ///
-    /// # Errors
-    /// The address cannot be had.
-    pub async fn over_tcp(io: Io, options: LinkOptions) -> Result<Self, NetError> {
-        let sockets = Sockets::bind(io.clone(), options.listen).await?;
-        tracing::info!("listening for other nodes on {}", sockets.local_addr());
-        Ok(Self::start(io, options, Arc::new(sockets)))
+    pub fn over_tcp(io: Io, port: LinkPort, options: LinkOptions) -> Self {
+        Self::start(io, options, Arc::new(port))
     }
 
     /// The same by libp2p: encrypted, and with nodes that are found by themselves.
@@ -71,18 +73,23 @@ impl Links {
     #[cfg(feature = "libp2p")]
     pub fn over_libp2p(
         io: Io,
+        port: LinkPort,
         options: LinkOptions,
         p2p: super::p2p::P2pOptions,
     ) -> Result<Self, String> {
-        let wires = super::p2p::P2p::start(io.clone(), options.listen, p2p)?;
+        let wires = super::p2p::P2p::new(io.clone(), port, p2p)?;
         Ok(Self::start(io, options, Arc::new(wires)))
     }
 
     pub(super) fn start(io: Io, options: LinkOptions, wires: Arc<dyn Wires>) -> Self {
         let life = io.entropy().stream("link", 0).next_u64();
-        let listen = options.listen;
-        let own =
-            Hello { cluster: options.cluster, node: options.node, life, listen, is_waiting: false };
+        Self::living(io, options, wires, life)
+    }
+
+    /// Starts the links of the process that `life` names.
+    pub(super) fn living(io: Io, options: LinkOptions, wires: Arc<dyn Wires>, life: u64) -> Self {
+        let (cluster, node, listen) = (options.cluster, options.node, wires.listens());
+        let own = Hello { cluster, node, life, listen, is_waiting: false, expects: None };
         let shared = Arc::new(Shared {
             io,
             wires,
@@ -90,6 +97,10 @@ impl Links {
             is_waiting: AtomicBool::new(false),
             state: Mutex::default(),
             known: Known::default(),
+            rivals: Semaphore::new(LINK_RIVALS),
+            rival_warning: Throttle::default(),
+            calls: Calls::new(None),
+            call_warning: Throttle::default(),
             came: Notify::new(),
             room: Notify::new(),
             stop: Shutdown::new(),
@@ -129,8 +140,9 @@ impl ClusterLink for Links {
     }
 
     fn set_peers(&self, peers: &[(NodeId, String)]) {
+        self.shared.lock().set_members(peers);
         for (peer, address) in peers.iter().filter(|(_, address)| !address.is_empty()) {
-            self.shared.keep(address.clone(), Some(*peer), Patience::Endless);
+            self.shared.keep(address.clone(), Some(*peer), Patience::Member);
         }
     }
 
@@ -148,6 +160,14 @@ impl ClusterLink for Links {
 
     fn set_waiting(&self, is_waiting: bool) {
         self.shared.is_waiting.store(is_waiting, Ordering::Relaxed);
+    }
+
+    fn accept_peer(&self, peer: NodeId, epoch: LinkEpoch, for_rivals: Vec<Bytes>) {
+        self.shared.lock().accept(peer, epoch, for_rivals);
+    }
+
+    fn refuse_peer(&self, peer: NodeId, epoch: LinkEpoch) {
+        self.shared.lock().refuse(peer, epoch);
     }
 
     fn try_send(&self, peer: NodeId, class: Class, body: Bytes) -> Result<(), SendError> {
@@ -236,10 +256,15 @@ impl Shared {
         maker: Maker<'_>,
     ) -> Result<Option<(Hello, Way)>, session::Ended> {
         let is_waiting = self.is_waiting.load(Ordering::Relaxed);
-        let own = Hello { listen: self.wires.listens(), is_waiting, ..self.own };
+        let own = Hello { is_waiting, ..self.own };
         match maker {
             Maker::Own(address, known) => {
-                let peer = session::meet(stream, own).await?;
+                let checked = own.check(session::meet(stream).await?);
+                if matches!(checked, Err(Refused::Cluster | Refused::Unassigned)) {
+                    let expects = self.lock().member_at(address);
+                    session::greet(stream, Hello { expects, ..own }).await?;
+                }
+                let peer = checked.map_err(|refused| refused.to_string())?;
                 *known = Some(peer.node);
                 if peer.node == self.own.node || self.lock().is_linked_with(&peer) {
                     return Ok(None);
@@ -250,7 +275,15 @@ impl Shared {
             }
             Maker::Other(ip, _place) => {
                 session::greet(stream, own).await?;
-                let peer = session::meet(stream, own).await?;
+                let peer = session::meet(stream).await.inspect_err(|_| {
+                    if key.is_some() {
+                        self.called_anonymously();
+                    }
+                })?;
+                if peer.cluster != own.cluster {
+                    self.called_by(&peer, ip);
+                }
+                let peer = own.check(peer).map_err(|refused| refused.to_string())?;
                 let address = address_of(ip, peer.listen);
                 let way = Way { dialer: peer.node, address, key: key.take() };
                 Ok((peer.node != own.node).then_some((peer, way)))
@@ -267,8 +300,7 @@ impl Shared {
         let greeted = self.io.timeout(LINK_DIAL_TIMEOUT, self.greet(&mut wire, maker)).await;
         let greeted = greeted.ok_or_else(|| "it does not say who it is".to_owned())??;
         let Some((peer, way)) = greeted else { return Ok(()) };
-        let entered = self.lock().enter(self.own.node, peer, way);
-        let Some(ticket) = entered else {
+        let Some(ticket) = self.admit(&mut wire.stream, (peer, way)).await? else {
             self.io.mark(site!("link.second_connection"));
             return Ok(());
         };

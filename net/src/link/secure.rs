@@ -15,9 +15,8 @@ use std::task::{Context, Poll, ready};
 use futures_util::io::BufReader;
 use futures_util::{AsyncRead as Read, AsyncReadExt as _, AsyncWrite as Write, AsyncWriteExt as _};
 use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade};
-use libp2p::tcp::tokio::TcpStream;
 use libp2p::{PeerId, noise};
-use sierradb_io::{Stream, os};
+use sierradb_io::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::{LINK_READ_BYTES, WIRE_READ_BYTES};
@@ -31,10 +30,11 @@ const SAME: u8 = 1;
 /// Proves who this is, and learns who is on the other side.
 pub(super) async fn secure(
     noise: noise::Config,
-    socket: TcpStream,
+    socket: Box<dyn Stream>,
     is_dialer: bool,
 ) -> io::Result<(PeerId, Box<dyn Stream>)> {
-    let is_same = socket.0.local_addr()?.ip() == socket.0.peer_addr()?.ip();
+    let (local, remote) = (socket.local_addr(), socket.peer_addr());
+    let is_same = local.ip() == remote.ip();
     let lent = Lent(Arc::new(Mutex::new(socket)));
     let reader = BufReader::with_capacity(LINK_READ_BYTES, lent.clone());
     let proven = match is_dialer {
@@ -57,7 +57,7 @@ pub(super) async fn secure(
     }
     if word != [SAME] {
         let read = vec![0; WIRE_READ_BYTES].into_boxed_slice();
-        return Ok((peer, Box::new(Encrypted { stream: secured, read })));
+        return Ok((peer, Box::new(Encrypted { stream: secured, read, local, remote })));
     }
     drop(secured);
     let mut plain = lent;
@@ -66,7 +66,7 @@ pub(super) async fn secure(
     } else {
         plain.read_exact(&mut word).await?;
     }
-    Ok((peer, os::stream(plain.take_back()?.0)?))
+    Ok((peer, plain.take_back()?))
 }
 
 async fn say(stream: &mut (impl Write + Unpin), word: [u8; 1]) -> io::Result<()> {
@@ -76,14 +76,14 @@ async fn say(stream: &mut (impl Write + Unpin), word: [u8; 1]) -> io::Result<()>
 
 /// A socket that can be taken back.
 #[derive(Clone)]
-struct Lent(Arc<Mutex<TcpStream>>);
+struct Lent(Arc<Mutex<Box<dyn Stream>>>);
 
 impl Lent {
-    fn lock(&self) -> MutexGuard<'_, TcpStream> {
+    fn lock(&self) -> MutexGuard<'_, Box<dyn Stream>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take_back(self) -> io::Result<TcpStream> {
+    fn take_back(self) -> io::Result<Box<dyn Stream>> {
         let socket = Arc::into_inner(self.0).ok_or_else(|| io::Error::other("still in use"))?;
         Ok(socket.into_inner().unwrap_or_else(PoisonError::into_inner))
     }
@@ -95,7 +95,9 @@ impl Read for Lent {
         context: &mut Context<'_>,
         bytes: &mut [u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.lock()).poll_read(context, bytes)
+        let mut buffer = ReadBuf::new(bytes);
+        ready!(Pin::new(&mut *self.lock()).poll_read(context, &mut buffer))?;
+        Poll::Ready(Ok(buffer.filled().len()))
     }
 }
 
@@ -113,7 +115,7 @@ impl Write for Lent {
     }
 
     fn poll_close(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.lock()).poll_close(context)
+        Pin::new(&mut *self.lock()).poll_shutdown(context)
     }
 }
 
@@ -122,6 +124,8 @@ struct Encrypted<S> {
     stream: S,
     /// libp2p reads into memory that has been written to. This has, once for all reads.
     read: Box<[u8]>,
+    local: SocketAddr,
+    remote: SocketAddr,
 }
 
 impl<S: Read + Unpin> AsyncRead for Encrypted<S> {
@@ -130,7 +134,7 @@ impl<S: Read + Unpin> AsyncRead for Encrypted<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { stream, read } = self.get_mut();
+        let Self { stream, read, .. } = self.get_mut();
         let len = read.len().min(buffer.remaining());
         let room = read.get_mut(..len).unwrap_or_default();
         let count = ready!(Pin::new(stream).poll_read(context, room))?;
@@ -158,13 +162,12 @@ impl<S: Write + Unpin> AsyncWrite for Encrypted<S> {
 }
 
 impl<S: Read + Write + Send + Unpin> Stream for Encrypted<S> {
-    /// Streams share a connection, whose address is libp2p's business.
     fn peer_addr(&self) -> SocketAddr {
-        SocketAddr::from(([0, 0, 0, 0], 0))
+        self.remote
     }
 
     fn local_addr(&self) -> SocketAddr {
-        SocketAddr::from(([0, 0, 0, 0], 0))
+        self.local
     }
 
     fn set_nodelay(&self, _: bool) {}

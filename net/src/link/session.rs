@@ -1,7 +1,7 @@
 //! One connection between two nodes, from the first byte to the last.
 
 use bytes::{Buf, Bytes, BytesMut};
-use sierradb_io::{LinkEpoch, NodeId, Stream};
+use sierradb_io::{NodeId, Stream};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 
 use super::frame::{self, Frames, HEAD_BYTES, Kind};
@@ -25,14 +25,14 @@ pub(super) async fn greet(stream: &mut Box<dyn Stream>, own: Hello) -> Result<()
 }
 
 /// Hears who is on the other side.
-pub(super) async fn meet(stream: &mut Box<dyn Stream>, own: Hello) -> Result<Hello, Ended> {
+pub(super) async fn meet(stream: &mut Box<dyn Stream>) -> Result<Hello, Ended> {
     let mut bytes = BytesMut::new();
     loop {
         // No more than the greeting is read here: frames may follow at once.
         let byte = stream.read_u8().await.map_err(|error| error.to_string())?;
         bytes.extend_from_slice(&[byte]);
         match frame::take(&mut bytes).map_err(|error| error.to_string())? {
-            Some((Kind::Hello, body)) => return own.check(&body).map_err(|it| it.to_string()),
+            Some((Kind::Hello, body)) => return Hello::decode(&body).map_err(|it| it.to_string()),
             Some(_) => return Err("it does not say who it is".to_owned()),
             None => {}
         }
@@ -49,7 +49,7 @@ pub(super) async fn run(
     let (incoming, outgoing) = tokio::io::split(stream);
     tokio::select! {
         biased; // either ends both
-        ended = read(shared, incoming, (peer, ticket.epoch)) => ended,
+        ended = read(shared, incoming, (peer, ticket)) => ended,
         ended = write(shared, outgoing, (peer, ticket)) => ended,
     }
 }
@@ -57,7 +57,7 @@ pub(super) async fn run(
 async fn read(
     shared: &Shared,
     mut incoming: ReadHalf<Box<dyn Stream>>,
-    (peer, epoch): (NodeId, LinkEpoch),
+    (peer, ticket): (NodeId, &Ticket),
 ) -> Ended {
     let mut bytes = BytesMut::new();
     let (mut usual_len, mut piece_len) = (0, 0);
@@ -69,7 +69,7 @@ async fn read(
                     // Whoever keeps a small one for long must not keep all that came with it.
                     let is_small = body.len() < piece_len / LINK_PIECE_PART;
                     let body = if is_small { Bytes::copy_from_slice(&body) } else { body };
-                    shared.receive((peer, epoch), class, body).await;
+                    shared.receive((peer, ticket.epoch), class, body).await;
                 }
                 Ok(Some((Kind::Introduction, body))) => shared.introduced(&body),
                 Ok(Some(_)) => {}
@@ -85,7 +85,7 @@ async fn read(
         }
         match shared.io.timeout(LINK_SILENCE, incoming.read_buf(&mut bytes)).await {
             Some(Ok(0)) => return "it closed the connection".to_owned(),
-            Some(Ok(_)) => {}
+            Some(Ok(_)) => ticket.count_read(),
             Some(Err(error)) => return error.to_string(),
             None => return "nothing was heard of it".to_owned(),
         }

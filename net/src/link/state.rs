@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use sierradb_io::{Class, LinkEpoch, LinkEvent, NodeId, Proof, SendError, Shutdown};
@@ -10,7 +11,9 @@ use tokio::sync::Notify;
 use super::frame::Kind;
 use super::handshake::Hello;
 use super::introduction::{Introduction, is_good_for};
-use crate::limits::{LINK_EVENTS, LINK_QUEUE_BYTES, LINK_QUEUE_FRAMES, MAX_LINK_FRAME_BYTES};
+use crate::limits::{
+    LINK_EVENTS, LINK_QUEUE_BYTES, LINK_QUEUE_FRAMES, LINK_REFUSED, MAX_LINK_FRAME_BYTES,
+};
 
 /// All links of a node.
 #[derive(Default)]
@@ -18,6 +21,47 @@ pub(super) struct State {
     connections: BTreeMap<NodeId, Connection>,
     events: VecDeque<LinkEvent>,
     epochs: u64,
+    /// Where each member was seen last.
+    homes: BTreeMap<NodeId, Home>,
+    /// Lives of the processes that were refused last.
+    refused: VecDeque<u64>,
+}
+
+/// Where a member is expected.
+#[derive(Debug, Clone, Default)]
+struct Home {
+    address: String,
+    /// The life that was trusted last, if any was since this process started.
+    life: Option<u64>,
+}
+
+/// What the owner of the links thinks of a peer.
+enum Standing {
+    /// The owner has not decided yet.
+    Unjudged,
+    /// The peer is trusted. Another process with its number is sent these frames.
+    Trusted(Vec<Bytes>),
+    /// The peer is refused, or only waits for its number. Another process may take over.
+    Replaceable,
+}
+
+/// What becomes of a new connection.
+pub(super) enum Entry {
+    /// It is in use.
+    Entered(Ticket),
+    /// There is a better one with the same process.
+    Duplicate,
+    /// Another process has the link under that number.
+    Held(Holder),
+}
+
+/// The link that keeps another process out.
+pub(super) struct Holder {
+    /// Its epoch, and how often it has been read from.
+    pub(super) activity: (LinkEpoch, u64),
+    pub(super) address: Option<String>,
+    /// What the other process is told; nothing unless the holder is trusted.
+    pub(super) for_rivals: Vec<Bytes>,
 }
 
 /// A connection that is in use.
@@ -25,6 +69,7 @@ struct Connection {
     /// The peer's life, and who connected.
     life: u64,
     way: Way,
+    standing: Standing,
     /// Other nodes that it is still to be told of, with their addresses.
     introductions: BTreeMap<NodeId, String>,
     queues: [Queue; 3],
@@ -74,6 +119,14 @@ pub(super) struct Ticket {
     pub(super) end: Shutdown,
     /// Frames were queued on this very connection: on a silent one, signs of life are due in time.
     pub(super) queued: Arc<Notify>,
+    /// Rises whenever bytes arrive, which shows that the peer is alive.
+    reads: Arc<AtomicU64>,
+}
+
+impl Ticket {
+    pub(super) fn count_read(&self) {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 fn place(class: Class) -> usize {
@@ -84,15 +137,33 @@ fn place(class: Class) -> usize {
     }
 }
 
+impl Connection {
+    fn holder(&self) -> Holder {
+        let for_rivals = match &self.standing {
+            Standing::Trusted(frames) => frames.clone(),
+            Standing::Unjudged | Standing::Replaceable => Vec::new(),
+        };
+        let activity = (self.ticket.epoch, self.ticket.reads.load(Ordering::Relaxed));
+        Holder { activity, address: self.way.address.clone(), for_rivals }
+    }
+}
+
 impl State {
-    /// Takes a connection into use; `None` if there is a better one. Of two made at once, that of the lower node stays;
-    /// a peer that was started anew has no other, and one that only waits for its number pushes nobody aside.
-    pub(super) fn enter(&mut self, own: NodeId, peer: Hello, way: Way) -> Option<Ticket> {
-        if let Some(known) = self.connections.get(&peer.node) {
-            let is_same_life = known.life == peer.life;
-            let is_better = is_same_life && known.way.dialer == own.min(peer.node);
-            if is_better || (peer.is_waiting && !is_same_life) {
-                return None;
+    /// Takes a connection into use, unless there is a better one. Of two that one process made at once, that of the lower node
+    /// stays. Another process takes over only from one that is [replaceable](Standing::Replaceable), and only if it neither
+    /// waits nor was refused itself.
+    pub(super) fn enter(&mut self, own: NodeId, peer: Hello, way: Way) -> Entry {
+        let mut standing = if peer.is_waiting { Standing::Replaceable } else { Standing::Unjudged };
+        if let Some(known) = self.connections.get_mut(&peer.node) {
+            let is_contender = !peer.is_waiting && !self.refused.contains(&peer.life);
+            if known.life != peer.life {
+                if !(is_contender && matches!(known.standing, Standing::Replaceable)) {
+                    return Entry::Held(known.holder());
+                }
+            } else if known.way.dialer == own.min(peer.node) {
+                return Entry::Duplicate;
+            } else {
+                std::mem::swap(&mut standing, &mut known.standing);
             }
             known.ticket.end.cancel();
             let epoch = known.ticket.epoch;
@@ -100,17 +171,71 @@ impl State {
         }
         self.epochs += 1;
         let epoch = LinkEpoch(self.epochs);
-        let ticket = Ticket { epoch, end: Shutdown::new(), queued: Arc::default() };
+        let ticket =
+            Ticket { epoch, end: Shutdown::new(), queued: Arc::default(), reads: Arc::default() };
         let connection = Connection {
             life: peer.life,
             way,
+            standing,
             introductions: BTreeMap::new(),
             queues: Default::default(),
             ticket: ticket.clone(),
         };
         self.introduce(peer.node, connection);
         self.events.push_back(LinkEvent::Up { peer: peer.node, epoch });
-        Some(ticket)
+        Entry::Entered(ticket)
+    }
+
+    /// Protects the link of a trusted peer, and remembers where that peer is.
+    pub(super) fn accept(&mut self, peer: NodeId, epoch: LinkEpoch, for_rivals: Vec<Bytes>) {
+        let known = self.connections.get_mut(&peer).filter(|it| it.ticket.epoch == epoch);
+        let Some(known) = known else { return };
+        known.standing = Standing::Trusted(for_rivals);
+        self.refused.retain(|life| *life != known.life);
+        let home = self.homes.entry(peer).or_default();
+        home.life = Some(known.life);
+        if let Some(address) = &known.way.address {
+            home.address.clone_from(address);
+        }
+    }
+
+    /// Lets another process take over from a refused peer.
+    pub(super) fn refuse(&mut self, peer: NodeId, epoch: LinkEpoch) {
+        let known = self.connections.get_mut(&peer).filter(|it| it.ticket.epoch == epoch);
+        let Some(known) = known else { return };
+        known.standing = Standing::Replaceable;
+        if !self.refused.contains(&known.life) {
+            self.refused.push_front(known.life);
+            self.refused.truncate(LINK_REFUSED);
+        }
+    }
+
+    pub(super) fn was_refused(&self, peer: &Hello) -> bool {
+        self.refused.contains(&peer.life)
+    }
+
+    /// From now on these are the other members. An empty address leaves the known one.
+    pub(super) fn set_members(&mut self, members: &[(NodeId, String)]) {
+        let mut before = std::mem::take(&mut self.homes);
+        for (node, address) in members {
+            let mut home = before.remove(node).unwrap_or_default();
+            if !address.is_empty() {
+                home.address.clone_from(address);
+            }
+            self.homes.insert(*node, home);
+        }
+    }
+
+    /// The member that was seen last at this address.
+    pub(super) fn member_at(&self, address: &str) -> Option<NodeId> {
+        self.homes.iter().rfind(|(_, home)| home.address == address).map(|(node, _)| *node)
+    }
+
+    /// The address where the node of `peer` was seen last, if `peer` is a new process at another address.
+    pub(super) fn other_home(&self, peer: &Hello, way: &Way) -> Option<String> {
+        let home = self.homes.get(&peer.node).filter(|home| !home.address.is_empty())?;
+        let is_same = home.life == Some(peer.life) || way.address.as_ref() == Some(&home.address);
+        (!is_same).then(|| home.address.clone())
     }
 
     /// Takes a connection into use; its peer is told of all others, and they of it.
@@ -223,7 +348,13 @@ mod tests {
 
     fn hello(node: u32, life: u64) -> Hello {
         let listen = SocketAddr::from(([0; 4], 0));
-        Hello { cluster: 1, node: NodeId(node), life, listen, is_waiting: false }
+        Hello { cluster: 1, node: NodeId(node), life, listen, is_waiting: false, expects: None }
+    }
+
+    impl Entry {
+        fn ticket(self) -> Option<Ticket> {
+            if let Self::Entered(ticket) = self { Some(ticket) } else { None }
+        }
     }
 
     fn way(dialer: NodeId) -> Way {
@@ -235,18 +366,25 @@ mod tests {
         let (mut lower, mut higher) = (State::default(), State::default());
         // Node 1 and node 2 have connected to each other at the same time.
         let (one, two) = (hello(1, 10), hello(2, 20));
-        assert!(lower.enter(OWN, two, way(one.node)).is_some());
-        assert!(lower.enter(OWN, two, way(two.node)).is_none());
-        let second = higher.enter(two.node, one, way(two.node)).unwrap();
-        assert!(higher.enter(two.node, one, way(one.node)).is_some());
+        assert!(lower.enter(OWN, two, way(one.node)).ticket().is_some());
+        assert!(lower.enter(OWN, two, way(two.node)).ticket().is_none());
+        let second = higher.enter(two.node, one, way(two.node)).ticket().unwrap();
+        assert!(higher.enter(two.node, one, way(one.node)).ticket().is_some());
         assert!(second.end.is_cancelled());
     }
 
     #[test]
-    fn a_peer_that_was_started_anew_takes_the_place_of_its_former_life() {
+    fn another_process_takes_over_only_from_one_that_was_refused() {
         let mut state = State::default();
-        let before = state.enter(OWN, hello(2, 20), way(OWN)).unwrap().epoch;
-        let epoch = state.enter(OWN, hello(2, 21), way(NodeId(2))).unwrap().epoch;
+        let before = state.enter(OWN, hello(2, 20), way(OWN)).ticket().unwrap().epoch;
+        assert!(
+            state.enter(OWN, hello(2, 21), way(NodeId(2))).ticket().is_none(),
+            "not judged yet"
+        );
+        state.accept(NodeId(2), before, Vec::new());
+        assert!(state.enter(OWN, hello(2, 21), way(NodeId(2))).ticket().is_none(), "trusted");
+        state.refuse(NodeId(2), before);
+        let epoch = state.enter(OWN, hello(2, 21), way(NodeId(2))).ticket().unwrap().epoch;
         state.receive(NodeId(2), before, Class::Raft, Bytes::new());
         state.leave(NodeId(2), before);
         let events: Vec<_> = std::iter::from_fn(|| state.next_event()).collect();
@@ -257,23 +395,26 @@ mod tests {
             LinkEvent::Up { peer, epoch },
         ];
         assert_eq!(events, expected);
+        state.refuse(peer, epoch);
+        let again = state.enter(OWN, hello(2, 20), way(OWN)).ticket();
+        assert!(again.is_none(), "two refused processes do not take turns");
     }
 
     #[test]
     fn who_waits_for_a_number_does_not_disturb_who_has_it() {
         let mut state = State::default();
         let (member, waiting) = (hello(2, 20), Hello { is_waiting: true, ..hello(2, 21) });
-        let first = state.enter(OWN, waiting, way(NodeId(2))).unwrap();
-        let second = state.enter(OWN, member, way(NodeId(2))).unwrap();
+        let first = state.enter(OWN, waiting, way(NodeId(2))).ticket().unwrap();
+        let second = state.enter(OWN, member, way(NodeId(2))).ticket().unwrap();
         assert!(first.end.is_cancelled());
-        assert!(state.enter(OWN, waiting, way(NodeId(2))).is_none());
+        assert!(state.enter(OWN, waiting, way(NodeId(2))).ticket().is_none());
         assert!(!second.end.is_cancelled());
     }
 
     #[test]
     fn frames_for_a_slow_peer_are_limited_in_bytes() {
         let (mut state, peer) = (State::default(), NodeId(2));
-        let epoch = state.enter(OWN, hello(2, 20), way(OWN)).unwrap().epoch;
+        let epoch = state.enter(OWN, hello(2, 20), way(OWN)).ticket().unwrap().epoch;
         let frame = Bytes::from(vec![0; MAX_LINK_FRAME_BYTES]);
         while state.has_room(peer, Class::Bulk) {
             state.send(peer, Class::Bulk, frame.clone()).unwrap();

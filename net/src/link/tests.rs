@@ -9,10 +9,20 @@ use sierradb_io::sim::{SimConfig, converse, run_with};
 use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEvent, NodeId, TaskName, os};
 use tokio::sync::oneshot;
 
-use super::wires::{Arriving, NoWire, Sockets, Wire, Wires};
-use super::{LinkOptions, Links};
+use super::wires::{Arriving, NoWire, Wire, Wires};
+use super::{Call, LinkOptions, LinkPort, Links};
 
 const NODES: u32 = 3;
+
+/// Makes links that listen at an address.
+type Begin = fn(Io, SocketAddr, LinkOptions) -> Fut<'static, Links>;
+
+fn by_tcp(io: Io, listen: SocketAddr, options: LinkOptions) -> Fut<'static, Links> {
+    Box::pin(async move {
+        let port = LinkPort::bind(io.clone(), listen).await.unwrap();
+        Links::over_tcp(io, port, options)
+    })
+}
 
 /// Addresses of this machine that were free a moment ago: one per node, and one for the second life of the last.
 async fn addresses(io: &Io, last_byte: u8) -> Vec<SocketAddr> {
@@ -24,7 +34,7 @@ async fn addresses(io: &Io, last_byte: u8) -> Vec<SocketAddr> {
 }
 
 /// Lets nodes talk to each other whose links `begin` makes, at addresses with this last byte.
-fn let_talk(last_byte: u8, begin: fn(Io, LinkOptions) -> Fut<'static, Links>) {
+fn let_talk(last_byte: u8, begin: Begin) {
     let io = Io::os();
     let results = os::wait(async {
         let addresses = addresses(&io, last_byte).await;
@@ -38,8 +48,8 @@ fn let_talk(last_byte: u8, begin: fn(Io, LinkOptions) -> Fut<'static, Links>) {
                 let links = |life: u32| {
                     let place = usize::try_from(node + life - 2).unwrap();
                     let (node, seeds) = (NodeId(node), seeds.clone());
-                    let options = LinkOptions { node, cluster: 7, listen: addresses[place], seeds };
-                    let links = begin(world.clone(), options);
+                    let options = LinkOptions { node, cluster: 7, seeds };
+                    let links = begin(world.clone(), addresses[place], options);
                     let links: Fut<'static, Arc<dyn ClusterLink>> =
                         Box::pin(async { Arc::new(links.await) as Arc<dyn ClusterLink> });
                     links
@@ -60,16 +70,29 @@ fn let_talk(last_byte: u8, begin: fn(Io, LinkOptions) -> Fut<'static, Links>) {
 
 #[test]
 fn links_over_tcp_keep_their_contract() {
-    let_talk(1, |io, options| Box::pin(async { Links::over_tcp(io, options).await.unwrap() }));
+    let_talk(1, by_tcp);
 }
 
 #[cfg(feature = "libp2p")]
-fn by_libp2p(io: Io, options: LinkOptions) -> Fut<'static, Links> {
-    use super::{Finding, P2pOptions};
+fn by_libp2p(io: Io, listen: SocketAddr, options: LinkOptions) -> Fut<'static, Links> {
+    Box::pin(with_secrets(io, listen, options, (None, None)))
+}
 
-    let node = u8::try_from(options.node.0).unwrap();
-    let p2p = P2pOptions { secret: [node; 32], password: None, finding: Finding::Off };
-    Box::pin(async { Links::over_libp2p(io, options, p2p).unwrap() })
+#[cfg(feature = "libp2p")]
+async fn with_secrets(
+    io: Io,
+    listen: SocketAddr,
+    options: LinkOptions,
+    (password, previous): (Option<&str>, Option<Option<&str>>),
+) -> Links {
+    let p2p = super::P2pOptions {
+        secret: [u8::try_from(options.node.0).unwrap(); 32],
+        password: password.map(str::to_owned),
+        previous_password: previous.map(|it| it.map(str::to_owned)),
+        finding: super::Finding::Off,
+    };
+    let port = LinkPort::bind(io.clone(), listen).await.unwrap();
+    Links::over_libp2p(io, port, options, p2p).unwrap()
 }
 
 #[cfg(feature = "libp2p")]
@@ -90,8 +113,8 @@ async fn linked(io: &Io) -> (Links, Links, u16) {
     let addresses = addresses(io, 1).await;
     let begin = async |node: u32| {
         let listen = addresses[usize::try_from(node).unwrap()];
-        let options = LinkOptions { node: NodeId(node), cluster: 7, listen, seeds: Vec::new() };
-        Links::over_tcp(io.clone(), options).await.unwrap()
+        let options = LinkOptions { node: NodeId(node), cluster: 7, seeds: Vec::new() };
+        by_tcp(io.clone(), listen, options).await
     };
     let (callee, caller) = (begin(1).await, begin(2).await);
     let port = addresses[1].port();
@@ -137,7 +160,7 @@ fn a_small_frame_keeps_no_large_one_in_memory() {
 }
 
 /// All nodes know the same seed; one of them moves later.
-fn find_each_other(seed: fn(u16) -> String, begin: fn(Io, LinkOptions) -> Fut<'static, Links>) {
+fn find_each_other(seed: fn(u16) -> String, begin: Begin) {
     let io = Io::os();
     os::wait(async {
         let (tell, told) = oneshot::channel();
@@ -147,7 +170,7 @@ fn find_each_other(seed: fn(u16) -> String, begin: fn(Io, LinkOptions) -> Fut<'s
             let seeds = vec![seed(addresses[1].port())];
             let begin = |node: u32, listen: SocketAddr| {
                 let seeds = seeds.clone();
-                begin(world.clone(), LinkOptions { node: NodeId(node), cluster: 7, listen, seeds })
+                begin(world.clone(), listen, LinkOptions { node: NodeId(node), cluster: 7, seeds })
             };
             let (first, second) = (begin(1, addresses[1]).await, begin(2, addresses[2]).await);
             let third = begin(3, addresses[3]).await;
@@ -180,8 +203,6 @@ async fn meet(links: &Links, peers: [u32; 2]) {
 
 #[test]
 fn nodes_that_know_one_address_find_each_other() {
-    let by_tcp =
-        |io, options| Box::pin(async { Links::over_tcp(io, options).await.unwrap() }) as Fut<'_, _>;
     find_each_other(|port| format!("/ip4/127.0.0.1/tcp/{port}"), by_tcp);
 }
 
@@ -194,7 +215,7 @@ fn nodes_that_know_one_name_find_each_other() {
 
 /// Sockets that see another node show itself, once.
 struct SeesOnce {
-    sockets: Sockets,
+    sockets: LinkPort,
     shown: Mutex<Option<String>>,
 }
 
@@ -223,20 +244,108 @@ impl Wires for SeesOnce {
 fn a_node_that_was_found_is_looked_after_however_long_it_is_away() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
-        let options = |node: u32| {
-            let listen = SocketAddr::from(([127, 0, 0, 1], 9_190 + u16::try_from(node).unwrap()));
-            LinkOptions { node: NodeId(node), cluster: 7, listen, seeds: Vec::new() }
-        };
         let shown = Mutex::new(Some("/ip4/127.0.0.1/tcp/9191".to_owned()));
-        let sockets = Sockets::bind(io.clone(), options(2).listen).await.unwrap();
-        let found = Links::over_tcp(io.clone(), options(1)).await.unwrap();
+        let sockets = LinkPort::bind(io.clone(), at(2)).await.unwrap();
+        let found = by_tcp(io.clone(), at(1), options(1)).await;
         let finder = Links::start(io.clone(), options(2), Arc::new(SeesOnce { sockets, shown }));
         assert!(matches!(finder.recv().await, LinkEvent::Up { .. }));
         drop(found);
         assert!(matches!(finder.recv().await, LinkEvent::Down { .. }));
         io.sleep(Duration::from_secs(60)).await;
-        let _back = Links::over_tcp(io.clone(), options(1)).await.unwrap();
+        let _back = by_tcp(io.clone(), at(1), options(1)).await;
         let up = io.timeout(Duration::from_secs(10), finder.recv()).await;
         assert!(matches!(up, Some(LinkEvent::Up { .. })), "{up:?}");
+    });
+}
+
+fn at(place: u16) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], 9_190 + place))
+}
+
+fn options(node: u32) -> LinkOptions {
+    LinkOptions { node: NodeId(node), cluster: 7, seeds: Vec::new() }
+}
+
+/// A process of its own that is node 2 at `place`, and calls node 1.
+async fn process_of_node_2(io: &Io, place: u16) -> Links {
+    let port = LinkPort::bind(io.clone(), at(place)).await.unwrap();
+    let links = Links::living(io.clone(), options(2), Arc::new(port), place.into());
+    links.set_peers(&[(NodeId(1), super::multiaddr(at(1)))]);
+    links
+}
+
+/// The frames that a process gets until its link ends.
+async fn frames_until_down(links: &Links) -> Vec<bytes::Bytes> {
+    let mut frames = Vec::new();
+    loop {
+        match links.recv().await {
+            LinkEvent::Frame { body, .. } => frames.push(body),
+            LinkEvent::Down { .. } => return frames,
+            LinkEvent::Up { .. } => {}
+        }
+    }
+}
+
+#[test]
+fn a_second_process_with_a_number_is_told_and_gets_the_link_only_once_the_first_is_gone() {
+    run_with(1, SimConfig::default(), |world| async move {
+        let io = world.boot();
+        let judge = by_tcp(io.clone(), at(1), options(1)).await;
+        let original = process_of_node_2(&io, 2).await;
+        let LinkEvent::Up { peer, epoch } = judge.recv().await else { panic!() };
+        judge.accept_peer(peer, epoch, vec!["taken".into()]);
+        let copy = process_of_node_2(&io, 3).await;
+        assert_eq!(frames_until_down(&copy).await, ["taken"]);
+        assert_eq!(io.timeout(Duration::from_secs(20), judge.recv()).await, None, "the link stays");
+        drop(original);
+        assert!(matches!(judge.recv().await, LinkEvent::Down { .. }));
+        assert!(matches!(judge.recv().await, LinkEvent::Up { .. }));
+        assert_eq!(judge.address_of(peer), Some(super::multiaddr(at(3))));
+    });
+}
+
+#[test]
+fn a_process_at_the_known_address_goes_before_one_that_calls_first() {
+    run_with(1, SimConfig::default(), |world| async move {
+        let io = world.boot();
+        let judge = by_tcp(io.clone(), at(1), options(1)).await;
+        // The judge knows where node 2 lives, and has not dialled it yet.
+        judge.shared.lock().set_members(&[(NodeId(2), super::multiaddr(at(2)))]);
+        let original = by_tcp(io.clone(), at(2), options(2)).await;
+        let _copy = process_of_node_2(&io, 3).await;
+        assert_eq!(io.timeout(Duration::from_secs(1), judge.recv()).await, None);
+        original.set_peers(&[(NodeId(1), super::multiaddr(at(1)))]);
+        assert!(matches!(judge.recv().await, LinkEvent::Up { .. }));
+        assert_eq!(judge.address_of(NodeId(2)), Some(super::multiaddr(at(2))));
+    });
+}
+
+#[test]
+fn a_member_says_whom_it_expects_at_the_address_of_another_cluster() {
+    run_with(1, SimConfig::default(), |world| async move {
+        let io = world.boot();
+        let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, seeds: Vec::new() };
+        let (empty, _member) =
+            (by_tcp(io.clone(), at(1), unassigned).await, process_of_node_2(&io, 2).await);
+        let expected =
+            Call::ForMember { cluster: 7, node: NodeId(1), from: super::multiaddr(at(2)) };
+        assert_eq!(empty.call(|_| true).await, expected);
+    });
+}
+
+#[cfg(feature = "libp2p")]
+#[test]
+fn a_node_with_two_secrets_meets_nodes_with_either_whoever_calls() {
+    let io = Io::os();
+    os::wait(async {
+        let any = SocketAddr::from(([127, 0, 0, 1], 0));
+        let node = |number, secrets| with_secrets(io.clone(), any, options(number), secrets);
+        let both = node(1, (Some("new"), Some(None))).await;
+        let address = |links: &Links| super::multiaddr(links.listens().unwrap());
+        for (secret, meets) in [(Some("new"), true), (None, true), (Some("other"), false)] {
+            let other = node(2, (secret, None)).await;
+            assert_eq!(both.probe(&address(&other), 7).await.is_ok(), meets, "{secret:?}");
+            assert_eq!(other.probe(&address(&both), 7).await.is_ok(), meets, "{secret:?}");
+        }
     });
 }

@@ -1,6 +1,7 @@
 //! Where connections to other nodes come from. What travels on them is the same everywhere.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use sierradb_io::{Fut, Io, Listener, NetError, Stream};
 
@@ -14,7 +15,7 @@ pub(super) trait Wires: Send + Sync {
     /// The next connection that another node makes, and where it comes from.
     fn accept(&self) -> Fut<'_, Result<(Arriving, Option<IpAddr>), String>>;
 
-    /// Where other nodes connect; port 0 if that is not known yet.
+    /// Where other nodes connect.
     fn listens(&self) -> SocketAddr;
 
     /// Addresses that a name stands for now; `None` if names are connected to as they are, or if it is no name.
@@ -43,28 +44,39 @@ pub(super) enum NoWire {
     /// The address is one of this very node.
     #[cfg_attr(not(feature = "libp2p"), expect(dead_code, reason = "sockets find out later"))]
     Own,
+    /// A node answered, but the handshake failed, as it does with another cluster secret.
+    #[cfg_attr(not(feature = "libp2p"), expect(dead_code, reason = "sockets have no handshake"))]
+    Handshake(String),
     /// It was tried.
     Failed(String),
 }
 
-/// Plain sockets of the world.
-pub(super) struct Sockets {
+/// The port where other nodes connect, and the plain sockets through it. Clones share the port.
+///
+/// It is bound once and exclusively, before the node takes any lasting step. One [`Links`](super::Links) at a time uses it.
+#[derive(Clone)]
+pub struct LinkPort {
     io: Io,
-    listener: Box<dyn Listener>,
+    listener: Arc<dyn Listener>,
 }
 
-impl Sockets {
-    pub(super) async fn bind(io: Io, listen: SocketAddr) -> Result<Self, NetError> {
-        let listener = io.net().bind(listen).await?;
+impl LinkPort {
+    /// Listens on `listen`; port 0 picks a free one.
+    ///
+    /// # Errors
+    /// The address is in use, or is not one of this machine.
+    pub async fn bind(io: Io, listen: SocketAddr) -> Result<Self, NetError> {
+        let listener = io.net().bind(listen).await?.into();
         Ok(Self { io, listener })
     }
 
-    pub(super) fn local_addr(&self) -> SocketAddr {
+    /// Where it listens, with the real port.
+    pub fn local_addr(&self) -> SocketAddr {
         self.listener.local_addr()
     }
 }
 
-impl Wires for Sockets {
+impl Wires for LinkPort {
     fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Wire, NoWire>> {
         Box::pin(async move {
             let failed = |cause: String| NoWire::Failed(cause);

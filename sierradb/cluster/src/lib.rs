@@ -20,14 +20,15 @@ mod replication;
 mod rpc;
 mod start;
 
+pub use membership::access::{Access, AccessSource, Anonymous, PeerAccess};
 pub use membership::bootstrap::JoinError;
 pub use membership::overview::{BucketView, NodeView};
 pub use membership::placement::{Move, Placement, PlacementNode, moves, place, score};
 pub use membership::rebalance::{Holders, rebalance};
 pub use membership::record::new_name;
-pub use membership::registry::Welcome;
 pub use membership::rehearsal::{Rehearsal, rehearse};
 pub use membership::table::{AmendError, Charter, NodeState};
+pub use membership::welcome::Welcome;
 pub use message::report::{Movement, Stage};
 pub use node::Node;
 pub use repair::new_quorum::{Recovery, RecoveryError, Salvage};

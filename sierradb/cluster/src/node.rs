@@ -1,10 +1,9 @@
 //! One node of a cluster: its database, its replicas, and the way to the other nodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use sierradb::Database;
 use sierradb::replica::{LogStart, Membership, ReplicaLog, Standing};
 use sierradb_io::{Class, ClusterLink, Io, NodeId, Shutdown, TaskName, mutant, site};
@@ -14,6 +13,7 @@ use uuid::Uuid;
 use crate::append::gate::Gate;
 use crate::append::queue::AppendQueue;
 use crate::limits::{CALL_TIMEOUT, MEND_AGAIN};
+use crate::membership::access::AccessSource;
 use crate::membership::gossip::Gossip;
 use crate::membership::ids::{index_of, node_of};
 use crate::membership::overview::NodeView;
@@ -49,8 +49,16 @@ pub(crate) struct Shared {
     layout: Mutex<Arc<Layout>>,
     /// A later table that is still to be noted.
     offer: (Mutex<Option<Table>>, Notify),
-    /// What this node says of itself when it wants to hear the same.
-    greeting: Mutex<Bytes>,
+    /// What this node says of itself, without its logins.
+    greeting: Mutex<Greeting>,
+    /// Its logins and users, once the server has published them.
+    pub(crate) access: OnceLock<Arc<dyn AccessSource>>,
+    /// Whether its server had to compare those with the other nodes at this start.
+    pub(crate) is_access_unchecked: bool,
+    /// The server has done so.
+    pub(crate) access_checked: Shutdown,
+    /// The last known cluster address of each other member.
+    addresses: Mutex<Vec<(NodeId, String)>>,
     peers: Mutex<BTreeMap<NodeId, NodeView>>,
     /// The last greeting of each trusted peer on its current link.
     greetings: Mutex<BTreeMap<NodeId, Greeting>>,
@@ -68,6 +76,8 @@ pub(crate) struct Shared {
     pub(crate) dismissed: Shutdown,
     /// The table has no row for this directory any more.
     removed: Shutdown,
+    /// Another process has gone on with a copy of this directory.
+    pub(crate) outrun: Shutdown,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -103,7 +113,11 @@ impl Node {
             first_holders: layout.table.charter.first_holders(),
             layout: Mutex::new(Arc::new(layout)),
             offer: (Mutex::default(), Notify::new()),
-            greeting: Mutex::new(trust.greeting(true).encode()),
+            greeting: Mutex::new(Greeting::new(trust.record(), options)),
+            access: OnceLock::new(),
+            is_access_unchecked: trust.record().is_access_unchecked,
+            access_checked: Shutdown::new(),
+            addresses: Mutex::new(trust.record().peers()),
             peers: Mutex::new(peers),
             greetings: Mutex::default(),
             lines: buckets.clone().map(|_| Arc::default()).collect(),
@@ -115,6 +129,7 @@ impl Node {
             closing: Shutdown::new(),
             dismissed: Shutdown::new(),
             removed: Shutdown::new(),
+            outrun: Shutdown::new(),
             io,
             database,
             link,
@@ -157,6 +172,12 @@ impl Node {
         self.shared.removed.cancelled().await;
     }
 
+    /// Waits until a peer says that another process is this node, with a copy of the same directory. It serves nobody then,
+    /// and its directory never starts again.
+    pub async fn outrun(&self) {
+        self.shared.outrun.cancelled().await;
+    }
+
     /// Hands over what it leads, takes no further part, finishes what is in work, and releases the directory.
     pub async fn close(&self) {
         self.shared.closing.cancel();
@@ -183,6 +204,14 @@ impl Shared {
         lock(&self.peers)
     }
 
+    pub(crate) fn greeting(&self) -> MutexGuard<'_, Greeting> {
+        lock(&self.greeting)
+    }
+
+    pub(crate) fn addresses(&self) -> MutexGuard<'_, Vec<(NodeId, String)>> {
+        lock(&self.addresses)
+    }
+
     pub(crate) fn greetings(&self) -> MutexGuard<'_, BTreeMap<NodeId, Greeting>> {
         lock(&self.greetings)
     }
@@ -198,8 +227,7 @@ impl Shared {
 
     /// Tells a peer who this is, and asks the same. If it is not reached, one of the two tries again.
     pub(crate) fn greet(&self, peer: NodeId) {
-        let greeting = lock(&self.greeting).clone();
-        self.link.try_send(peer, Class::Rpc, greeting).unwrap_or_default();
+        self.link.try_send(peer, Class::Rpc, self.own_greeting().encode()).unwrap_or_default();
     }
 
     /// A table is committed. If it is later than the one here, it is noted soon.
@@ -240,9 +268,7 @@ impl Shared {
             self.peers().entry(node).or_insert(NodeView::unheard(node, state)).state = state;
         }
         *lock(&self.layout) = Arc::new(Layout::new(table.clone()));
-        *lock(&self.greeting) = trust.greeting(true).encode();
-        let peers = table.rows.iter().map(|row| (row.node(), String::new()));
-        self.link.set_peers(&peers.filter(|(node, _)| *node != self.id()).collect::<Vec<_>>());
+        self.greeting().set_table(table);
         if !trust.is_member() {
             self.io.mark(site!("node.removed"));
             self.dismissed.cancel();

@@ -17,9 +17,9 @@ use crate::limits::{DEFAULT_COPY_BYTES_PER_SECOND, DEFAULT_REPLACE_AFTER};
 use crate::membership::bootstrap::{Applicant, JoinError, first_table, note_met};
 use crate::membership::ids::index_of;
 use crate::membership::record::{Record, new_name};
-use crate::membership::registry::Welcome;
 use crate::membership::table::{Charter, Table};
 use crate::membership::trust::Trust;
+use crate::membership::welcome::Welcome;
 use crate::node::Node;
 
 /// What a node is made of.
@@ -33,6 +33,10 @@ pub struct NodeOptions {
     pub beginning: Beginning,
     /// Where clients of this node connect, for operators who ask another one.
     pub client_address: String,
+    /// The name of its cluster, for nodes that join.
+    pub cluster_name: String,
+    /// Nodes that begin together wait at least this long, so that a member of an earlier cluster can tell them of it.
+    pub first_start_wait: Duration,
     /// A node that is away for so long is replaced where there are more nodes than copies; never with zero.
     pub replace_after: Duration,
     /// How fast a leader reads the log of a bucket for new replicas.
@@ -73,6 +77,10 @@ pub struct Belonging {
     pub has_peers: bool,
     /// Whether its nodes have ever changed.
     pub has_changed: bool,
+    /// Whether a cluster knows its node by another directory.
+    pub is_stand_in: bool,
+    /// The name that its cluster had when it joined.
+    pub cluster_name: Option<String>,
     /// What is fixed there; `None` before it is a member, and after a start by version 9d6349f.
     pub charter: Option<Charter>,
 }
@@ -106,6 +114,8 @@ impl NodeOptions {
             database,
             beginning,
             client_address: String::new(),
+            cluster_name: String::new(),
+            first_start_wait: Duration::ZERO,
             replace_after: DEFAULT_REPLACE_AFTER,
             copy_bytes_per_second: DEFAULT_COPY_BYTES_PER_SECOND,
         }
@@ -149,6 +159,8 @@ impl Node {
             is_member: record.is_formed(),
             has_peers: record.directories().keys().any(|it| *it != node.0),
             has_changed: record.table.as_ref().is_some_and(|table| table.version > 0),
+            is_stand_in: record.is_stand_in,
+            cluster_name: record.cluster_name,
             charter: record.table.map(|table| table.charter),
         }))
     }
@@ -159,12 +171,29 @@ impl Node {
     /// [`JoinError::NotEmpty`] if it holds a database.
     pub async fn require_empty(io: &Io, dir: &Path) -> Result<(), StartError> {
         let Some(options) = Database::sizes_of(io, dir).await? else { return Ok(()) };
-        let members = Members { own: 0, voters: BTreeMap::new() };
-        let (database, logs) =
-            Database::open_all_replicas(io.clone(), dir, options, members).await?;
-        let is_empty = logs.iter().all(ReplicaLog::is_empty);
+        open_empty(io, dir, options).await?.close().await;
+        Ok(())
+    }
+
+    /// Makes the empty directory `dir` ready to join a cluster as `incarnation`. This shows that the directory can be locked
+    /// and written before it gets a number, and lets an interrupted join ask for the same number again.
+    ///
+    /// # Errors
+    /// [`StartError`]; the directory is free again.
+    pub async fn prepare(
+        io: &Io,
+        dir: &Path,
+        (options, incarnation): (DatabaseOptions, Uuid),
+    ) -> Result<(), StartError> {
+        let database = open_empty(io, dir, options).await?;
+        let stored = match load(io, dir).await {
+            Ok(None) => {
+                Record::fresh(NodeId(0), incarnation).store(io, dir).await.map_err(JoinError::from)
+            }
+            found => found.map(drop),
+        };
         database.close().await;
-        Ok(is_empty.then_some(()).ok_or(JoinError::NotEmpty { dir: dir.to_owned() })?)
+        Ok(stored?)
     }
 
     /// Opens the directory of node `own`.
@@ -234,8 +263,7 @@ impl OpenNode {
             }
         };
         let Self { io, options, database, logs, record, .. } = self;
-        let place = (options.dir.clone(), options.client_address.clone());
-        let mut trust = Trust::new(io.clone(), place, record, trusted);
+        let mut trust = Trust::new(io.clone(), options.dir.clone(), record, trusted);
         trust.is_table_noted = !is_table_derived;
         Ok(Node::run(io, link, (database, logs), (trust, &options)))
     }
@@ -272,7 +300,9 @@ impl OpenNode {
             }
             Beginning::Joining(welcome) => {
                 self.record.incarnation = welcome.incarnation;
-                if welcome.table.knows(welcome.node(), welcome.incarnation) {
+                self.record.cluster_name = welcome.cluster_name().map(str::to_owned);
+                self.record.is_stand_in = true; // until it has its place
+                if welcome.is_admitted() {
                     self.take_place(welcome.table).await?;
                 }
             }
@@ -288,18 +318,14 @@ impl OpenNode {
         if self.record.table.is_some() {
             return Ok(BTreeMap::new());
         }
-        let is_founder = matches!(self.options.beginning, Beginning::Together { .. });
-        link.set_waiting(!is_founder);
         let applicant = Applicant {
             io: &self.io,
             link,
-            dir: &self.options.dir,
-            client_address: &self.options.client_address,
-            record: &self.record,
+            options: &self.options,
             charter: &self.charter,
             peers: self.peers().into_iter().map(|(node, _)| node).collect(),
-            is_founder,
             has_entries: self.has_entries(),
+            record: &mut self.record,
         };
         let (table, met) = applicant.find_place().await?;
         self.take_place(table).await?;
@@ -319,6 +345,7 @@ impl OpenNode {
             }
         }
         self.record.set_table(table);
+        (self.record.is_stand_in, self.record.is_access_unchecked) = (false, true);
         if let Beginning::Joining(welcome) = &self.options.beginning
             && let Some(member) = self.record.member(NodeId(welcome.from))
         {
@@ -334,11 +361,7 @@ impl OpenNode {
     /// The other nodes, each with its address if that is known.
     fn peers(&self) -> Vec<(NodeId, String)> {
         let peers: Vec<(NodeId, String)> = match (&self.record.table, &self.options.beginning) {
-            (Some(table), _) => {
-                let known = |node: NodeId| self.record.members.get(&node.0.to_string());
-                let address = |node| known(node).map(|it| it.address.clone()).unwrap_or_default();
-                table.rows.iter().map(|row| (row.node(), address(row.node()))).collect()
-            }
+            (Some(_), _) => self.record.peers(),
             (None, Beginning::Joining(welcome)) => {
                 let is_host = |node: NodeId| node.0 == welcome.from;
                 let address =
@@ -351,9 +374,22 @@ impl OpenNode {
     }
 }
 
+async fn open_empty(io: &Io, dir: &Path, options: DatabaseOptions) -> Result<Database, StartError> {
+    let members = Members { own: 0, voters: BTreeMap::new() };
+    let (database, logs) = Database::open_all_replicas(io.clone(), dir, options, members).await?;
+    if logs.iter().all(ReplicaLog::is_empty) {
+        return Ok(database);
+    }
+    database.close().await;
+    Err(JoinError::NotEmpty { dir: dir.to_owned() }.into())
+}
+
 async fn load(io: &Io, dir: &Path) -> Result<Option<Record>, JoinError> {
     match Record::load(io, dir).await? {
         Some(record) if record.is_recovering => Err(JoinError::Recovering { dir: dir.to_owned() }),
+        Some(record) if record.is_outrun => {
+            Err(JoinError::Outrun { dir: dir.to_owned(), node: index_of(NodeId(record.node)) })
+        }
         found => Ok(found),
     }
 }

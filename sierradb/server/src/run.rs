@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde_json::json;
 use sierradb::backup::Fork;
 use sierradb::{Database, OpenError};
+use sierradb_cluster::JoinError;
 use sierradb_io::{Io, Listener, NetError, Shutdown, TaskName, site};
 use sierradb_net::limits::OWN_OUTPUT_BYTES;
 use sierradb_net::{Acceptor, OutputBudget, TlsError};
@@ -16,7 +17,7 @@ use tokio::sync::oneshot;
 use crate::bridge::Bridge;
 use crate::budget::Budget;
 use crate::clients::Clients;
-use crate::config::{ClusterConfig, Config, split_address};
+use crate::config::{Config, split_address};
 use crate::conn::{self, Tls};
 use crate::debug::Debug;
 use crate::debug::watch::watch;
@@ -52,7 +53,7 @@ pub enum StartError {
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(transparent)]
-    Join(#[from] sierradb_cluster::JoinError),
+    Join(#[from] JoinError),
     #[error("node key of data directory {dir}: {cause}", dir = dir.display())]
     Identity { dir: PathBuf, cause: String },
     #[error("cannot listen on {address}: {kind}", kind = source.kind)]
@@ -86,6 +87,7 @@ impl StartError {
     pub(crate) fn is_of_settings(&self) -> bool {
         match self {
             Self::Config { .. } | Self::Member { .. } | Self::Founder { .. } => true,
+            Self::Join(JoinError::Outrun { .. } | JoinError::NoPlace { .. }) => true,
             Self::Open(error) => matches!(
                 error,
                 OpenError::Options { .. }
@@ -117,7 +119,7 @@ pub struct Server {
 /// Where a server is reached, and by whom.
 struct Ports {
     listener: Box<dyn Listener>,
-    users: Users,
+    users: Arc<Users>,
     tls: Option<Arc<Tls>>,
     http: Option<HttpPort>,
 }
@@ -134,7 +136,7 @@ impl Server {
             tracing::warn!(target: "sierradb", "{warning}");
         }
         let address = resolve(&io, &config.network.client_address).await?;
-        let users = Users::load(&io, &config).await?;
+        let users = Arc::new(Users::load(&io, &config).await?);
         let openness = Config::openness(config.password.as_deref(), address);
         let is_open = users.without_login().is_some() && !config.wants_certificates();
         if let Some(warning) = openness.filter(|_| is_open) {
@@ -148,11 +150,7 @@ impl Server {
             Some(address) => Some(HttpPort::open(&io, address).await?),
             None => None,
         };
-        config.cluster = member::cluster_of(&io, &config).await?;
-        let opened = match config.cluster.clone() {
-            Some(cluster) => join(&io, &mut config, &cluster).await,
-            None => open(&io, &config).await,
-        };
+        let opened = open_store(&io, &mut config, (address, &users)).await;
         let (database, peer_id) = match opened {
             Ok(opened) => opened,
             Err(error) => return Err(host::explain(&io, &config, error).await),
@@ -209,7 +207,7 @@ impl Server {
             last_scan: LastScan::default(),
             times: Times::new(),
             slow: Slow::default(),
-            users: Arc::new(users),
+            users,
             denials: Denials::default(),
             logins: Logins::default(),
             tuning: Tuning::new(&config.log),
@@ -247,6 +245,14 @@ impl Server {
                 stopping.run_until_cancelled(tls.follow_files()).await.unwrap_or_default()
             };
             shared.io.spawner().spawn(TaskName { role: "certificates", key: 0 }, Box::pin(body));
+        }
+        if let Some(node) = shared.database.node().cloned() {
+            let owner = Arc::clone(&shared);
+            let body = async move {
+                let follow = member::follow_access(&owner, &node);
+                owner.stopping.run_until_cancelled(follow).await.unwrap_or_default();
+            };
+            shared.io.spawner().spawn(TaskName { role: "access", key: 0 }, Box::pin(body));
         }
         send_traces(&shared);
         if let Some(http) = &http {
@@ -304,17 +310,23 @@ pub(crate) async fn run_and_tell(
         server = Server::start(io, config) => server?,
     };
     ready();
-    let removed = async {
-        match server.shared.database.node() {
-            Some(node) => node.removed().await,
-            None => std::future::pending().await,
+    let excluded = async {
+        let Some(node) = server.shared.database.node() else { return std::future::pending().await };
+        tokio::select! {
+            biased; // the error first
+            () = node.outrun() => {
+                let dir = server.shared.config.dir.clone();
+                Err(JoinError::Outrun { dir, node: node.id().0 - 1 }.into())
+            }
+            () = node.removed() => {
+                tracing::warn!(target: "sierradb", "this node is no member of its cluster any more: it stops");
+                Ok(())
+            }
         }
     };
-    if stop.run_until_cancelled(removed).await.is_some() {
-        tracing::warn!(target: "sierradb", "this node is no member of its cluster any more: it stops");
-    }
+    let ended = stop.run_until_cancelled(excluded).await;
     server.stop().await;
-    Ok(())
+    ended.unwrap_or(Ok(()))
 }
 
 /// Where to listen for `host:port`.
@@ -327,13 +339,26 @@ pub(crate) async fn resolve(io: &Io, address: &str) -> Result<SocketAddr, StartE
     found.first().copied().ok_or_else(invalid)
 }
 
-/// Starts this node's part of a cluster.
-async fn join(
+/// Starts this server's part of a cluster, or opens the database of a single server. Clients will connect to `address`.
+async fn open_store(
     io: &Io,
     config: &mut Config,
-    cluster: &ClusterConfig,
+    (address, users): (SocketAddr, &Arc<Users>),
 ) -> Result<(Store, String), StartError> {
-    let (node, peer_id) = member::start(io, config, cluster).await?;
+    // A node that cannot serve must not get a number. The port stays closed until it does serve.
+    if let Some(cluster) = config.cluster.as_ref().filter(|cluster| cluster.is_wanted) {
+        let failed =
+            |source| StartError::Listen { address: config.network.client_address.clone(), source };
+        let _cluster_port = io.net().bind(cluster.listen).await; // the two may be the same; its own error comes later
+        io.net().bind(address).await.map_err(failed)?;
+    }
+    let Some((node, peer_id)) = member::start(io, config).await? else {
+        return open(io, config).await;
+    };
+    if let Err(error) = member::check_access(io, config, (&node, users)).await {
+        node.close().await;
+        return Err(error);
+    }
     Ok((node.into(), peer_id))
 }
 

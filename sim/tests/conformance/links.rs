@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sierradb_io::sim::{DeadTasks, SimConfig, SimHost, converse};
 use sierradb_io::{ClusterLink, Fut, NodeId};
-use sierradb_net::{LinkOptions, Links};
+use sierradb_net::{LinkOptions, LinkPort, Links};
 use sim::net::WorldNet;
 
 const NODES: u32 = 3;
@@ -36,15 +36,12 @@ fn links_over_simulated_sockets_keep_their_contract() {
                 let links = |life: u32| {
                     let port = PORT + u16::try_from(life).unwrap();
                     let seeds = (1..=NODES).map(|peer| format!("/dns4/n{peer}/tcp/{}", PORT + 1));
-                    let options = LinkOptions {
-                        node: NodeId(node),
-                        cluster: 7,
-                        listen: ([0, 0, 0, 0], port).into(),
-                        seeds: seeds.collect(),
-                    };
+                    let options =
+                        LinkOptions { node: NodeId(node), cluster: 7, seeds: seeds.collect() };
                     let io = io.clone();
                     let links: Fut<'static, Arc<dyn ClusterLink>> = Box::pin(async move {
-                        let links = Links::over_tcp(io, options).await.unwrap();
+                        let port = LinkPort::bind(io.clone(), ([0, 0, 0, 0], port).into()).await;
+                        let links = Links::over_tcp(io, port.unwrap(), options);
                         Arc::new(links) as Arc<dyn ClusterLink>
                     });
                     links

@@ -1,21 +1,24 @@
 //! How a directory that is of no cluster yet gets its place in one.
 //!
-//! Nodes that begin together do so once all have met, each with a new directory. One that meets a cluster which has begun
-//! without it waits until an operator lets it replace the directory that had its number: an empty one may as well be a disk
-//! that is not mounted.
+//! Nodes that begin together do so once all have met, each with a new directory, and no member of an earlier cluster has
+//! called for a while. A directory that meets a cluster which has begun without it is a *stand-in*. It waits until an operator
+//! lets it replace the directory that had its number, because an empty directory may as well be a disk that is not mounted.
+//! A stand-in never takes part in a first start, also not after a restart.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
-use sierradb_io::{Class, ClusterLink, Io, LinkEpoch, LinkEvent, NodeId, mutant, site};
+use sierradb_io::{Class, ClusterLink, Io, LinkEpoch, LinkEvent, Mono, NodeId, mutant, site};
 use uuid::Uuid;
 
 use super::ids::index_of;
 use super::record::{Record, RecordError, identity_of};
-use super::table::{Charter, Table};
-use super::trust::Greeting;
+use super::table::{Charter, Row, Table};
+use super::trust::{Greeting, NODE_ID_TAKEN};
+use super::welcome::reachable_client_address;
 use crate::limits::{GREET_AGAIN, WAITING_TOLD};
 use crate::message::rpc::{Content, Envelope};
+use crate::start::{Beginning, NodeOptions};
 
 /// Why a directory has no part in the cluster.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +45,14 @@ pub enum JoinError {
     OtherSettings { dir: PathBuf },
     #[error("`sierradb recover` has not finished with data directory {dir}: run it again", dir = dir.display())]
     Recovering { dir: PathBuf },
+    #[error(
+        "NODE_ID_TAKEN: two processes claimed to be node {node}, with copies of one data directory. The other one has gone on, so {dir} is out of date and cannot be started. To move a node, stop it before you copy its directory. If the other directory is lost, empty {dir}, start the node and run `sierradb cluster replace {node}`", dir = dir.display()
+    )]
+    Outrun { dir: PathBuf, node: u32 },
+    #[error(
+        "node {node} was removed from its cluster, so the empty data directory {dir} cannot take its place. To add this server again, start it with --join and the client address of a member, without --node-index", dir = dir.display()
+    )]
+    NoPlace { dir: PathBuf, node: u32 },
 }
 
 impl From<RecordError> for JoinError {
@@ -54,43 +65,57 @@ impl From<RecordError> for JoinError {
 pub(crate) struct Applicant<'a> {
     pub(crate) io: &'a Io,
     pub(crate) link: &'a dyn ClusterLink,
-    pub(crate) dir: &'a Path,
-    pub(crate) client_address: &'a str,
-    pub(crate) record: &'a Record,
+    pub(crate) options: &'a NodeOptions,
+    pub(crate) record: &'a mut Record,
     /// Of the cluster that it is meant for; without identity if that may not have begun.
     pub(crate) charter: &'a Charter,
     /// The nodes that it greets.
     pub(crate) peers: Vec<NodeId>,
-    /// Whether it may begin that cluster with them.
-    pub(crate) is_founder: bool,
     pub(crate) has_entries: bool,
 }
 
 /// Nodes that have greeted, each on its link.
 pub(crate) type Met = BTreeMap<NodeId, (LinkEpoch, Greeting)>;
 
+/// What an applicant has heard.
+#[derive(Default)]
+struct Heard {
+    /// New directories that may begin the cluster.
+    met: Met,
+    /// Nodes that are stand-ins.
+    stand_ins: BTreeSet<u32>,
+    /// The client address of a member of the cluster that has begun.
+    member: Option<String>,
+    /// When a member said last that another process has this number.
+    taken_at: Option<Mono>,
+}
+
 impl Applicant<'_> {
     /// Waits until there is a table with this directory. Returns it, and whom it has met if it has made the table itself.
     ///
     /// # Errors
-    /// [`JoinError::Stranger`].
+    /// [`JoinError::Stranger`], [`JoinError::NoPlace`], or the record cannot be written.
     pub(crate) async fn find_place(mut self) -> Result<(Table, Met), JoinError> {
-        let (own, mut met) = (self.link.local(), Met::new());
+        let (own, mut heard) = (self.link.local(), Heard::default());
         let mut next_greeting = self.io.clock().now();
-        let mut next_line = next_greeting;
+        let (mut next_line, earliest) =
+            (next_greeting, next_greeting + self.options.first_start_wait);
+        if self.record.is_stand_in {
+            next_line = next_line + WAITING_TOLD; // a member usually greets sooner, and there is more to say then
+        }
+        self.link.set_waiting(self.record.is_stand_in);
         loop {
-            let missing = self.peers.iter().filter(|it| !met.contains_key(it));
-            let missing: Vec<u32> = missing.copied().map(index_of).collect();
-            if self.is_founder && missing.is_empty() {
-                let others = met.iter().map(|(node, (_, it))| (node.0, it.incarnation));
-                let directories = others.chain([(own.0, self.record.incarnation)]).collect();
-                tracing::info!("all {} nodes have met: the cluster begins", met.len() + 1);
-                return Ok((first_table(self.charter, &directories), met));
-            }
             let now = self.io.clock().now();
+            let is_complete = self.peers.iter().all(|peer| heard.met.contains_key(peer));
+            if !self.record.is_stand_in && is_complete && now >= earliest {
+                let others = heard.met.iter().map(|(node, (_, it))| (node.0, it.incarnation));
+                let directories = others.chain([(own.0, self.record.incarnation)]).collect();
+                tracing::info!("all {} nodes have met: the cluster begins", heard.met.len() + 1);
+                return Ok((first_table(self.charter, &directories), heard.met));
+            }
             if now >= next_line {
                 next_line = now + WAITING_TOLD;
-                self.tell_waiting(&missing);
+                self.tell_waiting(&heard, now);
             }
             if now >= next_greeting {
                 next_greeting = now + GREET_AGAIN;
@@ -103,21 +128,29 @@ impl Applicant<'_> {
             };
             match event {
                 LinkEvent::Up { peer, .. } => self.greet(peer),
-                LinkEvent::Down { peer, .. } => drop(met.remove(&peer)),
+                LinkEvent::Down { peer, .. } => drop(heard.met.remove(&peer)),
                 LinkEvent::Frame { peer, epoch, class: Class::Rpc, body } => {
-                    let Ok(Envelope { content: Content::Greeting(greeting), .. }) =
-                        Envelope::decode(&body)
-                    else {
-                        continue;
-                    };
-                    let was_founder = self.is_founder;
-                    if greeting.members.is_empty() {
-                        met.extend(self.peers.contains(&peer).then_some((peer, (epoch, greeting))));
-                    } else if let Some(table) = self.hear(peer, &greeting)? {
-                        self.link.set_waiting(false);
-                        return Ok((table, Met::new()));
-                    } else if was_founder {
-                        next_line = now;
+                    match Envelope::decode(&body).map(|envelope| envelope.content) {
+                        Ok(Content::Greeting(greeting)) if greeting.members.is_empty() => {
+                            heard.note_newcomer((peer, epoch), greeting, &self.peers);
+                        }
+                        Ok(Content::Greeting(greeting)) => {
+                            if let Some(table) = self.hear(peer, &greeting).await? {
+                                self.link.set_waiting(false);
+                                return Ok((table, Met::new()));
+                            }
+                            let member =
+                                reachable_client_address(&greeting, self.link.address_of(peer));
+                            if heard.member.replace(member).is_none() {
+                                next_line = now;
+                            }
+                        }
+                        Ok(Content::Dismissed { reason }) if reason.starts_with(NODE_ID_TAKEN) => {
+                            if heard.taken_at.replace(now).is_none() {
+                                next_line = now;
+                            }
+                        }
+                        Ok(_) | Err(_) => {}
                     }
                 }
                 LinkEvent::Frame { .. } => {}
@@ -126,43 +159,100 @@ impl Applicant<'_> {
     }
 
     /// A peer's cluster has begun. Its table, if that has this directory: which was stopped before it could write that down,
-    /// or has been waiting.
-    fn hear(&mut self, peer: NodeId, greeting: &Greeting) -> Result<Option<Table>, JoinError> {
-        let own = self.link.local();
+    /// or has been waiting. Otherwise this directory is a stand-in from now on.
+    async fn hear(
+        &mut self,
+        peer: NodeId,
+        greeting: &Greeting,
+    ) -> Result<Option<Table>, JoinError> {
+        let (own, dir) = (self.link.local(), &self.options.dir);
         let table = greeting.table().cloned();
         let table = table.unwrap_or_else(|| first_table(self.charter, &greeting.members));
         let is_meant =
             self.charter.identity.is_nil() || self.charter.identity == table.charter.identity;
-        let is_known = table.knows(own, self.record.incarnation);
-        if is_meant && (is_known || mutant!(self.io, stranger_trusted)) {
+        let is_own = |row: &Row| {
+            row.incarnation == self.record.incarnation
+                && !(row.is_founder && self.record.is_stand_in)
+        };
+        if is_meant && (table.row(own).is_some_and(is_own) || mutant!(self.io, stranger_trusted)) {
             return Ok(Some(table));
         }
         if self.has_entries {
-            return Err(JoinError::Stranger { dir: self.dir.to_owned(), node: index_of(own) });
+            return Err(JoinError::Stranger { dir: dir.clone(), node: index_of(own) });
+        }
+        // An older table may lack a node that has joined since.
+        let had_row_by = match &self.options.beginning {
+            Beginning::Joining(welcome) => welcome.table.version,
+            Beginning::Together { .. } | Beginning::Alone { .. } => 0,
+        };
+        if is_meant && table.row(own).is_none() && table.version > had_row_by {
+            return Err(JoinError::NoPlace { dir: dir.clone(), node: index_of(own) });
         }
         self.io.mark(site!("node.waits"));
-        self.is_founder = false;
         self.link.set_waiting(true);
         if !self.peers.contains(&peer) {
             self.peers.push(peer);
         }
+        if !std::mem::replace(&mut self.record.is_stand_in, true) {
+            self.peers.iter().for_each(|peer| self.greet(*peer));
+            if let Err(error) = self.record.store(self.io, dir).await {
+                tracing::warn!(%error, "failed to record that the cluster has begun without this directory");
+            }
+        }
         Ok(None)
     }
 
-    fn tell_waiting(&self, missing: &[u32]) {
-        let (node, dir) = (index_of(self.link.local()), self.dir.display());
-        match self.is_founder {
-            true => tracing::info!("waiting for the first start of nodes {missing:?}"),
-            false => tracing::warn!(
-                "INCARNATION_CHANGED: the cluster knows node {node} by another data directory than {dir}, which is empty. If that one is lost for good, tell another node: ECLUSTER REPLACE {node}"
-            ),
+    fn tell_waiting(&self, heard: &Heard, now: Mono) {
+        let (node, dir) = (index_of(self.link.local()), self.options.dir.display());
+        let missing = self.peers.iter().filter(|peer| !heard.met.contains_key(peer));
+        let missing: Vec<u32> = missing.copied().map(index_of).collect();
+        if heard.taken_at.is_some_and(|at| now.since(at) < WAITING_TOLD) {
+            tracing::warn!(
+                "NODE_ID_TAKEN: two processes claim to be node {node}. The other one is up with its data, so this one waits. Stop it, or start it without --node-index to add a node"
+            );
+        } else if let Some(member) = &heard.member {
+            tracing::warn!(
+                "INCARNATION_CHANGED: data directory {dir} is empty, but the cluster knows node {node} with data. Its disk may not be mounted: then stop this server and mount it. If the disk is lost for good, run `sierradb cluster replace {node} --server {member}`"
+            );
+        } else if self.record.is_stand_in {
+            tracing::warn!(
+                "INCARNATION_CHANGED: data directory {dir} is empty, but a cluster knows node {node} with data. Its disk may not be mounted. This server waits for a member of that cluster. To begin a new cluster instead, stop all nodes and empty their directories"
+            );
+        } else if !heard.stand_ins.is_empty() {
+            tracing::warn!(
+                "the cluster does not begin, because an existing cluster knows nodes {:?} with other data directories; see their logs",
+                heard.stand_ins
+            );
+        } else if !missing.is_empty() {
+            tracing::info!("waiting for the first start of nodes {missing:?}");
         }
     }
 
     /// Whoever is not reached is told again.
     fn greet(&self, peer: NodeId) {
-        let greeting = Greeting::envelope(self.record, self.client_address, true).encode();
+        let greeting = Greeting::new(self.record, self.options).encode();
         self.link.try_send(peer, Class::Rpc, greeting).unwrap_or_default();
+    }
+}
+
+impl Heard {
+    /// Takes in the greeting of another directory without a cluster.
+    fn note_newcomer(
+        &mut self,
+        (peer, epoch): (NodeId, LinkEpoch),
+        greeting: Greeting,
+        peers: &[NodeId],
+    ) {
+        if !peers.contains(&peer) {
+            return;
+        }
+        if greeting.is_stand_in() {
+            self.met.remove(&peer);
+            self.stand_ins.insert(index_of(peer));
+        } else {
+            self.stand_ins.remove(&index_of(peer));
+            self.met.insert(peer, (epoch, greeting));
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Which nodes there are, whom they trust, what each holds and who leads.
 
+pub(crate) mod access;
 pub(crate) mod balance;
 pub(crate) mod bootstrap;
 pub(crate) mod gossip;
@@ -16,3 +17,4 @@ pub(crate) mod registry;
 pub(crate) mod rehearsal;
 pub(crate) mod table;
 pub(crate) mod trust;
+pub(crate) mod welcome;

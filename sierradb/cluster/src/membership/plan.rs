@@ -11,6 +11,8 @@
 //! | 4 | a learner is level | let it vote: who works leaves after that, by rule 2 |
 //! | 5 | a wished node has no replica | add a learner |
 //! | 6 | the voters have just changed | name them once more: then every start knows them, and one that has left may go |
+//!
+//! While a voter is dead, no live voter leaves and no successor for one votes: the dead one is replaced first.
 
 use sierradb::replica::{MAX_CHANGED_MEMBERS, Membership};
 use sierradb_io::{MutantFlag, NodeId};
@@ -135,6 +137,7 @@ impl Situation<'_> {
         (first.map(Verdict::AwaitsMajority))
             .or(copying.copied().map(Verdict::Copying))
             .or(self.missing().next().map(Verdict::AwaitsNode))
+            .or(self.outgoing().and(self.dead_voter()).map(|id| Verdict::AwaitsNode(node_of(id))))
             .or(learners.first().copied().map(Verdict::Learning))
             .unwrap_or(Verdict::Rest)
     }
@@ -159,11 +162,27 @@ impl Situation<'_> {
         learners.filter(|id| self.level.contains(id) && self.stays(*id))
     }
 
+    /// Whether a replica is lost, or its node is down.
+    fn is_dead(&self, id: u64) -> bool {
+        let is_there = self.level.contains(&id) || self.reachable.contains(&node_of(id));
+        self.lost.contains(&id) || !is_there
+    }
+
+    fn dead_voter(&self) -> Option<u64> {
+        self.members.voters.iter().copied().find(|id| self.is_dead(*id))
+    }
+
     /// Voters that shall leave, first those that are missed least.
     fn outgoing(&self) -> Option<u64> {
         let outgoing = self.members.voters.iter().copied().filter(|id| !self.stays(*id));
-        outgoing
-            .min_by_key(|id| (!self.lost.contains(id), self.level.contains(id), *id == self.own))
+        outgoing.min_by_key(|id| {
+            (!self.lost.contains(id), !self.is_dead(*id), self.level.contains(id), *id == self.own)
+        })
+    }
+
+    /// The next of them, if it may leave now.
+    fn next_to_leave(&self) -> Option<u64> {
+        self.outgoing().filter(|id| self.is_dead(*id) || self.dead_voter().is_none())
     }
 
     /// Wished nodes without a replica.
@@ -182,7 +201,7 @@ impl Situation<'_> {
         let is_early = self.bugs.removes_first.is_on()
             && voters.len() >= self.voter_count.max(2)
             && self.level_learners().next().is_some();
-        let id = self.outgoing().filter(|_| voters.len() > self.voter_count || is_early)?;
+        let id = self.next_to_leave().filter(|_| voters.len() > self.voter_count || is_early)?;
         if id != self.own {
             return Some(Step::Remove(id));
         }
@@ -205,7 +224,7 @@ impl Situation<'_> {
         let voters = &self.members.voters;
         let is_free = |id: &u64| voters.iter().all(|voter| node_of(*voter) != node_of(*id));
         let ripe: Vec<u64> = self.level_learners().filter(is_free).collect();
-        let is_successor = self.outgoing().is_some() && voters.len() <= self.voter_count;
+        let is_successor = self.next_to_leave().is_some() && voters.len() <= self.voter_count;
         // An odd number grows by two.
         let wanted = self.voter_count.saturating_sub(voters.len());
         let needed = if voters.len() % 2 == 1 && self.voter_count % 2 == 1 { 2 } else { 1 };

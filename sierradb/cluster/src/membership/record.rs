@@ -38,6 +38,18 @@ pub(crate) struct Record {
     /// `sierradb recover` is at work on the directory, which is no member any more.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_recovering: bool,
+    /// A cluster knows this node by another directory. Until it replaces that one, this directory begins no cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_stand_in: bool,
+    /// Another process has gone on with a copy of this directory, so this one is out of date and never starts again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_outrun: bool,
+    /// The directory is new, and its server has not yet compared its logins with those of the other nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_access_unchecked: bool,
+    /// The name of the cluster, as told when this node joined. It counts where the settings have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_name: Option<String>,
     /// All nodes, by number, once they have found each other; none before.
     pub(crate) members: BTreeMap<String, Member>,
     /// The latest one that was heard of. Version 9d6349f wrote none.
@@ -81,6 +93,10 @@ impl Record {
             boot: 0,
             lives: Vec::new(),
             is_recovering: false,
+            is_stand_in: false,
+            is_outrun: false,
+            is_access_unchecked: false,
+            cluster_name: None,
             members: BTreeMap::new(),
             table: None,
         }
@@ -115,6 +131,16 @@ impl Record {
 
     pub(crate) fn member(&mut self, node: NodeId) -> Option<&mut Member> {
         self.members.get_mut(&node.0.to_string())
+    }
+
+    /// The other nodes, each with its last known address, which may be empty.
+    pub(crate) fn peers(&self) -> Vec<(NodeId, String)> {
+        let peer =
+            |(name, it): (&String, &Member)| Some((NodeId(name.parse().ok()?), it.address.clone()));
+        let mut peers: Vec<_> = self.members.iter().filter_map(peer).collect();
+        peers.retain(|(node, _)| node.0 != self.node);
+        peers.sort_unstable();
+        peers
     }
 
     /// The directories of all nodes, by number.

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
 use sierradb_io::{Mono, NodeId, mutant, site};
 use uuid::Uuid;
 
 use super::ids::{has_part, index_of, node_of};
 use super::plan::repeated;
-use super::table::{AmendError, Amendment, Charter, NodeState, Row, Table};
+use super::table::{AmendError, Amendment, NodeState, Row, Table};
+use super::welcome::Welcome;
 use crate::limits::{
     AMEND_AGAIN, AMEND_TIMEOUT, CALL_TIMEOUT, JOIN_PATIENCE, LEADER_WAIT, RECONCILE_LOOK,
 };
@@ -27,18 +27,6 @@ pub(crate) struct Layout {
     wish: Vec<Vec<NodeId>>,
 }
 
-/// What a new directory must know to take its place in a cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Welcome {
-    node: u32,
-    pub(crate) incarnation: Uuid,
-    pub(crate) table: Table,
-    /// The node that has given it.
-    pub(crate) from: u32,
-    /// Where other nodes reach that one, as a multiaddr; for whoever has asked to fill in.
-    pub address: String,
-}
-
 impl Layout {
     pub(crate) fn new(table: Table) -> Self {
         Self { wish: table.wish(), table }
@@ -47,32 +35,6 @@ impl Layout {
     /// The nodes that should hold a bucket.
     pub(crate) fn wish(&self, bucket_id: u16) -> &[NodeId] {
         self.wish.get(usize::from(bucket_id)).map_or(&[], Vec::as_slice)
-    }
-}
-
-impl Welcome {
-    /// The newcomer's number.
-    pub fn node(&self) -> NodeId {
-        NodeId(self.node)
-    }
-
-    /// What is fixed in its cluster.
-    pub fn charter(&self) -> &Charter {
-        &self.table.charter
-    }
-
-    /// As it travels.
-    ///
-    /// # Panics
-    /// Never: it is plain data.
-    pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, Vec::new()).expect("a welcome is plain data")
-    }
-
-    /// `None` if these bytes are none.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let welcome: Self = postcard::from_bytes(bytes).ok()?;
-        welcome.table.row(welcome.node()).is_some().then_some(welcome)
     }
 }
 
@@ -85,7 +47,7 @@ impl Node {
         let table = self.shared.amend(Amendment::Admit { incarnation }).await?;
         let row = table.rows.iter().find(|row| row.incarnation == incarnation);
         let node = row.ok_or(AmendError::NoLeader)?.node();
-        Ok(self.welcome(node, incarnation, table))
+        Ok(self.shared.welcome(node, incarnation, table))
     }
 
     /// Tells a new directory what it needs to wait for [`replace`](Self::replace). Nothing changes.
@@ -95,11 +57,7 @@ impl Node {
     pub fn admit_as(&self, node: NodeId, incarnation: Uuid) -> Result<Welcome, AmendError> {
         let table = self.shared.layout().table.clone();
         table.row(node).ok_or(AmendError::NoSuchNode { node: index_of(node) })?;
-        Ok(self.welcome(node, incarnation, table))
-    }
-
-    fn welcome(&self, node: NodeId, incarnation: Uuid, table: Table) -> Welcome {
-        Welcome { node: node.0, incarnation, table, from: self.id().0, address: String::new() }
+        Ok(self.shared.welcome(node, incarnation, table))
     }
 
     /// Lets the empty directory that waits under the number of `node` take the place of the one that is lost.

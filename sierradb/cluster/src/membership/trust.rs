@@ -7,15 +7,18 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
 use sierradb_io::{ClusterLink, Io, LinkEpoch, Mono, NodeId, Proof, mutant};
 use uuid::Uuid;
 
+use super::access::{Access, Secret};
 use super::ids::index_of;
 use super::record::{Member, Record};
 use super::table::Table;
 use crate::limits::NOTE_AGAIN;
 use crate::message::rpc::{Content, Envelope};
+use crate::start::NodeOptions;
 
 /// Says which messages a node understands. A release that adds a kind of message raises it; earlier releases count as 0.
 const PROTOCOL: u32 = 1;
@@ -25,6 +28,9 @@ pub(crate) const NOT_NOTED: &str = "NOT_NOTED";
 
 /// Why an older copy of a directory is refused.
 pub(crate) const BOOT_WENT_BACK: &str = "BOOT_WENT_BACK";
+
+/// Why a process is refused while another one is linked under its number. The incarnation of that one follows.
+pub(crate) const NODE_ID_TAKEN: &str = "NODE_ID_TAKEN ";
 
 /// Why a node is refused that has not the key of its number.
 const KEY_CHANGED: &str = "KEY_CHANGED";
@@ -55,6 +61,15 @@ pub(crate) struct Greeting {
 pub(super) struct Extras {
     /// The sender's [`PROTOCOL`].
     protocol: u32,
+    /// A cluster knows the sender by another directory, so no cluster may begin with it.
+    pub(super) is_stand_in: bool,
+    pub(super) cluster_name: String,
+    /// `None` until its server has settled who may log in.
+    pub(super) access: Option<Access>,
+    /// It asks for the users of the receiver.
+    pub(super) wants_users: bool,
+    /// The sender's users, for a trusted peer that has asked.
+    pub(super) users: Option<Secret>,
 }
 
 /// What a node says beside that, if it can follow changes of members.
@@ -64,26 +79,53 @@ pub(super) struct Sequel {
     pub(super) table: Option<Table>,
 }
 
-fn if_there<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+/// Reads a field at the end of a message, which earlier versions do not send.
+pub(super) fn if_there<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     Ok(Option::deserialize(deserializer).unwrap_or(None))
 }
 
 impl Greeting {
-    /// That of the directory with this record.
-    pub(super) fn envelope(record: &Record, client_address: &str, asks_back: bool) -> Envelope {
-        let content = Content::Greeting(Self {
+    /// That of the directory with this record. It asks for the other side's greeting.
+    pub(crate) fn new(record: &Record, options: &NodeOptions) -> Self {
+        Self {
             incarnation: record.incarnation,
             boot: record.boot,
             lives: record.lives.clone(),
             members: record.directories(),
-            client_address: client_address.to_owned(),
-            asks_back,
+            client_address: options.client_address.clone(),
+            asks_back: true,
             sequel: Some(Sequel { table: record.table.clone() }),
-            extras: Some(Extras { protocol: PROTOCOL }),
-        });
-        Envelope { number: 0, content }
+            extras: Some(Extras {
+                protocol: PROTOCOL,
+                is_stand_in: record.is_stand_in,
+                cluster_name: options.cluster_name.clone(),
+                access: None,
+                wants_users: false,
+                users: None,
+            }),
+        }
+    }
+
+    /// From now on it tells of this table.
+    pub(crate) fn set_table(&mut self, table: &Table) {
+        self.members = table.rows.iter().map(|row| (row.node().0, row.incarnation)).collect();
+        self.sequel = Some(Sequel { table: Some(table.clone()) });
+    }
+
+    pub(crate) fn encode(self) -> Bytes {
+        Envelope { number: 0, content: Content::Greeting(self) }.encode()
+    }
+
+    /// What a process is told that claims the number of this greeting's sender.
+    pub(crate) fn rejection_of_rivals(&self) -> Bytes {
+        let reason = format!("{NODE_ID_TAKEN}{}", self.incarnation);
+        Envelope { number: 0, content: Content::Dismissed { reason } }.encode()
+    }
+
+    pub(super) fn is_stand_in(&self) -> bool {
+        self.extras.as_ref().is_some_and(|extras| extras.is_stand_in)
     }
 
     /// Whether its node cannot follow changes of members.
@@ -121,7 +163,6 @@ pub(crate) struct Trust {
     record: Record,
     /// Whether the table is on the disk. One that follows from the configuration is not, until a peer has the same.
     pub(crate) is_table_noted: bool,
-    client_address: String,
     /// Peers that have greeted on their present link, and may take part.
     trusted: BTreeMap<NodeId, LinkEpoch>,
     /// Links on which a refusal was logged: whoever is refused greets again and again.
@@ -134,7 +175,7 @@ impl Trust {
     /// For a directory whose `record` has a table, and that has met `trusted`.
     pub(crate) fn new(
         io: Io,
-        (dir, client_address): (PathBuf, String),
+        dir: PathBuf,
         record: Record,
         trusted: BTreeMap<NodeId, LinkEpoch>,
     ) -> Self {
@@ -143,7 +184,6 @@ impl Trust {
             dir,
             record,
             is_table_noted: true,
-            client_address,
             trusted,
             told: BTreeMap::new(),
             note_again: Mono(0),
@@ -160,9 +200,28 @@ impl Trust {
             || mutant!(self.io, stranger_trusted)
     }
 
-    /// What this node says of itself, to one that it trusts already or asks back.
-    pub(crate) fn greeting(&self, asks_back: bool) -> Envelope {
-        Greeting::envelope(&self.record, &self.client_address, asks_back)
+    pub(crate) fn record(&self) -> &Record {
+        &self.record
+    }
+
+    /// Whether `reason` says that another process runs with a copy of this very directory.
+    pub(crate) fn names_own_copy(&self, reason: &str) -> bool {
+        let holder = reason.strip_prefix(NODE_ID_TAKEN).and_then(|it| it.parse().ok());
+        holder == Some(self.record.incarnation)
+    }
+
+    /// Records that this directory is out of date. If that fails, it is told again at its next start.
+    pub(crate) async fn note_outrun(&mut self) {
+        let mut next = self.record.clone();
+        next.is_outrun = true;
+        self.note(next).await.unwrap_or_default();
+    }
+
+    /// Records that the server has checked its logins. If that fails, it checks again at its next start.
+    pub(crate) async fn note_access_checked(&mut self) {
+        let mut next = self.record.clone();
+        next.is_access_unchecked = false;
+        self.note(next).await.unwrap_or_default();
     }
 
     /// Goes by a committed table from now on, if it is a later one. Durable on return.
@@ -293,14 +352,14 @@ impl Trust {
 fn tell_refusal(index: u32, reason: &str, greeting: &Greeting) {
     match reason {
         BOOT_WENT_BACK => tracing::error!(
-            "BOOT_WENT_BACK: node {index} is refused: its data directory is an older copy"
+            "BOOT_WENT_BACK: node {index} is refused: its data directory is an older copy. Start it on its current directory. If that is lost, empty this one, start the node again and run `sierradb cluster replace {index}`"
         ),
         KEY_CHANGED => tracing::error!(
-            "KEY_CHANGED: node {index} is refused: it has another key than before. If its node.key is lost, empty its data directory and replace it: ECLUSTER REPLACE {index}"
+            "KEY_CHANGED: node {index} is refused: it has another key than before. If its node.key is lost, empty its data directory, start it again and run `sierradb cluster replace {index}`"
         ),
         "NO_MEMBER" => tracing::warn!("node {index} is refused: it is no member of this cluster"),
         _ if greeting.newcomer().is_some() => tracing::error!(
-            "{reason}: node {index} is refused: its data directory was emptied or replaced. If the old one is lost for good: ECLUSTER REPLACE {index}"
+            "{reason}: node {index} is refused: its data directory was emptied or replaced. If the old one is lost for good, run `sierradb cluster replace {index}`"
         ),
         _ => tracing::error!(
             "{reason}: node {index} is refused: its data directory was emptied or replaced"
@@ -310,7 +369,6 @@ fn tell_refusal(index: u32, reason: &str, greeting: &Greeting) {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use sierradb_io::sim::Fault;
     use sierradb_io::{Class, Fut, LinkEvent, SendError};
 
@@ -359,7 +417,7 @@ mod tests {
     fn trust(io: &Io) -> Trust {
         let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
         record.set_table(table(3, 3));
-        Trust::new(io.clone(), ("/data".into(), String::new()), record, BTreeMap::new())
+        Trust::new(io.clone(), "/data".into(), record, BTreeMap::new())
     }
 
     #[test]
@@ -384,6 +442,26 @@ mod tests {
         let old = (new.incarnation, 1_u64, vec![9_u64], new.members.clone(), String::new(), false);
         let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
         assert_eq!(postcard::from_bytes(&bytes), Ok(greeting(1, &[9])));
+        let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
+        assert_eq!(
+            (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),
+            (Ok(old), Ok(new))
+        );
+    }
+
+    #[test]
+    fn version_3d42a3d_reads_a_greeting_with_extras_and_its_own_has_none() {
+        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        record.set_table(table(3, 3));
+        let beginning = crate::Beginning::Alone { factor: 3 };
+        let new = Greeting::new(
+            &record,
+            &NodeOptions::new("/data".into(), Default::default(), beginning),
+        );
+        let Greeting { incarnation, boot, lives, members, sequel, .. } = new.clone();
+        let old = (incarnation, boot, lives, members, String::new(), true, sequel);
+        let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
+        assert_eq!(postcard::from_bytes(&bytes), Ok(Greeting { extras: None, ..new.clone() }));
         let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
         assert_eq!(
             (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),

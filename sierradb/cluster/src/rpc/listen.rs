@@ -10,7 +10,7 @@ use crate::backup;
 use crate::membership::ids::{index_of, node_of};
 use crate::membership::registry;
 use crate::membership::table::Row;
-use crate::membership::trust::{BOOT_WENT_BACK, Greeting, NOT_NOTED, Trust};
+use crate::membership::trust::{BOOT_WENT_BACK, Greeting, NODE_ID_TAKEN, NOT_NOTED, Trust};
 use crate::message::raft::take as take_message;
 use crate::message::rpc::{Content, Envelope};
 use crate::node::Shared;
@@ -23,10 +23,16 @@ impl Shared {
         // Links that came up while it waited for its place are not told again, and of greetings little was kept.
         let nodes = trust.table().rows.iter().map(Row::node);
         nodes.filter(|node| *node != self.id()).for_each(|peer| self.greet(peer));
+        let mut is_access_unchecked = self.is_access_unchecked;
         loop {
             let event = tokio::select! {
                 biased; // the end first: nobody will ask again
                 () = self.stop.cancelled() => return,
+                () = self.access_checked.cancelled(), if is_access_unchecked => {
+                    is_access_unchecked = false;
+                    trust.note_access_checked().await;
+                    continue;
+                }
                 table = self.offered() => {
                     let before: Vec<NodeId> = trust.peers().collect();
                     // One that cannot be noted now comes again: from the log, or with a greeting.
@@ -56,6 +62,14 @@ impl Shared {
                     Ok(Envelope { content: Content::Greeting(greeting), .. }) => {
                         self.hear_greeting(&mut trust, (peer, epoch), greeting).await;
                     }
+                    Ok(Envelope { content: Content::Dismissed { reason }, .. })
+                        if trust.is_trusted(peer, epoch) && trust.names_own_copy(&reason) =>
+                    {
+                        self.io.mark(site!("node.outrun"));
+                        self.dismissed.cancel();
+                        trust.note_outrun().await;
+                        self.outrun.cancel();
+                    }
                     Ok(envelope) if trust.is_trusted(peer, epoch) => {
                         self.take_call((peer, epoch), envelope);
                     }
@@ -82,13 +96,21 @@ impl Shared {
             it.is_outdated = greeting.is_outdated();
             it.waiting = greeting.newcomer().filter(|_| heard.is_err());
         });
-        if let Err(reason) = heard
-            && reason != NOT_NOTED
-        {
-            self.dismiss(peer, reason);
+        match heard {
+            Ok(_) => {
+                let for_rivals =
+                    vec![self.greeting_back(None).encode(), greeting.rejection_of_rivals()];
+                self.link.accept_peer(peer, epoch, for_rivals);
+            }
+            Err(NOT_NOTED) => {}
+            Err(reason) => {
+                self.link.refuse_peer(peer, epoch);
+                self.dismiss(peer, reason);
+            }
         }
         if greeting.asks_back {
-            self.send(peer, trust.greeting(false));
+            let reply = self.greeting_back(heard.is_ok().then_some(&greeting));
+            self.send(peer, Envelope { number: 0, content: Content::Greeting(reply) });
         }
         match heard {
             Ok(_) => self.greetings().insert(peer, greeting),
@@ -99,6 +121,10 @@ impl Shared {
     /// Goes by the table that was noted last, if that is news. `peers` were trusted before: they are told, and say again
     /// who they are.
     fn follow_table(&self, trust: &Trust, peers: &[NodeId]) {
+        let addresses = trust.record().peers();
+        if std::mem::replace(&mut *self.addresses(), addresses.clone()) != addresses {
+            self.link.set_peers(&addresses);
+        }
         if trust.table().version > self.layout().table.version {
             self.set_table(trust);
             peers.iter().for_each(|peer| self.greet(*peer));
@@ -133,7 +159,9 @@ impl Shared {
     fn dismissed_by(&self, peer: NodeId, reason: &str) {
         // Once there are tables, they say who is a member: that peer has an older one.
         let is_told_by_table = self.layout().table.version > 0 && reason != BOOT_WENT_BACK;
-        if !self.dismissed.is_cancelled() && !is_told_by_table {
+        // The number belongs to another directory there, so that peer has an older table too.
+        let is_of_other = reason.starts_with(NODE_ID_TAKEN);
+        if !self.dismissed.is_cancelled() && !is_told_by_table && !is_of_other {
             self.io.mark(site!("node.dismissed"));
             tracing::error!(
                 "{reason}: node {} knows this node by newer promises than its data directory holds: it takes no part",

@@ -1,54 +1,130 @@
-//! A new node asks any node of a cluster for its place, on the client port: so it needs the password, and nothing else.
+//! A new node asks any node of a cluster for its place, on the client port: so it needs a login there.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use sierradb_cluster::Welcome;
 use sierradb_io::Io;
 use sierradb_net::{multiaddr, socket_addr};
 use sierradb_protocol::command::ECluster;
-use sierradb_protocol::{Command, Value};
+use sierradb_protocol::{Command, ErrorCode, Value};
+use uuid::Uuid;
 
-use crate::config::split_address;
+use crate::config::{Config, split_address};
 use crate::tool::ServerArgs;
 use crate::tool::cluster::{field, text};
 use crate::tool::peer::{Peer, PeerError};
 
-/// Pause between two attempts.
-const AGAIN: Duration = Duration::from_secs(1);
+/// A user who may not ask for the host's number tries so many numbers to find one that exists.
+const GUESSED_NUMBERS: u16 = 1_024;
 
-/// Asks until `server` has answered `join`, or has refused it for good.
-///
-/// # Errors
-/// Why it has refused.
-pub(crate) async fn ask_to_join(
-    io: &Io,
-    server: &ServerArgs,
-    join: ECluster,
-) -> Result<Welcome, String> {
-    let mut told = String::new();
-    loop {
-        let error = match ask(io, server, join).await {
-            Ok(Some(welcome)) => return Ok(welcome),
-            Ok(None) => {
-                return Err("its answer is not understood: is it of another version?".to_owned());
+/// The node that a new one asks.
+pub(crate) struct Host<'a> {
+    io: &'a Io,
+    server: ServerArgs,
+}
+
+/// Why a node has not joined.
+pub(crate) struct NotJoined {
+    pub(crate) cause: String,
+    /// Whether another attempt may succeed without a change of settings.
+    pub(crate) may_pass: bool,
+}
+
+impl From<PeerError> for NotJoined {
+    fn from(error: PeerError) -> Self {
+        let cause = match &error {
+            PeerError::PasswordMissing { .. } | PeerError::PasswordWrong { .. } => {
+                "it needs a login: set cluster.join_password, and cluster.join_user unless the user is default".to_owned()
             }
-            Err(error) if error.passes_by_itself() => error.to_string(),
-            Err(PeerError::PasswordMissing { .. } | PeerError::PasswordWrong { .. }) => {
-                return Err("it wants its password: set the same auth.password here".to_owned());
+            PeerError::Unreachable { .. } | PeerError::Broken { .. } => {
+                format!("{error}; cluster.join is the client address of a node")
             }
-            Err(error) => return Err(error.to_string()),
+            _ => error.to_string(),
         };
-        if error != told {
-            tracing::warn!("not joined yet: {error}; cluster.join is the client address of a node");
-            told = error;
-        }
-        io.sleep(AGAIN).await;
+        Self { cause, may_pass: error.passes_by_itself() }
     }
 }
 
-async fn ask(io: &Io, server: &ServerArgs, join: ECluster) -> Result<Option<Welcome>, PeerError> {
-    let reply = Peer::connect(io, server).await?.ask(&Command::ECluster(join)).await?;
+impl<'a> Host<'a> {
+    /// The node with the client address `address`, and the login of `config`.
+    pub(crate) fn new(io: &'a Io, config: &Config, address: &str) -> Self {
+        let (server, user) = (Some(address.to_owned()), config.join_user.clone());
+        let password = config.join_password.clone().or_else(|| config.password.clone());
+        let mut server = ServerArgs { server, user, password, ..ServerArgs::default() };
+        if let Some(authorities) = &config.join_authorities {
+            let own = config.tls.as_ref().map(|tls| tls.files.clone()).unwrap_or_default();
+            (server.cacert, server.cert, server.key) =
+                (Some(authorities.clone()), own.certificate, own.key);
+        }
+        Self { io, server }
+    }
+
+    pub(crate) fn address(&self) -> &str {
+        self.server.address()
+    }
+
+    /// Learns of the host's cluster and its name, and changes nothing there: the welcome is that of a stand-in for some member.
+    pub(crate) async fn preview(
+        &self,
+        incarnation: Uuid,
+    ) -> Result<(Welcome, Option<String>), NotJoined> {
+        let mut peer = Peer::connect(self.io, &self.server).await?;
+        let (numbers, name) = match peer.ask(&Command::ECluster(ECluster::Status)).await {
+            Ok(status) => {
+                let own = match field(&status, "node_id") {
+                    Some(Value::Integer(own)) => u16::try_from(*own).unwrap_or(0),
+                    _ => 0,
+                };
+                (own..=own, Some(text(&status, "name")))
+            }
+            Err(PeerError::Refused { code: ErrorCode::NoPerm, .. }) => (0..=GUESSED_NUMBERS, None),
+            Err(error) => return Err(error.into()),
+        };
+        let mut asked = Ok(None);
+        for node in numbers {
+            asked = ask(self, &mut peer, ECluster::Join { incarnation, node: Some(node) }).await;
+            if !matches!(asked, Err(PeerError::Refused { code: ErrorCode::InvalidArg, .. })) {
+                break;
+            }
+        }
+        let welcome = asked?.ok_or_else(not_understood)?;
+        let name = welcome.cluster_name().map(str::to_owned).or(name);
+        Ok((welcome, name))
+    }
+
+    /// Asks to wait for the place of `node`, or without one for a new number.
+    pub(crate) async fn ask(
+        &self,
+        incarnation: Uuid,
+        node: Option<u16>,
+    ) -> Result<Welcome, NotJoined> {
+        let mut peer = Peer::connect(self.io, &self.server).await?;
+        ask(self, &mut peer, ECluster::Join { incarnation, node }).await?.ok_or_else(not_understood)
+    }
+}
+
+/// Whether the server at `address` serves clients that do not log in. `None` if it cannot be reached.
+pub(crate) async fn is_open_to_anybody(io: &Io, address: &str) -> Option<bool> {
+    let server = ServerArgs { server: Some(address.to_owned()), ..ServerArgs::default() };
+    match Peer::connect(io, &server).await {
+        Ok(_) => Some(true),
+        Err(error) => (!error.passes_by_itself()).then_some(false),
+    }
+}
+
+fn not_understood() -> NotJoined {
+    NotJoined {
+        cause: "its reply is not understood: is it of another version?".to_owned(),
+        may_pass: false,
+    }
+}
+
+async fn ask(
+    host: &Host<'_>,
+    peer: &mut Peer,
+    join: ECluster,
+) -> Result<Option<Welcome>, PeerError> {
+    let (Host { io, server }, reply) = (host, peer.ask(&Command::ECluster(join)).await?);
     let Some(Value::Bulk(ticket)) = field(&reply, "ticket") else { return Ok(None) };
     let (welcome, listens) =
         (Welcome::decode(ticket), socket_addr(&text(&reply, "cluster_address")));

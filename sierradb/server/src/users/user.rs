@@ -247,7 +247,7 @@ impl User {
         self.passwords.iter().for_each(|password| password.learn(text));
     }
 
-    pub(super) fn is_unlimited(&self) -> bool {
+    pub(crate) fn is_unlimited(&self) -> bool {
         self.is_unlimited
     }
 

@@ -13,7 +13,10 @@
 mod anywhere;
 mod cables;
 mod cluster;
+mod disks;
+mod fleet;
 mod follower;
+mod joining;
 mod members;
 mod raw;
 mod released;

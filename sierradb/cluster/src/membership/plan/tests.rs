@@ -9,17 +9,21 @@ struct Bucket {
     lost: Vec<u64>,
     /// Neither level nor given up.
     slow: Vec<u64>,
+    /// Nodes that are down.
+    down: Vec<u32>,
 }
 
 impl Bucket {
     fn of(voters: &[u64], lost: &[u64]) -> Self {
         let members = Membership::first(voters.to_vec());
         let leader = voters.iter().copied().find(|id| !lost.contains(id)).unwrap();
-        Self { members, leader, lost: lost.to_vec(), slow: Vec::new() }
+        Self { members, leader, lost: lost.to_vec(), slow: Vec::new(), down: Vec::new() }
     }
 
     fn verdict(&self, wish: &[u32], voter_count: usize) -> Verdict {
         let wish: Vec<NodeId> = wish.iter().copied().map(NodeId).collect();
+        let reachable: Vec<NodeId> =
+            wish.iter().copied().filter(|it| !self.down.contains(&it.0)).collect();
         let is_level = |id: &u64| !self.lost.contains(id) && !self.slow.contains(id);
         let situation = Situation {
             members: &self.members,
@@ -28,7 +32,7 @@ impl Bucket {
             voter_count,
             level: self.members.replicas().filter(is_level).collect(),
             lost: self.lost.clone(),
-            reachable: &wish,
+            reachable: &reachable,
             bugs: Bugs::default(),
         };
         situation.verdict()
@@ -84,6 +88,19 @@ fn no_step_costs_the_majority() {
     let mut bucket = Bucket { slow: vec![2], ..Bucket::of(&[1, 2, 3], &[3]) };
     assert_eq!(bucket.settle(&[1, 2, 4], 3), "");
     assert!(matches!(bucket.verdict(&[1, 2, 4], 3), Verdict::AwaitsMajority(_)));
+}
+
+#[test]
+fn no_live_voter_leaves_while_another_is_dead() {
+    let mut bucket = Bucket { slow: vec![2], down: vec![2], ..Bucket::of(&[1, 2, 3], &[]) };
+    assert_eq!(bucket.settle(&[1, 2, 4], 3), "AddLearner 4");
+    assert_eq!(bucket.verdict(&[1, 2, 4], 3), Verdict::AwaitsNode(NodeId(2)));
+    // Node 2 is back with an empty disk.
+    (bucket.down, bucket.lost) = (Vec::new(), vec![2]);
+    let steps = "Remove 2, Promote 4, AddLearner 2, Promote 2, Remove 3, Confirm 3";
+    assert_eq!(bucket.settle(&[1, 2, 4], 3), steps);
+    let mut bucket = Bucket { slow: vec![2], down: vec![2], ..Bucket::of(&[1, 2, 3, 4], &[]) };
+    assert_eq!(bucket.settle(&[1, 2, 4], 3), "", "it died in the middle of a move");
 }
 
 #[test]

@@ -153,7 +153,7 @@ impl Course {
         let node = match seat.stop.run_until_cancelled(self.start(seat, life.1)).await {
             None => return,
             Some(Ok(node)) => node,
-            Some(Err(StartError::Join(JoinError::Removed { .. }))) => {
+            Some(Err(StartError::Join(JoinError::Removed { .. } | JoinError::NoPlace { .. }))) => {
                 return seat.stop.cancelled().await;
             }
             Some(Err(error)) => {

@@ -1,0 +1,135 @@
+//! Contacts that make no link: a probe of another node, and calls from members of another cluster.
+//!
+//! A member that finds another cluster at the address of one of its peers says whom it expected there. That is how an empty
+//! directory learns that it stands in for a lost or unmounted one.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, PoisonError};
+
+use sierradb_io::{Io, Mono, NodeId};
+use tokio::sync::watch;
+
+use super::address::multiaddr;
+use super::handshake::Hello;
+use super::introduction::address_of;
+use super::links::{Links, Shared};
+use super::session;
+use super::wires::NoWire;
+use crate::limits::{LINK_DIAL_TIMEOUT, LINK_WARN_AGAIN};
+
+/// A node of another cluster has called.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Call {
+    /// It expects a member of its cluster at this address.
+    ForMember {
+        /// Its cluster.
+        cluster: u128,
+        /// The member that it expects.
+        node: NodeId,
+        /// Where the caller listens, as a multiaddr; empty if that is not known.
+        from: String,
+    },
+    /// It proved the cluster secret and hung up, as released versions do when they find another cluster.
+    Unidentified,
+}
+
+/// Why no node of the wanted cluster was found at an address.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProbeError {
+    /// Nothing answered, or not in time.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The handshake failed.
+    #[error("{0}")]
+    Handshake(String),
+    /// A node of another cluster answered, or this very process.
+    #[error("no node of that cluster listens there")]
+    OtherCluster,
+}
+
+/// The latest [`Call`].
+pub(super) type Calls = watch::Sender<Option<Call>>;
+
+/// Keeps a warning from flooding the log.
+#[derive(Default)]
+pub(super) struct Throttle(Mutex<Option<Mono>>);
+
+impl Throttle {
+    pub(super) fn is_due(&self, io: &Io) -> bool {
+        let (now, mut last) =
+            (io.clock().now(), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let is_due = last.is_none_or(|last| now.since(last) >= LINK_WARN_AGAIN);
+        if is_due {
+            *last = Some(now);
+        }
+        is_due
+    }
+}
+
+impl Links {
+    /// Whether a node of another cluster has called.
+    pub fn was_called(&self) -> bool {
+        self.shared.calls.borrow().is_some()
+    }
+
+    /// Waits until a node of another cluster has made a call that `is_wanted`.
+    pub async fn call(&self, is_wanted: impl Fn(&Call) -> bool) -> Call {
+        let mut calls = self.shared.calls.subscribe();
+        let call = calls.wait_for(|call| call.as_ref().is_some_and(&is_wanted)).await;
+        call.ok().and_then(|call| call.clone()).unwrap_or(Call::Unidentified) // the sender lives as long as `self`
+    }
+
+    /// Checks that a node of `cluster` answers at `address` and has the same secret. Returns the multiaddr under which that node
+    /// would know this one.
+    ///
+    /// # Errors
+    /// [`ProbeError`].
+    pub async fn probe(&self, address: &str, cluster: u128) -> Result<String, ProbeError> {
+        let (peer, own_ip) = self.shared.look_at(address).await?;
+        if peer.cluster != cluster {
+            return Err(ProbeError::OtherCluster);
+        }
+        let listens = self.shared.wires.listens();
+        let ip = if listens.ip().is_unspecified() { own_ip } else { listens.ip() };
+        Ok(multiaddr(SocketAddr::new(ip, listens.port())))
+    }
+}
+
+impl Shared {
+    /// Hears who is at `address`, and hangs up. Also returns this machine's address on that connection.
+    pub(super) async fn look_at(&self, address: &str) -> Result<(Hello, IpAddr), ProbeError> {
+        let look = async {
+            let mut wire = self.wires.connect(address).await.map_err(|error| match error {
+                NoWire::Own => ProbeError::OtherCluster,
+                NoWire::Handshake(cause) => ProbeError::Handshake(cause),
+                NoWire::Failed(cause) => ProbeError::Unreachable(cause),
+            })?;
+            let peer = session::meet(&mut wire.stream).await.map_err(ProbeError::Unreachable)?;
+            Ok((peer, wire.stream.local_addr().ip()))
+        };
+        let looked = self.io.timeout(LINK_DIAL_TIMEOUT, look).await;
+        looked.unwrap_or_else(|| Err(ProbeError::Unreachable("no answer".to_owned())))
+    }
+
+    /// Records the call of `peer`, a node of another cluster at `ip`.
+    pub(super) fn called_by(&self, peer: &Hello, ip: Option<IpAddr>) {
+        let Some(node) = peer.expects.filter(|_| !peer.is_waiting) else { return };
+        let from = address_of(ip, peer.listen).unwrap_or_default();
+        if self.own.node != Links::UNASSIGNED && self.call_warning.is_due(&self.io) {
+            tracing::error!(
+                "WRONG_CLUSTER: the node at {from} expects node {} of another cluster at this address. If this server should be that node, its disk may not be mounted: stop it, mount the disk or empty the data directory, and start it again",
+                node.0 - 1
+            );
+        }
+        self.calls.send_replace(Some(Call::ForMember { cluster: peer.cluster, node, from }));
+    }
+
+    /// Records a call from a node that did not say who it is.
+    pub(super) fn called_anonymously(&self) {
+        self.calls.send_if_modified(|call| {
+            let is_first = call.is_none();
+            call.get_or_insert(Call::Unidentified);
+            is_first
+        });
+    }
+}

@@ -1,0 +1,180 @@
+//! Finds other nodes in the local network by mDNS, and announces this one.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::task::{Context, Poll, ready};
+
+use if_watch::IfEvent;
+use if_watch::tokio::IfWatcher;
+use libp2p::core::multiaddr::Protocol;
+use libp2p::core::transport::ListenerId;
+use libp2p::swarm::behaviour::{ExpiredListenAddr, NewListenAddr};
+use libp2p::swarm::{FromSwarm, NetworkBehaviour, ToSwarm};
+use libp2p::{Multiaddr, PeerId, mdns};
+
+use crate::limits::{LINK_FOUND, MDNS_QUERY_INTERVAL};
+
+/// Whether nodes are looked for in the local network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Finding {
+    /// Nobody looks, and this node does not show itself.
+    Off,
+    /// Those on this machine.
+    ThisMachine,
+    /// All.
+    Network,
+}
+
+/// Looks for other nodes.
+pub(super) struct Finder {
+    mdns: mdns::tokio::Behaviour,
+    finding: Finding,
+    listener_id: ListenerId,
+    listening: Listening,
+    /// Addresses of this machine.
+    own: BTreeSet<IpAddr>,
+    /// Addresses of nodes that showed themselves.
+    found: Vec<String>,
+}
+
+/// The addresses that a listener has, as interfaces come and go. mDNS announces each on its own interface.
+struct Listening {
+    at: SocketAddr,
+    /// The listener's address if it has only one, until that was reported.
+    only: Option<IpAddr>,
+    /// Set if it listens on all interfaces.
+    interfaces: Option<IfWatcher>,
+}
+
+/// A listener has gained or lost an address.
+#[derive(Debug, PartialEq, Eq)]
+enum Change {
+    Added(IpAddr),
+    Removed(IpAddr),
+}
+
+impl Finder {
+    /// Starts for the node `own` that listens `at`. `None` if it shall not look, or cannot.
+    pub(super) fn start(own: PeerId, at: SocketAddr, finding: Finding) -> Option<Self> {
+        if finding == Finding::Off {
+            return None;
+        }
+        let config =
+            mdns::Config { query_interval: MDNS_QUERY_INTERVAL, ..mdns::Config::default() };
+        let started = Listening::new(at).and_then(|listening| {
+            Ok(Self {
+                mdns: mdns::tokio::Behaviour::new(config, own)?,
+                finding,
+                listener_id: ListenerId::next(),
+                listening,
+                own: BTreeSet::from([IpAddr::from([127, 0, 0, 1])]),
+                found: Vec::new(),
+            })
+        });
+        let warn = |error: &std::io::Error| {
+            tracing::warn!(%error, "failed to start mDNS; name the other nodes with --seed");
+        };
+        started.inspect_err(warn).ok()
+    }
+
+    /// The next address of another node.
+    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<String> {
+        while let Poll::Ready(change) = self.listening.poll(context) {
+            self.announce(&change);
+        }
+        loop {
+            if let Some(address) = self.found.pop() {
+                return Poll::Ready(address);
+            }
+            if let ToSwarm::GenerateEvent(mdns::Event::Discovered(nodes)) =
+                ready!(self.mdns.poll(context))
+            {
+                let is_meant = |address: &Multiaddr| {
+                    let is_here = ip_of(address).is_some_and(|ip| self.own.contains(&ip));
+                    is_here || self.finding == Finding::Network
+                };
+                let addresses = nodes.into_iter().map(|(_, address)| address);
+                // With too many at once the rest shows itself again.
+                let addresses = addresses.filter(is_meant).take(LINK_FOUND);
+                self.found.extend(addresses.map(|it| it.to_string()));
+            }
+        }
+    }
+
+    fn announce(&mut self, change: &Change) {
+        let (Change::Added(ip) | Change::Removed(ip)) = *change;
+        let addr = &Multiaddr::from(ip).with(Protocol::Tcp(self.listening.at.port()));
+        let listener_id = self.listener_id;
+        self.own.insert(ip);
+        self.mdns.on_swarm_event(match change {
+            Change::Added(_) => FromSwarm::NewListenAddr(NewListenAddr { listener_id, addr }),
+            Change::Removed(_) => {
+                FromSwarm::ExpiredListenAddr(ExpiredListenAddr { listener_id, addr })
+            }
+        });
+    }
+}
+
+impl Listening {
+    fn new(at: SocketAddr) -> std::io::Result<Self> {
+        let only = Some(at.ip()).filter(|ip| !ip.is_unspecified());
+        Ok(Self { at, only, interfaces: only.is_none().then(IfWatcher::new).transpose()? })
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Change> {
+        if let Some(ip) = self.only.take() {
+            return Poll::Ready(Change::Added(ip));
+        }
+        while let Some(interfaces) = &mut self.interfaces {
+            let is_served = |ip: IpAddr| ip.is_ipv4() == self.at.is_ipv4();
+            match ready!(interfaces.poll_if_event(context)) {
+                Ok(IfEvent::Up(net)) if is_served(net.addr()) => {
+                    return Poll::Ready(Change::Added(net.addr()));
+                }
+                Ok(IfEvent::Down(net)) if is_served(net.addr()) => {
+                    return Poll::Ready(Change::Removed(net.addr()));
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "failed to watch the network interfaces; mDNS will not announce new addresses");
+                    self.interfaces = None;
+                }
+            }
+        }
+        Poll::Pending
+    }
+}
+
+fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
+    address.iter().find_map(|part| match part {
+        Protocol::Ip4(ip) => Some(ip.into()),
+        Protocol::Ip6(ip) => Some(ip.into()),
+        _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use sierradb_io::{Io, TaskName, os};
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[test]
+    fn a_listener_on_all_interfaces_has_the_loopback_address() {
+        let (io, (tell, told)) = (Io::os(), oneshot::channel());
+        let body = async move {
+            let loopback = IpAddr::from([127, 0, 0, 1]);
+            for ip in [loopback, IpAddr::from([0; 4])] {
+                let mut listening = Listening::new(SocketAddr::new(ip, 9_191)).unwrap();
+                while poll_fn(|context| listening.poll(context)).await != Change::Added(loopback) {}
+            }
+            tell.send(()).unwrap();
+        };
+        io.spawner().spawn(TaskName { role: "test", key: 0 }, Box::pin(body));
+        let told = os::wait(io.timeout(std::time::Duration::from_secs(30), told));
+        assert_eq!(told, Some(Ok(())));
+    }
+}

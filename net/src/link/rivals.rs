@@ -1,0 +1,107 @@
+//! Decides between two processes that claim the same node number, such as a node and a copy of its directory.
+//!
+//! A process that has a link and is alive keeps it. A newcomer waits until the old link has ended, which takes at most
+//! [`LINK_SILENCE`] if the old process is dead. A newcomer at another address also waits if the old process has no link at the
+//! moment but still answers at its own address.
+
+use bytes::Buf;
+use sierradb_io::{Class, Stream, site};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::frame::{Frames, Kind};
+use super::handshake::Hello;
+use super::links::Shared;
+use super::session::Ended;
+use super::state::{Entry, Holder, Ticket, Way};
+use crate::limits::{LINK_PING_INTERVAL, LINK_READ_MIN_BYTES, LINK_SILENCE, LINK_WATCH_INTERVAL};
+
+impl Shared {
+    /// Takes a connection into use as soon as no other process has its number. `None` if it is a duplicate.
+    ///
+    /// # Errors
+    /// Another process keeps the number.
+    pub(super) async fn admit(
+        &self,
+        stream: &mut Box<dyn Stream>,
+        (peer, way): (Hello, Way),
+    ) -> Result<Option<Ticket>, Ended> {
+        let taken = || format!("another process is node {}", peer.node.0.saturating_sub(1));
+        let place = self.rivals.try_acquire();
+        let is_at_home = place.is_ok() && self.is_other_process_at_home(&peer, &way).await;
+        let (began, mut activity) = (self.io.clock().now(), None);
+        loop {
+            let entry = {
+                let mut state = self.lock();
+                let is_reserved = is_at_home && !state.is_connected(peer.node);
+                (!is_reserved).then(|| state.enter(self.own.node, peer, way.clone()))
+            };
+            let waited = self.io.clock().now().since(began);
+            match entry {
+                Some(Entry::Entered(ticket)) => return Ok(Some(ticket)),
+                Some(Entry::Duplicate) => return Ok(None),
+                // What a dead process sent last has been read by now.
+                Some(Entry::Held(holder)) if waited >= LINK_PING_INTERVAL => {
+                    let (epoch, reads) = holder.activity;
+                    if activity
+                        .is_some_and(|before: (_, u64)| before.0 == epoch && before.1 < reads)
+                    {
+                        self.turn_away(stream, (peer, &way), holder).await;
+                        return Err(taken());
+                    }
+                    activity = Some(holder.activity);
+                }
+                Some(Entry::Held(_)) | None => {}
+            }
+            if place.is_err() || waited >= LINK_SILENCE {
+                return Err(taken());
+            }
+            self.io.sleep(LINK_WATCH_INTERVAL).await;
+        }
+    }
+
+    /// Whether another process answers as this node at the address where the node was seen last.
+    async fn is_other_process_at_home(&self, peer: &Hello, way: &Way) -> bool {
+        let home = {
+            let state = self.lock();
+            state.other_home(peer, way).filter(|_| !state.is_connected(peer.node))
+        };
+        let Some(home) = home.filter(|_| !peer.is_waiting) else { return false };
+        let Ok((other, _)) = self.look_at(&home).await else { return false };
+        let is_same_node = (other.cluster, other.node) == (peer.cluster, peer.node);
+        is_same_node
+            && other.life != peer.life
+            && !other.is_waiting
+            && !self.lock().was_refused(&other)
+    }
+
+    /// Tells a process that its number is taken. The connection stays open for a moment, so that the process can check who
+    /// says so, and does not redial at once.
+    async fn turn_away(
+        &self,
+        stream: &mut Box<dyn Stream>,
+        (peer, way): (Hello, &Way),
+        holder: Holder,
+    ) {
+        self.io.mark(site!("link.number_taken"));
+        if !holder.for_rivals.is_empty() && self.rival_warning.is_due(&self.io) {
+            let (node, unknown) = (peer.node.0.saturating_sub(1), "an unknown address");
+            let [linked, other] =
+                [&holder.address, &way.address].map(|it| it.as_deref().unwrap_or(unknown));
+            tracing::warn!(
+                "NODE_ID_TAKEN: two processes claim to be node {node}. The one at {linked} is linked and alive, and keeps its place. Stop the one at {other}"
+            );
+        }
+        let mut out = Frames::new(usize::MAX);
+        holder.for_rivals.into_iter().for_each(|body| out.put(Kind::Of(Class::Rpc), body));
+        let linger = async {
+            if out.has_remaining() {
+                stream.write_all_buf(&mut out).await?;
+                stream.flush().await?;
+            }
+            let mut ignored = vec![0; LINK_READ_MIN_BYTES];
+            while stream.read(&mut ignored).await? > 0 {}
+            std::io::Result::Ok(())
+        };
+        self.io.timeout(LINK_SILENCE, linger).await; // if it was not told, it calls again
+    }
+}

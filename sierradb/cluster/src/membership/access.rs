@@ -1,0 +1,151 @@
+//! What nodes tell each other about their logins, so that a new node is never more open than the rest of its cluster.
+//!
+//! Each node has its own users, and this crate does not look into them. The server publishes a summary, which travels in
+//! greetings. A trusted peer can ask for the users themselves.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use sierradb_io::{Class, NodeId};
+
+use super::trust::Greeting;
+use super::welcome::reachable_client_address;
+use crate::node::{Node, Shared};
+
+/// What a client that does not log in may do on a node. The variants are ordered from open to closed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Anonymous {
+    /// Everything.
+    Unlimited,
+    /// Some commands, or some streams.
+    Limited,
+    /// Nothing.
+    Refused,
+}
+
+/// A summary of the logins of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Access {
+    /// What a client may do without a login.
+    pub anonymous: Anonymous,
+    /// Equal on nodes with the same users and permissions.
+    pub users_digest: u64,
+}
+
+/// The users of a server. They are read for each greeting, so a peer never learns an outdated state.
+pub trait AccessSource: Send + Sync {
+    /// The summary as of now.
+    fn access(&self) -> Access;
+
+    /// The users as of now. They go only to trusted peers that ask for them.
+    fn users(&self) -> String;
+}
+
+/// What is known about the logins of another node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PeerAccess {
+    /// It is down, or has not settled them yet.
+    Unknown,
+    /// It runs a version that does not tell. Its client port shows whether it needs a login.
+    NotTold {
+        /// Host and port.
+        client_address: String,
+    },
+    /// It has told.
+    Told(Access),
+}
+
+/// Users with their password hashes, which no log may show.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Secret(String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("…")
+    }
+}
+
+impl Node {
+    /// Tells the other nodes of this node's logins, now and in later greetings. The server calls it again after a change.
+    pub fn publish_access(&self, source: Arc<dyn AccessSource>) {
+        let shared = &self.shared;
+        shared.access.get_or_init(|| source);
+        let peers: Vec<NodeId> = shared.greetings().keys().copied().collect();
+        peers.into_iter().for_each(|peer| shared.greet(peer));
+    }
+
+    /// This node's own summary, once it is published.
+    pub fn access(&self) -> Option<Access> {
+        self.shared.access.get().map(|source| source.access())
+    }
+
+    /// What is known about the logins of each other node.
+    pub fn peer_access(&self) -> Vec<(NodeId, PeerAccess)> {
+        let shared = &self.shared;
+        let peers: Vec<NodeId> =
+            shared.peers().keys().copied().filter(|it| *it != shared.id()).collect();
+        peers.into_iter().map(|peer| (peer, shared.access_of(peer))).collect()
+    }
+
+    /// The users of a peer, if they have arrived. Otherwise this asks the peer for them.
+    pub fn users_of(&self, peer: NodeId) -> Option<String> {
+        let shared = &self.shared;
+        let users = shared.greetings().get(&peer).and_then(|it| it.extras.as_ref()?.users.clone());
+        if users.is_none() {
+            let mut greeting = shared.own_greeting();
+            greeting.extras.iter_mut().for_each(|extras| extras.wants_users = true);
+            shared.link.try_send(peer, Class::Rpc, greeting.encode()).unwrap_or_default(); // the caller asks again
+        }
+        users.map(|Secret(users)| users)
+    }
+
+    /// Whether the directory is new, and [`Node::access_checked`] was never called for it.
+    pub fn is_access_unchecked(&self) -> bool {
+        self.shared.is_access_unchecked && !self.shared.access_checked.is_cancelled()
+    }
+
+    /// Records that the server has compared its logins with those of the other nodes.
+    pub fn access_checked(&self) {
+        self.shared.access_checked.cancel();
+    }
+
+    /// Whether the cluster began with this node's directory.
+    pub fn is_founder(&self) -> bool {
+        self.shared.layout().table.row(self.shared.id()).is_some_and(|row| row.is_founder)
+    }
+}
+
+impl Shared {
+    /// What this node says of itself. It asks for the other side's greeting.
+    pub(crate) fn own_greeting(&self) -> Greeting {
+        let access = self.access.get().map(|source| source.access());
+        let mut greeting = self.greeting().clone();
+        greeting.extras.iter_mut().for_each(|extras| extras.access = access);
+        greeting
+    }
+
+    /// The reply to a greeting, which is `trusted` if its sender is.
+    pub(crate) fn greeting_back(&self, trusted: Option<&Greeting>) -> Greeting {
+        let mut greeting = Greeting { asks_back: false, ..self.own_greeting() };
+        if trusted.and_then(|it| it.extras.as_ref()).is_some_and(|extras| extras.wants_users)
+            && let Some(extras) = &mut greeting.extras
+        {
+            extras.users = self.access.get().map(|source| Secret(source.users()));
+        }
+        greeting
+    }
+
+    fn access_of(&self, peer: NodeId) -> PeerAccess {
+        let link_address = self.link.address_of(peer);
+        match self.greetings().get(&peer) {
+            None => PeerAccess::Unknown,
+            Some(Greeting { extras: Some(extras), .. }) => {
+                extras.access.map_or(PeerAccess::Unknown, PeerAccess::Told)
+            }
+            Some(greeting) => PeerAccess::NotTold {
+                client_address: reachable_client_address(greeting, link_address),
+            },
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! What an empty directory is told about a cluster, before it has a place there.
+//!
+//! It learns this from the node that it asks to join, or from a member that calls its address.
+
+use serde::{Deserialize, Serialize};
+use sierradb_io::{Class, ClusterLink, LinkEvent, NodeId};
+use uuid::Uuid;
+
+use super::table::{Charter, NodeState, Table};
+use super::trust::{Greeting, if_there};
+use crate::message::rpc::{Content, Envelope};
+use crate::node::Shared;
+
+/// What a new directory must know to take its place in a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Welcome {
+    node: u32,
+    pub(crate) incarnation: Uuid,
+    pub(crate) table: Table,
+    /// The node that has given it.
+    pub(crate) from: u32,
+    /// Where other nodes reach that one, as a multiaddr; for whoever has asked to fill in.
+    pub address: String,
+    /// Version 3d42a3d ends before this field, and does not read it.
+    #[serde(deserialize_with = "if_there")]
+    details: Option<Details>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Details {
+    cluster_name: String,
+    /// The last known cluster address of each other member.
+    addresses: Vec<(u32, String)>,
+}
+
+impl Welcome {
+    /// Waits until a member greets on `link`, which has the number that the member expects at this address. The new directory
+    /// `incarnation` then waits for that number. `None` if the number is no member's.
+    pub async fn from_caller(link: &dyn ClusterLink, incarnation: Uuid) -> Option<Self> {
+        link.set_waiting(true);
+        loop {
+            let LinkEvent::Frame { peer, class: Class::Rpc, body, .. } = link.recv().await else {
+                continue;
+            };
+            let Ok(Envelope { content: Content::Greeting(greeting), .. }) = Envelope::decode(&body)
+            else {
+                continue;
+            };
+            let Some(table) = greeting.table().cloned() else { continue };
+            table.row(link.local())?;
+            let details = |cluster_name| Details { cluster_name, addresses: Vec::new() };
+            return Some(Self {
+                node: link.local().0,
+                incarnation,
+                table,
+                from: peer.0,
+                address: link.address_of(peer).unwrap_or_default(),
+                details: greeting.extras.map(|extras| details(extras.cluster_name)),
+            });
+        }
+    }
+
+    /// The newcomer's number.
+    pub fn node(&self) -> NodeId {
+        NodeId(self.node)
+    }
+
+    /// What is fixed in its cluster.
+    pub fn charter(&self) -> &Charter {
+        &self.table.charter
+    }
+
+    /// The name of its cluster; `None` if a released version has given the welcome.
+    pub fn cluster_name(&self) -> Option<&str> {
+        self.details.as_ref().map(|details| details.cluster_name.as_str())
+    }
+
+    /// The same welcome for the number that the directory has already, or else for the member that was last seen at
+    /// `address`. `None` if there is neither, so that the directory needs a new number.
+    pub fn for_member_at(&self, address: &str) -> Option<Self> {
+        let own = self.table.rows.iter().find(|row| row.incarnation == self.incarnation);
+        let mut addresses = self.details.iter().flat_map(|details| &details.addresses).rev();
+        let stays =
+            |node: u32| self.table.row(NodeId(node)).filter(|row| row.state != NodeState::Leaving);
+        let row = own
+            .or_else(|| addresses.find_map(|(node, at)| stays(*node).filter(|_| at == address)))?;
+        Some(Self { node: row.node().0, ..self.clone() })
+    }
+
+    /// Whether the directory has its place. Otherwise it waits until an operator lets it replace another one.
+    pub fn is_admitted(&self) -> bool {
+        self.table.knows(self.node(), self.incarnation)
+    }
+
+    /// As it travels.
+    ///
+    /// # Panics
+    /// Never: it is plain data.
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_extend(self, Vec::new()).expect("a welcome is plain data")
+    }
+
+    /// `None` if these bytes are none.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let welcome: Self = postcard::from_bytes(bytes).ok()?;
+        welcome.table.row(welcome.node()).is_some().then_some(welcome)
+    }
+}
+
+impl Shared {
+    /// The welcome of the directory `incarnation` as `node` of `table`.
+    pub(super) fn welcome(&self, node: NodeId, incarnation: Uuid, table: Table) -> Welcome {
+        let cluster_name = self.greeting().extras.as_ref().map(|it| it.cluster_name.clone());
+        let addresses = self.addresses().iter().map(|(node, at)| (node.0, at.clone())).collect();
+        let details = cluster_name.map(|cluster_name| Details { cluster_name, addresses });
+        Welcome {
+            node: node.0,
+            incarnation,
+            table,
+            from: self.id().0,
+            address: String::new(),
+            details,
+        }
+    }
+}
+
+/// The client address of a greeting's sender. If it listens on all interfaces, the host is that of its `link_address`.
+pub(super) fn reachable_client_address(
+    greeting: &Greeting,
+    link_address: Option<String>,
+) -> String {
+    let told = &greeting.client_address;
+    let port = told.strip_prefix("0.0.0.0:").or_else(|| told.strip_prefix("[::]:"));
+    match port.zip(link_address.as_ref().and_then(|address| address.split('/').nth(2))) {
+        Some((port, host)) if host.contains(':') => format!("[{host}]:{port}"),
+        Some((port, host)) => format!("{host}:{port}"),
+        None => told.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::membership::table::Amendment;
+    use crate::membership::table::tests::table;
+
+    fn welcome(table: Table, incarnation: u128) -> Welcome {
+        let addresses =
+            vec![(2, "/ip4/10.0.0.2/tcp/1".to_owned()), (3, "/ip4/10.0.0.3/tcp/1".to_owned())];
+        let details = Some(Details { cluster_name: "orders".to_owned(), addresses });
+        let (incarnation, address) = (Uuid::from_u128(incarnation), String::new());
+        Welcome { node: 1, incarnation, table, from: 1, address, details }
+    }
+
+    #[test]
+    fn an_empty_directory_stands_in_for_the_member_at_its_address_unless_that_one_leaves() {
+        let place =
+            |welcome: &Welcome, at| welcome.for_member_at(at).map(|it| (it.node, it.is_admitted()));
+        let new = welcome(table(4, 3), 99);
+        assert_eq!(place(&new, "/ip4/10.0.0.3/tcp/1"), Some((3, false)));
+        assert_eq!(place(&new, "/ip4/10.0.0.3/tcp/2"), None);
+        assert_eq!(place(&welcome(table(4, 3), 4), "/ip4/10.0.0.3/tcp/1"), Some((4, true)));
+        let leaving = table(4, 3).amended(Amendment::Set { node: 3, state: NodeState::Leaving });
+        assert_eq!(place(&welcome(leaving.unwrap().unwrap(), 99), "/ip4/10.0.0.3/tcp/1"), None);
+    }
+
+    #[test]
+    fn version_3d42a3d_reads_a_welcome_with_details_and_its_own_has_none() {
+        let new = welcome(table(3, 3), 99);
+        let old = (1_u32, new.incarnation, new.table.clone(), 1_u32, String::new());
+        let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
+        assert_eq!(Welcome::decode(&bytes), Some(Welcome { details: None, ..new.clone() }));
+        assert_eq!(postcard::from_bytes(&new.encode()), Ok(old));
+    }
+}

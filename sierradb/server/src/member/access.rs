@@ -1,0 +1,216 @@
+//! Keeps a node from being more open than the rest of its cluster.
+//!
+//! Each node has its own users, and they are lost with its disk. So before a new directory serves, it asks the other nodes. If
+//! they need a login and this node would not, it stores the users of one of them and needs a login too. A node that has served
+//! before is left as it is, with a warning.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use sierradb_cluster::{Access, AccessSource, Anonymous, Node, PeerAccess};
+use sierradb_io::{Io, NodeId};
+
+use crate::config::Config;
+use crate::run::StartError;
+use crate::shared::Shared;
+use crate::tool::is_open_to_anybody;
+use crate::users::Users;
+
+/// Time between two looks at the other nodes while a new directory waits for them.
+const LOOK: Duration = Duration::from_millis(50);
+
+/// Once one node is known to be open, the others have this long to say that they are not.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A node of a released version whose client port cannot be reached for this long counts as closed.
+const PROBE_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Time between two looks at the users of a running server.
+const FOLLOW: Duration = Duration::from_secs(1);
+
+/// The logins of this server, as other nodes are told of them.
+struct Logins {
+    users: Arc<Users>,
+    wants_certificates: bool,
+    /// The digest of the users, and the generation that it was made of.
+    digest: Mutex<Option<(u64, u64)>>,
+}
+
+/// What a new directory does about its logins.
+#[derive(Debug, PartialEq, Eq)]
+enum Decision {
+    Wait,
+    Serve,
+    CloseLike(NodeId),
+}
+
+/// Returns once this node may serve clients, and tells the other nodes of its logins.
+///
+/// # Errors
+/// The node would be open by settings that the server cannot change, or its users cannot be saved.
+pub(crate) async fn check_access(
+    io: &Io,
+    config: &Config,
+    (node, users): (&Node, &Arc<Users>),
+) -> Result<(), StartError> {
+    let logins = Logins::of(config, users);
+    // The first nodes of a cluster have nobody to wait for but each other.
+    if node.is_founder() {
+        node.publish_access(logins.clone());
+    }
+    if node.is_access_unchecked() {
+        if let Some((peer, lines)) = closed_peer(io, node, logins.access().anonymous).await {
+            close(config, users, (peer.0 - 1, lines)).await?;
+        }
+        node.access_checked();
+    }
+    node.publish_access(logins);
+    Ok(())
+}
+
+/// Waits for the other nodes. Returns one that is less open than `own`, with its users if it can tell them.
+async fn closed_peer(io: &Io, node: &Node, own: Anonymous) -> Option<(NodeId, String)> {
+    let (began, mut is_told) = (io.clock().now(), false);
+    loop {
+        let (waited, known) = (io.clock().now().since(began), node.peer_access());
+        let mut peers = Vec::new();
+        for (peer, access) in &known {
+            let anonymous = match access {
+                PeerAccess::NotTold { client_address } if own != Anonymous::Refused => {
+                    match is_open_to_anybody(io, client_address).await {
+                        Some(true) => Some(Anonymous::Unlimited),
+                        None if waited < PROBE_PATIENCE => None,
+                        Some(false) | None => return Some((*peer, String::new())),
+                    }
+                }
+                PeerAccess::Told(access) => Some(access.anonymous),
+                PeerAccess::NotTold { .. } | PeerAccess::Unknown => None,
+            };
+            peers.push((*peer, anonymous));
+        }
+        match decide(own, &peers, waited) {
+            Decision::Serve => return None,
+            Decision::CloseLike(peer) if let Some(lines) = node.users_of(peer) => {
+                return Some((peer, lines));
+            }
+            Decision::CloseLike(_) | Decision::Wait => {}
+        }
+        if waited >= PATIENCE && !std::mem::replace(&mut is_told, true) {
+            tracing::warn!(
+                "this node is new and has no login: it serves clients once another node has said whether the cluster needs one"
+            );
+        }
+        io.sleep(LOOK).await;
+    }
+}
+
+fn decide(own: Anonymous, peers: &[(NodeId, Option<Anonymous>)], waited: Duration) -> Decision {
+    let told = || peers.iter().filter_map(|(peer, anonymous)| Some(((*anonymous)?, *peer)));
+    match told().min_by_key(|(anonymous, peer)| (std::cmp::Reverse(*anonymous), *peer)) {
+        Some((anonymous, peer)) if anonymous > own => Decision::CloseLike(peer),
+        _ if own == Anonymous::Refused || told().count() == peers.len() => Decision::Serve,
+        Some(_) if waited >= PATIENCE => Decision::Serve,
+        _ => Decision::Wait,
+    }
+}
+
+async fn close(
+    config: &Config,
+    users: &Arc<Users>,
+    (peer, lines): (u32, String),
+) -> Result<(), StartError> {
+    let refused = |cause: String| StartError::Config {
+        text: format!(
+            "node {peer} needs a login, and this new node would serve clients without one: {cause}"
+        ),
+    };
+    // Other nodes may share that file.
+    if let Some(path) = &config.users_file {
+        return Err(refused(format!(
+            "set auth.password, or add the line `user default off` to {}",
+            path.display()
+        )));
+    }
+    Arc::clone(users).close_like(lines).await.map_err(|error| refused(error.to_string()))?;
+    let count = users.all().len();
+    tracing::warn!(
+        "node {peer} needs a login, so this new node needs one too. It has copied the users of that node ({count} with default). If clients log in with auth.password, set that here and restart this node"
+    );
+    Ok(())
+}
+
+/// Tells the other nodes when users change, and warns while this node is more open than they are. Never ends.
+pub(crate) async fn follow_access(shared: &Shared, node: &Node) {
+    let logins = Logins::of(&shared.config, &shared.users);
+    let (mut published, mut was_exposed) = (logins.access(), false);
+    loop {
+        shared.io.sleep(FOLLOW).await;
+        let access = logins.access();
+        if std::mem::replace(&mut published, access) != access {
+            node.publish_access(logins.clone());
+        }
+        let own = access.anonymous;
+        let is_stricter =
+            |access: &PeerAccess| matches!(access, PeerAccess::Told(it) if it.anonymous > own);
+        let stricter = node.peer_access().into_iter().find(|(_, access)| is_stricter(access));
+        if let Some((peer, _)) = stricter.as_ref().filter(|_| !was_exposed) {
+            tracing::warn!(
+                "this node serves clients without a login, but node {} needs one: anybody who reaches this node can read the cluster's events. Set auth.password here, or create the same users and run ACL SETUSER default off",
+                peer.0 - 1
+            );
+        }
+        was_exposed = stricter.is_some();
+    }
+}
+
+impl Logins {
+    fn of(config: &Config, users: &Arc<Users>) -> Arc<Self> {
+        let (users, wants_certificates) = (Arc::clone(users), config.wants_certificates());
+        Arc::new(Self { users, wants_certificates, digest: Mutex::new(None) })
+    }
+}
+
+impl AccessSource for Logins {
+    fn access(&self) -> Access {
+        let generation = self.users.generation();
+        let anonymous = match self.users.without_login().filter(|_| !self.wants_certificates) {
+            Some(user) if user.is_unlimited() => Anonymous::Unlimited,
+            Some(_) => Anonymous::Limited,
+            None => Anonymous::Refused,
+        };
+        let mut known = self.digest.lock().unwrap_or_else(PoisonError::into_inner);
+        known.take_if(|(of, _)| *of != generation);
+        let (_, users_digest) = *known.get_or_insert_with(|| (generation, self.users.digest()));
+        Access { anonymous, users_digest }
+    }
+
+    fn users(&self) -> String {
+        self.users.export()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Anonymous::{Limited, Refused, Unlimited};
+    use super::*;
+
+    #[test]
+    fn a_new_node_is_open_only_if_it_has_heard_that_its_cluster_is() {
+        let (now, late) = (Duration::ZERO, PATIENCE);
+        let cases = [
+            (Unlimited, [None, None], late, Decision::Wait),
+            (Unlimited, [Some(Unlimited), None], now, Decision::Wait),
+            (Unlimited, [Some(Unlimited), None], late, Decision::Serve),
+            (Unlimited, [Some(Unlimited), Some(Unlimited)], now, Decision::Serve),
+            (Unlimited, [Some(Unlimited), Some(Refused)], now, Decision::CloseLike(NodeId(2))),
+            (Unlimited, [Some(Limited), None], now, Decision::CloseLike(NodeId(1))),
+            (Limited, [Some(Limited), Some(Limited)], now, Decision::Serve),
+            (Limited, [Some(Refused), Some(Refused)], now, Decision::CloseLike(NodeId(1))),
+            (Refused, [None, None], now, Decision::Serve),
+        ];
+        for (own, [first, second], waited, expected) in cases {
+            let peers = [(NodeId(1), first), (NodeId(2), second)];
+            assert_eq!(decide(own, &peers, waited), expected, "{own:?} {peers:?}");
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The port where other nodes connect, and the links over it.
+
+use std::time::Duration;
+
+use sierradb_io::{Io, NodeId};
+use sierradb_net::limits::LINK_CALL_WAIT;
+#[cfg(feature = "libp2p")]
+use sierradb_net::{Finding, P2pOptions};
+use sierradb_net::{LinkOptions, LinkPort, Links, multiaddr};
+
+use crate::config::{ClusterConfig, Config, LooksAround, Transport};
+use crate::run::StartError;
+
+/// The cluster port of this server. It stays bound from before the first lasting step until the node stops.
+pub(super) struct Port {
+    io: Io,
+    port: LinkPort,
+    transport: Transport,
+    secret: Option<String>,
+    previous_secret: Option<Option<String>>,
+}
+
+impl Port {
+    pub(super) async fn bind(
+        io: &Io,
+        (config, cluster): (&Config, &ClusterConfig),
+    ) -> Result<Self, StartError> {
+        let failed = |source| StartError::Listen { address: multiaddr(cluster.listen), source };
+        Ok(Self {
+            io: io.clone(),
+            port: LinkPort::bind(io.clone(), cluster.listen).await.map_err(failed)?,
+            transport: cluster.transport,
+            secret: config.cluster_secret.clone(),
+            previous_secret: config.previous_cluster_secret.clone(),
+        })
+    }
+
+    /// How long an empty directory listens for members of an existing cluster. Simulated clusters always begin in a new world.
+    pub(super) fn call_wait(&self) -> Duration {
+        match self.transport {
+            Transport::Libp2p => LINK_CALL_WAIT,
+            Transport::Tcp => Duration::ZERO,
+        }
+    }
+
+    /// The links of a node that has its number and its `key`.
+    pub(super) fn links_of_node(
+        &self,
+        settings: &ClusterConfig,
+        (node, cluster): (NodeId, u128),
+        key: [u8; 32],
+    ) -> Result<Links, StartError> {
+        tracing::info!(target: "sierradb_net", "listening for other nodes on {}", multiaddr(self.port.local_addr()));
+        let options = LinkOptions { node, cluster, seeds: settings.seeds.clone() };
+        self.links(options, key, settings.looks_around)
+    }
+
+    /// Links that dial nobody and have a throwaway key, for a directory that has no place yet.
+    pub(super) fn links_of_visitor(
+        &self,
+        node: NodeId,
+        cluster: u128,
+    ) -> Result<Links, StartError> {
+        let mut key = [0; 32];
+        self.io.entropy().fill_secret(&mut key);
+        self.links(LinkOptions { node, cluster, seeds: Vec::new() }, key, LooksAround::No)
+    }
+
+    #[cfg_attr(not(feature = "libp2p"), expect(unused_variables, reason = "sockets prove nothing"))]
+    fn links(
+        &self,
+        options: LinkOptions,
+        key: [u8; 32],
+        looks_around: LooksAround,
+    ) -> Result<Links, StartError> {
+        let (io, port) = (self.io.clone(), self.port.clone());
+        #[cfg(feature = "libp2p")]
+        if self.transport == Transport::Libp2p {
+            let finding = match looks_around {
+                LooksAround::No => Finding::Off,
+                LooksAround::Here => Finding::ThisMachine,
+                LooksAround::Everywhere => Finding::Network,
+            };
+            let (password, previous_password) = (self.secret.clone(), self.previous_secret.clone());
+            let p2p = P2pOptions { secret: key, password, previous_password, finding };
+            return Links::over_libp2p(io, port, options, p2p)
+                .map_err(|cause| StartError::Links { cause });
+        }
+        if self.secret.is_some() || self.previous_secret.is_some() {
+            let text = "plain sockets cannot prove cluster.secret: links must be those of libp2p"
+                .to_owned();
+            return Err(StartError::Config { text });
+        }
+        Ok(Links::over_tcp(io, port, options))
+    }
+}

@@ -1,0 +1,218 @@
+//! How a directory that is no member finds out what it is: a new node, a stand-in for a member, or the start of a cluster.
+//!
+//! An empty directory may be a lost disk, or one that is not mounted, and its command line does not tell. So the cluster
+//! decides: the node that is asked to join knows the addresses of all members, and members keep calling those addresses.
+//! A new number is the last step, after everything that can fail was tried.
+
+use std::time::Duration;
+
+use sierradb::Database;
+use sierradb_cluster::{Belonging, Node, Welcome, new_name};
+use sierradb_io::Io;
+use sierradb_net::{Call, Links, ProbeError};
+use uuid::Uuid;
+
+use super::links::Port;
+use super::{node_of, with_sizes};
+use crate::config::{ClusterConfig, Config};
+use crate::run::StartError;
+use crate::tool::{Host, NotJoined};
+
+/// Pause between two attempts.
+pub(super) const AGAIN: Duration = Duration::from_secs(1);
+
+/// How often a waiting server repeats what it waits for.
+const TELL_AGAIN: Duration = Duration::from_secs(30);
+
+/// A directory that is no member of a cluster.
+pub(super) struct Seeker<'a> {
+    io: &'a Io,
+    config: &'a Config,
+    cluster: &'a ClusterConfig,
+    port: &'a Port,
+    known: Option<&'a Belonging>,
+    incarnation: Uuid,
+}
+
+impl<'a> Seeker<'a> {
+    pub(super) fn new(
+        io: &'a Io,
+        (config, cluster): (&'a Config, &'a ClusterConfig),
+        port: &'a Port,
+        known: Option<&'a Belonging>,
+    ) -> Self {
+        let incarnation = known.map_or_else(|| new_name(io), |known| known.incarnation);
+        Self { io, config, cluster, port, known, incarnation }
+    }
+
+    /// Its welcome to an existing cluster. `None` if it begins as its settings say.
+    pub(super) async fn find_place(&self) -> Result<Option<Welcome>, StartError> {
+        match &self.cluster.join {
+            Some(address) => self.join(address).await.map(Some),
+            // Nodes that begin together know their cluster by their settings, and greet its members themselves.
+            None if self.cluster.count > 1 || !self.is_empty().await? => Ok(None),
+            None => self.listen().await,
+        }
+    }
+
+    async fn is_empty(&self) -> Result<bool, StartError> {
+        let (io, dir) = (self.io, &self.config.dir);
+        if Database::sizes_of(io, dir).await?.is_none() {
+            return Ok(true);
+        }
+        // A single server is not opened twice at every start.
+        let may_be_expected = self.cluster.is_wanted || self.known.is_some_and(|it| it.is_stand_in);
+        Ok(may_be_expected && Node::require_empty(io, dir).await.is_ok())
+    }
+
+    /// Listens for a member of an earlier cluster. Once one has called, this directory begins no database.
+    async fn listen(&self) -> Result<Option<Welcome>, StartError> {
+        let (dir, wait) = (self.config.dir.display(), self.port.call_wait());
+        let mut is_expected = self.known.is_some_and(|known| known.is_stand_in);
+        tracing::info!(
+            "data directory {dir} is empty: listening for {} s whether a cluster expects a member at this address",
+            wait.as_secs()
+        );
+        let mut links = self.port.links_of_visitor(Links::UNASSIGNED, 0)?;
+        loop {
+            let wait = if is_expected { TELL_AGAIN } else { wait };
+            if let Some(call) = self.io.timeout(wait, links.call(is_for_member)).await {
+                drop(links);
+                if let Some(welcome) = self.answer(call).await? {
+                    return Ok(Some(welcome));
+                }
+                links = self.port.links_of_visitor(Links::UNASSIGNED, 0)?;
+            } else if !(is_expected || self.cluster.is_wanted && links.was_called()) {
+                return Ok(None);
+            }
+            is_expected = true;
+            tracing::warn!(
+                "INCARNATION_CHANGED: data directory {dir} is empty, but a node of an existing cluster has called this address. Its disk may not be mounted: then stop this server and mount it. If the disk is lost and the other nodes run an earlier version, start this one with --join, the client address of a member, and --node-index 0. To begin a new cluster instead, stop the old nodes and empty {dir}"
+            );
+        }
+    }
+
+    /// Learns of the cluster whose member has called. `None` if no member greets in time, or the number is no member's.
+    async fn answer(&self, call: Call) -> Result<Option<Welcome>, StartError> {
+        let Call::ForMember { cluster, node, from } = call else { return Ok(None) };
+        let links = self.port.links_of_visitor(node, cluster)?;
+        let greeted = Welcome::from_caller(&links, self.incarnation);
+        let Some(welcome) = self.io.timeout(self.port.call_wait(), greeted).await.flatten() else {
+            return Ok(None);
+        };
+        self.check_name(welcome.cluster_name()).map_err(|cause| not_admitted(&from, cause))?;
+        tracing::info!("the node at {from} expects node {} at this address", node.0 - 1);
+        Ok(Some(welcome))
+    }
+
+    /// Asks the node at `address` for a place, until it gives one or refuses for good. If it cannot be asked, a member that
+    /// calls does as well: that node may have left the cluster, or its password may have changed.
+    async fn join(&self, address: &str) -> Result<Welcome, StartError> {
+        if self.known.is_none() {
+            Node::require_empty(self.io, &self.config.dir).await?;
+        }
+        let host = Host::new(self.io, self.config, address);
+        let (mut links, mut told) =
+            (self.port.links_of_visitor(Links::UNASSIGNED, 0)?, String::new());
+        loop {
+            let (NotJoined { cause, may_pass }, may_be_called) =
+                match host.preview(self.incarnation).await {
+                    Ok((preview, name)) => {
+                        self.check_name(name.as_deref())
+                            .map_err(|cause| not_admitted(address, cause))?;
+                        match self.ask_for_place(&host, preview, &links).await? {
+                            Ok(welcome) => return Ok(welcome),
+                            Err(refused) => (refused, false),
+                        }
+                    }
+                    Err(refused) => (refused, true),
+                };
+            if !may_pass && !may_be_called {
+                return Err(not_admitted(address, cause));
+            }
+            if may_pass && cause != told {
+                tracing::warn!("not joined yet: {cause}");
+                told.clone_from(&cause);
+            }
+            let is_wanted = |call: &Call| may_be_called && self.is_for_own_number(call);
+            let wait = if may_pass { AGAIN } else { self.port.call_wait() };
+            match self.io.timeout(wait, links.call(is_wanted)).await {
+                Some(call) => {
+                    drop(links);
+                    if let Some(welcome) = self.answer(call).await? {
+                        return Ok(welcome);
+                    }
+                    links = self.port.links_of_visitor(Links::UNASSIGNED, 0)?;
+                }
+                None if may_pass => {}
+                None => return Err(not_admitted(address, cause)),
+            }
+        }
+    }
+
+    /// Checks the way to the cluster of `preview` and the data directory, and only then asks for a number, if it needs one.
+    async fn ask_for_place(
+        &self,
+        host: &Host<'_>,
+        preview: Welcome,
+        links: &Links,
+    ) -> Result<Result<Welcome, NotJoined>, StartError> {
+        let at = &preview.address;
+        let own_address = match links.probe(at, preview.charter().cluster.as_u128()).await {
+            Ok(own_address) => own_address,
+            Err(error) => return Ok(Err(not_reached(at, &error))),
+        };
+        let options = with_sizes(&self.config.database, preview.charter());
+        Node::prepare(self.io, &self.config.dir, (options, self.incarnation)).await?;
+        let welcome =
+            match preview.for_member_at(&own_address).filter(|_| self.cluster.index.is_none()) {
+                Some(welcome) => Ok(welcome),
+                None => host.ask(self.incarnation, self.cluster.index).await,
+            };
+        match &welcome {
+            Ok(it) if it.is_admitted() => {
+                tracing::info!(
+                    "joining the cluster of {} as node {}",
+                    host.address(),
+                    it.node().0 - 1
+                );
+            }
+            Ok(it) => tracing::info!(
+                "waiting to replace node {} in the cluster of {}",
+                it.node().0 - 1,
+                host.address()
+            ),
+            Err(_) => {}
+        }
+        Ok(welcome)
+    }
+
+    fn is_for_own_number(&self, call: &Call) -> bool {
+        let Call::ForMember { node, .. } = call else { return false };
+        self.cluster.index.is_none_or(|index| node_of(index) == *node)
+    }
+
+    /// A node without a `cluster.name` of its own takes that of the cluster.
+    fn check_name(&self, theirs: Option<&str>) -> Result<(), String> {
+        let own = &self.cluster.name;
+        match theirs {
+            Some(theirs) if self.cluster.is_name_chosen && theirs != own => Err(format!(
+                "WRONG_CLUSTER: its cluster is named {theirs:?}, but cluster.name is {own:?} here. Correct cluster.name or the address"
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn is_for_member(call: &Call) -> bool {
+    matches!(call, Call::ForMember { .. })
+}
+
+fn not_admitted(address: &str, cause: String) -> StartError {
+    StartError::NotAdmitted { address: address.to_owned(), cause }
+}
+
+fn not_reached(address: &str, error: &ProbeError) -> NotJoined {
+    let cause = format!("failed to link with its cluster address {address}: {error}");
+    NotJoined { cause, may_pass: matches!(error, ProbeError::Unreachable(_)) }
+}

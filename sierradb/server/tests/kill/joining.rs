@@ -1,0 +1,63 @@
+//! A node gets a number only after everything that can fail was tried, and secrets change one node at a time.
+
+use std::net::TcpListener;
+
+use crate::fleet::{READY, Unit, eventually, grown};
+use crate::raw::Reply;
+
+const SECRET: (&str, &str) = ("SIERRA_CLUSTER_SECRET", "sixteen letters!");
+
+#[test]
+fn a_join_that_fails_leaves_no_member_behind() {
+    let mut first = Unit::new(&["--allow-join"], &[SECRET, ("SIERRA_CLUSTER_NAME", "billing")]);
+    first.start().logs(READY);
+
+    for settings in [&[][..], &[("SIERRA_CLUSTER_SECRET", "sixteen others!!")]] {
+        Unit::joining(&first, settings).start().fails_with("the same cluster.secret?");
+    }
+    let orders = [SECRET, ("SIERRA_CLUSTER_NAME", "orders")];
+    Unit::joining(&first, &orders).start().fails_with("its cluster is named \"billing\"");
+
+    let mut second = Unit::joining(&first, &[SECRET]);
+    for address in [second.client, second.cluster] {
+        let _taken = TcpListener::bind(address).unwrap();
+        second.start().fails_with("Address already in use");
+    }
+    let own_port = std::mem::replace(&mut second.cluster, first.cluster);
+    second.start().fails_with("Address already in use");
+    second.cluster = second.client;
+    second.start().fails_with("Address already in use");
+    second.cluster = own_port;
+    std::fs::write(second.dir(), "a file in place of the directory").unwrap();
+    second.start().fails_with("ot a directory");
+    std::fs::remove_file(second.dir()).unwrap();
+    assert_eq!(first.nodes(&[]).len(), 1);
+
+    // A node without a name takes the cluster's, keeps it, and holds newcomers to it.
+    second.start().logs("as node 1");
+    second.logs(READY);
+    second.kill().start().logs(READY);
+    assert_eq!(second.ask(&[], "ECLUSTER STATUS").unwrap().text("name"), "billing");
+    Unit::joining(&second, &orders).start().fails_with("WRONG_CLUSTER");
+}
+
+#[test]
+fn a_secret_is_set_one_node_at_a_time_and_an_open_node_is_reported() {
+    let mut units = grown(&[]);
+    for settings in [&[SECRET, ("SIERRA_CLUSTER_PREVIOUS_SECRET", "none")][..], &[SECRET]] {
+        for node in 0..3 {
+            units[node].settings = settings.to_vec();
+            units[node].kill().start().logs(READY);
+            eventually("all nodes are linked", || {
+                units[node].nodes(&[]).iter().all(|it| it.text("status") == "up").then_some(())
+            });
+        }
+    }
+    Unit::joining(&units[0], &[]).start().fails_with("the same cluster.secret?");
+
+    for rules in ["admin on >secret ~* +@all", "default off"] {
+        let reply = units[0].ask(&[], &format!("ACL SETUSER {rules}"));
+        assert_eq!(reply, Some(Reply::Text("OK".into())));
+    }
+    units[1].logs("serves clients without a login, but node 0 needs one");
+}
