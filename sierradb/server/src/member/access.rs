@@ -131,10 +131,15 @@ async fn close(
             path.display()
         )));
     }
+    let copied = match lines.is_empty() {
+        true => {
+            "That node runs an earlier version, which cannot hand over its users: copy its users.acl into this data directory and restart this node"
+        }
+        false => "It has copied the users of that node",
+    };
     Arc::clone(users).close_like(lines).await.map_err(|error| refused(error.to_string()))?;
-    let count = users.all().len();
     tracing::warn!(
-        "node {peer} needs a login, so this new node needs one too. It has copied the users of that node ({count} with default). If clients log in with auth.password, set that here and restart this node"
+        "node {peer} needs a login, so this new node needs one too. {copied}. If clients log in with auth.password, set that here and restart this node"
     );
     Ok(())
 }

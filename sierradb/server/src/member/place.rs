@@ -16,7 +16,7 @@ use super::links::Port;
 use super::{node_of, with_sizes};
 use crate::config::{ClusterConfig, Config};
 use crate::run::StartError;
-use crate::tool::{Host, NotJoined};
+use crate::tool::{Host, NotJoined, Preview};
 
 /// Pause between two attempts.
 pub(super) const AGAIN: Duration = Duration::from_secs(1);
@@ -117,8 +117,8 @@ impl<'a> Seeker<'a> {
         loop {
             let (NotJoined { cause, may_pass }, may_be_called) =
                 match host.preview(self.incarnation).await {
-                    Ok((preview, name)) => {
-                        self.check_name(name.as_deref())
+                    Ok(preview) => {
+                        self.check_name(preview.name.as_deref())
                             .map_err(|cause| not_admitted(address, cause))?;
                         match self.ask_for_place(&host, preview, &links).await? {
                             Ok(welcome) => return Ok(welcome),
@@ -154,7 +154,7 @@ impl<'a> Seeker<'a> {
     async fn ask_for_place(
         &self,
         host: &Host<'_>,
-        preview: Welcome,
+        Preview { welcome: preview, lacks_member, .. }: Preview,
         links: &Links,
     ) -> Result<Result<Welcome, NotJoined>, StartError> {
         let at = &preview.address;
@@ -162,6 +162,15 @@ impl<'a> Seeker<'a> {
             Ok(own_address) => own_address,
             Err(error) => return Ok(Err(not_reached(at, &error))),
         };
+        // A released version tells no addresses, and its members do not say whom they call.
+        if lacks_member && preview.cluster_name().is_none() && self.cluster.index.is_none() {
+            let wait = self.port.call_wait();
+            let is_called = self.io.timeout(wait, links.call(|_| true)).await.is_some();
+            if is_called && preview.for_member_at(&own_address).is_none() {
+                let cause = "a member is down, and the others call this address, so this may be its empty disk. That node runs an earlier version, which cannot tell: add --node-index with the number that `sierradb cluster status` shows as down";
+                return Ok(Err(NotJoined { cause: cause.to_owned(), may_pass: false }));
+            }
+        }
         let options = with_sizes(&self.config.database, preview.charter());
         Node::prepare(self.io, &self.config.dir, (options, self.incarnation)).await?;
         let welcome =

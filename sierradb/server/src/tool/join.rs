@@ -23,6 +23,15 @@ pub(crate) struct Host<'a> {
     server: ServerArgs,
 }
 
+/// What a host says of its cluster.
+pub(crate) struct Preview {
+    /// That of a stand-in for some member.
+    pub(crate) welcome: Welcome,
+    pub(crate) name: Option<String>,
+    /// Whether a member is known to be down.
+    pub(crate) lacks_member: bool,
+}
+
 /// Why a node has not joined.
 pub(crate) struct NotJoined {
     pub(crate) cause: String,
@@ -63,23 +72,18 @@ impl<'a> Host<'a> {
         self.server.address()
     }
 
-    /// Learns of the host's cluster and its name, and changes nothing there: the welcome is that of a stand-in for some member.
-    pub(crate) async fn preview(
-        &self,
-        incarnation: Uuid,
-    ) -> Result<(Welcome, Option<String>), NotJoined> {
+    /// Learns of the host's cluster, and changes nothing there.
+    pub(crate) async fn preview(&self, incarnation: Uuid) -> Result<Preview, NotJoined> {
         let mut peer = Peer::connect(self.io, &self.server).await?;
-        let (numbers, name) = match peer.ask(&Command::ECluster(ECluster::Status)).await {
-            Ok(status) => {
-                let own = match field(&status, "node_id") {
-                    Some(Value::Integer(own)) => u16::try_from(*own).unwrap_or(0),
-                    _ => 0,
-                };
-                (own..=own, Some(text(&status, "name")))
-            }
-            Err(PeerError::Refused { code: ErrorCode::NoPerm, .. }) => (0..=GUESSED_NUMBERS, None),
-            Err(error) => return Err(error.into()),
+        let status = match peer.ask(&Command::ECluster(ECluster::Status)).await {
+            Err(PeerError::Refused { code: ErrorCode::NoPerm, .. }) => None,
+            status => Some(status?),
         };
+        let number = |name| match field(status.as_ref()?, name) {
+            Some(Value::Integer(number)) => u16::try_from(*number).ok(),
+            _ => None,
+        };
+        let numbers = number("node_id").map_or(0..=GUESSED_NUMBERS, |own| own..=own);
         let mut asked = Ok(None);
         for node in numbers {
             asked = ask(self, &mut peer, ECluster::Join { incarnation, node: Some(node) }).await;
@@ -88,8 +92,9 @@ impl<'a> Host<'a> {
             }
         }
         let welcome = asked?.ok_or_else(not_understood)?;
-        let name = welcome.cluster_name().map(str::to_owned).or(name);
-        Ok((welcome, name))
+        let name = welcome.cluster_name().map(str::to_owned);
+        let name = name.or(status.as_ref().map(|status| text(status, "name")));
+        Ok(Preview { welcome, name, lacks_member: number("nodes_up") < number("nodes_total") })
     }
 
     /// Asks to wait for the place of `node`, or without one for a new number.

@@ -20,6 +20,6 @@ pub use bench::run_bench;
 pub use cluster::{ClusterAction, ClusterArgs, NodeArgs, run_cluster};
 pub use dump::run_dump_events;
 pub use import::run_import;
-pub(crate) use join::{Host, NotJoined, is_open_to_anybody};
+pub(crate) use join::{Host, NotJoined, Preview, is_open_to_anybody};
 pub use ping::run_ping;
 pub use time::parse_time;
