@@ -29,6 +29,11 @@ pub(crate) enum Failure {
     /// Rules of the source tree are broken; each was printed.
     #[error("{count} findings of tidy")]
     Tidy { count: usize },
+    /// The public API is not compatible with the released one; each change was printed.
+    #[error(
+        "{count} changes can break programs that use the released crates: undo them, and add new items instead"
+    )]
+    Api { count: usize },
     /// A load broke off.
     #[error("the load on {addresses:?} broke off: {source}")]
     Load { addresses: Vec<SocketAddr>, source: io::Error },

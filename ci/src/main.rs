@@ -8,6 +8,7 @@
     reason = "a tool for developers: it starts processes, reads files, measures time and prints"
 )]
 
+mod api;
 mod bench;
 mod binary;
 mod book;
@@ -18,7 +19,6 @@ mod error;
 mod fuzz;
 mod lint;
 mod nightly;
-mod promises;
 mod shell;
 mod sim;
 mod test;
@@ -38,8 +38,10 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Stage {
-    /// Formatting, clippy, the rules of `tidy`, and the check that the product holds no simulator
+    /// Formatting, clippy, the rules of `tidy`, `api`, and the check that the product holds no simulator
     Lint,
+    /// That programs which use the released Rust crates still compile
+    Api(api::Options),
     /// The rules that neither rustc nor clippy knows: sizes, layout, dependencies, words, documents
     Tidy,
     /// `cargo test --workspace`, with every outside client that the tests talk to
@@ -81,6 +83,7 @@ fn run(stage: Stage) -> Result<(), Failure> {
     let root = shell::workspace_root()?;
     match stage {
         Stage::Lint => lint::run(&root),
+        Stage::Api(options) => api::run(&root, &options),
         Stage::Tidy => tidy::run(&root),
         Stage::Test => test::run(&root),
         Stage::Sim(seeds) => sim::run(&root, &seeds),

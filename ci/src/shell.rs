@@ -55,8 +55,19 @@ pub(crate) fn logged(
 
 /// Runs `program` in `dir` quietly and returns what it printed on stdout.
 pub(crate) fn output(dir: &Path, program: &str, arguments: &[&str]) -> Result<String, Failure> {
+    output_in(dir, &[], program, arguments)
+}
+
+/// The same with these variables in the program's environment.
+pub(crate) fn output_in(
+    dir: &Path,
+    environment: &[(&str, &str)],
+    program: &str,
+    arguments: &[&str],
+) -> Result<String, Failure> {
     let command = line(program, arguments);
     let output = plain(dir, program, arguments)
+        .envs(environment.iter().copied())
         .stderr(Stdio::inherit())
         .output()
         .map_err(|source| Failure::Start { command: command.clone(), source })?;

@@ -1,0 +1,253 @@
+//! Turns rustdoc's descriptions of crates into a listing of their public API.
+//!
+//! Each line is a public path and one fact about it that a program can rely on. A compatible change only adds lines.
+//! That is why an exhaustive enum has one line with all its variants, and a struct whose fields are all public has one
+//! with all its fields: a further variant or field changes that line.
+
+use super::signature::{Printer, definition, each, get, is, short_name, tagged, text};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Ends the line of a trait item that implementations must provide.
+pub(super) const REQUIRED: &str = " is required";
+
+/// The compiler implements these traits, and programs cannot name them.
+const UNSTABLE_TRAITS: [&str; 4] = ["Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"];
+
+/// An item: the position of its crate in the list, and its id there.
+type Key = (usize, u64);
+
+struct Lister<'a> {
+    crates: &'a [Value],
+    /// The items of all crates, by the path and the kind of their definition.
+    defined: BTreeMap<(Vec<&'a str>, &'a str), Key>,
+    /// The public paths of each item in the crate that defines it.
+    paths: BTreeMap<Key, Vec<String>>,
+    /// Items that programs can reach and that may not be listed yet.
+    reached: Vec<Key>,
+    lines: BTreeSet<String>,
+}
+
+/// Lists everything that is public in the first `promised` crates, and what is reachable from there in the others.
+pub(super) fn list(crates: &[Value], promised: usize) -> BTreeSet<String> {
+    let (defined, paths) = (BTreeMap::new(), BTreeMap::new());
+    let mut lister = Lister { crates, defined, paths, reached: Vec::new(), lines: BTreeSet::new() };
+    for (home, description) in crates.iter().enumerate() {
+        for (id, summary) in get(description, "paths").as_object().into_iter().flatten() {
+            if let (Some(0), Ok(id)) = (get(summary, "crate_id").as_u64(), id.parse::<u64>()) {
+                let name = (definition(description, &id.into()), text(summary, "kind"));
+                lister.defined.insert(name, (home, id));
+            }
+        }
+    }
+    for (home, description) in crates.iter().enumerate() {
+        let root = lister.item(home, get(description, "root"));
+        lister.walk((home, root), text(root, "name"), (home, home < promised));
+    }
+    let mut listed = BTreeSet::new();
+    while let Some(key) = lister.reached.pop() {
+        if listed.insert(key) {
+            lister.list_item(key);
+        }
+    }
+    lister.lines
+}
+
+fn is_exhaustive(item: &Value) -> bool {
+    !each(item, "attrs").iter().any(|it| it.to_string().contains("non_exhaustive"))
+}
+
+impl<'a> Lister<'a> {
+    fn description(&self, home: usize) -> &'a Value {
+        self.crates.get(home).unwrap_or(&Value::Null)
+    }
+
+    fn item(&self, home: usize, id: &Value) -> &'a Value {
+        get(get(self.description(home), "index"), &id.to_string())
+    }
+
+    /// The item that an id of the crate `home` refers to, if one of the listed crates defines it.
+    fn resolve(&self, home: usize, id: &Value) -> Option<Key> {
+        let description = self.description(home);
+        if get(self.item(home, id), "crate_id").as_u64() == Some(0) {
+            return Some((home, id.as_u64()?));
+        }
+        let kind = text(get(get(description, "paths"), &id.to_string()), "kind");
+        self.defined.get(&(definition(description, id), kind)).copied()
+    }
+
+    /// Finds the public items of a module that the crate `exporter` exports as `path`.
+    fn walk(
+        &mut self,
+        (home, module): (usize, &'a Value),
+        path: &str,
+        (exporter, is_promised): (usize, bool),
+    ) {
+        for id in each(tagged(get(module, "inner")).1, "items") {
+            let item = self.item(home, id);
+            let (id, path) = match tagged(get(item, "inner")) {
+                ("use", it) if is(it, "is_glob") => (get(it, "id"), path.to_owned()),
+                ("use", it) => (get(it, "id"), format!("{path}::{}", text(it, "name"))),
+                _ => (id, format!("{path}::{}", text(item, "name"))),
+            };
+            let key = self.resolve(home, id);
+            let target = key.map(|(home, id)| (home, self.item(home, &id.into())));
+            if let Some(module) = target.filter(|it| tagged(get(it.1, "inner")).0 == "module") {
+                self.walk(module, &path, (exporter, is_promised));
+                continue;
+            }
+            match key.filter(|(home, _)| *home == exporter) {
+                Some(key) => self.paths.entry(key).or_default().push(path),
+                None if is_promised => {
+                    let name = short_name(&definition(self.description(home), id));
+                    self.lines.insert(format!("{path} use {name}"));
+                }
+                None => {}
+            }
+            self.reached.extend(key.filter(|_| is_promised));
+        }
+    }
+
+    /// Adds a line. The types that it mentions are reachable.
+    fn add(&mut self, home: usize, path: &str, fact: impl FnOnce(&mut Printer<'a>) -> String) {
+        let mut printer = Printer::new(self.description(home));
+        self.lines.insert(format!("{path} {}", fact(&mut printer)));
+        for id in printer.mentioned {
+            self.reached.extend(self.resolve(home, id));
+        }
+    }
+
+    fn list_item(&mut self, (home, id): Key) {
+        let item = self.item(home, &id.into());
+        let (kind, inner) = tagged(get(item, "inner"));
+        // A signature can mention a type that has no public path.
+        let unnamed = || vec![short_name(&definition(self.description(home), &id.into()))];
+        for path in self.paths.get(&(home, id)).cloned().unwrap_or_else(unnamed) {
+            self.declare(home, &path, item, None);
+            match kind {
+                "struct" => self.list_fields(home, &path, item),
+                "enum" => self.list_variants(home, &path, item),
+                "trait" => self.list_trait(home, &path, inner),
+                _ => {}
+            }
+            for id in each(inner, "impls").iter().chain(each(inner, "implementations")) {
+                let block = tagged(get(self.item(home, id), "inner")).1;
+                let implementor = block.pointer("/for/resolved_path/id");
+                // A type of ours lists its traits itself, if it is reachable.
+                if kind != "trait" || implementor.and_then(|id| self.resolve(home, id)).is_none() {
+                    self.list_impl(home, &path, block);
+                }
+            }
+        }
+    }
+
+    /// Adds the declaration of an item, which may stand in the `impl` block `block`.
+    fn declare(&mut self, home: usize, path: &str, item: &'a Value, block: Option<&'a Value>) {
+        let (kind, inner) = tagged(get(item, "inner"));
+        self.add(home, path, |printer| {
+            printer.own_type = block.map(|block| get(block, "for"));
+            let outer = block.map(|block| printer.generics(block)).unwrap_or_default();
+            let declaration = match kind {
+                "function" => printer.function(inner),
+                "struct_field" => format!("field: {}", printer.ty(inner)),
+                _ => {
+                    let generics = printer.generics(inner);
+                    let bounds = printer.bounded(each(inner, "bounds"));
+                    format!("{kind}{generics}{bounds}{}", printer.suffix(" ", get(inner, "type")))
+                }
+            };
+            if outer.is_empty() { declaration } else { format!("{declaration}, in impl{outer}") }
+        });
+        if is(get(inner, "header"), "is_const") {
+            self.lines.insert(format!("{path} is const"));
+        }
+    }
+
+    /// Lists the fields of a struct or of a variant.
+    fn list_fields(&mut self, home: usize, path: &str, item: &'a Value) {
+        let kind = get(tagged(get(item, "inner")).1, "kind");
+        let (shape, content) = tagged(kind);
+        let (ids, brackets) = match shape {
+            "tuple" => (each(kind, shape), ["(", ")"]),
+            _ if content.is_null() => (each(kind, shape), ["no fields", ""]),
+            _ => (each(content, "fields"), ["{ ", " }"]),
+        };
+        let mut names = Vec::new();
+        // A private field of a tuple has the id null.
+        for id in ids.iter().filter(|id| !id.is_null()) {
+            let field = self.item(home, id);
+            names.push(text(field, "name"));
+            self.declare(home, &format!("{path}::{}", text(field, "name")), field, None);
+        }
+        if is_exhaustive(item) && names.len() == ids.len() && !is(content, "has_stripped_fields") {
+            names.sort_unstable();
+            let [open, close] = brackets;
+            self.lines.insert(format!("{path} has exactly {open}{}{close}", names.join(", ")));
+        }
+    }
+
+    fn list_variants(&mut self, home: usize, path: &str, item: &'a Value) {
+        let mut names = Vec::new();
+        for id in each(tagged(get(item, "inner")).1, "variants") {
+            let variant = self.item(home, id);
+            let path = format!("{path}::{}", text(variant, "name"));
+            let number = variant.pointer("/inner/variant/discriminant/value");
+            let number = number.and_then(Value::as_str).map(|it| format!(" = {it}"));
+            self.lines.insert(format!("{path} variant{}", number.unwrap_or_default()));
+            self.list_fields(home, &path, variant);
+            names.push(text(variant, "name"));
+        }
+        if is_exhaustive(item) {
+            self.lines.insert(format!("{path} has exactly {}", names.join(" | ")));
+        }
+    }
+
+    fn list_trait(&mut self, home: usize, path: &str, inner: &'a Value) {
+        if is(inner, "is_dyn_compatible") {
+            self.lines.insert(format!("{path} is dyn compatible"));
+        }
+        for id in each(inner, "items") {
+            let member = self.item(home, id);
+            let path = format!("{path}::{}", text(member, "name"));
+            self.declare(home, &path, member, None);
+            let has_default = match tagged(get(member, "inner")) {
+                ("function", it) => is(it, "has_body"),
+                ("assoc_const", it) => !get(it, "value").is_null(),
+                (_, it) => !get(it, "type").is_null(),
+            };
+            if !has_default {
+                self.lines.insert(format!("{path}{REQUIRED}"));
+            }
+        }
+    }
+
+    fn list_impl(&mut self, home: usize, path: &str, block: &'a Value) {
+        let members: Vec<_> = each(block, "items").iter().map(|id| self.item(home, id)).collect();
+        let implemented = get(block, "trait");
+        if implemented.is_null() {
+            for member in members {
+                let path = format!("{path}::{}", text(member, "name"));
+                self.declare(home, &path, member, Some(block));
+            }
+            return;
+        }
+        let name = short_name(&definition(self.description(home), get(implemented, "id")));
+        // Instances of blanket implementations follow from the other lines.
+        let is_implied = !get(block, "blanket_impl").is_null();
+        if is_implied || is(block, "is_negative") || UNSTABLE_TRAITS.contains(&name.as_str()) {
+            return;
+        }
+        self.add(home, path, |printer| {
+            printer.own_type = Some(get(block, "for"));
+            let (generics, name) = (printer.generics(block), printer.path(implemented));
+            let mut line = format!("impl{generics} {name} for {}", printer.ty(get(block, "for")));
+            for member in members {
+                if let ("assoc_type", it) = tagged(get(member, "inner")) {
+                    let ty = printer.ty(get(it, "type"));
+                    line += &format!(", {} = {ty}", text(member, "name"));
+                }
+            }
+            line
+        });
+    }
+}

@@ -1,0 +1,216 @@
+//! Prints the types and signatures of rustdoc's JSON in a form that only a change of the API changes.
+//!
+//! A type is printed as `crate::Name`, without its module, so that it can move. Function parameters have no names, and
+//! generic parameters and lifetimes are numbered, so that they can be renamed.
+
+use serde_json::Value;
+
+/// Prints the parts of one line of the listing.
+pub(super) struct Printer<'a> {
+    /// The description of the crate that the line is from.
+    description: &'a Value,
+    /// The type that `Self` stands for, inside an `impl` block.
+    pub(super) own_type: Option<&'a Value>,
+    /// Generic parameters and lifetimes, in the order in which they have appeared.
+    parameters: Vec<&'a str>,
+    /// The ids of the types and traits that were printed.
+    pub(super) mentioned: Vec<&'a Value>,
+}
+
+/// A field of an object; null if it is missing.
+pub(super) fn get<'a>(value: &'a Value, name: &str) -> &'a Value {
+    value.get(name).unwrap_or(&Value::Null)
+}
+
+/// The elements of a field that is an array.
+pub(super) fn each<'a>(value: &'a Value, name: &str) -> &'a [Value] {
+    get(value, name).as_array().map_or(&[], Vec::as_slice)
+}
+
+/// A field that is a string.
+pub(super) fn text<'a>(value: &'a Value, name: &str) -> &'a str {
+    get(value, name).as_str().unwrap_or_default()
+}
+
+/// A field that is a boolean.
+pub(super) fn is(value: &Value, name: &str) -> bool {
+    get(value, name).as_bool().unwrap_or_default()
+}
+
+/// The name and the content of a value of an enum.
+pub(super) fn tagged(value: &Value) -> (&str, &Value) {
+    let entry = value.as_object().and_then(|object| object.iter().next());
+    entry.map_or((value.as_str().unwrap_or_default(), &Value::Null), |(tag, it)| (tag, it))
+}
+
+/// Where the item with this id is defined: its crate, its modules and its name.
+pub(super) fn definition<'a>(description: &'a Value, id: &Value) -> Vec<&'a str> {
+    let summary = get(get(description, "paths"), &id.to_string());
+    each(summary, "path").iter().filter_map(Value::as_str).collect()
+}
+
+/// The name of a definition without its modules.
+pub(super) fn short_name(definition: &[&str]) -> String {
+    match definition {
+        ["std" | "core" | "alloc", .., name] => (*name).to_owned(),
+        [home, .., name] => format!("{home}::{name}"),
+        other => other.concat(),
+    }
+}
+
+/// `parts` between `open` and `close`; nothing if there are no parts.
+fn enclosed(open: &str, parts: &[String], close: &str) -> String {
+    if parts.is_empty() { String::new() } else { format!("{open}{}{close}", parts.join(", ")) }
+}
+
+impl<'a> Printer<'a> {
+    pub(super) fn new(description: &'a Value) -> Self {
+        Self { description, own_type: None, parameters: Vec::new(), mentioned: Vec::new() }
+    }
+
+    fn parameter(&mut self, name: &'a str) -> String {
+        if ["Self", "'static", "'_"].contains(&name) {
+            return name.to_owned();
+        }
+        if !self.parameters.contains(&name) {
+            self.parameters.push(name);
+        }
+        let number = self.parameters.iter().take_while(|it| **it != name).count();
+        if name.starts_with('\'') { format!("'l{number}") } else { format!("T{number}") }
+    }
+
+    fn types(&mut self, types: impl IntoIterator<Item = &'a Value>) -> String {
+        types.into_iter().map(|it| self.ty(it)).collect::<Vec<_>>().join(", ")
+    }
+
+    pub(super) fn ty(&mut self, ty: &'a Value) -> String {
+        let (tag, it) = tagged(ty);
+        let name = it.as_str().unwrap_or_default();
+        let mutable = if is(it, "is_mutable") { "mut " } else { "" };
+        match (tag, self.own_type) {
+            ("generic", Some(own)) if name == "Self" => self.ty(own),
+            ("generic", _) => self.parameter(name),
+            ("primitive", _) => name.to_owned(),
+            ("resolved_path", _) => self.path(it),
+            ("tuple", _) => format!("({})", self.types(each(ty, tag))),
+            ("slice", _) => format!("[{}]", self.ty(it)),
+            ("array", _) => format!("[{}; {}]", self.ty(get(it, "type")), text(it, "len")),
+            ("impl_trait", _) => format!("impl {}", self.bounds(each(ty, tag))),
+            ("raw_pointer", _) => format!("*{mutable}{}", self.ty(get(it, "type"))),
+            ("function_pointer", _) => format!("fn{}", self.inputs_and_output(get(it, "sig"))),
+            ("borrowed_ref", _) => {
+                let lifetime = get(it, "lifetime").as_str().filter(|it| *it != "'_");
+                let lifetime = lifetime.map(|it| self.parameter(it) + " ").unwrap_or_default();
+                format!("&{lifetime}{mutable}{}", self.ty(get(it, "type")))
+            }
+            ("dyn_trait", _) => {
+                let traits = each(it, "traits").iter();
+                let mut parts: Vec<_> = traits.map(|it| self.path(get(it, "trait"))).collect();
+                parts.extend(get(it, "lifetime").as_str().map(|it| self.parameter(it)));
+                parts.sort();
+                format!("dyn {}", parts.join(" + "))
+            }
+            ("qualified_path", _) => {
+                format!("<{}>::{}", self.ty(get(it, "self_type")), text(it, "name"))
+            }
+            _ => ty.to_string(),
+        }
+    }
+
+    /// A type or a trait with its arguments.
+    pub(super) fn path(&mut self, path: &'a Value) -> String {
+        let id = get(path, "id");
+        self.mentioned.push(id);
+        let name = short_name(&definition(self.description, id));
+        let (tag, arguments) = tagged(get(path, "args"));
+        if tag == "parenthesized" {
+            let inputs = self.types(each(arguments, "inputs"));
+            return format!("{name}({inputs}){}", self.suffix(" -> ", get(arguments, "output")));
+        }
+        let argument = |argument: &'a Value| match tagged(argument) {
+            ("type", ty) => self.ty(ty),
+            ("lifetime", name) => self.parameter(name.as_str().unwrap_or_default()),
+            (_, constant) => text(constant, "expr").to_owned(),
+        };
+        let mut parts: Vec<_> = each(arguments, "args").iter().map(argument).collect();
+        for constraint in each(arguments, "constraints") {
+            let binding = get(constraint, "binding");
+            let equal = self.suffix(" = ", get(get(binding, "equality"), "type"));
+            let bounds = self.bounded(each(binding, "constraint"));
+            parts.push(format!("{}{equal}{bounds}", text(constraint, "name")));
+        }
+        name + &enclosed("<", &parts, ">")
+    }
+
+    /// A type after `separator`; nothing if the type is null.
+    pub(super) fn suffix(&mut self, separator: &str, ty: &'a Value) -> String {
+        if ty.is_null() { String::new() } else { format!("{separator}{}", self.ty(ty)) }
+    }
+
+    fn bounds(&mut self, bounds: &'a [Value]) -> String {
+        let bound = |bound: &'a Value| match tagged(bound) {
+            ("trait_bound", it) => {
+                let maybe = if text(it, "modifier") == "maybe" { "?" } else { "" };
+                format!("{maybe}{}", self.path(get(it, "trait")))
+            }
+            ("outlives", name) => self.parameter(name.as_str().unwrap_or_default()),
+            (tag, _) => {
+                let captured = each(bound, tag).iter().filter_map(|it| tagged(it).1.as_str());
+                let captured: Vec<_> = captured.map(|name| self.parameter(name)).collect();
+                format!("{tag}<{}>", captured.join(", "))
+            }
+        };
+        let mut parts: Vec<_> = bounds.iter().map(bound).collect();
+        parts.sort();
+        parts.join(" + ")
+    }
+
+    /// Bounds after a colon; nothing if there are none.
+    pub(super) fn bounded(&mut self, bounds: &'a [Value]) -> String {
+        if bounds.is_empty() { String::new() } else { format!(": {}", self.bounds(bounds)) }
+    }
+
+    /// The generic parameters of an item. Its `where` clause is printed as further parameters.
+    pub(super) fn generics(&mut self, item: &'a Value) -> String {
+        let (generics, mut parts) = (get(item, "generics"), Vec::new());
+        for parameter in each(generics, "params") {
+            let (_, kind) = tagged(get(parameter, "kind"));
+            // An `impl Trait` argument is printed where it stands.
+            if !is(kind, "is_synthetic") {
+                let name = self.parameter(text(parameter, "name"));
+                let bounds = self.bounded(each(kind, "bounds"));
+                parts.push(name + &bounds + &self.suffix(" = ", get(kind, "default")));
+            }
+        }
+        for predicate in each(generics, "where_predicates") {
+            parts.push(match tagged(predicate) {
+                ("bound_predicate", it) => {
+                    let (ty, bounds) = (self.ty(get(it, "type")), self.bounded(each(it, "bounds")));
+                    format!("where {ty}{bounds}")
+                }
+                _ => predicate.to_string(),
+            });
+        }
+        enclosed("<", &parts, ">")
+    }
+
+    fn inputs_and_output(&mut self, signature: &'a Value) -> String {
+        let inputs = each(signature, "inputs").iter().filter_map(|input| input.get(1));
+        let inputs = self.types(inputs);
+        format!("({inputs}){}", self.suffix(" -> ", get(signature, "output")))
+    }
+
+    pub(super) fn function(&mut self, function: &'a Value) -> String {
+        let (generics, signature) = (self.generics(function), get(function, "sig"));
+        let mut line = format!("fn{generics}{}", self.inputs_and_output(signature));
+        let first = signature.pointer("/inputs/0/0").and_then(Value::as_str);
+        let header = get(function, "header");
+        let marks = [
+            (first == Some("self"), ", method"),
+            (is(header, "is_async"), ", async"),
+            (is(header, "is_unsafe"), ", unsafe"),
+        ];
+        line.extend(marks.into_iter().filter_map(|(applies, mark)| applies.then_some(mark)));
+        line
+    }
+}
