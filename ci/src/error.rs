@@ -31,7 +31,7 @@ pub(crate) enum Failure {
     Tidy { count: usize },
     /// The public API is not compatible with the released one; each change was printed.
     #[error(
-        "{count} changes can break programs that use the released crates: undo them, and add new items instead"
+        "the public API is not compatible with the released crates ({count} listed above): keep the released items as they are, and add new ones instead"
     )]
     Api { count: usize },
     /// A load broke off.
