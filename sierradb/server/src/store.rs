@@ -8,9 +8,12 @@ use sierradb::{
     AppendError, Arrival, Database, EventBatch, EventRecord, EventVisitor, PendingAppend,
     ReadError, ReadRange, Stats, Transaction, Visited,
 };
-use sierradb_cluster::Node;
+use sierradb_cluster::{BucketView, Node, NodeView};
+use sierradb_io::NodeId;
 use sierradb_protocol::{PartitionId, StreamId};
 use uuid::Uuid;
+
+use crate::prose;
 
 /// What is asked of the database directly needs no other node: sizes, figures, and what is visible here.
 #[derive(Clone)]
@@ -60,9 +63,14 @@ impl Store {
         let Some(node) = &self.node else {
             return stats.buckets.iter().filter_map(|bucket| bucket.refusing.clone()).collect();
         };
+        let nodes = node.nodes();
         // What this node's disk refuses, another leader takes.
         let causes = node.buckets().into_iter().filter_map(|bucket| match bucket.leader {
-            None => Some(format!("bucket {} has no leader: {}", bucket.bucket, no_leader(node))),
+            None => Some(format!(
+                "bucket {} has no leader: {}",
+                bucket.bucket,
+                no_leader(&bucket, &nodes)
+            )),
             Some((leader, _)) if leader == node.id() => self.database.refusal(bucket.bucket),
             Some(_) => None,
         });
@@ -202,14 +210,13 @@ impl Origin for Store {
     }
 }
 
-/// Why nobody leads, as far as this node can know.
-fn no_leader(node: &Node) -> String {
-    let nodes = node.nodes();
-    let up = nodes.iter().filter(|node| node.is_up).count();
-    if up > nodes.len() / 2 {
-        // Whoever is refused is not told by what it hears.
-        return "an election is under way, or the others refuse this node; their logs say why"
-            .to_owned();
+/// Why a bucket has no leader, as far as this node can know.
+pub(crate) fn no_leader(bucket: &BucketView, nodes: &[NodeView]) -> String {
+    let is_up = |voter: &NodeId| nodes.iter().any(|it| it.node == *voter && it.is_up);
+    let down = bucket.replicas.iter().map(|(voter, _)| *voter).filter(|voter| !is_up(voter));
+    let down: Vec<u64> = down.map(|node| node.0.saturating_sub(1).into()).collect();
+    match 2 * down.len() >= bucket.replicas.len() {
+        true => prose::no_majority(&down),
+        false => prose::NO_ELECTED_LEADER.to_owned(),
     }
-    format!("a majority is missing, {up} of {} nodes are up", nodes.len())
 }

@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use sierradb_io::{LinkEpoch, Mono, NodeId};
 use tokio::sync::Notify;
 
+use super::ids::node_of;
 use crate::limits::REPORT_STALE;
-use crate::message::report::{Held, Lead, Report};
+use crate::message::report::{CopyBytes, Held, Lead, Report};
 
 /// Reports of all nodes, of this one too.
 #[derive(Default)]
@@ -56,6 +57,23 @@ impl Gossip {
 impl Reports {
     pub(crate) fn of(&self, node: NodeId) -> Option<&Report> {
         self.0.get(&node).map(Arc::as_ref)
+    }
+
+    /// Compares the log of a leader with those of its learners; `None` if one of their nodes does not report sizes.
+    pub(crate) fn copy_bytes(&self, leader: &Held) -> Option<CopyBytes> {
+        let bucket_id = leader.bucket_id;
+        let size = |id: u64| match self.of(node_of(id)).filter(|it| it.holds(bucket_id, id)) {
+            Some(report) => report.log_bytes.get(&bucket_id).copied(),
+            None => Some(0),
+        };
+        leader.members.learners.iter().try_fold(CopyBytes::default(), |sum, learner| {
+            let whole = size(leader.id)?;
+            let left = whole.saturating_sub(size(*learner)?);
+            Some(CopyBytes {
+                total: sum.total.saturating_add(whole),
+                left: sum.left.saturating_add(left),
+            })
+        })
     }
 
     /// The latest leader of each bucket.

@@ -1,13 +1,18 @@
 //! What a node knows of its cluster, for operators.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use futures_util::future::join_all;
+use sierradb::PartitionId;
 use sierradb_io::NodeId;
 use uuid::Uuid;
 
 use super::ids::node_of;
 use super::table::{Charter, NodeState};
-use crate::message::report::{Movement, Stage};
+use crate::limits::CALL_TIMEOUT;
+use crate::message::report::{CopyBytes, Movement, Stage};
+use crate::message::rpc::Content;
 use crate::node::{Node, Shared};
 
 /// A node as another one sees it.
@@ -52,7 +57,7 @@ impl NodeView {
 pub struct BucketView {
     /// Number of the bucket.
     pub bucket: u16,
-    /// Who leads it, and in which term.
+    /// Its leader and the term; `None` if it has none, or if this node cannot reach it.
     pub leader: Option<(NodeId, u64)>,
     /// The last entry of its log that is visible here; 0 if it is held elsewhere.
     pub applied: u64,
@@ -102,7 +107,15 @@ impl Node {
             (shared.gossip.fresh(shared.io.clock().now()), shared.layout().table.version);
         let leaders = reports.leaders();
         let movement = |bucket| match leaders.get(&bucket) {
-            Some(leader) if leader.table_version >= version => leader.lead.movement.clone(),
+            Some(leader) if leader.table_version >= version => {
+                let movement = leader.lead.movement.clone()?;
+                // The sizes are from different moments, so under load they differ for learners that lack nothing.
+                let is_copied = movement.entries_left == 0;
+                let bytes = reports.copy_bytes(leader.held);
+                let bytes =
+                    bytes.map(|it| if is_copied { CopyBytes { left: 0, ..it } } else { it });
+                Some(Movement { bytes, ..movement })
+            }
             None if version == 0 => None,
             Some(_) | None => Some(Movement {
                 stage: Stage::AwaitsLeader,
@@ -110,6 +123,7 @@ impl Node {
                 entries: 0,
                 entries_left: 0,
                 bytes_per_second: 0,
+                bytes: None,
             }),
         };
         (0..shared.database.bucket_count()).filter_map(|it| Some((it, movement(it)?))).collect()
@@ -123,6 +137,20 @@ impl Node {
     /// All buckets.
     pub fn buckets(&self) -> Vec<BucketView> {
         (0..self.shared.database.bucket_count()).map(|bucket| self.shared.bucket(bucket)).collect()
+    }
+
+    /// Asks each voter of a bucket whether it has every entry that is committed by now. A voter that is down, suspended or
+    /// too slow to confirm it is not caught up. Voters whose version cannot be asked are left out.
+    pub async fn caught_up_voters(&self, bucket_id: u16) -> BTreeMap<NodeId, bool> {
+        let shared = &self.shared;
+        let mut voters = shared.replicas.holders(bucket_id);
+        voters
+            .retain(|node| !shared.peers().get(node).is_some_and(|it| it.is_up && it.is_outdated));
+        let ask = async |node| {
+            let reply = shared.io.timeout(CALL_TIMEOUT, shared.is_caught_up(bucket_id, node)).await;
+            (node, reply == Some(true))
+        };
+        join_all(voters.into_iter().map(ask)).await.into_iter().collect()
     }
 
     /// Lets another node lead a bucket; `true` once it does.
@@ -148,6 +176,20 @@ impl Node {
 }
 
 impl Shared {
+    fn is_up(&self, node: NodeId) -> bool {
+        self.peers().get(&node).is_some_and(|peer| peer.is_up)
+    }
+
+    async fn is_caught_up(&self, bucket_id: u16, node: NodeId) -> bool {
+        if node == self.id() {
+            return self.caught_up(PartitionId::new(bucket_id), true).await.is_ok();
+        }
+        // A replica counts its events only after it has applied all that its leader confirms as committed.
+        let asked = self.is_up(node).then(|| self.calls.ask(node, Content::Count { bucket_id }));
+        let Some(Ok(reply)) = asked else { return false };
+        matches!(reply.await, Ok(Content::Counted(Some(_))))
+    }
+
     fn bucket(&self, bucket: u16) -> BucketView {
         let (handle, members) = (self.replicas.handle(bucket), self.replicas.members(bucket));
         let status = handle.as_ref().map(|handle| handle.status()).unwrap_or_default();
@@ -162,7 +204,7 @@ impl Shared {
         let is_voter = replicas.iter().any(|it| it.0 == self.id());
         BucketView {
             bucket,
-            leader: self.replicas.leader(bucket),
+            leader: self.replicas.reachable_leader(bucket, |node| self.is_up(node)),
             applied: status.applied,
             replicas,
             learners: list(&members.learners),

@@ -64,11 +64,16 @@ impl Shared {
 
     /// Takes in what another node reports.
     pub(crate) fn hear_report(&self, peer: NodeId, place: (LinkEpoch, u64), report: Report) {
+        let mut terms = BTreeMap::new();
         for Held { bucket_id, members, lead, .. } in &report.replicas {
             self.replicas.learn(*bucket_id, members);
             if let Some(lead) = lead {
                 self.replicas.hint(*bucket_id, (peer, lead.term));
+                terms.insert(*bucket_id, lead.term);
             }
+        }
+        for bucket_id in 0..self.database.bucket_count() {
+            self.replicas.record_claim(bucket_id, peer, terms.get(&bucket_id).copied());
         }
         if report.table_version < self.layout().table.version {
             self.greet(peer);
@@ -86,7 +91,7 @@ impl Reconciler {
         let reachable = nodes.filter(|node| reports.of(*node).is_some()).collect();
         let look = Look { now, reports, reachable, outdated: shared.outdated_peer(), layout };
         let mut before = std::mem::take(&mut self.leads);
-        let mut replicas = Vec::new();
+        let (mut replicas, mut log_bytes) = (Vec::new(), BTreeMap::new());
         for handle in shared.replicas.all().into_iter().filter(|handle| handle.id != 0) {
             let (bucket_id, status) = (handle.log.bucket_id(), handle.status());
             let (term, members) = (status.leadership.term, handle.members());
@@ -98,11 +103,14 @@ impl Reconciler {
                 self.leads.insert(bucket_id, leading);
                 lead
             });
+            if !status.is_voter || !members.learners.is_empty() {
+                log_bytes.extend(shared.database.log_bytes(bucket_id).map(|it| (bucket_id, it)));
+            }
             replicas.push(Held { bucket_id, id: handle.id, members, lead });
         }
         let table_version = look.layout.table.version;
         if table_version > 0 || !shared.replicas.are_as_at_first() {
-            self.send(now, Report { life: shared.life, table_version, replicas });
+            self.send(now, Report { life: shared.life, table_version, replicas, log_bytes });
         }
     }
 
@@ -272,6 +280,13 @@ impl Leading {
         let (entries, progress) = (handle.status().applied, handle.progress());
         let learners = progress.iter().filter(|it| members.learners.contains(&it.id));
         let left = learners.filter(|it| !it.is_level).map(|it| entries.saturating_sub(it.matched));
-        Movement { stage, node, entries, entries_left: left.sum(), bytes_per_second: *rate }
+        Movement {
+            stage,
+            node,
+            entries,
+            entries_left: left.sum(),
+            bytes_per_second: *rate,
+            bytes: None,
+        }
     }
 }

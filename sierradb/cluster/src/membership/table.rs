@@ -121,10 +121,10 @@ pub enum AmendError {
     TooLarge { len: u64, most: u64 },
     #[error("node {node} runs an earlier version, which cannot follow changes: upgrade it first")]
     Outdated { node: u32 },
-    #[error("node {node} is up with the directory that it has: stop it and empty that first")]
+    #[error("nothing to replace: node {node} is up, and its directory belongs to the cluster")]
     IsUp { node: u32 },
     #[error(
-        "no empty directory waits as node {node}: start it with --node-index {node}, and ask a node that it reaches"
+        "nothing to replace: no empty directory waits as node {node}. Start that node again, on a new directory only if its disk is lost"
     )]
     NobodyWaits { node: u32 },
     #[error(

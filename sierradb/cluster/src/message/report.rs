@@ -1,5 +1,7 @@
 //! What each node tells all others of its replicas, once a cluster has changed or needs to.
 
+use std::collections::BTreeMap;
+
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sierradb::replica::Membership;
@@ -12,6 +14,10 @@ pub(crate) struct Report {
     pub(crate) table_version: u64,
     /// By bucket.
     pub(crate) replicas: Vec<Held>,
+    /// The size of its log in bytes, by bucket, for replicas that learn or have learners. Version 3d42a3d ends before
+    /// this field and does not read it.
+    #[serde(deserialize_with = "if_there")]
+    pub(crate) log_bytes: BTreeMap<u16, u64>,
 }
 
 /// A replica.
@@ -51,6 +57,18 @@ pub struct Movement {
     pub entries_left: u64,
     /// What they got lately.
     pub bytes_per_second: u64,
+    /// The progress in bytes; `None` if a node of an earlier version takes part. Each node works it out from the reports.
+    #[serde(skip)]
+    pub bytes: Option<CopyBytes>,
+}
+
+/// How much the learners of a bucket have to copy, all together.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CopyBytes {
+    /// The size of the log, once for each learner.
+    pub total: u64,
+    /// The part of it that they lack.
+    pub left: u64,
 }
 
 /// What happens in a bucket whose replicas are not as wished.
@@ -110,6 +128,10 @@ impl Stage {
     }
 }
 
+fn if_there<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<u16, u64>, D::Error> {
+    Ok(BTreeMap::deserialize(deserializer).unwrap_or_default())
+}
+
 fn put_members<S: Serializer>(members: &Membership, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_bytes(&members.encode())
 }
@@ -117,4 +139,23 @@ fn put_members<S: Serializer>(members: &Membership, serializer: S) -> Result<S::
 fn take_members<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Membership, D::Error> {
     let members = Membership::decode(&mut <&[u8]>::deserialize(deserializer)?);
     members.ok_or_else(|| D::Error::custom("no members of a bucket"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_of_the_released_version_are_understood_and_it_understands_these() {
+        let members = Membership::first(vec![1, 2, 3]);
+        let old = (7_u64, 9_u64, vec![Held { bucket_id: 2, id: 1, members, lead: None }]);
+        let log_bytes = BTreeMap::from([(2, 1 << 40)]);
+        let new = Report { life: 7, table_version: 9, replicas: old.2.clone(), log_bytes };
+        let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
+        let without = Report { log_bytes: BTreeMap::new(), ..new.clone() };
+        assert_eq!(postcard::from_bytes(&bytes), Ok(without));
+        let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
+        assert_eq!(postcard::from_bytes(&bytes), Ok(old));
+        assert_eq!(postcard::from_bytes(&bytes), Ok(new));
+    }
 }

@@ -25,6 +25,9 @@ struct Slot {
     handle: Mutex<Option<Arc<ReplicaHandle>>>,
     /// The latest members that anybody has told of; a guess while their index is 0.
     known: Mutex<Membership>,
+    /// The nodes whose last word was that they lead the bucket, each with its term. A hint only says where to try first and
+    /// is never withdrawn. A claim ends when its node says otherwise or does not reply.
+    claims: Mutex<BTreeMap<NodeId, u64>>,
     /// A replica came.
     added: Notify,
 }
@@ -36,8 +39,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Replicas {
     /// No replica yet, and what is known of the members of each bucket.
     pub(crate) fn new(own: NodeId, known: impl Iterator<Item = Membership>) -> Self {
-        let slot =
-            |it| Slot { handle: Mutex::default(), known: Mutex::new(it), added: Notify::new() };
+        let slot = |it| Slot {
+            handle: Mutex::default(),
+            known: Mutex::new(it),
+            claims: Mutex::default(),
+            added: Notify::new(),
+        };
         Self { own, buckets: known.map(slot).collect(), hints: Mutex::default() }
     }
 
@@ -128,11 +135,39 @@ impl Replicas {
     /// Who leads a bucket as far as is known here, and in which term.
     pub(crate) fn leader(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
         let Some(handle) = self.active(bucket_id) else {
-            return lock(&self.hints).get(&bucket_id).copied();
+            // This node does not lead without an active replica, whatever the others still believe.
+            return lock(&self.hints).get(&bucket_id).copied().filter(|it| it.0 != self.own);
         };
         let leadership = handle.status().leadership;
         let is_known = leadership.leader != 0;
         is_known.then(|| (node_of(leadership.leader), leadership.term))
+    }
+
+    /// Records the term in which a peer says that it leads a bucket; `None` if it denies that or does not reply.
+    pub(crate) fn record_claim(&self, bucket_id: u16, peer: NodeId, term: Option<u64>) {
+        let Some(slot) = self.slot(bucket_id) else { return };
+        match term {
+            Some(term) => lock(&slot.claims).insert(peer, term),
+            None => lock(&slot.claims).remove(&peer),
+        };
+    }
+
+    /// The leader of a bucket and its term, if this node reaches it and it still leads. Operators and health checks see
+    /// this one; requests are routed by [`leader`](Self::leader).
+    pub(crate) fn reachable_leader(
+        &self,
+        bucket_id: u16,
+        is_up: impl Fn(NodeId) -> bool,
+    ) -> Option<(NodeId, u64)> {
+        if self.active(bucket_id).is_none() {
+            let claims = lock(&self.slot(bucket_id)?.claims).clone();
+            return claims.into_iter().filter(|it| is_up(it.0)).max_by_key(|it| it.1);
+        }
+        let voters = self.holders(bucket_id);
+        // Raft needs up to two election timeouts to notice that it has lost its majority.
+        let has_majority = 2 * voters.iter().filter(|it| is_up(**it)).count() > voters.len();
+        let leader = self.leader(bucket_id);
+        leader.filter(|(node, _)| if *node == self.own { has_majority } else { is_up(*node) })
     }
 
     /// The nodes that vote in a bucket, ascending.
@@ -147,5 +182,24 @@ impl Replicas {
         let mut holders = self.holders(bucket_id);
         holders.retain(|holder| *holder != self.own);
         holders
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_elsewhere_counts_only_while_it_is_up_and_says_that_it_leads() {
+        let replicas = Replicas::new(NodeId(4), [Membership::first(vec![1, 2, 3])].into_iter());
+        replicas.hint(0, (NodeId(1), 5));
+        assert_eq!(replicas.reachable_leader(0, |_| true), None, "a hint is hearsay");
+        replicas.record_claim(0, NodeId(2), Some(6));
+        replicas.record_claim(0, NodeId(1), Some(5));
+        assert_eq!(replicas.reachable_leader(0, |_| true), Some((NodeId(2), 6)));
+        replicas.record_claim(0, NodeId(1), None);
+        assert_eq!(replicas.reachable_leader(0, |node| node != NodeId(2)), None);
+        replicas.record_claim(0, NodeId(2), None);
+        assert_eq!(replicas.reachable_leader(0, |_| true), None);
     }
 }

@@ -1,5 +1,7 @@
 //! ECLUSTER: the cluster as this node sees it. A node that is alone is a cluster of one.
 
+use std::collections::BTreeMap;
+
 use sierradb::{DamagedPlace, Database};
 use sierradb_cluster::{AmendError, BucketView, Movement, Node, NodeState, NodeView};
 use sierradb_io::NodeId;
@@ -11,6 +13,7 @@ use crate::handler::Caller;
 use crate::member::node_of;
 use crate::session::{Reply, Work};
 use crate::shared::Shared;
+use crate::store::{Store, no_leader};
 
 /// What is known of the cluster.
 struct Cluster<'a> {
@@ -28,11 +31,12 @@ pub(crate) fn run(caller: &Caller<'_>, query: ECluster) -> Work {
         ECluster::Nodes => Reply::Tree(cluster.nodes()),
         ECluster::Leaders => Reply::Tree(cluster.leaders()),
         ECluster::Partitions(None) => {
-            let buckets = cluster.buckets.iter().map(|bucket| cluster.bucket(bucket));
+            let buckets =
+                cluster.buckets.iter().map(|it| bucket(&shared.database, it, &BTreeMap::new()));
             Reply::Tree(Value::Array(buckets.collect()))
         }
         ECluster::Partitions(Some(selected)) => match cluster.find(selected) {
-            Ok((_, bucket)) => Reply::Tree(Value::Array(vec![cluster.bucket(bucket)])),
+            Ok((_, bucket)) => return checked_bucket(shared.database.clone(), bucket.clone()),
             Err(refusal) => refusal.into(),
         },
         ECluster::Where(selected) => match cluster.find(selected) {
@@ -47,7 +51,7 @@ pub(crate) fn run(caller: &Caller<'_>, query: ECluster) -> Work {
         }
         ECluster::Moves => {
             let moves = shared.database.node().map(Node::moves).unwrap_or_default();
-            Reply::Tree(Value::Array(moves.into_iter().map(movement).collect()))
+            Reply::Tree(Value::Array(moves.into_iter().map(|it| cluster.movement(it)).collect()))
         }
         ECluster::Join { .. }
         | ECluster::Replace(_)
@@ -123,16 +127,38 @@ async fn amend(member: &Node, query: ECluster) -> Result<Reply, AmendError> {
     Ok(Reply::OK)
 }
 
-fn movement((bucket, it): (u16, Movement)) -> Value {
-    let (step, reason) = it.stage.told();
+/// One bucket, after its voters were asked whether they are caught up.
+fn checked_bucket(store: Store, view: BucketView) -> Work {
+    let future = Box::pin(async move {
+        let caught_up = match store.node() {
+            Some(node) => node.caught_up_voters(view.bucket).await,
+            None => BTreeMap::from([(node_of(0), true)]),
+        };
+        Reply::Tree(Value::Array(vec![bucket(&store, &view, &caught_up)]))
+    });
+    Work::Read { future, partition: None }
+}
+
+fn bucket(store: &Store, bucket: &BucketView, caught_up: &BTreeMap<NodeId, bool>) -> Value {
+    let (count, step) = (store.partition_count(), store.bucket_count());
+    let partitions = (bucket.bucket..count).step_by(step.into()).map(number).collect();
+    let replica = |(node, matched): &(NodeId, Option<u64>)| {
+        let is_leader = bucket.leader.is_some_and(|(leader, _)| leader == *node);
+        map([
+            ("node_id", index(*node)),
+            ("state", key(if is_leader { "leader" } else { "follower" })),
+            ("match", matched.map_or(Value::Null, number)),
+            ("caught_up", caught_up.get(node).map_or(Value::Null, |it| Value::Boolean(*it))),
+        ])
+    };
     map([
-        ("bucket", number(bucket)),
-        ("step", key(step)),
-        ("node", if it.node == 0 { Value::Null } else { index(NodeId(it.node)) }),
-        ("reason", key(reason)),
-        ("entries", number(it.entries)),
-        ("entries_left", number(it.entries_left)),
-        ("bytes_per_second", number(it.bytes_per_second)),
+        ("bucket", number(bucket.bucket)),
+        ("partitions", Value::Array(partitions)),
+        ("term", bucket.leader.map_or(Value::Null, |(_, term)| number(term))),
+        ("leader", bucket.leader.map_or(Value::Null, |(leader, _)| index(leader))),
+        ("commit", number(bucket.applied)),
+        ("replicas", Value::Array(bucket.replicas.iter().map(replica).collect())),
+        ("learners", Value::Array(bucket.learners.iter().map(replica).collect())),
     ])
 }
 
@@ -250,6 +276,7 @@ impl<'a> Cluster<'a> {
                 ("leaders", number(led_by(node.node))),
                 ("replicas", number(held_by(node.node))),
                 ("state", key(node.state.name())),
+                ("waiting", Value::Boolean(node.waiting.is_some())),
             ])
         };
         Value::Array(self.nodes.iter().map(one).collect())
@@ -272,26 +299,20 @@ impl<'a> Cluster<'a> {
         found.map(|it| it.client_address.clone()).unwrap_or_default()
     }
 
-    fn bucket(&self, bucket: &BucketView) -> Value {
-        let (count, step) =
-            (self.shared.database.partition_count(), self.shared.database.bucket_count());
-        let partitions = (bucket.bucket..count).step_by(step.into()).map(number).collect();
-        let replica = |(node, matched): &(NodeId, Option<u64>)| {
-            let is_leader = bucket.leader.is_some_and(|(leader, _)| leader == *node);
-            map([
-                ("node_id", index(*node)),
-                ("state", key(if is_leader { "leader" } else { "follower" })),
-                ("match", matched.map_or(Value::Null, number)),
-            ])
-        };
+    fn movement(&self, (bucket, it): (u16, Movement)) -> Value {
+        let (step, reason) = it.stage.told();
+        let leaderless = self.buckets.get(usize::from(bucket)).filter(|view| view.leader.is_none());
+        let reason = leaderless.map_or(reason.to_owned(), |view| no_leader(view, &self.nodes));
         map([
-            ("bucket", number(bucket.bucket)),
-            ("partitions", Value::Array(partitions)),
-            ("term", bucket.leader.map_or(Value::Null, |(_, term)| number(term))),
-            ("leader", bucket.leader.map_or(Value::Null, |(leader, _)| index(leader))),
-            ("commit", number(bucket.applied)),
-            ("replicas", Value::Array(bucket.replicas.iter().map(replica).collect())),
-            ("learners", Value::Array(bucket.learners.iter().map(replica).collect())),
+            ("bucket", number(bucket)),
+            ("step", key(step)),
+            ("node", if it.node == 0 { Value::Null } else { index(NodeId(it.node)) }),
+            ("reason", key(&reason)),
+            ("entries", number(it.entries)),
+            ("entries_left", number(it.entries_left)),
+            ("bytes_per_second", number(it.bytes_per_second)),
+            ("bytes", it.bytes.map_or(Value::Null, |bytes| number(bytes.total))),
+            ("bytes_left", it.bytes.map_or(Value::Null, |bytes| number(bytes.left))),
         ])
     }
 

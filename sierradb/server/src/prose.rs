@@ -1,0 +1,30 @@
+//! Phrases that the server and its tools both print, so that an operator reads the same words everywhere.
+
+/// Why a bucket has no leader although a majority of its voters is up.
+pub(crate) const NO_ELECTED_LEADER: &str = "an election is in progress, replicas are suspended, or the other nodes refuse this one; their logs say why";
+
+/// Longer lists end with the count of the rest.
+const LISTED: usize = 8;
+
+/// `node 1`, `nodes 1 and 2`, `nodes 1, 2 and 3`.
+pub(crate) fn numbered(noun: &str, numbers: &[u64]) -> String {
+    let mut words: Vec<String> = numbers.iter().take(LISTED).map(u64::to_string).collect();
+    if numbers.len() > LISTED {
+        words.push(format!("{} more", numbers.len() - LISTED));
+    }
+    match words.split_last() {
+        None => format!("no {noun}"),
+        Some((only, [])) => format!("{noun} {only}"),
+        Some((last, others)) => format!("{noun}s {} and {last}", others.join(", ")),
+    }
+}
+
+/// `node 1 is`, `nodes 1 and 2 are`.
+pub(crate) fn nodes_are(nodes: &[u64]) -> String {
+    format!("{} {}", numbered("node", nodes), if nodes.len() > 1 { "are" } else { "is" })
+}
+
+/// Why a bucket has no leader when these voters are down.
+pub(crate) fn no_majority(down: &[u64]) -> String {
+    format!("no majority: {} down", nodes_are(down))
+}
