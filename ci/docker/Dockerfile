@@ -15,6 +15,8 @@ VOLUME /app/data
 EXPOSE 9090
 # The server becomes process 1: it starts no others, and ends in order on SIGTERM.
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["sierradb", "ping"]
+# With the user `default` switched off, the check has no login. It then asks /readyz if http.address is set, and
+# otherwise checks that the server answers requests.
+HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["sierradb", "ping", "--login-optional"]
 ENTRYPOINT ["entrypoint.sh"]
 CMD ["--dir", "/app/data", "--client-address", "0.0.0.0:9090"]

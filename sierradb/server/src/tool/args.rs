@@ -41,12 +41,38 @@ pub struct ServerArgs {
     /// Its private key
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
+    /// Whether the server was found in the settings of this machine, and not named with `--server`.
+    #[arg(skip)]
+    pub is_from_settings: bool,
+    /// The HTTP port that these settings name.
+    #[arg(skip)]
+    pub http_address: Option<String>,
 }
 
 impl ServerArgs {
     /// Where the server answers.
     pub(crate) fn address(&self) -> &str {
         self.server.as_deref().unwrap_or(DEFAULT_SERVER)
+    }
+
+    /// The flags with which another command reaches the same server, each after a space. The password is left out.
+    pub(super) fn flags(&self) -> String {
+        let path = |path: &Option<PathBuf>| path.as_ref().map(|it| it.display().to_string());
+        let flags = [
+            ("server", self.server.clone().filter(|_| !self.is_from_settings)),
+            ("config", self.config.clone()),
+            ("user", self.user.clone()),
+            ("cacert", path(&self.cacert)),
+            ("cert", path(&self.cert)),
+            ("key", path(&self.key)),
+        ];
+        let is_plain = |it: char| it.is_ascii_alphanumeric() || "/.:-_".contains(it);
+        let quoted = |value: String| match value.chars().all(is_plain) {
+            true => value,
+            false => format!("'{}'", value.replace('\'', r"'\''")),
+        };
+        let given = flags.into_iter().filter_map(|(name, value)| Some((name, quoted(value?))));
+        given.map(|(name, value)| format!(" --{name} {value}")).collect()
     }
 
     /// Takes address and password from the settings of the server on this machine where none are given. Its password
@@ -74,12 +100,14 @@ impl ServerArgs {
 
     fn fill(&mut self, settings: &Loaded) {
         let text = |key: &str| settings.settings.get(key).map(|setting| setting.value.to_string());
-        let address = text("network.client_address").unwrap_or_default();
-        self.server = match config::split_address(&address) {
+        let reachable = |address: String| match config::split_address(&address) {
             None | Some((_, 0)) => None,
             Some(("0.0.0.0" | "::", port)) => Some(format!("127.0.0.1:{port}")),
             Some(_) => Some(address),
         };
+        self.is_from_settings = true;
+        self.server = text("network.client_address").and_then(reachable);
+        self.http_address = text("http.address").and_then(reachable);
         self.password = self.password.take().or_else(|| text("auth.password"));
     }
 }
@@ -109,6 +137,9 @@ pub struct PingArgs {
     /// Only ask whether the server answers, not whether it takes appends
     #[arg(long)]
     pub alive: bool,
+    /// Do not fail for lack of a login: ask /readyz instead if http.address is set, else only check that the server answers
+    #[arg(long, conflicts_with = "alive")]
+    pub login_optional: bool,
     /// How long it may take
     #[arg(short, long, value_name = "SECONDS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     pub timeout: u64,
