@@ -1,0 +1,64 @@
+//! `sierradb cluster can-stop`: whether every bucket goes on taking appends without a node.
+
+use super::error::Failure;
+use super::view::{Bucket, View, Voter};
+use crate::prose;
+
+/// Judges a view whose voters were checked.
+///
+/// # Errors
+/// Why the node is needed, or why that is not known.
+pub(super) fn judge(view: &View, node: u64) -> Result<(), Failure> {
+    let needed = |reason| Err(Failure::Needed { node, reason });
+    if view.node(node).is_none() {
+        return Err(Failure::NoSuchNode { node, flags: view.flags.clone() });
+    }
+    if view.is_single {
+        return needed("it is a single server, and no other one serves its clients".to_owned());
+    }
+    // Without a leader, the list of a bucket's voters may be out of date.
+    if let Some(outage) = view.outages().into_iter().next() {
+        return needed(outage);
+    }
+    // The next step of a move can make the node a voter, or take another voter away.
+    if let Some(running) = view.moves.iter().find(|it| it.is_running()) {
+        let (bucket, flags) = (running.bucket, &view.flags);
+        return needed(format!(
+            "bucket {bucket} is changing its replicas. `sierradb cluster wait{flags}` waits for the end of that"
+        ));
+    }
+    let is_missing = |it: &Voter| !view.is_up(it.node) || it.is_caught_up == Some(false);
+    let mut unknown = None;
+    for bucket in view.buckets.iter().filter(|bucket| bucket.has_voter(node)) {
+        let others = |is_it: &dyn Fn(&Voter) -> bool| -> Vec<u64> {
+            bucket
+                .voters
+                .iter()
+                .filter(|it| it.node != node && is_it(it))
+                .map(|it| it.node)
+                .collect()
+        };
+        let (missing, unchecked) =
+            (others(&is_missing), others(&|it| !is_missing(it) && it.is_caught_up.is_none()));
+        let (voters, left) = (bucket.voters.len(), bucket.voters.len() - 1 - missing.len());
+        if 2 * left <= voters {
+            return needed(shortage(view, bucket, &missing));
+        }
+        if 2 * (left - unchecked.len()) <= voters {
+            unknown = Some(Failure::CannotTell { node, voters: prose::nodes_are(&unchecked) });
+        }
+    }
+    unknown.map_or(Ok(()), Err)
+}
+
+/// Why a bucket would lose its majority, if `missing` of its other voters cannot help.
+fn shortage(view: &View, bucket: &Bucket, missing: &[u64]) -> String {
+    let (behind, down): (Vec<u64>, Vec<u64>) = missing.iter().partition(|node| view.is_up(**node));
+    let cause = match bucket.voters.len() {
+        1 => "the node is its only voter".to_owned(),
+        2 => "it has only two voters".to_owned(),
+        _ if down.is_empty() => format!("{} not caught up", prose::nodes_are(&behind)),
+        _ => format!("{} down", prose::nodes_are(&down)),
+    };
+    format!("bucket {} would have no majority, because {cause}", bucket.id)
+}

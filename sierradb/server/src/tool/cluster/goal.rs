@@ -1,0 +1,127 @@
+//! The states that subcommands wait for, and what keeps a cluster from them.
+
+use super::error::Failure;
+use super::moves::Move;
+use super::view::{Bucket, Member, View};
+use crate::prose;
+
+/// The state that a subcommand asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// Every node that should hold replicas is up and caught up, and no bucket moves.
+    Settled,
+    /// The node is active and up, and has its share.
+    Kept(u64),
+    /// The node is up with a directory that belongs to the cluster, and has its replicas.
+    Replaced(u64),
+    /// The node has no replicas, and gets none.
+    Drained(u64),
+    /// The node is no member.
+    Removed(u64),
+}
+
+/// What is still missing for a goal. Both lists are empty once it is reached.
+#[derive(Debug, Default)]
+pub(super) struct Obstacles<'a> {
+    pub(super) problems: Vec<String>,
+    pub(super) moves: Vec<&'a Move>,
+}
+
+impl Obstacles<'_> {
+    pub(super) fn len(&self) -> usize {
+        self.problems.len() + self.moves.len()
+    }
+
+    /// One line for each, with the figures of the moves.
+    pub(super) fn lines(&self) -> Vec<String> {
+        self.problems.iter().cloned().chain(self.moves.iter().map(ToString::to_string)).collect()
+    }
+}
+
+impl Goal {
+    /// Whether the cluster's table of nodes is as the goal wants it, even if replicas still have to move.
+    pub(super) fn is_decided(self, view: &View) -> bool {
+        let state = |node| view.node(node).map(|it| it.state.as_str());
+        match self {
+            Self::Settled => true,
+            Self::Kept(node) => matches!(state(node), Some("active" | "gone")),
+            Self::Replaced(node) => view.is_up(node),
+            Self::Drained(node) => state(node) == Some("draining"),
+            // A single server knows nothing of the cluster that the operator means.
+            Self::Removed(node) => !view.is_single && matches!(state(node), None | Some("leaving")),
+        }
+    }
+
+    /// # Errors
+    /// If waiting cannot reach the goal.
+    pub(super) fn obstacles(self, view: &View) -> Result<Obstacles<'_>, Failure> {
+        self.check_node(view)?;
+        let outages = view.outages();
+        let has_left = match self {
+            Self::Drained(node) => !view.has_replica(node) && outages.is_empty(),
+            Self::Removed(node) => view.node(node).is_none(),
+            Self::Settled | Self::Kept(_) | Self::Replaced(_) => false,
+        };
+        if has_left {
+            // The successors of its replicas may be about to vote. Stalled moves are about other nodes.
+            let moves = view.moves.iter().filter(|it| it.is_running()).collect();
+            return Ok(Obstacles { problems: Vec::new(), moves });
+        }
+        let moves: Vec<_> = view.moves.iter().filter(|it| it.is_unfinished()).collect();
+        if let Some(blocked) = moves.iter().find(|it| it.step == "blocked") {
+            return Err(Failure::Blocked(blocked.stage()));
+        }
+        if moves.iter().any(|it| it.step == "paused") {
+            return Err(Failure::Paused { flags: view.flags.clone() });
+        }
+        let concerns = |node: &&Member| match self {
+            Self::Kept(id) | Self::Replaced(id) => node.id == id,
+            Self::Settled | Self::Drained(_) | Self::Removed(_) => true,
+        };
+        let nodes = view.nodes.iter().filter(concerns);
+        let mut problems: Vec<_> = nodes.filter_map(|node| self.problem(view, node)).collect();
+        // An outage says why nothing moves better than the moves do.
+        let moves = if outages.is_empty() { moves } else { Vec::new() };
+        problems.extend(outages);
+        Ok(Obstacles { problems, moves })
+    }
+
+    /// Fails if another operator has decided otherwise about the node.
+    fn check_node(self, view: &View) -> Result<(), Failure> {
+        let (Self::Kept(node) | Self::Replaced(node) | Self::Drained(node) | Self::Removed(node)) =
+            self
+        else {
+            return Ok(());
+        };
+        let state = view.node(node).map(|it| it.state.as_str());
+        // A node is not up in the first moments after it was replaced.
+        if self.is_decided(view) || (self == Self::Replaced(node) && state.is_some()) {
+            return Ok(());
+        }
+        Err(Failure::Overridden { node, state: state.unwrap_or("removed").to_owned() })
+    }
+
+    /// What is missing on one node.
+    fn problem(self, view: &View, node: &Member) -> Option<String> {
+        let (id, state) = (node.id, node.state.as_str());
+        let has_replica = view.has_replica(id);
+        let is_needed = has_replica
+            || ["active", "joining"].contains(&state)
+            || [Self::Kept(id), Self::Replaced(id)].contains(&self);
+        let is_behind = |bucket: &&Bucket| {
+            bucket.voters.iter().any(|it| it.node == id && it.is_caught_up == Some(false))
+        };
+        let behind: Vec<u64> = view.buckets.iter().filter(is_behind).map(|it| it.id).collect();
+        match state {
+            "draining" | "leaving" if has_replica => Some(format!("node {id} still has replicas")),
+            "leaving" => Some(format!("node {id} is not removed yet")),
+            _ if !node.is_up() => node.absence(&view.flags).filter(|_| is_needed),
+            "joining" | "gone" => Some(format!("node {id} has not been given its share yet")),
+            _ if behind.is_empty() => None,
+            _ => Some(format!(
+                "node {id} is not caught up in {}",
+                prose::numbered("bucket", &behind)
+            )),
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! `sierradb cluster status`: the table of nodes, with notes on each, and the moves.
+
+use std::io::Write;
+
+use super::moves::Copying;
+use super::view::{Member, View};
+
+/// Prints the view.
+pub(super) fn print(view: &View) -> std::io::Result<()> {
+    let mut out = std::io::stdout().lock();
+    writeln!(out, "node  status   state     holds  leads  clients")?;
+    for Member { id, status, state, holds, leads, address, reason, .. } in &view.nodes {
+        let line = format!(
+            "{id:>4}  {status:<7}  {state:<8}  {holds:>5}  {leads:>5}  {address}  {reason}"
+        );
+        writeln!(out, "{}", line.trim_end())?;
+    }
+    for note in view.nodes.iter().flat_map(|node| notes(view, node)).chain(view.outages()) {
+        writeln!(out, "{note}")?;
+    }
+    // The outage says why a bucket without a leader does not move.
+    let is_available = |id| view.buckets.iter().any(|it| it.id == id && view.is_available(it));
+    let moves: Vec<_> = view.moves.iter().filter(|it| is_available(it.bucket)).collect();
+    moves.iter().try_for_each(|it| writeln!(out, "{it}"))?;
+    if let Some(sum) = Copying::sum(moves) {
+        writeln!(out, "all moves: {sum}")?;
+    }
+    if view.is_paused {
+        writeln!(out, "moves are paused")?;
+    }
+    Ok(())
+}
+
+/// What an operator should know about a node, one line each.
+fn notes(view: &View, node: &Member) -> Vec<String> {
+    node.absence(&view.flags).into_iter().collect()
+}

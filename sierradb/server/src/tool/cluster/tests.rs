@@ -1,0 +1,116 @@
+//! The judgements of the tool, on views that are hard to bring about with real processes.
+
+use super::can_stop;
+use super::error::Failure;
+use super::goal::Goal;
+use super::moves::{Copying, Move};
+use super::view::{Bucket, Member, View, Voter};
+use super::wait::Tracker;
+
+/// Five healthy nodes, and a bucket for each list of voters.
+fn healthy(buckets: &[&[u64]]) -> View {
+    let member = |id| Member {
+        id,
+        status: "up".to_owned(),
+        state: "active".to_owned(),
+        is_waiting: Some(false),
+        ..Member::default()
+    };
+    let bucket = |(id, voters): (u64, &&[u64])| Bucket {
+        id,
+        leader: Some(voters[0]),
+        voters: voters.iter().map(|it| Voter { node: *it, is_caught_up: Some(true) }).collect(),
+        ..Bucket::default()
+    };
+    let buckets = (0..).zip(buckets).map(bucket).collect();
+    View { nodes: (0..5).map(member).collect(), buckets, ..View::default() }
+}
+
+fn moving(step: &str, entries_left: u64) -> Move {
+    let (step, reason) = (step.to_owned(), "the node has a reason".to_owned());
+    Move { step, node: Some(3), reason, entries_left, ..Move::default() }
+}
+
+fn refusal(view: &View, node: u64) -> String {
+    can_stop::judge(view, node).unwrap_err().to_string()
+}
+
+#[test]
+fn a_node_can_stop_only_if_its_own_buckets_keep_a_caught_up_majority() {
+    let mut view = healthy(&[&[0, 1, 2], &[2, 3, 4]]);
+    view.buckets[1].voters[2].is_caught_up = Some(false);
+    assert!([0, 1, 4].iter().all(|node| can_stop::judge(&view, *node).is_ok()));
+    assert!(
+        refusal(&view, 2)
+            .ends_with("bucket 1 would have no majority, because node 4 is not caught up")
+    );
+    view.buckets[1].voters[2].is_caught_up = None;
+    assert!(refusal(&view, 2).starts_with("cannot tell"));
+    view.nodes[4].status = "down".to_owned();
+    assert!(refusal(&view, 3).ends_with("node 4 is down"));
+    view.moves.push(moving("promoting", 0));
+    assert!(refusal(&view, 0).contains("bucket 0 is changing its replicas"));
+
+    let mut view = healthy(&[&[0, 1, 2, 3, 4]]);
+    view.nodes[4].status = "down".to_owned();
+    assert!(can_stop::judge(&view, 0).is_ok(), "three of five are left");
+    assert!(refusal(&healthy(&[&[0, 1]]), 1).ends_with("it has only two voters"));
+}
+
+#[test]
+fn a_leader_that_an_earlier_version_still_names_is_no_leader() {
+    let mut view = healthy(&[&[0, 1, 2], &[0, 3, 4]]);
+    (view.nodes[1].status, view.nodes[2].status) = ("down".to_owned(), "refused".to_owned());
+    assert_eq!(view.outages(), ["no majority: nodes 1 and 2 are down (no appends to bucket 0)"]);
+}
+
+#[test]
+fn waiting_names_joiners_that_never_connect_and_voters_that_are_behind() {
+    let mut view = healthy(&[&[0, 1, 2]]);
+    view.buckets[0].voters[1].is_caught_up = Some(false);
+    (view.nodes[3].status, view.nodes[3].state) = ("down".to_owned(), "joining".to_owned());
+    (view.nodes[4].status, view.nodes[4].state) = ("down".to_owned(), "draining".to_owned());
+    let lines = Goal::Settled.obstacles(&view).unwrap().lines();
+    assert_eq!(lines.len(), 2, "a drained node may be down: {lines:?}");
+    assert_eq!(lines[0], "node 1 is not caught up in bucket 0");
+    assert!(lines[1].starts_with("node 3 got a number but has never connected"));
+    for goal in [Goal::Drained(4), Goal::Kept(0), Goal::Removed(9)] {
+        assert_eq!(goal.obstacles(&view).unwrap().len(), 0, "{goal:?} is not about those nodes");
+    }
+    assert!(matches!(Goal::Kept(4).obstacles(&view), Err(Failure::Overridden { node: 4, .. })));
+}
+
+#[test]
+fn a_blocked_move_fails_at_once_with_the_reason_of_the_server() {
+    let view = View { moves: vec![moving("blocked", 9)], ..healthy(&[&[0]]) };
+    assert_eq!(
+        Goal::Settled.obstacles(&view).unwrap_err().to_string(),
+        "a move cannot go on: bucket 0: blocked, node 3 has a reason"
+    );
+}
+
+#[test]
+fn only_a_new_step_or_copied_entries_are_progress() {
+    let mut tracker = Tracker::default();
+    let readings = [
+        ("copying", 90, true),
+        ("copying", 90, false),
+        ("copying", 80, true),
+        ("copying", 85, false),
+        ("waiting", 85, true),
+        ("copying", 85, false),
+        ("waiting", 85, false),
+    ];
+    for (step, left, is_progress) in readings {
+        let view = View { moves: vec![moving(step, left)], ..healthy(&[&[0]]) };
+        let change = tracker.observe(&Goal::Settled.obstacles(&view).unwrap());
+        assert_eq!(change.is_progress, is_progress, "{step} {left}");
+    }
+}
+
+#[test]
+fn a_move_shows_bytes_percent_and_time_left() {
+    let copy = Some(Copying { total: 4 << 30, left: 3 << 30, per_second: 8 << 20 });
+    let line = Move { copy, ..moving("copying", 5) }.to_string();
+    assert!(line.ends_with("(1.00 GiB of 4.00 GiB, 25%, 8.00 MiB/s, 6 min left)"), "{line}");
+}
