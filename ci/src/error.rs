@@ -29,6 +29,11 @@ pub(crate) enum Failure {
     /// Rules of the source tree are broken; each was printed.
     #[error("{count} findings of tidy")]
     Tidy { count: usize },
+    /// The public API is not compatible with the released one; each change was printed.
+    #[error(
+        "the public API is not compatible with the released crates ({count} listed above): keep the released items as they are, and add new ones instead"
+    )]
+    Api { count: usize },
     /// A load broke off.
     #[error("the load on {addresses:?} broke off: {source}")]
     Load { addresses: Vec<SocketAddr>, source: io::Error },

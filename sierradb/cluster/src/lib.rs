@@ -29,7 +29,7 @@ pub use membership::record::new_name;
 pub use membership::rehearsal::{Rehearsal, rehearse};
 pub use membership::table::{AmendError, Charter, NodeState};
 pub use membership::welcome::Welcome;
-pub use message::report::{Movement, Stage};
+pub use message::report::{CopyBytes, Movement, Stage};
 pub use node::Node;
 pub use repair::new_quorum::{Recovery, RecoveryError, Salvage};
 pub use replica::ElectionSlots;

@@ -353,6 +353,12 @@ impl Database {
         refusal.map(|refusal| refusal.to_string())
     }
 
+    /// The size of a bucket's log in bytes; `None` if the bucket is held elsewhere.
+    pub fn log_bytes(&self, bucket_id: u16) -> Option<u64> {
+        let bucket = self.store.bucket(PartitionId::new(bucket_id))?;
+        Some(self.store.bucket_stats(&bucket).log_bytes)
+    }
+
     /// The transaction limit in force, in bytes.
     pub fn max_transaction_bytes(&self) -> u64 {
         self.store.max_transaction_bytes()

@@ -239,7 +239,7 @@ impl Store {
         }
     }
 
-    fn bucket_stats(&self, bucket: &Bucket) -> BucketStats {
+    pub(crate) fn bucket_stats(&self, bucket: &Bucket) -> BucketStats {
         let partitions = (bucket.id..self.settings.partition_count)
             .step_by(usize::from(self.settings.bucket_count));
         let events = partitions.map(|id| self.feed.watermark(PartitionId::new(id))).sum();

@@ -53,6 +53,8 @@ const CLUSTER_EXAMPLES: &str = "\
 Examples:
   sierradb cluster wait
       Follow the buckets until nodes that have joined hold their share.
+  sierradb cluster can-stop 1 && systemctl restart sierradb
+      On node 1: restart it only if every bucket keeps a majority without it.
   sierradb cluster remove 3 --server 10.0.0.1:9090
       Move all away from node 3, and forget it.";
 
@@ -164,7 +166,7 @@ pub enum Command {
     Ping(PingArgs),
     /// Show the nodes of a running cluster, or change them and follow the buckets that move
     ///
-    /// Exit codes: 0 done, 3 refused or not possible. Moves go on if this is interrupted.
+    /// Exit codes: 0 the state that was asked for holds, 3 it does not, with the reason. Moves go on if this is interrupted.
     #[command(after_help = CLUSTER_EXAMPLES)]
     Cluster(ClusterArgs),
     /// Print a script that completes commands and flags in a shell

@@ -23,6 +23,7 @@ mod node_key;
 pub mod offline;
 mod ops;
 pub mod process;
+mod prose;
 pub mod recover;
 pub mod repair;
 mod run;

@@ -21,13 +21,15 @@ impl Shared {
         let mut latest: Option<(NodeId, u64)> = None;
         for node in self.replicas.others(bucket_id) {
             let Ok(asked) = self.calls.ask(node, Content::WhoLeads { bucket_id }) else { continue };
-            if let Some(Ok(Content::Leads { leader, term })) =
-                self.io.timeout(CALL_TIMEOUT, asked).await
-                && leader != 0
-                && latest.is_none_or(|(_, known)| known < term)
-            {
-                latest = Some((node_of(leader), term));
-            }
+            let told = match self.io.timeout(CALL_TIMEOUT, asked).await {
+                Some(Ok(Content::Leads { leader, term })) if leader != 0 => {
+                    Some((node_of(leader), term))
+                }
+                _ => None,
+            };
+            let claim = told.filter(|(leader, _)| *leader == node).map(|(_, term)| term);
+            self.replicas.record_claim(bucket_id, node, claim);
+            latest = told.filter(|told| latest.is_none_or(|known| known.1 < told.1)).or(latest);
         }
         latest
     }

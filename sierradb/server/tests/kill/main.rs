@@ -18,6 +18,7 @@ mod fleet;
 mod follower;
 mod joining;
 mod members;
+mod operator;
 mod raw;
 mod released;
 mod rot;

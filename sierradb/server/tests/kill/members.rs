@@ -20,37 +20,37 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const FIRST: (&str, &str) = ("SIERRA_CLUSTER_ALLOW_JOIN", "true");
 
 /// Directories and cluster ports of nodes.
-struct Site {
+pub(crate) struct Site {
     dir: tempfile::TempDir,
-    ports: Vec<u16>,
+    pub(crate) ports: Vec<u16>,
 }
 
 impl Site {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         // Ports that are free now; nobody else here binds chosen ones.
         let free: Vec<_> = (0..6).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let ports = free.iter().map(|it| it.local_addr().unwrap().port()).collect();
         Self { dir: tempfile::tempdir().unwrap(), ports }
     }
 
-    fn dir(&self, node: usize) -> PathBuf {
+    pub(crate) fn dir(&self, node: usize) -> PathBuf {
         self.dir.path().join(node.to_string())
     }
 
-    fn begin(&self, node: usize, settings: &[(&str, &str)]) -> Starting {
+    pub(crate) fn begin(&self, node: usize, settings: &[(&str, &str)]) -> Starting {
         let address = format!("/ip4/127.0.0.1/tcp/{}", self.ports[node]);
         let own = [("SIERRA_NETWORK_CLUSTER_ADDRESS", address.as_str())];
         Process::begin(&self.dir(node), &[&own, settings].concat())
     }
 
     /// Its own sizes are others than the cluster's.
-    fn join(&self, node: usize, at: SocketAddr) -> Process {
+    pub(crate) fn join(&self, node: usize, at: SocketAddr) -> Process {
         let settings = [("SIERRA_CLUSTER_JOIN", &*at.to_string()), ("SIERRA_BUCKET_COUNT", "8")];
         self.begin(node, &settings).ready()
     }
 }
 
-fn tool(words: &[&str]) -> Output {
+pub(crate) fn tool(words: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_sierradb")).env_clear().args(words).output().unwrap()
 }
 
@@ -115,7 +115,7 @@ fn back_up(site: &Site, at: SocketAddr) {
 }
 
 fn replace_the_disk_of(site: &Site, node: Process, at: SocketAddr) -> Process {
-    assert!(cluster(at, &["replace", "2"]).unwrap_err().contains("is up"));
+    assert!(cluster(at, &["replace", "2"]).unwrap().contains("nothing to replace"));
     node.kill();
     std::fs::rename(site.dir(2), site.dir(5)).unwrap();
     let waiting =
