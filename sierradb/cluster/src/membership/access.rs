@@ -75,9 +75,12 @@ impl Node {
         peers.into_iter().for_each(|peer| shared.greet(peer));
     }
 
-    /// This node's own summary, once it is published.
-    pub fn access(&self) -> Option<Access> {
-        self.shared.access.get().map(|source| source.access())
+    /// The summary of any node, this one included, if it is known.
+    pub fn access_of(&self, node: NodeId) -> Option<Access> {
+        if node == self.id() {
+            return self.shared.access.get().map(|source| source.access());
+        }
+        self.shared.greetings().get(&node)?.extras.as_ref()?.access
     }
 
     /// What is known about the logins of each other node.

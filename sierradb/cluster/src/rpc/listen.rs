@@ -133,7 +133,9 @@ impl Shared {
 
     /// Nothing more comes from a peer: its link is down, or another directory has its number.
     pub(crate) fn lose(&self, peer: NodeId) {
-        self.peers().entry(peer).and_modify(|it| (it.is_up, it.waiting) = (false, None));
+        self.peers()
+            .entry(peer)
+            .and_modify(|it| (it.is_up, it.waiting, it.refused) = (false, None, None));
         self.greetings().remove(&peer);
         self.calls.lost(peer);
         self.gossip.forget(peer);

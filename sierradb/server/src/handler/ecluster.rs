@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use sierradb::{DamagedPlace, Database};
-use sierradb_cluster::{AmendError, BucketView, Movement, Node, NodeState, NodeView};
+use sierradb_cluster::{
+    Access, AmendError, Anonymous, BucketView, Movement, Node, NodeState, NodeView,
+};
 use sierradb_io::NodeId;
 use sierradb_net::multiaddr;
 use sierradb_protocol::command::ECluster;
@@ -261,7 +263,14 @@ impl<'a> Cluster<'a> {
             let is_held = |it: &&BucketView| it.replicas.iter().any(|(holder, _)| *holder == node);
             self.buckets.iter().filter(is_held).count()
         };
+        let member = self.shared.database.node();
         let one = |node: &NodeView| {
+            let access = member.and_then(|member| member.access_of(node.node));
+            let anonymous = |access: Access| match access.anonymous {
+                Anonymous::Unlimited => key("unlimited"),
+                Anonymous::Limited => key("limited"),
+                Anonymous::Refused => key("refused"),
+            };
             let status = match (node.refused, node.is_up) {
                 (Some(_), _) => "refused",
                 (None, true) => "up",
@@ -277,6 +286,8 @@ impl<'a> Cluster<'a> {
                 ("replicas", number(held_by(node.node))),
                 ("state", key(node.state.name())),
                 ("waiting", Value::Boolean(node.waiting.is_some())),
+                ("anonymous", access.map_or(Value::Null, anonymous)),
+                ("users_digest", access.map_or(Value::Null, |it| number(it.users_digest))),
             ])
         };
         Value::Array(self.nodes.iter().map(one).collect())

@@ -32,6 +32,11 @@ fn a_join_that_fails_leaves_no_member_behind() {
     second.start().fails_with("ot a directory");
     std::fs::remove_file(second.dir()).unwrap();
     assert_eq!(first.nodes(&[]).len(), 1);
+    let waited = first.tool(&[], "wait --timeout 1");
+    assert!(
+        !waited.status.success() && format!("{waited:?}").contains("only one copy"),
+        "{waited:?}"
+    );
 
     // A node without a name takes the cluster's, keeps it, and holds newcomers to it.
     second.start().logs("as node 1");
@@ -60,4 +65,7 @@ fn a_secret_is_set_one_node_at_a_time_and_an_open_node_is_reported() {
         assert_eq!(reply, Some(Reply::Text("OK".into())));
     }
     units[1].logs("serves clients without a login, but node 0 needs one");
+    let status = format!("{:?}", units[1].tool(&[], "status"));
+    assert!(status.contains("the users of node 0 differ from those of node 1"), "{status}");
+    assert!(status.contains("a login on node 0, but not on nodes 1 and 2"), "{status}");
 }

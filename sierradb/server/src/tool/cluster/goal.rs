@@ -80,6 +80,13 @@ impl Goal {
         };
         let nodes = view.nodes.iter().filter(concerns);
         let mut problems: Vec<_> = nodes.filter_map(|node| self.problem(view, node)).collect();
+        // Nodes that fail to join get no number, so they cannot be named.
+        if self == Self::Settled && view.nodes.len() == 1 && view.factor > 1 && !view.is_single {
+            problems.push(format!(
+                "no other node has joined node {}, so each event has only one copy: see the logs of the nodes that should join",
+                view.own
+            ));
+        }
         // An outage says why nothing moves better than the moves do.
         let moves = if outages.is_empty() { moves } else { Vec::new() };
         problems.extend(outages);

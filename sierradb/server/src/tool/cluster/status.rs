@@ -15,7 +15,8 @@ pub(super) fn print(view: &View) -> std::io::Result<()> {
         );
         writeln!(out, "{}", line.trim_end())?;
     }
-    for note in view.nodes.iter().flat_map(|node| notes(view, node)).chain(view.outages()) {
+    let absences = view.nodes.iter().filter_map(|node| node.absence(&view.flags));
+    for note in absences.chain(view.access_warnings()).chain(view.outages()) {
         writeln!(out, "{note}")?;
     }
     // The outage says why a bucket without a leader does not move.
@@ -29,9 +30,4 @@ pub(super) fn print(view: &View) -> std::io::Result<()> {
         writeln!(out, "moves are paused")?;
     }
     Ok(())
-}
-
-/// What an operator should know about a node, one line each.
-fn notes(view: &View, node: &Member) -> Vec<String> {
-    node.absence(&view.flags).into_iter().collect()
 }

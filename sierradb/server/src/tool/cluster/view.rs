@@ -20,6 +20,8 @@ pub(super) struct View {
     /// Whether that is a single server and no member of a cluster.
     pub(super) is_single: bool,
     pub(super) is_paused: bool,
+    /// How many copies each event should have.
+    pub(super) factor: u64,
     pub(super) nodes: Vec<Member>,
     pub(super) buckets: Vec<Bucket>,
     pub(super) moves: Vec<Move>,
@@ -37,6 +39,10 @@ pub(super) struct Member {
     pub(super) leads: u64,
     /// Whether an empty directory waits in its place; an earlier version does not say.
     pub(super) is_waiting: Option<bool>,
+    /// What a client may do there without a login; empty if that is not known.
+    pub(super) anonymous: String,
+    /// Equal on nodes with the same users.
+    pub(super) users_digest: Option<u64>,
 }
 
 /// A bucket, with the fields of `ECLUSTER PARTITIONS`.
@@ -72,6 +78,7 @@ impl View {
             flags: flags.to_owned(),
             own: number(&status, "node_id").unwrap_or(0),
             is_single: text(&status, "cluster_id").bytes().all(|digit| digit == b'0'),
+            factor: number(&status, "factor").unwrap_or(1),
             is_paused: boolean(&status, "paused") == Some(true),
             nodes: items(&nodes).iter().map(Member::read).collect(),
             buckets: items(&buckets).iter().map(Bucket::read).collect(),
@@ -125,6 +132,33 @@ impl View {
         self.has_majority(bucket) && bucket.leader.is_some_and(|leader| self.is_up(leader))
     }
 
+    /// Which nodes have other users than the node that was asked, and which are more open than others.
+    pub(super) fn access_warnings(&self) -> Vec<String> {
+        let ids = |is_it: &dyn Fn(&Member) -> bool| -> Vec<u64> {
+            self.nodes.iter().filter(|node| is_it(node)).map(|node| node.id).collect()
+        };
+        let own = self.node(self.own).and_then(|node| node.users_digest);
+        let differing = ids(&|node| own.zip(node.users_digest).is_some_and(|(own, it)| own != it));
+        let open = ids(&|node| ["unlimited", "limited"].contains(&node.anonymous.as_str()));
+        let closed = ids(&|node| node.anonymous == "refused");
+        let mut warnings = Vec::new();
+        if !differing.is_empty() {
+            warnings.push(format!(
+                "the users of {} differ from those of node {}: compare ACL LIST on each",
+                prose::numbered("node", &differing),
+                self.own
+            ));
+        }
+        if !open.is_empty() && !closed.is_empty() {
+            warnings.push(format!(
+                "clients need a login on {}, but not on {}",
+                prose::numbered("node", &closed),
+                prose::numbered("node", &open)
+            ));
+        }
+        warnings
+    }
+
     /// Why buckets take no appends; empty if all do.
     pub(super) fn outages(&self) -> Vec<String> {
         let unavailable = self.buckets.iter().filter(|it| !self.is_available(it));
@@ -158,6 +192,8 @@ impl Member {
             holds,
             leads,
             is_waiting: boolean(node, "waiting"),
+            anonymous: text(node, "anonymous"),
+            users_digest: number(node, "users_digest"),
         }
     }
 
