@@ -1,7 +1,7 @@
 //! Words to commands and back.
 
 use bytes::Bytes;
-use sierradb_protocol::{Command, Value};
+use sierradb_protocol::{AnyCommand, Value};
 
 /// Longest text of an error: some words cut to 128 bytes, each byte replaced by three at worst, and our own words.
 const ERROR_MAX_BYTES: usize = 2048;
@@ -13,11 +13,11 @@ const ERROR_MAX_BYTES: usize = 2048;
 /// If a command is not read back as it was written, or a refusal is longer than it may be.
 pub fn command_parse(bytes: &[u8]) {
     let words: Vec<_> = bytes.split(|byte| *byte == b'\n').map(Bytes::copy_from_slice).collect();
-    match Command::from_args(&words) {
+    match AnyCommand::from_args(&words) {
         Ok(command) => {
             let written = command.to_args();
             assert_eq!(
-                Command::from_args(&written).as_ref(),
+                AnyCommand::from_args(&written).as_ref(),
                 Ok(&command),
                 "parse ∘ write = identity"
             );

@@ -23,7 +23,7 @@ mod value;
 mod version;
 
 pub use args::{Args, Upper, parse_number, set_once};
-pub use command::Command;
+pub use command::{AnyCommand, Command};
 pub use cursor::{Cursor, CursorFault};
 pub use error_code::{ErrorCode, Retry};
 pub use glob::{glob_begins, glob_matches, glob_matches_exactly};

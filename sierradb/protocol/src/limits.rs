@@ -29,3 +29,6 @@ pub const KEYWORD_MAX_BYTES: usize = 16;
 
 /// Longest word for which a near keyword is looked for.
 pub const SUGGEST_MAX_BYTES: usize = 32;
+
+/// Most random bits of a password from `ACL GENPASS`, as in Redis. A request for more is refused.
+pub const PASSWORD_MAX_BITS: u16 = 4_096;

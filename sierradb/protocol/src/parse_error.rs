@@ -6,7 +6,7 @@ use std::fmt;
 use crate::command::instead::CommandNote;
 use crate::command::usage::own_usage;
 use crate::error_code::ErrorCode;
-use crate::limits::{CLIENT_NAME_MAX_BYTES, TIMESTAMP_MAX_MS};
+use crate::limits::{CLIENT_NAME_MAX_BYTES, PASSWORD_MAX_BITS, TIMESTAMP_MAX_MS};
 use crate::quote::Quoted;
 use crate::stream_id::{EventNameError, StreamIdError};
 use crate::value::Sink;
@@ -47,6 +47,10 @@ pub enum ParseError {
     ClientType { word: Quoted },
     #[error("value is not an integer or out of range")]
     NotInteger,
+    #[error(
+        "ACL GENPASS argument must be the number of bits for the output password, a positive number up to {PASSWORD_MAX_BITS}"
+    )]
+    PasswordBits,
     #[error("DB index is out of range")]
     DbIndex,
     #[error(
@@ -165,6 +169,7 @@ impl ParseError {
             | Self::InvalidClientId
             | Self::ClientType { .. }
             | Self::NotInteger
+            | Self::PasswordBits
             | Self::DbIndex
             | Self::UnknownChannel { .. } => ErrorCode::Err,
             Self::HelloVersion => ErrorCode::NoProto,

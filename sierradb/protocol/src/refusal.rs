@@ -74,6 +74,10 @@ pub enum Refusal {
     UsersUnchanged { cause: String },
     #[error("Unknown category {category}: ACL CAT lists them")]
     NoSuchCategory { category: Quoted },
+    #[error("User {user} not found")]
+    NoSuchUser { user: Quoted },
+    #[error("Command {command} not found")]
+    NoSuchCommand { command: Quoted },
     /// A bug of ours; the log has the same id.
     #[error("internal error {id}: a bug of the server, whose log says more under this number")]
     Internal { id: String },
@@ -127,6 +131,10 @@ pub enum Refusal {
         "the cursor belongs to a database of {cursor} partitions, this one has {count}: 0 begins anew"
     )]
     OtherDatabase { cursor: usize, count: u16 },
+    #[error(
+        "this server has database {found}, not {expected}: it was restored, recovered or replaced, so stored versions and sequences may now mean other events"
+    )]
+    WrongDatabaseId { expected: Uuid, found: Uuid },
     #[error("the cursor belongs to another database: 0 begins anew")]
     ForeignCursor,
     #[error(
@@ -220,6 +228,8 @@ impl Refusal {
             | Self::PatternOption { .. }
             | Self::UsersUnchanged { .. }
             | Self::NoSuchCategory { .. }
+            | Self::NoSuchUser { .. }
+            | Self::NoSuchCommand { .. }
             | Self::Internal { .. } => ErrorCode::Err,
             Self::Discarded | Self::DiscardedFor { .. } => ErrorCode::ExecAbort,
             Self::CommandDenied { .. }
@@ -239,6 +249,7 @@ impl Refusal {
             | Self::OtherPartitionKey { .. }
             | Self::Invalid { .. }
             | Self::OtherDatabase { .. }
+            | Self::WrongDatabaseId { .. }
             | Self::ForeignCursor
             | Self::ChangedCursor
             | Self::CursorAhead { .. }

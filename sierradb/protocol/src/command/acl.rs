@@ -3,6 +3,8 @@
 use bytes::Bytes;
 
 use crate::args::{Args, Upper, parse_number};
+use crate::command::acl_tools::{DRYRUN, GENPASS};
+use crate::command::arguments::{parse_integer, rest};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -36,6 +38,8 @@ pub(super) const SPEC: Spec = Spec {
             parse: |args| Ok(Command::Acl(Acl::DelUser(rest(args)))),
             ..ADMIN
         },
+        DRYRUN,
+        GENPASS,
         Spec {
             name: "GETUSER",
             arity: 3,
@@ -74,7 +78,7 @@ pub(super) const SPEC: Spec = Spec {
         },
         Spec {
             name: "SAVE",
-            summary: "Does nothing: each change is saved before it is answered.",
+            summary: "Writes the users file, also if it was deleted. Every change does that too.",
             parse: |_| Ok(Command::Acl(Acl::Save)),
             ..ADMIN
         },
@@ -129,7 +133,7 @@ pub enum Acl {
     Log(u64),
     /// Forget them.
     LogReset,
-    /// Accepted; changes are saved at once.
+    /// Write the users file.
     Save,
     /// Make or change a user.
     SetUser {
@@ -168,7 +172,11 @@ impl Acl {
         let log = match args.next_word() {
             None => Self::Log(LOG_SHOWN),
             Some(word) if Upper::of(&word).as_bytes() == b"RESET" => Self::LogReset,
-            Some(word) => Self::Log(parse_number(&word).ok_or(ParseError::NotInteger)?),
+            Some(word) => {
+                // As in Redis, a negative count shows nothing.
+                let negative = || parse_integer(&word).filter(|count| *count < 0).map(|_| 0);
+                Self::Log(parse_number(&word).or_else(negative).ok_or(ParseError::NotInteger)?)
+            }
         };
         if args.is_empty() { Ok(Command::Acl(log)) } else { Err(args.wrong_arity()) }
     }
@@ -199,10 +207,6 @@ impl Acl {
             _ => {}
         }
     }
-}
-
-fn rest(args: &mut Args<'_>) -> Vec<Bytes> {
-    std::iter::from_fn(|| args.next_word()).map(|word| word.to_bytes()).collect()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use crate::args::{Args, parse_number};
 use crate::command::arguments::{SUBSCRIPTION_ID, subscription_id};
-use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
@@ -19,8 +19,8 @@ pub(super) const SPEC: Spec = Spec {
     summary: "Acknowledges the events of a subscription up to a cursor.",
     examples: &["EACK 550e8400-e29b-41d4-a716-446655440000 41"],
     arguments: &[SUBSCRIPTION_ID, Argument::new("cursor", Kind::Integer)],
-    subcommands: &[],
     parse: EAck::parse,
+    ..BASE
 };
 
 /// `EACK`: events up to a cursor have been dealt with.

@@ -2,7 +2,7 @@
 
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{COUNT, CURSOR, count, cursor};
-use crate::command::spec::{Flag, Spec};
+use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::suggest::{Place, unknown_option};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -19,8 +19,8 @@ pub(super) const SPEC: Spec = Spec {
     summary: "Returns events of all partitions, and the cursor to go on from; 0 begins.",
     examples: &["EALL 0 COUNT 500"],
     arguments: &[CURSOR, COUNT],
-    subcommands: &[],
     parse: EAll::parse,
+    ..BASE
 };
 
 /// `EALL`: events of all partitions, page by page.

@@ -7,7 +7,7 @@ use crate::command::arguments::{
     EVENT_ID, EVENT_NAME, EXPECTED_VERSION, METADATA, PARTITION_KEY, PAYLOAD, STREAM_ID, TIMESTAMP,
 };
 use crate::command::event_options::{AppendEvent, EventOptions, Keyword, event_name};
-use crate::command::spec::{Flag, Spec};
+use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::suggest::{Place, unknown_option};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -34,8 +34,8 @@ pub(super) const SPEC: Spec = Spec {
         PAYLOAD,
         METADATA,
     ],
-    subcommands: &[],
     parse: EAppend::parse,
+    ..BASE
 };
 
 /// Options of EAPPEND, in grammar order.

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use crate::args::Args;
-use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::id::parse_uuid;
@@ -19,8 +19,8 @@ pub(super) const SPEC: Spec = Spec {
     summary: "Returns the event of an id.",
     examples: &["EGET 550e8400-e29b-41d4-a716-446655440000"],
     arguments: &[Argument::new("event_id", Kind::String)],
-    subcommands: &[],
     parse: EGet::parse,
+    ..BASE
 };
 
 /// `EGET`: one event by its id.

@@ -9,7 +9,7 @@ use crate::command::arguments::{
 use crate::command::event_options::{
     AppendEvent, EventOptions, Keyword, event_name, refuse_keyword,
 };
-use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::id::parse_uuid;
@@ -42,8 +42,8 @@ pub(super) const SPEC: Spec = Spec {
         )
         .multiple(),
     ],
-    subcommands: &[],
     parse: EMAppend::parse,
+    ..BASE
 };
 
 /// `EMAPPEND`: events to streams of one partition, all or none.

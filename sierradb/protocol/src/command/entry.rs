@@ -1,11 +1,29 @@
 //! Commands and subcommands by their full names, and their categories: what `COMMAND` lists and what rights are given for.
 
-use crate::command::spec::{Flag, Spec};
-use crate::command::table::{COMMANDS, Command, find};
+use bytes::Bytes;
 
-/// All categories, without their `@`.
+use crate::command::spec::{Flag, Spec};
+use crate::command::table::{AnyCommand, COMMANDS, Command, find};
+
+/// The first nine of [`ALL_CATEGORIES`]. Its length is part of its type, so it cannot grow.
 pub const CATEGORIES: [&str; 9] =
     ["read", "write", "pubsub", "admin", "dangerous", "fast", "slow", "connection", "transaction"];
+
+/// All categories, without their `@`.
+pub const ALL_CATEGORIES: &[&str] = &[
+    "read",
+    "write",
+    "pubsub",
+    "admin",
+    "dangerous",
+    "fast",
+    "slow",
+    "connection",
+    "transaction",
+    "keyspace",
+    "stream",
+    "blocking",
+];
 
 /// A command, or a subcommand with the command it belongs to.
 #[derive(Debug, Clone, Copy)]
@@ -42,8 +60,16 @@ impl Entry {
 
     /// The one that a request was read by.
     pub fn of(command: &Command) -> Self {
-        let spec = command.spec();
-        let named = || spec.subcommand(&command.to_args().get(1)?.to_ascii_uppercase());
+        Self::of_words(command.spec(), || command.to_args())
+    }
+
+    /// The same for any request.
+    pub fn of_any(command: &AnyCommand) -> Self {
+        Self::of_words(command.spec(), || command.to_args())
+    }
+
+    fn of_words(spec: &'static Spec, words: impl FnOnce() -> Vec<Bytes>) -> Self {
+        let named = || spec.subcommand(&words().get(1)?.to_ascii_uppercase());
         match (!spec.subcommands.is_empty()).then(named).flatten() {
             Some(subcommand) => Self { parent: Some(spec), spec: subcommand },
             None => Self { parent: None, spec },
@@ -64,12 +90,13 @@ impl Entry {
         }
     }
 
-    /// Those of [`CATEGORIES`] that it is in. What is for operators is in none that programs need.
+    /// Those of [`ALL_CATEGORIES`] that it is in. What is for operators is in none that programs need.
     pub fn categories(self) -> impl Iterator<Item = &'static str> {
         let has = move |flag| self.spec.flags.contains(&flag);
         let groups = [self.parent.map(|parent| parent.group), Some(self.spec.group)];
         let is_of = move |group| groups.contains(&Some(group)) && !has(Flag::Admin);
-        CATEGORIES.into_iter().filter(move |category| match *category {
+        ALL_CATEGORIES.iter().copied().filter(move |category| match *category {
+            _ if self.spec.also_in.contains(category) => true,
             "read" => has(Flag::ReadOnly),
             "write" => has(Flag::Write),
             "pubsub" => has(Flag::PubSub) || is_of("pubsub"),
@@ -77,8 +104,21 @@ impl Entry {
             "fast" => has(Flag::Fast),
             "slow" => !has(Flag::Fast),
             "connection" => is_of("connection"),
-            _ => is_of("transactions"),
+            "transaction" => is_of("transactions"),
+            "stream" => is_of("event") || is_of("subscription"),
+            _ => false,
         })
+    }
+
+    /// Whether the rule `+@category` grants it.
+    ///
+    /// Subscriptions and backups deliver stored events, so they are in `@read`, and `-@read` takes them away. But
+    /// `+@read` does not grant them: users that were stored with this rule must not gain a permission.
+    pub fn is_granted_by(self, category: &str) -> bool {
+        match category {
+            "read" => self.spec.flags.contains(&Flag::ReadOnly),
+            _ => self.categories().any(|own| own == category),
+        }
     }
 }
 
@@ -103,5 +143,8 @@ mod tests {
         assert_eq!(of("client|kill"), ["admin", "dangerous", "slow"]);
         assert_eq!(of("acl|setuser"), ["admin", "dangerous", "slow"]);
         assert_eq!(of("exec"), ["slow", "transaction"]);
+        assert_eq!(of("esub"), ["read", "pubsub", "slow", "stream"]);
+        assert_eq!(of("eread"), ["read", "slow", "stream", "blocking"]);
+        assert!(ALL_CATEGORIES.starts_with(&CATEGORIES));
     }
 }

@@ -3,7 +3,7 @@
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{COUNT, PARTITION, REV, count, partition};
 use crate::command::event_range::{encode_range, range};
-use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::{Place, unknown_option};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -33,8 +33,8 @@ pub(super) const SPEC: Spec = Spec {
         COUNT,
         REV,
     ],
-    subcommands: &[],
     parse: EPScan::parse,
+    ..BASE
 };
 
 /// `EPSCAN`: events of a partition by sequence.

@@ -2,7 +2,7 @@
 
 use crate::args::Args;
 use crate::command::arguments::{PARTITION, TIME, time_and_key};
-use crate::command::spec::{Flag, Spec};
+use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
@@ -18,8 +18,8 @@ pub(super) const SPEC: Spec = Spec {
     summary: "Returns the sequence of the first event of a partition whose timestamp is not before this one; timestamps need not rise.",
     examples: &["EPSEEK 21 TIME 1729247400000"],
     arguments: &[PARTITION, TIME],
-    subcommands: &[],
     parse: EPSeek::parse,
+    ..BASE
 };
 
 /// `EPSEEK`: the first sequence of a partition at or after a time.

@@ -2,7 +2,7 @@
 
 use crate::args::Args;
 use crate::command::arguments::{PARTITION, partition};
-use crate::command::spec::{Flag, Spec};
+use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
@@ -17,8 +17,8 @@ pub(super) const SPEC: Spec = Spec {
     summary: "Returns the sequence of the last event of a partition.",
     examples: &["EPSEQ 21"],
     arguments: &[PARTITION],
-    subcommands: &[],
     parse: EPSeq::parse,
+    ..BASE
 };
 
 /// `EPSEQ`: sequence of the last event of a partition.

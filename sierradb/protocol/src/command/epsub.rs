@@ -9,7 +9,7 @@ use crate::args::{Args, Upper};
 use crate::command::arguments::{FROM, PUSH, WINDOW};
 use crate::command::follow_from::{EntryFault, FollowFrom};
 use crate::command::follow_options::{FollowOptions, PushKind, encode_push};
-use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::{Place, unknown_option};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -23,11 +23,12 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::PubSub],
     group: "subscription",
     since: "0.3.1",
+    also_in: &["read"],
     summary: "Follows partitions: past events, then new ones as they are committed.",
     examples: &["EPSUB * FROM 0 WINDOW 1000", "EPSUB 1,2,3 FROM MAP 1=100 2=200 DEFAULT 0"],
     arguments: &[Argument::new("partitions", Kind::String), FROM, WINDOW, PUSH],
-    subcommands: &[],
     parse: EPSub::parse,
+    ..BASE
 };
 
 /// `EPSUB`: follow partitions.

@@ -5,7 +5,7 @@ use crate::command::arguments::{COUNT, FROM, PARTITION_KEY, STREAM_ID, count, nu
 use crate::command::epsub::EPSub;
 use crate::command::esub::ESub;
 use crate::command::follow_from::FollowFrom;
-use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::{Place, unknown_option};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -19,6 +19,7 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::ReadOnly],
     group: "event",
     since: "0.4.0",
+    also_in: &["blocking"],
     summary: "Returns events of some streams or partitions, waiting for the first if asked to.",
     examples: &[
         "EREAD STREAMS user-1 user-2",
@@ -40,8 +41,8 @@ pub(super) const SPEC: Spec = Spec {
         Argument::option("BYTES", "bytes", Kind::Integer),
         Argument::option("BLOCK", "milliseconds", Kind::Integer),
     ],
-    subcommands: &[],
     parse: ERead::parse,
+    ..BASE
 };
 
 /// The options of [`ERead`] besides those of subscriptions.

@@ -5,7 +5,7 @@ use uuid::Uuid;
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{COUNT, PARTITION_KEY, REV, STREAM_ID, count};
 use crate::command::event_range::{encode_range, range};
-use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::{Place, unknown_option};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -41,8 +41,8 @@ pub(super) const SPEC: Spec = Spec {
         COUNT,
         REV,
     ],
-    subcommands: &[],
     parse: EScan::parse,
+    ..BASE
 };
 
 /// `ESCAN`: events of a stream by version.

@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use crate::args::Args;
 use crate::command::arguments::{PARTITION_KEY, STREAM_ID, TIME, time_and_key};
-use crate::command::spec::{Flag, Spec};
+use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
@@ -19,8 +19,8 @@ pub(super) const SPEC: Spec = Spec {
     summary: "Returns the version of the first event of a stream whose timestamp is not before this one; timestamps need not rise.",
     examples: &["ESEEK user-123 TIME 1729247400000"],
     arguments: &[STREAM_ID, TIME, PARTITION_KEY],
-    subcommands: &[],
     parse: ESeek::parse,
+    ..BASE
 };
 
 /// `ESEEK`: the first version of a stream at or after a time.

@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use crate::args::Args;
 use crate::command::arguments::{PARTITION_KEY, STREAM_ID, time_and_key};
-use crate::command::spec::{Flag, Spec};
+use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
@@ -19,8 +19,8 @@ pub(super) const SPEC: Spec = Spec {
     summary: "Describes a stream: its key, its length, its first and last event.",
     examples: &["ESINFO user-123"],
     arguments: &[STREAM_ID, PARTITION_KEY],
-    subcommands: &[],
     parse: ESInfo::parse,
+    ..BASE
 };
 
 /// `ESINFO`: what is known of a stream.

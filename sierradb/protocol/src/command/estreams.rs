@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{COUNT, CURSOR, count, cursor};
-use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::{Place, unknown_option};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -18,11 +18,12 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::ReadOnly],
     group: "event",
     since: "0.4.0",
+    also_in: &["keyspace"],
     summary: "Returns which streams there are, and the cursor to go on from; 0 begins.",
     examples: &["ESTREAMS 0 PREFIX user- COUNT 1000"],
     arguments: &[CURSOR, Argument::option("PREFIX", "prefix", Kind::String), COUNT],
-    subcommands: &[],
     parse: EStreams::parse,
+    ..BASE
 };
 
 /// `ESTREAMS`: which streams there are, page by page.

@@ -11,7 +11,7 @@ use crate::command::arguments::{FROM, PARTITION_KEY, PUSH, STREAM_ID, WINDOW};
 use crate::command::eread::READ_OPTIONS;
 use crate::command::follow_from::{EntryFault, FollowFrom};
 use crate::command::follow_options::{FollowOptions, PushKind, encode_push};
-use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::{Place, unknown_option};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -25,6 +25,7 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::PubSub],
     group: "subscription",
     since: "0.3.1",
+    also_in: &["read"],
     summary: "Follows streams: past events, then new ones as they are committed.",
     examples: &[
         "ESUB user-123 FROM 0 WINDOW 100",
@@ -36,8 +37,8 @@ pub(super) const SPEC: Spec = Spec {
         WINDOW,
         PUSH,
     ],
-    subcommands: &[],
     parse: ESub::parse,
+    ..BASE
 };
 
 /// `ESUB`: follow streams.

@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{PARTITION_KEY, STREAM_ID};
-use crate::command::spec::{Flag, Spec};
+use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::suggest::{Place, unknown_option};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -20,8 +20,8 @@ pub(super) const SPEC: Spec = Spec {
     summary: "Returns the version of the last event of a stream.",
     examples: &["ESVER user-123"],
     arguments: &[STREAM_ID, PARTITION_KEY],
-    subcommands: &[],
     parse: ESVer::parse,
+    ..BASE
 };
 
 /// `ESVER`: version of the last event of a stream.

@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use crate::args::Args;
 use crate::command::arguments::{SUBSCRIPTION_ID, subscription_id};
-use crate::command::spec::{Flag, Spec};
+use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
@@ -18,8 +18,8 @@ pub(super) const SPEC: Spec = Spec {
     summary: "Ends a subscription.",
     examples: &["EUNSUB 550e8400-e29b-41d4-a716-446655440000"],
     arguments: &[SUBSCRIPTION_ID],
-    subcommands: &[],
     parse: EUnsub::parse,
+    ..BASE
 };
 
 /// `EUNSUB`: end a subscription.

@@ -2,13 +2,14 @@
 
 use crate::command::spec::BASE;
 use bytes::Bytes;
+use uuid::Uuid;
 
-use crate::args::{Args, Upper};
+use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::parse_integer;
 use crate::command::auth::Auth;
 use crate::command::client::check_name;
 use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
-use crate::command::table::Command;
+use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
@@ -35,10 +36,11 @@ pub(super) const SPEC: Spec = Spec {
             .behind("AUTH")
             .optional(),
             Argument::option("SETNAME", "clientname", Kind::String),
+            Argument::option("DATABASE_ID", "database_id", Kind::String),
         ]),
     )
     .optional()],
-    parse: Hello::parse,
+    parse_any: Some(Hello::parse),
     ..BASE
 };
 
@@ -65,6 +67,28 @@ pub struct Hello {
     pub name: Option<Bytes>,
 }
 
+/// `HELLO <protover> … DATABASE_ID <id>`. A server with another database refuses it and closes the connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CheckedHello {
+    /// The other arguments. They must include a protocol version.
+    pub hello: Hello,
+    /// The database that the client expects.
+    pub database_id: Uuid,
+}
+
+impl CheckedHello {
+    /// Switches to `version` if the server has this database.
+    pub fn new(version: RespVersion, database_id: Uuid) -> Self {
+        Self { hello: Hello { version: Some(version), ..Hello::default() }, database_id }
+    }
+
+    pub(crate) fn encode(&self, words: &mut Words) {
+        self.hello.encode(words);
+        words.option("DATABASE_ID", Some(self.database_id));
+    }
+}
+
 impl RespVersion {
     /// 2 or 3.
     pub const fn number(self) -> u8 {
@@ -76,8 +100,10 @@ impl RespVersion {
 }
 
 impl Hello {
-    pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        let Some(word) = args.next_word() else { return Ok(Command::Hello(Self::default())) };
+    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let Some(word) = args.next_word() else {
+            return Ok(Command::Hello(Self::default()).into());
+        };
         let number = parse_integer(&word).ok_or(ParseError::HelloVersionNumber)?;
         let version = match number {
             2 => RespVersion::V2,
@@ -85,6 +111,7 @@ impl Hello {
             _ => return Err(ParseError::HelloVersion),
         };
         let mut hello = Self { version: Some(version), auth: None, name: None };
+        let mut database_id = None;
         while let Some(word) = args.next_word() {
             let fault = || ParseError::HelloOption { word: Quoted::new(&word) };
             match Upper::of(&word).as_bytes() {
@@ -98,10 +125,17 @@ impl Hello {
                     check_name(&name, "Client names")?;
                     hello.name = Some(name.to_bytes());
                 }
+                b"DATABASE_ID" if !args.is_empty() => {
+                    let id = args.uuid("DATABASE_ID", "database id")?;
+                    set_once(&mut database_id, "DATABASE_ID", id)?;
+                }
                 _ => return Err(fault()),
             }
         }
-        Ok(Command::Hello(hello))
+        Ok(match database_id {
+            Some(database_id) => AnyCommand::CheckedHello(CheckedHello { hello, database_id }),
+            None => Command::Hello(hello).into(),
+        })
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {

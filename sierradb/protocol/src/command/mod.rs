@@ -1,8 +1,9 @@
 //! Requests: from words to typed commands and back.
 //!
-//! A command is one file: its type, its entry in the [`table`] (arity, flags, documentation), how it is read and written. [`Command::from_args`] and [`Command::to_args`] are inverse to each other.
+//! A command is one file: its type, its entry in the [`table`] (arity, flags, documentation), how it is read and written. [`AnyCommand::from_args`] and [`AnyCommand::to_args`] are inverse to each other.
 
 mod acl;
+mod acl_tools;
 mod arguments;
 mod auth;
 mod client;
@@ -51,6 +52,7 @@ mod words;
 pub(crate) mod test_support;
 
 pub use acl::{Acl, Rules};
+pub use acl_tools::{AclDryRun, AclGenPass};
 pub use auth::Auth;
 pub use client::{
     ClientCommand, ClientFilter, ClientKind, ClientList, LibraryAttribute, ReplyMode, SkipMe,
@@ -65,7 +67,7 @@ pub use ebackup::EBackup;
 pub use ecluster::ECluster;
 pub use eget::EGet;
 pub use emappend::EMAppend;
-pub use entry::{CATEGORIES, Entry};
+pub use entry::{ALL_CATEGORIES, CATEGORIES, Entry};
 pub use epscan::EPScan;
 pub use epseek::EPSeek;
 pub use epseq::EPSeq;
@@ -81,7 +83,7 @@ pub use eunsub::EUnsub;
 pub use event_options::AppendEvent;
 pub use follow_from::FollowFrom;
 pub use follow_options::PushKind;
-pub use hello::{Hello, RespVersion};
+pub use hello::{CheckedHello, Hello, RespVersion};
 pub use instead::CommandNote;
 pub use latency::Latency;
 pub use memory::{MEMORY_SAMPLES, Memory};
@@ -89,5 +91,5 @@ pub use pubsub::{Channel, Pattern, PubSub, Topic};
 pub use redis::{ModuleQuery, OnlyDatabase};
 pub use slowlog::SlowLog;
 pub use spec::{Argument, ArgumentKind, Flag, Spec};
-pub use table::Command;
+pub use table::{AnyCommand, Command};
 pub use usage::syntax;

@@ -29,6 +29,7 @@ const PATTERN: Argument = Argument::new("pattern", Kind::Pattern);
 pub(super) const SUBSCRIBE: Spec = Spec {
     name: "SUBSCRIBE",
     arity: -2,
+    also_in: &["read"],
     summary: "Receives events of es:stream:<id>, es:partition:<n> or es:all as JSON.",
     examples: &["SUBSCRIBE es:stream:user-123", "SUBSCRIBE es:all?from=0&window=100"],
     arguments: &[CHANNEL.multiple()],
@@ -39,6 +40,7 @@ pub(super) const SUBSCRIBE: Spec = Spec {
 pub(super) const PSUBSCRIBE: Spec = Spec {
     name: "PSUBSCRIBE",
     arity: -2,
+    also_in: &["read"],
     summary: "Receives new events of all channels whose names match.",
     examples: &["PSUBSCRIBE es:stream:user-*"],
     arguments: &[PATTERN.multiple()],

@@ -21,6 +21,7 @@ pub(super) const CLUSTER: Spec = Spec {
 pub(super) const DBSIZE: Spec = Spec {
     name: "DBSIZE",
     flags: &[Flag::ReadOnly],
+    also_in: &["keyspace"],
     summary: "Counts the streams.",
     parse: |_| Ok(Command::DbSize),
     ..BASE

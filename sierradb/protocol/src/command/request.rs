@@ -5,13 +5,13 @@ use bytes::Bytes;
 use crate::args::{Args, Upper};
 use crate::command::instead::CommandNote;
 use crate::command::spec::Spec;
-use crate::command::table::{self, Command};
+use crate::command::table::{self, AnyCommand, Command};
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
 use crate::request::{Request, RequestWords, Span, Word};
 
-impl Command {
+impl AnyCommand {
     /// Understands the words of one request. Payloads, names and the like share its memory, nothing is copied.
     ///
     /// # Errors
@@ -31,14 +31,14 @@ impl Command {
         {
             return parse_subcommand(spec, &word, &mut args);
         }
-        (spec.parse)(&mut args)
+        spec.read(&mut args)
     }
 
-    /// As [`Command::parse`], of words that lie apart; they are copied.
+    /// As [`AnyCommand::parse`], of words that lie apart; they are copied.
     ///
     /// # Errors
     ///
-    /// As [`Command::parse`].
+    /// As [`AnyCommand::parse`].
     pub fn from_args(words: &[Bytes]) -> Result<Self, ParseError> {
         let mut start = 0;
         let span = |word: &Bytes| {
@@ -56,9 +56,55 @@ impl Command {
         self.encode(&mut words);
         words.finish()
     }
+
+    /// The request as a [`Command`], if it is one.
+    pub fn as_base(&self) -> Option<&Command> {
+        if let Self::Base(command) = self { Some(command) } else { None }
+    }
+
+    fn into_base(self) -> Result<Command, ParseError> {
+        if let Self::Base(command) = self { Ok(command) } else { Err(ParseError::Syntax) }
+    }
 }
 
-fn parse_subcommand(spec: &Spec, word: &[u8], args: &mut Args<'_>) -> Result<Command, ParseError> {
+impl From<Command> for AnyCommand {
+    fn from(command: Command) -> Self {
+        Self::Base(command)
+    }
+}
+
+impl Command {
+    /// As [`AnyCommand::parse`], for the base set of requests.
+    ///
+    /// # Errors
+    ///
+    /// As there. A request that only [`AnyCommand`] can express is [`ParseError::Syntax`].
+    pub fn parse(request: &Request<'_>) -> Result<Self, ParseError> {
+        AnyCommand::parse(request)?.into_base()
+    }
+
+    /// As [`AnyCommand::from_args`], for the base set of requests.
+    ///
+    /// # Errors
+    ///
+    /// As [`Command::parse`].
+    pub fn from_args(words: &[Bytes]) -> Result<Self, ParseError> {
+        AnyCommand::from_args(words)?.into_base()
+    }
+
+    /// The words of the request, command name first. Options with their default value are left out.
+    pub fn to_args(&self) -> Vec<Bytes> {
+        let mut words = Words::new(self.spec().name);
+        self.encode(&mut words);
+        words.finish()
+    }
+}
+
+fn parse_subcommand(
+    spec: &Spec,
+    word: &[u8],
+    args: &mut Args<'_>,
+) -> Result<AnyCommand, ParseError> {
     let Some(found) = spec.subcommand(Upper::of(word).as_bytes()) else {
         let subcommand = Quoted::new(word);
         return Err(ParseError::UnknownSubcommand { command: spec.name, subcommand });
@@ -67,7 +113,7 @@ fn parse_subcommand(spec: &Spec, word: &[u8], args: &mut Args<'_>) -> Result<Com
     if !found.takes(args.len() + 2) {
         return Err(args.wrong_arity());
     }
-    (found.parse)(args)
+    found.read(args)
 }
 
 /// As Redis words it, with the arguments until they fill 128 bytes.

@@ -1,7 +1,7 @@
 //! What the table says about one command: how many words, which flags, what it is for, who parses it.
 
 use crate::args::Args;
-use crate::command::table::Command;
+use crate::command::table::{AnyCommand, Command};
 use crate::parse_error::ParseError;
 
 /// One command or subcommand.
@@ -25,9 +25,15 @@ pub struct Spec {
     pub arguments: &'static [Argument],
     /// Its subcommands, sorted by name.
     pub subcommands: &'static [Spec],
-    /// Reads the words behind its name.
-    pub(crate) parse: fn(&mut Args<'_>) -> Result<Command, ParseError>,
+    /// Its ACL categories, in addition to those that follow from its flags and its group.
+    pub(crate) also_in: &'static [&'static str],
+    /// Reads the arguments after its name, if [`Command`] can express all its forms.
+    pub(crate) parse: Parser<Command>,
+    /// Replaces `parse` for a command that is new or has new arguments.
+    pub(crate) parse_any: Option<Parser<AnyCommand>>,
 }
+
+type Parser<T> = fn(&mut Args<'_>) -> Result<T, ParseError>;
 
 /// What most of these entries have in common; not a command itself.
 pub(crate) const BASE: Spec = Spec {
@@ -40,7 +46,9 @@ pub(crate) const BASE: Spec = Spec {
     examples: &[],
     arguments: &[],
     subcommands: &[],
+    also_in: &[],
     parse: |args| Err(args.wrong_arity()),
+    parse_any: None,
 };
 
 /// What the HELP subcommands have in common.
@@ -128,6 +136,14 @@ impl Spec {
     /// The subcommand of this name (upper case).
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Spec> {
         find_in(self.subcommands, name)
+    }
+
+    /// Reads the arguments after its name.
+    pub(crate) fn read(&self, args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        match self.parse_any {
+            Some(parse) => parse(args),
+            None => (self.parse)(args).map(AnyCommand::Base),
+        }
     }
 
     /// True if a request of `words` words, names included, has a fitting number of them.

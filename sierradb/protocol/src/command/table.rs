@@ -1,9 +1,13 @@
-//! All commands, in one list: the type [`Command`], `COMMAND`, the documentation and whatever else knows which commands
-//! there are is made of it. A command itself is a file of this folder: its type, its entry, how it is read and written.
+//! All commands, in one list. The types [`Command`] and [`AnyCommand`], the reply of `COMMAND` and the documentation are
+//! made from it. A command itself is a file of this folder: its type, its entry, and how it is read and written.
+//!
+//! [`Command`] is exhaustive, so neither it nor any type in it may change. A new command, and new arguments of an old
+//! one, become a variant of [`AnyCommand`].
 
 use bytes::Bytes;
 
 use crate::command::acl::{self, Acl};
+use crate::command::acl_tools::{AclDryRun, AclGenPass};
 use crate::command::auth::{self, Auth};
 use crate::command::client::{self, ClientCommand};
 use crate::command::command_query::{self, CommandQuery};
@@ -27,7 +31,7 @@ use crate::command::estreams::{self, EStreams};
 use crate::command::esub::{self, ESub};
 use crate::command::esver::{self, ESVer};
 use crate::command::eunsub::{self, EUnsub};
-use crate::command::hello::{self, Hello};
+use crate::command::hello::{self, CheckedHello, Hello};
 use crate::command::latency::{self, Latency};
 use crate::command::memory::{self, Memory};
 use crate::command::pubsub::{self, Channel, PubSub};
@@ -38,13 +42,31 @@ use crate::command::transaction;
 use crate::command::words::{Encode, Words};
 use crate::keyword::{BLANKS, Letters, key};
 
-/// Makes of one list what knows all commands.
+/// Makes the request types and the table from one list, which has a row for each command, sorted by name.
+///
+/// | row | meaning |
+/// |---|---|
+/// | `Name(Type) = SPEC;` | a variant of [`Command`]. No such row may be added |
+/// | `Name(Type) = SPEC, added { Other(Type), };` | the same, with new forms that are variants of [`AnyCommand`] |
+/// | `= SPEC, added { Name(Type), };` | a new command |
 macro_rules! commands {
-    ($($(#[$doc:meta])* $name:ident $(($content:ty))? = $spec:path;)*) => {
-        /// One request.
+    ($(
+        $($(#[$doc:meta])* $name:ident $(($content:ty))?)? = $spec:path
+        $(, added { $($(#[$added_doc:meta])* $added:ident($added_content:ty),)+ })?;
+    )*) => {
+        /// One request of the base set. This type never changes; [`AnyCommand`] has the requests that were added later.
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub enum Command {
-            $($(#[$doc])* $name $(($content))?,)*
+            $($($(#[$doc])* $name $(($content))?,)?)*
+        }
+
+        /// Any request that the server understands. Later versions add variants.
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum AnyCommand {
+            /// A request that [`Command`] can express. The parser uses this variant whenever it can.
+            Base(Command),
+            $($($($(#[$added_doc])* $added($added_content),)+)?)*
         }
 
         /// Every command we know, sorted by name.
@@ -54,13 +76,31 @@ macro_rules! commands {
             /// The entry of the table this request was read by; of a subcommand, the command it belongs to.
             pub fn spec(&self) -> &'static Spec {
                 match self {
-                    $(Self::$name { .. } => &$spec,)*
+                    $($(Self::$name { .. } => &$spec,)?)*
                 }
             }
 
             /// Writes the words behind the name.
             pub(crate) fn encode(&self, words: &mut Words) {
-                $(commands!(@words self, words, $name $(($content))?);)*
+                $($(commands!(@words self, words, $name $(($content))?);)?)*
+            }
+        }
+
+        impl AnyCommand {
+            /// The entry of the table for this request. For a subcommand, it is the entry of its command.
+            pub fn spec(&self) -> &'static Spec {
+                match self {
+                    Self::Base(command) => command.spec(),
+                    $($($(Self::$added(_))|+ => &$spec,)?)*
+                }
+            }
+
+            /// Writes the arguments after the name.
+            pub(crate) fn encode(&self, words: &mut Words) {
+                match self {
+                    Self::Base(command) => command.encode(words),
+                    $($($(Self::$added(content) => content.encode(words),)+)?)*
+                }
             }
         }
     };
@@ -74,7 +114,12 @@ macro_rules! commands {
 
 commands! {
     /// Users and their rights.
-    Acl(Acl) = acl::SPEC;
+    Acl(Acl) = acl::SPEC, added {
+        /// Ask whether a user may send a request.
+        AclDryRun(AclDryRun),
+        /// Generate a password.
+        AclGenPass(AclGenPass),
+    };
     /// Log in.
     Auth(Auth) = auth::SPEC;
     /// Connections.
@@ -132,7 +177,10 @@ commands! {
     /// Append what was queued since Multi, all or none.
     Exec = transaction::EXEC;
     /// Choose the protocol, log in, name the connection.
-    Hello(Hello) = hello::SPEC;
+    Hello(Hello) = hello::SPEC, added {
+        /// `HELLO` that names the database which the client expects.
+        CheckedHello(CheckedHello),
+    };
     /// Sections of the state of the server, as sent; none is the default ones.
     Info(Vec<Bytes>) = redis::INFO;
     /// How long requests take.
@@ -287,11 +335,11 @@ mod tests {
 
     #[test]
     fn every_example_is_understood() {
-        use crate::command::test_support::parsed;
+        use crate::command::test_support::parsed_any;
         let mut count = 0;
         for spec in COMMANDS {
             for example in spec.examples {
-                assert_eq!(parsed(example).spec().name, spec.name, "{example}");
+                assert_eq!(parsed_any(example).spec().name, spec.name, "{example}");
                 count += 1;
             }
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use uuid::Uuid;
 
-use crate::command::Command;
+use crate::command::{AnyCommand, Command};
 use crate::stream_id::StreamId;
 use crate::version::ExpectedVersion;
 
@@ -26,6 +26,10 @@ pub(crate) fn words(line: &str) -> Vec<Bytes> {
 
 pub(crate) fn parsed(line: &str) -> Command {
     Command::from_args(&words(line)).unwrap_or_else(|error| panic!("{line}: {error}"))
+}
+
+pub(crate) fn parsed_any(line: &str) -> AnyCommand {
+    AnyCommand::from_args(&words(line)).unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
 /// Code and text of the refusal.

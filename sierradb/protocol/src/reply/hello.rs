@@ -1,5 +1,7 @@
 //! Reply of HELLO.
 
+use uuid::Uuid;
+
 use crate::command::RespVersion;
 use crate::reply::fields::{Fields, ReplyError};
 use crate::value::{Sink, Value};
@@ -20,9 +22,31 @@ pub struct HelloReply {
 }
 
 impl HelloReply {
-    /// Writes the nine entries. Their keys are bulk strings, as clients of Redis demand.
+    /// Writes the nine entries that this type holds.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
         sink.map(9);
+        self.write_entries(sink);
+    }
+
+    /// Writes the whole reply: the nine entries, and then `database_id`.
+    pub fn write_with_database_id<S: Sink + ?Sized>(&self, sink: &mut S, database_id: Uuid) {
+        sink.map(10);
+        self.write_entries(sink);
+        sink.bulk(b"database_id");
+        sink.bulk(database_id.to_string().as_bytes());
+    }
+
+    /// Reads `database_id` from the reply. Older servers send none.
+    ///
+    /// # Errors
+    ///
+    /// If the reply is no map, or the id is no UUID.
+    pub fn read_database_id(value: &Value) -> Result<Option<Uuid>, ReplyError> {
+        Fields::of(value)?.get("database_id").ok().map(Value::uuid).transpose()
+    }
+
+    /// The keys are bulk strings, as clients of Redis demand.
+    fn write_entries<S: Sink + ?Sized>(&self, sink: &mut S) {
         sink.bulk(b"server");
         sink.bulk(b"sierradb");
         sink.bulk(b"version");
@@ -94,6 +118,9 @@ mod tests {
         ];
         assert_eq!(keys, expected);
         assert_eq!(HelloReply::read(&value).as_ref(), Ok(&hello));
-        assert_eq!(HelloReply::read(&resp2(value)), Ok(hello));
+        assert_eq!(HelloReply::read_database_id(&value), Ok(None));
+        let value = resp2(Value::collect(|sink| hello.write_with_database_id(sink, Uuid::max())));
+        assert_eq!(HelloReply::read_database_id(&value), Ok(Some(Uuid::max())));
+        assert_eq!(HelloReply::read(&value), Ok(hello));
     }
 }

@@ -85,3 +85,25 @@ fn any_word() -> impl Strategy<Value = Bytes> {
         1 => any_bytes(),
     ]
 }
+
+#[test]
+fn added_requests_round_trip_and_are_no_base_commands() {
+    use crate::command::Entry;
+    use crate::command::test_support::{KEY, parsed_any, words};
+
+    let hello = format!("HELLO 3 AUTH ann hush SETNAME n DATABASE_ID {KEY}");
+    let added = [
+        ("ACL GENPASS 5", "acl|genpass"),
+        ("ACL DRYRUN ann AUTH hush", "acl|dryrun"),
+        (&hello, "hello"),
+    ];
+    for (line, name) in added {
+        let command = parsed_any(line);
+        assert_eq!(command.to_args(), words(line));
+        assert_eq!(Entry::of_any(&command).name(), name);
+        assert!(!format!("{command:?}").contains("hush"));
+        assert_eq!(Command::from_args(&words(line)), Err(ParseError::Syntax));
+    }
+    assert!(parsed_any("HELLO 3 SETNAME n").as_base().is_some());
+    assert_eq!(size_of::<AnyCommand>(), size_of::<Command>(), "every request is moved as this");
+}

@@ -1,0 +1,109 @@
+//! `ACL DRYRUN` and `ACL GENPASS`, which help to set users up and change nothing.
+
+use bytes::Bytes;
+
+use crate::args::Args;
+use crate::command::arguments::{parse_integer, rest};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
+use crate::command::table::AnyCommand;
+use crate::command::words::Words;
+use crate::limits::PASSWORD_MAX_BITS;
+use crate::parse_error::ParseError;
+
+/// Bits of a password unless the request names a number.
+const DEFAULT_BITS: u16 = 256;
+
+pub(super) const DRYRUN: Spec = Spec {
+    name: "DRYRUN",
+    arity: -4,
+    flags: &[Flag::Admin],
+    summary: "Tells whether a user may send a request, without running it.",
+    arguments: &[
+        Argument::new("username", Kind::String),
+        Argument::new("command", Kind::String),
+        Argument::new("arg", Kind::String).optional().multiple(),
+    ],
+    parse_any: Some(AclDryRun::parse),
+    ..BASE
+};
+
+pub(super) const GENPASS: Spec = Spec {
+    name: "GENPASS",
+    arity: -2,
+    flags: &[],
+    summary: "Returns a random password in hex digits, of 256 bits unless a number is given.",
+    arguments: &[Argument::new("bits", Kind::Integer).optional()],
+    parse_any: Some(AclGenPass::parse),
+    ..BASE
+};
+
+/// `ACL DRYRUN <username> <command> [<arg> …]`.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AclDryRun {
+    /// The user whose permissions are checked.
+    pub user: Bytes,
+    /// The request to check, command name first.
+    pub request: Vec<Bytes>,
+}
+
+/// `ACL GENPASS [<bits>]`. The default has 256 bits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AclGenPass {
+    /// From 1 to [`PASSWORD_MAX_BITS`]. The server rounds it up to whole hex digits.
+    pub bits: u16,
+}
+
+impl AclDryRun {
+    /// Asks whether `user` may send `request`.
+    pub fn new(user: impl Into<Bytes>, request: &AnyCommand) -> Self {
+        Self { user: user.into(), request: request.to_args() }
+    }
+
+    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let user = args.word()?.to_bytes();
+        Ok(AnyCommand::AclDryRun(Self { user, request: rest(args) }))
+    }
+
+    pub(crate) fn encode(&self, words: &mut Words) {
+        words.option_bytes("DRYRUN", Some(&self.user));
+        words.all(&self.request);
+    }
+}
+
+impl std::fmt::Debug for AclDryRun {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // The request may hold a password.
+        formatter.debug_struct("AclDryRun").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+impl AclGenPass {
+    /// Asks for a password of `bits` random bits.
+    pub fn new(bits: u16) -> Self {
+        Self { bits }
+    }
+
+    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let Some(word) = args.next_word() else {
+            return Ok(AnyCommand::AclGenPass(Self::default()));
+        };
+        if !args.is_empty() {
+            return Err(args.wrong_arity());
+        }
+        let bits = u16::try_from(parse_integer(&word).ok_or(ParseError::NotInteger)?).ok();
+        let bits = bits.filter(|bits| (1..=PASSWORD_MAX_BITS).contains(bits));
+        Ok(AnyCommand::AclGenPass(Self::new(bits.ok_or(ParseError::PasswordBits)?)))
+    }
+
+    pub(crate) fn encode(&self, words: &mut Words) {
+        words.option("GENPASS", Some(self.bits));
+    }
+}
+
+impl Default for AclGenPass {
+    fn default() -> Self {
+        Self::new(DEFAULT_BITS)
+    }
+}
