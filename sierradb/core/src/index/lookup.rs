@@ -28,6 +28,7 @@ pub(crate) use super::segments::{
 };
 use super::sources::Sealed;
 use crate::error::ReadError;
+use crate::event::EventPlace;
 use crate::feed::Feed;
 use crate::limits::INLINE_FILTERS;
 use crate::read::fetch;
@@ -238,7 +239,7 @@ impl SegmentSet {
             let segments = self.read();
             (segments.candidates(live_hash(hash)), segments.sealed.clone(), segments.damage.clone())
         };
-        let mut found = Found { frame: None, seen: Vec::new(), damage };
+        let mut found = Found { frame: None, places: Vec::new(), seen: Vec::new(), damage };
         let mut unread = None;
         for Places { file, frames } in candidates {
             for place in frames {
@@ -254,7 +255,7 @@ impl SegmentSet {
                         continue;
                     }
                 };
-                if self.holds(&file, &frame, event_id)? && found.is_enough(frame, wanted) {
+                if self.examine(&file, frame, (wanted, event_id), &mut found)? {
                     return Ok(found);
                 }
                 found.seen.push((file.number, offset));
@@ -298,15 +299,28 @@ impl SegmentSet {
                     continue;
                 }
             };
-            if self.holds(&segment.file, &frame, event_id)? && found.is_enough(frame, wanted) {
+            if self.examine(&segment.file, frame, (wanted, event_id), found)? {
                 return Ok(true);
             }
         }
         unread.map_or(Ok(false), Err)
     }
 
-    fn holds(&self, file: &DataFile, frame: &ReadFrame, event_id: Uuid) -> Result<bool, ReadError> {
-        frame.has_event(event_id).map_err(|error| self.frame_error(file, frame.offset, &error))
+    /// Adds a candidate frame to `found` if it holds the event; `true` if the search can end.
+    fn examine(
+        &self,
+        file: &DataFile,
+        frame: ReadFrame,
+        (wanted, event_id): (WantedPartition, Uuid),
+        found: &mut Found,
+    ) -> Result<bool, ReadError> {
+        let offset = frame.offset;
+        let malformed = |error| self.frame_error(file, offset, &error);
+        if wanted == WantedPartition::Every {
+            found.places.extend(frame.place_of(event_id).map_err(malformed)?);
+            return Ok(false);
+        }
+        Ok(frame.has_event(event_id).map_err(malformed)? && found.is_enough(frame, wanted))
     }
 
     /// Reads and verifies the frame at a place of a file.
@@ -441,6 +455,8 @@ impl SegmentSet {
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) frame: Option<ReadFrame>,
+    /// The result for [`WantedPartition::Every`], which keeps no frame.
+    pub(crate) places: Vec<EventPlace>,
     /// Candidates that were looked at and are not what was wanted alone: (segment, offset).
     pub(crate) seen: Vec<(u64, u64)>,
     /// The log goes on where it cannot be read: "not found" is not certain.
@@ -454,6 +470,8 @@ pub(crate) enum WantedPartition {
     Only(u16),
     /// This one, else the lowest.
     Preferably(u16),
+    /// All that have an event with the id.
+    Every,
 }
 
 impl Found {
@@ -461,6 +479,7 @@ impl Found {
     fn is_enough(&mut self, frame: ReadFrame, wanted: WantedPartition) -> bool {
         let partition = frame.header.partition;
         match wanted {
+            WantedPartition::Every => false,
             WantedPartition::Only(only) if partition != only => false,
             WantedPartition::Only(best) | WantedPartition::Preferably(best)
                 if partition == best =>

@@ -12,7 +12,7 @@ use super::opened::ReadFrame;
 use super::pick::record_of;
 use crate::bucket::running::Bucket;
 use crate::error::ReadError;
-use crate::event::EventRecord;
+use crate::event::{EventPlace, EventRecord};
 use crate::index::lookup::WantedPartition;
 
 /// Looks for `event_id` in partition `hinted`, then in all others.
@@ -59,6 +59,25 @@ pub(crate) async fn read_event(
         (None, Some(error)) => Err(error),
         (None, None) => Ok(None),
     }
+}
+
+/// Finds every event with `event_id`.
+///
+/// # Errors
+/// [`ReadError`], also if corruption may hide one of them.
+pub(crate) async fn locate_events(
+    buckets: &[Arc<Bucket>],
+    event_id: Uuid,
+) -> Result<Vec<EventPlace>, ReadError> {
+    let mut places = Vec::new();
+    for bucket in buckets {
+        let found = bucket.find_event(WantedPartition::Every, event_id).await?;
+        if let Some(damage) = found.damage {
+            return Err(bucket.segment_set.damaged(&damage));
+        }
+        places.extend(found.places);
+    }
+    Ok(places)
 }
 
 fn record(

@@ -16,9 +16,12 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use bytes::Bytes;
+use sierradb_protocol::PartitionId;
 use uuid::Uuid;
 
 use super::block_cache::FileId;
+use crate::event::EventPlace;
 use crate::index::hash::{event_id_hash, stream_hash};
 use crate::limits::{LARGE_FRAME_EVENTS, MAX_CACHED_RANGE, OPENED_FRAMES_BYTES};
 use crate::segment::event_codec::{EventError, EventKeys, event_at, event_keys, first_event_at};
@@ -67,6 +70,29 @@ impl ReadFrame {
                     }
                 }
                 Ok(false)
+            }
+        }
+    }
+
+    /// Where the event with this id is, if the frame holds it.
+    ///
+    /// # Errors
+    /// An event before it cannot be read.
+    pub(crate) fn place_of(&self, event_id: Uuid) -> Result<Option<EventPlace>, EventError> {
+        let place = |event: EventKeys<'_>| {
+            EventPlace::new(
+                PartitionId::new(self.header.partition),
+                self.header.first_sequence + u64::from(event.position),
+                Bytes::copy_from_slice(event.stream_id),
+            )
+        };
+        match self {
+            Self::Opened(opened) => Ok(opened.by_id(event_id).map(place)),
+            Self::Plain(frame) => {
+                let is_last = |event: &Result<EventKeys<'_>, _>| {
+                    event.as_ref().map_or(true, |event| event.event_id == event_id)
+                };
+                Ok(event_keys(frame)?.1.find(is_last).transpose()?.map(place))
             }
         }
     }
