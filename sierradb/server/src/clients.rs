@@ -78,6 +78,8 @@ struct Gauges {
     received_bytes: AtomicU64,
     /// It has a place for a long request that is being received.
     is_uploading: AtomicBool,
+    /// The client has closed its side of the connection.
+    has_closed: AtomicBool,
 }
 
 /// Which connections `CLIENT KILL` and `CLIENT LIST` mean; every condition given must hold.
@@ -170,6 +172,21 @@ impl Client {
     pub(crate) fn set_queued(&self, commands: Option<usize>) {
         let queued = commands.map_or(0, |commands| to_u64(commands).saturating_add(1));
         self.gauges.queued.store(queued, Ordering::Relaxed);
+    }
+
+    /// Whether it is between MULTI and EXEC.
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.gauges.queued.load(Ordering::Relaxed) > 0
+    }
+
+    /// Records that the client has closed its side of the connection.
+    pub(crate) fn set_closed(&self) {
+        self.gauges.has_closed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the client has closed its side. It may still read replies.
+    pub(crate) fn has_closed(&self) -> bool {
+        self.gauges.has_closed.load(Ordering::Relaxed)
     }
 
     /// Notes how many bytes its socket has taken.

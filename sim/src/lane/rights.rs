@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sierradb_io::sim::{CrashKind, CrashPoint, SectorWrites, SimConfig, SimHost, run_with};
 use sierradb_io::{Io, Prng, Stream};
+use sierradb_protocol::reply::read_event;
 use sierradb_protocol::{Command, ErrorCode, Value};
 use sierradb_server::Server;
 use sierradb_server::config::{self, ConfigFile, Machine, Sources};
@@ -197,7 +198,7 @@ impl Life<'_> {
                 format!("EMAPPEND {} {stream}m Own EVENT_ID {event_id} {other}m Own", Uuid::nil()),
                 writes(stream) && writes(other),
             ),
-            (format!("EGET {event_id}"), reads(stream)),
+            (format!("EGET {event_id}"), model.has(user, "read")),
             (format!("ESCAN {stream} - +"), reads(stream)),
             (format!("ESVER {stream}"), reads(stream)),
             (format!("ESINFO {stream}"), reads(stream)),
@@ -211,12 +212,29 @@ impl Life<'_> {
             ("EBACKUP READ 0 1 4096 2".to_owned(), false),
         ];
         let (line, is_allowed) = model.pick(&requests);
+        // Streams whose event has the id, and which the user may read.
+        let mut readable = Vec::new();
         if line.starts_with("EGET") {
-            call(&mut self.owner, &format!("EAPPEND {stream} Secret EVENT_ID {event_id}")).await?;
+            for stream in [stream, other] {
+                let append = format!("EAPPEND {stream} Secret EVENT_ID {event_id}");
+                let is_stored =
+                    !matches!(call(&mut self.owner, &append).await?, Value::Error { .. });
+                readable.extend((is_stored && reads(stream)).then_some(stream));
+            }
         } else if line.contains("EVENT_ID") && !is_allowed {
             model.refused.push(event_id);
         }
-        model.judge(user, &line, is_allowed, &call(&mut connection, &line).await?)?;
+        let reply = call(&mut connection, &line).await?;
+        model.judge(user, &line, is_allowed, &reply)?;
+        if line.starts_with("EGET") && is_allowed {
+            let is_right = read_event(&reply).is_ok_and(|found| match found {
+                Some(event) => readable.iter().any(|stream| event.stream_id == *stream),
+                None => readable.is_empty(),
+            });
+            require(is_right, "rights", "found", || {
+                format!("{user} may read {readable:?}, and gets for {line}: {reply:?}")
+            })?;
+        }
         self.connections.insert(user, connection);
         Ok(())
     }
@@ -246,6 +264,10 @@ impl Rights {
 }
 
 impl Model {
+    fn has(&self, user: &str, category: &str) -> bool {
+        self.users.get(user).is_some_and(|rights| rights.categories.contains(&category))
+    }
+
     /// Whether a user may use commands of a category on all streams that begin with `stream`.
     fn may(&self, user: &str, category: &str, stream: &str) -> bool {
         self.users.get(user).is_some_and(|rights| {

@@ -127,7 +127,10 @@ impl ConnectionTask {
             self.count_bytes();
             match turn {
                 Poll::Ready(Ok(Turn::Received | Turn::Drained)) => {}
-                Poll::Ready(Ok(Turn::Ended)) => self.is_at_end = true,
+                Poll::Ready(Ok(Turn::Ended)) => {
+                    self.is_at_end = true;
+                    self.client.set_closed();
+                }
                 Poll::Ready(Err(_)) => return Poll::Ready(Ended::Gone),
                 // Replies and requests that were held back go on as soon as there is room for them.
                 Poll::Pending if was_held_back && !self.connection.outgoing().is_over_budget() => {}

@@ -1,35 +1,40 @@
 //! ACL: users are shown and changed.
 
-use sierradb_protocol::command::{Acl, CATEGORIES, Entry};
-use sierradb_protocol::{Quoted, Refusal, Value};
+use bytes::Bytes;
+use sierradb_protocol::command::{
+    ALL_CATEGORIES, Acl, AclDryRun, AclGenPass, AnyCommand, Entry, Spec, table,
+};
+use sierradb_protocol::{ParseError, Quoted, Refusal, Value};
 
 use crate::handler::Caller;
 use crate::session::{Reply, Work};
-use crate::users::denials::Denial;
-use crate::users::{Change, User, apply_change, in_category};
+use crate::users::denials::{Denial, Object};
+use crate::users::{Change, Edit, User, apply_change, find_category, rights};
+
+/// What `ACL LOG` shows in place of a stream that the caller may not read.
+const REDACTED: &str = "(redacted)";
 
 /// Runs an ACL subcommand.
 pub(crate) fn run(caller: &Caller<'_>, command: Acl) -> Work {
     let shared = caller.shared;
     Work::Done(match command {
         Acl::SetUser { name, rules } => {
-            return change(caller, Change::Set { name, rules: rules.0 });
+            return change(caller, Change::Write(Edit::Set { name, rules: rules.0 }));
         }
-        Acl::DelUser(names) => return change(caller, Change::Remove(names)),
+        Acl::DelUser(names) => return change(caller, Change::Write(Edit::Remove(names))),
         Acl::Load => return change(caller, Change::Load),
-        Acl::Save => Reply::OK,
+        Acl::Save => return change(caller, Change::Write(Edit::Save)),
         Acl::GetUser(name) => {
             Reply::Tree(shared.users.get(&name).map_or(Value::Null, |it| described(&it)))
         }
         Acl::List => Reply::Tree(texts(shared.users.all().values().map(|user| user.line()))),
         Acl::Users => Reply::Tree(texts(shared.users.all().keys())),
         Acl::WhoAmI => Reply::bulk(caller.client.named(|named| named.user.clone())),
-        Acl::Cat(None) => Reply::Tree(texts(CATEGORIES.iter())),
+        Acl::Cat(None) => Reply::Tree(texts(ALL_CATEGORIES.iter())),
         Acl::Cat(Some(name)) => category(&name),
         Acl::Log(count) => {
             let entries = shared.denials.newest(usize::try_from(count).unwrap_or(usize::MAX));
-            let now_ms = shared.io.clock().wall().0;
-            Reply::Tree(Value::Array(entries.iter().map(|it| logged(it, now_ms)).collect()))
+            Reply::Tree(Value::Array(entries.iter().map(|it| logged(caller, it)).collect()))
         }
         Acl::LogReset => {
             shared.denials.forget();
@@ -41,7 +46,7 @@ pub(crate) fn run(caller: &Caller<'_>, command: Acl) -> Work {
 
 /// Changes users. Nothing else of this connection runs meanwhile.
 fn change(caller: &Caller<'_>, change: Change) -> Work {
-    let counts = matches!(change, Change::Remove(_));
+    let counts = matches!(change, Change::Write(Edit::Remove(_)));
     let changed = apply_change(caller.shared, change, Some(caller.client));
     let future = async move {
         match changed.await {
@@ -53,10 +58,50 @@ fn change(caller: &Caller<'_>, change: Change) -> Work {
     Work::Alone { future: Box::pin(future) }
 }
 
+/// ACL GENPASS.
+pub(crate) fn generate_password(caller: &Caller<'_>, command: AclGenPass) -> Reply {
+    let mut random = vec![0; usize::from(command.bits.div_ceil(4))];
+    caller.shared.io.entropy().fill_secret(&mut random);
+    let digits = random.iter().filter_map(|byte| char::from_digit(u32::from(byte % 16), 16));
+    Reply::bulk(digits.collect::<String>())
+}
+
+/// ACL DRYRUN. As in Redis, a request that would be denied gets the text of its denial, and that is no error.
+pub(crate) fn dry_run(caller: &Caller<'_>, command: &AclDryRun) -> Reply {
+    let Some(user) = caller.shared.users.get(&command.user) else {
+        return Refusal::NoSuchUser { user: Quoted::new(&command.user) }.into();
+    };
+    let name = command.request.first().map_or(b"".as_slice(), |name| name);
+    let verdict = match AnyCommand::from_args(&command.request) {
+        Ok(request) => rights::judge(&caller.shared.io, &user, &request),
+        Err(ParseError::UnknownCommand { .. } | ParseError::UnknownSubcommand { .. }) => {
+            return Refusal::NoSuchCommand { command: Quoted::new(name) }.into();
+        }
+        Err(error) => {
+            // Without valid arguments the streams are unknown, so only a denial of the command is certain.
+            let entry = table::find(name).map(|spec| entry_of(spec, command.request.get(1)));
+            let entry = entry.filter(|_| !matches!(error, ParseError::WrongArity { .. }));
+            match entry.map(|entry| rights::judge_name(&user, entry)) {
+                Some(Err(refusal)) => Err(refusal),
+                Some(Ok(())) | None => return Reply::Failed(error.code(), error.to_string()),
+            }
+        }
+    };
+    verdict.map_or_else(|refusal| Reply::bulk(refusal.to_string()), |()| Reply::OK)
+}
+
+/// The entry of a request for `spec` whose first argument is `first`.
+fn entry_of(spec: &'static Spec, first: Option<&Bytes>) -> Entry {
+    match first.and_then(|word| spec.subcommand(&word.to_ascii_uppercase())) {
+        Some(subcommand) => Entry { parent: Some(spec), spec: subcommand },
+        None => Entry { parent: None, spec },
+    }
+}
+
 fn category(name: &[u8]) -> Reply {
-    let wanted = name.strip_prefix(b"@").unwrap_or(name);
-    match CATEGORIES.iter().find(|it| it.as_bytes().eq_ignore_ascii_case(wanted)) {
-        Some(category) => Reply::Tree(texts(in_category(category).map(Entry::name))),
+    let wanted = String::from_utf8_lossy(name.strip_prefix(b"@").unwrap_or(name)).to_lowercase();
+    match find_category(&wanted) {
+        Some(entries) => Reply::Tree(texts(entries.map(Entry::name))),
         None => Refusal::NoSuchCategory { category: Quoted::new(name) }.into(),
     }
 }
@@ -72,14 +117,18 @@ fn described(user: &User) -> Value {
     ])
 }
 
-fn logged(denial: &Denial, now_ms: u64) -> Value {
+fn logged(caller: &Caller<'_>, denial: &Denial) -> Value {
     let number = |number: u64| Value::Integer(i64::try_from(number).unwrap_or(i64::MAX));
-    let age_ms = now_ms.saturating_sub(denial.times_ms.1);
+    let age_ms = caller.shared.io.clock().wall().0.saturating_sub(denial.times_ms.1);
+    let object = match &denial.object {
+        Object::Stream(stream_id) if !caller.may_read(stream_id.as_bytes()) => REDACTED,
+        Object::Stream(name) | Object::Command(name) => name,
+    };
     map([
         ("count", number(denial.count)),
         ("reason", text(denial.reason)),
-        ("context", text("toplevel")),
-        ("object", text(&denial.object)),
+        ("context", text(denial.context)),
+        ("object", text(object)),
         ("username", text(&denial.user)),
         ("age-seconds", text(format!("{}.{:03}", age_ms / 1_000, age_ms % 1_000))),
         ("client-info", text(&denial.client)),

@@ -10,6 +10,7 @@ use crate::ids::Ids;
 use crate::session::state::State;
 use crate::shared::Shared;
 use crate::subscription::registry::Subscriptions;
+use crate::users::Access;
 
 /// The connection a command came from, for the time of starting it.
 pub(crate) struct Caller<'a> {
@@ -26,6 +27,11 @@ pub(crate) struct Caller<'a> {
 }
 
 impl Caller<'_> {
+    /// Whether its user may read a stream, and so may be told its id.
+    pub(crate) fn may_read(&self, stream_id: &[u8]) -> bool {
+        self.state.user.as_ref().is_some_and(|user| user.may(Access::Read, stream_id))
+    }
+
     /// When the command came. The wall clock is read once for all commands that came together.
     pub(crate) fn arrival(&mut self) -> Arrival {
         let now = self.now;

@@ -41,6 +41,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: ClientCommand) -> Reply {
             caller.state.replies = match asked {
                 Asked::On => ReplyMode::On,
                 Asked::Off => ReplyMode::Off,
+                Asked::Skip if caller.state.replies == ReplyMode::Off => ReplyMode::Off,
                 Asked::Skip => ReplyMode::SkipNext,
             };
             Reply::OK

@@ -1,7 +1,7 @@
 //! From a command to its handler, and to what it reads or writes.
 
 use sierradb::{Database, DefaultKey};
-use sierradb_protocol::command::{Command, ConfigQuery, Memory, ModuleQuery};
+use sierradb_protocol::command::{AnyCommand, Command, ConfigQuery, Memory, ModuleQuery};
 use sierradb_protocol::{PartitionId, PartitionSelector, Refusal, StreamId, Value, id};
 use uuid::Uuid;
 
@@ -49,7 +49,18 @@ impl Target {
 }
 
 /// Where `command` goes.
-pub(crate) fn target(database: &Database, command: &Command) -> Target {
+#[deny(clippy::wildcard_enum_match_arm)]
+pub(crate) fn target(database: &Database, command: &AnyCommand) -> Target {
+    // The lint above reports a new variant that is missing here.
+    match command {
+        AnyCommand::Base(command) => base_target(database, command),
+        AnyCommand::AclGenPass(_) => Target::Nothing,
+        AnyCommand::AclDryRun(_) | AnyCommand::CheckedHello(_) => Target::Everything,
+        _ => Target::Everything,
+    }
+}
+
+fn base_target(database: &Database, command: &Command) -> Target {
     let stream = |stream_id: &StreamId, key: Option<Uuid>| {
         let key = key.unwrap_or_else(|| id::default_partition_key(stream_id.as_bytes()));
         Target::Read(database.partition_of_key(key))
@@ -111,11 +122,22 @@ pub(crate) fn target(database: &Database, command: &Command) -> Target {
 }
 
 /// Starts `command`, whose target was found before.
-pub(crate) fn run(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
+#[deny(clippy::wildcard_enum_match_arm)]
+pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) -> Work {
     if let Target::Refused(refusal) = target {
         return Work::Done(refusal.into());
     }
-    // No arm for "all others": a command that is missing here does not compile.
+    // The lint above reports a new variant that is missing here.
+    match command {
+        AnyCommand::Base(command) => run_base(caller, command, target),
+        AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
+        AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),
+        AnyCommand::CheckedHello(it) => system::hello(caller, &it.hello, Some(it.database_id)),
+        _ => misled(command.spec().name),
+    }
+}
+
+fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
     match command {
         Command::EAppend(command) => match &target {
             Target::Append(key, at) => append::one(caller, key, *at, command),
@@ -151,7 +173,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: Command, target: Target) -> 
         Command::EBackup(query) => ebackup::run(caller, query),
         Command::Acl(command) => acl::run(caller, command),
         Command::Info(sections) => info::info(caller, &sections),
-        Command::Hello(hello) => system::hello(caller, &hello),
+        Command::Hello(hello) => system::hello(caller, &hello, None),
         Command::Auth(auth) => system::auth(caller, &auth),
 
         Command::EAck(command) => Work::Done(follow::acknowledge(caller, command)),

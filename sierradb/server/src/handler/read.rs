@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use sierradb::{Direction, ReadError, ReadRange};
+use sierradb::{Direction, EventRecord, ReadError, ReadRange};
 use sierradb_io::{mutant, mutant_flag};
 use sierradb_net::limits::OWN_OUTPUT_BYTES;
 use sierradb_net::{Dialect, Encoder};
@@ -43,19 +43,43 @@ struct Find {
     dialect: Dialect,
 }
 
-impl LongRead for Find {
-    async fn read(&self, meter: &mut Meter) -> Reply {
+impl Find {
+    /// The event with the id; of several, one that the user may read. To the user, the other events do not exist.
+    async fn find(&self) -> Result<Option<EventRecord>, ReadError> {
+        let Shared { io, database, .. } = &*self.shared;
+        match (database.read_event(self.command.event_id).await?, &self.user) {
+            (Some(event), Some(user))
+                if !user.may(Access::Read, &event.stream_id) && !mutant!(io, event_unjudged) =>
+            {
+                Box::pin(self.find_another(user)).await
+            }
+            (found, _) => Ok(found),
+        }
+    }
+
+    /// Looks at all events with the id, in the order of [`sierradb::Database::read_event`].
+    async fn find_another(&self, user: &User) -> Result<Option<EventRecord>, ReadError> {
         let Shared { io, database, denials, .. } = &*self.shared;
-        let found = database.read_event(self.command.event_id).await;
-        if let (Ok(Some(event)), Some(user)) = (&found, &self.user)
-            && !user.may(Access::Read, &event.stream_id)
-            && !mutant!(io, event_unjudged)
-        {
+        let hinted = database.partition_of_key(self.command.event_id);
+        let places = database.locate_events(self.command.event_id).await?;
+        let readable = places.iter().filter(|place| user.may(Access::Read, &place.stream_id));
+        let Some(place) = readable.min_by_key(|it| (it.partition_id != hinted, it.partition_id))
+        else {
             let refusal = Refusal::EventDenied { user: user.name.clone() };
             denials.request(io, &self.client, Command::EGet(self.command).spec(), &refusal);
-            return refusal.into();
-        }
-        match found {
+            return Ok(None);
+        };
+        let (range, mut events) = (ReadRange::from(place.partition_sequence, 1), Vec::new());
+        database.visit_partition(place.partition_id, range, &mut events).await?;
+        Ok(events.pop().filter(|event| {
+            event.event_id == self.command.event_id && event.stream_id == place.stream_id
+        }))
+    }
+}
+
+impl LongRead for Find {
+    async fn read(&self, meter: &mut Meter) -> Reply {
+        match self.find().await {
             Ok(Some(event)) if event.data_len() > OWN_OUTPUT_BYTES => {
                 let mut bytes = BytesMut::new();
                 if meter.allows(event.data_len()) {

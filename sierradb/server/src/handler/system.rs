@@ -5,6 +5,7 @@ use sierradb_net::Dialect;
 use sierradb_protocol::command::{Auth, Hello, RespVersion};
 use sierradb_protocol::reply::HelloReply;
 use sierradb_protocol::{Refusal, Value};
+use uuid::Uuid;
 
 use crate::handler::Caller;
 use crate::session::state::State;
@@ -29,7 +30,7 @@ pub(crate) fn time(caller: &Caller<'_>) -> Reply {
 
 /// AUTH.
 pub(crate) fn auth(caller: &mut Caller<'_>, auth: &Auth) -> Work {
-    match log_in(caller, auth) {
+    match log_in(caller, "AUTH", auth) {
         Ok(()) => Work::Done(Reply::OK),
         Err(refusal) => refuse(caller, refusal),
     }
@@ -49,13 +50,13 @@ fn refuse(caller: &Caller<'_>, refusal: Refusal) -> Work {
     Work::Read { future: Box::pin(future), partition: None }
 }
 
-fn log_in(caller: &mut Caller<'_>, auth: &Auth) -> Result<(), Refusal> {
+fn log_in(caller: &mut Caller<'_>, command: &str, auth: &Auth) -> Result<(), Refusal> {
     let shared = caller.shared;
     let generation = shared.users.generation();
     let user = shared.users.log_in(auth).inspect_err(|refusal| {
         if *refusal == Refusal::WrongLogin {
             let name = auth.user.as_deref().unwrap_or(DEFAULT_USER.as_bytes());
-            shared.denials.login(&shared.io, caller.client, name);
+            shared.denials.login(&shared.io, caller.client, command, name);
         }
     })?;
     caller.client.named(|named| named.user.clone_from(&user.name));
@@ -63,15 +64,21 @@ fn log_in(caller: &mut Caller<'_>, auth: &Auth) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// HELLO: all of its clauses or none.
-pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello) -> Work {
+/// HELLO: all of its clauses or none. A client that expects another database is disconnected, so that requests which it
+/// has pipelined after HELLO do not run.
+pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello, expected: Option<Uuid>) -> Work {
     if let Some(auth) = &hello.auth
-        && let Err(refusal) = log_in(caller, auth)
+        && let Err(refusal) = log_in(caller, "HELLO", auth)
     {
         return refuse(caller, refusal);
     }
     if caller.state.user.is_none() {
         return Work::Done(Refusal::HelloNotLoggedIn.into());
+    }
+    let found = caller.shared.database.identity();
+    if let Some(expected) = expected.filter(|expected| *expected != found) {
+        caller.asks_close = true;
+        return Work::Done(Refusal::WrongDatabaseId { expected, found }.into());
     }
     if let Some(version) = hello.version {
         let dialect = match version {
@@ -91,13 +98,14 @@ pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello) -> Work {
             named.name = String::from_utf8_lossy(name).into_owned();
         }
     });
-    Work::Done(Reply::Hello(Box::new(HelloReply {
+    let reply = HelloReply {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         proto,
         id: caller.client.id,
         peer_id: caller.shared.peer_id.clone(),
         num_partitions: caller.shared.database.partition_count(),
-    })))
+    };
+    Work::Done(Reply::Hello(Box::new(reply), found))
 }
 
 /// RESET: as after connecting. Subscriptions end without a frame.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
 use sierradb_io::mutant;
-use sierradb_protocol::command::{AppendEvent, Command, Spec};
+use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, Spec};
 use sierradb_protocol::{PartitionId, Refusal, StreamId, id};
 use uuid::Uuid;
 
@@ -45,7 +45,7 @@ pub(crate) enum What {
     /// EMAPPEND: the stream ids as written.
     Many(Box<[StreamId]>),
     /// A command about the connection; it runs at EXEC.
-    Other(Box<Command>),
+    Other(Box<AnyCommand>),
 }
 
 /// What a queue takes of the node and shows to others, for as long as it lives.
@@ -65,7 +65,7 @@ impl Multi {
     }
 
     /// Queues a command. One that does not belong here spoils the transaction.
-    pub(crate) fn queue(&mut self, command: Command) -> Result<(), Refusal> {
+    pub(crate) fn queue(&mut self, command: AnyCommand) -> Result<(), Refusal> {
         if self.fault.is_some() {
             return Ok(()); // as Redis answers; EXEC will tell
         }
@@ -99,16 +99,16 @@ impl Multi {
         !self.queued.iter().any(|queued| matches!(queued.what, What::Other(_)))
     }
 
-    fn add(&mut self, command: Command) -> Result<(), Refusal> {
+    fn add(&mut self, command: AnyCommand) -> Result<(), Refusal> {
         let spec = command.spec();
         let what = match command {
-            Command::EAppend(append) => {
+            AnyCommand::Base(Command::EAppend(append)) => {
                 let default = || id::default_partition_key(append.event.stream_id.as_bytes());
                 self.share(append.partition_key.unwrap_or_else(default))?;
                 self.keep(vec![append.event])?;
                 What::One
             }
-            Command::EMAppend(append) => {
+            AnyCommand::Base(Command::EMAppend(append)) => {
                 self.share(append.partition_key)?;
                 let streams = append.events.iter().map(|event| event.stream_id.detached());
                 let streams = streams.collect();

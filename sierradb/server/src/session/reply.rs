@@ -54,8 +54,8 @@ pub(crate) enum Reply {
     Subscribed(Box<Prepared>),
     /// SUBSCRIBE, UNSUBSCRIBE: a frame for each channel, then those that are new begin.
     Joined(Vec<Value>, Vec<Prepared>),
-    /// HELLO.
-    Hello(Box<HelloReply>),
+    /// HELLO, with the id of the database.
+    Hello(Box<HelloReply>, Uuid),
     /// COMMAND.
     Commands(CommandQuery),
     /// Help of this command.
@@ -150,7 +150,7 @@ impl Reply {
             Self::Position(position) => write_position(sink, *position),
             Self::Subscribed(prepared) => sink.uuid(prepared.id),
             Self::Joined(frames, _) => frames.iter().for_each(|frame| frame.write_to(sink)),
-            Self::Hello(hello) => hello.write_to(sink),
+            Self::Hello(hello, database_id) => hello.write_with_database_id(sink, *database_id),
             Self::Commands(query) => write_command_reply(sink, query),
             Self::Help(command) => write_help(sink, command),
         }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use sierradb::Arrival;
 use sierradb_io::{Fut, Mono, TaskName, mutant, mutant_flag};
 use sierradb_net::{Outgoing, ProtocolError};
-use sierradb_protocol::command::{Auth, Command, Spec, table};
+use sierradb_protocol::command::{AnyCommand, Auth, ClientCommand, Command, Spec, table};
 use sierradb_protocol::{ErrorCode, ParseError, Refusal, Request, StreamId, Word};
 
 use crate::bridge::form::of_channels;
@@ -44,8 +44,6 @@ pub(crate) struct Session {
     subscriptions: Subscriptions,
     /// A long request that another thread looks through, or a login whose password it hashes.
     unread: Option<Unread>,
-    /// That was done for the login that comes next.
-    has_hashed: bool,
     /// Understood, but must wait until something earlier has ended.
     waiting: Option<Waiting>,
     /// A subscription is being made, or users are changed: what follows must find it.
@@ -59,14 +57,14 @@ pub(crate) struct Session {
 }
 
 struct Unread {
-    command: Fut<'static, Result<Command, ParseError>>,
+    command: Fut<'static, Result<AnyCommand, ParseError>>,
     /// Its first word.
     name: Bytes,
     received: Mono,
 }
 
 struct Waiting {
-    command: Command,
+    command: AnyCommand,
     target: Target,
 }
 
@@ -83,7 +81,6 @@ impl Session {
             subscriptions: Subscriptions::new(state.dialect, client.kill.clone()),
             order: Order::default(),
             unread: None,
-            has_hashed: false,
             waiting: None,
             is_alone: false,
             is_closing: false,
@@ -154,11 +151,12 @@ impl Session {
     pub(crate) fn request(&mut self, request: &Request<'_>, now: Mono) {
         let name = request.words().next().map(Word::as_bytes).unwrap_or_default();
         if request.len() < LONG_REQUEST_WORDS {
-            return self.understood(Command::parse(request), name, now);
+            return self.understood(AnyCommand::parse(request), name, now);
         }
         let (io, name, request) =
             (self.shared.io.clone(), Bytes::copy_from_slice(name), request.kept());
-        let command = async move { apart(&io, move || Command::parse(&request.request())).await };
+        let command =
+            async move { apart(&io, move || AnyCommand::parse(&request.request())).await };
         self.unread = Some(Unread { command: Box::pin(command), name, received: now });
     }
 
@@ -173,12 +171,16 @@ impl Session {
     }
 
     /// Takes a request of which another thread may have found out what it asks; `name` is its first word.
-    fn understood(&mut self, command: Result<Command, ParseError>, name: &[u8], now: Mono) {
+    fn understood(&mut self, command: Result<AnyCommand, ParseError>, name: &[u8], now: Mono) {
         match command {
             Ok(command) => match self.refuse(&command) {
                 Some(refusal) => {
-                    let error = (refusal.code(), refusal.to_string());
-                    self.reject(error, Some(command.spec()), now);
+                    let spec = command.spec();
+                    let error = match spec.name == "EXEC" && self.state.multi.is_some() {
+                        true => exec_aborted(format!("{} {refusal}", refusal.code())),
+                        false => (refusal.code(), refusal.to_string()),
+                    };
+                    self.reject(error, Some(spec), now);
                 }
                 None if self.state.multi.is_some() && waits_for_exec(&command) => {
                     self.queue(command, now);
@@ -189,7 +191,7 @@ impl Session {
                 let (code, text) = self.hide(&error, name);
                 let spec = table::find(name);
                 let error = match spec {
-                    Some(spec) if spec.name == "EXEC" => end_transaction(&mut self.state, text),
+                    Some(spec) if spec.name == "EXEC" => exec_aborted(text),
                     _ => (code, text),
                 };
                 self.reject(error, spec, now);
@@ -198,9 +200,9 @@ impl Session {
     }
 
     /// Starts a request, or lets it wait for those before it.
-    fn admit(&mut self, command: Command, now: Mono) {
+    fn admit(&mut self, command: AnyCommand, now: Mono) {
         let target = match command {
-            Command::Exec => handler::transaction::taken(&mut self.state),
+            AnyCommand::Base(Command::Exec) => handler::transaction::taken(&mut self.state),
             _ => handler::target(&self.shared.database, &command),
         };
         if self.order.admits(target.touches()) {
@@ -211,7 +213,7 @@ impl Session {
     }
 
     /// Keeps a request for EXEC.
-    fn queue(&mut self, command: Command, now: Mono) {
+    fn queue(&mut self, command: AnyCommand, now: Mono) {
         let spec = command.spec();
         let queued = self.state.multi.as_mut().map_or(Ok(()), |multi| multi.queue(command));
         match queued {
@@ -245,7 +247,7 @@ impl Session {
         (Refusal::NotLoggedIn.code(), Refusal::NotLoggedIn.to_string())
     }
 
-    fn refuse(&mut self, command: &Command) -> Option<Refusal> {
+    fn refuse(&mut self, command: &AnyCommand) -> Option<Refusal> {
         let spec = command.spec();
         // Noted first: a change of users then finds this connection, or this request finds the change.
         if rights::lasts(command) && self.is_authenticated() {
@@ -256,6 +258,8 @@ impl Session {
         match self.state.user.as_ref().map(|user| rights::judge(io, user, command)) {
             None if !spec.runs_before_login() => return Some(Refusal::NotLoggedIn),
             Some(Err(refusal)) => {
+                self.ran = Some(spec);
+                self.client.runs(spec.name);
                 denials.request(io, &self.client, spec, &refusal);
                 return Some(refusal);
             }
@@ -289,7 +293,10 @@ impl Session {
         command: Option<&'static Spec>,
         now: Mono,
     ) {
-        if let Some(multi) = &mut self.state.multi {
+        if command.is_some_and(|spec| matches!(spec.name, "EXEC" | "DISCARD")) {
+            // The client takes the transaction for ended. Its next append would be queued and never stored.
+            self.state.multi = None;
+        } else if let Some(multi) = &mut self.state.multi {
             multi.spoil(Refusal::Discarded);
         }
         let ticket = self.ticket(command, now);
@@ -327,23 +334,27 @@ impl Session {
     }
 
     /// Starts a request that may be in work beside those before it.
-    fn start(&mut self, command: Command, target: Target, now: Mono) {
+    fn start(&mut self, command: AnyCommand, target: Target, now: Mono) {
         if let Some(auth) = login_of(&command)
-            && !std::mem::take(&mut self.has_hashed)
-            && let Some(hashed) = self.shared.users.prepare(auth)
+            && let Some(hashed) = self.shared.users.prepare(&self.client, auth)
         {
             let command = Box::pin(async move {
                 hashed.await;
                 Ok(command)
             });
             self.unread = Some(Unread { command, name: Bytes::new(), received: now });
-            self.has_hashed = true;
             return;
         }
         let spec = command.spec();
         let mut before = self.ticket(Some(spec), now);
         before.stream_id = stream_of(&command).cloned();
-        self.note(|| journal::request(&command, &target), now);
+        let line = || match command.as_base() {
+            Some(command) => journal::request(command, &target),
+            None => journal::refused(Some(spec)),
+        };
+        self.note(line, now);
+        let sets_replies =
+            matches!(command.as_base(), Some(Command::Client(ClientCommand::Reply(_))));
         let replies_before = self.state.replies;
         let mut caller = Caller {
             shared: &self.shared,
@@ -366,7 +377,7 @@ impl Session {
         }
         self.is_alone |= matches!(work, Work::Alone { .. });
         // HELLO answers in the version it switched to; CLIENT REPLY is itself answered as it says.
-        let is_muted = if self.state.replies == replies_before {
+        let is_muted = if self.state.replies == replies_before && !sets_replies {
             before.is_muted
         } else {
             self.state.replies != ReplyMode::On
@@ -420,7 +431,8 @@ impl Session {
             }
             let is_lost =
                 mutant!(self.shared.io, refusal_lost) && matches!(reply, Reply::Failed(..));
-            if !is_muted && !is_lost {
+            // As in Redis, the confirmations of SUBSCRIBE and UNSUBSCRIBE count as frames.
+            if (!is_muted || matches!(reply, Reply::Joined(..))) && !is_lost {
                 reply.write(replies.to(dialect));
             }
             if std::mem::take(&mut self.is_alone) {
@@ -515,36 +527,38 @@ impl Session {
 }
 
 /// Whether a request between MULTI and EXEC is queued; the others run at once, as with Redis.
-fn waits_for_exec(command: &Command) -> bool {
+fn waits_for_exec(command: &AnyCommand) -> bool {
     !matches!(
         command,
-        Command::Multi
-            | Command::Exec
-            | Command::Discard
-            | Command::Watch(_)
-            | Command::Quit
-            | Command::Reset
+        AnyCommand::Base(
+            Command::Multi
+                | Command::Exec
+                | Command::Discard
+                | Command::Watch(_)
+                | Command::Quit
+                | Command::Reset
+        )
     )
 }
 
-/// An EXEC that is not understood ends the transaction all the same.
-fn end_transaction(state: &mut State, cause: String) -> (ErrorCode, String) {
-    state.multi = None;
+/// The reply to an EXEC that is refused.
+fn exec_aborted(cause: String) -> (ErrorCode, String) {
     let refusal = Refusal::DiscardedFor { cause };
     (refusal.code(), refusal.to_string())
 }
 
-fn login_of(command: &Command) -> Option<&Auth> {
+fn login_of(command: &AnyCommand) -> Option<&Auth> {
     match command {
-        Command::Auth(auth) => Some(auth),
-        Command::Hello(hello) => hello.auth.as_ref(),
+        AnyCommand::Base(Command::Auth(auth)) => Some(auth),
+        AnyCommand::Base(Command::Hello(hello)) => hello.auth.as_ref(),
+        AnyCommand::CheckedHello(checked) => checked.hello.auth.as_ref(),
         _ => None,
     }
 }
 
 /// The stream that a command is about, if it is about one.
-fn stream_of(command: &Command) -> Option<&StreamId> {
-    match command {
+fn stream_of(command: &AnyCommand) -> Option<&StreamId> {
+    match command.as_base()? {
         Command::EAppend(append) => Some(&append.event.stream_id),
         Command::EMAppend(append) => append.events.first().map(|event| &event.stream_id),
         Command::EScan(scan) => Some(&scan.stream_id),

@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use sierradb_io::mutant;
 
-use super::file::{Table, UsersError};
-use super::registry::Change;
+use super::document::Table;
+use super::error::UsersError;
+use super::sources::{Change, DEFAULT_USER};
 use crate::clients::{Client, Filter};
 use crate::shared::Shared;
 
 /// Reads the users file again, as `ACL LOAD` does. A server that never had one stays as it is.
 ///
 /// # Errors
-/// If the file cannot be read or parsed. The users then stay as they are.
+/// If the file cannot be read or parsed, or has lost the line that makes `default` need a login. The users then stay as they are.
 pub(crate) async fn reload_users(shared: &Arc<Shared>) -> Result<(), UsersError> {
     apply_change(shared, Change::Reload, None).await.map(drop)
 }
@@ -31,6 +32,10 @@ pub(crate) fn apply_change(
         if !names.is_empty() {
             tracing::info!(target: "sierradb", by, ?names, "users were changed");
         }
+        let is_open = |users: &Table| users.get(DEFAULT_USER).is_some_and(|user| user.is_open());
+        if is_open(after) && !is_open(before) {
+            tracing::warn!(target: "sierradb", by, "the user default no longer needs a password: clients get in without a login");
+        }
         let is_gone = |name: &String| before.contains_key(name) && !after.contains_key(name);
         let has_lost = |name: &&String| {
             before.get(*name).is_some_and(|was| after.get(*name).is_none_or(|now| !now.covers(was)))
@@ -44,7 +49,6 @@ pub(crate) fn apply_change(
                 client.kill.cancel();
             }
         }
-        before.len().saturating_sub(after.len())
     })
 }
 

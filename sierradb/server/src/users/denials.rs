@@ -29,8 +29,9 @@ pub(crate) struct Denial {
     pub(crate) count: u64,
     /// `auth`, `command` or `key`.
     pub(crate) reason: &'static str,
-    /// The command or the stream.
-    pub(crate) object: String,
+    /// `multi` between MULTI and EXEC, else `toplevel`.
+    pub(crate) context: &'static str,
+    pub(crate) object: Object,
     pub(crate) user: String,
     /// The connection of the last one, as `CLIENT LIST` shows it.
     pub(crate) client: String,
@@ -38,23 +39,31 @@ pub(crate) struct Denial {
     pub(crate) times_ms: (u64, u64),
 }
 
+/// What was refused.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Object {
+    Command(String),
+    Stream(String),
+}
+
 impl Denials {
-    /// Notes a wrong login as `user`.
-    pub(crate) fn login(&self, io: &Io, client: &Client, user: &[u8]) {
-        self.note(io, client, ("auth", "AUTH"), Quoted::new(user).as_str());
+    /// Records a wrong login as `user`, by the command `AUTH` or `HELLO`.
+    pub(crate) fn login(&self, io: &Io, client: &Client, command: &str, user: &[u8]) {
+        let what = ("auth", Object::Command(command.to_owned()));
+        self.note(io, client, what, Quoted::new(user).as_str());
     }
 
     /// Notes the refusal of `command`, if it is for lack of a right.
     pub(crate) fn request(&self, io: &Io, client: &Client, command: &Spec, refusal: &Refusal) {
         let (counter, what, user) = match refusal {
             Refusal::CommandDenied { user, command } => {
-                (&self.commands, ("command", command.as_str()), user)
+                (&self.commands, ("command", Object::Command(command.clone())), user)
             }
             Refusal::StreamDenied { user, stream_id, .. } => {
-                (&self.streams, ("key", stream_id.as_str()), user)
+                (&self.streams, ("key", Object::Stream(stream_id.as_str().to_owned())), user)
             }
             Refusal::StreamsDenied { user } | Refusal::EventDenied { user } => {
-                (&self.streams, ("key", command.name), user)
+                (&self.streams, ("key", Object::Command(command.name.to_owned())), user)
             }
             _ => return,
         };
@@ -71,12 +80,14 @@ impl Denials {
         self.lock().1.clear();
     }
 
-    fn note(&self, io: &Io, client: &Client, (reason, object): (&'static str, &str), user: &str) {
+    fn note(&self, io: &Io, client: &Client, (reason, object): (&'static str, Object), user: &str) {
+        let context = if client.is_in_transaction() { "multi" } else { "toplevel" };
         let (now_ms, client) =
             (io.clock().wall().0, client.line(io.clock().now()).trim_end().to_owned());
         let (next_id, entries) = &mut *self.lock();
         let is_alike = |it: &Denial| {
-            (it.reason, it.object.as_str(), it.user.as_str()) == (reason, object, user)
+            (it.reason, it.context, &it.object, it.user.as_str())
+                == (reason, context, &object, user)
                 && now_ms.saturating_sub(it.times_ms.1) < DENIALS_GROUPED_MS
         };
         let denial = match entries.iter().position(is_alike).and_then(|at| entries.remove(at)) {
@@ -84,9 +95,17 @@ impl Denials {
                 Denial { count: it.count + 1, client, times_ms: (it.times_ms.0, now_ms), ..it }
             }
             None => {
-                let (id, object, user) =
-                    (std::mem::replace(next_id, *next_id + 1), object.to_owned(), user.to_owned());
-                Denial { id, count: 1, reason, object, user, client, times_ms: (now_ms, now_ms) }
+                let (id, user) = (std::mem::replace(next_id, *next_id + 1), user.to_owned());
+                Denial {
+                    id,
+                    count: 1,
+                    reason,
+                    context,
+                    object,
+                    user,
+                    client,
+                    times_ms: (now_ms, now_ms),
+                }
             }
         };
         entries.truncate(DENIALS_KEPT - 1);

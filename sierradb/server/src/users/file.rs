@@ -1,106 +1,92 @@
-//! Users as text, in a file or in the settings: a line `user <name> <rule> …` for each, as in Redis' ACL files.
+//! Reads and replaces the users file, which other nodes and people may change too.
+//!
+//! A replacement follows symbolic links, keeps the mode, and is atomic. Servers that share the file take turns by a lock
+//! file beside it. Editors know nothing of that lock, so the file is read once more just before it is replaced.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use bytes::BytesMut;
-use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
+use sierradb_io::{DirLock, DiskError, DiskErrorKind, Io, OpenOptions};
 
-use super::user::User;
-use crate::limits::{MAX_USERS, MAX_USERS_FILE_BYTES};
+use super::error::UsersError;
+use crate::limits::{MAX_LINKS, MAX_USERS_FILE_BYTES, USERS_LOCK_PAUSE, USERS_LOCK_TIMEOUT};
 
-const HEAD: &str = "# The users of SierraDB. ACL SETUSER and ACL DELUSER write this file anew; ACL LOAD reads it again.\n";
-
-/// Users by name.
-pub(super) type Table = BTreeMap<String, Arc<User>>;
-
-/// Why users cannot be read, or not changed.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-#[expect(missing_docs, reason = "each message names its fields")]
-pub enum UsersError {
-    #[error(transparent)]
-    Disk(#[from] DiskError),
-    #[error("{origin}, line {line}: {cause}")]
-    Line { origin: String, line: usize, cause: String },
-    #[error("{path} is not UTF-8: save it as that, not as UTF-16 or Latin-1", path = path.display())]
-    NotText { path: PathBuf },
-    #[error("{path} is empty, as a failed copy leaves it: if there are no users yet, put a line with # into it", path = path.display())]
-    Empty { path: PathBuf },
-    #[error("there are at most {MAX_USERS} users, in at most {MAX_USERS_FILE_BYTES} bytes")]
-    TooMany,
-    #[error("{cause}")]
-    Refused { cause: String },
-}
-
-/// The users of a text; `origin` says where it is from. Takes long for each password that is not hashed.
-pub(super) fn parse(io: &Io, origin: &str, text: &str) -> Result<Table, UsersError> {
-    let mut table = Table::new();
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    for (text, line) in text.lines().flat_map(|line| line.split('\r')).zip(1..) {
-        let wrong = |cause| UsersError::Line { origin: origin.to_owned(), line, cause };
-        let mut words = text.split_whitespace();
-        let Some(first) = words.next().filter(|word| !word.starts_with('#')) else { continue };
-        let Some(name) = words.next().filter(|_| first.eq_ignore_ascii_case("user")) else {
-            return Err(wrong("a line is `user <name> <rule> …`, or begins with #".to_owned()));
-        };
-        let user = User::new(name.as_bytes()).map_err(|error| wrong(error.to_string()))?;
-        let user = changed(io, user, words.map(str::as_bytes)).map_err(wrong)?;
-        if table.insert(name.to_owned(), Arc::new(user)).is_some() {
-            return Err(wrong(format!("user {name} stands on an earlier line too")));
-        }
-        if table.len() > MAX_USERS {
-            return Err(UsersError::TooMany);
-        }
-    }
-    Ok(table)
-}
-
-/// `user` after all of `rules`.
-pub(super) fn changed<'a>(
-    io: &Io,
-    mut user: User,
-    rules: impl Iterator<Item = &'a [u8]>,
-) -> Result<User, String> {
-    for (rule, number) in rules.zip(1..) {
-        user.apply(io, rule).map_err(|error| format!("rule {number}: {error}"))?;
-    }
-    Ok(user)
-}
-
-/// The users of a file.
-pub(super) async fn read(io: &Io, path: &Path) -> Result<Table, UsersError> {
+/// The text of a file.
+pub(super) async fn read(io: &Io, path: &Path) -> Result<String, UsersError> {
     let file = io.disk().open(path, OpenOptions::READ).await?;
     let len = usize::try_from(file.len().await?).ok().filter(|len| *len <= MAX_USERS_FILE_BYTES);
     let (bytes, read) = file.read_at(BytesMut::zeroed(len.ok_or(UsersError::TooMany)?), 0).await;
     read?;
     let text = std::str::from_utf8(&bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or_else(|| UsersError::NotText { path: path.to_owned() })?;
-    if text.trim().is_empty() {
-        return Err(UsersError::Empty { path: path.to_owned() });
-    }
-    parse(io, &path.display().to_string(), text)
+    text.map(str::to_owned).ok_or_else(|| UsersError::NotText { path: path.to_owned() })
 }
 
-/// Replaces the file, so that a crash leaves the old one or the new one. Durable on return.
-pub(super) async fn write(io: &Io, path: &Path, table: &Table) -> Result<(), UsersError> {
-    let text = table.values().fold(HEAD.to_owned(), |text, user| text + &user.line() + "\n");
-    if table.len() > MAX_USERS || text.len() > MAX_USERS_FILE_BYTES {
-        return Err(UsersError::TooMany);
+/// The same; `None` if the file does not exist.
+pub(super) async fn read_if_present(io: &Io, path: &Path) -> Result<Option<String>, UsersError> {
+    match read(io, path).await {
+        Err(UsersError::Disk(error)) if error.kind == DiskErrorKind::NotFound => Ok(None),
+        read => read.map(Some),
     }
+}
+
+/// The file that `path` leads to. It need not exist.
+pub(super) async fn follow_links(io: &Io, path: &Path) -> Result<PathBuf, UsersError> {
+    let mut target = path.to_owned();
+    for _ in 0..MAX_LINKS {
+        match io.disk().read_link(&target).await? {
+            Some(next) => target = parent(&target).join(next),
+            None => return Ok(target),
+        }
+    }
+    Err(UsersError::refused(format!("{} is a loop of symbolic links", path.display())))
+}
+
+/// Waits until no other server changes the file.
+pub(super) async fn lock(io: &Io, path: &Path) -> Result<DirLock, UsersError> {
+    let (name, deadline) =
+        (path.with_added_extension("lock"), io.clock().now() + USERS_LOCK_TIMEOUT);
+    while io.clock().now() < deadline {
+        match io.disk().lock(&name).await {
+            Err(error) if error.kind == DiskErrorKind::Locked => io.sleep(USERS_LOCK_PAUSE).await,
+            locked => return Ok(locked?),
+        }
+    }
+    Err(UsersError::Busy { path: path.to_owned() })
+}
+
+/// Replaces the file with `text` if it still holds `old`, so that a crash leaves one or the other. Durable on return.
+pub(super) async fn replace(
+    io: &Io,
+    path: &Path,
+    old: Option<&str>,
+    text: String,
+) -> Result<(), UsersError> {
     let (disk, temporary) = (io.disk(), path.with_added_extension("tmp"));
-    match disk.remove(&temporary).await {
-        Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error.into()),
-        Ok(()) | Err(_) => {}
-    }
+    remove_if_present(io, &temporary).await?;
     let file = disk.open(&temporary, OpenOptions::CREATE_NEW).await?;
+    if old.is_some() {
+        disk.copy_permissions(path, &temporary).await?;
+    }
     file.write_all_at(vec![text.into()], 0).await?;
     file.sync_data().await?;
+    if read_if_present(io, path).await?.as_deref() != old {
+        disk.remove(&temporary).await?;
+        return Err(UsersError::Busy { path: path.to_owned() });
+    }
     disk.rename(&temporary, path).await?;
     if sierradb_io::mutant!(io, users_not_synced) {
         return Ok(());
     }
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    Ok(disk.sync_dir(dir.unwrap_or(Path::new("."))).await?)
+    Ok(disk.sync_dir(parent(path)).await?)
+}
+
+async fn remove_if_present(io: &Io, path: &Path) -> Result<(), DiskError> {
+    match io.disk().remove(path).await {
+        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

@@ -1,13 +1,16 @@
 //! Passwords: stored as Argon2id, or as SHA-256 where they come so from Redis.
 //!
 //! Argon2id takes long on purpose. So the SHA-256 of a password stays in memory once it is known, and later logins, right or
-//! wrong, cost next to nothing.
+//! wrong, cost next to nothing. Until then the latest wrong guesses are kept too, because clients repeat an old password.
 
+use std::collections::VecDeque;
 use std::fmt::Write;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sha2::{Digest as _, Sha256};
 use sierradb_io::Io;
+
+use crate::limits::WRONG_GUESSES_KEPT;
 
 type Digest = [u8; 32];
 
@@ -16,7 +19,14 @@ type Digest = [u8; 32];
 pub(super) struct Password {
     /// As it is stored; `None` for that of the settings, which never is.
     hash: Option<String>,
-    digest: Arc<Mutex<Option<Digest>>>,
+    known: Arc<Mutex<Known>>,
+}
+
+/// What is known of a password without a slow hash.
+enum Known {
+    Is(Digest),
+    /// The latest wrong guesses, newest last.
+    IsNot(VecDeque<Digest>),
 }
 
 /// What somebody gives as a password.
@@ -31,49 +41,63 @@ impl Guess {
 impl Password {
     /// `auth.password`.
     pub(super) fn of_settings(text: &str) -> Self {
-        Self { hash: None, digest: Arc::new(Mutex::new(Some(Guess::of(text.as_bytes()).0))) }
+        Self { hash: None, known: Arc::new(Mutex::new(Known::Is(Guess::of(text.as_bytes()).0))) }
     }
 
     /// One that is given as it is typed. Takes long.
     pub(super) fn new(io: &Io, text: &[u8]) -> Self {
         let Guess(digest) = Guess::of(text);
         let hash = slow::hash(io, text).unwrap_or_else(|| hex(&digest));
-        Self { hash: Some(hash), digest: Arc::new(Mutex::new(Some(digest))) }
+        Self { hash: Some(hash), known: Arc::new(Mutex::new(Known::Is(digest))) }
     }
 
     /// One that is given as it is stored; `None` if that is no hash that can be used.
     pub(super) fn of_hash(hash: &str) -> Option<Self> {
-        let (hash, digest) = match unhex(hash) {
-            Some(digest) => (hex(&digest), Some(digest)),
-            None => (slow::is_usable(hash).then(|| hash.to_owned())?, None),
+        let (hash, known) = match unhex(hash) {
+            Some(digest) => (hex(&digest), Known::Is(digest)),
+            None => {
+                (slow::is_usable(hash).then(|| hash.to_owned())?, Known::IsNot(VecDeque::new()))
+            }
         };
-        Some(Self { hash: Some(hash), digest: Arc::new(Mutex::new(digest)) })
+        Some(Self { hash: Some(hash), known: Arc::new(Mutex::new(known)) })
     }
 
     pub(super) fn hash(&self) -> Option<&str> {
         self.hash.as_deref()
     }
 
-    /// Whether [`Self::is`] can tell.
-    pub(super) fn is_known(&self) -> bool {
-        self.digest().is_some()
+    /// Whether [`Self::is`] cannot tell before [`Self::learn`] has run.
+    pub(super) fn needs_hash(&self, Guess(given): &Guess) -> bool {
+        matches!(&*self.known(), Known::IsNot(wrong) if !wrong.contains(given))
     }
 
-    /// Makes it known if it is `text`. Takes long.
+    /// Finds out whether it is `text`. Takes long.
     pub(super) fn learn(&self, text: &[u8]) {
-        if !self.is_known() && self.hash().is_some_and(|hash| slow::verifies(hash, text)) {
-            *self.digest.lock().unwrap_or_else(PoisonError::into_inner) = Some(Guess::of(text).0);
+        let guess = Guess::of(text);
+        if !self.needs_hash(&guess) {
+            return;
+        }
+        let is_right = self.hash().is_some_and(|hash| slow::verifies(hash, text));
+        match &mut *self.known() {
+            known if is_right => *known = Known::Is(guess.0),
+            Known::IsNot(wrong) => {
+                if wrong.len() == WRONG_GUESSES_KEPT {
+                    wrong.pop_front();
+                }
+                wrong.push_back(guess.0);
+            }
+            Known::Is(_) => {}
         }
     }
 
     /// Compares in a time that does not tell how many bytes agree.
     pub(super) fn is(&self, Guess(given): &Guess) -> bool {
-        let differs = |own: Digest| own.iter().zip(given).fold(0, |sum, (a, b)| sum | (a ^ b));
-        self.digest().is_some_and(|own| differs(own) == 0)
+        let differs = |own: &Digest| own.iter().zip(given).fold(0, |sum, (a, b)| sum | (a ^ b));
+        matches!(&*self.known(), Known::Is(own) if differs(own) == 0)
     }
 
-    fn digest(&self) -> Option<Digest> {
-        *self.digest.lock().unwrap_or_else(PoisonError::into_inner)
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,11 +1,11 @@
 //! What a request needs of its user.
 //!
 //! What shows events of whole partitions needs all streams: leaving some out would make gaps in sequences. What only counts
-//! needs none. The stream of `EGET` is judged once it is known.
+//! needs none. `EGET` itself looks only for events that its user may read.
 
 use sierradb_io::{Io, mutant};
 use sierradb_protocol::command::{
-    Command, EBackup, ESub, Entry, Memory, Pattern, PubSub, ReadSources, Topic,
+    AnyCommand, Command, EBackup, ESub, Entry, Memory, Pattern, PubSub, ReadSources, Topic,
 };
 use sierradb_protocol::{Quoted, Refusal, StreamId};
 
@@ -18,19 +18,40 @@ const STREAM_CHANNEL: &[u8] = b"es:stream:";
 ///
 /// # Errors
 /// What it lacks.
-pub(crate) fn judge(io: &Io, user: &User, command: &Command) -> Result<(), Refusal> {
-    if user.is_unlimited() || command.spec().runs_before_login() {
+#[deny(clippy::wildcard_enum_match_arm)]
+pub(crate) fn judge(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Refusal> {
+    if user.is_unlimited() {
         return Ok(());
     }
-    let entry = Entry::of(command);
-    if !user.may_run(entry) {
-        return Err(Refusal::CommandDenied { user: user.name.clone(), command: entry.name() });
+    let entry = Entry::of_any(command);
+    judge_name(user, entry)?;
+    // The lint above reports a new variant that is missing here.
+    match command {
+        AnyCommand::Base(command) => judge_streams(io, user, command),
+        AnyCommand::AclDryRun(_) | AnyCommand::AclGenPass(_) | AnyCommand::CheckedHello(_) => {
+            Ok(())
+        }
+        _ => Err(command_denied(user, entry)),
     }
+}
+
+/// Whether `user` may run a command at all, whatever its arguments are.
+pub(crate) fn judge_name(user: &User, entry: Entry) -> Result<(), Refusal> {
+    match entry.spec.runs_before_login() || user.may_run(entry) {
+        true => Ok(()),
+        false => Err(command_denied(user, entry)),
+    }
+}
+
+fn command_denied(user: &User, entry: Entry) -> Refusal {
+    Refusal::CommandDenied { user: user.name.clone(), command: entry.name() }
+}
+
+fn judge_streams(io: &Io, user: &User, command: &Command) -> Result<(), Refusal> {
     let read = |stream_id| stream(user, Access::Read, stream_id);
     let followed =
         |it: &ESub| it.sources.iter().try_for_each(|it| stream(user, Access::Read, &it.stream_id));
     let all = || all_from(user, b"");
-    // No arm for "all others": a new command must say what it needs.
     match command {
         Command::EAppend(append) => stream(user, Access::Write, &append.event.stream_id),
         Command::EMAppend(append) => {
@@ -103,7 +124,8 @@ pub(crate) fn judge(io: &Io, user: &User, command: &Command) -> Result<(), Refus
 }
 
 /// Whether a request uses its user's rights for longer than it takes to answer it at once.
-pub(crate) fn lasts(command: &Command) -> bool {
+pub(crate) fn lasts(command: &AnyCommand) -> bool {
+    let AnyCommand::Base(command) = command else { return false };
     match command {
         Command::ERead(read) => read.block_ms.is_some(),
         Command::ESub(_) | Command::EPSub(_) | Command::Multi => true,

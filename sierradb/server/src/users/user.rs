@@ -1,14 +1,30 @@
 //! One user, and the rules that make and describe one.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
+use bytes::Bytes;
 use sierradb_io::Io;
-use sierradb_protocol::command::{CATEGORIES, Entry};
+use sierradb_protocol::command::{ALL_CATEGORIES, Entry};
 use sierradb_protocol::{Quoted, glob_matches_exactly};
 
 use super::password::{Guess, Password};
 use crate::limits::{MAX_PASSWORDS, MAX_RULE_BYTES, MAX_STREAM_RULES, MAX_USER_NAME_BYTES};
+
+mod effect;
+
+/// Categories of Redis that have no commands here. Recipes written for Redis often take them away.
+const EMPTY_CATEGORIES: [&str; 10] = [
+    "array",
+    "bitmap",
+    "geo",
+    "hash",
+    "hyperloglog",
+    "list",
+    "scripting",
+    "set",
+    "sortedset",
+    "string",
+];
 
 /// What is done with a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +60,16 @@ pub(super) enum RuleError {
     Channel,
     #[error("there are no selectors: make a second user")]
     Selector,
+    #[error(
+        "adding a pattern after {0} does not have any effect, because patterns only add streams. Put resetkeys first to start with an empty list of patterns"
+    )]
+    Included(String),
+    #[error("AUTH, HELLO, QUIT and RESET are always allowed: use off to keep a user out")]
+    AlwaysAllowed,
+    #[error("this category of Redis has no commands here: ACL CAT lists those that have")]
+    EmptyCategory,
+    #[error("payloads are never sanitized, so this rule has no effect: leave it out")]
+    Sanitize,
 }
 
 /// Streams that a user may use.
@@ -61,8 +87,6 @@ pub(crate) struct User {
     is_enabled: bool,
     takes_any_password: bool,
     passwords: Vec<Password>,
-    /// Held by the login that waits for a hash, or makes one.
-    pub(super) hashing: Arc<tokio::sync::Mutex<()>>,
     streams: Vec<StreamRule>,
     /// As they were given, so that `+@read` also means what a later version adds.
     command_rules: Vec<String>,
@@ -80,12 +104,22 @@ impl User {
             is_enabled: false,
             takes_any_password: false,
             passwords: Vec::new(),
-            hashing: Arc::default(),
             streams: Vec::new(),
             command_rules: Vec::new(),
             commands: BTreeSet::new(),
             is_unlimited: false,
         })
+    }
+
+    /// Applies the rules of an `ACL SETUSER`, and refuses those that would have no effect.
+    pub(super) fn apply_request(&mut self, io: &Io, rules: &[Bytes]) -> Result<(), String> {
+        for (at, rule) in rules.iter().enumerate() {
+            let (earlier, rest) = rules.split_at(at);
+            self.require_effect(rule, earlier, rest.get(1..).unwrap_or_default())
+                .and_then(|()| self.apply(io, rule))
+                .map_err(|error| format!("rule {}: {error}", at + 1))?;
+        }
+        Ok(())
     }
 
     /// Applies one rule. One with a password takes long.
@@ -105,22 +139,14 @@ impl User {
                 let given = word(hash).and_then(Password::of_hash).ok_or(RuleError::Hash)?;
                 self.remove_password(|it| it.hash() == given.hash())?;
             }
-            [b'~', glob @ ..] => self.add_streams(glob, None)?,
-            [b'%', rest @ ..] => {
-                let mut parts = rest.splitn(2, |byte| *byte == b'~');
-                let only = match parts.next().map(<[u8]>::to_ascii_uppercase).as_deref() {
-                    Some(b"R") => Some(Access::Read),
-                    Some(b"W") => Some(Access::Write),
-                    Some(b"RW" | b"WR") => None,
-                    _ => return Err(RuleError::Unknown),
-                };
-                self.add_streams(parts.next().unwrap_or_default(), only)?;
-            }
             [b'+' | b'-', ..] => self.add_commands(rule)?,
             b"&*" => {}
             [b'&', ..] => return Err(RuleError::Channel),
             [b'(', ..] => return Err(RuleError::Selector),
-            _ => self.apply_word(&rule.to_ascii_lowercase())?,
+            _ => match StreamRule::parse(rule)? {
+                Some(streams) => self.add_streams(streams)?,
+                None => self.apply_word(&rule.to_ascii_lowercase())?,
+            },
         }
         let has_all_streams =
             [Access::Read, Access::Write].iter().all(|it| self.has_all_from(*it, b""));
@@ -135,7 +161,6 @@ impl User {
                 self.passwords.clear();
                 self.takes_any_password = rule == b"nopass";
             }
-            b"allkeys" => self.add_streams(b"*", None)?,
             b"resetkeys" => self.streams.clear(),
             b"allcommands" => self.add_commands(b"+@all")?,
             b"nocommands" => self.add_commands(b"-@all")?,
@@ -183,14 +208,17 @@ impl User {
         if self.passwords.len() < count { Ok(()) } else { Err(RuleError::NoSuchPassword) }
     }
 
-    fn add_streams(&mut self, glob: &[u8], only: Option<Access>) -> Result<(), RuleError> {
-        let glob = word(glob).ok_or(RuleError::Pattern)?.to_owned();
-        if let Some(known) = self.streams.iter_mut().find(|it| it.glob == glob) {
-            known.only = known.only.filter(|_| known.only == only);
+    fn add_streams(&mut self, new: StreamRule) -> Result<(), RuleError> {
+        if let Some(known) = self.streams.iter_mut().find(|it| it.glob == new.glob) {
+            known.only = known.only.filter(|_| known.only == new.only);
         } else if self.streams.len() < MAX_STREAM_RULES {
-            self.streams.push(StreamRule { glob, only });
+            self.streams.push(new);
         } else {
             return Err(RuleError::TooMany);
+        }
+        // `~*` stands alone, so that ACL SETUSER accepts what ACL LIST shows.
+        if self.streams.iter().any(StreamRule::is_all) {
+            self.streams.retain(StreamRule::is_all);
         }
         Ok(())
     }
@@ -198,23 +226,19 @@ impl User {
     /// `rule` begins with its sign.
     fn add_commands(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         let rule = String::from_utf8_lossy(rule).to_ascii_lowercase();
-        let target = rule.get(1..).unwrap_or_default();
-        let meant: Option<Vec<Entry>> = match target.strip_prefix('@') {
-            Some("all") => Some(Entry::all().collect()),
-            Some(category) => {
-                CATEGORIES.contains(&category).then(|| in_category(category).collect())
-            }
-            None => Entry::find(target.as_bytes()).map(|it| it.subcommands().chain([it]).collect()),
-        };
-        for entry in meant.ok_or_else(|| RuleError::Command(Quoted::new(target.as_bytes())))? {
-            match rule.starts_with('+') {
-                true => self.commands.insert(key(entry)),
-                false => self.commands.remove(&key(entry)),
-            };
-        }
+        apply_command_rule(&mut self.commands, &rule)?;
+        let undoes_read = rule == "+@read" && self.command_rules.iter().any(|it| it == "-@read");
         // What an earlier rule said of the same commands counts no more.
-        self.command_rules.retain(|earlier| target != "@all" && earlier.get(1..) != Some(target));
+        let target = rule.get(1..);
+        self.command_rules.retain(|earlier| target != Some("@all") && earlier.get(1..) != target);
         self.command_rules.push(rule);
+        if undoes_read {
+            // `-@read` took more than `+@read` grants. The permissions must follow from the rules that are left.
+            self.commands.clear();
+            self.command_rules
+                .iter()
+                .try_for_each(|it| apply_command_rule(&mut self.commands, it))?;
+        }
         Ok(())
     }
 
@@ -227,6 +251,10 @@ impl User {
         }
     }
 
+    pub(super) fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
     /// Whether everybody is let in.
     pub(super) fn is_open(&self) -> bool {
         self.is_enabled && self.takes_any_password
@@ -237,9 +265,11 @@ impl User {
         self.is_open() || (self.is_enabled && self.passwords.iter().any(|it| it.is(guess)))
     }
 
-    /// Whether [`Self::learn`] may change what it admits.
-    pub(super) fn has_unknown_password(&self) -> bool {
-        self.is_enabled && !self.passwords.iter().all(Password::is_known)
+    /// Whether [`Self::learn`] may make it admit `guess`.
+    pub(super) fn needs_hash(&self, guess: &Guess) -> bool {
+        self.is_enabled
+            && !self.admits(guess)
+            && self.passwords.iter().any(|it| it.needs_hash(guess))
     }
 
     /// Makes a password known if it is `text`. Takes long.
@@ -330,6 +360,30 @@ impl User {
 }
 
 impl StreamRule {
+    /// `None` if `rule` is not about streams.
+    fn parse(rule: &[u8]) -> Result<Option<Self>, RuleError> {
+        let (glob, only) = match rule {
+            [b'~', glob @ ..] => (glob, None),
+            [b'%', rest @ ..] => {
+                let mut parts = rest.splitn(2, |byte| *byte == b'~');
+                let only = match parts.next().map(<[u8]>::to_ascii_uppercase).as_deref() {
+                    Some(b"R") => Some(Access::Read),
+                    Some(b"W") => Some(Access::Write),
+                    Some(b"RW" | b"WR") => None,
+                    _ => return Err(RuleError::Unknown),
+                };
+                (parts.next().unwrap_or_default(), only)
+            }
+            _ if rule.eq_ignore_ascii_case(b"allkeys") => (b"*".as_slice(), None),
+            _ => return Ok(None),
+        };
+        Ok(Some(Self { glob: word(glob).ok_or(RuleError::Pattern)?.to_owned(), only }))
+    }
+
+    fn is_all(&self) -> bool {
+        self.glob == "*" && self.only.is_none()
+    }
+
     fn text(&self) -> String {
         let glob = &self.glob;
         match self.only {
@@ -340,9 +394,31 @@ impl StreamRule {
     }
 }
 
-/// The commands and subcommands of a category.
-pub(crate) fn in_category(category: &str) -> impl Iterator<Item = Entry> {
-    Entry::all().filter(move |entry| entry.categories().any(|it| it == category))
+/// The commands and subcommands of a category, whose name is in lower case; `None` if there is no such category.
+pub(crate) fn find_category(name: &str) -> Option<impl Iterator<Item = Entry>> {
+    let exists = ALL_CATEGORIES.contains(&name) || EMPTY_CATEGORIES.contains(&name);
+    exists.then(|| Entry::all().filter(move |entry| entry.categories().any(|it| it == name)))
+}
+
+/// Applies `+name` or `-name`, in lower case, to a set of commands.
+fn apply_command_rule(
+    commands: &mut BTreeSet<(&'static str, &'static str)>,
+    rule: &str,
+) -> Result<(), RuleError> {
+    let (grants, target) = (rule.starts_with('+'), rule.get(1..).unwrap_or_default());
+    let meant: Option<Vec<Entry>> = match target.strip_prefix('@') {
+        Some("all") => Some(Entry::all().collect()),
+        Some(name) => find_category(name)
+            .map(|entries| entries.filter(|it| !grants || it.is_granted_by(name)).collect()),
+        None => Entry::find(target.as_bytes()).map(|it| it.subcommands().chain([it]).collect()),
+    };
+    for entry in meant.ok_or_else(|| RuleError::Command(Quoted::new(target.as_bytes())))? {
+        match grants {
+            true => commands.insert(key(entry)),
+            false => commands.remove(&key(entry)),
+        };
+    }
+    Ok(())
 }
 
 /// What all texts begin with that match a glob.

@@ -4,8 +4,18 @@ use sierradb_protocol::Value;
 
 use crate::harness::{Client, TestServer, get, integer, items, ok, request, text};
 
-const HELLO_KEYS: [&str; 9] =
-    ["server", "version", "proto", "id", "mode", "role", "modules", "peer_id", "num_partitions"];
+const HELLO_KEYS: [&str; 10] = [
+    "server",
+    "version",
+    "proto",
+    "id",
+    "mode",
+    "role",
+    "modules",
+    "peer_id",
+    "num_partitions",
+    "database_id",
+];
 
 #[test]
 fn a_connection_begins_in_resp2_and_hello_switches() {
@@ -20,7 +30,7 @@ fn a_connection_begins_in_resp2_and_hello_switches() {
     assert_eq!(integer(&get(&three, "num_partitions")), 32);
     assert!(text(&get(&three, "peer_id")).starts_with("12D3KooW"));
     let two = client.call("HELLO 2");
-    assert_eq!(items(&two).len(), 18);
+    assert_eq!(items(&two).len(), 20);
     assert_eq!(integer(&get(&two, "proto")), 2);
     assert_eq!(integer(&get(&client.call("HELLO"), "proto")), 2);
     assert_eq!(client.refused("HELLO 4"), "NOPROTO unsupported protocol version");
@@ -95,6 +105,34 @@ fn replies_are_left_out_on_request() {
     client.send("PING off");
     assert_eq!(client.call("CLIENT REPLY ON"), ok());
     assert_eq!(client.call("PING two"), Value::Bulk("two".into()));
+    // Redis 8 sends the same bytes for these.
+    client.raw(b"CLIENT REPLY OFF\r\nCLIENT REPLY SKIP\r\nPING a\r\nPING b\r\nCLIENT REPLY ON\r\n");
+    client.raw(b"CLIENT REPLY SKIP\r\nCLIENT REPLY ON\r\nPING c\r\n");
+    client.raw(b"CLIENT REPLY OFF\r\nSUBSCRIBE es:all\r\n");
+    client
+        .expect_bytes(b"+OK\r\n+OK\r\n$1\r\nc\r\n*3\r\n$9\r\nsubscribe\r\n$6\r\nes:all\r\n:1\r\n");
+}
+
+#[test]
+fn hello_tells_the_database_and_disconnects_a_client_that_expects_another() {
+    let server = TestServer::with("auth.password = 'hush'");
+    let mut client = server.connect();
+    let id = text(&get(&client.call("HELLO 3 AUTH default hush"), "database_id"));
+    assert!(text(&client.call("INFO server")).contains(&format!("database_id:{id}\r\n")));
+    let same = client.call(&format!("HELLO 3 DATABASE_ID {} SETNAME n", id.to_uppercase()));
+    assert_eq!(text(&get(&same, "database_id")), id);
+    assert!(client.refused("HELLO 3 DATABASE_ID 7").starts_with("INVALIDARG invalid database id"));
+
+    let other = "550e8400-e29b-41d4-a716-446655440000";
+    let mut stale = server.connect();
+    let early = stale.refused(&format!("HELLO 3 DATABASE_ID {other}"));
+    assert!(early.starts_with("NOAUTH ") && !early.contains(&id), "{early}");
+    stale.raw(
+        format!("HELLO 3 DATABASE_ID {other} AUTH default hush\r\nEAPPEND s A\r\n").as_bytes(),
+    );
+    let rest = String::from_utf8(stale.rest()).unwrap();
+    assert!(rest.starts_with(&format!("-INVALIDARG this server has database {id}, not {other}")));
+    assert_eq!((rest.lines().count(), client.call("ESVER s")), (1, Value::Null));
 }
 
 #[test]

@@ -225,3 +225,26 @@ fn transactions_of_a_pipeline_share_syncs_and_are_counted_as_with_redis() {
         assert!(info.contains(counted), "{counted}\n{info}");
     }
 }
+
+#[test]
+fn a_refused_exec_or_discard_ends_the_transaction() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    client.call("ACL SETUSER ann on nopass ~* +@all -exec -discard");
+    client.call("AUTH ann any");
+    let endings = [
+        (
+            "EXEC",
+            "EXECABORT Transaction discarded because of: NOPERM User ann has no permissions to run the 'exec' command",
+        ),
+        ("DISCARD", "NOPERM User ann has no permissions to run the 'discard' command"),
+        ("DISCARD now", "ERR wrong number of arguments for 'discard' command"),
+    ];
+    for ((ending, error), version) in endings.into_iter().zip(0..) {
+        assert_eq!(client.call("MULTI"), ok());
+        client.call("EAPPEND s Queued");
+        assert_eq!(client.refused(ending), error);
+        assert_eq!(integer(&get(&client.call("EAPPEND s Plain"), "stream_version")), version);
+    }
+    assert!(client.refused("EXEC").starts_with("NOPERM "), "no transaction was discarded");
+}

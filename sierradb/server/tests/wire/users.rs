@@ -1,5 +1,7 @@
 //! Users: their logins, their file, and what they are told. Who may do what is the simulator's lane 6.
 
+use std::os::unix::fs::PermissionsExt;
+
 use sierradb_protocol::Value;
 
 use crate::harness::{Client, TestServer, get, integer, items, ok, text};
@@ -183,4 +185,200 @@ fn a_request_that_waits_is_judged_when_it_starts() {
     owner.call("ACL SETUSER ann -@admin");
     drop((ann.reply(), ann.reply()));
     assert_eq!(text(&get(&owner.call("ACL GETUSER ann"), "commands")), "+@all -@admin");
+}
+
+#[test]
+fn servers_that_share_a_file_keep_each_others_changes_and_edits_by_hand() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, link) = (dir.path().join("real.acl"), dir.path().join("link.acl"));
+    std::fs::write(&file, "# Ask Ann first.\nuser bob on nopass\nuser cy on >hush\n").unwrap();
+    std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o640)).unwrap();
+    std::os::unix::fs::symlink("real.acl", &link).unwrap();
+    let servers = [&file, &link].map(|it| TestServer::with(&format!("auth.users_file = {it:?}")));
+    let [mut a, mut b] = servers.each_ref().map(TestServer::resp3);
+    assert_eq!(a.call("ACL DELUSER bob"), Value::Integer(1));
+    let by_hand = "USER  dee ON nopass +PING\n";
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + by_hand).unwrap();
+    assert_eq!(b.call("ACL DELUSER nobody"), Value::Integer(0));
+    assert_eq!(lines(&b.call("ACL USERS")), ["cy", "dee", "default"]);
+
+    for nth in 0..10 {
+        a.send(&format!("ACL SETUSER a{nth} on"));
+        b.send(&format!("ACL SETUSER b{nth} on"));
+    }
+    (0..10).for_each(|_| assert_eq!((a.reply(), b.reply()), (ok(), ok())));
+    let stored = std::fs::read_to_string(&file).unwrap();
+    assert!(stored.starts_with("# Ask Ann first.\n") && stored.contains(by_hand), "{stored}");
+    assert!(!stored.contains("bob") && !stored.contains("hush"), "{stored}");
+    assert_eq!(stored.lines().count(), 23, "{stored}");
+    assert!(link.is_symlink());
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o640);
+
+    std::fs::write(&file, "user half +ed").unwrap();
+    assert!(b.refused("ACL SETUSER eve on").contains("line 1"));
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "user half +ed");
+    std::fs::remove_file(&file).unwrap();
+    assert!(b.refused("ACL SETUSER eve on").contains("send ACL SAVE"));
+    assert_eq!((b.call("ACL SAVE"), b.call("ACL SETUSER eve on")), (ok(), ok()));
+    assert!(link.is_symlink() && file.exists());
+}
+
+#[test]
+fn a_server_whose_users_have_vanished_does_not_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let (dir, file) = (dir.path(), dir.path().join("data/users.acl"));
+    let server = Process::start(dir, &[]);
+    let mut owner = server.resp3();
+    assert_eq!(owner.call("ACL SETUSER default off"), ok());
+    std::fs::write(&file, "# cut short\n").unwrap();
+    for line in ["ACL LOAD", "ACL SAVE", "ACL SETUSER ann on"] {
+        assert!(owner.refused(line).contains("anybody would get in"), "{line}");
+    }
+    std::fs::remove_file(&file).unwrap();
+    assert_eq!(owner.call("ACL SAVE"), ok());
+    drop(server);
+
+    // As an upgrade finds the directory.
+    std::fs::remove_file(dir.join("data/users.required")).unwrap();
+    assert!(Process::start(dir, &[]).connect().refused("PING").starts_with("NOAUTH "));
+    std::fs::remove_file(&file).unwrap();
+    let (_, log) = refused(dir, &FLAGS, &[]);
+    let (_, advised) = log.split_once("put this line into that file: ").expect(&log);
+    std::fs::write(&file, advised).unwrap();
+    assert_eq!(text(&Process::start(dir, &[]).connect().call("PING")), "PONG");
+}
+
+#[test]
+fn without_read_no_event_is_delivered_and_stored_users_gain_nothing() {
+    let server = TestServer::with(
+        "auth.users = \"user reader on nopass ~* ~old-* +@read\\nuser follower on nopass ~* +@pubsub\"",
+    );
+    let mut owner = server.resp3();
+    assert_eq!(owner.call("ACL SETUSER blind on nopass ~* +@all -@read resetchannels"), ok());
+    for line in ["ESUB s FROM 0", "EPSUB * FROM 0", "SUBSCRIBE es:all?from=0", "PSUBSCRIBE es:*"] {
+        for user in ["blind any", "reader any"] {
+            assert!(logged_in(&server, user).refused(line).starts_with("NOPERM "), "{line}");
+        }
+        let reply = logged_in(&server, "follower any").call(line);
+        assert!(!matches!(reply, Value::Error { .. }), "{line}: {reply:?}");
+    }
+    let backup = logged_in(&server, "blind any").refused("EBACKUP READ 0 1 4096 1");
+    assert!(backup.starts_with("NOPERM "), "{backup}");
+    assert!(lines(&owner.call("ACL CAT read")).contains(&"esub".to_owned()));
+    assert_eq!(lines(&owner.call("ACL CAT blocking")), ["eread"]);
+    assert!(owner.refused("ACL SETUSER blind ~order-*").contains("does not have any effect"));
+}
+
+#[test]
+fn of_several_events_with_an_id_each_user_gets_its_own_and_learns_of_no_other() {
+    let mut server = TestServer::start();
+    let mut owner = server.resp3();
+    let mut partitions = std::collections::BTreeSet::new();
+    for name in ["ann", "bob", "cy", "dee"] {
+        owner.call(&format!("ACL SETUSER {name} on nopass ~{name}-* +@all"));
+    }
+    for (name, digit) in [("ann", 0), ("bob", 4), ("cy", 8)] {
+        let key = format!("PARTITION_KEY 550e8400-e29b-41d4-a716-{digit}46655440000");
+        owner.call(&format!("EAPPEND {name}-1 First {key}"));
+        let appended =
+            owner.call(&format!("EAPPEND {name}-1 Own EVENT_ID {ID} PAYLOAD {name} {key}"));
+        assert!(partitions.insert(integer(&get(&appended, "partition_id"))));
+    }
+    server.restart();
+    for name in ["ann", "bob", "cy"] {
+        let event = logged_in(&server, &format!("{name} any")).call(&format!("EGET {ID}"));
+        assert_eq!(text(&get(&event, "payload")), name);
+    }
+    let mut dee = logged_in(&server, "dee any");
+    assert_eq!(dee.call(&format!("EGET {ID}")), Value::Null);
+
+    assert_eq!(dee.call("CONFIG SET slowlog-log-slower-than 0"), ok());
+    let mut ann = logged_in(&server, "ann any");
+    drop((ann.call("ESVER ann-1"), ann.refused("ESVER bob-1"), dee.call("ESVER dee-1")));
+    let logs =
+        |client: &mut Client| format!("{:?}", ["SLOWLOG GET", "ACL LOG"].map(|it| client.call(it)));
+    let (limited, all) = (logs(&mut dee), logs(&mut server.resp3()));
+    assert!(all.contains("ann-1") && all.contains("bob-1") && all.contains("EGET"), "{all}");
+    assert!(!limited.contains("ann-1") && !limited.contains("bob-1"), "{limited}");
+    assert!(limited.contains("dee-1"), "{limited}");
+}
+
+#[test]
+fn dryrun_genpass_and_the_log_reply_as_in_redis() {
+    let server = TestServer::start();
+    let mut owner = server.resp3();
+    owner.call("ACL SETUSER ann on nopass ~order-* +@write +@transaction");
+    let verdicts = [
+        ("EAPPEND order-1 A", "OK"),
+        ("AUTH x", "OK"),
+        ("EAPPEND pay-1 A", "User ann has no permissions to append to the stream 'pay-1'"),
+        ("client kill a b c", "User ann has no permissions to run the 'client|kill' command"),
+    ];
+    for (line, verdict) in verdicts {
+        assert_eq!(text(&owner.call(&format!("ACL DRYRUN ann {line}"))), verdict);
+    }
+    let errors = [
+        ("DRYRUN bob PING", "ERR User 'bob' not found"),
+        ("DRYRUN ann GET k", "ERR Command 'GET' not found"),
+        ("DRYRUN ann ECHO", "ERR wrong number of arguments for 'echo' command"),
+        ("DRYRUN ann EAPPEND order-1 A PAYLOAD", "INVALIDARG missing value for PAYLOAD"),
+        ("GENPASS x", "ERR value is not an integer or out of range"),
+    ];
+    for (line, error) in errors {
+        assert_eq!(owner.refused(&format!("ACL {line}")), error);
+    }
+    assert_eq!(
+        (owner.call("DBSIZE"), owner.call("ACL LOG")),
+        (Value::Integer(0), Value::Array(vec![]))
+    );
+
+    let [one, two, short] =
+        ["", "256", "5"].map(|it| text(&owner.call(&format!("ACL GENPASS {it}"))));
+    assert!(one != two && one.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    assert_eq!([one.len(), two.len(), short.len()], [64, 64, 2]);
+    for bits in ["0", "-1", "4097"] {
+        assert!(owner.refused(&format!("ACL GENPASS {bits}")).ends_with("up to 4096"));
+    }
+
+    let mut ann = logged_in(&server, "ann any");
+    for line in ["MULTI", "PING", "DISCARD", "PING", "HELLO 3 AUTH bob wrong"] {
+        ann.call(line);
+    }
+    let log = items(&owner.call("ACL LOG"));
+    let told = |entry| ["context", "object"].map(|key| text(&get(entry, key))).join(" ");
+    assert_eq!(
+        log.iter().map(told).collect::<Vec<_>>(),
+        ["toplevel HELLO", "toplevel ping", "multi ping"]
+    );
+    assert!(text(&get(&log[1], "client-info")).contains(" cmd=ping "));
+    assert_eq!(owner.call("ACL LOG -1"), Value::Array(vec![]));
+}
+
+#[test]
+#[cfg(feature = "argon2")]
+fn a_right_login_passes_the_wrong_ones_that_wait_for_their_hashes() {
+    use std::time::Duration;
+
+    use crate::harness::timed;
+
+    let mut server = TestServer::start();
+    assert_eq!(server.resp3().call("ACL SETUSER ann on >right +info"), ok());
+    server.restart();
+    let guess = |nth| {
+        let mut client = server.connect();
+        client.send(&format!("AUTH ann wrong-{nth}"));
+        client
+    };
+    let mut owner = server.resp3();
+    let mut refused_so_far = || {
+        let info = text(&owner.call("INFO stats"));
+        let count = info.lines().find_map(|line| line.strip_prefix("acl_access_denied_auth:"));
+        count.unwrap().parse::<u64>().unwrap()
+    };
+    let _waiting: Vec<_> = (0..200).map(guess).collect();
+    // Hashes are the clock of this test. The right login waits for about 3 of them, and not for 200.
+    let before = refused_so_far();
+    let ((), five_hashes) = timed(|| while refused_so_far() < (before + 6).min(200) {});
+    let (_, login) = timed(|| logged_in(&server, "ann right"));
+    assert!(login < five_hashes * 6 + Duration::from_secs(1), "{login:?}, {five_hashes:?}");
 }

@@ -51,7 +51,7 @@ fn wrong_rules_say_why() {
         ("~a\nuser", RuleError::Pattern),
         ("%X~a", RuleError::Unknown),
         ("+get", RuleError::Command(Quoted::new(b"get"))),
-        ("-@keyspace", RuleError::Command(Quoted::new(b"@keyspace"))),
+        ("-@nothing", RuleError::Command(Quoted::new(b"@nothing"))),
         ("&news", RuleError::Channel),
         ("(+escan", RuleError::Selector),
     ];
@@ -60,10 +60,64 @@ fn wrong_rules_say_why() {
     }
 }
 
+#[test]
+fn taking_read_away_takes_subscriptions_and_granting_it_does_not_grant_them() {
+    let delivering = ["esub", "epsub", "subscribe", "psubscribe", "ebackup|read"];
+    let allowed = |rules| {
+        let user = user(rules);
+        delivering.map(|name| user.may_run(Entry::find(name.as_bytes()).unwrap()))
+    };
+    assert_eq!(allowed("+@all -@read"), [false; 5]);
+    assert_eq!(allowed("+@read"), [false; 5]);
+    assert_eq!(allowed("+@pubsub"), [true, true, true, true, false]);
+    assert_eq!(allowed("+@all -@pubsub +@read"), [false, false, false, false, true]);
+    assert_eq!(allowed("+@all -@read +@read"), [true; 5]);
+}
+
+/// The result of `ACL SETUSER` with `rules` for a user that has `stored`.
+fn requested(stored: &str, rules: &str) -> Result<(), String> {
+    let mut user = user(stored);
+    let rules: Vec<Bytes> = rules.split(' ').map(|rule| rule.to_owned().into()).collect();
+    run(0, |host| async move { user.apply_request(&host.boot(), &rules) })
+}
+
+#[test]
+fn a_request_refuses_rules_without_effect_and_a_stored_line_loads_them() {
+    let refused = [
+        ("~*", "~order-*", "rule 1: adding a pattern after ~* "),
+        ("on", "allkeys ~order-*", "rule 2: adding a pattern after ~* "),
+        ("~*", "%R~*", "after ~* "),
+        ("%R~*", "%R~order-*", "after %R~* "),
+        ("~order-*", "%R~order-*", "after ~order-* "),
+        ("~order-*", "~order-1", "after ~order-* "),
+        ("on", "~order-* %R~order-paid-*", "after ~order-* "),
+        ("+@all", "-AUTH", "always allowed"),
+        ("on", "+@string", "has no commands"),
+        ("on", "sanitize-payload", "no effect"),
+    ];
+    for (stored, rules, cause) in refused {
+        let error = requested(stored, rules).expect_err(rules);
+        assert!(error.contains(cause), "{rules}: {error}");
+        user(&format!("{stored} {rules}"));
+    }
+    let accepted = [
+        ("~*", "resetkeys ~order-*"),
+        ("~*", "~* allkeys"),
+        ("%R~*", "~order-*"),
+        ("~order-*", "~* -@scripting"),
+        ("~order-*", "%R~order-* %W~order-*"),
+        ("on", "%R~* %W~* %W~order-*"),
+        ("~order-1 ~order-*", "~order-1"),
+    ];
+    for (stored, rules) in accepted {
+        assert_eq!(requested(stored, rules), Ok(()), "{rules}");
+    }
+}
+
 fn rules() -> impl Strategy<Value = String> {
     let rule = prop_oneof![
         "on|off|nopass|resetpass|reset|resetkeys|allkeys|allcommands",
-        "[+-](@all|@read|@write|@admin|@slow|escan|client|client\\|id)",
+        "[+-](@all|@read|@write|@admin|@slow|@pubsub|esub|escan|client|client\\|id)",
         "(~|%R~|%W~)[ab*?\\\\\\[\\]]{1,3}",
         "\\PC{0,6}".prop_filter("hashing takes long", |it| !it.contains('>')),
     ];

@@ -1,0 +1,166 @@
+//! Users as text, in a file or in the settings: a line `user <name> <rule> …` for each, as in Redis' ACL files.
+//!
+//! People edit the file too. So a document keeps its comments and the order of its lines, and a change rewrites only the
+//! line of the user that it changes. A line with a clear-text password is always rewritten with the hash.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use sierradb_io::Io;
+
+use super::error::UsersError;
+use super::user::User;
+use crate::limits::{MAX_USERS, MAX_USERS_FILE_BYTES};
+
+const HEAD: &str = "# The users of SierraDB. After you have edited this file, send ACL LOAD.";
+
+/// The comment that marks the user after it as a copy.
+const COPIED: &str = "# The next user was copied from another node. A user with the same name in auth.users replaces it.";
+
+/// Users by name.
+pub(super) type Table = BTreeMap<String, Arc<User>>;
+
+/// The lines of a users file.
+#[derive(Clone, Default)]
+pub(super) struct Document {
+    lines: Vec<Line>,
+}
+
+#[derive(Clone)]
+struct Line {
+    text: String,
+    /// `None` for a comment or an empty line.
+    user: Option<Arc<User>>,
+    is_copied: bool,
+}
+
+impl Document {
+    /// The content of a new file.
+    pub(super) fn new() -> Self {
+        Self { lines: vec![Line::comment(HEAD)] }
+    }
+
+    /// Parses `text`; errors call it `origin`. Each clear-text password takes long to hash.
+    ///
+    /// Lines that `earlier` has too keep their users, so that passwords which were verified need no new hash.
+    pub(super) fn parse(
+        io: &Io,
+        origin: &str,
+        text: &str,
+        earlier: &Self,
+    ) -> Result<Self, UsersError> {
+        let known: BTreeMap<_, _> = earlier.lines.iter().map(|it| (it.text.as_str(), it)).collect();
+        let (mut lines, mut table, mut is_copied) = (Vec::new(), Table::new(), false);
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        for (text, number) in text.lines().flat_map(|line| line.split('\r')).zip(1..) {
+            let wrong = |cause| UsersError::Line { origin: origin.to_owned(), line: number, cause };
+            if text == COPIED {
+                is_copied = true;
+                continue;
+            }
+            let line = match known.get(text) {
+                Some(line) => Line::clone(line),
+                None => Line::parse(io, text).map_err(wrong)?,
+            };
+            if let Some(user) = &line.user
+                && table.insert(user.name.clone(), Arc::clone(user)).is_some()
+            {
+                return Err(wrong(format!("user {} stands on an earlier line too", user.name)));
+            }
+            if table.len() > MAX_USERS {
+                return Err(UsersError::TooMany);
+            }
+            let is_copied = std::mem::take(&mut is_copied) && line.user.is_some();
+            lines.push(Line { is_copied, ..line });
+        }
+        Ok(Self { lines })
+    }
+
+    /// The text of the file, which is never empty.
+    pub(super) fn text(&self) -> Result<String, UsersError> {
+        let mut text = String::new();
+        for line in &self.lines {
+            if line.is_copied {
+                text.extend([COPIED, "\n"]);
+            }
+            text.extend([&line.text, "\n"]);
+        }
+        if self.users().count() > MAX_USERS || text.len() > MAX_USERS_FILE_BYTES {
+            return Err(UsersError::TooMany);
+        }
+        Ok(if text.trim().is_empty() { format!("{HEAD}\n") } else { text })
+    }
+
+    pub(super) fn users(&self) -> impl Iterator<Item = &Arc<User>> {
+        self.lines.iter().filter_map(|line| line.user.as_ref())
+    }
+
+    pub(super) fn table(&self) -> Table {
+        self.users().map(|user| (user.name.clone(), Arc::clone(user))).collect()
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&Arc<User>> {
+        self.users().find(|user| user.name == name)
+    }
+
+    /// Adds `user`, or replaces the line of the user with its name.
+    pub(super) fn put(&mut self, user: User) {
+        self.put_line(Line::of(user));
+    }
+
+    /// The same for a user that nobody has defined on this node.
+    pub(super) fn put_copy(&mut self, user: User) {
+        self.put_line(Line { is_copied: true, ..Line::of(user) });
+    }
+
+    /// Removes a user; `false` if there is none with this name.
+    pub(super) fn remove(&mut self, name: &str) -> bool {
+        let count = self.lines.len();
+        self.lines.retain(|line| line.name() != Some(name));
+        self.lines.len() < count
+    }
+
+    /// Removes the copied users that `defined` has too.
+    pub(super) fn remove_copies_of(&mut self, defined: &Table) {
+        self.lines
+            .retain(|it| !(it.is_copied && it.name().is_some_and(|it| defined.contains_key(it))));
+    }
+
+    fn put_line(&mut self, line: Line) {
+        match self.lines.iter_mut().find(|old| old.name() == line.name()) {
+            Some(old) => *old = line,
+            None => self.lines.push(line),
+        }
+    }
+}
+
+impl Line {
+    fn comment(text: &str) -> Self {
+        Self { text: text.to_owned(), user: None, is_copied: false }
+    }
+
+    fn of(user: User) -> Self {
+        Self { text: user.line(), user: Some(Arc::new(user)), is_copied: false }
+    }
+
+    fn parse(io: &Io, text: &str) -> Result<Self, String> {
+        let mut words = text.split_whitespace();
+        let Some(first) = words.next().filter(|word| !word.starts_with('#')) else {
+            return Ok(Self::comment(text));
+        };
+        let Some(name) = words.next().filter(|_| first.eq_ignore_ascii_case("user")) else {
+            return Err("a line is `user <name> <rule> …`, or begins with #".to_owned());
+        };
+        let has_clear_text = words.clone().any(|rule| rule.starts_with(['>', '<']));
+        let mut user = User::new(name.as_bytes()).map_err(|error| error.to_string())?;
+        for (rule, number) in words.zip(1..) {
+            user.apply(io, rule.as_bytes()).map_err(|error| format!("rule {number}: {error}"))?;
+        }
+        let line = Self::of(user);
+        Ok(if has_clear_text { line } else { Self { text: text.to_owned(), ..line } })
+    }
+
+    fn name(&self) -> Option<&str> {
+        self.user.as_ref().map(|user| user.name.as_str())
+    }
+}

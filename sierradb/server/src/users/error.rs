@@ -1,0 +1,40 @@
+//! The error of reading and changing users.
+
+use std::path::PathBuf;
+
+use sierradb_io::DiskError;
+
+use crate::limits::{MAX_USERS, MAX_USERS_FILE_BYTES};
+
+/// Why users cannot be read, or not changed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each message names its fields")]
+pub enum UsersError {
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error("{origin}, line {line}: {cause}")]
+    Line { origin: String, line: usize, cause: String },
+    #[error("{path} is not UTF-8: save it as that, not as UTF-16 or Latin-1", path = path.display())]
+    NotText { path: PathBuf },
+    #[error("{path} is empty, as a failed copy leaves it: if there are no users yet, put a line with # into it", path = path.display())]
+    Empty { path: PathBuf },
+    #[error("there are at most {MAX_USERS} users, in at most {MAX_USERS_FILE_BYTES} bytes")]
+    TooMany,
+    #[error("{cause}")]
+    Refused { cause: String },
+    #[error(
+        "this server has required a login, but neither {path} nor auth.users defines the user default any more, so anybody would get in. Restore the users, or set auth.password. To open the server on purpose, put this line into that file: user default on nopass ~* +@all", path = path.display()
+    )]
+    Vanished { path: PathBuf },
+    #[error("{path} is missing: restore it, or send ACL SAVE to write the users of this server into it", path = path.display())]
+    Missing { path: PathBuf },
+    #[error("another process is changing {path}: try again", path = path.display())]
+    Busy { path: PathBuf },
+}
+
+impl UsersError {
+    pub(super) fn refused(cause: impl Into<String>) -> Self {
+        Self::Refused { cause: cause.into() }
+    }
+}

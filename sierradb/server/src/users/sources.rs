@@ -1,0 +1,283 @@
+//! Combines the users of the settings with those of the file, and carries out changes of the file.
+//!
+//! Every change starts from what the file holds at that moment, so it never undoes an edit or a change by another node.
+//!
+//! If no line defines `default`, that user is open. A server that has required a login therefore refuses a file that has
+//! lost this line, unless `auth.password` is set. Only `ACL LOAD` accepts such a file, if it has other users.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sierradb_io::Io;
+
+use super::document::{Document, Table};
+use super::error::UsersError;
+use super::user::User;
+use super::{file, marker};
+use crate::config::Config;
+use crate::limits::MAX_RULES;
+
+/// Who a connection is before it logs in, if that needs no password; and who logs in without a name.
+pub(crate) const DEFAULT_USER: &str = "default";
+
+/// Name of the file inside the data directory, unless the settings name another.
+const FILE_NAME: &str = "users.acl";
+
+/// What does not change while a server runs.
+pub(super) struct Sources {
+    pub(super) io: Io,
+    dir: PathBuf,
+    path: PathBuf,
+    /// Whether `auth.users_file` names the path. Then the file must exist.
+    is_named: bool,
+    /// The users of `auth.users`.
+    fixed: Table,
+    /// `auth.password`.
+    password: Option<String>,
+}
+
+/// What is to be done with the file.
+pub(crate) enum Change {
+    /// `ACL LOAD`.
+    Load,
+    /// The same for a signal. A server that has no stored users needs no file.
+    Reload,
+    Write(Edit),
+}
+
+/// A change that writes the file.
+pub(crate) enum Edit {
+    Set {
+        name: Bytes,
+        rules: Vec<Bytes>,
+    },
+    Remove(Vec<Bytes>),
+    /// Changes no user, and creates the file if it is missing.
+    Save,
+    /// Adds the users of these lines that are not defined here, and makes `default` need a login.
+    Adopt(String),
+}
+
+/// The result of a change.
+pub(super) struct Changed {
+    pub(super) stored: Document,
+    /// How many users [`Edit::Remove`] has removed.
+    pub(super) removed: usize,
+}
+
+impl Sources {
+    pub(super) fn new(io: &Io, config: &Config) -> Result<Self, UsersError> {
+        let fixed = config.users.as_deref().unwrap_or_default();
+        Ok(Self {
+            io: io.clone(),
+            dir: config.dir.clone(),
+            path: config.users_file.clone().unwrap_or_else(|| config.dir.join(FILE_NAME)),
+            is_named: config.users_file.is_some(),
+            fixed: Document::parse(io, "auth.users", fixed, &Document::default())?.table(),
+            password: config.password.clone(),
+        })
+    }
+
+    /// Reads the file at startup.
+    pub(super) async fn read_first(&self) -> Result<Document, UsersError> {
+        let text = match self.is_named {
+            true => Some(file::read(&self.io, &self.path).await?),
+            false => file::read_if_present(&self.io, &self.path).await?,
+        };
+        let stored = text.map(|text| self.parse(&text, &Document::default()));
+        let stored = stored.transpose()?.unwrap_or_else(Document::new);
+        // If the directory cannot be read, opening the database fails next and reports that better.
+        if self.defined_default(&stored).is_none()
+            && marker::exists(&self.io, &self.dir).await.unwrap_or(false)
+        {
+            if self.password.is_none() {
+                return Err(UsersError::Vanished { path: self.path.clone() });
+            }
+            let path = self.path.display();
+            tracing::warn!(target: "sierradb", "neither {path} nor auth.users defines the user default any more: it logs in with auth.password and has all permissions");
+        }
+        Ok(stored)
+    }
+
+    /// All users, if the file holds `stored`.
+    pub(super) fn with(&self, stored: &Document) -> Arc<Table> {
+        let mut all = stored.table();
+        all.extend(self.fixed.clone());
+        let default =
+            all.entry(DEFAULT_USER.to_owned()).or_insert_with(|| Arc::new(self.first_default()));
+        if let Some(password) = &self.password {
+            *default = Arc::new(default.with_password(password));
+        }
+        Arc::new(all)
+    }
+
+    /// Records in the data directory whether the users require a login. A failure is logged: they are in force anyway.
+    pub(super) async fn mark(&self, stored: &Document) {
+        if let Err(error) = marker::set(&self.io, &self.dir, self.requires_login(stored)).await {
+            tracing::warn!(target: "sierradb", "failed to record whether the users require a login: {error}");
+        }
+    }
+
+    /// Carries out a change. `known` is what the file held when it was last read or written. Durable on return.
+    pub(super) async fn change(
+        &self,
+        known: &Document,
+        change: Change,
+    ) -> Result<Changed, UsersError> {
+        let is_asked_for = matches!(change, Change::Load);
+        let text = match change {
+            Change::Write(edit) => return self.write(known, edit).await,
+            Change::Reload if !self.is_named && known.users().next().is_none() => {
+                file::read_if_present(&self.io, &self.path).await?
+            }
+            Change::Load | Change::Reload => Some(file::read(&self.io, &self.path).await?),
+        };
+        let stored = text.map_or_else(|| Ok(known.clone()), |text| self.parse(&text, known))?;
+        if !is_asked_for || stored.users().next().is_none() {
+            self.refuse_to_open(known, &stored)?;
+        }
+        Ok(Changed { stored, removed: 0 })
+    }
+
+    async fn write(&self, known: &Document, edit: Edit) -> Result<Changed, UsersError> {
+        let path = file::follow_links(&self.io, &self.path).await?;
+        let may_be_shared = self.is_named || path != self.path;
+        let _lock = if may_be_shared { Some(file::lock(&self.io, &path).await?) } else { None };
+        let old = file::read_if_present(&self.io, &path).await?;
+        let is_save = matches!(edit, Edit::Save);
+        let mut stored = match &old {
+            Some(text) if is_save && text.trim().is_empty() => known.clone(),
+            Some(text) => self.parse(text, known)?,
+            // Another node may have changed users that this one would bring back.
+            None if self.is_named && !is_save => return Err(UsersError::Missing { path }),
+            None => known.clone(),
+        };
+        self.refuse_to_open(known, &stored)?;
+        let mut removed = 0;
+        match edit {
+            Edit::Set { name, rules } => stored.put(self.set(&stored, &name, &rules)?),
+            Edit::Remove(names) => removed = self.remove(&mut stored, &names)?,
+            Edit::Adopt(lines) => self.adopt(&mut stored, &lines)?,
+            Edit::Save => {}
+        }
+        file::replace(&self.io, &path, old.as_deref(), stored.text()?).await?;
+        Ok(Changed { stored, removed })
+    }
+
+    fn parse(&self, text: &str, known: &Document) -> Result<Document, UsersError> {
+        if text.trim().is_empty() {
+            return Err(UsersError::Empty { path: self.path.clone() });
+        }
+        let path = self.path.display().to_string();
+        let mut stored = Document::parse(&self.io, &path, text, known)?;
+        stored.remove_copies_of(&self.fixed);
+        if let Some(user) = stored.users().find(|user| self.fixed.contains_key(&user.name)) {
+            let name = &user.name;
+            let cause = format!("user {name} stands in auth.users and in {path}: take one out");
+            return Err(UsersError::refused(cause));
+        }
+        Ok(stored)
+    }
+
+    fn defined_default<'a>(&'a self, stored: &'a Document) -> Option<&'a Arc<User>> {
+        self.fixed.get(DEFAULT_USER).or_else(|| stored.get(DEFAULT_USER))
+    }
+
+    fn requires_login(&self, stored: &Document) -> bool {
+        self.defined_default(stored).is_some_and(|user| !user.is_open())
+    }
+
+    /// Refuses a file that would open the server only because it has lost the line of `default`.
+    fn refuse_to_open(&self, before: &Document, after: &Document) -> Result<(), UsersError> {
+        let is_open = self.defined_default(after).is_none() && self.password.is_none();
+        match is_open && self.requires_login(before) {
+            true => Err(UsersError::Vanished { path: self.path.clone() }),
+            false => Ok(()),
+        }
+    }
+
+    /// The user `default` before anybody has changed it. If it has a password, it is never stored as open.
+    fn first_default(&self) -> User {
+        let open = if self.password.is_some() { "resetpass" } else { "nopass" };
+        let mut user = User::new(DEFAULT_USER.as_bytes()).expect("it is a name");
+        for rule in ["on", open, "~*", "+@all"] {
+            user.apply(&self.io, rule.as_bytes()).expect("these are rules");
+        }
+        user
+    }
+
+    fn set(&self, stored: &Document, name: &[u8], rules: &[Bytes]) -> Result<User, UsersError> {
+        let new = User::new(name).map_err(|error| UsersError::refused(error.to_string()))?;
+        self.require_stored(&new.name)?;
+        if rules.len() > MAX_RULES {
+            return Err(UsersError::refused(format!("one request has at most {MAX_RULES} rules")));
+        }
+        let is_default = new.name == DEFAULT_USER;
+        let has_fixed_password = is_default && self.password.is_some();
+        let has = |word: &[u8]| rules.iter().any(|rule| rule.eq_ignore_ascii_case(word));
+        let names_password = |rule: &Bytes| rule.first().is_some_and(|it| b"><#!".contains(it));
+        if has_fixed_password
+            && (rules.iter().any(names_password) || has(b"nopass") || has(b"resetpass"))
+        {
+            let cause = "the password of default is auth.password: change it in the settings";
+            return Err(UsersError::refused(cause));
+        }
+        let mut user = match stored.get(&new.name) {
+            Some(user) => User::clone(user),
+            None if is_default => self.first_default(),
+            None => new,
+        };
+        user.apply_request(&self.io, rules).map_err(UsersError::refused)?;
+        if has_fixed_password && has(b"reset") && user.is_enabled() {
+            return Err(UsersError::refused(
+                "reset cannot remove the password of default, which is auth.password: use resetkeys and nocommands instead",
+            ));
+        }
+        Ok(user)
+    }
+
+    fn remove(&self, stored: &mut Document, names: &[Bytes]) -> Result<usize, UsersError> {
+        let mut removed = 0;
+        for name in names.iter().filter_map(|name| std::str::from_utf8(name).ok()) {
+            self.require_stored(name)?;
+            if name == DEFAULT_USER {
+                let cause = "the user default cannot be removed: switch it off";
+                return Err(UsersError::refused(cause));
+            }
+            removed += usize::from(stored.remove(name));
+        }
+        Ok(removed)
+    }
+
+    fn adopt(&self, stored: &mut Document, lines: &str) -> Result<(), UsersError> {
+        let origin = "the users of the other node";
+        for user in Document::parse(&self.io, origin, lines, &Document::default())?.users() {
+            let is_defined = self.fixed.contains_key(&user.name)
+                || stored.get(&user.name).is_some()
+                || (user.name == DEFAULT_USER && self.password.is_some());
+            if !is_defined {
+                stored.put_copy(User::clone(user));
+            }
+        }
+        if self.password.is_some() || self.requires_login(stored) {
+            return Ok(());
+        }
+        if self.fixed.contains_key(DEFAULT_USER) {
+            return Err(UsersError::refused(
+                "auth.users lets the user default in without a password: give it one there, or switch it off",
+            ));
+        }
+        let rules = [Bytes::from_static(b"resetpass")];
+        stored.put_copy(self.set(stored, DEFAULT_USER.as_bytes(), &rules)?);
+        Ok(())
+    }
+
+    fn require_stored(&self, name: &str) -> Result<(), UsersError> {
+        if !self.fixed.contains_key(name) {
+            return Ok(());
+        }
+        let cause = format!("user {name} stands in auth.users: change it in the settings");
+        Err(UsersError::refused(cause))
+    }
+}

@@ -1,0 +1,68 @@
+//! Finds the rules of `ACL SETUSER` that would not do what they seem to do.
+//!
+//! Stored lines are not checked: those of older versions and of Redis must still load.
+
+use bytes::Bytes;
+use sierradb_protocol::command::Entry;
+
+use super::{EMPTY_CATEGORIES, RuleError, StreamRule, User, plain_head};
+
+impl User {
+    /// Refuses `rule` if it would have no effect. `earlier` and `later` are the other rules of its request.
+    pub(super) fn require_effect(
+        &self,
+        rule: &[u8],
+        earlier: &[Bytes],
+        later: &[Bytes],
+    ) -> Result<(), RuleError> {
+        if let Ok(Some(new)) = StreamRule::parse(rule) {
+            return self.require_new_streams(&new, earlier, later);
+        }
+        let is_empty = |name: &[u8]| EMPTY_CATEGORIES.iter().any(|it| it.as_bytes() == name);
+        match rule.to_ascii_lowercase().as_slice() {
+            b"sanitize-payload" | b"skip-sanitize-payload" => Err(RuleError::Sanitize),
+            [b'+', b'@', name @ ..] if is_empty(name) => Err(RuleError::EmptyCategory),
+            [b'-', name @ ..]
+                if Entry::find(name).is_some_and(|it| it.spec.runs_before_login()) =>
+            {
+                Err(RuleError::AlwaysAllowed)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Patterns only add streams. A pattern inside a wider one is most likely meant to narrow the user.
+    fn require_new_streams(
+        &self,
+        new: &StreamRule,
+        earlier: &[Bytes],
+        later: &[Bytes],
+    ) -> Result<(), RuleError> {
+        if self.streams.contains(new) {
+            return Ok(());
+        }
+        let patterns = |rules: &[Bytes]| -> Vec<StreamRule> {
+            rules.iter().filter_map(|rule| StreamRule::parse(rule).ok()?).collect()
+        };
+        for wider in self.streams.iter().filter(|wider| wider.includes(new)) {
+            let (earlier, later) = (patterns(earlier), patterns(later));
+            // A request that names the wider pattern itself is only redundant, unless it goes on to restrict it.
+            let is_named = earlier.iter().chain(&later).any(|it| it.glob == wider.glob);
+            let restricts = wider.glob == "*" || new.only.is_some();
+            if !is_named || (restricts && wider.only.is_none() && earlier.contains(wider)) {
+                return Err(RuleError::Included(wider.text()));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl StreamRule {
+    /// Whether it can be shown to allow all that `other` allows.
+    fn includes(&self, other: &Self) -> bool {
+        let head = self.glob.strip_suffix('*').map(str::as_bytes);
+        let is_above = |head| plain_head(head) == head && other.glob.as_bytes().starts_with(head);
+        (self.only.is_none() || self.only == other.only)
+            && (self.glob == other.glob || head.is_some_and(is_above))
+    }
+}
