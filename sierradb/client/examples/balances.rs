@@ -11,18 +11,22 @@
     reason = "a program of its own"
 )]
 
-use sierradb_client::{PartitionSet, SierraAsyncClientExt, SierraClient};
+use sierradb_client::{ClientOptions, PartitionSet, SierraAsyncClientExt};
 use std::{collections::BTreeMap, error::Error, fs, io::ErrorKind, time::Duration};
+
+/// The balances, the positions, and the id of the database that they belong to.
+type State = (BTreeMap<String, i64>, BTreeMap<String, u64>, Option<String>);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let url = std::env::args().nth(1).unwrap_or_else(|| "redis://localhost:9090".to_owned());
-    let client = SierraClient::connect(&url).await?;
-    let (mut balances, mut next) = match fs::read("balances.json") {
+    let (mut balances, mut next, stored_id): State = match fs::read("balances.json") {
         Ok(text) => serde_json::from_slice(&text)?,
-        Err(error) if error.kind() == ErrorKind::NotFound => (BTreeMap::new(), BTreeMap::new()),
+        Err(error) if error.kind() == ErrorKind::NotFound => State::default(),
         Err(error) => return Err(error.into()),
     };
+    let expected = stored_id.map(|id| id.parse()).transpose()?;
+    let client = ClientOptions::new(&url).database_id(expected).connect().await?;
     loop {
         let read = client.eread_partitions(PartitionSet::All).at(next.clone());
         let news = read.wait(Duration::from_secs(4)).execute().await?;
@@ -36,7 +40,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
             next.insert(String::from_utf8(partition.to_vec())?, position);
         }
         let file = fs::File::create("balances.new")?;
-        serde_json::to_writer(&file, &(&balances, &next))?;
+        let database_id = client.database_id().map(|id| id.to_string());
+        serde_json::to_writer(&file, &(&balances, &next, database_id))?;
         file.sync_all()?;
         fs::rename("balances.new", "balances.json")?; // all of it, or nothing
     }

@@ -1,7 +1,7 @@
 //! A projection: a table in SQLite that counts events by name, for ever up to date.
 //!
 //! Beside the counts it keeps how far it has come, and changes both in one transaction of SQLite. So each event counts
-//! exactly once, wherever the program or the server is killed.
+//! exactly once, wherever the program or the server is killed. It also keeps the id of the database, and refuses any other.
 //!
 //! ```text
 //! sierradb --dir ./data &
@@ -9,14 +9,27 @@
 //! ```
 #![expect(clippy::disallowed_methods, clippy::print_stdout, reason = "a program of its own")]
 
-use rusqlite::{Connection, params};
-use sierradb_client::{Event, PartitionId, SierraClient};
+use rusqlite::{Connection, OptionalExtension, params};
+use sierradb_client::{ClientOptions, Event, PartitionId, SierraClient};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS counts (name TEXT PRIMARY KEY, events INTEGER NOT NULL) STRICT;
-    CREATE TABLE IF NOT EXISTS positions (partition INTEGER PRIMARY KEY, next INTEGER NOT NULL) STRICT;";
+    CREATE TABLE IF NOT EXISTS positions (partition INTEGER PRIMARY KEY, next INTEGER NOT NULL) STRICT;
+    CREATE TABLE IF NOT EXISTS source (database_id TEXT PRIMARY KEY) STRICT;";
+
+/// Connects to the database that the positions belong to. After a restore the server has another one, and this fails.
+async fn connect(table: &mut Connection, url: &str) -> Result<SierraClient, Failure> {
+    let stored: Option<String> =
+        table.query_row("SELECT database_id FROM source", [], |row| row.get(0)).optional()?;
+    let expected = stored.map(|id| id.parse()).transpose()?;
+    let client = ClientOptions::new(url).database_id(expected).connect().await?;
+    if let Some(id) = client.database_id() {
+        table.execute("INSERT OR IGNORE INTO source VALUES (?1)", params![id.to_string()])?;
+    }
+    Ok(client)
+}
 
 /// Where each partition goes on.
 fn positions(table: &Connection) -> rusqlite::Result<Vec<(PartitionId, u64)>> {
@@ -55,7 +68,7 @@ async fn main() -> Result<(), Failure> {
     let limit = arguments.next().map(|word| word.parse()).transpose()?.unwrap_or(u64::MAX);
     table.execute_batch(TABLES)?;
 
-    let client = SierraClient::connect(&url).await?;
+    let client = connect(&mut table, &url).await?;
     let mut manager = client.subscription_manager().await?;
     let from = positions(&table)?;
     let mut events = manager.subscribe_to_all_partitions_from(from).await?;

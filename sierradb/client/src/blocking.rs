@@ -25,10 +25,11 @@ use std::sync::Arc;
 use sierradb_protocol::reply::{
     Appended, Event, EventBatch, EventPage, MultiAppended, PulledEvents, StreamInfo, StreamPage,
 };
-use sierradb_protocol::{Command, Cursor, PartitionSelector, Value};
+use sierradb_protocol::{AnyCommand, Command, Cursor, PartitionSelector, Value};
 use tokio::runtime::{Builder, Runtime};
 use uuid::Uuid;
 
+use crate::any_command::SierraAnyCommandExt;
 use crate::client::ClientOptions;
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
@@ -109,6 +110,20 @@ impl SierraClient {
     /// If the server refuses, or the connection fails.
     pub fn run(&self, command: Command) -> Result<Value, ClientError> {
         self.wait(self.client.run(command))
+    }
+
+    /// As [`SierraAnyCommandExt::run_any`].
+    ///
+    /// # Errors
+    ///
+    /// As there.
+    pub fn run_any(&self, command: AnyCommand) -> Result<Value, ClientError> {
+        self.wait(self.client.run_any(command))
+    }
+
+    /// As [`crate::SierraClient::database_id`].
+    pub fn database_id(&self) -> Option<Uuid> {
+        self.client.database_id()
     }
 
     /// As [`SierraAsyncClientExt::eappend`].

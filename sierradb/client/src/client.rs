@@ -6,14 +6,18 @@ use std::time::Duration;
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
 use redis::{AsyncConnectionConfig, IntoConnectionInfo, ProtocolVersion, PushInfo};
-use sierradb_protocol::{Command, ErrorCode, Value};
+use sierradb_protocol::command::Flag;
+use sierradb_protocol::{AnyCommand, Command, ErrorCode, Value};
 use socket2::TcpKeepalive;
 use tokio::sync::Mutex;
+use uuid::Uuid;
 
 use crate::ambient::Attempts;
+use crate::any_command::SierraAnyCommandExt;
 use crate::commands::SierraAsyncClientExt;
 use crate::convert;
 use crate::error::{ClientError, is_transient};
+use crate::identity::Identity;
 use crate::limits::{CONNECT_TIMEOUT, KEEPALIVE, RESPONSE_TIMEOUT, RETRY_FOR};
 use crate::repeat::{blocks_for, with_event_ids};
 use crate::subscription::SubscriptionManager;
@@ -24,6 +28,9 @@ use crate::subscription::SubscriptionManager;
 /// If the connection breaks, or the server cannot answer just now, the request is sent again: to the same node or the
 /// next one, for up to [`ClientOptions::retry_for`]. That is safe for appends too, since each event gets an id of its own
 /// before it is sent: an append that was stored already gets its first answer again.
+///
+/// A client stays with the database that it first connected to. If a new connection leads to another one, as after a
+/// restore, calls and subscriptions fail with [`ClientError::OtherDatabase`].
 #[derive(Clone)]
 pub struct SierraClient {
     shared: Arc<Shared>,
@@ -33,6 +40,7 @@ struct Shared {
     /// At least one.
     nodes: Vec<redis::Client>,
     retry_for: Duration,
+    identity: Identity,
     link: Mutex<Link>,
     /// For reads that wait for events: whatever came behind them would wait too.
     waiting: Mutex<Option<MultiplexedConnection>>,
@@ -66,6 +74,7 @@ struct Link {
 pub struct ClientOptions {
     urls: Vec<String>,
     retry_for: Duration,
+    database_id: Option<Uuid>,
     #[cfg(feature = "tls")]
     pub(crate) tls: crate::tls::Certificates,
 }
@@ -76,6 +85,7 @@ impl ClientOptions {
         Self {
             urls: vec![url.to_owned()],
             retry_for: RETRY_FOR,
+            database_id: None,
             #[cfg(feature = "tls")]
             tls: crate::tls::Certificates::default(),
         }
@@ -95,12 +105,21 @@ impl ClientOptions {
         self
     }
 
+    /// Accepts only the database with this id. An application that stores positions also stores
+    /// [`SierraClient::database_id`], and passes it here. With `None` the client accepts the first database that it finds.
+    #[must_use]
+    pub fn database_id(mut self, database_id: impl Into<Option<Uuid>>) -> Self {
+        self.database_id = database_id.into();
+        self
+    }
+
     /// Connects by RESP3 to the first node that can be reached. A server that is starting again has 5 s for it, unless
     /// [`ClientOptions::retry_for`] is shorter.
     ///
     /// # Errors
     ///
-    /// If a URL is none, no node can be reached within 5 s each, or it refuses the login.
+    /// If a URL is none, no node can be reached within 5 s each, it refuses the login, or it has another database than
+    /// [`ClientOptions::database_id`].
     pub async fn connect(self) -> Result<SierraClient, ClientError> {
         let nodes = self.urls.iter().map(|url| node(url));
         #[cfg(feature = "tls")]
@@ -111,6 +130,7 @@ impl ClientOptions {
             shared: Arc::new(Shared {
                 nodes,
                 retry_for: self.retry_for,
+                identity: Identity::new(self.database_id),
                 link: Mutex::new(link),
                 waiting: Mutex::default(),
             }),
@@ -158,6 +178,11 @@ impl SierraClient {
         SubscriptionManager::open(self.clone()).await
     }
 
+    /// The id of the database that this client stays with. It is `None` only while the server is too old to tell it.
+    pub fn database_id(&self) -> Option<Uuid> {
+        self.shared.identity.get()
+    }
+
     pub(crate) fn retry_for(&self) -> Duration {
         self.shared.retry_for
     }
@@ -192,15 +217,23 @@ impl SierraClient {
     ) -> Result<(usize, MultiplexedConnection), ClientError> {
         let nodes = &self.shared.nodes;
         let in_turn = nodes.iter().enumerate().cycle().skip(first).take(nodes.len());
-        let mut failed = None;
+        let (mut failed, mut foreign) = (None, None);
         for (number, node) in in_turn {
-            match node.get_multiplexed_async_connection_with_config(&config()).await {
+            let opened = async {
+                let mut it = node.get_multiplexed_async_connection_with_config(&config()).await?;
+                self.shared.identity.check(&mut it).await.map(|()| it)
+            };
+            match opened.await {
                 Ok(connection) => return Ok((number, connection)),
-                Err(error) if is_transient(&error) => failed = Some(error),
-                Err(error) => return Err(error.into()),
+                // Another node may still have the right database.
+                Err(error @ (ClientError::OtherDatabase { .. } | ClientError::NoDatabaseId)) => {
+                    foreign = Some(error);
+                }
+                Err(error) if error.is_about_the_node() => failed = Some(error),
+                Err(error) => return Err(error),
             }
         }
-        Err(failed.expect("a client has at least one node").into())
+        Err(foreign.or(failed).expect("a client has at least one node"))
     }
 
     /// Has the next request open a new connection, to the next node, if connection `number` is still the one in use.
@@ -212,13 +245,12 @@ impl SierraClient {
         }
     }
 
-    async fn attempt(&self, command: &Command) -> Result<Value, ClientError> {
-        if let Some(wait) = blocks_for(command) {
+    async fn attempt(&self, command: &AnyCommand) -> Result<Value, ClientError> {
+        if let Some(wait) = command.as_base().and_then(blocks_for) {
             return self.wait_for_events(command, wait).await;
         }
         let (number, mut connection) = self.connection().await?;
-        let reply = connection.send_packed_command(&convert::packed(command)).await;
-        let reply = reply.map_err(ClientError::from).and_then(convert::reply);
+        let reply = convert::run(&mut connection, command).await;
         if let Err(error) = &reply
             && error.is_about_the_node()
         {
@@ -230,7 +262,7 @@ impl SierraClient {
     /// A read that may wait long, on a connection that nobody else uses meanwhile.
     async fn wait_for_events(
         &self,
-        command: &Command,
+        command: &AnyCommand,
         wait: Duration,
     ) -> Result<Value, ClientError> {
         let kept = self.shared.waiting.lock().await.take();
@@ -243,8 +275,7 @@ impl SierraClient {
             }
         };
         connection.set_response_timeout(wait.saturating_add(RESPONSE_TIMEOUT));
-        let reply = connection.send_packed_command(&convert::packed(command)).await;
-        let reply = reply.map_err(ClientError::from).and_then(convert::reply);
+        let reply = convert::run(&mut connection, command).await;
         match &reply {
             Ok(_) => *self.shared.waiting.lock().await = Some(connection),
             Err(error) if error.is_about_the_node() => self.leave(number).await,
@@ -265,8 +296,17 @@ impl std::fmt::Debug for SierraClient {
 
 impl SierraAsyncClientExt for SierraClient {
     async fn run(&self, command: Command) -> Result<Value, ClientError> {
-        let command = with_event_ids(command);
-        let is_append = matches!(command, Command::EAppend(_) | Command::EMAppend(_));
+        self.run_any(command.into()).await
+    }
+}
+
+impl SierraAnyCommandExt for SierraClient {
+    async fn run_any(&self, command: AnyCommand) -> Result<Value, ClientError> {
+        let command = match command {
+            AnyCommand::Base(command) => with_event_ids(command).into(),
+            added => added,
+        };
+        let is_append = command.spec().flags.contains(&Flag::Write);
         let mut attempts = Attempts::new(self.shared.retry_for);
         // What an attempt left open stays so, whatever those behind it say.
         let mut open = None;

@@ -1,17 +1,21 @@
 //! Between the redis crate's values and ours.
 
+use redis::aio::MultiplexedConnection;
 use sierradb_protocol::reply::ReplyError;
-use sierradb_protocol::{Command, ErrorCode, Value};
+use sierradb_protocol::{AnyCommand, ErrorCode, Value};
 
 use crate::error::ClientError;
 
-/// The words of a command as the redis crate sends them.
-pub(crate) fn packed(command: &Command) -> redis::Cmd {
+/// Sends one request on `connection` and returns its reply.
+pub(crate) async fn run(
+    connection: &mut MultiplexedConnection,
+    command: &AnyCommand,
+) -> Result<Value, ClientError> {
     let mut packed = redis::Cmd::new();
     for word in command.to_args() {
         packed.arg(&*word);
     }
-    packed
+    reply(connection.send_packed_command(&packed).await?)
 }
 
 /// A reply as a tree of ours; a refusal is an error.

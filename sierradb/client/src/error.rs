@@ -4,6 +4,7 @@
 use redis::RedisError;
 use sierradb_protocol::reply::ReplyError;
 use sierradb_protocol::{ErrorCode, EventNameError, Quoted, StreamId, StreamIdError};
+use uuid::Uuid;
 
 /// Why a call did not succeed.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +39,16 @@ pub enum ClientError {
         "{name} goes on from {next}, but ends before {end}: is this the database that the position is from?"
     )]
     Ahead { name: String, next: u64, end: u64 },
+    /// The request was not sent to it. Rebuild or set back what was derived from events, and then make a new client.
+    #[error(
+        "the server has database {found}, not {expected}: it was restored, recovered or replaced, so stored versions and sequences may now mean other events"
+    )]
+    OtherDatabase { expected: Uuid, found: Uuid },
+    /// Only with [`ClientOptions::database_id`](crate::ClientOptions::database_id).
+    #[error(
+        "the server does not tell its database id, so the expected one cannot be checked: upgrade the server, or allow this user INFO"
+    )]
+    NoDatabaseId,
 }
 
 impl ClientError {
@@ -56,7 +67,9 @@ impl ClientError {
             | Self::ScanStart { .. }
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }
-            | Self::Ahead { .. } => false,
+            | Self::Ahead { .. }
+            | Self::OtherDatabase { .. }
+            | Self::NoDatabaseId => false,
         }
     }
 
@@ -73,7 +86,9 @@ impl ClientError {
             | Self::ScanStart { .. }
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }
-            | Self::Ahead { .. } => false,
+            | Self::Ahead { .. }
+            | Self::OtherDatabase { .. }
+            | Self::NoDatabaseId => false,
         }
     }
 
@@ -94,7 +109,9 @@ impl ClientError {
             | Self::ScanStart { .. }
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }
-            | Self::Ahead { .. } => None,
+            | Self::Ahead { .. }
+            | Self::OtherDatabase { .. }
+            | Self::NoDatabaseId => None,
         }
     }
 }

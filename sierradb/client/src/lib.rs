@@ -1,7 +1,7 @@
 //! Rust client of SierraDB on the [`redis`] crate.
 //!
 //! [`SierraClient::connect`] opens a connection that speaks RESP3; [`SierraAsyncClientExt`] has the commands, typed, and
-//! [`SierraOperatorExt`] those about the servers.
+//! [`SierraOperatorExt`] those about the servers. [`SierraAnyCommandExt`] has the requests that were added later.
 //! [`SubscriptionManager`] follows streams and partitions on a connection of its own. [`blocking`] has the same without
 //! `async`.
 //!
@@ -13,6 +13,7 @@
 //! | [`ErrorCode::WrongVer`] | read the stream again, decide again |
 //! | [`ClientError::is_outcome_unknown`] | the append may be stored: send it again with the same event ids, or look |
 //! | [`ClientError::is_retryable`] | later, the very same call may succeed |
+//! | [`ClientError::OtherDatabase`] | the database was restored or replaced: rebuild what was derived from its events |
 //! | anything else | a bug of the program, or a case for an operator |
 //!
 //! ```no_run
@@ -38,11 +39,13 @@
 //! ```
 
 mod ambient;
+mod any_command;
 pub mod blocking;
 mod client;
 mod commands;
 mod convert;
 mod error;
+mod identity;
 pub mod limits;
 mod operate;
 mod options;
@@ -55,6 +58,7 @@ mod subscription;
 #[cfg(feature = "tls")]
 mod tls;
 
+pub use any_command::SierraAnyCommandExt;
 pub use client::{ClientOptions, SierraClient};
 pub use commands::SierraAsyncClientExt;
 pub use error::ClientError;
@@ -62,14 +66,16 @@ pub use operate::SierraOperatorExt;
 pub use options::{EAppendOptions, EMAppendEvent};
 pub use read::EReadRequest;
 pub use request::{EPScanRequest, EScanRequest, ScanStart};
-pub use sierradb_protocol::command::{EPSub, ESub, FollowFrom, PushKind, StreamSource};
+pub use sierradb_protocol::command::{
+    AclDryRun, AclGenPass, CheckedHello, EPSub, ESub, FollowFrom, PushKind, StreamSource,
+};
 pub use sierradb_protocol::reply::{
     Appended, AppendedEvent, BucketLeader, BucketState, ClusterNode, ClusterStatus, Event,
     EventBatch, EventPage, HelloReply, ListedStream, MultiAppended, PartitionPlace, PulledEvents,
     ReplicaState, StreamInfo, StreamPage,
 };
 pub use sierradb_protocol::{
-    Command, Cursor, ErrorCode, ExpectedVersion, PartitionId, PartitionSelector, PartitionSet,
-    StreamId, Value,
+    AnyCommand, Command, Cursor, ErrorCode, ExpectedVersion, PartitionId, PartitionSelector,
+    PartitionSet, StreamId, Value,
 };
 pub use subscription::{SierraMessage, Subscription, SubscriptionManager};

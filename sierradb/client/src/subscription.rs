@@ -270,7 +270,8 @@ impl Subscription {
     /// If no server can be reached for [`ClientOptions::retry_for`](crate::ClientOptions::retry_for), or the subscription
     /// cannot go on, as with [`ErrorCode::ReadErr`](crate::ErrorCode::ReadErr). Asked again, it tries again from the same
     /// place. [`ClientError::Ahead`] if a stream or partition ends before the position that was asked for: asked again, the
-    /// subscription waits until it gets there.
+    /// subscription waits until it gets there. [`ClientError::OtherDatabase`] if a new connection leads to a database that
+    /// was restored or replaced.
     pub async fn next_message(&mut self) -> Result<Option<SierraMessage>, ClientError> {
         loop {
             self.acknowledge_half().await?;
@@ -430,5 +431,5 @@ async fn run(
     connection: &mut MultiplexedConnection,
     command: Command,
 ) -> Result<Value, ClientError> {
-    convert::reply(connection.send_packed_command(&convert::packed(&command)).await?)
+    convert::run(connection, &command.into()).await
 }

@@ -46,6 +46,7 @@ async fn talk(stream: TcpStream, script: Script) {
         let line = loop {
             let line = request(&mut stream).await;
             let greeting = match line.split(' ').next() {
+                _ if line == expected => break line,
                 Some("HELLO") => "%1\r\n$5\r\nproto\r\n:3\r\n",
                 Some("CLIENT") => "+OK\r\n",
                 _ => break line,
@@ -288,5 +289,21 @@ async fn a_server_that_starts_again_is_waited_for() {
     client.ping().await.expect("it answers");
     let once = ClientOptions::new(&url).retry_for(Duration::ZERO).connect().await;
     once.expect_err("nobody wants to wait");
+    served.await.expect("the scripts were followed");
+}
+
+#[tokio::test]
+async fn an_older_server_tells_its_database_in_info_or_not_at_all() {
+    let hello = "%5\r\n+version\r\n+0.4.0\r\n+proto\r\n:3\r\n+id\r\n:1\r\n+peer_id\r\n+p\r\n+num_partitions\r\n:32\r\n";
+    let older = |info: String| vec![("HELLO", hello.to_owned()), ("INFO server", info)];
+    let telling = |id| older(format!("$50\r\ndatabase_id:{id}\r\n\r\n"));
+    let silent = || older("-NOPERM User ann has no permissions\r\n".to_owned());
+    let (url, served) = serve(vec![telling(ID), telling(OTHER_ID), silent(), silent()]).await;
+    let id = SierraClient::connect(&url).await.expect("it tells").database_id();
+    assert_eq!(id, ID.parse().ok());
+    let expecting = || ClientOptions::new(&url).database_id(id).connect();
+    assert!(matches!(expecting().await, Err(ClientError::OtherDatabase { .. })));
+    assert!(matches!(expecting().await, Err(ClientError::NoDatabaseId)));
+    assert_eq!(SierraClient::connect(&url).await.expect("none is expected").database_id(), None);
     served.await.expect("the scripts were followed");
 }

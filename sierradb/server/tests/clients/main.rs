@@ -11,6 +11,8 @@ mod examples;
 mod follow;
 mod foreign;
 #[cfg(test)]
+mod identity;
+#[cfg(test)]
 mod programs;
 mod readme;
 #[cfg(test)]

@@ -37,6 +37,13 @@ impl Server {
         Self::start_in(dir, port)
     }
 
+    /// Kills it, and starts a server with another database on the same port.
+    pub(crate) fn replace_database(self) -> Self {
+        let Self { port, mut child, .. } = self;
+        child.kill();
+        Self::start_in(TempDir::new().unwrap(), port)
+    }
+
     fn start_in(dir: TempDir, port: u16) -> Self {
         let address = format!("127.0.0.1:{port}");
         let child = Command::new(env!("CARGO_BIN_EXE_sierradb"))

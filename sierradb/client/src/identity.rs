@@ -1,0 +1,69 @@
+//! Makes sure that all connections of a client lead to the same database.
+//!
+//! A database that was restored or recovered gives versions and sequences out again, to other events. A client that
+//! reconnected to it would go on without noticing. So every new connection is asked for its `database_id` before use.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use redis::aio::MultiplexedConnection;
+use sierradb_protocol::command::Hello;
+use sierradb_protocol::reply::HelloReply;
+use sierradb_protocol::{Command, ErrorCode};
+use uuid::Uuid;
+
+use crate::convert;
+use crate::error::ClientError;
+
+/// The database of one client.
+#[derive(Debug)]
+pub(crate) struct Identity {
+    /// Given by the application, or else learned from the first server that tells it.
+    expected: Mutex<Option<Uuid>>,
+    is_given: bool,
+}
+
+impl Identity {
+    pub(crate) fn new(given: Option<Uuid>) -> Self {
+        Self { expected: Mutex::new(given), is_given: given.is_some() }
+    }
+
+    pub(crate) fn get(&self) -> Option<Uuid> {
+        *self.lock()
+    }
+
+    /// Refuses a connection that leads to another database.
+    pub(crate) async fn check(
+        &self,
+        connection: &mut MultiplexedConnection,
+    ) -> Result<(), ClientError> {
+        let Some(found) = ask(connection).await? else {
+            return if self.is_given { Err(ClientError::NoDatabaseId) } else { Ok(()) };
+        };
+        match *self.lock().get_or_insert(found) {
+            expected if expected == found => Ok(()),
+            expected => Err(ClientError::OtherDatabase { expected, found }),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Uuid>> {
+        self.expected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The id of the server's database; `None` if the server is too old to tell it to this user.
+async fn ask(connection: &mut MultiplexedConnection) -> Result<Option<Uuid>, ClientError> {
+    let hello = convert::run(connection, &Command::Hello(Hello::default()).into()).await?;
+    let id = HelloReply::read_database_id(&hello)?;
+    if id.is_some() || HelloReply::read(&hello).is_err() {
+        return Ok(id);
+    }
+    // Older servers have the id only in INFO, which not every user may send.
+    match convert::run(connection, &Command::Info(vec!["server".into()]).into()).await {
+        Ok(info) => {
+            let id = info.text()?.lines().find_map(|line| line.strip_prefix("database_id:"));
+            Ok(id.and_then(|id| id.parse().ok()))
+        }
+        Err(error) if error.code() == Some(ErrorCode::NoPerm) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
