@@ -219,7 +219,7 @@ impl Life<'_> {
                 let append = format!("EAPPEND {stream} Secret EVENT_ID {event_id}");
                 let is_stored =
                     !matches!(call(&mut self.owner, &append).await?, Value::Error { .. });
-                readable.extend((is_stored && reads(stream)).then_some(stream));
+                readable.extend((is_stored && model.may(user, "read", stream)).then_some(stream));
             }
         } else if line.contains("EVENT_ID") && !is_allowed {
             model.refused.push(event_id);
