@@ -71,6 +71,18 @@ pub trait Disk: Send + Sync {
     fn hold_dir<'a>(&'a self, _dir: &'a Path) -> DiskFut<'a, DirLock> {
         Box::pin(async { Ok(DirLock::new(Box::new(()))) })
     }
+
+    /// The target of the symbolic link at `path`, as the link names it. `None` if `path` is no link or does not exist.
+    fn read_link<'a>(&'a self, _path: &'a Path) -> DiskFut<'a, Option<PathBuf>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Gives the file `to` the mode of `from`, and its owner and group as far as this process may.
+    ///
+    /// Does nothing where files have no modes, as in a simulation.
+    fn copy_permissions<'a>(&'a self, _from: &'a Path, _to: &'a Path) -> DiskFut<'a, ()> {
+        Box::pin(async { Ok(()) })
+    }
 }
 
 /// An open file. Handles point at the file, not at its name: they outlive rename and remove.

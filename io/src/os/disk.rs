@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown, lchown};
-use std::path::Path;
+use std::os::unix::fs::{
+    DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown,
+};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::{FlockOperation, flock, statvfs};
@@ -135,6 +137,18 @@ impl Disk for OsDisk {
         Box::pin(async move { self.look((DiskOp::Space, path), space).await })
     }
 
+    fn read_link<'a>(&'a self, path: &'a Path) -> DiskFut<'a, Option<PathBuf>> {
+        let read = |path: &Path| match path.is_symlink().then(|| fs::read_link(path)).transpose() {
+            Ok(target) => Ok(target),
+            Err(cause) => Err(disk_error(DiskOp::Open, path, None, &cause)),
+        };
+        Box::pin(self.look((DiskOp::Open, path), read))
+    }
+
+    fn copy_permissions<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFut<'a, ()> {
+        Box::pin(async move { self.change((DiskOp::Write, to), || copy_permissions(from, to)) })
+    }
+
     fn lock<'a>(&'a self, path: &'a Path) -> DiskFut<'a, DirLock> {
         Box::pin(async move {
             assert_may_block(DiskOp::Lock, path);
@@ -242,6 +256,19 @@ fn hand_over(
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         given => given,
     }
+}
+
+fn copy_permissions(from: &Path, to: &Path) -> io::Result<()> {
+    let (old, new) = (fs::metadata(from)?, fs::metadata(to)?);
+    // Only root may change the owner. If the group cannot be kept either, another group must not get its permissions.
+    let has_group = lchown(to, Some(old.uid()), Some(old.gid())).is_ok()
+        || old.gid() == new.gid()
+        || lchown(to, None, Some(old.gid())).is_ok();
+    let mode = old.mode() & if has_group { 0o777 } else { 0o707 };
+    if mode == new.mode() & 0o777 {
+        return Ok(());
+    }
+    fs::set_permissions(to, fs::Permissions::from_mode(mode))
 }
 
 fn is_kind<T>(outcome: &io::Result<T>, kind: io::ErrorKind) -> bool {

@@ -14,7 +14,9 @@ use crate::bucket::health::Health;
 use crate::bucket::running::Bucket;
 use crate::bucket::waiters::PendingAppend;
 use crate::error::{AppendError, OpenError, ReadError};
-use crate::event::{AppendResult, EventBatch, EventRecord, EventVisitor, ReadRange, Visited};
+use crate::event::{
+    AppendResult, EventBatch, EventPlace, EventRecord, EventVisitor, ReadRange, Visited,
+};
 use crate::feed::{Watch, WatchAll};
 use crate::manifest::Manifest;
 use crate::options::DatabaseOptions;
@@ -178,6 +180,14 @@ impl Database {
     pub async fn read_event(&self, event_id: Uuid) -> Result<Option<EventRecord>, ReadError> {
         let hinted = self.store.partition_of_key(event_id);
         event::read_event(&self.store.buckets(), hinted, event_id).await
+    }
+
+    /// Where all events with this id are. An id can be used once in every partition.
+    ///
+    /// # Errors
+    /// [`ReadError`], also if corruption may hide one of them.
+    pub async fn locate_events(&self, event_id: Uuid) -> Result<Vec<EventPlace>, ReadError> {
+        event::locate_events(&self.store.buckets(), event_id).await
     }
 
     /// Events of a stream by version.

@@ -226,6 +226,25 @@ pub enum Direction {
     Backward,
 }
 
+/// Where an event is stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EventPlace {
+    /// Its partition.
+    pub partition_id: PartitionId,
+    /// Its sequence in the partition.
+    pub partition_sequence: u64,
+    /// Its stream.
+    pub stream_id: Bytes,
+}
+
+impl EventPlace {
+    /// The place with these fields.
+    pub fn new(partition_id: PartitionId, partition_sequence: u64, stream_id: Bytes) -> Self {
+        Self { partition_id, partition_sequence, stream_id }
+    }
+}
+
 /// Which events of a stream or partition to read, and when to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadRange {

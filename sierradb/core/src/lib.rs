@@ -33,8 +33,8 @@ pub use bucket::waiters::PendingAppend;
 pub use database::Database;
 pub use error::{AppendError, InvalidTransaction, OpenError, ReadError};
 pub use event::{
-    AppendResult, AppendedEvent, Direction, EventBatch, EventRecord, EventRef, EventVisitor,
-    ReadRange, Visited,
+    AppendResult, AppendedEvent, Direction, EventBatch, EventPlace, EventRecord, EventRef,
+    EventVisitor, ReadRange, Visited,
 };
 pub use feed::{Watch, WatchAll};
 pub use follow::{Follower, Source, Sources, Subject, Turn};

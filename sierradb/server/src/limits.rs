@@ -83,6 +83,27 @@ pub const HASH_MAX_KIB: u32 = 256 << 10;
 /// Most passes over it.
 pub const HASH_MAX_PASSES: u32 = 16;
 
+/// Wrong guesses that are remembered for a stored password until it is known. An older one is hashed again.
+pub const WRONG_GUESSES_KEPT: usize = 32;
+
+/// Failed password hashes that decide which login is hashed next. The oldest one is forgotten first.
+pub const FAILED_HASHES_KEPT: usize = 64;
+
+/// After a failed password hash, logins of clients that have closed their connection wait this long.
+pub const CLOSED_LOGIN_PAUSE: Duration = Duration::from_secs(2);
+
+/// During that time, other logins wait this long before their hash, in case their clients close too.
+pub const LOGIN_GRACE: Duration = Duration::from_millis(5);
+
+/// How long a change of users waits for another server that changes the same file. It is then refused.
+pub const USERS_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time between two attempts to lock that file.
+pub const USERS_LOCK_PAUSE: Duration = Duration::from_millis(5);
+
+/// Symbolic links that are followed to the users file. More are refused as a loop.
+pub const MAX_LINKS: usize = 40;
+
 /// Entries of `ACL LOG`; the oldest makes room.
 pub const DENIALS_KEPT: usize = 128;
 

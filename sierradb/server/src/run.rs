@@ -171,6 +171,7 @@ impl Server {
                 return Err(StartError::Listen { address, source });
             }
         };
+        users.mark_directory().await;
         announce(&database, &peer_id);
         let fork = Fork::load(&io, &config.dir).await;
         Ok(Self::serve(io, config, (database, fork), peer_id, Ports { listener, users, tls, http }))

@@ -5,8 +5,8 @@ use std::ops::Deref;
 
 use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
 use sierradb::{
-    AppendError, Arrival, Database, EventBatch, EventRecord, EventVisitor, PendingAppend,
-    ReadError, ReadRange, Stats, Transaction, Visited,
+    AppendError, Arrival, Database, EventBatch, EventPlace, EventRecord, EventVisitor,
+    PendingAppend, ReadError, ReadRange, Stats, Transaction, Visited,
 };
 use sierradb_cluster::{BucketView, Node, NodeView};
 use sierradb_io::NodeId;
@@ -109,6 +109,13 @@ impl Store {
         match &self.node {
             Some(node) => node.read_event(event_id).await,
             None => self.database.read_event(event_id).await,
+        }
+    }
+
+    pub(crate) async fn locate_events(&self, event_id: Uuid) -> Result<Vec<EventPlace>, ReadError> {
+        match &self.node {
+            Some(node) => node.locate_events(event_id).await,
+            None => self.database.locate_events(event_id).await,
         }
     }
 

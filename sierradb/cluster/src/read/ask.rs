@@ -254,7 +254,7 @@ impl Shared {
         }
     }
 
-    async fn ask(
+    pub(super) async fn ask(
         &self,
         partition: PartitionId,
         question: Question,
@@ -300,7 +300,7 @@ impl Shared {
             }
             Question::EventIn { bucket_id, event_id } => {
                 let event = self.event_here(bucket_id, event_id, false).await?;
-                EventBatch { events: event.into_iter().collect(), has_more: false }.into()
+                self.with_same_id(event).await.into()
             }
             Question::Stream { partition, stream_id, range } => {
                 let partition = PartitionId::new(partition);

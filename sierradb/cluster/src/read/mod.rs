@@ -3,4 +3,5 @@
 pub(crate) mod ask;
 pub(crate) mod committed;
 pub(crate) mod pieces;
+mod same_id;
 pub(crate) mod watermarks;

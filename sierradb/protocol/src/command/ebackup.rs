@@ -26,6 +26,7 @@ pub(super) const SPEC: Spec = Spec {
         Spec {
             name: "READ",
             arity: 6,
+            also_in: &["read"],
             summary: "Returns committed entries of a bucket's log, as they are stored.",
             arguments: &[
                 Argument::new("bucket", Kind::Integer),

@@ -21,7 +21,8 @@ pub(crate) fn slowlog(caller: &Caller<'_>, query: SlowLog) -> Reply {
     match query {
         SlowLog::Get(count) => {
             let count = usize::try_from(count).unwrap_or(usize::MAX); // −1 is all
-            Reply::Tree(Value::Array(slow.requests(count).into_iter().map(request).collect()))
+            let requests = slow.requests(count).into_iter().map(|it| request(caller, it));
+            Reply::Tree(Value::Array(requests.collect()))
         }
         SlowLog::Len => Reply::Tree(number(slow.len())),
         SlowLog::Reset => {
@@ -34,9 +35,9 @@ pub(crate) fn slowlog(caller: &Caller<'_>, query: SlowLog) -> Reply {
 
 /// As Redis tells it: id, time, microseconds, words, address and name of the connection. Of the words only the stream is
 /// kept: payloads are nobody's business here.
-fn request(request: SlowRequest) -> Value {
+fn request(caller: &Caller<'_>, request: SlowRequest) -> Value {
     let words = [Some(Value::Bulk(Bytes::from_static(request.command.as_bytes())))];
-    let stream_id = Some(request.stream_id).filter(|id| !id.is_empty());
+    let stream_id = Some(request.stream_id).filter(|id| !id.is_empty() && caller.may_read(id));
     let stream_id = stream_id.map(|id| Value::Bulk(id.into()));
     Value::Array(vec![
         number(request.id),

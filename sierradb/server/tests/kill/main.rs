@@ -22,6 +22,7 @@ mod operator;
 mod raw;
 mod released;
 mod rot;
+mod same_id;
 mod writers;
 
 use std::collections::BTreeSet;
