@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use rustix::io::Errno;
 
 use crate::Fut;
 
@@ -207,7 +208,7 @@ impl fmt::Debug for DirLock {
 
 /// What failed, where, and the errno if the system gave one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{op} {path}{at}: {cause}", path = path.display(), at = display_offset(*offset), cause = display_cause(*kind, *errno))]
+#[error("{op} {path}{at}: {cause}", path = path.display(), at = display_offset(*offset), cause = display_cause(*op, *kind, *errno))]
 pub struct DiskError {
     /// The operation tried.
     pub op: DiskOp,
@@ -246,14 +247,28 @@ impl DiskError {
         const EFBIG: i32 = 27;
         self.errno == Some(EFBIG)
     }
+
+    /// Whether the file system has no way to sync a directory, as some network and FUSE mounts. It stays so.
+    pub fn cannot_sync_directories(&self) -> bool {
+        is_dir_sync_unsupported(self.op, self.errno)
+    }
+}
+
+fn is_dir_sync_unsupported(op: DiskOp, errno: Option<i32>) -> bool {
+    let unsupported = [Errno::INVAL, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOSYS];
+    op == DiskOp::SyncDir && unsupported.iter().any(|it| errno == Some(it.raw_os_error()))
 }
 
 fn display_offset(offset: Option<u64>) -> String {
     offset.map(|at| format!(" at offset {at}")).unwrap_or_default()
 }
 
-fn display_cause(kind: DiskErrorKind, errno: Option<i32>) -> String {
+fn display_cause(op: DiskOp, kind: DiskErrorKind, errno: Option<i32>) -> String {
     match (kind, errno) {
+        (_, Some(n)) if is_dir_sync_unsupported(op, errno) => format!(
+            "this file system cannot sync directories (os error {n}), so a power loss could lose new files; use a directory \
+             on a local file system such as ext4 or XFS"
+        ),
         // "failed" helps nobody who passed a file for a directory; the system has words for it.
         (DiskErrorKind::Other, Some(n)) => std::io::Error::from_raw_os_error(n).to_string(),
         (_, Some(n)) => format!("{kind} (os error {n})"),

@@ -21,6 +21,27 @@ pub(crate) const REMOVED_NAME: &str = "removed";
 /// The file that makes a directory a backup.
 pub(crate) const CATALOG_NAME: &str = "backup";
 
+/// The directory in which a restore builds its database.
+pub(crate) const STAGING_NAME: &str = "restore.partial";
+
+/// Whether a file system, a storage appliance or a file manager has put this name into a directory. Such entries do not keep
+/// a directory from counting as empty. None of our own names is hidden.
+pub(crate) fn is_foreign(name: &str) -> bool {
+    const KNOWN: [&str; 9] = [
+        "lost+found",
+        "aquota.user",
+        "aquota.group",
+        "#recycle",
+        "#snapshot",
+        "$RECYCLE.BIN",
+        "System Volume Information",
+        "Thumbs.db",
+        "desktop.ini",
+    ];
+    // `.snapshot`, `.zfs`, `.DS_Store`, `.nfs0001`; `@eaDir`, `@Recycle`; `~snapshot`.
+    name.starts_with(['.', '@', '~']) || KNOWN.iter().any(|it| it.eq_ignore_ascii_case(name))
+}
+
 /// Refuses a backup where a data directory without a manifest is looked at: it must not be mended into one.
 ///
 /// # Errors

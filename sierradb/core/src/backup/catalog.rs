@@ -1,12 +1,17 @@
-//! The file `backup` of a mirror: whose it is, how much of it counts, and which moments it has. Its form is that of
-//! [`lines`].
+//! The catalog of a mirror: which database it copies, how much of its files counts, and which snapshots it has. It is the
+//! file `backup`, in the form of [`lines`]. The file `backup.spare` is a copy from the end of the last run.
 //!
 //! | Key | Value |
 //! |---|---|
 //! | `format` | 1 |
 //! | `database`, `partition_count`, `bucket_count`, `segment_size_bytes`, `max_transaction_bytes` | of the origin |
-//! | `bucket.<n>` | segment, offset of the last frame, end offset, next log index, last term, chain, events |
-//! | `moment.<n>` | ms since 1970, then the events of each bucket; oldest first |
+//! | `bucket.<n>` | at the newest snapshot: segment, offset of the last frame, end offset, next log index, last term, chain, events |
+//! | `moment.<n>` | a snapshot: ms since 1970, then the events of each bucket; oldest first |
+//! | `resume.<n>` | optional; as `bucket.<n>`, how far an unfinished run has come |
+//! | `lengths.<n>` | optional; the length of each full segment of the bucket from the first on, or 0 if it is unknown |
+//! | `reread` | optional; the bucket and the segment that were re-read last |
+//!
+//! Earlier releases ignore the optional keys, and drop them before they change a mirror.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,23 +21,34 @@ use sierradb_io::{DiskError, Io};
 
 use super::copy::Copied;
 use super::error::BackupError;
-use super::origin::Moment;
+use super::files::MISSING;
+use super::origin::{LogPlace, Moment};
+use super::report::Corruption;
 use crate::data_dir::CATALOG_NAME;
 use crate::limits::{BACKUP_MOMENTS, MAX_CATALOG_BYTES, MAX_SEGMENT_NUMBER};
 use crate::lines;
 use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
 
 const FORMAT: &str = "1";
+const SPARE_NAME: &str = "backup.spare";
 
 /// What a mirror holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Catalog {
     /// Name and sizes of the database: a moment at 0 without events.
     beginning: Moment,
-    /// By bucket.
+    /// Where the logs end at the newest snapshot, by bucket.
     pub(super) logs: Vec<Copied>,
-    /// Time and events of each, oldest first; none until a run has ended.
+    /// Time and events of each snapshot, oldest first; none until a run has ended.
     moments: Vec<(u64, Vec<u64>)>,
+    /// Where the logs end that an unfinished run has continued, by bucket.
+    resume_points: BTreeMap<u16, Copied>,
+    /// The lengths of full segments, by bucket.
+    lengths: BTreeMap<u16, Vec<u64>>,
+    /// The bucket and the segment that were re-read last; zeros before the first one.
+    pub(super) last_reread: (u16, u64),
+    /// What is wrong with the file `backup`, if this was read from the spare copy.
+    pub(super) fault: Option<Corruption>,
 }
 
 impl Catalog {
@@ -41,7 +57,54 @@ impl Catalog {
         let beginning =
             Moment { time_ms: 0, events: vec![0; moment.events.len()], ..moment.clone() };
         let logs = (0..).zip(&moment.events).map(|(id, _)| Copied::nothing(moment, id)).collect();
-        Self { beginning, logs, moments: Vec::new() }
+        Self {
+            beginning,
+            logs,
+            moments: Vec::new(),
+            resume_points: BTreeMap::new(),
+            lengths: BTreeMap::new(),
+            last_reread: (0, 0),
+            fault: None,
+        }
+    }
+
+    /// Where the logs end, including what an unfinished run has copied; by bucket.
+    pub(super) fn ends(&self) -> Vec<Copied> {
+        let end = |log: &Copied| self.resume_point(log.place().bucket_id).unwrap_or(*log);
+        self.logs.iter().map(end).collect()
+    }
+
+    pub(super) fn resume_point(&self, bucket_id: u16) -> Option<Copied> {
+        self.resume_points.get(&bucket_id).copied()
+    }
+
+    /// The log must be durable up to `point`.
+    pub(super) fn set_resume_point(&mut self, point: Copied) {
+        self.resume_points.insert(point.place().bucket_id, point);
+    }
+
+    /// Forgets everything about a log after the newest snapshot.
+    pub(super) fn drop_resume_point(&mut self, bucket_id: u16) {
+        self.resume_points.remove(&bucket_id);
+        let last = self.logs.get(usize::from(bucket_id)).map_or(0, Copied::last_segment);
+        if let Some(lengths) = self.lengths.get_mut(&bucket_id) {
+            lengths.truncate(slot(last));
+        }
+        self.lengths.retain(|_, lengths| !lengths.is_empty());
+    }
+
+    /// The length of a full segment, if it is known.
+    pub(super) fn length(&self, bucket_id: u16, number: u64) -> Option<u64> {
+        self.lengths.get(&bucket_id)?.get(slot(number)).copied().filter(|len| *len > 0)
+    }
+
+    /// Records where a full segment ends.
+    pub(super) fn set_length(&mut self, end: LogPlace) {
+        let (lengths, slot) = (self.lengths.entry(end.bucket_id).or_default(), slot(end.segment));
+        lengths.resize(lengths.len().max(slot + 1), 0);
+        if let Some(len) = lengths.get_mut(slot) {
+            *len = end.offset;
+        }
     }
 
     /// Whether a moment is of the same database.
@@ -61,8 +124,11 @@ impl Catalog {
         self.moments.iter().map(moment)
     }
 
-    /// Adds the newest moment. Of too many, that one goes which leaves the smallest gap for its age.
+    /// Adds the snapshot that the resume points have reached. If there are too many, the one goes that leaves the smallest gap
+    /// for its age.
     pub(super) fn add(&mut self, moment: &Moment) {
+        self.logs = self.ends();
+        self.resume_points.clear();
         let most = &mut self.beginning.max_transaction_bytes;
         *most = moment.max_transaction_bytes.max(*most);
         // A clock that was set back must not make a later moment look earlier.
@@ -84,23 +150,60 @@ impl Catalog {
         lines::replace(io, (dir, CATALOG_NAME), lines::encode(&self.text())).await
     }
 
-    /// Reads the file; `None` if there is none.
+    /// Replaces the spare copy. Durable on return.
+    pub(super) async fn store_spare(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
+        lines::replace(io, (dir, SPARE_NAME), lines::encode(&self.text())).await
+    }
+
+    /// Reads the file, or its spare copy if it is missing or corrupt; `None` if there is neither.
     pub(super) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, BackupError> {
-        let Some(bytes) = lines::read(io, (dir, CATALOG_NAME), MAX_CATALOG_BYTES).await? else {
-            return Ok(None);
+        let cause = match Self::load_file(io, dir, CATALOG_NAME).await? {
+            Ok(Some(catalog)) => return Ok(Some(catalog)),
+            Ok(None) => None,
+            Err(cause) => Some(cause),
         };
-        let dir = || dir.to_owned();
-        let damaged = |cause| BackupError::Damaged {
-            dir: dir(),
-            cause: format!("its file `{CATALOG_NAME}`: {cause}"),
+        let fault = |cause: Option<String>| Corruption {
+            path: dir.join(CATALOG_NAME),
+            offset: 0,
+            cause: cause.unwrap_or_else(|| MISSING.to_owned()),
         };
-        let fields = lines::decode(&bytes).map_err(|cause| damaged(cause.to_string()))?;
-        if let Some(format) = fields.get("format").filter(|format| **format != FORMAT) {
-            return Err(BackupError::Format { dir: dir(), format: (*format).to_owned() });
+        match (Self::load_file(io, dir, SPARE_NAME).await?, cause) {
+            (Ok(Some(spare)), cause) => Ok(Some(Self { fault: Some(fault(cause)), ..spare })),
+            (Ok(None), None) => Ok(None),
+            (_, cause) => {
+                Err(BackupError::Damaged { dir: dir.to_owned(), cause: fault(cause).to_string() })
+            }
         }
-        Self::read(&fields)
-            .map(Some)
-            .ok_or_else(|| damaged("a value is missing or wrong".to_owned()))
+    }
+
+    /// What is wrong with the spare copy. Backups of earlier releases have none, which is no fault.
+    pub(super) async fn fault_of_spare(
+        io: &Io,
+        dir: &Path,
+    ) -> Result<Option<Corruption>, BackupError> {
+        let cause = Self::load_file(io, dir, SPARE_NAME).await?.err();
+        Ok(cause.map(|cause| Corruption { path: dir.join(SPARE_NAME), offset: 0, cause }))
+    }
+
+    /// The inner error says why the file is corrupt.
+    async fn load_file(
+        io: &Io,
+        dir: &Path,
+        name: &str,
+    ) -> Result<Result<Option<Self>, String>, BackupError> {
+        let bytes = match lines::read(io, (dir, name), MAX_CATALOG_BYTES).await {
+            Err(error) if error.is_unreadable() => return Ok(Err(error.kind.to_string())),
+            read => read?,
+        };
+        let Some(bytes) = bytes else { return Ok(Ok(None)) };
+        let fields = match lines::decode(&bytes) {
+            Ok(fields) => fields,
+            Err(cause) => return Ok(Err(cause.to_string())),
+        };
+        if let Some(format) = fields.get("format").filter(|format| **format != FORMAT) {
+            return Err(BackupError::Format { dir: dir.to_owned(), format: (*format).to_owned() });
+        }
+        Ok(Self::read(&fields).map(Some).ok_or_else(|| "a value is missing or wrong".to_owned()))
     }
 
     fn text(&self) -> String {
@@ -112,14 +215,19 @@ impl Catalog {
             self.logs.len()
         );
         for (id, log) in self.logs.iter().enumerate() {
-            let LogEnd { next_index, last_term, chain, end_offset } = log.segment.end();
-            let (segment, last, events) = (log.place().segment, log.last_frame_offset, log.events);
-            text += &format!(
-                "bucket.{id} = {segment} {last} {end_offset} {next_index} {last_term} {chain} {events}\n"
-            );
+            text += &format!("bucket.{id} = {}\n", text_of_end(log));
         }
         for (number, (time_ms, events)) in self.moments.iter().enumerate() {
             text += &format!("moment.{number} = {time_ms} {}\n", joined(events));
+        }
+        for (id, point) in &self.resume_points {
+            text += &format!("resume.{id} = {}\n", text_of_end(point));
+        }
+        for (id, lengths) in &self.lengths {
+            text += &format!("lengths.{id} = {}\n", joined(lengths));
+        }
+        if let (bucket_id, number @ 1..) = self.last_reread {
+            text += &format!("reread = {bucket_id} {number}\n");
         }
         text
     }
@@ -136,16 +244,17 @@ impl Catalog {
         };
         beginning.sizes().validate().ok()?;
         let mut catalog = Self::new(&beginning);
-        for (id, log) in catalog.logs.iter_mut().enumerate() {
-            let [number, last_frame_offset, end_offset, next_index, last_term, chain, events] =
-                numbers(fields, &format!("bucket.{id}"))?.try_into().ok()?;
-            if !(1..MAX_SEGMENT_NUMBER).contains(&number) || next_index == 0 {
-                return None;
+        for (id, log) in (0..).zip(&mut catalog.logs) {
+            *log = read_end(numbers(fields, &format!("bucket.{id}"))?, log)?;
+            if let Some(point) = numbers(fields, &format!("resume.{id}")) {
+                catalog.resume_points.insert(id, read_end(point, log)?);
             }
-            let end = LogEnd { next_index, last_term, chain: chain.try_into().ok()?, end_offset };
-            let segment =
-                ActiveSegment::resume(SegmentHeader { number, ..*log.segment.header() }, end);
-            *log = Copied { segment, last_frame_offset, events };
+            if let Some(lengths) = numbers(fields, &format!("lengths.{id}")) {
+                catalog.lengths.insert(id, lengths);
+            }
+        }
+        if let Some(&[bucket_id, number @ 1..=u64::MAX]) = numbers(fields, "reread").as_deref() {
+            catalog.last_reread = (bucket_id.try_into().ok()?, number);
         }
         for number in 0..fields.keys().filter(|key| key.starts_with("moment.")).count() {
             let numbers = numbers(fields, &format!("moment.{number}"))?;
@@ -155,6 +264,29 @@ impl Catalog {
         }
         Some(catalog)
     }
+}
+
+fn text_of_end(log: &Copied) -> String {
+    let LogEnd { next_index, last_term, chain, end_offset } = log.segment.end();
+    let (segment, last, events) = (log.place().segment, log.last_frame_offset, log.events);
+    format!("{segment} {last} {end_offset} {next_index} {last_term} {chain} {events}")
+}
+
+/// Another end of the log that has `other`.
+fn read_end(numbers: Vec<u64>, other: &Copied) -> Option<Copied> {
+    let [number, last_frame_offset, end_offset, next_index, last_term, chain, events] =
+        numbers.try_into().ok()?;
+    if !(1..MAX_SEGMENT_NUMBER).contains(&number) || next_index == 0 {
+        return None;
+    }
+    let end = LogEnd { next_index, last_term, chain: chain.try_into().ok()?, end_offset };
+    let segment = ActiveSegment::resume(SegmentHeader { number, ..*other.segment.header() }, end);
+    Some(Copied { segment, last_frame_offset, events })
+}
+
+/// Where the length of a segment stands in the list of its bucket.
+fn slot(number: u64) -> usize {
+    usize::try_from(number.saturating_sub(1)).unwrap_or(usize::MAX)
 }
 
 pub(super) fn value<T: FromStr>(fields: &BTreeMap<&str, &str>, key: &str) -> Option<T> {
@@ -178,7 +310,8 @@ mod tests {
 
     const TEXT: &str = "format = 1\ndatabase = 00000000-0000-0000-0000-000000000007\npartition_count = 2\nbucket_count = 1\n\
                         segment_size_bytes = 131072\nmax_transaction_bytes = 1024\nbucket.0 = 3 4096 4352 9 2 77 6\n\
-                        moment.0 = 1000 4\nmoment.1 = 2000 6\n";
+                        moment.0 = 1000 4\nmoment.1 = 2000 6\nresume.0 = 4 4096 4352 12 2 78 9\n\
+                        lengths.0 = 0 130000 131000\nreread = 0 2\n";
 
     fn read(text: &str) -> Option<Catalog> {
         Catalog::read(&lines::decode(&lines::encode(text)).ok()?)
@@ -187,6 +320,8 @@ mod tests {
     #[test]
     fn format_1_is_read_and_written_as_it_is() {
         assert_eq!(read(TEXT).unwrap().text(), TEXT);
+        let (released, _) = TEXT.split_once("resume").unwrap();
+        assert_eq!(read(released).unwrap().text(), released);
     }
 
     proptest! {

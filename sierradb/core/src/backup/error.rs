@@ -7,7 +7,7 @@ use sierradb_io::DiskError;
 use super::origin::LogPlace;
 use crate::error::{OpenError, ReadError};
 
-/// What went wrong. A backup that was there before is as good as it was.
+/// What went wrong. The backup keeps the snapshots that it had.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
@@ -21,10 +21,10 @@ pub enum BackupError {
     /// Of an [`Origin`](super::Origin) that is reached from outside.
     #[error(transparent)]
     Origin(Box<dyn std::error::Error + Send + Sync>),
-    #[error("the logs did not stand still for a moment")]
+    #[error("could not take a consistent snapshot; retry")]
     NoMoment,
     #[error(
-        "bucket {} has no sound entry {} at offset {} of segment {}: {cause}", place.bucket_id, place.index, place.offset, place.segment
+        "bucket {} has no valid entry {} at offset {} of segment {}: {cause}", place.bucket_id, place.index, place.offset, place.segment
     )]
     NoFrame { place: LogPlace, cause: String },
     #[error("{dir} is in use by another process", dir = dir.display())]
@@ -33,7 +33,7 @@ pub enum BackupError {
     NotEmpty { dir: PathBuf, name: String },
     #[error("{dir} holds no finished backup", dir = dir.display())]
     NoBackup { dir: PathBuf },
-    #[error("the backup in {dir} is damaged: {cause}", dir = dir.display())]
+    #[error("the backup in {dir} is corrupt: {cause}", dir = dir.display())]
     Damaged { dir: PathBuf, cause: String },
     #[error("the backup in {dir} has format {format}, this version reads 1", dir = dir.display())]
     Format { dir: PathBuf, format: String },
@@ -45,6 +45,8 @@ pub enum BackupError {
         "bucket {bucket_id} does not continue what {dir} has of it: it was repaired, or put back from a copy. Keep this backup, and take a new directory", dir = dir.display()
     )]
     Diverged { dir: PathBuf, bucket_id: u16 },
-    #[error("the backup has no moment that early")]
+    #[error("the backup has no snapshot that early")]
     TooEarly { first_ms: u64 },
+    #[error("failed to restore into {dir}: {cause}", dir = dir.display())]
+    Unrestored { dir: PathBuf, cause: String },
 }

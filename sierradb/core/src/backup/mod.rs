@@ -1,11 +1,14 @@
 //! Backups of a database that is in use, and data directories made from them.
 //!
 //! A log only grows, so a backup is a *mirror* of all logs that grows with them. Each run asks its [`Origin`] for a
-//! [`Moment`], copies the frames that are new up to there, checks each one and its link, syncs, and only then replaces the
-//! file that says how much of the mirror counts. So an interrupted run leaves the moment before.
+//! snapshot (a [`Moment`]), copies the new frames up to there, checks each frame and its link to the one before, syncs, and
+//! only then lists the snapshot in the catalog. An interrupted run leaves the earlier snapshots, and the next run resumes it.
 //!
-//! [`restore`] copies a mirror up to one of its moments into an empty directory, which is another database then: it has no
-//! vote and no name of the old one, and a [`Fork`] says where it left the old history.
+//! Each run also checks the length of every file and re-reads a share of the old data. It fetches a corrupt segment from the
+//! origin again, or fails. [`inspect`] reads everything and tells which snapshots can be restored.
+//!
+//! [`restore`] copies a mirror up to one of its snapshots into an empty directory. The result is another database: it has
+//! neither the votes nor the id of the old one, and a [`Fork`] records where it left the old history.
 //!
 //! ```no_run
 //! # async fn example(mut database: sierradb::Database) -> Result<(), sierradb::backup::BackupError> {
@@ -17,20 +20,30 @@
 //! ```
 
 mod catalog;
+mod check;
 mod copy;
 mod error;
+mod files;
 mod fork;
 mod mirror;
 mod origin;
+mod report;
 mod restore;
+mod run;
+mod salvage;
+mod scrub;
 mod source;
+mod staging;
+mod target;
 
-pub use copy::{OnProgress, Pace, Progress};
+pub use check::{Inspection, check, inspect};
+pub use copy::Pace;
 pub use error::BackupError;
 pub use fork::Fork;
-pub use mirror::{BackedUp, back_up, check};
 pub use origin::{Frames, LogPlace, Moment, Origin};
-pub use restore::restore;
+pub use report::{Corruption, OnProgress, OnReport, Progress, Report};
+pub use restore::{RestoreOptions, Restored, restore, restore_with};
+pub use run::{BackedUp, back_up, back_up_with};
 
 #[cfg(test)]
 mod tests;

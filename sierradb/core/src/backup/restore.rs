@@ -1,30 +1,60 @@
-//! A data directory from a mirror. Until it is whole, its manifest keeps everybody out.
+//! Makes a data directory from a mirror. [`staging`] describes how it stays closed to servers until it is complete.
 
 use std::path::Path;
 
 use sierradb_io::{Io, mutant};
+use sierradb_protocol::PartitionId;
 
-use super::catalog::Catalog;
-use super::copy::{Copied, Copier, OnProgress, Pace};
+use super::copy::{Copied, LogWriter};
 use super::error::BackupError;
+use super::files::LogFiles;
 use super::fork::Fork;
-use super::mirror::{Mirror, damage, require_empty, take};
+use super::mirror::{Mirror, frames_after};
 use super::origin::Moment;
+use super::report::{OnProgress, OnReport, Progress, Report, only_copying};
+use super::salvage;
+use super::staging::{self, Staging};
+use super::target::{self, TargetDisk};
 use crate::bucket::state_file::{STATE_NAME, Slots, State};
 use crate::data_dir::bucket_dir;
 use crate::database::Database;
 use crate::error::OpenError;
-use crate::limits::RESTORE_SEALS;
+use crate::limits::{RESTORE_REPORT_INTERVAL, RESTORE_SEALS};
+use crate::log_ends::files_of;
 use crate::manifest::{MANIFEST_NAME, Manifest};
 use crate::options::{DatabaseOptions, Preallocate};
+use crate::repair::HoleLoss;
 use crate::replica::Membership;
+use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::stats::BucketStats;
 
-/// Makes `dir`, which is empty or missing, the data directory of one server with the newest moment of the mirror in `from`
-/// that is not after `until_ms`. Returns that moment. Durable on return.
+/// Which snapshot is restored, and what happens at corruption.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// Take the newest snapshot that is not after this time, in ms since 1970; `None` takes the newest of all.
+    pub until_ms: Option<u64>,
+    /// Go on after corruption instead of failing, as [`accept_hole`](crate::repair::accept_hole) does in a data directory.
+    pub accept_holes: bool,
+}
+
+/// What a restore has produced.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Restored {
+    /// The snapshot.
+    pub moment: Moment,
+    /// The corruption that was passed, for each bucket that had any. Its lost events became placeholder events.
+    pub holes: Vec<HoleLoss>,
+    /// Further events of the snapshot that are lost. They were the last of their partitions, and have no placeholders.
+    pub missing_events: u64,
+}
+
+/// Makes `dir`, which is empty or missing, the data directory of one server with the newest snapshot of the mirror in `from`
+/// that is not after `until_ms`. Returns that snapshot. Durable on return.
 ///
 /// # Errors
-/// [`BackupError`]; it can be repeated, and no part of a copy is ever opened as a database.
+/// [`BackupError`]; the restore can be repeated, and a partial copy never opens as a database.
 pub async fn restore(
     io: &Io,
     from: &Path,
@@ -32,78 +62,208 @@ pub async fn restore(
     until_ms: Option<u64>,
     on_progress: OnProgress<'_>,
 ) -> Result<Moment, BackupError> {
-    let mut mirror = Mirror::open(io, from).await?;
+    let options = RestoreOptions { until_ms, ..RestoreOptions::default() };
+    Ok(restore_with(io, from, dir, options, &mut only_copying(on_progress)).await?.moment)
+}
+
+/// As [`restore`], with more options and reports.
+///
+/// # Errors
+/// As [`restore`].
+pub async fn restore_with(
+    io: &Io,
+    from: &Path,
+    dir: &Path,
+    options: RestoreOptions,
+    on_report: OnReport<'_>,
+) -> Result<Restored, BackupError> {
+    let (disk, io) = TargetDisk::wrap(io);
+    let mirror = Mirror::open(&io, from).await?;
+    if let Some(fault) = &mirror.catalog.fault {
+        on_report(Report::SpareCatalogUsed(fault.clone()));
+    }
     let first_ms = mirror.catalog.moments().next().map_or(0, |first| first.time_ms);
-    let moment =
-        mirror.catalog.moments().rfind(|it| until_ms.is_none_or(|until| it.time_ms <= until));
+    let is_early_enough = |it: &Moment| options.until_ms.is_none_or(|until| it.time_ms <= until);
+    let moment = mirror.catalog.moments().rfind(is_early_enough);
     let moment = moment.ok_or(BackupError::TooEarly { first_ms })?;
-    require_free(io, dir).await?;
-    let lock = take(io, dir).await?;
-    require_free(io, dir).await?; // whoever had the lock may have filled it
+    let restored = match staging::is_committed(&io, dir).await? {
+        true => finish_committed(&io, dir, moment).await?,
+        false => build(&io, (&mirror, moment), dir, options, on_report).await?,
+    };
+    disk.report(on_report);
+    Ok(restored)
+}
+
+async fn build(
+    io: &Io,
+    (mirror, moment): (&Mirror<'_>, Moment),
+    target: &Path,
+    options: RestoreOptions,
+    on_report: OnReport<'_>,
+) -> Result<Restored, BackupError> {
     let mut manifest = Manifest::create(io, &moment.sizes());
     if mutant!(io, history_kept) {
         manifest.incarnation = moment.database;
     }
-    match mutant!(io, manifest_before_logs) {
-        true => manifest.store(io, dir).await?,
-        false => Manifest::begin_restore(io, dir).await?,
+    let staging = Staging::begin(io, target, &manifest).await?;
+    let dir = staging.dir.as_path();
+    let mut progress = Progress { total_events: moment.event_count(), ..Progress::default() };
+    on_report(Report::Copying(progress));
+    let mut corrupt_buckets = Vec::new();
+    for (source, events) in mirror.logs().into_iter().zip(moment.events.clone()) {
+        let bucket_id = source.end.place().bucket_id;
+        let mut writer = LogWriter::open(io, dir, Copied::nothing(&moment, bucket_id)).await?;
+        let end = match copy(&source, &mut writer, events, &mut progress, on_report).await {
+            Ok(()) => writer.log.segment,
+            Err(BackupError::NoFrame { .. }) if options.accept_holes => {
+                corrupt_buckets.push(bucket_id);
+                let good = writer.log;
+                drop(writer);
+                salvage::copy_rest((mirror, &source), dir, (good, events), &mut progress, on_report)
+                    .await?
+            }
+            Err(BackupError::NoFrame { place, cause }) => {
+                let cause = source.fault(place.segment, place.offset, &cause).to_string();
+                return Err(BackupError::Damaged { dir: mirror.dir.to_owned(), cause });
+            }
+            Err(error) => return Err(error),
+        };
+        store_state(io, dir, (&end, &manifest)).await?;
     }
-    let mut logs = Catalog::new(&moment).logs;
-    let mut copier = Copier::new(io, Some(dir), Pace::default(), on_progress);
-    copier.copy(&mut mirror, &mut logs, &moment).await.map_err(|error| damage(from, error))?;
-    for log in &logs {
-        store_state(io, dir, (log, &manifest)).await?;
+    let mut database = open_indexed(io, dir, &moment, on_report).await?;
+    let mut holes = Vec::new();
+    if !corrupt_buckets.is_empty() {
+        database.close().await;
+        for bucket_id in corrupt_buckets {
+            if let Some((loss, end)) = salvage::fill_holes(io, dir, bucket_id).await? {
+                store_state(io, dir, (&end, &manifest)).await?;
+                holes.push(loss);
+            }
+        }
+        database = open_indexed(io, dir, &moment, on_report).await?;
     }
-    let next = |partition| copier.next_sequences.get(&partition).copied().unwrap_or(0);
-    let next_sequences = (0..moment.partition_count).map(next).collect();
-    Fork { parent: moment.database, next_sequences }.store(io, dir).await?;
-    manifest.store(io, dir).await?;
-    drop(lock);
-    build_indexes(io, dir, &moment).await?;
-    Ok(moment)
+    let (events, fork) = (count_events(&database), fork_of(&database, &moment));
+    database.close().await;
+    let missing_events = moment.event_count().saturating_sub(events?.iter().sum());
+    if missing_events > 0 && !options.accept_holes {
+        let cause = format!("{missing_events} events were copied but cannot be read back");
+        return Err(BackupError::Unrestored { dir: target.to_owned(), cause });
+    }
+    staging.commit(&manifest, &fork).await?;
+    Ok(Restored { moment, holes, missing_events })
 }
 
-/// A start does that, and better now than while clients wait. It leaves the newest full segments to the background.
-async fn build_indexes(io: &Io, dir: &Path, moment: &Moment) -> Result<(), OpenError> {
+/// Copies one log until it has `events`. Durable on return.
+async fn copy(
+    source: &LogFiles<'_>,
+    writer: &mut LogWriter<'_>,
+    events: u64,
+    progress: &mut Progress,
+    on_report: OnReport<'_>,
+) -> Result<(), BackupError> {
+    while writer.log.events < events {
+        let frames = frames_after(source, writer.log.place()).await?;
+        writer.append(frames, events, progress).await?;
+        on_report(Report::Copying(*progress));
+    }
+    Ok(writer.sync().await?)
+}
+
+/// Finishes a restore that was interrupted after its last lasting step, provided that `dir` holds exactly `moment`.
+async fn finish_committed(io: &Io, dir: &Path, moment: Moment) -> Result<Restored, BackupError> {
+    let not_empty = || BackupError::NotEmpty { dir: dir.to_owned(), name: MANIFEST_NAME.into() };
+    let fork = Fork::load(io, dir).await.filter(|fork| fork.parent == moment.database);
+    let fork = fork.ok_or_else(not_empty)?;
+    let database = open(io, dir, &moment).await?;
+    let is_same = fork_of(&database, &moment) == fork
+        && count_events(&database).is_ok_and(|events| events == moment.events);
+    database.close().await;
+    if !is_same {
+        return Err(not_empty());
+    }
+    staging::finish(io, dir).await;
+    Ok(Restored { moment, holes: Vec::new(), missing_events: 0 })
+}
+
+async fn open(io: &Io, dir: &Path, moment: &Moment) -> Result<Database, OpenError> {
     let options =
         DatabaseOptions { preallocate: Preallocate::Reserve, min_free_bytes: 0, ..moment.sizes() };
-    let database = Database::open_with(io.clone(), dir, options).await?;
-    let is_at_work = |it: &BucketStats| it.refusing.is_none() && it.segments > it.sealed + 1;
-    let sealed = async {
-        while database.stats().buckets.iter().any(is_at_work) {
-            io.sleep(RESTORE_SEALS.0).await;
-        }
-    };
-    io.timeout(RESTORE_SEALS.1, sealed).await;
-    database.close().await;
-    Ok(())
+    Database::open_with(io.clone(), dir, options).await
 }
 
-/// Refuses a directory unless it is empty, or an interrupted restore has left it.
-async fn require_free(io: &Io, dir: &Path) -> Result<(), BackupError> {
-    match Manifest::load(io, dir).await {
-        Err(OpenError::Restoring { .. }) => Ok(()),
-        Ok(_) | Err(_) => require_empty(io, dir, MANIFEST_NAME).await,
+/// Opens the database and waits for its indexes, so that clients do not have to wait for them at the first start.
+async fn open_indexed(
+    io: &Io,
+    dir: &Path,
+    moment: &Moment,
+    on_report: OnReport<'_>,
+) -> Result<Database, OpenError> {
+    let opened = async {
+        let database = open(io, dir, moment).await?;
+        // Startup leaves the newest full segments to the background.
+        let is_at_work = |it: &BucketStats| it.refusing.is_none() && it.segments > it.sealed + 1;
+        let sealed = async {
+            while database.stats().buckets.iter().any(is_at_work) {
+                io.sleep(RESTORE_SEALS.0).await;
+            }
+        };
+        io.timeout(RESTORE_SEALS.1, sealed).await;
+        Ok(database)
+    };
+    let mut opened = std::pin::pin!(opened);
+    loop {
+        match io.timeout(RESTORE_REPORT_INTERVAL, &mut opened).await {
+            Some(database) => return database,
+            None => on_report(index_progress(io, dir, moment.sizes().bucket_count).await),
+        }
     }
 }
 
-/// All of the log is committed, and its only replica has given no vote. Changes of the old cluster are passed over.
+async fn index_progress(io: &Io, dir: &Path, bucket_count: u16) -> Report {
+    let (mut bytes, mut total_bytes) = (0, 0);
+    for bucket_id in 0..bucket_count {
+        // If the disk fails, opening the database reports it.
+        let entries = files_of(io, &bucket_dir(dir, bucket_id)).await.unwrap_or_default();
+        for entry in &entries {
+            if let Some((SegmentFile::Log, number)) = SegmentFile::parse(&entry.name) {
+                let index = SegmentFile::Index.name(number);
+                let has_index = entries.binary_search_by(|it| it.name.cmp(&index)).is_ok();
+                bytes += if has_index { entry.len } else { 0 };
+                total_bytes += entry.len;
+            }
+        }
+    }
+    Report::Indexing { bytes, total_bytes }
+}
+
+fn count_events(database: &Database) -> Result<Vec<u64>, BackupError> {
+    (0..database.bucket_count()).map(|bucket_id| Ok(database.count_events(bucket_id)?)).collect()
+}
+
+fn fork_of(database: &Database, moment: &Moment) -> Fork {
+    let next = |partition| database.store.feed.watermark(PartitionId::new(partition));
+    Fork {
+        parent: moment.database,
+        next_sequences: (0..moment.partition_count).map(next).collect(),
+    }
+}
+
+/// Stores that the log is committed up to the end of `last`, and that its only replica has not voted. Membership changes of the
+/// old cluster in that log have no effect.
 async fn store_state(
     io: &Io,
     dir: &Path,
-    (log, manifest): (&Copied, &Manifest),
+    (last, manifest): (&ActiveSegment, &Manifest),
 ) -> Result<(), BackupError> {
-    let (bucket_id, end) = (log.place().bucket_id, log.segment.end());
-    let (dir, last) = (bucket_dir(dir, bucket_id), end.next_index - 1);
+    let (group, end) = (last.header().group, last.end());
+    let (dir, last_index) = (bucket_dir(dir, group - 1), end.next_index - 1);
     let state = State {
         term: end.last_term,
-        durable_commit: last,
-        members: Membership { index: last, ..Membership::first(vec![1]) },
-        ..State::solo(bucket_id + 1, manifest.incarnation)
+        durable_commit: last_index,
+        members: Membership { index: last_index, ..Membership::first(vec![1]) },
+        ..State::solo(group, manifest.incarnation)
     };
-    if io.disk().list(&dir).await?.iter().any(|entry| entry.name == STATE_NAME) {
-        io.disk().remove(&dir.join(STATE_NAME)).await?;
-    }
+    target::remove(io, &dir.join(STATE_NAME)).await?;
     Slots::open(io, &dir, state).await?.promise(|_| {}).await?;
     Ok(io.disk().sync_dir(&dir).await?)
 }

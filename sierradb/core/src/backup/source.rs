@@ -14,7 +14,7 @@ use crate::error::ReadError;
 use crate::index::lookup::Segments;
 use crate::limits::BACKUP_READ_BYTES;
 use crate::read::fetch::read;
-use crate::segment::file::FIRST_FRAME_OFFSET;
+use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
 use crate::segment::frame::{self, Bugs, FrameError, FrameHeader};
 
 /// Of a database that is alone; a cluster is asked through its node.
@@ -102,6 +102,13 @@ impl Database {
 }
 
 impl LogPlace {
+    /// Where the frames of `segment` end.
+    pub(super) fn end_of(segment: &ActiveSegment) -> Self {
+        let (header, end) = (segment.header(), segment.end());
+        let (bucket_id, segment) = (header.group - 1, header.number);
+        Self { bucket_id, segment, offset: end.end_offset, index: end.next_index }
+    }
+
     /// The same place if the next entry begins a segment.
     pub(super) fn of_next_segment(self) -> Self {
         Self { segment: self.segment.saturating_add(1), offset: FIRST_FRAME_OFFSET, ..self }

@@ -1,7 +1,10 @@
+mod corruption;
+mod interruptions;
+
 use std::path::Path;
 
-use sierradb_io::Io;
-use sierradb_io::sim::{SimHost, run};
+use sierradb_io::sim::{Fault, OpFault, SimHost, Target, run};
+use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
 
 use super::catalog::Catalog;
@@ -43,6 +46,17 @@ async fn append(database: &Database, numbers: std::ops::Range<u64>) {
 
 async fn run_into(io: &Io, database: &Database, dir: &str) -> Result<BackedUp, BackupError> {
     back_up(io, &mut database.clone(), Path::new(dir), Pace::default(), &mut |_| {}).await
+}
+
+/// A run into `/mirror`, and all that it reports.
+async fn reported(io: &Io, database: &Database) -> (Result<BackedUp, BackupError>, Vec<Report>) {
+    fn sendable<T: Send>(future: T) -> T {
+        future
+    }
+    let (mut origin, mut reports) = (database.clone(), Vec::new());
+    let on_report = &mut |it| reports.push(it);
+    let run = back_up_with(io, &mut origin, Path::new("/mirror"), Pace::default(), on_report);
+    (sendable(run).await, reports)
 }
 
 async fn restored(io: &Io, dir: &str, until_ms: Option<u64>) -> Result<u64, BackupError> {
@@ -111,7 +125,7 @@ fn what_others_keep_in_a_directory_is_never_written_over() {
 #[test]
 fn damage_of_a_mirror_is_found_and_what_was_restored_of_it_does_not_open() {
     run(3, |host| async move {
-        let (io, database, [first, _]) = mirrored(&host).await;
+        let (io, _database, [first, _]) = mirrored(&host).await;
         host.flip_bit(SEGMENT, 40_000, 1);
         let checked = check(&io, Path::new("/mirror"), &mut |_| {}).await;
         assert!(matches!(checked, Err(BackupError::Damaged { .. })), "{checked:?}");
@@ -123,11 +137,6 @@ fn damage_of_a_mirror_is_found_and_what_was_restored_of_it_does_not_open() {
             8,
             "before the damage"
         );
-        host.remove_file(SEGMENT);
-        assert!(matches!(
-            run_into(&io, &database, "/mirror").await,
-            Err(BackupError::Damaged { .. })
-        ));
     });
 }
 
@@ -147,6 +156,49 @@ fn a_log_that_went_another_way_does_not_continue_its_mirror() {
                 Err(BackupError::Diverged { .. })
             ));
         }
+    });
+}
+
+#[test]
+fn what_file_systems_put_into_a_directory_does_not_make_it_used() {
+    run(5, |host| async move {
+        for dir in ["/data", "/data/buckets", "/mirror", "/new"] {
+            for name in [".snapshot/hourly.0", "lost+found", "@eaDir", ".zfs"] {
+                host.make_dir(format!("{dir}/{name}"));
+            }
+            for name in [".DS_Store", "._backup", "Thumbs.db"] {
+                host.put_file(format!("{dir}/{name}"), b"not ours");
+            }
+        }
+        let (io, _database, _) = mirrored(&host).await;
+        assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
+        assert_eq!(host.current_image("/new/.DS_Store").unwrap(), b"not ours");
+    });
+}
+
+#[test]
+fn where_directories_cannot_be_synced_backups_work_and_databases_refuse() {
+    const EINVAL: i32 = 22;
+    run(6, |host| async move {
+        let io = host.boot();
+        let database = Database::open_with(io.clone(), Path::new("/data"), options()).await;
+        let database = database.unwrap();
+        append(&database, 0..8).await;
+        for dir in ["/mirror", "/mirror/buckets/00000", "/new", "/new/restore.partial"] {
+            let (target, fault) = (Target::Path(dir.into()), OpFault::Errno(EINVAL));
+            let fault = Fault::On { op: DiskOp::SyncDir, target, after: 0, fault };
+            (0..50).for_each(|_| host.inject(fault.clone()));
+        }
+        let (done, reports) = reported(&io, &database).await;
+        assert_eq!(done.unwrap().added.events, 8);
+        assert_eq!(reports.last(), Some(&Report::DirectoriesNotSynced));
+
+        let (from, dir, mut last) = (Path::new("/mirror"), Path::new("/new"), None);
+        let on_report = &mut |it| last = Some(it);
+        restore_with(&io, from, dir, RestoreOptions::default(), on_report).await.unwrap();
+        assert_eq!(last, Some(Report::DirectoriesNotSynced));
+        let refused = Database::open_with(io.clone(), dir, options()).await.unwrap_err();
+        assert!(refused.to_string().contains("cannot sync directories"), "{refused}");
     });
 }
 

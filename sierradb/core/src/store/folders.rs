@@ -2,34 +2,42 @@
 
 use std::path::Path;
 
-use sierradb_io::{DirLock, DiskErrorKind, Io};
+use sierradb_io::{DirLock, DiskErrorKind, Entry, Io};
 
-use crate::data_dir::{self, BUCKETS_NAME, bucket_dir};
+use crate::data_dir::{self, BUCKETS_NAME, STAGING_NAME, bucket_dir, is_foreign};
 use crate::error::OpenError;
 use crate::limits::{LOCK_AGAIN, LOCK_PATIENCE};
 use crate::log_ends::{self, ENDS_NAME};
 use crate::manifest::Manifest;
 use crate::options::DatabaseOptions;
 
-/// A directory without manifest is new only if it holds no bucket: never start afresh over data.
+/// Creates a database in a directory that has no manifest. It refuses to start afresh over data, or in the target of a restore.
 pub(super) async fn create(
     io: &Io,
     dir: &Path,
     options: &DatabaseOptions,
 ) -> Result<Manifest, OpenError> {
     let buckets = dir.join(BUCKETS_NAME);
-    make_dir(io, &buckets).await?;
-    for entry in io.disk().list(&buckets).await? {
+    for entry in log_ends::files_of(io, &buckets).await? {
+        if is_foreign(&entry.name) {
+            continue;
+        }
         let inside = io.disk().list(&buckets.join(&entry.name)).await?;
-        if inside.iter().any(|file| file.name.ends_with(".seg") && file.len > 0) {
+        let has_data =
+            |it: &Entry| it.name.ends_with(".seg") && it.len > 0 && !is_foreign(&it.name);
+        if inside.iter().any(has_data) {
             data_dir::refuse_backup(io, dir).await?;
             let cause = format!("it is missing, but {}/{} has data", BUCKETS_NAME, entry.name);
             return Err(OpenError::Manifest { dir: dir.to_owned(), cause });
         }
     }
+    if io.disk().list(dir).await?.iter().any(|entry| entry.name == STAGING_NAME) {
+        return Err(OpenError::Restoring { dir: dir.to_owned() });
+    }
     if log_ends::has_notes(io, dir).await? {
         return Err(OpenError::Emptied { dir: dir.to_owned(), notes: dir.join(ENDS_NAME) });
     }
+    make_dir(io, &buckets).await?;
     for bucket_id in 0..options.bucket_count {
         make_dir(io, &bucket_dir(dir, bucket_id)).await?;
     }
@@ -88,6 +96,8 @@ pub(crate) async fn create_dirs(io: &Io, dir: &Path) -> Result<(), OpenError> {
     match sync_parent(io, lowest).await {
         // Where names may not be read, nobody like us made one.
         Err(OpenError::Disk(error)) if error.kind == DiskErrorKind::ReadOnly => {}
+        // A mount point may lie on such a file system. If `dir` itself does, its own syncs fail.
+        Err(OpenError::Disk(error)) if error.cannot_sync_directories() => {}
         other => other?,
     }
     for dir in missing.into_iter().rev() {

@@ -1,25 +1,25 @@
 //! `sierradb backup` and `sierradb restore`.
 
+mod meter;
+mod remote;
+
 use std::io::Write;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args;
-use indicatif::{HumanBytes, HumanCount, ProgressBar};
+use indicatif::{HumanBytes, HumanCount};
 use sierradb::DatabaseOptions;
-use sierradb::backup::{self, BackupError, Frames, LogPlace, Moment, Origin, Pace, Progress};
+use sierradb::backup::{
+    self, BackupError, Inspection, Moment, Pace, Report, RestoreOptions, Restored,
+};
+use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, LostPartition};
 use sierradb_io::Io;
-use sierradb_protocol::command::EBackup;
-use sierradb_protocol::{Command, ErrorCode, Refusal, Value};
-use time::OffsetDateTime;
 
+use self::meter::Meter;
+use self::remote::Remote;
 use crate::tool::args::{DAMAGED, FAILED};
-use crate::tool::dump::progress;
-use crate::tool::peer::{Peer, PeerError};
+use crate::tool::time::format_time;
 use crate::tool::{ServerArgs, parse_time};
-
-/// A server that is away, or has no majority, is asked so often, with this pause.
-const ATTEMPTS: (u32, Duration) = (15, Duration::from_secs(2));
 
 /// Arguments of `backup`.
 #[derive(Debug, Clone, Args)]
@@ -30,7 +30,7 @@ pub struct BackupArgs {
     /// Copy at most so many MiB per second; 0 for no limit
     #[arg(long, value_name = "MIB", default_value_t = 32, value_parser = clap::value_parser!(u64).range(..=1 << 20))]
     pub rate: u64,
-    /// Ask no server: read all of the backup, and list its moments
+    /// Ask no server: read the whole backup, and list its good and bad snapshots and its corrupt files
     #[arg(long, conflicts_with_all = ["server", "rate"])]
     pub check: bool,
     /// Which server is asked
@@ -47,190 +47,174 @@ pub struct RestoreArgs {
     /// The new data directory: empty or missing
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
-    /// Take the newest moment that is not after this time (ISO 8601, or ms since 1970) [default: the newest]
+    /// Take the newest snapshot that is not after this time, as 2024-10-18T10:30:00Z or in milliseconds since 1970; without a
+    /// zone it is UTC [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub until: Option<u64>,
+    /// Go on after corruption in the backup: keep every readable event, and put placeholder events in the place of lost ones
+    #[arg(long)]
+    pub accept_hole: bool,
 }
 
-/// Brings a backup up to date, or checks it; returns the exit code: 0 done, 2 the backup is damaged, 3 not possible.
+/// Brings a backup up to date, or checks it; returns the exit code: 0 done, 2 the backup is corrupt, 3 not possible.
 ///
 /// # Errors
-/// If stdout takes no more.
+/// If stdout or stderr takes no more.
 pub async fn run_backup(io: &Io, args: &BackupArgs) -> std::io::Result<u8> {
-    let bar = progress(0, "events");
-    let on_progress = &mut |at| show(&bar, at);
-    let said = if args.check {
-        backup::check(io, &args.target, on_progress).await.map(|moments| {
-            let lines: String = moments.iter().map(|it| format!("{}\n", told(it))).collect();
-            format!("{lines}sound: each of these moments can be restored")
-        })
-    } else {
-        back_up(io, args, on_progress).await
+    let mut meter = Meter::new(io);
+    if args.check {
+        let inspected = backup::inspect(io, &args.target, &mut |it| meter.show(it)).await;
+        drop(meter);
+        return inspected.map_or_else(|error| fail(&error, ""), |it| print_inspection(args, &it));
+    }
+    let (warn, pace) = (meter.printer(), Pace { bytes_per_second: args.rate << 20 });
+    let done = async {
+        let mut origin = Remote::connect(io, &args.server, &warn).await?;
+        backup::back_up_with(io, &mut origin, &args.target, pace, &mut |it| meter.show(it)).await
     };
-    bar.finish_and_clear();
-    end(said)
+    let done = done.await;
+    drop(meter);
+    match done {
+        Ok(done) => {
+            let (events, bytes) = (HumanCount(done.added.events), HumanBytes(done.added.bytes));
+            let (target, snapshot) = (args.target.display(), describe(&done.moment));
+            let mut out = std::io::stdout();
+            writeln!(out, "{target} holds the snapshot {snapshot}; {events} are new, in {bytes}")?;
+            Ok(0)
+        }
+        Err(error @ BackupError::NoFrame { .. }) => fail(
+            &error,
+            "The server's log is corrupt there, or was repaired since the last run. Once it is repaired, back up into a new directory.",
+        ),
+        Err(error) => fail(&error, ""),
+    }
 }
 
 /// Makes a data directory of a backup; returns the exit code, as [`run_backup`].
 ///
 /// # Errors
-/// If stdout takes no more.
+/// If stdout or stderr takes no more.
 pub async fn run_restore(io: &Io, args: &RestoreArgs) -> std::io::Result<u8> {
-    let bar = progress(0, "events");
-    let restored =
-        backup::restore(io, &args.target, &args.dir, args.until, &mut |at| show(&bar, at)).await;
-    bar.finish_and_clear();
-    end(restored.map(|moment| {
-        let (sizes, usual) = (moment.sizes(), DatabaseOptions::default());
-        let counts = |it: &DatabaseOptions| (it.partition_count, it.bucket_count);
-        let mut said = format!("{} holds the moment {}", args.dir.display(), told(&moment));
-        if counts(&sizes) != counts(&usual) {
-            let (partitions, buckets) = counts(&sizes);
-            said += &format!("\nIts server needs partition.count = {partitions} and bucket.count = {buckets}.");
-        }
-        said + "\nUsers are not in a backup. Programs that have read later events must go back to this moment."
-    }))
-}
-
-async fn back_up(
-    io: &Io,
-    args: &BackupArgs,
-    on_progress: backup::OnProgress<'_>,
-) -> Result<String, BackupError> {
-    let peer = Some(Peer::connect(io, &args.server).await.map_err(failed)?);
-    let mut origin = Remote { io, server: &args.server, peer };
-    let pace = Pace { bytes_per_second: args.rate << 20 };
-    let done = backup::back_up(io, &mut origin, &args.target, pace, on_progress).await?;
-    let (events, bytes) = (HumanCount(done.added.events), HumanBytes(done.added.bytes));
-    Ok(format!(
-        "{} holds the moment {}; {events} are new, in {bytes}",
-        args.target.display(),
-        told(&done.moment)
-    ))
-}
-
-fn show(bar: &ProgressBar, at: Progress) {
-    bar.set_length(at.total_events);
-    bar.set_position(at.events);
-}
-
-fn end(said: Result<String, BackupError>) -> std::io::Result<u8> {
-    let (cause, code) = match said {
-        Ok(said) => return writeln!(std::io::stdout(), "{said}").map(|()| 0),
+    let mut options = RestoreOptions::default();
+    (options.until_ms, options.accept_holes) = (args.until, args.accept_hole);
+    if let Some(until) = args.until.map(format_time) {
+        writeln!(std::io::stderr(), "taking the newest snapshot that is not after {until} (UTC)")?;
+    }
+    let mut meter = Meter::new(io);
+    let mut has_begun = false;
+    let on_report = &mut |report| {
+        has_begun |= matches!(report, Report::Copying(_));
+        meter.show(report);
+    };
+    let restored = backup::restore_with(io, &args.target, &args.dir, options, on_report).await;
+    drop(meter);
+    match restored {
+        Ok(restored) => print_restored(args, &restored).map(|()| 0),
         Err(error @ BackupError::TooEarly { first_ms }) => {
-            (format!("{error}: its first is {}", iso(first_ms)), FAILED)
+            fail(&error, &format!("Its first snapshot is of {}.", format_time(first_ms)))
         }
-        Err(error @ BackupError::Damaged { .. }) => (error.to_string(), DAMAGED),
-        Err(error) => (error.to_string(), FAILED),
-    };
-    writeln!(std::io::stderr(), "error: {cause}").map(|()| code)
+        // Once the copy has begun, the catalog has been read, and both ways are open.
+        Err(error @ BackupError::Damaged { .. }) if has_begun && !args.accept_hole => {
+            let advice = format!(
+                "`sierradb backup {} --check` lists the snapshots that are still good; restore one of them with --until. Or add \
+                 --accept-hole to keep all readable events.",
+                args.target.display()
+            );
+            fail(&error, &advice)
+        }
+        Err(error) => fail(&error, ""),
+    }
 }
 
-fn told(moment: &Moment) -> String {
-    format!("{}: {} events", iso(moment.time_ms), HumanCount(moment.event_count()))
+fn print_inspection(args: &BackupArgs, inspection: &Inspection) -> std::io::Result<u8> {
+    let Inspection { good, bad, corrupt, mark_error, .. } = inspection;
+    let mut out = std::io::stdout().lock();
+    good.iter().try_for_each(|it| writeln!(out, "{}, good", describe(it)))?;
+    bad.iter().try_for_each(|it| writeln!(out, "{}, bad", describe(it)))?;
+    if corrupt.is_empty() {
+        return writeln!(out, "sound: each of these snapshots can be restored").map(|()| 0);
+    }
+    corrupt.iter().try_for_each(|fault| writeln!(out, "corrupt: {fault}"))?;
+    let mut err = std::io::stderr().lock();
+    let (target, count) = (args.target.display(), good.len() + bad.len());
+    writeln!(
+        err,
+        "error: the backup in {target} is corrupt; {} of its {count} snapshots can be restored",
+        good.len()
+    )?;
+    match mark_error {
+        None => writeln!(err, "The next backup into this directory repairs it from the server.")?,
+        Some(error) => writeln!(
+            err,
+            "Failed to mark the corrupt files ({error}). Run this check with write permission, so that the next backup repairs them."
+        )?,
+    }
+    if let (Some(newest), false) = (good.last(), bad.is_empty()) {
+        let time = format_time(newest.time_ms);
+        writeln!(err, "`restore --until {time}` takes the newest good snapshot.")?;
+    }
+    if !bad.is_empty() {
+        writeln!(err, "`restore --accept-hole` keeps the readable events of a bad snapshot.")?;
+    }
+    Ok(DAMAGED)
 }
 
-/// As `--until` takes it.
-fn iso(time_ms: u64) -> String {
-    let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000)
-    else {
-        return time_ms.to_string();
-    };
-    let ((hour, minute, second, milli), month) = (time.to_hms_milli(), u8::from(time.month()));
-    format!(
-        "{}-{month:02}-{:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z",
-        time.year(),
-        time.day()
+fn print_restored(args: &RestoreArgs, restored: &Restored) -> std::io::Result<()> {
+    let Restored { moment, holes, missing_events, .. } = restored;
+    let mut out = std::io::stdout().lock();
+    let mut lost_events = *missing_events;
+    for HoleLoss { bucket_id, segment, offset, cause, partitions, unknown_streams, .. } in holes {
+        writeln!(
+            out,
+            "passed corruption in bucket {bucket_id}, segment {segment}, offset {offset}: {cause}"
+        )?;
+        for LostPartition { partition_id, first_sequence, last_sequence, events, .. } in partitions
+        {
+            lost_events += events;
+            writeln!(
+                out,
+                "partition {partition_id} has lost {events} events between sequences {first_sequence} and {last_sequence}; \
+                 placeholder events named {LOST_EVENT_NAME} take their place"
+            )?;
+        }
+        if *unknown_streams > 0 {
+            writeln!(
+                out,
+                "the streams of {unknown_streams} of these are not known, so their versions may be given out again"
+            )?;
+        }
+    }
+    if *missing_events > 0 {
+        writeln!(
+            out,
+            "{missing_events} events at the ends of their partitions are lost; their sequences and versions are given out again"
+        )?;
+    }
+    write!(out, "{} holds the snapshot {}", args.dir.display(), describe(moment))?;
+    match lost_events {
+        0 => writeln!(out)?,
+        lost => writeln!(out, ", of which {} are lost", HumanCount(lost))?,
+    }
+    let counts = |it: DatabaseOptions| (it.partition_count, it.bucket_count);
+    let (partitions, buckets) = counts(moment.sizes());
+    if (partitions, buckets) != counts(DatabaseOptions::default()) {
+        writeln!(
+            out,
+            "Its server needs partition.count = {partitions} and bucket.count = {buckets}."
+        )?;
+    }
+    writeln!(
+        out,
+        "Users are not in a backup. Clients that have read later events must go back to this snapshot."
     )
 }
 
-/// A server as an origin. A connection that breaks is made again: the frames prove that it is the same log.
-struct Remote<'a> {
-    io: &'a Io,
-    server: &'a ServerArgs,
-    peer: Option<Peer>,
+/// Prints an error, and `advice` unless it is empty. Returns the exit code.
+fn fail(error: &BackupError, advice: &str) -> std::io::Result<u8> {
+    writeln!(std::io::stderr(), "{}", format!("error: {error}\n{advice}").trim_end())?;
+    Ok(if matches!(error, BackupError::Damaged { .. }) { DAMAGED } else { FAILED })
 }
 
-impl Remote<'_> {
-    async fn ask(&mut self, question: EBackup) -> Result<Value, BackupError> {
-        for _ in 1..ATTEMPTS.0 {
-            match self.ask_once(question).await {
-                // Each attempt has held the appends of all nodes.
-                Err(PeerError::Refused { text, .. }) if text == Refusal::NoMoment.to_string() => {
-                    return Err(BackupError::Origin(text.into()));
-                }
-                Err(error) if error.passes_by_itself() => self.io.sleep(ATTEMPTS.1).await,
-                answer => return answer.map_err(failed),
-            }
-        }
-        self.ask_once(question).await.map_err(failed)
-    }
-
-    async fn ask_once(&mut self, question: EBackup) -> Result<Value, PeerError> {
-        let mut peer = match self.peer.take() {
-            Some(peer) => peer,
-            None => Peer::connect(self.io, self.server).await?,
-        };
-        let answer = peer.ask(&Command::EBackup(question)).await?;
-        self.peer = Some(peer);
-        Ok(answer)
-    }
-}
-
-impl Origin for Remote<'_> {
-    async fn moment(&mut self) -> Result<Moment, BackupError> {
-        moment_of(&self.ask(EBackup::Moment).await?).ok_or_else(senseless)
-    }
-
-    async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
-        let LogPlace { bucket_id: bucket, segment, offset, index } = place;
-        let Value::Array(parts) =
-            self.ask(EBackup::Read { bucket, segment, offset, index }).await?
-        else {
-            return Err(senseless());
-        };
-        let [segment, Value::Bulk(bytes)] = parts.as_slice() else { return Err(senseless()) };
-        Ok(Frames { segment: number(segment).ok_or_else(senseless)?, bytes: bytes.clone() })
-    }
-}
-
-fn moment_of(reply: &Value) -> Option<Moment> {
-    let Value::Map(entries) = reply else { return None };
-    let get = |name: &str| {
-        entries
-            .iter()
-            .find(|(key, _)| matches!(key, Value::Bulk(key) if key == name))
-            .map(|(_, value)| value)
-    };
-    let (Value::Bulk(database), Value::Array(events)) = (get("database")?, get("events")?) else {
-        return None;
-    };
-    Some(Moment {
-        database: uuid::Uuid::try_parse_ascii(database).ok()?,
-        partition_count: number(get("partition_count")?)?.try_into().ok()?,
-        segment_size_bytes: number(get("segment_size_bytes")?)?,
-        max_transaction_bytes: number(get("max_transaction_bytes")?)?,
-        time_ms: number(get("time")?)?,
-        events: events.iter().map(number).collect::<Option<_>>()?,
-    })
-}
-
-fn number(value: &Value) -> Option<u64> {
-    if let Value::Integer(number) = value { u64::try_from(*number).ok() } else { None }
-}
-
-fn senseless() -> BackupError {
-    BackupError::Origin("the server's reply is none to EBACKUP".into())
-}
-
-fn failed(error: PeerError) -> BackupError {
-    BackupError::Origin(match &error {
-        PeerError::Refused { code: ErrorCode::Err, text } if text.starts_with("unknown command") => {
-            "the server is of a version without backups: upgrade it first".into()
-        }
-        PeerError::Refused { code: ErrorCode::ReadErr, .. } => {
-            format!("{error}. Its log is damaged there, or was repaired since the last run: then take a new directory").into()
-        }
-        _ => error.into(),
-    })
+fn describe(moment: &Moment) -> String {
+    format!("{}: {} events", format_time(moment.time_ms), HumanCount(moment.event_count()))
 }

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{try_join, try_join_all};
 use indicatif::{HumanCount, ProgressBar, ProgressStyle};
 use sierradb_io::{Io, Mono};
 use sierradb_protocol::command::{AppendEvent, EAppend};
@@ -62,8 +62,7 @@ async fn measure(io: &Io, args: &BenchArgs, stats: &CommandStats) -> Result<Dura
         bar.finish_and_clear();
         Ok(())
     };
-    let (done, shown) = futures_util::future::join(try_join_all(clients), show).await;
-    done.and(shown)?;
+    try_join(try_join_all(clients), show).await?;
     Ok(io.clock().now().since(start))
 }
 

@@ -15,9 +15,12 @@ use crate::config::split_address;
 use crate::tool::ServerArgs;
 use crate::users::DEFAULT_USER;
 
-/// Longer than a server takes to answer anything.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longer than a server takes to reply to anything. A tool that retries gives up after the same time without progress.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The cause that is given when [`REPLY_TIMEOUT`] has passed.
+const NO_REPLY: &str = "no reply within 30 s";
 
 /// Requests that are sent before the first reply is awaited.
 const ASKED_AT_ONCE: usize = 1_000;
@@ -42,6 +45,16 @@ pub(super) enum PeerError {
 }
 
 impl PeerError {
+    /// The server at `address` has not replied within [`REPLY_TIMEOUT`].
+    pub(super) fn silence_of(address: &str) -> Self {
+        Self::Broken { address: address.to_owned(), cause: NO_REPLY.to_owned() }
+    }
+
+    /// Whether the server has had all of [`REPLY_TIMEOUT`] already, so that a tool should not wait for it again.
+    pub(super) fn is_silence(&self) -> bool {
+        matches!(self, Self::Broken { cause, .. } if cause == NO_REPLY)
+    }
+
     /// Whether it may be gone in a moment.
     pub(super) fn passes_by_itself(&self) -> bool {
         match self {
@@ -136,7 +149,7 @@ impl Peer {
         match io.timeout(REPLY_TIMEOUT, self.next()).await {
             Some(Ok(Value::Error { code, text })) => Err(PeerError::Refused { code, text }),
             Some(answer) => answer,
-            None => Err(self.broken("no reply within 30 s")),
+            None => Err(PeerError::silence_of(&self.address)),
         }
     }
 
@@ -227,3 +240,6 @@ fn value(frame: BytesFrame) -> Option<Value> {
         _ => return None,
     })
 }
+
+#[cfg(test)]
+mod tests;

@@ -14,10 +14,10 @@ use sierradb_protocol::command::{EGet, EPSeq, ESVer};
 use sierradb_protocol::reply::read_position;
 use sierradb_protocol::{Command, PartitionId};
 
-use crate::limits::{IMPORT_ATTEMPTS, IMPORT_WINDOW, IMPORT_WINDOW_BYTES, IMPORT_WINDOW_EVENTS};
+use crate::limits::{IMPORT_WINDOW, IMPORT_WINDOW_BYTES, IMPORT_WINDOW_EVENTS};
 use crate::tool::ServerArgs;
 use crate::tool::intake::Append;
-use crate::tool::peer::{Peer, PeerError};
+use crate::tool::peer::{Peer, PeerError, REPLY_TIMEOUT};
 use crate::tool::verdict::{Stream, Streams, Trouble, Verdict, Versions};
 
 /// Why a batch was not stored.
@@ -59,13 +59,15 @@ impl<'a> Settler<'a> {
         Ok(Self { io, server, versions, peer, ends, stored })
     }
 
-    /// Returns once all are stored, however often the connection breaks meanwhile. `tell` hears why it takes longer.
+    /// Returns once all are stored, however often the connection breaks meanwhile. It fails after [`REPLY_TIMEOUT`] without
+    /// progress. `tell` hears why it takes longer.
     pub(super) async fn settle(
         &mut self,
         mut appends: Vec<Append>,
         tell: &(dyn Fn(&str) + Sync),
     ) -> Result<(), SettleError> {
         let (mut idle_rounds, mut is_sorted) = (0, false);
+        let mut progressed_at = self.io.clock().now();
         while !appends.is_empty() {
             let before = self.stored;
             let troubles = self.round(&appends).await;
@@ -73,6 +75,9 @@ impl<'a> Settler<'a> {
             let mut left: Vec<_> = left.filter_map(|(it, trouble)| Some((it, trouble?))).collect();
             self.drop_known(&mut left).await;
             idle_rounds = if self.stored == before { idle_rounds + 1 } else { 0 };
+            if idle_rounds == 0 {
+                progressed_at = self.io.clock().now();
+            }
             let first = left.first().map(|(append, trouble)| (append, trouble));
             let error = match first.map(|(append, trouble)| self.versions.judge(append, trouble)) {
                 None => return Ok(()),
@@ -89,7 +94,8 @@ impl<'a> Settler<'a> {
                 Some(Verdict::Later(error)) => Some(error),
             };
             if let Some(error) = error {
-                if idle_rounds >= IMPORT_ATTEMPTS {
+                let idle = self.io.clock().now().since(progressed_at);
+                if error.is_silence() || idle >= REPLY_TIMEOUT {
                     return Err(error.into());
                 }
                 if idle_rounds <= 1 {

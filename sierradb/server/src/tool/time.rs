@@ -1,29 +1,104 @@
-//! Times as people type them: ISO 8601, or milliseconds since 1970.
+//! Times as people type them: ISO 8601, or milliseconds since 1970. A text is used whole, or refused with the cause.
 
 use sierradb_protocol::limits::TIMESTAMP_MAX_MS;
 use time::format_description::well_known::Iso8601;
 use time::{Date, OffsetDateTime, PrimitiveDateTime};
 
-/// Milliseconds that are taken for seconds: as those they lie between 1973 and 5138, as these early in the seventies.
+/// Numbers that are taken for seconds: as seconds they lie between 1973 and 5138, as milliseconds in the early seventies.
 const SURELY_SECONDS: std::ops::Range<u64> = 100_000_000..100_000_000_000;
 
-/// Milliseconds since 1970. A time without a zone is UTC.
+/// Digits that begin with one of these years may be a date without separators.
+const LIKELY_YEARS: std::ops::RangeInclusive<u16> = 1970..=2099;
+
+const EXPECTED: &str = "expected a time as 2024-10-18T10:30:00Z, or milliseconds since 1970";
+
+/// Milliseconds since 1970. A time without a zone is UTC, and a date without a time is the start of that day.
 ///
 /// # Errors
-/// If it is no time, or surely in seconds; the text says what is right.
+/// If it is no time, or could mean several; the text says what to write.
 pub fn parse_time(text: &str) -> Result<u64, String> {
-    let text = text.trim();
-    if let Ok(number) = text.parse() {
-        return not_seconds(number);
+    let text = text.trim().to_ascii_uppercase();
+    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
+        if let Some(date) = as_date(&text) {
+            return Err(format!(
+                "{text} could be a date or milliseconds since 1970: write the date as {date}"
+            ));
+        }
+        return not_seconds(text.parse().map_err(|_| EXPECTED)?);
     }
-    let iso = text.replacen(' ', "T", 1);
-    let format = &Iso8601::DEFAULT;
-    let time = OffsetDateTime::parse(&iso, format)
-        .or_else(|_| PrimitiveDateTime::parse(&iso, format).map(PrimitiveDateTime::assume_utc))
-        .or_else(|_| Date::parse(&iso, format).map(|date| date.midnight().assume_utc()))
-        .map_err(|_| "expected a time as 2024-10-18T10:30:00Z, or milliseconds since 1970")?;
-    let millis = time.unix_timestamp_nanos() / 1_000_000;
+    let millis = parse_iso(&text)?.unix_timestamp_nanos().div_euclid(1_000_000);
     u64::try_from(millis).map_err(|_| "times begin in 1970".to_owned()).and_then(in_range)
+}
+
+/// As [`parse_time`] takes it.
+pub(super) fn format_time(time_ms: u64) -> String {
+    let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000)
+    else {
+        return time_ms.to_string();
+    };
+    let (hour, minute, second, milli) = time.to_hms_milli();
+    format!("{}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z", time.date())
+}
+
+/// Each part is parsed only as what it is: the parser of a date would accept a wrong time after it, and ignore it.
+fn parse_iso(text: &str) -> Result<OffsetDateTime, String> {
+    let format = &Iso8601::DEFAULT;
+    let (date, clock) = text.split_once(['T', ' ']).unwrap_or((text, ""));
+    let day = Date::parse(date, format).map_err(|_| {
+        let parts: Vec<_> = date.split('-').map(str::len).collect();
+        let has_digits_only = date.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+        match has_digits_only && parts == [4, 2, 2] {
+            true => format!("there is no day {date}; the order is year, month, day"),
+            false => EXPECTED.to_owned(),
+        }
+    })?;
+    let clock = clock.trim();
+    let zone_at = clock.find(|it: char| !it.is_ascii_digit() && !":.,".contains(it));
+    let (clock, zone) = clock.split_at(zone_at.unwrap_or(clock.len()));
+    let offset = match zone.split_whitespace().collect::<Vec<_>>().as_slice() {
+        [] | ["Z" | "UTC" | "GMT"] | ["+0000", "UTC"] => "Z",
+        [offset] if offset.starts_with(['+', '-']) && !clock.is_empty() => offset,
+        _ => {
+            return Err(format!(
+                "'{}' is not understood: write the time with 24 hours, followed by Z for UTC or by an offset such as +02:00",
+                zone.trim()
+            ));
+        }
+    };
+    let wrong_clock = || format!("'{clock}' is no time of day: write it as 09:30 or 23:59:59");
+    let start = day.midnight();
+    let time = match clock {
+        "" if text.ends_with('T') && zone.is_empty() => return Err(wrong_clock()),
+        "" => start,
+        // ISO 8601 reads 10.30 as 10.3 hours.
+        _ if clock.find(['.', ',']).is_some_and(|at| at < "103000".len()) => {
+            return Err(wrong_clock());
+        }
+        _ => PrimitiveDateTime::parse(&format!("{date}T{clock}"), format)
+            .or_else(|_| {
+                // Only this parser knows leap seconds.
+                let utc = OffsetDateTime::parse(&format!("{date}T{clock}{offset}"), format);
+                utc.map(|it| PrimitiveDateTime::new(it.date(), it.time()))
+            })
+            .map_err(|_| wrong_clock())?,
+    };
+    let zone = OffsetDateTime::parse(&format!("1970-01-01T00:00{offset}"), format)
+        .or_else(|_| OffsetDateTime::parse(&format!("19700101T0000{offset}"), format))
+        .map_err(|_| format!("'{offset}' is no offset from UTC: write it as +02:00"))?;
+    Ok(time.assume_offset(zone.offset()))
+}
+
+/// The ISO 8601 form of digits that can be read as a year, a month, a day, or a day with a time.
+fn as_date(digits: &str) -> Option<String> {
+    if ![4, 6, 8, 12, 14].contains(&digits.len()) {
+        return None;
+    }
+    let year = digits.get(..4)?.parse().ok().filter(|year| LIKELY_YEARS.contains(year))?;
+    let part = |at: usize, least| digits.get(at..at + 2).unwrap_or(least);
+    let date = format!("{year}-{}-{}", part(4, "01"), part(6, "01"));
+    let time = format!("{date}T{}:{}:{}Z", part(8, "00"), part(10, "00"), part(12, "00"));
+    parse_iso(&time).ok()?;
+    Some(if digits.len() > 8 { time } else { date })
 }
 
 /// The same number, unless it is surely in seconds.
@@ -62,12 +137,49 @@ mod tests {
             "2024-10-18T12:30:00+02:00",
             "2024-10-18T10:30:00.000Z",
             " 20241018T103000Z ",
+            "2024-10-18t10:30:00z",
+            "2024-10-18  10:30:00 UTC",
+            "2024-10-18 12:30:00 +0200",
+            "2024-10-18T12:30:00+0200",
+            "2024-10-18 12:30:00+02",
+            "2024-10-18 05:00 -05:30",
+            "2024-10-18 10:30:00 +0000 UTC",
+            "2024-10-18T10:30:00,000000000+00:00",
+            "2024-W42-5T10:30Z",
         ] {
             assert_eq!(parse_time(text), Ok(1_729_247_400_000), "{text}");
         }
         assert_eq!(parse_time("2024-10-18"), Ok(1_729_209_600_000));
         assert_eq!(parse_time("2024-10-18T10:30:00.25Z"), Ok(1_729_247_400_250));
         assert_eq!(parse_time("0"), Ok(0));
+        assert_eq!(parse_time("1000"), Ok(1_000));
+        assert_eq!(parse_time("2016-12-31T23:59:60Z"), Ok(1_483_228_799_999));
+        assert_eq!(format_time(1_729_247_400_250), "2024-10-18T10:30:00.250Z");
+    }
+
+    #[test]
+    fn a_time_that_could_be_misread_is_refused_with_the_cause() {
+        for (text, cause) in [
+            ("20241018", "write the date as 2024-10-18"),
+            ("2024", "write the date as 2024-01-01"),
+            ("202410181030", "write the date as 2024-10-18T10:30:00Z"),
+            ("2024-10-18T25:00", "'25:00' is no time of day"),
+            ("2024-10-18T24:00:00Z", "'24:00:00' is no time of day"),
+            ("2024-10-18 10:61", "'10:61' is no time of day"),
+            ("2024-10-18 10.30", "'10.30' is no time of day"),
+            ("2024-10-18 10:30.15", "'10:30.15' is no time of day"),
+            ("2024-10-18T", "is no time of day"),
+            ("2024-10-18 10:30 pm", "'PM' is not understood"),
+            ("2024-10-18 10:30 CEST", "'CEST' is not understood"),
+            ("2024-10-18T10:30+99:00", "'+99:00' is no offset"),
+            ("2024-18-10", "the order is year, month, day"),
+            ("2024-02-30", "there is no day 2024-02-30"),
+            ("+5", "expected a time"),
+            ("1729247400.5", "expected a time"),
+        ] {
+            let refused = parse_time(text).expect_err(text);
+            assert!(refused.contains(cause), "{text}: {refused}");
+        }
     }
 
     #[test]

@@ -1,0 +1,132 @@
+//! Reads a whole mirror, and tells which files are corrupt and which snapshots can still be restored.
+
+use std::path::Path;
+
+use sierradb_io::{DiskError, DiskErrorKind, Io};
+
+use super::catalog::Catalog;
+use super::error::BackupError;
+use super::files::{LogFiles, MISSING};
+use super::mirror::Mirror;
+use super::origin::Moment;
+use super::report::{Corruption, OnProgress, OnReport, Progress, Report};
+use super::target::TargetDisk;
+use crate::segment::file::ActiveSegment;
+
+/// The state of a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Inspection {
+    /// The snapshots that can be restored, oldest first.
+    pub good: Vec<Moment>,
+    /// The snapshots that need corrupt data, oldest first. They are newer than the good ones.
+    pub bad: Vec<Moment>,
+    /// The first fault of each corrupt file.
+    pub corrupt: Vec<Corruption>,
+    /// Why corrupt segments could not be marked for the next backup to repair them, if that is so.
+    pub mark_error: Option<DiskError>,
+}
+
+/// Reads all of the mirror in `dir`, and returns its snapshots, oldest first, if each of them can be restored.
+///
+/// # Errors
+/// [`BackupError::Damaged`] if a file is corrupt; otherwise as [`inspect`].
+pub async fn check(
+    io: &Io,
+    dir: &Path,
+    on_progress: OnProgress<'_>,
+) -> Result<Vec<Moment>, BackupError> {
+    let inspection = read_all(io, dir, &mut |progress, _| on_progress(progress)).await?;
+    match inspection.corrupt.first() {
+        Some(fault) => Err(BackupError::Damaged { dir: dir.to_owned(), cause: fault.to_string() }),
+        None => Ok(inspection.good),
+    }
+}
+
+/// Reads all of the mirror in `dir`. Corrupt segments are marked, so that the next backup into `dir` repairs them or fails.
+/// Nothing else is written, and a backup may run at the same time.
+///
+/// # Errors
+/// [`BackupError`] if there is no finished backup, both copies of its catalog are corrupt, or the disk fails.
+pub async fn inspect(
+    io: &Io,
+    dir: &Path,
+    on_report: OnReport<'_>,
+) -> Result<Inspection, BackupError> {
+    let on_read = &mut |progress: Progress, total_bytes| {
+        on_report(Report::Verifying { bytes: progress.bytes, total_bytes });
+    };
+    read_all(io, dir, on_read).await
+}
+
+/// `on_read` gets the progress, and the bytes of the whole mirror.
+async fn read_all(
+    io: &Io,
+    dir: &Path,
+    on_read: &mut (dyn FnMut(Progress, u64) + Send),
+) -> Result<Inspection, BackupError> {
+    let (_, io) = TargetDisk::wrap(io);
+    let mirror = Mirror::open(&io, dir).await?;
+    let mut inspection = Inspection::default();
+    inspection.corrupt.extend(mirror.catalog.fault.clone());
+    inspection.corrupt.extend(Catalog::fault_of_spare(&io, dir).await?);
+    let (logs, mut progress, mut total_bytes) = (mirror.logs(), Progress::default(), 0);
+    for log in &logs {
+        let lengths = log.list().await?.lengths;
+        let used = lengths.range(..=log.end.last_segment());
+        total_bytes += used.map(|(number, len)| log.used_len(*number, *len)).sum::<u64>();
+        progress.total_events += log.end.events;
+    }
+    let on_read = &mut |bytes, events| {
+        progress.bytes += bytes;
+        progress.events += events;
+        on_read(progress, total_bytes);
+    };
+    let mut good_events = Vec::with_capacity(logs.len());
+    for log in &logs {
+        good_events.push(read_log(log, &mut inspection, on_read).await?);
+    }
+    let is_good = |it: &Moment| it.events.iter().zip(&good_events).all(|(has, good)| has <= good);
+    (inspection.good, inspection.bad) = mirror.catalog.moments().partition(is_good);
+    Ok(inspection)
+}
+
+/// Adds the corrupt files of a log to `inspection`. Returns how many events lie before the first corrupt frame.
+async fn read_log(
+    log: &LogFiles<'_>,
+    inspection: &mut Inspection,
+    on_read: &mut (dyn FnMut(u64, u64) + Send),
+) -> Result<u64, BackupError> {
+    let (mut good_events, mut is_whole) = (0, true);
+    // Where the next segment must begin, if the one before it was good.
+    let mut expected = None;
+    for number in 1..=log.end.last_segment() {
+        let start = match expected.take() {
+            Some(start) => Some(start),
+            None => log.start_of(number).await?,
+        };
+        let fault = match start {
+            Some(start) => {
+                let verified = log.verify(start, on_read).await?;
+                good_events += if is_whole { verified.events } else { 0 };
+                match verified.frame_fault {
+                    Some(_) => is_whole = false,
+                    None => expected = Some(ActiveSegment::new(verified.end.roll().next_header())),
+                }
+                verified.frame_fault.or(verified.header_fault)
+            }
+            None => Some(match log.open(number).await? {
+                Some(_) => log.fault(number, 0, "the segment header is corrupt"),
+                None => log.fault(number, 0, MISSING),
+            }),
+        };
+        if let Some(fault) = fault {
+            inspection.corrupt.push(fault);
+            // If the directory of the bucket is gone, the next run misses its files without any mark.
+            let marked = log.mark(number).await.err();
+            let failure = marked.filter(|error| error.kind != DiskErrorKind::NotFound);
+            inspection.mark_error = inspection.mark_error.take().or(failure);
+        }
+    }
+    Ok(good_events)
+}

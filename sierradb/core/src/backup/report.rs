@@ -1,0 +1,84 @@
+//! What a backup, a check or a restore tells its caller while it runs.
+
+use std::fmt;
+use std::path::PathBuf;
+
+/// How far a copy is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// Events that were copied.
+    pub events: u64,
+    /// Events that are to be copied, including those.
+    pub total_events: u64,
+    /// Bytes that were copied.
+    pub bytes: u64,
+}
+
+/// Receives the progress of a copy.
+pub type OnProgress<'a> = &'a mut (dyn FnMut(Progress) + Send);
+
+/// The progress of one stage, or something that the operator should know.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Report {
+    /// Events are being copied.
+    Copying(Progress),
+    /// Files of the backup are being read to verify their checksums.
+    Verifying {
+        /// Bytes that were read.
+        bytes: u64,
+        /// Bytes that are to be read, including those.
+        total_bytes: u64,
+    },
+    /// A restore is building the indexes.
+    Indexing {
+        /// Bytes of the segments that have an index.
+        bytes: u64,
+        /// Bytes of all segments.
+        total_bytes: u64,
+    },
+    /// This run continues an interrupted one.
+    Resumed {
+        /// Events that the interrupted run had copied.
+        events: u64,
+    },
+    /// A corrupt file of the backup was replaced with a good one.
+    Repaired(Corruption),
+    /// The catalog is corrupt, so its spare copy is used. That copy may lack the newest snapshots.
+    SpareCatalogUsed(Corruption),
+    /// The file system of the target cannot sync directories, so a power loss may lose the newest files.
+    DirectoriesNotSynced,
+}
+
+/// Receives reports.
+pub type OnReport<'a> = &'a mut (dyn FnMut(Report) + Send);
+
+/// The first fault in a file of a backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Corruption {
+    /// The file.
+    pub path: PathBuf,
+    /// Where the fault begins, in bytes; 0 if it concerns the whole file.
+    pub offset: u64,
+    /// What is wrong there.
+    pub cause: String,
+}
+
+impl fmt::Display for Corruption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.offset {
+            0 => write!(f, "{}: {}", self.path.display(), self.cause),
+            offset => write!(f, "{} at offset {offset}: {}", self.path.display(), self.cause),
+        }
+    }
+}
+
+/// Passes on the progress of a copy, and drops all other reports.
+pub(super) fn only_copying(on_progress: OnProgress<'_>) -> impl FnMut(Report) + Send {
+    move |report| {
+        if let Report::Copying(progress) = report {
+            on_progress(progress);
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! One run of a backup: it brings a mirror up to a new snapshot of its origin.
+//!
+//! 1. It makes sure that the origin continues each log of the mirror, including what an interrupted run has copied.
+//! 2. It repairs the segments that are missing, have the wrong length, or are marked as corrupt.
+//! 3. It copies the new frames, and saves a resume point every [`BACKUP_SAVE_INTERVAL`].
+//! 4. It lists the snapshot in the catalog.
+//! 5. It re-reads a share of the old data. This comes last so that it never delays the protection of new events.
+
+use std::path::Path;
+
+use sierradb_io::{Io, Mono};
+
+use super::catalog::Catalog;
+use super::copy::{Copied, LogWriter, Pace, Paced};
+use super::error::BackupError;
+use super::origin::{LogPlace, Moment, Origin};
+use super::report::{OnProgress, OnReport, Progress, Report, only_copying};
+use super::source::sound;
+use super::target::{self, TargetDisk};
+use crate::data_dir::CATALOG_NAME;
+use crate::limits::BACKUP_SAVE_INTERVAL;
+use crate::log_ends::files_of;
+use crate::manifest::MANIFEST_NAME;
+
+/// What a run has done.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackedUp {
+    /// The snapshot that was added.
+    pub moment: Moment,
+    /// What this run copied.
+    pub added: Progress,
+}
+
+/// A run that holds the lock of its mirror.
+pub(super) struct Run<'a, O> {
+    pub(super) io: &'a Io,
+    pub(super) dir: &'a Path,
+    pub(super) origin: Paced<'a, O>,
+    pub(super) catalog: Catalog,
+    pub(super) on_report: OnReport<'a>,
+    saved_at: Mono,
+}
+
+/// Brings the mirror in `dir` up to a new snapshot of `origin`, and creates it if `dir` is empty or missing. Durable on return.
+///
+/// # Errors
+/// [`BackupError`]; the mirror keeps the snapshots that it had.
+pub async fn back_up(
+    io: &Io,
+    origin: &mut impl Origin,
+    dir: &Path,
+    pace: Pace,
+    on_progress: OnProgress<'_>,
+) -> Result<BackedUp, BackupError> {
+    back_up_with(io, origin, dir, pace, &mut only_copying(on_progress)).await
+}
+
+/// As [`back_up`], but the caller also hears of verification, repairs and warnings.
+///
+/// # Errors
+/// As [`back_up`].
+pub async fn back_up_with(
+    io: &Io,
+    origin: &mut impl Origin,
+    dir: &Path,
+    pace: Pace,
+    on_report: OnReport<'_>,
+) -> Result<BackedUp, BackupError> {
+    let (disk, io) = TargetDisk::wrap(io);
+    let io = &io;
+    if Catalog::load(io, dir).await?.is_none() {
+        target::require_empty(io, dir, &[&format!("{CATALOG_NAME}.tmp")]).await?;
+    }
+    let _lock = target::lock(io, dir).await?;
+    // A server has used this directory, so the bytes after the ends of its logs are events and must not be cut off.
+    if files_of(io, dir).await?.iter().any(|entry| entry.name == MANIFEST_NAME) {
+        return Err(BackupError::NotEmpty { dir: dir.to_owned(), name: MANIFEST_NAME.to_owned() });
+    }
+    let moment = origin.moment().await?;
+    moment.sizes().validate()?;
+    let catalog = match Catalog::load(io, dir).await? {
+        Some(catalog) if catalog.is_of(&moment) => catalog,
+        Some(catalog) if catalog.moments().next().is_some() => {
+            return Err(BackupError::OtherDatabase { dir: dir.to_owned() });
+        }
+        Some(_) | None => Catalog::new(&moment),
+    };
+    let origin = Paced::new(io, origin, pace);
+    let mut run = Run { io, dir, origin, catalog, on_report, saved_at: io.clock().now() };
+    let added = run.add(&moment).await?;
+    disk.report(run.on_report);
+    Ok(BackedUp { moment, added })
+}
+
+impl<O: Origin> Run<'_, O> {
+    async fn add(&mut self, moment: &Moment) -> Result<Progress, BackupError> {
+        if let Some(fault) = self.catalog.fault.take() {
+            (self.on_report)(Report::SpareCatalogUsed(fault));
+        }
+        self.compare_with_origin(moment).await?;
+        // The catalog comes before any segment, so that segments without one are never taken for a backup. Also, a run that
+        // was killed may have left its catalog in the page cache only: what is cut off below must not count after a power loss.
+        self.save().await?;
+        self.repair_suspects().await?;
+        let old_ends = self.catalog.ends();
+        let previous_ms = self.catalog.moments().next_back().map(|previous| previous.time_ms);
+        let added = self.copy(moment).await?;
+        self.catalog.add(moment);
+        self.save().await?;
+        self.catalog.store_spare(self.io, self.dir).await?;
+        let elapsed_ms = previous_ms.map_or(0, |it| moment.time_ms.saturating_sub(it));
+        self.reread(&old_ends, elapsed_ms).await?;
+        Ok(added)
+    }
+
+    /// Keeps the resume points that the origin continues, and fails unless it continues the last snapshot.
+    async fn compare_with_origin(&mut self, moment: &Moment) -> Result<(), BackupError> {
+        let mut resumed_events = 0;
+        for (log, events) in self.catalog.logs.clone().into_iter().zip(moment.events.clone()) {
+            let bucket_id = log.place().bucket_id;
+            if let Some(point) = self.catalog.resume_point(bucket_id) {
+                match self.is_continued(&point, events).await {
+                    Ok(true) => {
+                        resumed_events += point.events.saturating_sub(log.events);
+                        continue;
+                    }
+                    Ok(false) | Err(BackupError::NoFrame { .. }) => {
+                        self.catalog.drop_resume_point(bucket_id);
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            if !self.is_continued(&log, events).await? {
+                return Err(BackupError::Diverged { dir: self.dir.to_owned(), bucket_id });
+            }
+        }
+        if resumed_events > 0 {
+            (self.on_report)(Report::Resumed { events: resumed_events });
+        }
+        Ok(())
+    }
+
+    /// Whether the origin, whose bucket has `events`, has the last frame of `log`. Its checksum covers all frames before it.
+    async fn is_continued(&mut self, log: &Copied, events: u64) -> Result<bool, BackupError> {
+        if log.events > events || !log.has_frames() {
+            return Ok(log.events <= events);
+        }
+        let end = log.place();
+        let last = LogPlace { offset: log.last_frame_offset, index: end.index - 1, ..end };
+        let frames = self.origin.frames(last).await?;
+        Ok(sound(&frames.bytes, 0).is_ok_and(|it| it.header_crc == log.segment.end().chain))
+    }
+
+    /// Continues all logs until they have the events of `moment`. Durable on return.
+    async fn copy(&mut self, moment: &Moment) -> Result<Progress, BackupError> {
+        let ends = self.catalog.ends();
+        let had: u64 = ends.iter().map(|log| log.events).sum();
+        let total_events = moment.event_count().saturating_sub(had);
+        let mut progress = Progress { total_events, ..Progress::default() };
+        for (log, events) in ends.into_iter().zip(moment.events.clone()) {
+            let mut writer = LogWriter::open(self.io, self.dir, log).await?;
+            while writer.log.events < events {
+                let place = writer.log.place();
+                let frames = self.origin.frames(place).await?;
+                writer.append(frames, events, &mut progress).await?;
+                if writer.log.place().segment != place.segment {
+                    self.catalog.set_length(place);
+                }
+                (self.on_report)(Report::Copying(progress));
+                if self.is_save_due() {
+                    writer.sync().await?;
+                    self.catalog.set_resume_point(writer.log);
+                    self.save().await?;
+                }
+            }
+            writer.sync().await?;
+            if writer.log != log {
+                self.catalog.set_resume_point(writer.log);
+            }
+        }
+        Ok(progress)
+    }
+
+    pub(super) fn is_save_due(&self) -> bool {
+        self.io.clock().now().since(self.saved_at) >= BACKUP_SAVE_INTERVAL
+    }
+
+    /// Stores the catalog. Everything that it refers to must be durable already.
+    pub(super) async fn save(&mut self) -> Result<(), BackupError> {
+        self.catalog.store(self.io, self.dir).await?;
+        self.saved_at = self.io.clock().now();
+        Ok(())
+    }
+}

@@ -1,0 +1,195 @@
+//! Restores a log that is corrupt in the mirror, for a caller who accepts the loss.
+//!
+//! The rest of the log is copied as it is, up to the end of the snapshot, and then [`accept_hole`] rewrites it.
+//!
+//! The catalog has the position of the newest snapshot only; of older ones it has the number of events. Frame headers give
+//! those numbers, so events are counted forwards up to the first lost header, and backwards from the newest snapshot down to the
+//! last lost header. A restore never includes an event from after its snapshot, and fails where it cannot be sure of that.
+
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use sierradb_io::{Io, OpenOptions};
+
+use super::copy::{Copied, FileWriter, wide};
+use super::error::BackupError;
+use super::files::{Goal, LogFiles};
+use super::mirror::Mirror;
+use super::report::{OnReport, Progress, Report};
+use super::source::{len_of, sound};
+use super::target;
+use crate::bucket::damaged::DAMAGED_NAME;
+use crate::data_dir::bucket_dir;
+use crate::limits::BACKUP_READ_BYTES;
+use crate::log_ends::files_of;
+use crate::repair::{HoleLoss, RepairError, accept_hole, find_hole_loss};
+use crate::segment::around::Unreadable;
+use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentFile, SegmentHeader};
+use crate::segment::frame::{self, FRAME_ALIGN, FRAME_HEADER_LEN};
+use crate::segment::reader::{FrameReader, read_segment_header};
+use crate::segment::window::Window;
+
+/// The position after a frame whose header is good.
+#[derive(Clone, Copy)]
+struct Step {
+    segment: ActiveSegment,
+    /// How many times the chain of headers was broken before this frame.
+    breaks: u64,
+    /// The events since the last break, or since the start of the log.
+    events: u64,
+}
+
+/// Copies `source` from the segment where `good` ends into the data directory `dir`, corruption included, until the log has
+/// `events`. Returns where that is. Durable on return.
+pub(super) async fn copy_rest(
+    (mirror, source): (&Mirror<'_>, &LogFiles<'_>),
+    dir: &Path,
+    (good, events): (Copied, u64),
+    progress: &mut Progress,
+    on_report: OnReport<'_>,
+) -> Result<ActiveSegment, BackupError> {
+    let Some(end) = find_end(source, good, events).await? else {
+        let cause = format!(
+            "bucket {} is corrupt in several places, and the end of this snapshot cannot be found between them; the newest snapshot can be restored this way",
+            good.place().bucket_id
+        );
+        return Err(BackupError::Damaged { dir: mirror.dir.to_owned(), cause });
+    };
+    let (io, last) = (source.io, end.header().number);
+    let dir = bucket_dir(dir, good.place().bucket_id);
+    for number in good.place().segment..=last {
+        let path = dir.join(SegmentFile::Log.name(number));
+        target::remove(io, &path).await?;
+        let Some(mut window) = open(source, number).await? else { continue };
+        let len = window.len().min(if number == last { end.end().end_offset } else { u64::MAX });
+        let (mut file, mut offset) = (FileWriter::create(io, &path).await?, 0);
+        while offset < len {
+            let mut bytes = window.at_least(offset, BACKUP_READ_BYTES).await?;
+            bytes.truncate(usize::try_from(len - offset).unwrap_or(usize::MAX));
+            let read = wide(bytes.len());
+            if read == 0 {
+                break; // the file has shrunk meanwhile
+            }
+            file.write(bytes, offset).await?;
+            offset += read;
+            progress.bytes += read;
+            on_report(Report::Copying(*progress));
+        }
+        file.sync().await?;
+    }
+    io.disk().sync_dir(&dir).await?;
+    progress.events += events - good.events;
+    Ok(end)
+}
+
+/// Rewrites a bucket of the closed database in `dir` without its corruption. Returns the loss and the new end of the log;
+/// `None` if the log has no corruption.
+pub(super) async fn fill_holes(
+    io: &Io,
+    dir: &Path,
+    bucket_id: u16,
+) -> Result<Option<(HoleLoss, ActiveSegment)>, BackupError> {
+    let failed = |cause: &dyn std::fmt::Display| BackupError::Unrestored {
+        dir: dir.parent().unwrap_or(dir).to_owned(),
+        cause: format!("bucket {bucket_id} cannot be repaired: {cause}"),
+    };
+    let loss = match find_hole_loss(io, dir, bucket_id).await {
+        Err(RepairError::LogSound { .. }) => return Ok(None),
+        loss => loss.map_err(|error| failed(&error))?,
+    };
+    accept_hole(io, dir, &loss).await.map_err(|error| failed(&error))?;
+    let bucket = bucket_dir(dir, bucket_id);
+    // The repair has kept the corrupt segments, but the backup has them too.
+    target::clear(io, &bucket.join(DAMAGED_NAME)).await?;
+    target::remove(io, &bucket.join(DAMAGED_NAME)).await?;
+    let is_log = |name: &String| matches!(SegmentFile::parse(name), Some((SegmentFile::Log, _)));
+    let last = files_of(io, &bucket).await?.into_iter().map(|entry| entry.name).rfind(is_log);
+    let last = last.ok_or_else(|| failed(&"it has no segment"))?;
+    let file = io.disk().open(&bucket.join(last), OpenOptions::READ).await?;
+    let header = read_segment_header(file.as_ref()).await.map_err(|error| failed(&error))?;
+    let mut reader = FrameReader::open(file, ActiveSegment::new(header)).await?;
+    while reader.next_header().await.map_err(|error| failed(&error))?.is_some() {}
+    Ok(Some((loss, *reader.segment())))
+}
+
+/// Where the log has `events`, or the last position before that if the snapshot ends inside a hole. `None` if it is unknown.
+async fn find_end(
+    source: &LogFiles<'_>,
+    good: Copied,
+    events: u64,
+) -> Result<Option<ActiveSegment>, BackupError> {
+    if events == source.end.events {
+        return Ok(Some(source.end.segment));
+    }
+    let first = Step { segment: good.segment, breaks: 0, events: good.events };
+    let mut unbroken = first;
+    let last = walk(source, first, &mut |step| {
+        unbroken = if step.breaks == 0 { step } else { unbroken };
+        if unbroken.events >= events { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })
+    .await?;
+    if last.breaks == 0 {
+        return Ok(Some(unbroken.segment));
+    }
+    if Goal::of(&last.segment) != Goal::of(&source.end.segment) {
+        return Ok(None);
+    }
+    let before_last_run = source.end.events.saturating_sub(last.events);
+    if events <= before_last_run {
+        return Ok((last.breaks == 1).then_some(unbroken.segment));
+    }
+    let visit = &mut |step: Step| {
+        let is_end = step.breaks == last.breaks && before_last_run + step.events >= events;
+        if is_end { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
+    Ok(Some(walk(source, first, visit).await?.segment))
+}
+
+/// Visits every frame after `step` whose header is good, and returns the last one visited.
+async fn walk(
+    source: &LogFiles<'_>,
+    mut step: Step,
+    visit: &mut (dyn FnMut(Step) -> ControlFlow<()> + Send),
+) -> Result<Step, BackupError> {
+    let (first, first_offset) = (step.segment.header().number, step.segment.end().end_offset);
+    for number in first..=source.end.last_segment() {
+        let Some(mut window) = open(source, number).await? else { continue };
+        let mut offset = if number == first { first_offset } else { FIRST_FRAME_OFFSET };
+        while offset < source.used_len(number, window.len()) {
+            window.load(offset, FRAME_HEADER_LEN).await?;
+            let Ok(header) = frame::decode_header(window.loaded(offset)) else {
+                offset += FRAME_ALIGN;
+                continue;
+            };
+            let end = step.segment.end();
+            if (header.index, header.prev_crc) != (end.next_index, end.chain) {
+                // Payloads are searched here too, so a header alone proves nothing.
+                if sound(&window.at_least(offset, len_of(&header)).await?, 0).is_err() {
+                    offset += FRAME_ALIGN;
+                    continue;
+                }
+                (step.breaks, step.events) = (step.breaks + 1, 0);
+            }
+            offset += header.frame_len();
+            let end = LogEnd {
+                next_index: header.index.saturating_add(1),
+                last_term: header.term,
+                chain: header.header_crc,
+                end_offset: offset,
+            };
+            let segment = SegmentHeader { number, ..*step.segment.header() };
+            step.segment = ActiveSegment::resume(segment, end);
+            step.events += u64::from(header.event_count);
+            if visit(step).is_break() {
+                return Ok(step);
+            }
+        }
+    }
+    Ok(step)
+}
+
+/// A segment whose unreadable sectors are passed as corruption; `None` if the file is missing.
+async fn open(source: &LogFiles<'_>, number: u64) -> Result<Option<Window>, BackupError> {
+    let Some(file) = source.open(number).await? else { return Ok(None) };
+    Ok(Some(Window::open(file).await?.with(Unreadable::IsDamage)))
+}

@@ -1,0 +1,248 @@
+//! Finds corruption in the old segments of a mirror during a run, and repairs it from the origin.
+//!
+//! A segment is a *suspect* if it is missing, is marked, or has another length than the catalog says. Every run verifies all
+//! suspects, and all segments whose length the catalog lacks. It also re-reads a share of the rest, and the next run goes on
+//! from there.
+//!
+//! A repair writes a new file and renames it only once its last frame has the expected checksum. The segment stays marked until
+//! then, so every later run fails too while it cannot be repaired.
+
+use std::time::Duration;
+
+use sierradb_io::site;
+
+use super::copy::{Copied, FileWriter};
+use super::error::BackupError;
+use super::files::{Goal, LogFiles, TOO_SHORT, follow, shortfall};
+use super::origin::{Frames, LogPlace, Origin};
+use super::report::{Corruption, Report};
+use super::run::Run;
+use super::source::{len_of, sound};
+use super::target;
+use crate::limits::{BACKUP_REREAD_MIN_BYTES, BACKUP_REREAD_PERIOD};
+use crate::segment::file::ActiveSegment;
+use crate::store::folders::create_dirs;
+
+/// A segment that is to be verified.
+#[derive(Clone, Copy)]
+struct Job {
+    /// Where its log ends.
+    log: Copied,
+    number: u64,
+    len: u64,
+    /// Whether it is due by turn, so that the next run goes on after it.
+    is_in_turn: bool,
+}
+
+impl<O: Origin> Run<'_, O> {
+    /// Verifies the suspects, and repairs those that are corrupt.
+    pub(super) async fn repair_suspects(&mut self) -> Result<(), BackupError> {
+        let mut jobs = Vec::new();
+        for log in self.catalog.ends() {
+            let end = log.place();
+            let listing = LogFiles::new(self.io, self.dir, log).list().await?;
+            for number in 1..=log.last_segment() {
+                let (len, expected) =
+                    (listing.lengths.get(&number), self.catalog.length(end.bucket_id, number));
+                let has_right_length = len.is_some_and(|len| match number == end.segment {
+                    true => *len >= end.offset,
+                    false => expected.is_none_or(|expected| *len == expected),
+                });
+                if !has_right_length || listing.marked.contains(&number) {
+                    jobs.push(Job { log, number, len: *len.unwrap_or(&0), is_in_turn: false });
+                }
+            }
+        }
+        self.verify_all(jobs).await
+    }
+
+    /// Verifies a share of the segments up to `old_ends`, in proportion to the time since the previous snapshot.
+    pub(super) async fn reread(
+        &mut self,
+        old_ends: &[Copied],
+        elapsed_ms: u64,
+    ) -> Result<(), BackupError> {
+        let (mut jobs, mut known) = (Vec::new(), Vec::new());
+        for (old, log) in old_ends.iter().zip(self.catalog.ends()) {
+            let end = log.place();
+            for number in 1..=old.last_segment() {
+                let last_len = (number == end.segment).then_some(end.offset);
+                match last_len.or(self.catalog.length(end.bucket_id, number)) {
+                    Some(len) => known.push(Job { log, number, len, is_in_turn: true }),
+                    None => {
+                        let len = log.segment.header().segment_size_bytes;
+                        jobs.push(Job { log, number, len, is_in_turn: false });
+                    }
+                }
+            }
+        }
+        let last = self.catalog.last_reread;
+        let next = known.partition_point(|job| (job.log.place().bucket_id, job.number) <= last);
+        known.rotate_left(next);
+        let total_bytes = known.iter().map(|job| job.len).sum();
+        let share = share(total_bytes, Duration::from_millis(elapsed_ms));
+        let mut left = self.io.knob(site!("backup.reread_bytes"), share, 1);
+        for job in known {
+            if left == 0 {
+                break;
+            }
+            left = left.saturating_sub(job.len);
+            jobs.push(job);
+        }
+        self.verify_all(jobs).await
+    }
+
+    async fn verify_all(&mut self, jobs: Vec<Job>) -> Result<(), BackupError> {
+        if jobs.is_empty() {
+            return Ok(());
+        }
+        let (mut bytes, total_bytes) = (0, jobs.iter().map(|job| job.len).sum());
+        for job in jobs {
+            self.verify(job, (bytes, total_bytes)).await?;
+            bytes += job.len;
+            if job.is_in_turn {
+                self.catalog.last_reread = (job.log.place().bucket_id, job.number);
+            }
+            if self.is_save_due() {
+                self.save().await?;
+            }
+        }
+        self.save().await
+    }
+
+    /// Verifies a segment, and repairs it if it is corrupt. Where a header is corrupt, the neighbouring segments are included:
+    /// the earlier one tells where the segment begins, and the later one proves where it ends.
+    async fn verify(
+        &mut self,
+        job: Job,
+        (done_bytes, total_bytes): (u64, u64),
+    ) -> Result<(), BackupError> {
+        let files = LogFiles::new(self.io, self.dir, job.log);
+        let mut number = job.number;
+        let mut start = loop {
+            match files.start_of(number).await? {
+                Some(start) => break start,
+                None => number -= 1, // the start of segment 1 is always known
+            }
+        };
+        let mut read_bytes = 0;
+        loop {
+            let on_report = &mut *self.on_report;
+            let on_read = &mut |bytes, _| {
+                read_bytes += bytes;
+                let bytes = done_bytes + job.len.min(read_bytes);
+                on_report(Report::Verifying { bytes, total_bytes });
+            };
+            let verified = files.verify(start, on_read).await?;
+            let (mut end, goal) = (verified.end, verified.goal);
+            let mut fault = verified.frame_fault.or(verified.header_fault);
+            let place = LogPlace::end_of(&end);
+            if fault.is_none() && goal.is_none() && self.has_origin_more(place).await? {
+                fault = Some(files.fault(number, place.offset, TOO_SHORT));
+            }
+            if let Some(fault) = fault {
+                end = self.repair(&files, (start, goal), &fault).await?;
+                (self.on_report)(Report::Repaired(fault));
+            }
+            files.unmark(number).await?;
+            if number < job.log.last_segment() {
+                self.catalog.set_length(LogPlace::end_of(&end));
+            }
+            if number >= job.number && goal.is_some() {
+                return Ok(());
+            }
+            (number, start) = (number + 1, ActiveSegment::new(end.roll().next_header()));
+        }
+    }
+
+    /// Whether the segment of `place` goes on after it at the origin, or may do so.
+    async fn has_origin_more(&mut self, place: LogPlace) -> Result<bool, BackupError> {
+        match self.origin.frames(place).await {
+            Ok(frames) => Ok(frames.segment == place.segment),
+            Err(BackupError::NoFrame { .. }) => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Replaces the segment that begins with `start`, and returns its end. Durable on return.
+    async fn repair(
+        &mut self,
+        files: &LogFiles<'_>,
+        (start, goal): (ActiveSegment, Option<Goal>),
+        fault: &Corruption,
+    ) -> Result<ActiveSegment, BackupError> {
+        let (io, number) = (self.io, start.header().number);
+        io.mark(site!("backup.segment_repaired"));
+        create_dirs(io, &files.dir).await?;
+        files.mark(number).await?;
+        let temporary = files.path(number).with_extension("tmp");
+        target::remove(io, &temporary).await?;
+        let mut file = FileWriter::create(io, &temporary).await?;
+        let end = match self.fetch_segment(files, (start, goal), &mut file).await {
+            Ok(end) => end,
+            Err(error) => {
+                target::remove(io, &temporary).await?;
+                let BackupError::NoFrame { cause, .. } = error else { return Err(error) };
+                let cause = format!(
+                    "{fault}. The server cannot supply this data either ({cause}): keep this backup, and back up into a new directory"
+                );
+                return Err(BackupError::Damaged { dir: self.dir.to_owned(), cause });
+            }
+        };
+        file.sync().await?;
+        io.disk().rename(&temporary, &files.path(number)).await?;
+        io.disk().sync_dir(&files.dir).await?;
+        Ok(end)
+    }
+
+    /// Writes a whole segment to `file`. Frames that are corrupt at the origin are taken from the old file.
+    async fn fetch_segment(
+        &mut self,
+        files: &LogFiles<'_>,
+        (mut segment, goal): (ActiveSegment, Option<Goal>),
+        file: &mut FileWriter<'_>,
+    ) -> Result<ActiveSegment, BackupError> {
+        file.write(segment.header().encode(), 0).await?;
+        while goal.is_none_or(|goal| segment.end().next_index < goal.next_index) {
+            let place = LogPlace::end_of(&segment);
+            let Frames { segment: number, bytes } = match self.origin.frames(place).await {
+                Err(error @ BackupError::NoFrame { .. }) => {
+                    files.frames(place).await.ok().flatten().ok_or(error)?
+                }
+                frames => frames?,
+            };
+            if number != place.segment {
+                break;
+            }
+            let mut len = 0;
+            while let Ok(header) = sound(&bytes, len) {
+                len += len_of(&header);
+            }
+            follow(&mut segment, &bytes.slice(..len), goal).map_err(|cause| place.lacks(cause))?;
+            let len = usize::try_from(segment.end().end_offset - place.offset).unwrap_or(len);
+            file.write(bytes.slice(..len), place.offset).await?;
+        }
+        match shortfall(&segment, goal) {
+            Some(_) => Err(LogPlace::end_of(&segment).lacks("its segment has other contents")),
+            None => Ok(segment),
+        }
+    }
+}
+
+/// How many of `total_bytes` a run re-reads, `elapsed` after the previous one.
+fn share(total_bytes: u64, elapsed: Duration) -> u64 {
+    let due = u128::from(total_bytes) * elapsed.as_millis() / BACKUP_REREAD_PERIOD.as_millis();
+    u64::try_from(due).unwrap_or(u64::MAX).max(BACKUP_REREAD_MIN_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn daily_runs_reread_everything_within_a_week() {
+        let (total_bytes, day) = (7 << 40, Duration::from_secs(86_400));
+        assert_eq!(share(total_bytes, day), 1 << 40);
+        assert_eq!(share(total_bytes, Duration::ZERO), BACKUP_REREAD_MIN_BYTES);
+    }
+}

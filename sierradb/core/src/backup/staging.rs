@@ -1,0 +1,117 @@
+//! The target of a restore while the restore runs. No server starts there until the database is complete.
+//!
+//! | Step | The directory then holds | A server |
+//! |---|---|---|
+//! | 1 | the empty staging directory | refuses to create a database |
+//! | 2 | a manifest that no version accepts | refuses it, whatever its version |
+//! | 3 | a database in the staging directory: copied, repaired if wanted, and indexed | the same |
+//! | 4 | the buckets of that database | the same |
+//! | 5 | the real manifest | starts with all events |
+//! | 6 | no staging directory | the same |
+//!
+//! A restore that finds steps 1 to 4 starts over. One that finds step 5 only has to finish.
+
+use std::path::{Path, PathBuf};
+
+use sierradb_io::{DirLock, DiskErrorKind, Io, mutant};
+
+use super::error::BackupError;
+use super::fork::Fork;
+use super::target;
+use crate::data_dir::{BUCKETS_NAME, STAGING_NAME};
+use crate::error::OpenError;
+use crate::log_ends::{ENDS_NAME, files_of};
+use crate::manifest::{MANIFEST_NAME, Manifest};
+use crate::store::folders::create_dirs;
+
+/// A locked target of a restore.
+pub(super) struct Staging<'a> {
+    io: &'a Io,
+    target: &'a Path,
+    /// Where the database is built.
+    pub(super) dir: PathBuf,
+    _lock: DirLock,
+}
+
+impl<'a> Staging<'a> {
+    /// Takes steps 1 and 2, and removes what an interrupted restore has left.
+    pub(super) async fn begin(
+        io: &'a Io,
+        target: &'a Path,
+        manifest: &Manifest,
+    ) -> Result<Self, BackupError> {
+        require_free(io, target).await?;
+        let dir = target.join(STAGING_NAME);
+        // Nothing that can wait comes between the two, not even a sync: an empty target would let a server start.
+        if !create(io, target).await? {
+            create_dirs(io, target.parent().unwrap_or(target)).await?;
+            create(io, target).await?;
+        }
+        create(io, &dir).await?;
+        let lock = target::lock(io, target).await?;
+        require_free(io, target).await?; // the previous holder of the lock may have filled it
+        match mutant!(io, manifest_before_logs) {
+            true => manifest.store(io, target).await?,
+            false => Manifest::begin_restore(io, target).await?,
+        }
+        target::clear(io, &target.join(BUCKETS_NAME)).await?;
+        target::remove(io, &target.join(BUCKETS_NAME)).await?;
+        target::remove(io, &target.join(ENDS_NAME)).await?;
+        target::clear(io, &dir).await?;
+        manifest.store(io, &dir).await?;
+        Ok(Self { io, target, dir, _lock: lock })
+    }
+
+    /// Takes steps 4 to 6. The database in the staging directory must be closed. Durable on return.
+    pub(super) async fn commit(self, manifest: &Manifest, fork: &Fork) -> Result<(), BackupError> {
+        let (io, disk) = (self.io, self.io.disk());
+        for entry in disk.list(&self.dir).await? {
+            if [BUCKETS_NAME, ENDS_NAME].contains(&entry.name.as_str()) {
+                disk.rename(&self.dir.join(&entry.name), &self.target.join(&entry.name)).await?;
+            }
+        }
+        disk.sync_dir(self.target).await?;
+        disk.sync_dir(&self.dir).await?;
+        fork.store(io, self.target).await?;
+        manifest.store(io, self.target).await?;
+        finish(io, self.target).await;
+        Ok(())
+    }
+}
+
+/// Whether a restore into `target` was interrupted between steps 5 and 6.
+pub(super) async fn is_committed(io: &Io, target: &Path) -> Result<bool, BackupError> {
+    let has_staging = files_of(io, target).await?.iter().any(|entry| entry.name == STAGING_NAME);
+    Ok(has_staging && matches!(Manifest::load(io, target).await, Ok(Some(_))))
+}
+
+/// Takes step 6.
+pub(super) async fn finish(io: &Io, target: &Path) {
+    let dir = target.join(STAGING_NAME);
+    let removed = match target::clear(io, &dir).await {
+        Ok(()) => target::remove(io, &dir).await,
+        failed => failed,
+    };
+    // The database is complete, and a server ignores this directory once there is a manifest.
+    if let Err(error) = removed {
+        tracing::warn!(%error, "failed to remove the staging directory of a restore");
+    }
+}
+
+/// Refuses a directory unless it is empty, or a restore was interrupted there before step 5.
+async fn require_free(io: &Io, target: &Path) -> Result<(), BackupError> {
+    if let Err(OpenError::Restoring { .. }) = Manifest::load(io, target).await {
+        return Ok(());
+    }
+    target::require_empty(io, target, &[STAGING_NAME, &format!("{MANIFEST_NAME}.tmp")]).await?;
+    target::require_empty(io, &target.join(STAGING_NAME), &[]).await
+}
+
+/// Creates a directory unless it exists, without a sync; false if its parent is missing.
+async fn create(io: &Io, dir: &Path) -> Result<bool, BackupError> {
+    match io.disk().create_dir(dir).await {
+        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(false),
+        Err(error) if error.kind != DiskErrorKind::Exists => Err(error.into()),
+        Ok(()) | Err(_) => Ok(true),
+    }
+}

@@ -1,0 +1,139 @@
+//! The directory that a backup or a restore writes to.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use sierradb_io::{
+    DirLock, Disk, DiskError, DiskErrorKind, DiskFut, Entry, EntryKind, File, Io, OpenOptions,
+    Space,
+};
+
+use super::error::BackupError;
+use super::report::{OnReport, Report};
+use crate::data_dir::{LOCK_NAME, is_foreign};
+use crate::error::OpenError;
+use crate::log_ends::files_of;
+use crate::store::folders::{self, create_dirs};
+
+/// A disk that tolerates file systems which cannot sync directories, as some network and FUSE mounts.
+///
+/// A backup can afford that: if a power loss takes a file away, the next run notices it and fetches the file again. A server
+/// cannot, and never uses this.
+pub(super) struct TargetDisk {
+    io: Io,
+    has_skipped_sync: AtomicBool,
+}
+
+impl TargetDisk {
+    /// The disk, and `io` with this disk in the place of its own.
+    pub(super) fn wrap(io: &Io) -> (Arc<Self>, Io) {
+        let disk = Arc::new(Self { io: io.clone(), has_skipped_sync: AtomicBool::new(false) });
+        (Arc::clone(&disk), io.clone().with_disk(disk))
+    }
+
+    /// Tells the caller if a directory could not be synced.
+    pub(super) fn report(&self, on_report: OnReport<'_>) {
+        if self.has_skipped_sync.load(Ordering::Relaxed) {
+            on_report(Report::DirectoriesNotSynced);
+        }
+    }
+}
+
+impl Disk for TargetDisk {
+    fn sync_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, ()> {
+        Box::pin(async move {
+            match self.io.disk().sync_dir(dir).await {
+                Err(error) if error.cannot_sync_directories() => {
+                    self.has_skipped_sync.store(true, Ordering::Relaxed);
+                    Ok(())
+                }
+                synced => synced,
+            }
+        })
+    }
+
+    fn open<'a>(&'a self, path: &'a Path, options: OpenOptions) -> DiskFut<'a, Arc<dyn File>> {
+        self.io.disk().open(path, options)
+    }
+
+    fn list<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, Vec<Entry>> {
+        self.io.disk().list(dir)
+    }
+
+    fn create_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, ()> {
+        self.io.disk().create_dir(dir)
+    }
+
+    fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFut<'a, ()> {
+        self.io.disk().rename(from, to)
+    }
+
+    fn remove<'a>(&'a self, path: &'a Path) -> DiskFut<'a, ()> {
+        self.io.disk().remove(path)
+    }
+
+    fn space<'a>(&'a self, path: &'a Path) -> DiskFut<'a, Space> {
+        self.io.disk().space(path)
+    }
+
+    fn lock<'a>(&'a self, path: &'a Path) -> DiskFut<'a, DirLock> {
+        self.io.disk().lock(path)
+    }
+
+    fn hold_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, DirLock> {
+        self.io.disk().hold_dir(dir)
+    }
+}
+
+/// Creates `dir` if it is missing, and locks it.
+pub(super) async fn lock(io: &Io, dir: &Path) -> Result<DirLock, BackupError> {
+    create_dirs(io, dir).await?;
+    folders::lock(io, dir).await.map_err(|error| match error {
+        OpenError::Locked { dir } => BackupError::InUse { dir },
+        error => error.into(),
+    })
+}
+
+/// Refuses a directory that holds anything but a lock file, the names in `allowed`, and what file systems put there.
+pub(super) async fn require_empty(
+    io: &Io,
+    dir: &Path,
+    allowed: &[&str],
+) -> Result<(), BackupError> {
+    let is_harmless = |name: &str| name == LOCK_NAME || allowed.contains(&name) || is_foreign(name);
+    match files_of(io, dir).await?.into_iter().find(|entry| !is_harmless(&entry.name)) {
+        Some(entry) => Err(BackupError::NotEmpty { dir: dir.to_owned(), name: entry.name }),
+        None => Ok(()),
+    }
+}
+
+/// Removes a file or an empty directory, if there is one.
+pub(super) async fn remove(io: &Io, path: &Path) -> Result<(), DiskError> {
+    match io.disk().remove(path).await {
+        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Removes everything in `dir`. Directories of the file system itself, such as `.snapshot`, are left alone.
+pub(super) async fn clear(io: &Io, dir: &Path) -> Result<(), DiskError> {
+    let (mut unlisted, mut emptied) = (vec![dir.to_owned()], Vec::new());
+    while let Some(parent) = unlisted.pop() {
+        for entry in files_of(io, &parent).await? {
+            let path = parent.join(&entry.name);
+            match entry.kind {
+                EntryKind::Dir if is_foreign(&entry.name) => {}
+                EntryKind::Dir => {
+                    unlisted.push(path.clone());
+                    emptied.push(path);
+                }
+                EntryKind::File => remove(io, &path).await?,
+            }
+        }
+    }
+    while let Some(path) = emptied.pop() {
+        remove(io, &path).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,213 @@
+//! Corruption in a mirror: a check lists it, a run repairs it or fails, and a restore passes it only when told to.
+//!
+//! The mirror has four segments of 6, 6, 6 and 2 events, and snapshots after 8 and 20 events.
+
+use std::path::PathBuf;
+
+use sierradb_io::sim::{SimConfig, run_with};
+
+use super::*;
+use crate::repair::LOST_EVENT_NAME;
+use crate::{ReadRange, Soundness, VerifyOptions, verify};
+
+type Harm = fn(&SimHost);
+
+fn segment(number: u64) -> String {
+    format!("/mirror/buckets/00000/{number:010}.seg")
+}
+
+/// Where the frame of the `nth` event of a segment begins.
+fn frame(host: &SimHost, nth: u64) -> u64 {
+    let len = u64::try_from(host.current_image(SEGMENT).unwrap().len()).unwrap();
+    4096 + nth * (len - 4096) / 6
+}
+
+fn segments(host: &SimHost) -> Vec<Option<Vec<u8>>> {
+    (1..=4).map(|number| host.durable_image(segment(number))).collect()
+}
+
+async fn inspected(io: &Io) -> Inspection {
+    inspect(io, Path::new("/mirror"), &mut |_| {}).await.unwrap()
+}
+
+fn repaired(reports: &[Report]) -> Vec<PathBuf> {
+    let path =
+        |it: &Report| if let Report::Repaired(it) = it { Some(it.path.clone()) } else { None };
+    reports.iter().filter_map(path).collect()
+}
+
+/// With this, a run re-reads a single segment.
+fn small_share() -> SimConfig {
+    SimConfig { least_knobs: &["backup.reread_bytes"], ..SimConfig::default() }
+}
+
+#[test]
+fn every_run_notices_wrong_lengths_and_repairs_the_files() {
+    let harms: [Harm; 7] = [
+        |host| assert!(host.truncate_file(segment(3), 30_000)),
+        |host| assert!(host.truncate_file(segment(3), frame(host, 2))),
+        |host| assert!(host.truncate_file(segment(3), 0)),
+        |host| assert!(host.truncate_file(segment(4), 5_000)),
+        |host| {
+            host.put_file(segment(3), &[host.current_image(segment(3)).unwrap(), vec![1]].concat())
+        },
+        |host| {
+            assert!(host.truncate_file(segment(2), frame(host, 1)) && host.remove_file(segment(3)))
+        },
+        |host| (1..=4).for_each(|number| assert!(host.remove_file(segment(number)))),
+    ];
+    for (seed, harm) in (0..).zip(harms) {
+        run_with(seed, small_share(), |host| async move {
+            let (io, database, _) = mirrored(&host).await;
+            let good = segments(&host);
+            harm(&host);
+            let (done, reports) = reported(&io, &database).await;
+            done.unwrap();
+            assert!(!repaired(&reports).is_empty(), "harm {seed}");
+            assert!(segments(&host) == good, "harm {seed}");
+            assert_eq!(inspected(&io).await.corrupt, []);
+        });
+    }
+}
+
+#[test]
+fn runs_reread_the_old_segments_in_turn() {
+    run_with(1, small_share(), |host| async move {
+        let (io, database, _) = mirrored(&host).await;
+        let good = segments(&host);
+        (1..=4).for_each(|number| assert!(host.flip_bit(segment(number), 9_000, 1)));
+        for number in [2, 3, 4, 1] {
+            let (_, reports) = reported(&io, &database).await;
+            assert_eq!(repaired(&reports), [PathBuf::from(segment(number))]);
+        }
+        assert!(segments(&host) == good);
+    });
+}
+
+#[test]
+fn a_check_names_the_files_and_the_next_run_repairs_them() {
+    run_with(2, small_share(), |host| async move {
+        let (io, database, [first, second]) = mirrored(&host).await;
+        let good = segments(&host);
+        host.flip_bit(segment(3), 9_000, 1);
+        host.flip_bit(segment(4), 20, 1);
+        host.inject(Fault::LatentSector { path: segment(4).into(), offset: 20_000 });
+        let found = inspected(&io).await;
+        assert_eq!((found.good, found.bad), (vec![first], vec![second]));
+        let files = [3, 4].map(|number| PathBuf::from(segment(number)));
+        assert_eq!(found.corrupt.iter().map(|it| it.path.clone()).collect::<Vec<_>>(), files);
+        assert_eq!(found.corrupt[0].offset, 4096);
+
+        assert_eq!(repaired(&reported(&io, &database).await.1), files);
+        assert!(segments(&host) == good);
+        assert!(host.files().iter().all(|(path, _)| !path.ends_with("0000000003.corrupt")));
+    });
+}
+
+#[test]
+fn runs_fail_for_as_long_as_neither_side_has_the_data() {
+    run_with(3, small_share(), |host| async move {
+        let (io, database, _) = mirrored(&host).await;
+        let (good, at_origin) = (segments(&host), "/data/buckets/00000/0000000002.seg");
+        host.flip_bit(SEGMENT, 9_000, 1);
+        host.flip_bit(at_origin, 9_000, 1);
+        for _ in 0..3 {
+            let error = run_into(&io, &database, "/mirror").await.unwrap_err();
+            assert!(
+                matches!(&error, BackupError::Damaged { cause, .. } if cause.contains(SEGMENT))
+            );
+        }
+        // Corrupt in different places, the two copies make one good one.
+        host.flip_bit(at_origin, 9_000, 1);
+        host.flip_bit(at_origin, 40_000, 1);
+        run_into(&io, &database, "/mirror").await.unwrap();
+        assert!(segments(&host) == good);
+    });
+}
+
+#[test]
+fn a_corrupt_catalog_is_replaced_from_its_spare_copy() {
+    run(4, |host| async move {
+        let (io, database, moments) = mirrored(&host).await;
+        host.flip_bit("/mirror/backup", 30, 1);
+        let found = inspected(&io).await;
+        assert_eq!(found.good, moments);
+        assert_eq!(found.corrupt[0].path, Path::new("/mirror/backup"));
+        assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
+        let (_, reports) = reported(&io, &database).await;
+        assert!(matches!(reports[0], Report::SpareCatalogUsed(_)), "{reports:?}");
+        assert_eq!(inspected(&io).await.corrupt, []);
+    });
+}
+
+/// Restores with holes into a directory that must verify and take appends. Returns the sequences of the placeholder events,
+/// and the number of all events.
+async fn restored_with_holes(io: &Io, moment: &Moment) -> Result<(Vec<u64>, u64), BackupError> {
+    let dir = Path::new("/new");
+    let refused = restored(io, "/new", Some(moment.time_ms)).await;
+    assert!(matches!(refused, Err(BackupError::Damaged { .. })), "{refused:?}");
+    let how = RestoreOptions { until_ms: Some(moment.time_ms), accept_holes: true };
+    let done = restore_with(io, Path::new("/mirror"), dir, how, &mut |_| {}).await?;
+    let report = verify(io, dir, VerifyOptions::default(), &mut |_| {}).await.unwrap();
+    assert_eq!(report.soundness, Soundness::Sound, "{:?}", report.findings);
+
+    let database = Database::open_with(io.clone(), dir, options()).await.unwrap();
+    let read = database.read_partition(PartitionId::new(0), ReadRange::from(0, 100)).await;
+    let events = read.unwrap().events;
+    let count = u64::try_from(events.len()).unwrap();
+    assert_eq!(count + done.missing_events, moment.event_count());
+    assert_eq!(Fork::load(io, dir).await.unwrap().next_sequences, [count, 0]);
+    let (lost, kept): (Vec<_>, Vec<_>) =
+        events.iter().partition(|it| it.event_name == LOST_EVENT_NAME);
+    assert!(kept.iter().all(|it| it.event_id == Uuid::from_u64_pair(0, it.partition_sequence)));
+    let listed: u64 = done.holes.iter().flat_map(|it| &it.partitions).map(|it| it.events).sum();
+    assert_eq!(listed, u64::try_from(lost.len()).unwrap());
+    append(&database, 100..101).await;
+    database.close().await;
+    Ok((lost.iter().map(|it| it.partition_sequence).collect(), count))
+}
+
+fn lose_header(host: &SimHost, number: u64, nth: u64) {
+    assert!(host.overwrite(segment(number), frame(host, nth), b"overwritten"));
+}
+
+#[test]
+fn a_restore_that_accepts_holes_keeps_every_readable_event() {
+    let cases: [(Harm, &[u64], u64); 8] = [
+        (|host| assert!(host.flip_bit(SEGMENT, 4_120, 1)), &[], 20),
+        (|host| assert!(host.overwrite(SEGMENT, 9_000, b"rotten")), &[6], 20),
+        (|host| lose_header(host, 1, 0), &[0], 20),
+        (|host| assert!(host.truncate_file(SEGMENT, frame(host, 4))), &[10, 11], 20),
+        (|host| assert!(host.remove_file(segment(3))), &[12, 13, 14, 15, 16, 17], 20),
+        (|host| assert!(host.truncate_file(segment(4), frame(host, 1))), &[], 19),
+        (|host| assert!(host.remove_file(segment(4))), &[], 18),
+        (|host| (1..=4).for_each(|number| assert!(host.remove_file(segment(number)))), &[], 0),
+    ];
+    for (seed, (harm, lost, count)) in (0..).zip(cases) {
+        run(seed, |host| async move {
+            let (io, _database, [_, newest]) = mirrored(&host).await;
+            harm(&host);
+            let found = restored_with_holes(&io, &newest).await.unwrap();
+            assert_eq!(found, (lost.to_vec(), count), "case {seed}");
+        });
+    }
+}
+
+#[test]
+fn an_older_snapshot_with_holes_never_gets_a_later_event() {
+    type Expected = Option<(&'static [u64], u64)>;
+    let cases: [(Harm, Expected); 4] = [
+        (|host| assert!(host.overwrite(segment(1), 9_000, b"rotten")), Some((&[0], 8))),
+        (|host| lose_header(host, 1, 3), Some((&[3], 8))),
+        (|host| lose_header(host, 2, 1), Some((&[], 7))),
+        (|host| [1, 3].into_iter().for_each(|number| lose_header(host, number, 3)), None),
+    ];
+    for (seed, (harm, expected)) in (0..).zip(cases) {
+        run(seed, |host| async move {
+            let (io, _database, [older, _]) = mirrored(&host).await;
+            harm(&host);
+            let found = restored_with_holes(&io, &older).await.ok();
+            assert_eq!(found, expected.map(|(lost, count)| (lost.to_vec(), count)), "case {seed}");
+        });
+    }
+}

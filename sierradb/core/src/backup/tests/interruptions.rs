@@ -1,0 +1,122 @@
+//! Backups and restores that are killed, or lose power.
+
+use std::time::Duration;
+
+use sierradb_io::sim::{CrashKind, CrashPoint};
+
+use super::*;
+
+/// A segment takes 1.5 s.
+const SLOW: Pace = Pace { bytes_per_second: 40_000 };
+
+async fn open(io: &Io, dir: &str) -> Result<Database, OpenError> {
+    Database::open_with(io.clone(), Path::new(dir), options()).await
+}
+
+/// A run into `/mirror` that is ended after 2 s; true if it has finished by then.
+async fn run_briefly(io: &Io, database: &Database) -> bool {
+    let (mut origin, on_progress) = (database.clone(), &mut |_| {});
+    let run = back_up(io, &mut origin, Path::new("/mirror"), SLOW, on_progress);
+    io.timeout(Duration::from_secs(2), run).await.map(Result::unwrap).is_some()
+}
+
+#[test]
+fn a_first_backup_that_keeps_losing_power_ends_all_the_same() {
+    run(1, |host| async move {
+        let mut io = host.boot();
+        let mut database = open(&io, "/data").await.unwrap();
+        append(&database, 0..36).await;
+        let mut runs = 1;
+        while !run_briefly(&io, &database).await {
+            assert!(runs < 6, "each run starts from nothing");
+            let unfinished = restored(&io, "/new", None).await;
+            assert!(matches!(unfinished, Err(BackupError::NoBackup { .. })), "{unfinished:?}");
+            host.power_loss();
+            io = host.boot();
+            database = open(&io, "/data").await.unwrap();
+            runs += 1;
+        }
+        assert!(runs > 1);
+        assert_eq!(restored(&io, "/new", None).await.unwrap(), 36);
+    });
+}
+
+#[test]
+fn a_resume_point_that_the_origin_does_not_continue_is_dropped() {
+    run(2, |host| async move {
+        let (io, database, _) = mirrored(&host).await;
+        restored(&io, "/copy", None).await.unwrap();
+        // As a copy of the old directory would be: the same id, and later other events.
+        host.put_file("/copy/manifest", &host.durable_image("/data/manifest").unwrap());
+        append(&database, 20..50).await;
+        assert!(!run_briefly(&io, &database).await);
+        assert_eq!(check(&io, Path::new("/mirror"), &mut |_| {}).await.unwrap().len(), 2);
+
+        let copy = open(&io, "/copy").await.unwrap();
+        append(&copy, 100..140).await;
+        assert_eq!(run_into(&io, &copy, "/mirror").await.unwrap().added.events, 40);
+        assert_eq!(restored(&io, "/new", None).await.unwrap(), 60);
+    });
+}
+
+/// Ends a restore of one event at one of its disk operations, and returns how many it has completed.
+async fn interrupt_restore(host: SimHost, operation: u64, kind: CrashKind) -> u64 {
+    let io = host.boot();
+    let database = open(&io, "/data").await.unwrap();
+    append(&database, 0..1).await;
+    run_into(&io, &database, "/mirror").await.unwrap();
+    host.kill();
+
+    let (from, dir, on_progress) = (Path::new("/mirror"), Path::new("/new"), &mut |_| {});
+    let (io, before) = (host.boot(), host.completions());
+    host.crash_at(CrashPoint::Completion(operation), kind);
+    host.until_crash(restore(&io, from, dir, None, on_progress)).await;
+    let completed = host.completions() - before;
+    if host.is_up() {
+        return completed;
+    }
+
+    let (io, case) = (host.boot(), format!("{kind:?} at {operation}"));
+    let entries = io.disk().list(dir).await.unwrap_or_default();
+    // A directory without entries is what it was before the restore.
+    if !entries.is_empty() {
+        match open(&io, "/new").await {
+            Ok(database) => {
+                assert_eq!(database.count_events(0).unwrap(), 1, "{case}: {entries:?}");
+                database.close().await;
+            }
+            Err(error) => assert!(matches!(error, OpenError::Restoring { .. }), "{case}: {error}"),
+        }
+    }
+    let has = |name: &str| entries.iter().any(|entry| entry.name == name);
+    if has("restore.partial") || !has("manifest") {
+        assert_eq!(restored(&io, "/new", None).await.expect(&case), 1, "{case}");
+    }
+    completed
+}
+
+#[test]
+fn wherever_a_restore_ends_no_server_starts_on_a_part_and_it_can_be_repeated() {
+    let total = run(3, |host| interrupt_restore(host, 100_000, CrashKind::Kill));
+    // The operations in between all happen inside the staging directory, so a sample of them is enough.
+    let is_tried = |it: &u64| *it <= 25 || *it + 30 > total || it.is_multiple_of(20);
+    for operation in (1..=total).filter(is_tried) {
+        for kind in [CrashKind::Kill, CrashKind::Power] {
+            run(3, |host| interrupt_restore(host, operation, kind));
+        }
+    }
+}
+
+#[test]
+fn a_restore_does_not_take_a_used_database_for_its_own_remains() {
+    run(4, |host| async move {
+        let (io, _database, _) = mirrored(&host).await;
+        restored(&io, "/new", None).await.unwrap();
+        host.make_dir("/new/restore.partial");
+        let used = open(&io, "/new").await.unwrap();
+        append(&used, 100..101).await;
+        used.close().await;
+        assert!(matches!(restored(&io, "/new", None).await, Err(BackupError::NotEmpty { .. })));
+        assert_eq!(open(&io, "/new").await.unwrap().count_events(0).unwrap(), 21);
+    });
+}

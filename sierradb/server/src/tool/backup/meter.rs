@@ -1,0 +1,134 @@
+//! Shows how far a backup, a check or a restore is: as a bar on a terminal, and otherwise as a line every few seconds.
+
+use std::io::Write;
+use std::time::Duration;
+
+use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar, ProgressStyle};
+use sierradb::backup::Report;
+use sierradb_io::{Io, Mono};
+
+/// Without a terminal, the first line comes after this time, so that short runs print none.
+const FIRST_LINE_AFTER: Duration = Duration::from_secs(1);
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The progress display on stderr.
+pub(super) struct Meter<'a> {
+    io: &'a Io,
+    bar: ProgressBar,
+    /// The current stage, when it began, and when its last report came.
+    stage: (&'static str, Mono, Mono),
+    next_line_at: Mono,
+}
+
+/// How far one stage is.
+struct Reading {
+    stage: &'static str,
+    bytes: u64,
+    /// `done` of `total` are events or bytes. The size of a copy is known in events only.
+    done: u64,
+    total: u64,
+}
+
+impl<'a> Meter<'a> {
+    pub(super) fn new(io: &'a Io) -> Self {
+        let style = ProgressStyle::with_template("{bar:20} {wide_msg}");
+        let bar = ProgressBar::new(100)
+            .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+        let now = io.clock().now();
+        Self { io, bar, stage: ("", now, now), next_line_at: now + FIRST_LINE_AFTER }
+    }
+
+    /// A function that prints a line above the bar.
+    pub(super) fn printer(&self) -> impl Fn(&str) + Sync + use<> {
+        let bar = self.bar.clone();
+        move |text| print(&bar, text)
+    }
+
+    pub(super) fn show(&mut self, report: Report) {
+        let text = match report {
+            Report::Copying(it) => {
+                let (bytes, done, total) = (it.bytes, it.events, it.total_events);
+                return self.update(&Reading { stage: "copying", bytes, done, total });
+            }
+            Report::Verifying { bytes, total_bytes: total } => {
+                return self.update(&Reading { stage: "verifying", bytes, done: bytes, total });
+            }
+            Report::Indexing { bytes, total_bytes: total } => {
+                return self.update(&Reading { stage: "indexing", bytes, done: bytes, total });
+            }
+            Report::Resumed { events } => {
+                format!("resuming an interrupted run, which has copied {} events", HumanCount(events))
+            }
+            Report::Repaired(fault) => format!(
+                "warning: repaired corruption in the backup from the server, check its disk: {fault}"
+            ),
+            Report::SpareCatalogUsed(fault) => format!(
+                "warning: {fault}; using its spare copy, which may lack the newest snapshots"
+            ),
+            Report::DirectoriesNotSynced => {
+                "warning: the file system of the target cannot sync directories, so a power loss could lose the newest files. \
+                 A later backup fetches such files again, but a server refuses to start on this file system"
+                    .to_owned()
+            }
+            _ => return,
+        };
+        print(&self.bar, &text);
+    }
+
+    fn update(&mut self, reading: &Reading) {
+        let now = self.io.clock().now();
+        let (stage, began, last) = self.stage;
+        let began = if stage == reading.stage { began } else { last };
+        self.stage = (reading.stage, began, now);
+        if !self.bar.is_hidden() {
+            self.bar.set_message(reading.text(now.since(began)));
+            self.bar.set_position(reading.percent());
+        } else if now >= self.next_line_at {
+            self.next_line_at = now + LINE_INTERVAL;
+            print(&self.bar, &reading.text(now.since(began)));
+        }
+    }
+}
+
+impl Drop for Meter<'_> {
+    fn drop(&mut self) {
+        self.bar.finish_and_clear();
+    }
+}
+
+impl Reading {
+    fn percent(&self) -> u64 {
+        self.done.saturating_mul(100).checked_div(self.total).unwrap_or(100).min(100)
+    }
+
+    fn text(&self, elapsed: Duration) -> String {
+        let rest = u128::from(self.total.saturating_sub(self.done));
+        let left = match (elapsed.as_millis() * rest).checked_div(self.done.into()) {
+            Some(ms) => {
+                HumanDuration(Duration::from_millis(ms.try_into().unwrap_or(u64::MAX))).to_string()
+            }
+            None => "unknown time".to_owned(),
+        };
+        format!("{}: {}, {} %, {left} left", self.stage, HumanBytes(self.bytes), self.percent())
+    }
+}
+
+fn print(bar: &ProgressBar, text: &str) {
+    // The work goes on even if stderr is closed.
+    bar.suspend(|| writeln!(std::io::stderr(), "{text}").unwrap_or_default());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_has_bytes_percent_and_time_left() {
+        let text = |done| {
+            Reading { stage: "copying", bytes: 3 << 20, done, total: 40 }
+                .text(Duration::from_secs(5))
+        };
+        assert_eq!(text(10), "copying: 3.00 MiB, 25 %, 15 seconds left");
+        assert_eq!(text(0), "copying: 3.00 MiB, 0 %, unknown time left");
+    }
+}
