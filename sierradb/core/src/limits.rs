@@ -411,6 +411,18 @@ pub const BACKUP_SYNC_BYTES: u64 = 4 << 20;
 pub const RESTORE_SEALS: (Duration, Duration) =
     (Duration::from_millis(20), Duration::from_secs(600));
 
+/// How often a restore reports how far its indexes are.
+pub(crate) const RESTORE_REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often a backup saves its progress. An interrupted run loses no more work than that.
+pub(crate) const BACKUP_SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The runs of a backup re-read all of its old data within this time, whatever the time between them.
+pub(crate) const BACKUP_REREAD_PERIOD: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// Each run of a backup re-reads at least this much old data, in whole segments.
+pub(crate) const BACKUP_REREAD_MIN_BYTES: u64 = 64 << 20;
+
 /// Moments that a backup remembers; beyond that, older ones are thinned out.
 pub const BACKUP_MOMENTS: usize = 256;
 

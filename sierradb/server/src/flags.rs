@@ -143,17 +143,17 @@ pub enum Command {
     /// Exit codes: 0 all are stored, 2 command line, 3 not all are stored.
     #[command(after_help = IMPORT_EXAMPLES)]
     Import(ImportArgs),
-    /// Copy a running server or cluster into a directory, as it is at one moment
+    /// Copy a running server or cluster into a directory, as one consistent snapshot
     ///
-    /// A later run into the same directory adds what is new. One that is interrupted leaves the moments before it.
+    /// A later run into the same directory adds what is new, resumes an interrupted run, and repairs corrupt files.
     ///
-    /// Exit codes: 0 done, 2 the backup is damaged, 3 not possible.
+    /// Exit codes: 0 done, 2 the backup is corrupt, 3 not possible.
     Backup(BackupArgs),
     /// Make the data directory of one server from a backup
     ///
     /// Other nodes can join that server afterwards. No node of the old cluster can meet it.
     ///
-    /// Exit codes: 0 done, 2 the backup is damaged, 3 not possible.
+    /// Exit codes: 0 done, 2 the backup is corrupt, 3 not possible.
     Restore(RestoreArgs),
     /// Measure how many appends a running server takes, and how fast
     ///

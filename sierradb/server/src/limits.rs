@@ -288,6 +288,3 @@ pub const IMPORT_WINDOW_EVENTS: usize = 16_384;
 
 /// Their bytes: few enough to be sent and answered in time on a slow line.
 pub const IMPORT_WINDOW_BYTES: usize = 4 << 20;
-
-/// How often `import` tries again without any success, a second apart, before it ends.
-pub const IMPORT_ATTEMPTS: u32 = 30;
