@@ -1,7 +1,7 @@
 //! One node of a cluster: its database, its replicas, and the way to the other nodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sierradb::Database;
@@ -52,7 +52,7 @@ pub(crate) struct Shared {
     /// What this node says of itself, without its logins.
     greeting: Mutex<Greeting>,
     /// Its logins and users, once the server has published them.
-    pub(crate) access: OnceLock<Arc<dyn AccessSource>>,
+    access: Mutex<Option<Arc<dyn AccessSource>>>,
     /// Whether its server had to compare those with the other nodes at this start.
     pub(crate) is_access_unchecked: bool,
     /// The server has done so.
@@ -114,7 +114,7 @@ impl Node {
             layout: Mutex::new(Arc::new(layout)),
             offer: (Mutex::default(), Notify::new()),
             greeting: Mutex::new(Greeting::new(trust.record(), options)),
-            access: OnceLock::new(),
+            access: Mutex::default(),
             is_access_unchecked: trust.record().is_access_unchecked,
             access_checked: Shutdown::new(),
             addresses: Mutex::new(trust.record().peers()),
@@ -206,6 +206,14 @@ impl Shared {
 
     pub(crate) fn greeting(&self) -> MutexGuard<'_, Greeting> {
         lock(&self.greeting)
+    }
+
+    pub(crate) fn access(&self) -> Option<Arc<dyn AccessSource>> {
+        lock(&self.access).clone()
+    }
+
+    pub(crate) fn set_access(&self, source: Arc<dyn AccessSource>) {
+        *lock(&self.access) = Some(source);
     }
 
     pub(crate) fn addresses(&self) -> MutexGuard<'_, Vec<(NodeId, String)>> {

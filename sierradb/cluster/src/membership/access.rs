@@ -70,7 +70,7 @@ impl Node {
     /// Tells the other nodes of this node's logins, now and in later greetings. The server calls it again after a change.
     pub fn publish_access(&self, source: Arc<dyn AccessSource>) {
         let shared = &self.shared;
-        shared.access.get_or_init(|| source);
+        shared.set_access(source);
         let peers: Vec<NodeId> = shared.greetings().keys().copied().collect();
         peers.into_iter().for_each(|peer| shared.greet(peer));
     }
@@ -78,7 +78,7 @@ impl Node {
     /// The summary of any node, this one included, if it is known.
     pub fn access_of(&self, node: NodeId) -> Option<Access> {
         if node == self.id() {
-            return self.shared.access.get().map(|source| source.access());
+            return self.shared.access().map(|source| source.access());
         }
         self.shared.greetings().get(&node)?.extras.as_ref()?.access
     }
@@ -122,7 +122,7 @@ impl Node {
 impl Shared {
     /// What this node says of itself. It asks for the other side's greeting.
     pub(crate) fn own_greeting(&self) -> Greeting {
-        let access = self.access.get().map(|source| source.access());
+        let access = self.access().map(|source| source.access());
         let mut greeting = self.greeting().clone();
         greeting.extras.iter_mut().for_each(|extras| extras.access = access);
         greeting
@@ -134,7 +134,7 @@ impl Shared {
         if trusted.and_then(|it| it.extras.as_ref()).is_some_and(|extras| extras.wants_users)
             && let Some(extras) = &mut greeting.extras
         {
-            extras.users = self.access.get().map(|source| Secret(source.users()));
+            extras.users = self.access().map(|source| Secret(source.users()));
         }
         greeting
     }
