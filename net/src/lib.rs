@@ -28,4 +28,4 @@ pub use listener::{Acceptor, Client, ClientCounts, ClientPlace};
 pub use outgoing::{Outgoing, PushClosed, PushSender, Replies};
 pub use peeked::peek;
 pub use resp::{Access, Decoder, Dialect, Encoder, ProtocolError};
-pub use tls::{Pems, TlsAcceptor, TlsConnector, TlsError, TlsFiles};
+pub use tls::{Pems, TlsAcceptor, TlsConnector, TlsError, TlsFiles, Validity};

@@ -5,6 +5,7 @@ use std::io;
 use sierradb_io::Stream;
 
 use super::files::{Pems, TlsError};
+use super::validity::Validity;
 
 /// The server's side.
 pub enum TlsAcceptor {}
@@ -16,6 +17,16 @@ impl TlsAcceptor {
     /// [`TlsError::NotBuilt`].
     pub fn new(_: &Pems) -> Result<Self, TlsError> {
         Err(TlsError::NotBuilt)
+    }
+
+    /// Cannot be called.
+    pub fn validity(&self) -> Validity {
+        match *self {}
+    }
+
+    /// Cannot be called.
+    pub fn warnings(&self) -> &[String] {
+        match *self {}
     }
 
     /// Cannot be called.

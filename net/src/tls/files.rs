@@ -2,13 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, Io, OpenOptions};
 
 /// Several times the list of all public authorities.
 const MAX_FILE_BYTES: usize = 1 << 20;
-
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Where the PEM files of one side lie.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -49,7 +47,7 @@ pub enum TlsError {
     #[error("{path} has no {wanted} that can be used: {cause}", path = path.display())]
     Unusable { path: PathBuf, wanted: &'static str, cause: String },
     #[error(
-        "the key in {key} is not that of the first certificate in {certificate}",
+        "the key in {key} does not belong to any certificate in {certificate}",
         key = key.display(), certificate = certificate.display()
     )]
     OtherKey { certificate: PathBuf, key: PathBuf },
@@ -76,10 +74,7 @@ async fn read(io: &Io, path: Option<&Path>) -> Result<Option<Pem>, TlsError> {
     let file = io.disk().open(path, OpenOptions::READ).await?;
     let len = usize::try_from(file.len().await?).ok().filter(|len| *len <= MAX_FILE_BYTES);
     let len = len.ok_or_else(|| TlsError::TooLarge { path: path.to_owned() })?;
-    let (mut text, read) = file.read_at(BytesMut::zeroed(len), 0).await;
+    let (text, read) = file.read_at(BytesMut::zeroed(len), 0).await;
     read?;
-    if text.starts_with(BYTE_ORDER_MARK) {
-        text.advance(BYTE_ORDER_MARK.len());
-    }
     Ok(Some(Pem { path: path.to_owned(), text: text.freeze() }))
 }

@@ -5,14 +5,26 @@
 
 #[cfg(not(feature = "tls"))]
 mod absent;
+#[cfg(feature = "tls")]
+mod explain;
 mod files;
 #[cfg(feature = "tls")]
 mod handshake;
 #[cfg(feature = "tls")]
+mod identity;
+#[cfg(feature = "tls")]
+mod pem;
+#[cfg(feature = "tls")]
 mod stream;
+#[cfg(feature = "tls")]
+mod trust;
+mod validity;
+#[cfg(feature = "tls")]
+mod x509;
 
 #[cfg(not(feature = "tls"))]
 pub use absent::{TlsAcceptor, TlsConnector};
 pub use files::{Pems, TlsError, TlsFiles};
 #[cfg(feature = "tls")]
 pub use handshake::{TlsAcceptor, TlsConnector};
+pub use validity::Validity;

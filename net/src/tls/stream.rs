@@ -9,6 +9,8 @@ use sierradb_io::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
+use super::explain::explained;
+
 pub(super) struct Encrypted(pub(super) TlsStream<Box<dyn Stream>>);
 
 impl Stream for Encrypted {
@@ -27,6 +29,10 @@ impl Stream for Encrypted {
     fn set_keepalive_secs(&self, secs: u32) {
         self.0.get_ref().0.set_keepalive_secs(secs);
     }
+
+    fn set_max_unsent_bytes(&self, bytes: u32) {
+        self.0.get_ref().0.set_max_unsent_bytes(bytes);
+    }
 }
 
 impl AsyncRead for Encrypted {
@@ -38,7 +44,7 @@ impl AsyncRead for Encrypted {
         // Most clients close without a word. RESP says where its frames end, so none that is cut off passes for whole.
         Pin::new(&mut self.0).poll_read(context, buffer).map(|read| match read {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
-            read => read,
+            read => read.map_err(explained),
         })
     }
 }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sierradb_io::{Io, Mono, Stream};
-use sierradb_net::{Pems, TlsAcceptor, TlsError, peek};
+use sierradb_net::{Pems, TlsAcceptor, TlsError, Validity, peek};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::config::TlsConfig;
@@ -34,14 +34,38 @@ struct State {
     pems: Pems,
     acceptor: Arc<TlsAcceptor>,
     next_told: Mono,
+    /// The last warning about the files. The periodic check does not repeat it.
+    warned: Option<String>,
+}
+
+/// Why changed files are not used.
+#[derive(Debug, thiserror::Error)]
+enum ReloadError {
+    #[error(transparent)]
+    Files(#[from] TlsError),
+    #[error("{0}")]
+    Invalid(String),
 }
 
 impl Tls {
     pub(crate) async fn load(io: &Io, config: &TlsConfig) -> Result<Self, TlsError> {
         let pems = config.files.read(io).await?;
         let acceptor = Arc::new(TlsAcceptor::new(&pems)?);
-        let state = Mutex::new(State { pems, acceptor, next_told: Mono(0) });
-        Ok(Self { io: io.clone(), config: config.clone(), state, refused: Counter::default() })
+        acceptor
+            .warnings()
+            .iter()
+            .for_each(|warning| tracing::warn!(target: "sierradb", "{warning}"));
+        let state = Mutex::new(State { pems, acceptor, next_told: Mono(0), warned: None });
+        let tls =
+            Self { io: io.clone(), config: config.clone(), state, refused: Counter::default() };
+        // An invalid certificate does not stop the startup: local clients work, and a renewal needs no restart.
+        tls.warn_once(tls.invalidity());
+        Ok(tls)
+    }
+
+    /// The period in which the certificate in use is valid.
+    pub(crate) fn validity(&self) -> Validity {
+        self.lock().acceptor.validity()
     }
 
     /// The stream on which a new client is served; `None` if it is refused or gone.
@@ -74,29 +98,83 @@ impl Tls {
         None
     }
 
-    /// Takes what the files hold whenever that is new and can be used. Never ends.
+    /// Checks the files periodically, and uses them whenever they have changed and are usable. Never ends.
     pub(crate) async fn follow_files(&self) {
-        let mut told = None;
         loop {
             self.io.sleep(TLS_FILES_INTERVAL).await;
-            let cause = self.reload().await.err().map(|error| error.to_string());
-            if let Some(cause) = cause.as_ref().filter(|_| cause != told) {
-                tracing::warn!(target: "sierradb", "TLS goes on with the files as they were: {cause}");
-            }
-            told = cause;
+            self.check_files().await;
         }
     }
 
-    async fn reload(&self) -> Result<(), TlsError> {
-        let pems = self.config.files.read(&self.io).await?;
-        if pems != self.lock().pems {
-            let acceptor = Arc::new(TlsAcceptor::new(&pems)?);
-            let mut state = self.lock();
-            (state.pems, state.acceptor) = (pems, acceptor);
-            drop(state);
-            tracing::info!(target: "sierradb", "the files of TLS have changed: new connections go by them");
+    /// Checks the files now, and logs the outcome even if it is the same as before.
+    pub(crate) async fn reload_and_report(&self) {
+        self.lock().warned = None;
+        if self.check_files().await {
+            let expiry = self.validity().expiry();
+            tracing::info!(target: "sierradb", "reloaded the TLS files; the certificate expires at {expiry}");
         }
+    }
+
+    /// Returns whether the files are in use and their certificate is valid.
+    async fn check_files(&self) -> bool {
+        let failure = self.reload().await.err();
+        let failure = failure.map(|cause| {
+            format!("failed to reload the TLS files; keeping the previous ones: {cause}")
+        });
+        let warning = [failure, self.invalidity()]
+            .into_iter()
+            .flatten()
+            .reduce(|a, b| format!("{a}. Also, {b}"));
+        let is_well = warning.is_none();
+        self.warn_once(warning);
+        is_well
+    }
+
+    /// A valid certificate is never replaced by an invalid one. One that is not valid yet is used as soon as it is,
+    /// because the files still differ from those in use at the next check.
+    async fn reload(&self) -> Result<(), ReloadError> {
+        let pems = self.config.files.read(&self.io).await?;
+        if pems == self.lock().pems {
+            return Ok(());
+        }
+        let acceptor = Arc::new(TlsAcceptor::new(&pems)?);
+        if let Some(fault) = self.fault_of(acceptor.validity())
+            && self.fault_of(self.validity()).is_none()
+        {
+            return Err(ReloadError::Invalid(fault));
+        }
+        acceptor
+            .warnings()
+            .iter()
+            .for_each(|warning| tracing::warn!(target: "sierradb", "{warning}"));
+        let mut state = self.lock();
+        (state.pems, state.acceptor) = (pems, acceptor);
+        drop(state);
+        tracing::info!(target: "sierradb", "the TLS files have changed; new connections use them");
         Ok(())
+    }
+
+    /// A warning if the certificate in use is invalid now.
+    fn invalidity(&self) -> Option<String> {
+        let fault = self.fault_of(self.validity())?;
+        Some(format!(
+            "TLS clients will refuse this server, because {fault}; replace the file, or check the clock"
+        ))
+    }
+
+    fn fault_of(&self, validity: Validity) -> Option<String> {
+        let fault = validity.fault_at(self.io.clock().wall_ns() / 1_000_000_000)?;
+        Some(format!(
+            "a certificate in {} {fault}",
+            self.config.files.certificate.as_ref()?.display()
+        ))
+    }
+
+    fn warn_once(&self, warning: Option<String>) {
+        let previous = std::mem::replace(&mut self.lock().warned, warning.clone());
+        if let Some(warning) = warning.filter(|it| Some(it) != previous.as_ref()) {
+            tracing::warn!(target: "sierradb", "{warning}");
+        }
     }
 
     fn count_refusal(&self, peer: std::net::SocketAddr, cause: &str) {

@@ -1,0 +1,102 @@
+//! One side's own certificate chain and private key.
+
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::CertificateDer;
+use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
+
+use super::explain::{SUPPORTED_KEYS, how_to_make};
+use super::files::{Pem, Pems, TlsError};
+use super::pem::{CERTIFICATE, KEY};
+use super::validity::Validity;
+use super::x509::Certificate;
+
+/// A chain whose first certificate belongs to the key.
+pub(super) struct Identity {
+    pub(super) resolver: Arc<SingleCertAndKey>,
+    /// The period in which that certificate and its intermediate CAs are all valid.
+    pub(super) validity: Validity,
+}
+
+impl Identity {
+    /// Returns `None` if neither a certificate nor a key is named. The files may hold their blocks in any order.
+    pub(super) fn load(
+        pems: &Pems,
+        provider: &CryptoProvider,
+        warnings: &mut Vec<String>,
+    ) -> Result<Option<Self>, TlsError> {
+        let (file, key_file) = match (&pems.certificate, &pems.key) {
+            (Some(certificate), Some(key)) => (certificate, key),
+            (None, None) => return Ok(None),
+            (None, Some(_)) => return Err(TlsError::Missing { wanted: CERTIFICATE }),
+            (Some(_), None) => return Err(TlsError::Missing { wanted: KEY }),
+        };
+        let encoded = file.certificates(warnings)?;
+        let parsed = parse_all(file, &encoded)?;
+        let keys = signing_keys(key_file, provider)?;
+        let key_of = |certificate: &Certificate<'_>| {
+            let is_it = |key: &&Arc<dyn SigningKey>| {
+                key.public_key().is_some_and(|public| public.as_ref() == certificate.key_info)
+            };
+            keys.iter().find(is_it)
+        };
+        let other_key =
+            || TlsError::OtherKey { certificate: file.path.clone(), key: key_file.path.clone() };
+        let first = parsed.iter().find(|it| key_of(it).is_some()).ok_or_else(other_key)?;
+        // A renewed certificate may have been appended to the file with the old one.
+        let is_own = |it: &Certificate<'_>| it.subject == first.subject && key_of(it).is_some();
+        let all = || parsed.iter().zip(&encoded);
+        let own = all().rev().filter(|(it, _)| is_own(it));
+        let (leaf, der) =
+            own.max_by_key(|(it, _)| it.validity.not_after_secs).ok_or_else(other_key)?;
+        let others = all().filter(|(it, _)| !is_own(it)).map(|(_, der)| der);
+        let chain = std::iter::once(der).chain(others).cloned().collect();
+        let key = Arc::clone(key_of(leaf).ok_or_else(other_key)?);
+        let resolver = Arc::new(CertifiedKey::new(chain, key).into());
+        Ok(Some(Self { resolver, validity: chain_validity(leaf, &parsed) }))
+    }
+}
+
+fn parse_all<'a>(
+    file: &Pem,
+    encoded: &'a [CertificateDer<'_>],
+) -> Result<Vec<Certificate<'a>>, TlsError> {
+    let parse = |(der, number): (&'a CertificateDer<'_>, u32)| {
+        let cause = || format!("certificate {number} in it is corrupt; copy the file again");
+        Certificate::parse(der).ok_or_else(|| file.unusable(CERTIFICATE, &cause()))
+    };
+    encoded.iter().zip(1..).map(parse).collect()
+}
+
+/// The keys of the file that can sign, at least one.
+fn signing_keys(
+    file: &Pem,
+    provider: &CryptoProvider,
+) -> Result<Vec<Arc<dyn SigningKey>>, TlsError> {
+    let keys = file.keys()?.into_iter();
+    let keys: Vec<_> =
+        keys.filter_map(|key| provider.key_provider.load_private_key(key).ok()).collect();
+    if keys.is_empty() {
+        let advice = how_to_make("localhost");
+        let cause =
+            format!("the key is corrupt or of an unsupported type. {SUPPORTED_KEYS} {advice}");
+        return Err(file.unusable(KEY, &cause));
+    }
+    Ok(keys)
+}
+
+/// Follows the issuers of `leaf` through `all`. A root does not count, because clients use their own copy of it.
+fn chain_validity(leaf: &Certificate<'_>, all: &[Certificate<'_>]) -> Validity {
+    let issuer_of = |child: &&Certificate<'_>| {
+        let issuers = all.iter().filter(|it| it.subject == child.issuer);
+        let newest = issuers.max_by_key(|it| it.validity.not_after_secs);
+        newest.filter(|it| it.subject != it.issuer)
+    };
+    // `take` ends the walk if issuers form a cycle.
+    let issuers = std::iter::successors(issuer_of(&leaf), issuer_of).take(all.len());
+    issuers.fold(leaf.validity, |so_far, issuer| Validity {
+        not_before_secs: so_far.not_before_secs.max(issuer.validity.not_before_secs),
+        not_after_secs: so_far.not_after_secs.min(issuer.validity.not_after_secs),
+    })
+}

@@ -1,0 +1,54 @@
+//! The period in which clients accept a certificate.
+
+use time::OffsetDateTime;
+
+/// The first and the last second of that period, as Unix times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Validity {
+    /// The certificate is not valid before this second.
+    pub not_before_secs: u64,
+    /// The certificate has expired after this second.
+    pub not_after_secs: u64,
+}
+
+impl Validity {
+    /// Says why the certificate is invalid at `now_secs`, in words that follow its name. Returns `None` if it is valid.
+    pub fn fault_at(self, now_secs: u64) -> Option<String> {
+        if now_secs > self.not_after_secs {
+            Some(format!("expired at {}", utc(self.not_after_secs)))
+        } else if now_secs < self.not_before_secs {
+            Some(format!("is not valid before {}", utc(self.not_before_secs)))
+        } else {
+            None
+        }
+    }
+
+    /// The end of the period, for messages.
+    pub fn expiry(self) -> String {
+        utc(self.not_after_secs)
+    }
+}
+
+/// Formats a Unix time as `2026-01-31T12:00:00Z`.
+pub(super) fn utc(secs: u64) -> String {
+    match i64::try_from(secs).ok().and_then(|secs| OffsetDateTime::from_unix_timestamp(secs).ok()) {
+        Some(at) => {
+            format!("{}T{:02}:{:02}:{:02}Z", at.date(), at.hour(), at.minute(), at.second())
+        }
+        None => format!("Unix time {secs}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_ends_belong_to_the_period() {
+        let validity = Validity { not_before_secs: 86_400, not_after_secs: 1_000_000_000 };
+        assert_eq!(validity.fault_at(86_399).unwrap(), "is not valid before 1970-01-02T00:00:00Z");
+        assert_eq!(validity.fault_at(86_400), None);
+        assert_eq!(validity.fault_at(1_000_000_000), None);
+        assert_eq!(validity.fault_at(1_000_000_001).unwrap(), "expired at 2001-09-09T01:46:40Z");
+    }
+}
