@@ -50,6 +50,7 @@ fn configure(sources: &Sources) -> Result<Config, ConfigError> {
         default_dir: Some(PathBuf::from("/home/db")),
         process_id: 1,
         cores: 4,
+        memory_bytes: Some(1 << 30),
     };
     check(load(sources)?, &machine)
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use sierradb_io::os::LogOutput;
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::{LevelFilter, filter_fn};
+use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::fmt::FmtContext;
 use tracing_subscriber::fmt::format::{FormatEvent, FormatFields, Writer};
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
@@ -15,6 +15,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 
 use crate::config::ConfigError;
+use crate::ops::log_filter;
 
 /// Whether a line begins with its time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,23 +84,15 @@ impl fmt::Debug for LogControl {
 }
 
 fn parse(filter: &str) -> Result<EnvFilter, ConfigError> {
-    let invalid = |err| ConfigError(format!("invalid log filter '{filter}': {err}"));
-    if let Some(word) = unknown_word(filter) {
-        return Err(ConfigError(format!(
-            "invalid log filter '{filter}': '{word}' is neither a level (off, error, warn, info, debug, trace) nor a part of sierradb"
-        )));
+    let filter = log_filter::normalize(filter)?;
+    if log_filter::hides_everything(&filter) {
+        // The log itself would not show this. If stderr is closed too, there is nothing left to try.
+        drop(writeln!(
+            std::io::stderr(),
+            "WARN sierradb: the log filter '{filter}' hides every message of SierraDB; add a level, as in 'info,{filter}'"
+        ));
     }
-    EnvFilter::try_new(filter).map_err(invalid)
-}
-
-/// A word that stands alone is a level or one of our targets. The filter would take any other for a target too, and a
-/// server started with `--log inof` would say nothing at all.
-fn unknown_word(filter: &str) -> Option<&str> {
-    let mut words = filter.split(',').map(str::trim).filter(|word| !word.is_empty());
-    words.find(|word| {
-        let is_alone = word.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == ':');
-        is_alone && !word.starts_with("sierradb") && word.parse::<LevelFilter>().is_err()
-    })
+    Ok(EnvFilter::new(filter))
 }
 
 /// The format of a line.
@@ -139,30 +132,5 @@ fn colour(level: Level) -> &'static str {
         Level::INFO => "\x1b[32m",
         Level::DEBUG => "\x1b[34m",
         Level::TRACE => "\x1b[35m",
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_misspelt_level_is_noticed() {
-        for good in [
-            "info",
-            "DEBUG",
-            "0",
-            "off",
-            "sierradb=debug,warn",
-            "sierradb::bucket",
-            "tokio=warn",
-            "",
-        ] {
-            assert_eq!(unknown_word(good), None, "{good}");
-        }
-        assert_eq!(unknown_word("inof"), Some("inof"));
-        assert_eq!(unknown_word("sierradb=debug, wran"), Some("wran"));
-        let error = start("inof", Times::Written).unwrap_err().to_string();
-        assert!(error.contains("invalid log filter 'inof'"), "{error}");
     }
 }

@@ -11,7 +11,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::config::{ConfigError, ConfigFile, FileFormat, Machine, Sources};
+use crate::config::{ConfigError, ConfigFile, FileFormat, Machine, Sources, memory};
 use crate::flags::ServeFlags;
 use crate::logging::Times;
 
@@ -110,6 +110,9 @@ pub fn machine() -> Machine {
         process_id: std::process::id(),
         cores: std::thread::available_parallelism()
             .map_or(0, |cores| u64::try_from(cores.get()).unwrap_or(u64::MAX)),
+        memory_bytes: memory::detect(&|path| {
+            std::fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+        }),
     }
 }
 

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use crate::config::below_home;
 use crate::config::keys::{self, Kind, SEGMENT_SIZE_BYTES};
-use crate::config::load::{ConfigError, Loaded};
+use crate::config::load::{ConfigError, Loaded, how_to_fill};
+use crate::config::memory;
 use crate::config::tls::{AllowPlain, TlsConfig};
 use crate::config::value::{Origin, Setting, Value};
 use crate::limits::OP_LOG_MIN_BYTES;
 use crate::logging::LogControl;
+use crate::ops::log_filter;
 use sierradb_net::limits::MAX_LINK_FRAME_BYTES;
 use sierradb_net::{TlsFiles, host_and_port, socket_addr};
 
@@ -42,9 +44,11 @@ pub struct Config {
     pub traces_address: Option<String>,
     /// The store.
     pub database: sierradb::DatabaseOptions,
-    /// Most memory for its filters.
+    /// Memory that this process may use; `None` if unknown. The defaults of the caches follow it.
+    pub memory_limit_bytes: Option<u64>,
+    /// Most memory for filters of the store.
     pub filter_bytes: u64,
-    /// Most memory for the heads of its streams.
+    /// Most memory for the heads of streams.
     pub head_bytes: u64,
     /// In so long the scrub reads all that is stored; zero for never.
     pub scrub_interval: Duration,
@@ -80,6 +84,8 @@ pub struct Config {
     pub op_log_bytes: u64,
     /// For replies: name of the configuration file, empty if none.
     pub config_file: String,
+    /// Whether that file holds nothing but whitespace.
+    pub is_config_file_empty: bool,
     /// For replies: every key that has a value, without secrets, sorted by name.
     pub shown: BTreeMap<&'static str, String>,
     /// For replies: number of this process; 0 where there is none.
@@ -173,6 +179,25 @@ impl Config {
         })
     }
 
+    /// Refuses to serve other machines without a login if the configuration file is empty, because a failed copy or a
+    /// template that rendered nothing may have lost the password. `is_open` says that clients need no login.
+    pub(crate) fn check_empty_file(
+        &self,
+        address: SocketAddr,
+        is_open: bool,
+    ) -> Result<(), ConfigError> {
+        if !self.is_config_file_empty || !is_open || address.ip().to_canonical().is_loopback() {
+            return Ok(());
+        }
+        fail(format!(
+            "config file {} is empty, so anybody who reaches {address} could read and append without a login. Restore the \
+             file, set SIERRA_AUTH_PASSWORD, or pass --client-address 127.0.0.1:{}. If you want an open server, {}",
+            self.config_file,
+            address.port(),
+            how_to_fill(&self.config_file),
+        ))
+    }
+
     /// Whether clients of other machines must show a certificate.
     pub(crate) fn wants_certificates(&self) -> bool {
         let wants =
@@ -224,6 +249,8 @@ pub struct Machine {
     pub process_id: u32,
     /// Processors that this process may use; 0 if unknown.
     pub cores: u64,
+    /// Memory that this process may use; `None` if unknown.
+    pub memory_bytes: Option<u64>,
 }
 
 /// Up to so many processors, one thread does everything between clients and disk: with more threads they would only
@@ -244,7 +271,11 @@ const _: () = assert!(MOST_BETWEEN_NODES + (8 << 20) < MAX_LINK_FRAME_BYTES as u
 ///
 /// # Errors
 /// [`ConfigError`] with the text of `config error: …`.
-pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
+pub fn check(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
+    memory::fit_caches(&mut loaded, machine.memory_bytes);
+    if let Some(Setting { value: Value::Text(filter), .. }) = loaded.settings.get_mut("log") {
+        *filter = log_filter::normalize(filter)?;
+    }
     let mut settings = Settings { map: loaded.settings };
     let mut warnings = loaded.warnings;
     let cluster = check_nodes(&mut settings, loaded.node_entries, &mut warnings)?;
@@ -283,6 +314,7 @@ pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
         http_address,
         traces_address,
         database,
+        memory_limit_bytes: Some(settings.number("memory.limit_bytes")).filter(|it| *it > 0),
         filter_bytes: settings.number("cache.filter_bytes"),
         head_bytes: settings.number("cache.head_bytes"),
         scrub_interval: Duration::from_secs(settings.number("scrub.interval_hours") * 3_600),
@@ -304,6 +336,7 @@ pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
             .map(|secret| (secret != NO_SECRET).then_some(secret)),
         op_log_bytes: settings.number("debug.op_log_bytes"),
         config_file: loaded.config_file.unwrap_or_default(),
+        is_config_file_empty: loaded.is_config_file_empty,
         shown: settings.shown(),
         process_id: machine.process_id,
         warnings,

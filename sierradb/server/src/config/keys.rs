@@ -57,6 +57,9 @@ const fn at_least(min: u64) -> Kind {
 /// Smallest and largest segment in bytes.
 pub const SEGMENT_SIZE_BYTES: (u64, u64) = (131_072, 10_737_418_240);
 
+/// Smallest value of `memory.limit_bytes`.
+pub(super) const MEMORY_LIMIT_MIN_BYTES: u64 = 64 << 20;
+
 /// Every key this version knows, sorted by name.
 pub const KEYS: &[Key] = &[
     key(
@@ -153,6 +156,12 @@ pub const KEYS: &[Key] = &[
     key("dir", Kind::Text, None, "data directory (~/.local/share/sierradb/db)"),
     key("http.address", Kind::Text, None, "host and port of /metrics, /livez and /readyz (off)"),
     key("log", Kind::Text, Some("info"), "log filter, as info or sierradb=debug,warn"),
+    key(
+        "memory.limit_bytes",
+        at_least(MEMORY_LIMIT_MIN_BYTES),
+        None,
+        "memory for this process; below 2 GiB the defaults of cache.* and network.output_max_bytes shrink in proportion (the cgroup's limit, or the machine's memory)",
+    ),
     key(
         "network.client_address",
         Kind::Text,

@@ -11,6 +11,11 @@ use serde_json::Value as Json;
 use crate::config::keys::{self, Key};
 use crate::config::value::{self, Origin, Setting, Value};
 
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
+/// Keys whose values are trimmed, beside the addresses.
+const TRIMMED: [&str; 3] = ["cluster.join", "cluster.join_user", "log"];
+
 /// Why a configuration was refused. The message is the `<text>` of `config error: <text>`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -68,6 +73,8 @@ pub struct Loaded {
     pub node_entries: u64,
     /// Name of the configuration file.
     pub config_file: Option<String>,
+    /// Whether that file holds nothing but whitespace.
+    pub is_config_file_empty: bool,
     /// Lines to log at level WARN.
     pub warnings: Vec<String>,
 }
@@ -86,8 +93,18 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
     }
     let mut nodes = Vec::new();
     if let Some(file) = &sources.file {
+        FileFormat::of(&file.name)?;
         loaded.config_file = Some(file.name.clone());
-        nodes = load_file(file, &mut loaded)?;
+        loaded.is_config_file_empty =
+            file.text.chars().all(|c| c.is_whitespace() || c == BYTE_ORDER_MARK);
+        if loaded.is_config_file_empty {
+            let (name, advice) = (&file.name, how_to_fill(&file.name));
+            loaded
+                .warnings
+                .push(format!("config file {name} is empty; if that is intended, {advice}"));
+        } else {
+            nodes = load_file(file, &mut loaded)?;
+        }
     }
     loaded.node_entries = u64::try_from(nodes.len()).unwrap_or(u64::MAX);
     let environment = load_environment(&sources.environment, &mut loaded.warnings)?;
@@ -105,7 +122,31 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
     }
     loaded.settings.extend(environment);
     loaded.settings.extend(flags);
+    trim_texts(&mut loaded);
     Ok(loaded)
+}
+
+/// How to say that the configuration file `name` has no settings on purpose.
+pub(super) fn how_to_fill(name: &str) -> &'static str {
+    match FileFormat::of(name) {
+        Ok(FileFormat::Json) => "write {} into the file",
+        Ok(FileFormat::Toml) | Err(_) => "write a comment line (#) into the file",
+    }
+}
+
+/// Removes whitespace around values in which it cannot mean anything, and warns of it in the others. Trimming a path, a
+/// password or a cluster's name would change which directory, login or cluster an existing configuration means.
+fn trim_texts(loaded: &mut Loaded) {
+    for (name, Setting { value, origin }) in &mut loaded.settings {
+        let Value::Text(text) = value else { continue };
+        if name.ends_with("address") || TRIMMED.contains(name) {
+            *text = text.trim().to_owned();
+        } else if text.trim() != text && *name != "auth.users" {
+            loaded.warnings.push(format!(
+                "{name} in {origin} begins or ends with whitespace, which counts as a part of the value"
+            ));
+        }
+    }
 }
 
 /// Applies the file to `loaded`; returns the flattened `[[nodes]]` entries.
@@ -174,7 +215,7 @@ fn parse_file(file: &ConfigFile) -> Result<serde_json::Map<String, Json>, Config
             let line = file.text.get(..at).map_or(1, |before| before.matches('\n').count() + 1);
             ConfigError(format!("{} line {line}: {}", file.name, err.message().trim_end()))
         })?,
-        FileFormat::Json => serde_json::from_str(&file.text)
+        FileFormat::Json => serde_json::from_str(file.text.trim_start_matches(BYTE_ORDER_MARK))
             .map_err(|err| ConfigError(format!("{}: {err}", file.name)))?,
     };
     match root {
@@ -213,7 +254,8 @@ fn load_environment(
         }
         let Some(key) = keys::find(&name) else {
             let section = rest.split(['_', '.']).next().unwrap_or_default();
-            if keys::is_section(section) && !is_service_link(&rest) {
+            // Released versions had no section `memory` and start with variables such as `SIERRA_MEMORY_LIMIT`.
+            if keys::is_section(section) && section != "memory" && !is_service_link(&rest) {
                 return Err(unknown(&name, &format!("the environment ({variable})")));
             }
             warnings.push(format!("environment variable {variable} is no setting and is ignored"));

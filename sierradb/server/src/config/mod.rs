@@ -9,6 +9,7 @@ mod ambient;
 pub mod check;
 pub mod keys;
 pub mod load;
+mod memory;
 mod tls;
 mod value;
 

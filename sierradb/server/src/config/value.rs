@@ -103,7 +103,7 @@ pub(crate) fn parse_json(key: &Key, value: &serde_json::Value) -> Result<Value, 
         },
         (Kind::Switch, Json::Bool(on)) => Ok(Value::Switch(*on)),
         (Kind::List, Json::Array(items)) => {
-            let texts = items.iter().map(|item| item.as_str().map(str::to_owned));
+            let texts = items.iter().map(|item| item.as_str().map(|it| it.trim().to_owned()));
             let list: Option<Vec<String>> = texts.collect();
             list.map(Value::List).ok_or_else(|| "expected a list of texts".to_owned())
         }
@@ -126,8 +126,8 @@ fn filled(text: &str) -> Result<Value, String> {
 }
 
 fn word(words: &[&str], text: &str) -> Result<Value, String> {
-    if words.contains(&text) {
-        Ok(Value::Text(text.to_owned()))
+    if let Some(word) = words.iter().find(|word| word.eq_ignore_ascii_case(text.trim())) {
+        Ok(Value::Text((*word).to_owned()))
     } else {
         Err(format!("expected {}", words.join(" or ")))
     }

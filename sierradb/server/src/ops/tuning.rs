@@ -5,6 +5,8 @@ use std::sync::{Mutex, PoisonError};
 
 use sierradb_protocol::parse_number;
 
+use crate::ops::log_filter;
+
 /// Their values now.
 #[derive(Debug)]
 pub(crate) struct Tuning {
@@ -125,7 +127,7 @@ impl Change {
                 ))),
             },
             "latency-monitor-threshold" => Ok(Self::LatencyThreshold(number()?)),
-            "log" => Ok(Self::Log(value.to_owned())),
+            "log" => log_filter::normalize(value).map(Self::Log).map_err(|error| refused(&error.0)),
             known if is_fixed(known) => Err(refused("can't set immutable config")),
             _ => Err(Unchangeable::Unknown(name.to_owned())),
         }
@@ -147,7 +149,7 @@ mod tests {
     fn what_can_be_changed_is_checked() {
         assert_eq!(change("SLOWLOG-log-slower-than", "-1"), Ok(Change::SlowerThan(-1)));
         assert_eq!(change("slowlog-max-len", "5"), Ok(Change::SlowLogLen(5)));
-        assert_eq!(change("log", "debug"), Ok(Change::Log("debug".into())));
+        assert_eq!(change("log", "debug "), Ok(Change::Log("debug".into())));
         let refused = |name: &str, value: &str| change(name, value).unwrap_err();
         assert_eq!(
             refused("dir", "x"),

@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use sierradb_protocol::Value;
 
-use crate::harness::{get, items};
+use crate::harness::{get, items, text};
 use crate::process::{Process, command};
 
 /// The binary, started by a shell that sets `limit` first.
@@ -133,4 +133,17 @@ fn a_tool_whose_output_nobody_reads_fails_without_a_panic() {
     let mut command = command(dir.path(), &["completions", "bash"]);
     let output = command.stdout(full).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
+}
+
+#[test]
+fn a_small_memory_limit_shrinks_the_caches_and_switches_huge_pages_off() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("sierra.toml"), "memory.limit_bytes = 268435456").unwrap();
+    let process = Process::start(dir.path(), &[]);
+    let info = text(&process.resp3().call("INFO cache index"));
+    for line in ["\nmax_bytes:33554432", "filter_max_bytes:33554432", "head_max_bytes:12582912"] {
+        assert!(info.contains(line), "{line}: {info}");
+    }
+    let status = std::fs::read_to_string(format!("/proc/{}/status", process.id())).unwrap();
+    assert!(!status.contains("THP_enabled:\t1"), "{status}");
 }

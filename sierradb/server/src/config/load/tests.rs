@@ -170,3 +170,22 @@ fn a_broken_file_names_its_line() {
     assert!(message.starts_with("a.toml line 2: "), "{message}");
     assert_eq!(error(&file("a.yaml", "")), "config file a.yaml must end in .toml or .json");
 }
+
+#[test]
+fn stray_whitespace_is_trimmed_where_it_cannot_mean_anything_and_reported_elsewhere() {
+    let environment = [
+        ("SIERRA_HTTP_ADDRESS", " 127.0.0.1:9190\r"),
+        ("SIERRA_TLS_ALLOW_PLAIN", "Nobody "),
+        ("SIERRA_AUTH_USERS", "user ann on\n"),
+        ("SIERRA_AUTH_PASSWORD", "hush\n"),
+        ("SIERRA_DIR", "data "),
+    ];
+    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let loaded = load(&Sources { environment, ..Sources::default() }).unwrap();
+    let values = ["http.address", "tls.allow_plain", "auth.password", "dir"]
+        .map(|name| loaded.settings[name].value.to_string());
+    assert_eq!(values, ["127.0.0.1:9190", "nobody", "hush\n", "data "]);
+    let cause = "begins or ends with whitespace, which counts as a part of the value";
+    let places = ["auth.password in SIERRA_AUTH_PASSWORD", "dir in SIERRA_DIR"];
+    assert_eq!(loaded.warnings, places.map(|place| format!("{place} {cause}")));
+}
