@@ -25,7 +25,7 @@ Package: sierradb
 Version: $version
 Architecture: $architecture
 Maintainer: The SierraDB authors <root@localhost>
-Depends: libc6 (>= 2.36), adduser, init-system-helpers
+Depends: libc6 (>= 2.36), adduser, init-system-helpers, procps
 Section: database
 Priority: optional
 Installed-Size: $(du --summarize --block-size 1K "$root/usr" | cut -f 1)

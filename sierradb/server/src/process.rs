@@ -6,16 +6,20 @@
 
 use std::io::Write;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use clap::CommandFactory;
 use sd_notify::NotifyState;
 use sierradb_io::os::{self, OsOptions, Syncs};
 use sierradb_io::{Io, Shutdown};
 use tokio::runtime::Builder;
+use tokio::sync::Notify;
 
 use crate::config::{self, Config, ConfigError};
 use crate::flags::{Command, Flags, ServeFlags};
+use crate::ops::reload::reload_on_request;
 use crate::run::run_and_tell;
+use crate::shared::Shared;
 use crate::stop::{self, Signals};
 use crate::tool::ServerArgs;
 use crate::{bundle, hints, logging, offline, recover, repair, tool};
@@ -27,6 +31,11 @@ const TURNS_PER_LOOK_OUTSIDE: u32 = 4;
 /// Exit code for wrong settings under a service manager that waits for readiness: the unit does not start again after it.
 /// Everybody else gets 1, as for any other refused start.
 const WRONG_SETTINGS: u8 = 78;
+
+/// With a lower memory limit the process does without transparent huge pages. The allocator fills them sparsely, which
+/// costs about 80 MB.
+#[cfg(target_os = "linux")]
+const HUGE_PAGES_MIN_BYTES: u64 = 1 << 30;
 
 /// Why the server did not run.
 struct Failure {
@@ -45,7 +54,9 @@ impl From<String> for Failure {
 pub fn main() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
     let flags = hints::read(&words).unwrap_or_else(|error| error.exit());
-    if let Err(error) = stop::outlive_file_size_limit() {
+    let is_server = matches!(flags.command, None | Some(Command::Serve(_)));
+    let early = if is_server { stop::outlive_early_signals() } else { Ok(()) };
+    if let Err(error) = early.and_then(|()| stop::outlive_file_size_limit()) {
         drop(writeln!(std::io::stderr(), "cannot handle signals: {error}"));
         return ExitCode::FAILURE;
     }
@@ -100,6 +111,12 @@ fn run_other(command: &Command) -> ExitCode {
 
 fn serve(mut config: Config) -> Result<(), Failure> {
     end_process_on_panic();
+    #[cfg(target_os = "linux")]
+    if config.memory_limit_bytes.is_some_and(|limit| limit < HUGE_PAGES_MIN_BYTES)
+        && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
+    {
+        tracing::debug!(%error, "failed to switch off transparent huge pages");
+    }
     config.leave_open_files_to_data(os::raise_open_files_limit());
     // With one thread a write and its sync run between requests, and no append changes threads.
     let (mut builder, syncs) = match config.serve_threads {
@@ -121,9 +138,13 @@ fn serve(mut config: Config) -> Result<(), Failure> {
     runtime.block_on(async {
         let signals =
             Signals::install().map_err(|error| format!("cannot handle signals: {error}"))?;
-        let stop = Shutdown::new();
-        tokio::spawn(signals.watch(stop.clone()));
-        let served = run_and_tell(io, config, stop, tell_readiness).await;
+        let (stop, reload) = (Shutdown::new(), Arc::new(Notify::new()));
+        tokio::spawn(signals.watch(stop.clone(), Arc::clone(&reload)));
+        let ready = |shared: &Arc<Shared>| {
+            tokio::spawn(reload_on_request(Arc::clone(shared), reload));
+            tell_readiness();
+        };
+        let served = run_and_tell(io, config, stop, ready).await;
         served.map_err(|error| Failure {
             text: error.to_string(),
             is_of_settings: error.is_of_settings(),

@@ -1,44 +1,95 @@
-//! Signals: the first one asks the server to stop, the second ends the process.
+//! Signals. By default most of them end a process without a log line, so the server handles those that operators,
+//! service managers and log rotation send.
+//!
+//! SIGPIPE is not listed, because the Rust runtime ignores it.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
 
 use sierradb_io::Shutdown;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::Notify;
+
+/// SIGXCPU on Linux and macOS.
+const CPU_LIMIT: SignalKind = SignalKind::from_raw(24);
 
 /// SIGXFSZ on Linux and macOS.
-const FILE_TOO_LARGE: i32 = 25;
+const FILE_TOO_LARGE: SignalKind = SignalKind::from_raw(25);
 
-/// Handlers that are in place.
-pub struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
+/// The signals that the server handles.
+const HANDLED: &[Handled] = &[
+    Handled { name: "SIGTERM", kind: SignalKind::terminate(), action: Action::Stop },
+    Handled { name: "SIGINT", kind: SignalKind::interrupt(), action: Action::Stop },
+    Handled { name: "SIGQUIT", kind: SignalKind::quit(), action: Action::Stop },
+    Handled { name: "SIGXCPU", kind: CPU_LIMIT, action: Action::Stop },
+    #[cfg(target_os = "linux")]
+    Handled { name: "SIGPWR", kind: SignalKind::from_raw(30), action: Action::Stop },
+    Handled { name: "SIGHUP", kind: SignalKind::hangup(), action: Action::Reload },
+    Handled { name: "SIGUSR1", kind: SignalKind::user_defined1(), action: Action::Ignore },
+    Handled { name: "SIGUSR2", kind: SignalKind::user_defined2(), action: Action::Ignore },
+    Handled { name: "SIGALRM", kind: SignalKind::alarm(), action: Action::Ignore },
+    Handled { name: "SIGIO", kind: SignalKind::io(), action: Action::Ignore },
+];
+
+#[derive(Clone, Copy)]
+struct Handled {
+    name: &'static str,
+    kind: SignalKind,
+    action: Action,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    /// The first such signal stops the server gracefully, and the second ends the process.
+    Stop,
+    Reload,
+    Ignore,
+}
+
+/// The installed signal handlers.
+pub struct Signals(Vec<(Handled, Signal)>);
+
 impl Signals {
-    /// Puts the handlers in place; from here on a signal no longer ends the process by itself.
+    /// Installs the handlers. From here on, these signals no longer end the process by themselves.
     ///
     /// # Errors
     /// If the system refuses.
     pub fn install() -> std::io::Result<Self> {
-        Ok(Self {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
-        })
+        let installed = HANDLED.iter().map(|handled| Ok((*handled, signal(handled.kind)?)));
+        installed.collect::<Result<_, _>>().map(Self)
     }
 
-    /// Cancels `stop` at the first signal, and ends the process at the second with code 128 + its number.
-    pub async fn watch(mut self, stop: Shutdown) {
-        let (name, _) = self.next().await;
-        tracing::info!(target: "sierradb", "received {name}, shutting down gracefully");
-        stop.cancel();
-        let (_, number) = self.next().await;
-        end(128 + number);
-    }
-
-    async fn next(&mut self) -> (&'static str, i32) {
-        tokio::select! {
-            biased; // whichever came first ends the wait; of two at once either name will do
-            _ = self.terminate.recv() => ("SIGTERM", SignalKind::terminate().as_raw_value()),
-            _ = self.interrupt.recv() => ("SIGINT", SignalKind::interrupt().as_raw_value()),
+    /// Cancels `stop` at the first stop signal, and ends the process at the second with code 128 + its number. Notifies
+    /// `reload` at each SIGHUP.
+    pub async fn watch(mut self, stop: Shutdown, reload: Arc<Notify>) {
+        loop {
+            let Handled { name, kind, action } = self.next().await;
+            match action {
+                Action::Stop if stop.is_cancelled() => end(128 + kind.as_raw_value()),
+                Action::Stop => {
+                    tracing::info!(target: "sierradb", "received {name}, shutting down gracefully");
+                    stop.cancel();
+                }
+                Action::Reload => {
+                    tracing::info!(target: "sierradb", "received {name}, reloading certificates and users; other settings need a restart");
+                    reload.notify_one();
+                }
+                Action::Ignore => {
+                    tracing::info!(target: "sierradb", "received {name}, which has no effect");
+                }
+            }
         }
+    }
+
+    async fn next(&mut self) -> Handled {
+        poll_fn(|context| {
+            let mut all = self.0.iter_mut();
+            let found =
+                all.find_map(|(it, signal)| signal.poll_recv(context).is_ready().then_some(*it));
+            found.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
     }
 }
 
@@ -48,10 +99,20 @@ impl Signals {
 /// # Errors
 /// If the system refuses.
 pub fn outlive_file_size_limit() -> std::io::Result<()> {
-    // Handlers stay when the runtime that put them in place has gone.
+    ignore([FILE_TOO_LARGE])
+}
+
+/// Ignores the signals that do not stop a server until [`Signals::install`] takes them over. A SIGHUP in that time needs
+/// no reload, because certificates and users have not been read yet.
+pub(crate) fn outlive_early_signals() -> std::io::Result<()> {
+    ignore(HANDLED.iter().filter(|it| it.action != Action::Stop).map(|it| it.kind))
+}
+
+fn ignore(kinds: impl IntoIterator<Item = SignalKind>) -> std::io::Result<()> {
+    // Handlers stay when the runtime that installed them has gone.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let _entered = runtime.enter();
-    signal(SignalKind::from_raw(FILE_TOO_LARGE)).map(drop)
+    kinds.into_iter().try_for_each(|kind| signal(kind).map(drop))
 }
 
 #[expect(clippy::disallowed_methods, reason = "a second signal asks for exactly this")]

@@ -50,10 +50,13 @@ impl Process {
     }
 
     /// Waits for a line of the log with these words.
-    #[cfg(feature = "tls")]
     pub(crate) fn read_log_until(&mut self, words: &str) {
         let mut lines = self.stdout.as_mut().unwrap().lines();
         assert!(lines.any(|line| line.unwrap().contains(words)), "it ended without: {words}");
+    }
+
+    pub(crate) fn id(&self) -> u32 {
+        self.child.id()
     }
 
     /// Reads no further line of the log, and lets the server notice.
@@ -154,6 +157,85 @@ fn a_second_signal_ends_a_stop_that_takes_long() {
     let (log, status) = process.end();
     assert_eq!(log, ["INFO sierradb: received SIGTERM, shutting down gracefully"]);
     assert_eq!(status.code(), Some(130));
+}
+
+#[test]
+fn sighup_reloads_the_users_and_no_usual_signal_ends_the_server_silently() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut process = Process::start(dir.path(), &["--log", " warn , sierradb = info\n"]);
+    let mut client = process.resp3();
+    assert_eq!(text(&get(&client.call("CONFIG GET log"), "log")), "warn,sierradb=info");
+    assert!(client.refused("CONFIG SET log off log info.").contains("'info.' is neither a level"));
+    client.call("CONFIG SET log 'info '");
+    for (users, line) in [
+        ("user ann on nopass +ping", "reloaded the users"),
+        ("usr bob", "failed to reload the users; keeping the previous ones"),
+    ] {
+        std::fs::write(dir.path().join("data/users.acl"), users).unwrap();
+        process.signal("HUP");
+        process.read_log_until(line);
+        assert_eq!(
+            items(&client.call("ACL USERS")).iter().map(text).collect::<Vec<_>>(),
+            ["ann", "default"]
+        );
+    }
+    process.signal("PIPE");
+    for name in ["USR1", "USR2", "ALRM"] {
+        process.signal(name);
+        process.read_log_until(&format!("received SIG{name}, which has no effect"));
+    }
+    process.signal("QUIT");
+    process.read_log_until("received SIGQUIT, shutting down gracefully");
+    assert_eq!(process.end().1.code(), Some(0));
+}
+
+#[test]
+fn sighup_does_not_end_a_server_that_is_starting() {
+    let dir = tempfile::tempdir().unwrap();
+    let (dir, config) = (dir.path(), dir.path().join("sierra.toml"));
+    assert!(Command::new("mkfifo").arg(&config).status().unwrap().success());
+    let mut child =
+        command(dir, &["--dir", "data", "--client-address", "127.0.0.1:0"]).spawn().unwrap();
+    let stdout = child.stdout.take().map(BufReader::new);
+    let mut process = Process { child, stdout, log: Vec::new(), addr: ([0; 4], 0).into() };
+    // This returns once the server has opened its configuration, and the server waits until the pipe is closed.
+    let pipe = std::fs::File::options().write(true).open(&config).unwrap();
+    process.signal("HUP");
+    drop(pipe);
+    process.read_log_until("ready to receive connections");
+}
+
+#[test]
+fn an_empty_config_file_does_not_open_the_server_to_other_machines() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    // The port is in use, so a startup that passes the check fails later, and no test listens on all addresses.
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = format!("0.0.0.0:{}", taken.local_addr().unwrap().port());
+    let last_line = |more: &[&str], environment: &[(&str, &str)]| {
+        refused(
+            dir,
+            &[&["--dir", "data", "--client-address", &address], more].concat(),
+            environment,
+        )
+        .1
+    };
+    for (name, text) in [("a.toml", ""), ("a.json", " \r\n"), ("a.toml", "\u{feff}\n")] {
+        std::fs::write(dir.join(name), text).unwrap();
+        let line = last_line(&["--config", name], &[]);
+        assert!(line.contains(&format!("config error: config file {name} is empty")), "{line}");
+    }
+    std::fs::write(dir.join("sierra.toml"), "").unwrap();
+    assert!(last_line(&[], &[]).contains("config file ./sierra.toml is empty"));
+    std::fs::write(dir.join("closed.acl"), "user default off").unwrap();
+    for login in [("SIERRA_AUTH_PASSWORD", "secret"), ("SIERRA_AUTH_USERS_FILE", "closed.acl")] {
+        assert!(last_line(&[], &[login]).contains("cannot listen"), "{login:?}");
+    }
+    let local = Process::start(dir, &[]);
+    assert!(local.log[1].starts_with("WARN sierradb: config file ./sierra.toml is empty"));
+    drop(local);
+    std::fs::write(dir.join("sierra.toml"), "#").unwrap();
+    assert!(last_line(&[], &[]).contains("cannot listen"));
 }
 
 #[test]
