@@ -17,7 +17,7 @@ impl Stats {
         self.buckets.iter().map(|bucket| bucket.events).sum()
     }
 
-    /// Streams in all partitions.
+    /// An upper bound of the streams in all partitions. [`Database::stream_count`](crate::Database::stream_count) is exact.
     pub fn streams(&self) -> u64 {
         self.buckets.iter().map(|bucket| bucket.streams).sum()
     }
@@ -28,7 +28,8 @@ impl Stats {
 pub struct BucketStats {
     /// Events visible.
     pub events: u64,
-    /// Streams known (an upper bound once segments are sealed: a stream counts once per segment it touches).
+    /// An upper bound of the streams. A sealed segment adds every stream that it touches, until
+    /// [`Database::stream_count`](crate::Database::stream_count) has counted those that begin in it.
     pub streams: u64,
     /// Segment files.
     pub segments: u64,

@@ -148,7 +148,7 @@ impl Tally {
 /// Requests per second over the last full second.
 #[derive(Debug, Default)]
 struct Rate {
-    second: AtomicU64,
+    sampled_ms: AtomicU64,
     at_start: AtomicU64,
     last: AtomicU64,
 }
@@ -239,16 +239,18 @@ impl Metrics {
         self.per_command.iter().filter(|stats| stats.calls.get() + stats.rejected.get() > 0)
     }
 
-    /// Requests per second, over the second before the last look and at most a few ago.
-    pub(crate) fn per_second(&self, now: Mono) -> u64 {
-        let second = now.since(self.started).as_secs();
-        let total = self.commands.get();
-        let before = self.rate.second.swap(second, Ordering::Relaxed);
-        if second > before {
-            let since = total.saturating_sub(self.rate.at_start.swap(total, Ordering::Relaxed));
-            self.rate.last.store(since / (second - before), Ordering::Relaxed);
-        }
+    /// Requests per second between the last two samples.
+    pub(crate) fn per_second(&self) -> u64 {
         self.rate.last.load(Ordering::Relaxed)
+    }
+
+    /// Takes a sample for [`Self::per_second`]. The server calls it every second, so the rate does not depend on how often
+    /// somebody asks for it.
+    pub(crate) fn sample_rate(&self, now: Mono) {
+        let (millis, total) = (now.0 / 1_000_000, self.commands.get());
+        let elapsed = millis.saturating_sub(self.rate.sampled_ms.swap(millis, Ordering::Relaxed));
+        let since = total.saturating_sub(self.rate.at_start.swap(total, Ordering::Relaxed));
+        self.rate.last.store(since.saturating_mul(1_000) / elapsed.max(1), Ordering::Relaxed);
     }
 }
 
@@ -405,6 +407,16 @@ mod tests {
             used,
             [(Some(32), 2), (Some(64), 2), (Some(128), 1), (Some(1 << 24), 1), (None, 2)]
         );
+    }
+
+    #[test]
+    fn the_rate_is_that_of_the_last_sample() {
+        let metrics = Metrics::new(Mono(0));
+        metrics.commands.add(300);
+        metrics.sample_rate(Mono(1_500_000_000));
+        assert_eq!(metrics.per_second(), 200);
+        metrics.sample_rate(Mono(2_500_000_000));
+        assert_eq!(metrics.per_second(), 0);
     }
 
     #[test]

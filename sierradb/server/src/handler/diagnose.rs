@@ -6,6 +6,7 @@ use bytes::Bytes;
 use sierradb_protocol::command::{Latency, SlowLog};
 use sierradb_protocol::{ErrorCode, Value};
 
+use crate::errors;
 use crate::handler::{Caller, config_get};
 use crate::host;
 use crate::ops::slow::{SlowRequest, Spike};
@@ -98,6 +99,10 @@ fn histogram(caller: &Caller<'_>, commands: &[Bytes]) -> Reply {
 pub(crate) fn memory_stats(caller: &Caller<'_>) -> Work {
     let shared = Arc::clone(caller.shared);
     let future = Box::pin(async move {
+        let streams = match shared.database.stream_count().await {
+            Ok(streams) => streams,
+            Err(error) => return errors::of_read(error).into(),
+        };
         let usage = host::usage(&shared.io).await;
         let stats = shared.database.stats();
         let live: u64 = stats.buckets.iter().map(|bucket| bucket.live_index_bytes).sum();
@@ -114,7 +119,7 @@ pub(crate) fn memory_stats(caller: &Caller<'_>) -> Work {
             entry("cache.bytes", stats.cache.memory_bytes),
             entry("cache.max_bytes", stats.cache.max_bytes),
             entry("index.bytes", index),
-            entry("keys.count", stats.streams()),
+            entry("keys.count", streams),
             entry("dataset.bytes", log),
         ]))
     });
@@ -130,7 +135,7 @@ pub(crate) fn config_set(caller: &Caller<'_>, settings: &[(Bytes, Bytes)]) -> Re
         .map(|(name, value)| Change::of(&text(name), &text(value), is_fixed))
         .collect();
     let changed = changes.and_then(|changes| {
-        // The log filter alone can still be refused.
+        // Only the log filter can still be refused, by a process that does not log.
         for change in &changes {
             if let Change::Log(filter) = change {
                 set_log(caller, filter)?;

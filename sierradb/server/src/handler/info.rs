@@ -1,6 +1,7 @@
-//! INFO: the state of the server as text.
+//! INFO and DBSIZE: the state of the server.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use sierradb::{DamagedPlace, Stats};
@@ -8,6 +9,7 @@ use sierradb_cluster::BucketView;
 use sierradb_io::Mono;
 use sierradb_protocol::reply::{InfoSelection, InfoText};
 
+use crate::errors;
 use crate::handler::Caller;
 use crate::host::{self, Usage};
 use crate::limits::INFO_DAMAGED_PLACES;
@@ -16,6 +18,10 @@ use crate::shared::Shared;
 
 /// The level of Redis whose conventions we follow; clients decide by it.
 const REDIS_VERSION: &str = "7.4.0";
+
+/// How long INFO waits for the streams to be counted, which reads index files after a restart. Then it leaves the number
+/// out, because health checks and scrapers must not wait. The next request continues the count.
+const STREAM_COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sections in their order.
 const SECTIONS: [&str; 18] = [
@@ -45,11 +51,29 @@ pub(crate) fn info(caller: &Caller<'_>, sections: &[Bytes]) -> Work {
     let (shared, now) = (Arc::clone(caller.shared), caller.now);
     let future = async move {
         let usage = host::usage(&shared.io).await;
+        let streams =
+            if asked.includes("Keyspace") { streams_in_time(&shared).await } else { None };
         let stats = shared.database.stats();
-        let report = Report { shared: &shared, now, usage, stats };
+        let report = Report { shared: &shared, now, usage, stats, streams };
         Reply::bulk(report.text(&asked))
     };
     Work::Read { future: Box::pin(future), partition: None }
+}
+
+/// DBSIZE: the number of streams in the buckets that this node holds.
+pub(crate) fn db_size(caller: &Caller<'_>) -> Work {
+    let shared = Arc::clone(caller.shared);
+    let future = async move {
+        match shared.database.stream_count().await {
+            Ok(count) => Reply::integer(count),
+            Err(error) => errors::of_read(error).into(),
+        }
+    };
+    Work::Read { future: Box::pin(future), partition: None }
+}
+
+async fn streams_in_time(shared: &Shared) -> Option<u64> {
+    shared.io.timeout(STREAM_COUNT_TIMEOUT, shared.database.stream_count()).await?.ok()
 }
 
 struct Report<'a> {
@@ -57,6 +81,8 @@ struct Report<'a> {
     now: Mono,
     usage: Usage,
     stats: Stats,
+    /// `None` if the streams have not been counted.
+    streams: Option<u64>,
 }
 
 impl Report<'_> {
@@ -83,7 +109,9 @@ impl Report<'_> {
             "Errorstats" => self.errors(text),
             "Cluster" => text.line("cluster_enabled", "0"),
             "Keyspace" => {
-                text.line("db0", format_args!("keys={},expires=0", self.stats.streams()));
+                if let Some(streams) = self.streams {
+                    text.line("db0", format_args!("keys={streams},expires=0"));
+                }
             }
             "Partitions" => self.partitions(text),
             "Segments" => self.segments(text),
@@ -153,7 +181,7 @@ impl Report<'_> {
         let errors: u64 = metrics.errors().map(|(_, count)| count).sum();
         text.line("total_connections_received", self.shared.counts.accepted());
         text.line("total_commands_processed", metrics.commands.get());
-        text.line("instantaneous_ops_per_sec", metrics.per_second(self.now));
+        text.line("instantaneous_ops_per_sec", metrics.per_second());
         text.line("total_net_input_bytes", metrics.input_bytes.get());
         text.line("total_net_output_bytes", metrics.output_bytes.get());
         text.line("rejected_connections", self.shared.counts.rejected());
@@ -173,8 +201,7 @@ impl Report<'_> {
     }
 
     fn cpu(&self, text: &mut InfoText) {
-        let seconds =
-            |time: std::time::Duration| format!("{}.{:06}", time.as_secs(), time.subsec_micros());
+        let seconds = |time: Duration| format!("{}.{:06}", time.as_secs(), time.subsec_micros());
         text.line("used_cpu_sys", seconds(self.usage.system_time));
         text.line("used_cpu_user", seconds(self.usage.user_time));
     }
@@ -230,12 +257,10 @@ impl Report<'_> {
         text.line("live_events", buckets.iter().map(|b| b.live_events).sum::<u64>());
         text.line("live_index_bytes", buckets.iter().map(|b| b.live_index_bytes).sum::<u64>());
         text.line("disk_free_bytes", self.stats.disk_free_bytes);
-        let damaged: u64 = buckets.iter().map(|b| b.damaged_ranges).sum();
-        text.line("quarantined", damaged);
-        let places = (0_u16..).zip(buckets).flat_map(|(bucket_id, bucket)| {
-            bucket.damaged.iter().map(move |place| (bucket_id, place))
-        });
-        for (nth, (bucket_id, place)) in places.take(INFO_DAMAGED_PLACES).enumerate() {
+        // A node may hold only some buckets, so a bucket's place in `buckets` is not its number.
+        let places = self.shared.database.damaged_places();
+        text.line("quarantined", places.len());
+        for (nth, (bucket_id, place)) in places.iter().take(INFO_DAMAGED_PLACES).enumerate() {
             let DamagedPlace { segment, offset, cause } = place;
             let cause = cause.replace(['\r', '\n'], " ");
             text.line(
@@ -285,16 +310,16 @@ impl Report<'_> {
     fn consensus(&self, text: &mut InfoText) {
         let refusing = self.stats.buckets.iter().filter(|b| b.refusing.is_some()).count();
         let node = self.shared.database.node();
-        let (nodes, buckets) = node.map(|node| (node.nodes(), node.buckets())).unwrap_or_default();
+        let nodes = node.map(|node| node.nodes()).unwrap_or_default();
         let own = node.map_or(0, |node| node.id().0.saturating_sub(1));
-        let unled = buckets.iter().filter(|it| it.leader.is_none()).count();
+        let unavailable = self.shared.database.refusing(&self.stats).len();
         text.line("node_index", own);
         text.line("node_count", nodes.len().max(1));
         text.line("peer_id", &self.shared.peer_id);
         let connected = nodes.iter().filter(|it| it.is_up && it.node.0 != own + 1).count();
         text.line("peers_connected", connected);
         text.line("leader_buckets", self.shares().0);
-        text.line("unavailable_buckets", refusing.max(unled));
+        text.line("unavailable_buckets", refusing.max(unavailable));
     }
 
     fn cache(&self, text: &mut InfoText) {

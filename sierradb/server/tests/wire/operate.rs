@@ -1,8 +1,8 @@
-//! SLOWLOG, LATENCY, MEMORY and CONFIG SET.
+//! SLOWLOG, LATENCY, MEMORY, CONFIG SET, and the figures of INFO and DBSIZE.
 
 use sierradb_protocol::Value;
 
-use crate::harness::{TestServer, get, integer, items, ok, text};
+use crate::harness::{Client, TestServer, get, integer, items, ok, text};
 
 #[test]
 fn slow_requests_are_kept_with_their_stream_and_without_payload() {
@@ -84,4 +84,50 @@ fn a_scrub_that_is_asked_for_reads_all_segments() {
     let after = looks.find(|scrub| figure(scrub, "passes") == 1).expect("the pass ends");
     assert!(figure(&after, "read_bytes") > 4_096);
     assert_eq!(get(&after, "damaged"), Value::Array(vec![]));
+}
+
+/// The value of a line in a section of INFO.
+fn info(client: &mut Client, section: &str, name: &str) -> String {
+    let page = text(&client.call(&format!("INFO {section}")));
+    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    value.unwrap_or_else(|| panic!("{name} is not in {page}")).to_owned()
+}
+
+#[test]
+fn a_stream_counts_once_after_seals_merges_restarts_and_index_corruption() {
+    let segments = "[segment]\nsize_bytes = 131072\npreallocate = 'reserve'";
+    let mut server = TestServer::with(&format!("[bucket]\ncount = 1\n{segments}"));
+    let mut client = server.resp3();
+    let payload = "x".repeat(12_000);
+    for number in 0..200 {
+        let append = format!("EAPPEND stream-{} E PAYLOAD {payload}", number % 50);
+        while !matches!(client.call(&append), Value::Map(_)) {}
+        assert_eq!(integer(&client.call("DBSIZE")), 50.min(number + 1));
+    }
+    let has_merged = |_| info(&mut client, "index", "index_runs") != "0";
+    assert!((0..1_000_000).any(has_merged));
+    let bytes = info(&mut client, "segments", "bytes");
+    let check = |server: &TestServer| {
+        let mut client = server.resp3();
+        assert_eq!(integer(&client.call("DBSIZE")), 50);
+        assert_eq!(integer(&get(&client.call("MEMORY STATS"), "keys.count")), 50);
+        assert_eq!(info(&mut client, "keyspace", "db0"), "keys=50,expires=0");
+        assert_eq!(info(&mut client, "partitions", "events"), "200");
+        assert_eq!(info(&mut client, "segments", "bytes"), bytes);
+    };
+    check(&server);
+    server.restart();
+    check(&server);
+    server.restart_after(|dir| {
+        let bucket =
+            std::fs::read_dir(dir.join("buckets")).unwrap().next().unwrap().unwrap().path();
+        let files = std::fs::read_dir(bucket).unwrap().map(|entry| entry.unwrap().path());
+        let index =
+            files.filter(|path| path.extension().is_some_and(|it| it == "idx")).min().unwrap();
+        let mut bytes = std::fs::read(&index).unwrap();
+        // The last three pages are read at startup, and the stream entries are in one of the others.
+        bytes.chunks_mut(4096).rev().skip(3).for_each(|page| page[20] ^= 1);
+        std::fs::write(index, bytes).unwrap();
+    });
+    check(&server);
 }
