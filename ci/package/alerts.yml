@@ -1,4 +1,4 @@
-# Alarm rules for Prometheus. They expect the servers in a job called "sierradb".
+# Alert rules for Prometheus. They expect the servers in a job called "sierradb".
 groups:
   - name: sierradb
     rules:
@@ -54,8 +54,19 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} is far behind in bucket {{ $labels.bucket }}."
       - alert: SierraDBSubscriptionBehind
-        expr: sierradb_subscription_lag_seconds > 300
+        expr: sierradb_consumer_lag_seconds > 300
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "Subscription {{ $labels.subscription }} on {{ $labels.instance }} is over five minutes behind."
+          summary: "Subscription {{ $labels.subscription }} on {{ $labels.instance }} is over five minutes behind. Its client is {{ $labels.client_address }}; see CLIENT LIST ID {{ $labels.client_id }}."
+      - alert: SierraDBCertificateExpiresSoon
+        expr: sierradb_tls_certificate_expiry_timestamp_seconds - time() > 0 < 14 * 24 * 3600
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. If you have renewed it, the log says why the new one is not in use."
+      - alert: SierraDBCertificateExpired
+        expr: sierradb_tls_certificate_expiry_timestamp_seconds <= time()
+        labels: { severity: critical }
+        annotations:
+          summary: "The TLS certificate of {{ $labels.instance }} has expired, so TLS clients cannot connect."

@@ -50,6 +50,8 @@ pub struct Connection {
     sent_bytes: u64,
     /// The stream may still hold some of them, as one that encrypts does.
     is_unflushed: bool,
+    /// A limit that the socket gets before the first push is written.
+    max_unsent_bytes: Option<u32>,
 }
 
 impl Connection {
@@ -63,6 +65,7 @@ impl Connection {
             received_bytes: 0,
             sent_bytes: 0,
             is_unflushed: false,
+            max_unsent_bytes: None,
         }
     }
 
@@ -71,6 +74,12 @@ impl Connection {
     pub fn within(mut self, budget: OutputBudget) -> Self {
         self.outgoing = Outgoing::within(budget);
         self
+    }
+
+    /// From the first push on, the socket takes only about `bytes` that it cannot send yet. Otherwise the kernel buffers
+    /// megabytes for a subscriber that does not read, and they look delivered.
+    pub fn limit_unsent_pushes(&mut self, bytes: u32) {
+        self.max_unsent_bytes = Some(bytes);
     }
 
     /// The client's address.
@@ -176,7 +185,12 @@ impl Connection {
                     let some = replies.get(..limits::WRITE_TURN_BYTES).unwrap_or(replies);
                     Pin::new(&mut self.stream).poll_write(context, some)?
                 }
-                None => self.poll_write_pieces(context)?,
+                None => {
+                    if let Some(bytes) = self.max_unsent_bytes.take() {
+                        self.stream.set_max_unsent_bytes(bytes);
+                    }
+                    self.poll_write_pieces(context)?
+                }
             };
             match written {
                 Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),

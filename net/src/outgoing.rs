@@ -72,8 +72,16 @@ struct Frame {
     charge: u32,
     /// Memory that it shares with others of its batch.
     _lease: Option<Arc<OutputLease>>,
-    /// Set by its subscription's end.
-    is_void: Arc<AtomicBool>,
+    origin: Arc<Origin>,
+}
+
+/// What a subscription shares with its frames.
+#[derive(Debug, Default)]
+struct Origin {
+    /// Set by the subscription's end.
+    is_void: AtomicBool,
+    /// Frames that are queued and not completely written. Only metrics read it.
+    unwritten: AtomicUsize,
 }
 
 impl Outgoing {
@@ -133,7 +141,7 @@ impl Outgoing {
     /// A way in for the pushes of one more subscription.
     pub fn push_sender(&self) -> PushSender {
         let (shared, leaves_no_waker) = (Arc::clone(&self.shared), MutantFlag::default());
-        PushSender { shared, is_void: Arc::default(), leaves_no_waker }
+        PushSender { shared, origin: Arc::default(), leaves_no_waker }
     }
 
     /// Bytes of the push budget in use: what waits here and in the shared queue, with overhead.
@@ -218,6 +226,7 @@ impl Outgoing {
         if self.front_written == front.bytes.len() {
             self.front_written = 0;
             let charge = front.charge;
+            front.origin.unwritten.fetch_sub(1, Ordering::Relaxed);
             self.frames.pop_front();
             self.shared.release(charge);
         }
@@ -229,7 +238,8 @@ impl Outgoing {
         let mut is_begun = self.front_written > 0;
         let shared = Arc::clone(&self.shared);
         self.frames.retain(|frame| {
-            let keep = std::mem::take(&mut is_begun) || !frame.is_void.load(Ordering::Acquire);
+            let keep =
+                std::mem::take(&mut is_begun) || !frame.origin.is_void.load(Ordering::Acquire);
             if !keep {
                 shared.release(frame.charge);
             }
@@ -300,7 +310,7 @@ pub struct PushClosed;
 #[derive(Debug, Clone)]
 pub struct PushSender {
     shared: Arc<Shared>,
-    is_void: Arc<AtomicBool>,
+    origin: Arc<Origin>,
     /// Deliberate bug: once it is closed, pushes of others wake nobody.
     pub leaves_no_waker: MutantFlag,
 }
@@ -309,6 +319,11 @@ impl PushSender {
     /// Bytes of the push budget in use by all subscriptions of the connection.
     pub fn waiting_bytes(&self) -> usize {
         self.shared.queued.load(Ordering::Acquire)
+    }
+
+    /// The number of this subscription's frames that the socket has not taken yet.
+    pub fn unwritten_frames(&self) -> usize {
+        self.origin.unwritten.load(Ordering::Relaxed)
     }
 
     /// Waits until the connection has room for at least a small push: the moment to read a batch.
@@ -357,12 +372,13 @@ impl PushSender {
         let charge = u32::try_from(counted.min(limits::PUSH_BUDGET_BYTES)).unwrap_or(u32::MAX);
         let places = self.shared.budget.acquire_many(charge).await;
         let places = places.map_err(|_closed| PushClosed)?;
-        let is_void = Arc::clone(&self.is_void);
+        let origin = Arc::clone(&self.origin);
         let mut waiting = self.shared.waiting();
         self.refuse_closed()?; // under the lock: from `close` on, nothing enters the queue
         let bytes = usize::try_from(charge).unwrap_or(usize::MAX);
         self.shared.queued.fetch_add(bytes, Ordering::AcqRel);
-        waiting.frames.push_back(Frame { bytes: frame, charge, _lease: lease, is_void });
+        origin.unwritten.fetch_add(1, Ordering::Relaxed);
+        waiting.frames.push_back(Frame { bytes: frame, charge, _lease: lease, origin });
         self.shared.has_news.store(true, Ordering::Release);
         let waker = waiting.waker.take();
         drop(waiting);
@@ -377,7 +393,7 @@ impl PushSender {
     /// A reply encoded after this call is not followed by any of these frames.
     pub fn close(&self) {
         let mut waiting = self.shared.waiting();
-        self.is_void.store(true, Ordering::Release);
+        self.origin.is_void.store(true, Ordering::Release);
         self.shared.has_closed.store(true, Ordering::Release);
         // The waker is used up: the connection has to leave another one, or the next push of others wakes nobody.
         self.shared.has_news.store(!self.leaves_no_waker.is_on(), Ordering::Release);
@@ -401,7 +417,7 @@ impl PushSender {
     }
 
     fn refuse_closed(&self) -> Result<(), PushClosed> {
-        if self.is_void.load(Ordering::Acquire) || self.shared.budget.is_closed() {
+        if self.origin.is_void.load(Ordering::Acquire) || self.shared.budget.is_closed() {
             return Err(PushClosed);
         }
         Ok(())

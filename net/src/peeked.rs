@@ -38,6 +38,10 @@ impl Stream for Peeked {
     fn set_keepalive_secs(&self, secs: u32) {
         self.stream.set_keepalive_secs(secs);
     }
+
+    fn set_max_unsent_bytes(&self, bytes: u32) {
+        self.stream.set_max_unsent_bytes(bytes);
+    }
 }
 
 impl AsyncRead for Peeked {

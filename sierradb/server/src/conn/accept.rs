@@ -10,6 +10,10 @@ use crate::conn::task::serve;
 use crate::limits::KEEP_ALIVE_SECS;
 use crate::shared::Shared;
 
+/// The most that a subscriber's socket holds unsent while lags are measured. The lag of a subscription without `EACK`
+/// cannot count these bytes. Bytes in flight are not limited, so a distant client is as fast as without it.
+const UNSENT_PUSH_BYTES: u32 = 128 << 10;
+
 /// Accepts until the server stops.
 pub(crate) async fn accept(shared: Arc<Shared>, acceptor: Acceptor) {
     loop {
@@ -42,6 +46,9 @@ fn begin(shared: &Arc<Shared>, accepted: Client) {
     let ends = Ends { addr: peer, laddr: stream.local_addr() };
     let connection = Connection::new(stream, shared.config.network.max_request_bytes);
     let mut connection = connection.within(shared.output.clone());
+    if shared.config.http_address.is_some() {
+        connection.limit_unsent_pushes(UNSENT_PUSH_BYTES);
+    }
     let pushes = connection.outgoing().push_sender();
     let client = shared.clients.enter(ends, pushes, shared.io.clock().now());
     let name = TaskName { role: "connection", key: client.id };

@@ -1,18 +1,64 @@
-//! A snapshot as OpenMetrics text.
+//! A snapshot as text, in the format that the scraper accepts.
 
 use std::fmt;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
+use prometheus_client::encoding::{
+    DescriptorEncoder, MetricEncoder, NoLabelSet, prometheus_text, text,
+};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use super::table::{Kind, METRICS, Snapshot, Value};
 
-pub(super) fn encode(snapshot: Snapshot) -> String {
+/// A text format for metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    /// The classic format 0.0.4, which every tool reads.
+    Prometheus,
+    OpenMetrics,
+}
+
+impl Format {
+    /// Chooses by the values of a request's `Accept` headers. OpenMetrics is used only if the client names it, and does
+    /// not give the classic format a higher weight.
+    pub(super) fn accepted<'a>(headers: impl Iterator<Item = &'a str>) -> Self {
+        let (mut open, mut plain, mut any) = (0.0_f32, None, 0.0_f32);
+        for range in headers.flat_map(|header| header.split(',')).map(str::to_ascii_lowercase) {
+            let mut parts = range.split(';').map(str::trim);
+            let kind = parts.next().unwrap_or_default();
+            let weight =
+                parts.find_map(|it| it.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0_f32);
+            match kind {
+                "application/openmetrics-text" => open = open.max(weight),
+                "text/plain" => plain = Some(weight.max(plain.unwrap_or(0.0))),
+                "text/*" | "*/*" => any = any.max(weight),
+                _ => {}
+            }
+        }
+        if open > 0.0 && open >= plain.unwrap_or(any) {
+            Self::OpenMetrics
+        } else {
+            Self::Prometheus
+        }
+    }
+
+    pub(super) fn content_type(self) -> &'static str {
+        match self {
+            Self::Prometheus => prometheus_text::CONTENT_TYPE,
+            Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+        }
+    }
+}
+
+pub(super) fn encode(snapshot: Snapshot, format: Format) -> String {
     let (mut registry, mut page) = (Registry::default(), String::new());
     registry.register_collector(Box::new(snapshot));
-    text::encode(&mut page, &registry).expect("a String takes all");
+    let written = match format {
+        Format::Prometheus => prometheus_text::encode(&mut page, &registry),
+        Format::OpenMetrics => text::encode(&mut page, &registry),
+    };
+    written.expect("a String takes all");
     page
 }
 
@@ -62,6 +108,32 @@ fn put(encoder: &mut MetricEncoder<'_>, kind: Kind, value: &Value) -> fmt::Resul
             let steps: Vec<_> = steps.iter().map(|(below, count)| (top(*below), *count)).collect();
             let count = steps.iter().map(|(_, count)| count).sum();
             encoder.encode_histogram::<NoLabelSet>(sum.as_secs_f64(), count, &steps, None)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn open_metrics_is_only_for_clients_that_prefer_it() {
+        let accepted = |header: &str| Format::accepted(header.lines());
+        for header in [
+            "Application/OpenMetrics-Text",
+            "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3,*/*;q=0.2",
+            "text/plain; q=0.1\napplication/openmetrics-text; q=0.2, */*",
+        ] {
+            assert_eq!(accepted(header), Format::OpenMetrics, "{header}");
+        }
+        for header in [
+            "",
+            "*/*",
+            "text/html,*/*;q=0.8",
+            "application/openmetrics-text;q=0",
+            "application/openmetrics-text;q=0.5, text/plain",
+        ] {
+            assert_eq!(accepted(header), Format::Prometheus, "{header}");
         }
     }
 }

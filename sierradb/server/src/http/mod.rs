@@ -10,6 +10,8 @@ mod encode;
 #[cfg(feature = "http")]
 mod port;
 #[cfg(feature = "http")]
+mod slots;
+#[cfg(feature = "http")]
 mod table;
 #[cfg(feature = "http")]
 mod traces;

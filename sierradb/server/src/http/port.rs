@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
+use hyper::header::{ACCEPT, ALLOW, CONTENT_TYPE, HeaderValue, VARY};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Response, StatusCode, Uri};
@@ -15,12 +15,13 @@ use sierradb_io::{Io, Listener, Shutdown, Stream, TaskName};
 use sierradb_net::limits::ACCEPT_PAUSE;
 use tokio::sync::Semaphore;
 
-use super::encode::encode;
+use super::encode::{Format, encode};
+use super::slots::{Slot, Slots};
 use super::table::Snapshot;
 use crate::run::{StartError, resolve};
 use crate::shared::Shared;
 
-/// Connections at a time; more wait in the system's queue.
+/// Connections at a time; another one closes the oldest that is idle.
 const CONNECTIONS: usize = 64;
 
 /// Snapshots at a time: clients must not pay for many. Other requests wait.
@@ -33,7 +34,6 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 const HEAD_BYTES: usize = 16 << 10;
 
 const TEXT: &str = "text/plain; charset=utf-8";
-const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Open until it is dropped.
 pub(crate) struct HttpPort(Arc<Site>);
@@ -86,25 +86,28 @@ impl Site {
     }
 
     async fn accept(self: Arc<Self>, listener: Box<dyn Listener>) {
-        let places = Arc::new(Semaphore::new(CONNECTIONS));
+        let slots = Slots::new(CONNECTIONS);
         for number in 1.. {
-            let place = Arc::clone(&places).acquire_owned().await;
             let Ok((stream, _)) = listener.accept().await else {
                 self.io.sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let site = Arc::clone(&self);
+            let (site, slot) = (Arc::clone(&self), slots.take(number).await);
             self.spawn(number, async move {
-                site.io.timeout(CONNECTION_TIMEOUT, site.serve(stream)).await;
-                drop(place);
+                let served = site.io.timeout(CONNECTION_TIMEOUT, site.serve(stream, &slot));
+                slot.evicted.run_until_cancelled(served).await;
             });
+            tokio::task::yield_now().await; // lets it read its request before later ones can evict it
         }
     }
 
-    async fn serve(&self, stream: Box<dyn Stream>) {
+    async fn serve(&self, stream: Box<dyn Stream>, slot: &Slot) {
         let service = service_fn(|request: hyper::Request<_>| {
+            slot.record_request();
             let (method, uri) = (request.method().clone(), request.uri().clone());
-            async move { Ok::<_, Infallible>(self.answer(&method, &uri).await) }
+            let accept = request.headers().get_all(ACCEPT).iter();
+            let format = Format::accepted(accept.filter_map(|value| value.to_str().ok()));
+            async move { Ok::<_, Infallible>(self.answer(&method, &uri, format).await) }
         });
         let mut builder = http1::Builder::new();
         // Neither its clock nor its timers: those come from `Io`.
@@ -115,7 +118,7 @@ impl Site {
         }
     }
 
-    async fn answer(&self, method: &Method, uri: &Uri) -> Response<Full<Bytes>> {
+    async fn answer(&self, method: &Method, uri: &Uri, format: Format) -> Response<Full<Bytes>> {
         if method != Method::GET && method != Method::HEAD {
             let mut response = line(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD");
             response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
@@ -128,8 +131,10 @@ impl Site {
             ("/readyz", Some(shared)) => readiness(&shared),
             ("/metrics", Some(shared)) => {
                 let _turn = self.snapshots.acquire().await;
-                let text = encode(Snapshot::take(shared).await);
-                response(StatusCode::OK, OPEN_METRICS, text)
+                let text = encode(Snapshot::take(shared).await, format);
+                let mut response = response(StatusCode::OK, format.content_type(), text);
+                response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
+                response
             }
             _ => line(StatusCode::NOT_FOUND, "there are /metrics, /livez and /readyz"),
         }

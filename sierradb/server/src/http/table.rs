@@ -1,6 +1,6 @@
 //! Every metric: its name, its labels, a line of help, and where its value comes from. The only home of these facts.
 //!
-//! Labels are numbers, ids and words of ours, never text of a user.
+//! Labels are numbers, ids, addresses and words of ours, never text of a user.
 
 use std::fmt::{self, Display};
 use std::sync::Arc;
@@ -76,6 +76,9 @@ impl Metric {
     }
 }
 
+/// The labels of a consumer. The last two are `id` and `addr` in `CLIENT LIST`.
+const CONSUMER: &[&str] = &["subscription", "client_id", "client_address"];
+
 /// All that `/metrics` shows.
 pub const METRICS: &[Metric] = &[
     gauge("sierradb_build_info", "Always 1.", |_| vec![labelled(env!("CARGO_PKG_VERSION"), 1_u64)])
@@ -113,6 +116,11 @@ pub const METRICS: &[Metric] = &[
     counter("sierradb_tls_refused_total", "Failed handshakes, and plain text turned away.", |it| {
         one(it.server.tls.as_ref().map_or(0, |tls| tls.refused.get()))
     }),
+    gauge(
+        "sierradb_tls_certificate_expiry_timestamp_seconds",
+        "Unix time at which the certificate in use, or one of its intermediate CAs, expires. Absent without TLS.",
+        |it| it.server.tls.iter().flat_map(|tls| one(tls.validity().not_after_secs)).collect(),
+    ),
     counter("sierradb_received_bytes_total", "From clients.", |it| {
         one(it.server.metrics.input_bytes.get())
     }),
@@ -169,15 +177,27 @@ pub const METRICS: &[Metric] = &[
         |it| one(it.server.metrics.throttled.get()),
     ),
     gauge("sierradb_subscription_lag_events", "Events that it has yet to be sent.", |it| {
-        it.lags.iter().map(|lag| labelled(lag.subscription, lag.events)).collect()
+        it.lags.iter().map(|lag| labelled(lag.subscription, lag.unsent_events)).collect()
     })
     .by(&["subscription"]),
     gauge(
         "sierradb_subscription_lag_seconds",
         "Age of the next of them by its timestamp, in the stream or partition that is most behind.",
-        |it| it.lags.iter().map(|lag| labelled(lag.subscription, lag.age)).collect(),
+        |it| it.lags.iter().map(|lag| labelled(lag.subscription, lag.unsent_age)).collect(),
     )
     .by(&["subscription"]),
+    gauge(
+        "sierradb_consumer_lag_events",
+        "Events after a subscription's last EACK. If it has no window and has never sent EACK, events that its socket has not taken.",
+        |it| it.lags.iter().map(|lag| of_consumer(lag, lag.unconfirmed_events)).collect(),
+    )
+    .by(CONSUMER),
+    gauge(
+        "sierradb_consumer_lag_seconds",
+        "Approximate age of the oldest event that sierradb_consumer_lag_events counts, by its timestamp.",
+        |it| it.lags.iter().map(|lag| of_consumer(lag, lag.unconfirmed_age)).collect(),
+    )
+    .by(CONSUMER),
     gauge("sierradb_node_up", "1 if this node reaches that one, and it takes part.", |it| {
         it.nodes.iter().map(|node| labelled(index(node.node), u64::from(node.is_up))).collect()
     })
@@ -219,6 +239,14 @@ impl Snapshot {
 fn latencies(stats: &CommandStats) -> (Vec<String>, Value) {
     let (sum, steps) = (Duration::from_micros(stats.micros.get()), stats.fixed_steps());
     (vec![stats.name.to_ascii_lowercase()], Value::Latencies { sum, steps })
+}
+
+fn of_consumer(lag: &Lag, value: impl Into<Value>) -> (Vec<String>, Value) {
+    let Lag { subscription, client_id, client_address, .. } = lag;
+    (
+        vec![subscription.to_string(), client_id.to_string(), client_address.to_string()],
+        value.into(),
+    )
 }
 
 fn replication_lags(bucket: &BucketView) -> Samples {

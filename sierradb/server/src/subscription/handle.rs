@@ -126,6 +126,13 @@ impl Subscription {
         self.queued.load(Ordering::Acquire)
     }
 
+    /// The first cursor that the client has not acknowledged. For a client that does not use EACK, the first whose frame
+    /// the socket has not taken.
+    pub(crate) fn confirmed_next(&self) -> u64 {
+        let written = || self.next_cursor().saturating_sub(self.sender.unwritten_frames() as u64);
+        lock(&self.window).acknowledged_next().unwrap_or_else(written)
+    }
+
     /// Moves the acknowledged cursor.
     pub(crate) fn acknowledge(&self, cursor: u64) -> Result<(), Refusal> {
         lock(&self.window).acknowledge(cursor)?;

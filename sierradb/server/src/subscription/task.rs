@@ -13,6 +13,7 @@ use sierradb_protocol::reply::{FrameEnd, write_ahead, write_end, write_subscribe
 use sierradb_protocol::{Refusal, Sink};
 
 use crate::bridge::Form;
+use crate::clients::Client;
 use crate::errors;
 use crate::limits::{BROKEN_CHANNEL_PAUSE, EXPLAIN_TIMEOUT};
 use crate::session::fields;
@@ -27,10 +28,12 @@ use crate::subscription::share::Share;
 pub(crate) async fn follow(
     shared: Arc<Shared>,
     subscription: Arc<Subscription>,
+    client: Arc<Client>,
     sources: Sources,
     count: u64,
 ) {
-    follow_to_the_end(&shared, &subscription, sources, count).await;
+    let position = Position::enter(&shared, &subscription, client, &sources);
+    follow_to_the_end(&shared, &subscription, sources, position, count).await;
     if subscription.form.channel().is_some() {
         shared.bridge.leave(subscription.id);
     }
@@ -40,12 +43,13 @@ async fn follow_to_the_end(
     shared: &Shared,
     subscription: &Subscription,
     mut sources: Sources,
+    position: Option<Position<'_>>,
     count: u64,
 ) {
     let ended = tokio::select! {
         biased; // the end first: what is read after it has nobody to go to
         () = subscription.ends.cancelled() => Ended::ByServer(Refusal::ShuttingDown),
-        ended = run(shared, subscription, &mut sources, count) => ended,
+        ended = run(shared, subscription, &mut sources, position, count) => ended,
     };
     if subscription.form.channel().is_some() {
         return end_channel(shared, subscription, ended).await;
@@ -119,9 +123,10 @@ async fn run(
     shared: &Shared,
     subscription: &Subscription,
     sources: &mut Sources,
+    position: Option<Position<'_>>,
     count: u64,
 ) -> Ended {
-    match deliver(shared, subscription, sources, count).await {
+    match deliver(shared, subscription, sources, position, count).await {
         Ok(never) => match never {},
         Err(ended) => ended,
     }
@@ -131,6 +136,7 @@ async fn deliver(
     shared: &Shared,
     subscription: &Subscription,
     sources: &mut Sources,
+    position: Option<Position<'_>>,
     count: u64,
 ) -> Result<std::convert::Infallible, Ended> {
     if subscription.form == Form::Push(PushKind::Message) {
@@ -140,7 +146,6 @@ async fn deliver(
     let feed = shared.database.watch_all();
     sources.skips_overtaken = mutant_flag!(shared.io, handover_gap);
     let begun: Vec<u64> = sources.iter().map(|source| source.next).collect();
-    let position = Position::enter(shared, subscription.id, sources);
     let (mut is_caught_up, mut share) = (false, Share::Usual);
     loop {
         if !is_caught_up && !sources.is_behind(|partition| feed.watermark(partition)) {
@@ -196,7 +201,7 @@ async fn deliver(
         }
         shared.metrics.events_sent.add_len(batch.events.len());
         if let Some(position) = &position {
-            position.advance(turn.source(), turn.source().next_after(&batch));
+            position.advance(turn.source(), &batch);
         }
         if turn.delivered(&batch) {
             shared.io.mark(site!("subscription.overtaken"));

@@ -27,6 +27,11 @@ impl Window {
         }
     }
 
+    /// One above the acknowledged cursor. `None` for a client that has no window and has never acknowledged.
+    pub(crate) fn acknowledged_next(&self) -> Option<u64> {
+        (self.limit.is_some() || self.acked_next > 0).then_some(self.acked_next)
+    }
+
     /// Takes the next cursor for an event that is sent now; there must be room.
     pub(crate) fn send(&mut self) -> u64 {
         assert!(self.room() > 0, "an event is sent only into an open window");

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use sierradb_server::http::METRICS;
 
+use crate::harness::{integer, text};
 use crate::process::{Process, command, refused};
 
 const FLAGS: [&str; 4] = ["--dir", "data", "--client-address", "127.0.0.1:0"];
@@ -32,7 +33,7 @@ fn ask(server: &Process, line: &str) -> (u16, String) {
 }
 
 /// The values of all samples whose line begins so.
-fn values(server: &Process, beginning: &str) -> Vec<f64> {
+pub(crate) fn values(server: &Process, beginning: &str) -> Vec<f64> {
     let page = ask(server, "GET /metrics").1;
     let lines = page.lines().filter(|line| line.starts_with(beginning));
     lines.map(|line| line.rsplit_once(' ').unwrap().1.parse().unwrap()).collect()
@@ -67,6 +68,78 @@ fn metrics_follow_what_clients_do() {
     }
     let has_ended = |_| values(&server, "sierradb_subscription_lag_events{").is_empty();
     assert!((0..1_000).any(has_ended));
+}
+
+/// Waits until the only sample whose line begins so has a value that `is_expected`.
+fn wait_for(server: &Process, beginning: &str, is_expected: impl Fn(f64) -> bool) {
+    let is_there = |_| matches!(values(server, beginning)[..], [value] if is_expected(value));
+    assert!((0..2_000).any(is_there), "{beginning}: {:?}", values(server, beginning));
+}
+
+#[test]
+fn consumer_lag_counts_from_the_last_acknowledgement_or_from_the_socket() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(dir.path(), "");
+    let (mut writer, mut consumer) = (server.resp3(), server.resp3());
+    for _ in 0..5 {
+        writer.call("EAPPEND order-1 Placed TIMESTAMP 1000000000000");
+    }
+    let client_id = integer(&consumer.call("CLIENT ID"));
+    let id = text(&consumer.call("EPSUB * FROM 0 WINDOW 100 PUSH event"));
+    (0..5).for_each(|_| drop(consumer.reply()));
+    let address = consumer.local_addr();
+    let labels =
+        format!("{{subscription=\"{id}\",client_id=\"{client_id}\",client_address=\"{address}\"}}");
+    let [events, seconds] =
+        ["events", "seconds"].map(|it| format!("sierradb_consumer_lag_{it}{labels}"));
+    wait_for(&server, "sierradb_subscription_lag_events{", |unsent| unsent == 0.0);
+    for (cursor, left) in [(1, 5.0), (4, 3.0)] {
+        assert_eq!(values(&server, &events), [left]);
+        assert!(values(&server, &seconds)[0] > 7e8);
+        consumer.call(&format!("EACK {id} {cursor}"));
+    }
+    assert_eq!([values(&server, &events), values(&server, &seconds)], [[0.0], [0.0]]);
+
+    // This client never acknowledges. Without a limit, its socket would take all 1.5 MB.
+    let mut reader = server.resp3();
+    let id = text(&reader.call("ESUB many FROM 0 PUSH event"));
+    let of_reader = |name: &str| format!("sierradb_{name}_lag_events{{subscription=\"{id}\"");
+    let append = format!("EAPPEND many E PAYLOAD {}", "x".repeat(15_000));
+    (0..100).for_each(|_| writer.send(&append));
+    (0..100).for_each(|_| drop(writer.reply()));
+    wait_for(&server, &of_reader("subscription"), |unsent| unsent == 0.0);
+    assert!(values(&server, &of_reader("consumer"))[0] > 60.0);
+    (0..100).for_each(|_| drop(reader.reply()));
+    wait_for(&server, &of_reader("consumer"), |lag| lag == 0.0);
+}
+
+#[test]
+fn metrics_come_in_the_format_that_the_scraper_accepts() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(dir.path(), "");
+    let classic = ask(&server, "GET /metrics").1;
+    assert!(
+        classic.contains("# TYPE sierradb_syncs_total counter\n") && !classic.contains("# EOF")
+    );
+    let (mut socket, mut open) = (connect(&server), String::new());
+    let accept = "Accept: application/openmetrics-text;version=1.0.0,text/plain;q=0.5";
+    socket.write_all(format!("GET /metrics HTTP/1.1\r\n{accept}\r\n\r\n").as_bytes()).unwrap();
+    socket.read_to_string(&mut open).unwrap();
+    assert!(
+        open.contains("content-type: application/openmetrics-text") && open.ends_with("# EOF\n")
+    );
+    assert!([classic, open].iter().all(|page| page.contains("\nsierradb_syncs_total ")));
+}
+
+#[test]
+fn idle_connections_do_not_delay_a_health_check() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(dir.path(), "");
+    // If each 64 of them had to time out first, the check would wait for 20 seconds.
+    let idle: Vec<_> = (0..256).map(|_| connect(&server)).collect();
+    let (reply, took) = crate::harness::timed(|| ask(&server, "GET /livez"));
+    assert!(reply.0 == 200 && took < Duration::from_secs(10), "{took:?}");
+    assert_eq!((&idle[0]).read(&mut [0]).unwrap(), 0, "the oldest were closed");
 }
 
 #[test]

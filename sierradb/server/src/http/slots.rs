@@ -1,0 +1,94 @@
+//! Limits the number of HTTP connections without making a new one wait.
+//!
+//! A health check that waits behind idle connections gets the server restarted. So when all slots are taken, a new
+//! connection takes the slot of the oldest one that has not sent a request yet, or else that of the oldest one.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use sierradb_io::Shutdown;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The slots of one port.
+pub(super) struct Slots {
+    free: Arc<Semaphore>,
+    /// The connections that have a slot, by number, so the oldest comes first.
+    taken: Mutex<BTreeMap<u64, Taken>>,
+}
+
+struct Taken {
+    has_request: bool,
+    evicted: Shutdown,
+}
+
+/// The slot of one connection, which is free again when this is dropped.
+pub(super) struct Slot {
+    slots: Arc<Slots>,
+    number: u64,
+    /// Cancelled when the connection must close to make room.
+    pub(super) evicted: Shutdown,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Slots {
+    pub(super) fn new(count: usize) -> Arc<Self> {
+        Arc::new(Self { free: Arc::new(Semaphore::new(count)), taken: Mutex::default() })
+    }
+
+    /// Returns a slot for the connection with this number. It waits only until an evicted connection has closed.
+    pub(super) async fn take(self: &Arc<Self>, number: u64) -> Slot {
+        if self.free.available_permits() == 0
+            && let Some(oldest) = self.taken().values().min_by_key(|it| it.has_request)
+        {
+            oldest.evicted.cancel();
+        }
+        let permit = Arc::clone(&self.free).acquire_owned().await.expect("it is never closed");
+        let evicted = Shutdown::new();
+        self.taken().insert(number, Taken { has_request: false, evicted: evicted.clone() });
+        Slot { slots: Arc::clone(self), number, evicted, _permit: permit }
+    }
+
+    fn taken(&self) -> MutexGuard<'_, BTreeMap<u64, Taken>> {
+        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Slot {
+    /// Records that the connection has sent a complete request.
+    pub(super) fn record_request(&self) {
+        if let Some(taken) = self.slots.taken().get_mut(&self.number) {
+            taken.has_request = true;
+        }
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.slots.taken().remove(&self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn the_oldest_connection_without_a_request_makes_room() {
+        let slots = Slots::new(3);
+        let [busy, idle, newer] =
+            [1, 2, 3].map(|number| slots.take(number).now_or_never().unwrap());
+        busy.record_request();
+        let mut next = Box::pin(slots.take(4));
+        assert!((&mut next).now_or_never().is_none(), "the limit holds until it has closed");
+        assert_eq!(
+            [&busy, &idle, &newer].map(|it| it.evicted.is_cancelled()),
+            [false, true, false]
+        );
+        drop(idle);
+        let next = next.now_or_never().unwrap();
+        [&newer, &next].into_iter().for_each(Slot::record_request);
+        assert!(slots.take(5).now_or_never().is_none() && busy.evicted.is_cancelled());
+    }
+}
