@@ -54,6 +54,9 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
 
     /// Sends keep-alive probes after this many idle seconds; best effort.
     fn set_keepalive_secs(&self, secs: u32);
+
+    /// Takes no more writes while about this many bytes have not been sent yet; best effort.
+    fn set_max_unsent_bytes(&self, _bytes: u32) {}
 }
 
 /// What failed on a socket.

@@ -186,6 +186,11 @@ impl Stream for OsStream {
         sockopt::set_socket_keepalive(&self.stream, true).unwrap_or(());
         sockopt::set_tcp_keepidle(&self.stream, idle).unwrap_or(());
     }
+
+    #[cfg(target_os = "linux")]
+    fn set_max_unsent_bytes(&self, bytes: u32) {
+        socket2::SockRef::from(&self.stream).set_tcp_notsent_lowat(bytes).unwrap_or(());
+    }
 }
 
 impl AsyncRead for OsStream {

@@ -379,6 +379,15 @@ impl Database {
         self.store.stats()
     }
 
+    /// The exact number of streams in the buckets that are open here. The first call reads the stream entries of every
+    /// sealed segment's index. Later calls read only those of segments that were sealed since.
+    ///
+    /// # Errors
+    /// [`ReadError::Damaged`] if an index can neither be read nor rebuilt.
+    pub async fn stream_count(&self) -> Result<u64, ReadError> {
+        self.store.stream_count().await
+    }
+
     /// Figures of what finds events in sealed segments.
     pub fn index_stats(&self) -> IndexStats {
         self.store.indexes.stats()

@@ -20,7 +20,6 @@ use crate::data_dir::{self, bucket_dir, locked};
 use crate::error::OpenError;
 use crate::feed::Feed;
 use crate::index::damage_notes;
-use crate::index::page::Section;
 use crate::limits::CLOSE_DEADLINE;
 use crate::log_ends::{self, Ends};
 use crate::maintain::{Indexes, Maintenance, Notes, Scrub, SpaceWatch};
@@ -33,6 +32,7 @@ use crate::stats::{BucketStats, CacheStats, Stats};
 pub(crate) mod folders;
 mod launcher;
 mod replicas;
+mod stream_count;
 
 use folders::{create, create_dirs, lock, make_missing};
 use launcher::{Launcher, Running};
@@ -257,11 +257,8 @@ impl Store {
         let live = segments.live.iter();
         BucketStats {
             events,
-            streams: sealed
-                .clone()
-                .map(|segment| segment.index.footer().extent(Section::Streams).entries)
-                .sum::<u64>()
-                + live.clone().map(|it| u64::from(it.index.stream_count())).sum::<u64>(),
+            streams: sealed.clone().map(|segment| segment.index.new_streams_at_most()).sum::<u64>()
+                + live.clone().map(|it| u64::from(it.index.new_stream_count())).sum::<u64>(),
             segments: count(segments.live.len() + segments.sealed.len()),
             sealed: count(segments.sealed.len()),
             log_bytes: sealed.map(|segment| segment.index.footer().used_len).sum::<u64>()

@@ -139,6 +139,9 @@ impl Server {
         let users = Arc::new(Users::load(&io, &config).await?);
         let openness = Config::openness(config.password.as_deref(), address);
         let is_open = users.without_login().is_some() && !config.wants_certificates();
+        config
+            .check_empty_file(address, is_open)
+            .map_err(|it| StartError::Config { text: it.0 })?;
         if let Some(warning) = openness.filter(|_| is_open) {
             tracing::warn!(target: "sierradb", "{warning}");
         }
@@ -295,7 +298,7 @@ impl Server {
 /// # Errors
 /// [`StartError`].
 pub async fn run(io: Io, config: Config, stop: Shutdown) -> Result<(), StartError> {
-    run_and_tell(io, config, stop, || {}).await
+    run_and_tell(io, config, stop, |_| {}).await
 }
 
 /// The same; calls `ready` once requests are served.
@@ -303,14 +306,14 @@ pub(crate) async fn run_and_tell(
     io: Io,
     config: Config,
     stop: Shutdown,
-    ready: impl FnOnce(),
+    ready: impl FnOnce(&Arc<Shared>),
 ) -> Result<(), StartError> {
     let server = tokio::select! {
         biased; // a cluster may wait for long until all of its nodes are there
         () = stop.cancelled() => return Ok(()),
         server = Server::start(io, config) => server?,
     };
-    ready();
+    ready(&server.shared);
     let excluded = async {
         let Some(node) = server.shared.database.node() else { return std::future::pending().await };
         tokio::select! {

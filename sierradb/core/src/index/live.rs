@@ -396,6 +396,11 @@ impl LiveIndex {
         self.streams.len()
     }
 
+    /// Streams whose first event is in the segment.
+    pub(crate) const fn new_stream_count(&self) -> u32 {
+        self.streams.new_count
+    }
+
     /// Bytes allocated, but for the allocator's own.
     pub(crate) fn memory_bytes(&self) -> usize {
         let per_partition = size_of::<PartitionEvents>() + size_of::<u16>();

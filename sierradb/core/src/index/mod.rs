@@ -21,6 +21,7 @@ pub(crate) mod index_file;
 mod layout;
 pub(crate) mod live;
 pub(crate) mod lookup;
+mod new_streams;
 pub(crate) mod page;
 pub(crate) mod pages;
 pub(crate) mod postings;

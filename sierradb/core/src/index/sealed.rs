@@ -18,6 +18,7 @@ pub(crate) use super::entries::{LogPosition, PartitionEntry, StreamEntry};
 use super::entries::{event_keys, log_position, partition_entry, stream_entry};
 use super::filter::Filter;
 use super::footer::{Footer, FooterFault};
+use super::new_streams::NewStreams;
 use super::page::{Keys, PageFault, Section, take};
 use super::pages::{IndexError, Pages};
 use super::postings::{Decoder, SKIP_EVERY, SKIP_LEN, skip_entries};
@@ -52,6 +53,7 @@ pub(crate) struct SealedIndex {
     pub(super) stream_fences: Box<[u32]>,
     pub(super) log_fences: Box<[u32]>,
     pub(super) partitions: Box<[PartitionEntry]>,
+    pub(super) new_streams: NewStreams,
     /// Deliberate bug: some keys are not found.
     misses: MutantFlag,
     /// Deliberate bug: an event is looked for on the first page that may have it.
@@ -126,6 +128,7 @@ impl SealedIndex {
             stream_fences,
             log_fences,
             partitions,
+            new_streams: NewStreams::default(),
             misses,
             ends_early,
         })

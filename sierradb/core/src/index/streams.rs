@@ -77,6 +77,8 @@ pub(crate) struct StreamTable {
     ids: Arena,
     /// Ordinals of the versions `first + 64`, `first + 128` …, for streams that have them.
     skips: BTreeMap<u32, Blocks<u32, 64>>,
+    /// Entries whose first version is 0.
+    pub(super) new_count: u32,
 }
 
 impl StreamTable {
@@ -87,6 +89,7 @@ impl StreamTable {
             chains: Blocks::new(),
             ids: Arena::new(),
             skips: BTreeMap::new(),
+            new_count: 0,
         }
     }
 
@@ -149,6 +152,7 @@ impl StreamTable {
         );
         let hash = self.hash(stream.partition, stream.id);
         let number = self.entries.len();
+        self.new_count += u32::from(stream.first_version == 0);
         self.entries.push(Entry {
             first_version: stream.first_version,
             count: 0,

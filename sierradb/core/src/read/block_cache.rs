@@ -108,7 +108,8 @@ impl BlockCache {
         let share = options.capacity_bytes / count;
         let shards = (0..count).map(|_| Mutex::new(Shard::new(share))).collect();
         let (next_file, long_reads) = (AtomicU64::new(0), Semaphore::new(LONG_READS));
-        let (epoch, opened) = (AtomicU64::new(0), OpenedFrames::default());
+        let (epoch, opened) =
+            (AtomicU64::new(0), OpenedFrames::beside_cache(options.capacity_bytes));
         Self { shards, block_len, next_file, epoch, opened, long_reads }
     }
 

@@ -248,8 +248,9 @@ fn number(entry: u64) -> u16 {
 }
 
 /// The frames that are open, of all files that share a block cache.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct OpenedFrames {
+    max_bytes: usize,
     kept: Mutex<Kept>,
 }
 
@@ -263,6 +264,13 @@ struct Kept {
 }
 
 impl OpenedFrames {
+    /// Takes an eighth of the block cache's capacity, within fixed limits.
+    pub(super) fn beside_cache(capacity_bytes: u64) -> Self {
+        let share = usize::try_from(capacity_bytes / 8).unwrap_or(usize::MAX);
+        let max_bytes = share.clamp(OPENED_FRAMES_BYTES / 8, OPENED_FRAMES_BYTES);
+        Self { max_bytes, kept: Mutex::default() }
+    }
+
     /// The frame with this header at a place, if it is open.
     pub(super) fn get(
         &self,
@@ -277,7 +285,7 @@ impl OpenedFrames {
         (opened.frame.header == *header).then(|| Arc::clone(opened))
     }
 
-    /// Keeps a frame open. Those used longest ago make room: all together take [`OPENED_FRAMES_BYTES`], or it is one.
+    /// Keeps a frame open. Those used longest ago make room: all together take `max_bytes`, or it is one.
     pub(super) fn keep(&self, place: (FileId, u64), opened: &Arc<OpenedFrame>) {
         let mut kept = self.lock();
         kept.remove(place);
@@ -285,7 +293,7 @@ impl OpenedFrames {
         let time = kept.time;
         kept.bytes = kept.bytes.saturating_add(opened.memory_bytes());
         kept.frames.insert(place, (time, Arc::clone(opened)));
-        while kept.bytes > OPENED_FRAMES_BYTES && kept.frames.len() > 1 {
+        while kept.bytes > self.max_bytes && kept.frames.len() > 1 {
             let oldest = kept.frames.iter().min_by_key(|(_, (used, _))| *used);
             let Some(oldest) = oldest.map(|(place, _)| *place) else { return };
             kept.remove(oldest);

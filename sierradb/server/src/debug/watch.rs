@@ -38,6 +38,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
         }
         seen.look_at_clients(shared.counts.rejected(), tell);
         relief.look(&shared);
+        shared.metrics.sample_rate(io.clock().now());
         tokio::select! {
             biased; // the end first: a server that stops says so itself
             () = shared.stopping.cancelled() => return,

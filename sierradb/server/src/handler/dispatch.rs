@@ -173,6 +173,7 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::EBackup(query) => ebackup::run(caller, query),
         Command::Acl(command) => acl::run(caller, command),
         Command::Info(sections) => info::info(caller, &sections),
+        Command::DbSize => info::db_size(caller),
         Command::Hello(hello) => system::hello(caller, &hello, None),
         Command::Auth(auth) => system::auth(caller, &auth),
 
@@ -191,7 +192,6 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::Ping(message) => Work::Done(system::ping(caller, message)),
         Command::Echo(message) => Work::Done(Reply::bulk(message)),
         Command::Time => Work::Done(system::time(caller)),
-        Command::DbSize => Work::Done(system::db_size(caller)),
         Command::Quit => Work::Done(system::quit(caller)),
         Command::Reset => Work::Done(system::reset(caller)),
         Command::Client(command) => Work::Done(client::run(caller, command)),

@@ -128,11 +128,6 @@ pub(crate) fn quit(caller: &mut Caller<'_>) -> Reply {
     Reply::OK
 }
 
-/// DBSIZE: the number of streams.
-pub(crate) fn db_size(caller: &Caller<'_>) -> Reply {
-    Reply::integer(caller.shared.database.stats().streams())
-}
-
 /// ROLE, as a Redis server without replicas answers.
 pub(crate) fn role() -> Reply {
     let master = Value::Bulk(Bytes::from_static(b"master"));

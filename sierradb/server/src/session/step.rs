@@ -521,7 +521,13 @@ impl Session {
         self.client.set_subscriptions(counts);
         let count = u64::try_from(counts.total()).unwrap_or(u64::MAX);
         let name = TaskName { role: "subscription", key: self.client.id };
-        let body = follow(Arc::clone(&self.shared), subscription, sources, count);
+        let body = follow(
+            Arc::clone(&self.shared),
+            subscription,
+            Arc::clone(&self.client),
+            sources,
+            count,
+        );
         self.shared.io.spawner().spawn(name, Box::pin(body));
     }
 }

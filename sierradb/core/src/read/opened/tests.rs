@@ -155,7 +155,8 @@ fn frames_that_were_not_used_for_long_make_room() {
     let start = usize::try_from(FIRST_FRAME_OFFSET).unwrap();
     let frame = decode(Bytes::from(bytes).slice(start..), FIRST_FRAME_OFFSET).unwrap();
     let opened = Arc::new(OpenedFrame::new(frame, SEED).unwrap());
-    let (frames, fitting) = (OpenedFrames::default(), OPENED_FRAMES_BYTES / opened.memory_bytes());
+    let (frames, fitting) =
+        (OpenedFrames::beside_cache(u64::MAX), OPENED_FRAMES_BYTES / opened.memory_bytes());
     let cache = BlockCache::new(CacheOptions::default());
     let (file, other) = (cache.next_file_id(), cache.next_file_id());
     let is_open = |file, nth| frames.get((file, nth), &opened.frame.header).is_some();
