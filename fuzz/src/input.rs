@@ -1,16 +1,17 @@
 //! The targets by name, and inputs for them that are not quite right.
 
 use crate::{
-    bundle_load, checkpoint_decode, command_parse, config_load, disk_ops, frame_decode,
-    manifest_decode, message_decode, repro_load, resp_decode, sealed_index_decode,
+    bundle_load, certificate_parse, checkpoint_decode, command_parse, config_load, disk_ops,
+    frame_decode, manifest_decode, message_decode, repro_load, resp_decode, sealed_index_decode,
 };
 
 /// A body with the name of its corpus.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All bodies.
-pub const TARGETS: [Target; 11] = [
+pub const TARGETS: [Target; 12] = [
     ("bundle_load", bundle_load),
+    ("certificate_parse", certificate_parse),
     ("checkpoint_decode", checkpoint_decode),
     ("command_parse", command_parse),
     ("config_load", config_load),

@@ -10,6 +10,7 @@
 
 mod appends;
 mod bundle_load;
+mod certificate_parse;
 mod checkpoint_decode;
 mod command_parse;
 mod config_load;
@@ -24,6 +25,7 @@ mod script;
 mod sealed_index_decode;
 
 pub use bundle_load::bundle_load;
+pub use certificate_parse::certificate_parse;
 pub use checkpoint_decode::checkpoint_decode;
 pub use command_parse::command_parse;
 pub use config_load::config_load;

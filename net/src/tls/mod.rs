@@ -18,6 +18,8 @@ mod pem;
 mod stream;
 #[cfg(feature = "tls")]
 mod trust;
+#[cfg(feature = "tls")]
+mod untrusted;
 mod validity;
 #[cfg(feature = "tls")]
 mod x509;
@@ -27,4 +29,6 @@ pub use absent::{TlsAcceptor, TlsConnector};
 pub use files::{Pems, TlsError, TlsFiles};
 #[cfg(feature = "tls")]
 pub use handshake::{TlsAcceptor, TlsConnector};
+#[cfg(feature = "tls")]
+pub use untrusted::parse_certificates;
 pub use validity::Validity;

@@ -1,6 +1,7 @@
 //! Servers as a service manager runs them: each has one command line for its whole life, fixed ports and a log file.
 
 use std::fs::File;
+use std::io::Write;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::{Child, Command, Output};
@@ -27,7 +28,7 @@ impl Drop for Unit {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {
-            println!("log of {}:\n{}", self.client, self.log());
+            writeln!(std::io::stderr(), "log of {}:\n{}", self.client, self.log()).ok();
         }
     }
 }

@@ -50,11 +50,11 @@ fn a_join_that_fails_leaves_no_member_behind() {
 fn a_secret_is_set_one_node_at_a_time_and_an_open_node_is_reported() {
     let mut units = grown(&[]);
     for settings in [&[SECRET, ("SIERRA_CLUSTER_PREVIOUS_SECRET", "none")][..], &[SECRET]] {
-        for node in 0..3 {
-            units[node].settings = settings.to_vec();
-            units[node].kill().start().logs(READY);
+        for unit in &mut units {
+            unit.settings = settings.to_vec();
+            unit.kill().start().logs(READY);
             eventually("all nodes are linked", || {
-                units[node].nodes(&[]).iter().all(|it| it.text("status") == "up").then_some(())
+                unit.nodes(&[]).iter().all(|it| it.text("status") == "up").then_some(())
             });
         }
     }
