@@ -61,6 +61,8 @@ pub(crate) struct Before {
     pub(crate) last_append_time_ns: u64,
     /// The log is known to have been durable up to this index.
     pub(crate) durable_index: u64,
+    /// The index of the last change of members. The log must not end before it.
+    pub(crate) members_index: u64,
 }
 
 /// What comes before the segment of bucket `bucket_id` where a start meets damage, or before that of `passed`, which a start
@@ -73,7 +75,7 @@ pub(crate) async fn before_damage(
     (bucket_id, passed): (u16, Option<Damage>),
     settings: &RecoverySettings,
 ) -> Result<Option<Before>, OpenError> {
-    let (_, mut walk) = look(io, bucket_id, settings).await?;
+    let (state, mut walk) = look(io, bucket_id, settings).await?;
     let damages = passed.into_iter().chain(walk.damage.take());
     let Some(damage) = damages.min_by_key(|damage| damage.segment) else { return Ok(None) };
     let own = walk.spans.iter().find(|span| span.header.number == damage.segment);
@@ -110,6 +112,7 @@ pub(crate) async fn before_damage(
         sealed,
         last_append_time_ns,
         durable_index,
+        members_index: state.members.index,
     }))
 }
 
@@ -125,7 +128,7 @@ async fn look<'a>(
             State::solo(bucket_id + 1, settings.manifest.incarnation)
         }
     };
-    let state = alone(state, bucket_id, settings)?;
+    let state = if state.is_sole_voter() { state } else { alone(state, bucket_id, settings)? };
     let how = (Mode::LookOnly, Unreadable::IsDamage);
     let mut walk = Walk::new(io, bucket_id, settings, &state, how);
     let candidates = list_segments(io, (bucket_id, settings), how.1).await?;

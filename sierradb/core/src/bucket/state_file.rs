@@ -108,6 +108,12 @@ impl State {
         self.flags & FLAG_QUARANTINED == 0 && all.all(|it| it.replicas().eq([self.replica_id]))
     }
 
+    /// Whether nobody but this replica votes. No other replica is then certain to hold its entries.
+    pub(crate) fn is_sole_voter(&self) -> bool {
+        let mut all = self.members_before.iter().chain([&self.members]);
+        self.flags & FLAG_QUARANTINED == 0 && all.all(|it| it.voters == [self.replica_id])
+    }
+
     /// The members in force once entries up to `committed` are.
     pub(crate) fn members_at(&self, committed: u64) -> &Membership {
         let before = self.members_before.as_ref().filter(|_| committed < self.members.index);

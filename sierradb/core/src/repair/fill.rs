@@ -289,6 +289,7 @@ impl<'a> Case<'a> {
         for gap in gaps {
             log.fill(gap).await?;
         }
+        log.pad_before(self.before.members_index + 1).await?;
         Ok(log.finish().await?)
     }
 }

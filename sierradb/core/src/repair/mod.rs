@@ -15,6 +15,7 @@ mod error;
 mod fill;
 mod gaps;
 mod holes;
+mod identity;
 mod keep;
 mod manifest;
 mod new_log;
@@ -26,9 +27,12 @@ mod tail;
 pub use error::RepairError;
 pub use fill::{HoleLoss, accept_hole, find_hole_loss, finish_repair};
 pub use holes::{Hole, Holes, find_holes};
+pub use identity::renew_identity;
 pub use manifest::{ManifestPlan, find_manifest, rebuild_manifest};
 pub use new_log::{LOST_EVENT_NAME, LOST_STREAM_PREFIX};
-pub use tail::{LostFrame, LostPartition, TailLoss, accept_tail_loss, find_tail_loss};
+pub use tail::{
+    LostFrame, LostPartition, TailLoss, accept_tail_loss, find_tail_loss, is_sole_voter,
+};
 
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,7 @@ use crate::id::{uuid_to_partition_hash, uuid_v7_with_partition_hash_in};
 use crate::limits::{MAX_STAND_INS_BYTES, REPAIR_COPY_BYTES};
 use crate::segment::event_codec::{EventFlags, NewEventRef, append_time_ns, encode_transaction};
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
-use crate::segment::frame::{self, Frame, LogEntry};
+use crate::segment::frame::{self, Frame, FrameHeader, FrameKind, LogEntry};
 
 /// Name of the event that stands in the place of one that is lost. It has no payload and no metadata.
 pub const LOST_EVENT_NAME: &str = "sierradb.lost";
@@ -55,10 +55,33 @@ impl<'a> NewLog<'a> {
         Ok(Self { io, dir, active: segment, file, pending, append_time_ns })
     }
 
-    /// Appends a frame of the old log: the same entry in another place.
+    /// Appends a frame of the old log. Until the first lost frame, it keeps its place and its bytes, so learners that have
+    /// copied the log so far still have the same files.
     pub(super) async fn keep(&mut self, frame: &Frame) -> Result<(), DiskError> {
         self.append_time_ns = append_time_ns(frame).unwrap_or(0).max(self.append_time_ns);
-        self.push(frame.entry(), frame.header.term).await
+        let FrameHeader { index, term, prev_crc, kind, .. } = frame.header;
+        let end = self.active.end();
+        if (end.next_index, end.chain) == (index, prev_crc) {
+            return self.write(frame.entry(), term).await;
+        }
+        match kind {
+            FrameKind::Transaction | FrameKind::Control => self.push(frame.entry(), term).await,
+            FrameKind::NoOp => self.write(no_op(), term).await,
+            // A change of members names its own index, so it cannot move. The state file has the members in force.
+            FrameKind::Membership => {
+                self.pad_before(index).await?;
+                let is_in_place = self.active.end().next_index == index;
+                self.write(if is_in_place { frame.entry() } else { no_op() }, term).await
+            }
+        }
+    }
+
+    /// Appends entries without effect until the next entry has at least this index.
+    pub(super) async fn pad_before(&mut self, index: u64) -> Result<(), DiskError> {
+        while self.active.end().next_index < index {
+            self.write(no_op(), self.active.end().last_term).await?;
+        }
+        Ok(())
     }
 
     /// Appends stand-ins for lost events.
@@ -122,6 +145,12 @@ impl<'a> NewLog<'a> {
     }
 
     async fn push(&mut self, mut entry: LogEntry, term: u64) -> Result<(), DiskError> {
+        // All of the new log is durable before it is used.
+        entry.fields.commit_hint = self.active.end().next_index - 1;
+        self.write(entry, term).await
+    }
+
+    async fn write(&mut self, entry: LogEntry, term: u64) -> Result<(), DiskError> {
         let len = entry.frame_len();
         if !self.active.fits(len) {
             self.flush().await?;
@@ -131,8 +160,6 @@ impl<'a> NewLog<'a> {
             self.pending = self.active.header().encode().to_vec();
         }
         let place = self.active.place(term.max(self.active.end().last_term));
-        // All of the new log is durable before it is used.
-        entry.fields.commit_hint = place.index - 1;
         let header = frame::append(&entry, place, &mut self.pending);
         self.active.push(header.header_crc, len, place.term);
         if wide(self.pending.len()) >= REPAIR_COPY_BYTES { self.flush().await } else { Ok(()) }
@@ -144,6 +171,11 @@ impl<'a> NewLog<'a> {
         let offset = end - wide(bytes.len());
         self.file.write_all_at(vec![bytes], offset).await
     }
+}
+
+/// An entry without effect, with the bytes that every replica gives it.
+fn no_op() -> LogEntry {
+    LogEntry::without_events(FrameKind::NoOp, 0, Bytes::new())
 }
 
 fn stand_in(run: &LostRun, version: u64, (event_id, time_ns): (Uuid, u64)) -> NewEventRef<'_> {

@@ -9,7 +9,7 @@ use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions, site};
 use super::error::RepairError;
 use super::keep;
 use super::new_log::{NEW_SUFFIX, new_name};
-use crate::bucket::state_file::{Found, Slots};
+use crate::bucket::state_file::{Found, Slots, State};
 use crate::data_dir::REPLACING_NAME;
 use crate::index::damage_notes;
 use crate::log_ends::files_of;
@@ -87,7 +87,12 @@ impl Replacement {
             let mut slots = Slots::open(io, dir, state).await?;
             for _ in 0..2 {
                 let kept = self.kept_index;
-                slots.save(|state| state.durable_commit = state.durable_commit.min(kept)).await?;
+                let change = |state: &mut State| {
+                    state.durable_commit = state.durable_commit.min(kept);
+                    // The last change of members may have no entry in the new log. The only voter has stored it, so it counts.
+                    state.members_before = None;
+                };
+                slots.save(change).await?;
             }
         }
         damage_notes::forget_from(io, dir, (self.first, 0)).await?;

@@ -9,11 +9,13 @@ use super::keep;
 use super::survey::Survey;
 use crate::bucket::diagnosis::{self, Diagnosis};
 use crate::bucket::recovery::RecoverySettings;
-use crate::bucket::state_file::Slots;
+use crate::bucket::state_file::{Found, Slots};
 use crate::data_dir::bucket_dir;
+use crate::error::OpenError;
 use crate::index::damage_notes;
 use crate::log_ends::{self, Ends, files_of};
 use crate::manifest::Manifest;
+use crate::segment::around::Unreadable;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
 
 /// What accepting the loss of a log's tail means. Whatever is named here was acknowledged, or may have been.
@@ -105,8 +107,25 @@ pub async fn accept_tail_loss(io: &Io, dir: &Path, accepted: &TailLoss) -> Resul
     if case.loss != *accepted {
         return Err(RepairError::Changed);
     }
+    let (state, bucket_id) = (&case.diagnosis.state, accepted.bucket_id);
+    if !state.is_alone() {
+        // The cut would remove the entries that added its learners.
+        let (dir, voters) = (dir.to_owned(), state.members.voters.len());
+        return Err(OpenError::Clustered { dir, bucket_id, voters }.into());
+    }
     cut(io, &case).await?;
     Ok(log_ends::forget(io, dir, accepted.bucket_id).await?)
+}
+
+/// Whether the state file of a bucket says that no other replica votes in it. Changes nothing.
+///
+/// # Errors
+/// If the bucket cannot be looked at.
+pub async fn is_sole_voter(io: &Io, dir: &Path, bucket_id: u16) -> Result<bool, RepairError> {
+    let _lock = lock(io, dir).await?;
+    settings(io, dir, bucket_id).await?; // it exists
+    let found = Slots::read(io, &bucket_dir(dir, bucket_id), Unreadable::IsDamage).await?;
+    Ok(matches!(found, Found::State(state) if state.is_sole_voter()))
 }
 
 /// Looks at a bucket as a start would.

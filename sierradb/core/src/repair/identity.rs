@@ -1,0 +1,34 @@
+//! Gives a data directory a new database id.
+
+use std::path::Path;
+
+use sierradb_io::Io;
+use uuid::Uuid;
+
+use super::error::{RepairError, lock};
+use crate::bucket::state_file::{Found, Slots};
+use crate::data_dir::bucket_dir;
+use crate::manifest::Manifest;
+use crate::segment::around::Unreadable;
+
+/// Gives the database in `dir` a new [id](crate::Database::identity) and returns it. This is for a database that may give
+/// out sequences again which clients have seen before. Durable on return.
+///
+/// # Errors
+/// [`RepairError`]; the call can be repeated.
+pub async fn renew_identity(io: &Io, dir: &Path) -> Result<Uuid, RepairError> {
+    let _lock = lock(io, dir).await?;
+    let old = Manifest::load(io, dir).await?;
+    let old = old.ok_or_else(|| RepairError::NoDatabase { dir: dir.to_owned() })?;
+    let Manifest { database_uuid, incarnation, .. } = Manifest::create(io, &old.sizes());
+    // A manifest that is rebuilt takes its id from the state files.
+    for bucket_id in 0..old.bucket_count {
+        let bucket = bucket_dir(dir, bucket_id);
+        if let Found::State(state) = Slots::read(io, &bucket, Unreadable::IsDamage).await? {
+            let mut slots = Slots::open(io, &bucket, state).await?;
+            slots.promise(|state| state.incarnation = incarnation).await?;
+        }
+    }
+    Manifest { database_uuid, incarnation, ..old }.store(io, dir).await?;
+    Ok(incarnation)
+}
