@@ -1,7 +1,7 @@
 //! What programs ask of an open directory. Each request finds its bucket here.
 
 use std::borrow::Cow;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -131,6 +131,18 @@ impl Database {
     /// If the database is no part of a cluster.
     pub async fn remove_replica(&self, bucket_id: u16) -> Result<(), OpenError> {
         self.store.remove_replica(bucket_id).await
+    }
+
+    /// In a cluster: as [`Database::remove_replica`], but keeps the files, in a new folder that it returns. This is for a
+    /// replica whose history differs from that of the others.
+    ///
+    /// # Errors
+    /// [`OpenError`]; the bucket is not open then, and no file is lost.
+    ///
+    /// # Panics
+    /// If the database is no part of a cluster.
+    pub async fn set_replica_aside(&self, bucket_id: u16) -> Result<PathBuf, OpenError> {
+        self.store.set_replica_aside(bucket_id).await
     }
 
     /// Appends a transaction: all its events or none. On return they are durable: written and synced.

@@ -26,7 +26,7 @@ use super::walk::{Mode, Walk};
 use crate::data_dir::{REPLACING_NAME, bucket_dir};
 use crate::error::OpenError;
 use crate::feed::Feed;
-use crate::index::lookup::{IndexBugs, LiveSegment, SegmentSet, Segments};
+use crate::index::lookup::{Damage, IndexBugs, LiveSegment, SegmentSet, Segments};
 use crate::index::recent::RecentFrames;
 use crate::index::sources::Sealed;
 use crate::limits::{DEFAULT_CACHE_BYTES, START_READ_ATTEMPTS, START_READ_PAUSE};
@@ -224,6 +224,10 @@ async fn read_state(
     Ok(slots.current().clone())
 }
 
+fn describe(Damage { segment, offset, cause }: &Damage) -> String {
+    format!("{cause} in segment {segment} at offset {offset}")
+}
+
 async fn has_segments(io: &Io, dir: &Path) -> Result<bool, DiskError> {
     let entries = io.disk().list(dir).await?;
     let is_log = |name: &str| matches!(SegmentFile::parse(name), Some((SegmentFile::Log, _)));
@@ -314,18 +318,24 @@ impl Walk<'_> {
             segment: span.header.number,
             offset: FIRST_FRAME_OFFSET,
         });
-        let marks = marks.collect();
+        let mut marks: Vec<Mark> = marks.collect();
         let last = (end.next_index - 1, end.last_term);
         let terms = terms(&self.spans, last).await?.unwrap_or_default();
         let standing = match &self.damage {
             _ if state.flags & FLAG_QUARANTINED != 0 => Standing::Forgotten,
-            Some(damage) => Standing::Damaged { cause: damage.cause.clone() },
+            Some(damage) => Standing::Damaged { cause: describe(damage) },
             None if state.flags & FLAG_REPAIRING != 0 => {
                 Standing::Damaged { cause: "a repair was interrupted".to_owned() }
             }
             None => Standing::Sound,
         };
         let committed = tail.committed().min(end.next_index - 1);
+        // Replicas compare their last committed entry first, and must not walk through its whole segment for that.
+        let newest = self.live.iter().rev().find_map(|it| Some((it.file.number, it.end?)));
+        if let (Some((segment, end)), None) = (newest, &self.damage) {
+            let at = marks.partition_point(|mark| mark.index <= committed);
+            marks.insert(at, Mark { index: committed, segment, offset: end.last_frame_offset });
+        }
         let members = state.members_at(committed).clone();
         let start = LogStart {
             replica: state.replica_id,
@@ -363,12 +373,7 @@ impl Walk<'_> {
             },
         };
         let health = match &self.damage {
-            Some(damage) => Health::ReadOnly {
-                cause: format!(
-                    "{} in segment {} at offset {}",
-                    damage.cause, damage.segment, damage.offset
-                ),
-            },
+            Some(damage) => Health::ReadOnly { cause: describe(damage) },
             None => Health::Serving,
         };
         let number = active.header().number;

@@ -4,6 +4,7 @@
 //! [`Bucket::apply`]. One task per bucket reads what cold answers need and ends waits that took too long.
 
 use std::cell::OnceCell;
+use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLockReadGuard};
@@ -56,6 +57,32 @@ pub(crate) struct Bucket {
     /// Its store is gone.
     pub(crate) is_dropped: AtomicBool,
     pub(crate) syncs: AtomicU64,
+    pub(crate) scrubbed: Scrubbed,
+}
+
+/// The log indexes that the scrub has found intact, and that nobody has compared with another replica yet.
+#[derive(Debug, Default)]
+pub(crate) struct Scrubbed {
+    range: Mutex<Option<RangeInclusive<u64>>>,
+    added: Notify,
+}
+
+impl Scrubbed {
+    pub(crate) fn add(&self, new: RangeInclusive<u64>) {
+        let mut range = self.range.lock().unwrap_or_else(PoisonError::into_inner);
+        let old = range.take().unwrap_or_else(|| new.clone());
+        *range = Some(*old.start().min(new.start())..=*old.end().max(new.end()));
+        self.added.notify_one();
+    }
+
+    pub(crate) async fn take(&self) -> RangeInclusive<u64> {
+        loop {
+            if let Some(range) = self.range.lock().unwrap_or_else(PoisonError::into_inner).take() {
+                return range;
+            }
+            self.added.notified().await;
+        }
+    }
 }
 
 /// What is committed, as the planner sees it: from the first look on one state. Nearly half of all appends to busy
@@ -127,6 +154,7 @@ impl Bucket {
             closing: Shutdown::new(),
             is_dropped: AtomicBool::new(false),
             syncs: AtomicU64::new(0),
+            scrubbed: Scrubbed::default(),
         }
     }
 

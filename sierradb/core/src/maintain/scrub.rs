@@ -2,7 +2,8 @@
 //!
 //! A *pass* goes through the committed frames of all segments, bucket by bucket, and through the pages of their index
 //! files. What it finds is told as a reader would tell it: a damaged frame is noted, which in a cluster has it fetched
-//! from another node, and a damaged index file is built again. It changes nothing itself.
+//! from another node, and a damaged index file is built again. It changes nothing itself. In a cluster, each intact
+//! segment is then [compared](crate::replica::ReplicaLog::scrubbed) with the leader's.
 //!
 //! Segments are spread evenly over the interval of a pass. The next one is noted in the file `scrub`, so a pass ends
 //! however often the process starts, and no wall clock is needed.
@@ -280,6 +281,8 @@ impl Scrub {
                 self.pay(offset - std::mem::replace(&mut paid, offset)).await;
             }
             if is_at_end {
+                let last_index = reader.segment().end().next_index - 1;
+                target.bucket.scrubbed.add(header.first_index..=last_index);
                 return Ok(());
             }
             match reader.next().await {

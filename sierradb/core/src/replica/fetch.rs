@@ -90,6 +90,25 @@ impl ReplicaLog {
         }
     }
 
+    /// Reads the entry at a place of the log, if an intact one lies there. Replicas store an entry at the same place, so this
+    /// works even where corruption before the entry stops [`fetch`](Self::fetch). The entry need not be committed.
+    pub async fn entry_at(&self, segment: u64, offset: u64) -> Option<ReplicaEntry> {
+        let (file, _) = self.segment_file(segment)?;
+        read_frame(file.raw.as_ref(), offset).await.ok().map(|frame| ReplicaEntry::read(&frame))
+    }
+
+    /// Returns a segment's file, and the offset where its committed frames end.
+    pub(super) fn segment_file(&self, number: u64) -> Option<(Arc<DataFile>, u64)> {
+        let segments = self.shared.bucket.segment_set.read();
+        let live = segments.live.iter().find(|it| it.file.number == number);
+        let sealed = segments
+            .sealed
+            .get(segments.sealed.partition_point(|it| it.file.number < number))
+            .filter(|it| it.file.number == number);
+        live.map(|it| (Arc::clone(&it.file), it.used_len))
+            .or_else(|| sealed.map(|it| (Arc::clone(&it.file), it.index.footer().used_len)))
+    }
+
     /// Remembers where the next read will begin. A start knows no place in an unsealed segment but its first, and each read
     /// would walk through all that lies before it.
     fn mark(&self, mark: Mark) {
@@ -103,7 +122,7 @@ impl ReplicaLog {
     }
 
     /// A frame at or shortly before entry `index`.
-    async fn place_of(&self, index: u64) -> Result<(Arc<DataFile>, u64), ReadError> {
+    pub(super) async fn place_of(&self, index: u64) -> Result<(Arc<DataFile>, u64), ReadError> {
         let segment_set = &self.shared.bucket.segment_set;
         let sealed = segment_set.read().sealed.clone();
         let after = sealed.partition_point(|it| it.index.footer().last_index < index);

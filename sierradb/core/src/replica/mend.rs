@@ -34,6 +34,8 @@ pub struct Mender {
     pending: Vec<u8>,
     /// Where its committed frames end.
     end: u64,
+    /// Entries are checked, but not written.
+    is_dry_run: bool,
 }
 
 /// Why an entry was not written again.
@@ -56,20 +58,30 @@ impl ReplicaLog {
         let segment_set = &self.shared.bucket.segment_set;
         loop {
             let number = segment_set.damages.next_segment().await;
-            let found = {
-                let segments = segment_set.read();
-                let live = segments.live.iter().find(|it| it.file.number == number);
-                let sealed = segments.sealed.iter().find(|it| it.file.number == number);
-                live.map(|it| (Arc::clone(&it.file), it.used_len))
-                    .or_else(|| sealed.map(|it| (Arc::clone(&it.file), it.index.footer().used_len)))
-            };
-            let Some((file, end)) = found else { continue };
-            if let Ok(header) = read_segment_header(file.raw.as_ref()).await {
-                let segment = ActiveSegment::new(header);
-                let (log, pending) = (self.clone(), Vec::new());
-                return Mender { log, file, whole: segment, segment, pending, end };
+            if let Some(mender) = self.mender(number).await {
+                return mender;
             }
         }
+    }
+
+    /// Returns the numbers of the segments that hold committed entries, ascending.
+    pub fn segments(&self) -> Vec<u64> {
+        let segments = self.shared.bucket.segment_set.read();
+        let live = segments.live.iter().filter(|it| it.end.is_some()).map(|it| it.file.number);
+        segments.sealed.iter().map(|it| it.file.number).chain(live).collect()
+    }
+
+    /// Returns the offset where the committed frames of a segment end, or 0 if the log has no such segment.
+    pub fn segment_bytes(&self, segment: u64) -> u64 {
+        self.segment_file(segment).map_or(0, |(_, end)| end)
+    }
+
+    /// Begins to look through a segment. Returns `None` if the log has no such segment, or its header cannot be read.
+    pub async fn mender(&self, segment: u64) -> Option<Mender> {
+        let (file, end) = self.segment_file(segment)?;
+        let segment = ActiveSegment::new(read_segment_header(file.raw.as_ref()).await.ok()?);
+        let (log, pending) = (self.clone(), Vec::new());
+        Some(Mender { log, file, whole: segment, segment, pending, end, is_dry_run: false })
     }
 }
 
@@ -77,6 +89,17 @@ impl Mender {
     /// Number of the segment.
     pub fn segment(&self) -> u64 {
         self.file.number
+    }
+
+    /// Makes it change nothing: it only finds out whether the entries that it is given would repair the segment.
+    #[must_use]
+    pub fn dry_run(self) -> Self {
+        Self { is_dry_run: true, ..self }
+    }
+
+    /// Returns the offset of the entry that [`Self::next`] named, or the end of the segment once that is intact.
+    pub fn offset(&self) -> u64 {
+        self.segment.end().end_offset
     }
 
     /// Index of the next entry to [`write`](Self::write); `None` once the segment is whole.
@@ -101,6 +124,9 @@ impl Mender {
                 Err(ScanError::Bad(bad)) => return Ok(Some(bad.index)),
                 Err(ScanError::Disk(source)) => return Err(disk(source)),
             }
+        }
+        if self.is_dry_run {
+            return Ok(None);
         }
         self.file.data.invalidate(); // what was read of it before may be damaged yet
         let sealed = bucket.segment_set.read().sealed.clone();
@@ -154,6 +180,11 @@ impl Mender {
     }
 
     async fn store(&mut self, pad: u64) -> Result<(), MendError> {
+        if self.is_dry_run {
+            self.pending.clear();
+            self.whole = self.segment;
+            return Ok(());
+        }
         let shared = &self.log.shared;
         let (io, file) = (&shared.bucket.io, &self.file.raw);
         let (start, end) = (self.whole.end().end_offset, self.segment.end().end_offset);

@@ -8,6 +8,7 @@
 mod commit;
 mod entry;
 mod fetch;
+mod fingerprint;
 pub(crate) mod log;
 mod members;
 pub(crate) mod membership;
@@ -18,6 +19,7 @@ pub(crate) mod terms;
 mod writer;
 
 pub use entry::{EntryError, ReplicaEntry};
+pub use fingerprint::Fingerprint;
 pub use log::{Order, ReplicaLog};
 pub use members::Members;
 pub use membership::{MAX_CHANGED_MEMBERS, Membership};

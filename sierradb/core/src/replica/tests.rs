@@ -12,6 +12,7 @@ use crate::verify::report::{Soundness, VerifyOptions};
 use crate::verify::run::verify;
 use crate::{AppendError, Arrival, Database, DatabaseOptions, NewEvent, ReadRange, Transaction};
 
+mod aside;
 mod changes;
 mod pages;
 mod seal;

@@ -1,10 +1,10 @@
 //! Replicas that are added to a running store, and taken from it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use sierradb_io::{DiskError, DiskErrorKind, EntryKind, Io, site};
+use sierradb_io::{DiskError, DiskErrorKind, Entry, EntryKind, Io, site};
 
 use super::folders::make_missing;
 use super::{Store, on_own_thread};
@@ -16,6 +16,9 @@ use crate::log_ends::files_of;
 use crate::replica::{Membership, ReplicaLog};
 use crate::segment::around::Unreadable;
 use crate::segment::file::SegmentFile;
+
+/// A replica that is set aside goes to a folder with this name and a number.
+const DIVERGED_PREFIX: &str = "diverged-";
 
 impl Store {
     /// Opens a bucket as replica `id`, which has promised nothing so far. A log that is there is kept.
@@ -61,6 +64,7 @@ impl Store {
         let (io, notes) = (self.io.clone(), Arc::clone(&self.notes));
         let dir = bucket_dir(&self.recovery.dir, bucket_id);
         let work = async move {
+            finish_set_aside(&io, &dir).await?;
             if files_of(&io, &dir).await?.is_empty() {
                 return Ok(notes.forget_end(bucket_id).await?);
             }
@@ -75,6 +79,29 @@ impl Store {
             let forgotten = notes.forget_end(bucket_id).await;
             drop(lock);
             Ok(forgotten?)
+        };
+        on_own_thread(&self.io, work).await
+    }
+
+    /// Closes a bucket and moves its files into a new folder inside the bucket's folder, which it returns.
+    pub(crate) async fn set_replica_aside(&self, bucket_id: u16) -> Result<PathBuf, OpenError> {
+        self.close_replica(bucket_id).await;
+        let lock = self.dir_lock().ok_or(OpenError::Interrupted)?;
+        let (io, notes) = (self.io.clone(), Arc::clone(&self.notes));
+        let dir = bucket_dir(&self.recovery.dir, bucket_id);
+        let work = async move {
+            let entries = files_of(&io, &dir).await?;
+            let numbers = entries.iter().filter_map(|it| it.name.strip_prefix(DIVERGED_PREFIX));
+            let last = numbers.filter_map(|number| number.parse::<u32>().ok()).max();
+            let name = format!("{DIVERGED_PREFIX}{}", last.unwrap_or(0).saturating_add(1));
+            // After this rename, a start finds no replica here, and finishes the move.
+            let marker = dir.join(format!("{name}.{STATE_NAME}"));
+            io.disk().rename(&dir.join(STATE_NAME), &marker).await?;
+            io.disk().sync_dir(&dir).await?;
+            finish_set_aside(&io, &dir).await?;
+            notes.forget_end(bucket_id).await?;
+            drop(lock);
+            Ok(dir.join(name))
         };
         on_own_thread(&self.io, work).await
     }
@@ -103,12 +130,15 @@ impl Store {
     }
 }
 
-/// Whether the folder of a bucket holds a replica, or what is left of one. A removal that was interrupted is finished.
+/// Whether the folder of a bucket holds a replica, or what is left of one. An interrupted removal or move is finished.
 ///
 /// # Errors
 /// The disk's.
 pub(super) async fn has_replica(io: &Io, dir: &Path) -> Result<bool, DiskError> {
     let entries = files_of(io, dir).await?;
+    if entries.iter().any(|entry| set_aside_folder(entry).is_some()) {
+        return finish_set_aside(io, dir).await.map(|()| false);
+    }
     if entries.iter().any(|entry| entry.name == REMOVED_NAME) {
         return delete_files(io, dir).await.map(|()| false);
     }
@@ -118,6 +148,34 @@ pub(super) async fn has_replica(io: &Io, dir: &Path) -> Result<bool, DiskError> 
 
 async fn finish_removal(io: &Io, dir: &Path) -> Result<(), DiskError> {
     has_replica(io, dir).await.map(drop)
+}
+
+/// If this is the state file of a replica that is being set aside, returns the name of the folder that its files go to.
+fn set_aside_folder(entry: &Entry) -> Option<&str> {
+    let folder = entry.name.strip_suffix(STATE_NAME)?.strip_suffix('.')?;
+    folder.starts_with(DIVERGED_PREFIX).then_some(folder)
+}
+
+/// Moves the files of a replica that is being set aside, if there is one, and its state file last. Durable on return.
+async fn finish_set_aside(io: &Io, dir: &Path) -> Result<(), DiskError> {
+    let entries = files_of(io, dir).await?;
+    let found = entries.iter().find_map(|entry| Some((entry, set_aside_folder(entry)?)));
+    let Some((marker, folder)) = found else { return Ok(()) };
+    let folder = dir.join(folder);
+    match io.disk().create_dir(&folder).await {
+        Err(error) if error.kind != DiskErrorKind::Exists => return Err(error),
+        Ok(()) | Err(_) => io.disk().sync_dir(dir).await?,
+    }
+    let files = entries.iter().filter(|it| it.kind == EntryKind::File && it.name != marker.name);
+    let files = files.map(|it| (it.name.as_str(), it.name.as_str())).collect();
+    for moves in [files, vec![(marker.name.as_str(), STATE_NAME)]] {
+        for (from, to) in moves {
+            io.disk().rename(&dir.join(from), &folder.join(to)).await?;
+        }
+        io.disk().sync_dir(&folder).await?;
+        io.disk().sync_dir(dir).await?;
+    }
+    Ok(())
 }
 
 /// Deletes the files of a bucket, last the one that says so. Folders stay: they hold copies for people. Durable on return.

@@ -1,0 +1,84 @@
+//! Short summaries of log entries, by which two replicas find out whether they hold the same history.
+//!
+//! Only frame headers are read. A header has the checksum of its body and of the header before it, and the scrub checks both.
+
+use std::ops::RangeInclusive;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::log::ReplicaLog;
+use crate::segment::around::Unreadable;
+use crate::segment::file::{ActiveSegment, LogEnd};
+use crate::segment::frame::{self, FRAME_HEADER_LEN, FrameHeader, FrameKind};
+use crate::segment::reader::{FrameReader, read_segment_header};
+
+/// A summary of one entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fingerprint {
+    /// The term of the entry.
+    pub term: u64,
+    /// A hash of the entry alone. It is equal on all replicas that hold the entry.
+    pub content: u64,
+    /// A checksum of the stored bytes of the whole log up to this entry. If it is equal, the logs are equal so far. If it
+    /// differs, the entries may still be equal: earlier releases of `repair` changed commit hints.
+    pub chain: u32,
+}
+
+impl Fingerprint {
+    fn of(header: &FrameHeader) -> Self {
+        let fields = [
+            header.term,
+            u64::from(header.kind == FrameKind::Membership),
+            header.partition.into(),
+            header.first_sequence,
+            header.event_count.into(),
+            header.body_len.into(),
+            header.body_crc.into(),
+        ];
+        let content = xxh3_64(fields.map(u64::to_le_bytes).as_flattened());
+        Self { term: header.term, content, chain: header.header_crc }
+    }
+}
+
+impl ReplicaLog {
+    /// Returns the fingerprints of up to `count` durable entries from index `first` on, committed or not. It returns fewer at
+    /// the end of a segment, and none if the first one is missing or unreadable.
+    pub async fn fingerprints(&self, first: u64, count: usize) -> Vec<Fingerprint> {
+        let committed = {
+            let state = self.shared.lock();
+            if first > state.tail.committed() {
+                let headers = state.tail.runs().flat_map(|run| &run.frames).map(|it| &it.header);
+                let wanted = headers.skip_while(|header| header.index != first).take(count);
+                return wanted.map(Fingerprint::of).collect();
+            }
+            state.tail.committed()
+        };
+        let mut found = Vec::new();
+        let Some(mut reader) = self.reader_before(first).await else { return found };
+        while found.len() < count
+            && reader.segment().end().next_index <= committed
+            && let Ok(Some(header)) = reader.next_header().await
+        {
+            found.extend((header.index >= first).then(|| Fingerprint::of(&header)));
+        }
+        found
+    }
+
+    /// Waits until the scrub has found a segment intact, and returns the indexes of its committed entries. If the caller is
+    /// slower than the scrub, one range covers several segments. Cancel-safe; for one caller.
+    pub async fn scrubbed(&self) -> RangeInclusive<u64> {
+        self.shared.bucket.scrubbed.take().await
+    }
+
+    /// Opens a reader at the committed entry `index`, or shortly before it.
+    async fn reader_before(&self, index: u64) -> Option<FrameReader> {
+        let (file, end_offset) = self.place_of(index).await.ok()?;
+        let segment = read_segment_header(file.raw.as_ref()).await.ok()?;
+        let bytes = crate::read::fetch::read(file.raw.as_ref(), end_offset, FRAME_HEADER_LEN).await;
+        let FrameHeader { index: next_index, term: last_term, prev_crc: chain, .. } =
+            frame::decode_header(&bytes.ok()?).ok().filter(|header| header.index <= index)?;
+        let end = LogEnd { next_index, last_term, chain, end_offset };
+        let reader = FrameReader::open(file.raw.clone(), ActiveSegment::resume(segment, end)).await;
+        Some(reader.ok()?.where_unreadable(Unreadable::IsDamage))
+    }
+}
