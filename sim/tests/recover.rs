@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use sierradb::backup::Fork;
 use sierradb::replica::{Members, Membership};
 use sierradb::{
     Database, DatabaseOptions, ExpectedVersion, NewEvent, PartitionId, ReadRange, StreamId,
     Transaction,
 };
-use sierradb_cluster::{Beginning, Node, NodeOptions, Recovery};
+use sierradb_cluster::{Beginning, Integrity, Node, NodeOptions, Recovery};
 use sierradb_io::Io;
 use sierradb_io::sim::{CrashKind, CrashPoint, SimHost};
 use sim::lane::replica::{ReplicaSpec, Seat, run};
@@ -95,10 +96,20 @@ fn cluster(seed: u64) -> (Events, Vec<Files>) {
     (answered.into_inner(), disks)
 }
 
+/// Puts the directories on one machine, as `/0`, `/1` and so on.
+fn put_directories(host: &SimHost, disks: &[Files]) {
+    for (number, files) in disks.iter().enumerate() {
+        let moved = |path: &Path| path.to_string_lossy().replace("/data", &format!("/{number}"));
+        files.iter().for_each(|(path, bytes)| host.put_file(moved(path), bytes));
+    }
+}
+
 async fn recover(io: Io) {
     let others = ["/1", "/2"].map(PathBuf::from);
     let recovery = Recovery::open(&io, Path::new("/0"), &others).await.expect("they open");
-    recovery.carry_out().await.expect("it is recovered");
+    let integrity = recovery.verify(&mut |_| {}).await.expect("it is read");
+    assert_eq!(integrity, Integrity::default());
+    recovery.carry_out(&integrity, &mut |_| {}).await.expect("it is recovered");
 }
 
 async fn read_all(database: &Database) -> Events {
@@ -120,15 +131,16 @@ fn a_majority_of_directories_holds_all_that_was_answered_and_a_crash_leaves_noth
     for seed in 0..3 {
         let (answered, disks) = cluster(seed);
         assert!(answered.len() > 50, "seed {seed}: {} events", answered.len());
-        for operation in (seed * 11..500).step_by(37) {
-            let (answered, disks) = (&answered, &disks);
+        let (answered, disks) = (&answered, &disks);
+        let uninterrupted = &sierradb_io::sim::run(seed, |host| async move {
+            put_directories(&host, disks);
+            let io = host.boot();
+            recover(io.clone()).await;
+            Fork::load(&io, Path::new("/0")).await.expect("it has a history")
+        });
+        for operation in (seed * 11..600).step_by(37) {
             interrupted += sierradb_io::sim::run(operation, |host| async move {
-                for (number, files) in disks.iter().enumerate() {
-                    let moved = |path: &Path| {
-                        path.to_string_lossy().replace("/data", &format!("/{number}"))
-                    };
-                    files.iter().for_each(|(path, bytes)| host.put_file(moved(path), bytes));
-                }
+                put_directories(&host, disks);
                 let io = host.boot();
                 host.crash_at(CrashPoint::Completion(operation + 1), CrashKind::Power);
                 host.until_crash(recover(io)).await;
@@ -143,7 +155,10 @@ fn a_majority_of_directories_holds_all_that_was_answered_and_a_crash_leaves_noth
                     matches!(Node::belonging(&io, dir).await, Ok(None)),
                     "it has left its cluster"
                 );
+                let fork = Fork::load(&io, dir).await.expect("it has a history");
+                assert_eq!(&fork, uninterrupted, "seed {seed}, operation {operation}");
                 let database = Database::open_with(io, dir, options()).await.expect("it is alone");
+                assert_ne!(database.identity(), fork.parent);
                 let events = read_all(&database).await;
                 let lost = answered.iter().find(|(place, id)| events.get(place) != Some(id));
                 assert_eq!(lost, None, "seed {seed}, operation {operation}");

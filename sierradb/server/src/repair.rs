@@ -6,7 +6,7 @@ use std::path::Path;
 use sierradb::repair::{
     HoleLoss, Holes, LOST_EVENT_NAME, LostPartition, ManifestPlan, RepairError, TailLoss,
     accept_hole, accept_tail_loss, find_hole_loss, find_holes, find_manifest, find_tail_loss,
-    finish_repair, rebuild_manifest,
+    finish_repair, is_sole_voter, rebuild_manifest,
 };
 use sierradb_cluster::Node;
 use sierradb_io::Io;
@@ -20,6 +20,9 @@ const SHOWN: u8 = 1;
 /// It could not be looked at or repaired.
 const CANNOT_RUN: u8 = 3;
 
+const REPAIRED_BY_OTHERS: &str = "other nodes vote in this bucket, and repair it while this node runs. If they are gone, see `sierradb recover`";
+const NO_TAIL_LOSS: &str = "its log cannot be cut while other nodes copy it. Use --accept-hole, or make a single server of it with `sierradb recover` first";
+
 /// Shows, and with the flag that says so repairs; returns the exit code: 0 nothing to do or done, 1 shown only,
 /// 3 not possible.
 ///
@@ -27,18 +30,6 @@ const CANNOT_RUN: u8 = 3;
 /// If stdout takes no more; nothing is changed before everything was shown.
 pub async fn run_repair(io: &Io, args: &RepairArgs) -> std::io::Result<u8> {
     let dir = Path::new(&args.dir);
-    // A bucket that has lost its state does not say whose it is.
-    if let (Some(_), Ok(Some(known))) = (args.bucket, Node::belonging(io, dir).await)
-        && known.has_peers
-        && known.charter.is_some_and(|charter| charter.factor > 1)
-    {
-        let dir = dir.display();
-        writeln!(
-            std::io::stderr(),
-            "error: data directory {dir} belongs to a cluster, whose other nodes mend it. If they are gone: sierradb recover"
-        )?;
-        return Ok(CANNOT_RUN);
-    }
     let result = match args.bucket {
         Some(bucket_id) => repair_log(io, dir, args, bucket_id).await,
         None => repair_manifest(io, dir, args.accept).await,
@@ -52,6 +43,14 @@ pub async fn run_repair(io: &Io, args: &RepairArgs) -> std::io::Result<u8> {
             writeln!(std::io::stdout(), "{error}")?;
             Ok(DONE)
         }
+        Err(Stopped::Clustered(reason)) => {
+            writeln!(
+                std::io::stderr(),
+                "error: data directory {} belongs to a cluster: {reason}",
+                dir.display()
+            )?;
+            Ok(CANNOT_RUN)
+        }
         Err(Stopped::Repair(error)) => {
             writeln!(std::io::stderr(), "error: {error}")?;
             Ok(CANNOT_RUN)
@@ -63,6 +62,8 @@ pub async fn run_repair(io: &Io, args: &RepairArgs) -> std::io::Result<u8> {
 enum Stopped {
     Output(std::io::Error),
     Repair(RepairError),
+    /// Other nodes depend on this copy of the bucket.
+    Clustered(&'static str),
 }
 
 impl From<std::io::Error> for Stopped {
@@ -78,6 +79,16 @@ impl From<RepairError> for Stopped {
 }
 
 async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Result<u8, Stopped> {
+    // A bucket that has lost its state does not say whose it is, so the directory is asked first.
+    let is_replicated = Node::belonging(io, dir).await.ok().flatten().is_some_and(|known| {
+        known.has_peers && known.charter.is_some_and(|charter| charter.factor > 1)
+    });
+    if is_replicated && !is_sole_voter(io, dir, bucket).await? {
+        return Err(Stopped::Clustered(REPAIRED_BY_OTHERS));
+    }
+    if is_replicated && args.accept_tail_loss {
+        return Err(Stopped::Clustered(NO_TAIL_LOSS));
+    }
     if finish_repair(io, dir, bucket).await? {
         writeln!(std::io::stdout(), "a repair that was interrupted is finished now")?;
     }
@@ -114,7 +125,10 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
             }
             Err(error) => writeln!(out, "--accept-hole is not possible: {error}")?,
         }
-        writeln!(out, "--accept-tail-loss gives up all that is listed above")?;
+        match is_replicated {
+            true => writeln!(out, "--accept-tail-loss is not possible: {NO_TAIL_LOSS}")?,
+            false => writeln!(out, "--accept-tail-loss gives up all that is listed above")?,
+        }
         return Ok(SHOWN);
     }
     accept_tail_loss(io, dir, &loss).await?;

@@ -86,6 +86,45 @@ pub(crate) enum Content {
     Copy { bucket_id: u16, segment: u64, offset: u64, index: u64 },
     /// Their segment, and they as they are stored; none if they cannot be read here.
     Copied(Option<(u64, Bytes)>),
+    /// From protocol 1 on.
+    Repair(RepairCall),
+}
+
+/// The messages of [`crate::repair`] that protocol 1 has added.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) enum RepairCall {
+    /// Asks for the fingerprints of up to `count` entries from index `first` on.
+    Sample { bucket_id: u16, authority: Authority, first: u64, count: u32 },
+    /// The reply; `None` if the node lacks that authority.
+    Sampled(Option<LogSample>),
+    /// Asks for the file `history`.
+    History,
+    /// The reply: the id of the earlier database and the first new sequence of each partition, if there is such a file.
+    HistoryIs(Option<(Uuid, Vec<u64>)>),
+    /// Says why the sender cannot copy a bucket that it leads, or that it can again. Nobody replies.
+    Blocked { bucket_id: u16, reason: Option<String> },
+}
+
+/// What a replica must be for its log to count in a comparison.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Authority {
+    /// The leader of this term.
+    Leader { term: u64 },
+    /// A leader that a majority has confirmed after the question came.
+    Majority,
+    /// Any replica that knows the one entry in question to be committed.
+    Committed,
+}
+
+/// A part of a replica's log, as fingerprints.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct LogSample {
+    /// The replica's term.
+    pub(crate) term: u64,
+    /// The last entry of its log, durable or not.
+    pub(crate) last_index: u64,
+    /// The term, content hash and chain checksum of each entry.
+    pub(crate) entries: Vec<(u64, u64, u32)>,
 }
 
 /// An envelope whose content is short has no more bytes than this.

@@ -23,7 +23,9 @@ impl Node {
     pub async fn read_event(&self, event_id: Uuid) -> Result<Option<EventRecord>, ReadError> {
         let (shared, database) = (&self.shared, &self.shared.database);
         // What is visible is committed, whoever leads.
-        if let Ok(Some(event)) = database.read_event(event_id).await {
+        if let Ok(Some(event)) = database.read_event(event_id).await
+            && shared.may_serve_locally(event.partition_id).await
+        {
             return Ok(Some(event));
         }
         let mut lowest: Option<EventRecord> = None;
@@ -172,6 +174,13 @@ impl Shared {
         let handle = self.replicas.handle(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
         self.caught_up(PartitionId::new(bucket_id), may_leave).await?;
         match self.database.read_event(event_id).await? {
+            // It may be in another bucket than the one that has caught up.
+            Some(event)
+                if event.partition_id.get() % self.database.bucket_count() != bucket_id
+                    && !self.may_serve_locally(event.partition_id).await =>
+            {
+                Ok(None)
+            }
             None if handle.retired.is_cancelled() => Err(ReadError::NoLeader { bucket_id }),
             found => Ok(found),
         }

@@ -121,7 +121,9 @@ impl Shared {
             true => match handle.log.fetch(from, committed + 1, FETCH_BYTES).await {
                 Ok(entries) => entries,
                 Err(error) => {
-                    tracing::warn!(%error, "entries that another replica has lost cannot be read");
+                    if handle.set_unreadable(&error.to_string()) {
+                        tracing::warn!(%error, "failed to read entries for another replica");
+                    }
                     handle.put(|inbox| inbox.is_unreadable = true);
                     return None;
                 }

@@ -1,16 +1,23 @@
-//! The last resort once a majority is lost for good: what is left of a cluster becomes the directory of one server.
+//! The last resort once a majority is lost for good: the data directories that are left become the directory of one server.
 //!
-//! Of each bucket the most advanced log among the directories that are left is taken, whole: its last entries may have been
-//! answered although no copy here knows it. The directory forgets its cluster, so no node of that one ever meets it. While
-//! this is at work the [record](crate::membership::record) says so, and no server starts there.
+//! For each bucket, the most advanced log is taken whole: its last entries may have been acknowledged although no copy here
+//! knows it. Every entry that is kept is [verified](super::integrity) first. The result is a new database, as after a restore:
+//! it has a new id and a file `history`, and no node of the old cluster can meet it. While this is in progress, the
+//! [record](crate::membership::record) says so, and no server starts there.
 
 use std::path::{Path, PathBuf};
 
-use sierradb::replica::{LogStart, Members, Membership, Order, ReplicaEntry, ReplicaLog, Standing};
-use sierradb::{Database, OpenError, ReadError};
+use sierradb::backup::Fork;
+use sierradb::repair::{RepairError, renew_identity};
+use sierradb::replica::{LogStart, Membership, Order, ReplicaEntry, ReplicaLog, Standing};
+use sierradb::{OpenError, PartitionId, ReadError, VerifyError};
 use sierradb_io::{DiskError, Io};
+use uuid::Uuid;
 
-use crate::limits::FETCH_BYTES;
+use super::inputs::{Input, term_of};
+use super::integrity::{
+    Corruption, Integrity, Meter, RecoveryProgress, Scanned, fetch_committed, scan_segment,
+};
 use crate::membership::record::{Record, RecordError};
 
 /// Why nothing was recovered, or not all.
@@ -28,8 +35,26 @@ pub enum RecoveryError {
     Failed { cause: String },
     #[error("{dir} is no data directory of a cluster's node", dir = dir.display())]
     NoMember { dir: PathBuf },
-    #[error("{dir} is of another cluster", dir = dir.display())]
-    OtherCluster { dir: PathBuf },
+    #[error("{} belongs to another cluster than {}: leave it out", dir.display(), first.display())]
+    OtherCluster { dir: PathBuf, first: PathBuf },
+    #[error("{} and {} are the same directory: name it once", first.display(), dir.display())]
+    SameDirectory { dir: PathBuf, first: PathBuf },
+    #[error("{} is in use by another process: stop all nodes of the cluster first", dir.display())]
+    Running { dir: PathBuf },
+    #[error(
+        "{} and {} hold different histories of bucket {bucket}, from entry {index} on: leave out the one whose events you give up",
+        first.display(), dir.display()
+    )]
+    Diverged { dir: PathBuf, first: PathBuf, bucket: u16, index: u64 },
+    #[error(
+        "{dir} has the longest log of a bucket, but it is corrupt: {cause}. Recover {dir} instead and name the others with --with, or leave it out",
+        dir = dir.display()
+    )]
+    CorruptSource { dir: PathBuf, cause: String },
+    #[error(transparent)]
+    Verify(#[from] VerifyError),
+    #[error(transparent)]
+    Repair(#[from] RepairError),
 }
 
 impl From<RecordError> for RecoveryError {
@@ -53,23 +78,15 @@ pub struct Salvage {
     pub reached: Option<u64>,
     /// Whether that log is of a learner, or of a replica that was removed: appends did not wait for it.
     pub is_bystander: bool,
-    /// Why that log may have gone on.
-    pub damage: Option<String>,
+    /// Whether that log is in the first directory and ends in corruption, which `sierradb repair` must remove afterwards.
+    pub ends_in_corruption: bool,
 }
 
 /// Directories of a cluster that has lost its majority, open and not served.
 pub struct Recovery {
     io: Io,
     /// First the one that is recovered.
-    remains: Vec<Remains>,
-}
-
-/// One of them.
-struct Remains {
-    dir: PathBuf,
-    record: Record,
-    database: Database,
-    logs: Vec<(ReplicaLog, LogStart)>,
+    remains: Vec<Input>,
 }
 
 impl Recovery {
@@ -80,16 +97,27 @@ impl Recovery {
     pub async fn open(io: &Io, dir: &Path, others: &[PathBuf]) -> Result<Self, RecoveryError> {
         let mut recovery = Self { io: io.clone(), remains: Vec::new() };
         for dir in [dir].into_iter().chain(others.iter().map(PathBuf::as_path)) {
-            let identity = recovery.remains.first().map(|first| first.record.identity());
-            match Remains::open(io, dir, identity).await {
-                Ok(remains) => recovery.remains.push(remains),
-                Err(error) => {
-                    recovery.close().await;
-                    return Err(error);
-                }
+            if let Err(error) = recovery.add(dir).await {
+                recovery.close().await;
+                return Err(error);
             }
         }
         Ok(recovery)
+    }
+
+    async fn add(&mut self, dir: &Path) -> Result<(), RecoveryError> {
+        let input = Input::open(&self.io, dir, &self.remains).await?;
+        self.remains.push(input);
+        let Some((added, earlier)) = self.remains.split_last() else { return Ok(()) };
+        for input in earlier {
+            input.require_same_history(added).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns a sentence for each directory or replica that the cluster would not have accepted as it is.
+    pub fn warnings(&self) -> Vec<String> {
+        self.remains.iter().flat_map(|input| input.warnings(&self.remains)).collect()
     }
 
     /// What each bucket would hold.
@@ -104,6 +132,8 @@ impl Recovery {
                 all.clone().map(|(log, _)| log.members_at_start()).max_by_key(|it| it.index);
             let committed = all.map(|(_, start)| start.committed).max().unwrap_or(1);
             let reached = members.map_or(1, |members| members.index).max(committed);
+            let past_corruption = self.remains.iter().filter_map(|it| it.reached.get(&bucket));
+            let reached = past_corruption.copied().fold(reached, u64::max);
             let is_out = |(start, members): (&LogStart, &Membership)| {
                 !members.voters.is_empty()
                     && start.replica != 0
@@ -116,25 +146,79 @@ impl Recovery {
                 committed: committed.min(last),
                 reached: (reached > last).then_some(reached),
                 is_bystander: start.zip(members).is_some_and(is_out),
-                damage: start.and_then(|start| match &start.standing {
-                    Standing::Damaged { cause } => Some(cause.clone()),
-                    Standing::Sound | Standing::Forgotten => None,
-                }),
+                ends_in_corruption: self.source(bucket).is_none()
+                    && best.is_some_and(|it| {
+                        it.database.refusal(bucket).is_some() && it.reached.contains_key(&bucket)
+                    }),
             }
         };
         (0..count).map(of).collect()
     }
 
-    /// Makes the first directory that of a server which is alone, with that. A bucket that nobody has begins empty.
+    /// Reads every entry that would be kept, and changes nothing.
+    ///
+    /// # Errors
+    /// [`RecoveryError::CorruptSource`] if an entry that the first directory lacks is intact nowhere; or the disk's.
+    pub async fn verify(
+        &self,
+        on_progress: &mut (dyn FnMut(RecoveryProgress) + Send),
+    ) -> Result<Integrity, RecoveryError> {
+        let mut integrity = Integrity::default();
+        let Some((own, others)) = self.remains.split_first() else { return Ok(integrity) };
+        let buckets = 0..own.database.bucket_count();
+        let total_bytes =
+            buckets.clone().map(|it| own.log_bytes(it) + self.bytes_to_copy(it)).sum();
+        let mut meter =
+            Meter { progress: RecoveryProgress { done_bytes: 0, total_bytes }, on_progress };
+        for bucket in buckets {
+            let mut next = 2;
+            if let Some((log, start)) = own.log(bucket) {
+                next = start.committed + 1;
+                for segment in log.segments() {
+                    let scanned = match log.mender(segment).await {
+                        Some(mender) => {
+                            scan_segment((mender.dry_run(), start), bucket, others).await?
+                        }
+                        None => Scanned::Unrepairable(0),
+                    };
+                    let place =
+                        |offset| Corruption { dir: own.dir.clone(), bucket, segment, offset };
+                    match scanned {
+                        Scanned::Intact => {}
+                        Scanned::Repaired(offset) => integrity.repairable.push(place(offset)),
+                        Scanned::Unrepairable(offset) => integrity.unrepairable.push(place(offset)),
+                    }
+                    meter.add(log.segment_bytes(segment));
+                }
+            }
+            let Some(source) = self.source(bucket) else { continue };
+            while source.log(bucket).is_some_and(|(_, whole)| next <= whole.committed) {
+                let entries = fetch_committed(source, (bucket, next), others).await?;
+                next = entries.last().map_or(next, |last| last.index + 1);
+                meter.add(entries.iter().map(ReplicaEntry::stored_len).sum());
+            }
+        }
+        Ok(integrity)
+    }
+
+    /// Makes the first directory that of a single server, and returns the id of its new database. It repairs what
+    /// [`Self::verify`] found repairable, and leaves other corruption in place. A bucket that nobody has begins empty.
     ///
     /// # Errors
     /// [`RecoveryError`]; it can be repeated, and until then no server starts there.
-    pub async fn carry_out(mut self) -> Result<(), RecoveryError> {
-        let done = self.take_all().await;
+    pub async fn carry_out(
+        mut self,
+        integrity: &Integrity,
+        on_progress: &mut (dyn FnMut(RecoveryProgress) + Send),
+    ) -> Result<Uuid, RecoveryError> {
+        let done = self.take_all(integrity, on_progress).await;
         let (io, dir) = (self.io.clone(), self.remains.first().map(|first| first.dir.clone()));
         self.close().await;
         done?;
-        Ok(Record::remove(&io, &dir.unwrap_or_default()).await?)
+        let dir = dir.unwrap_or_default();
+        let identity = renew_identity(&io, &dir).await?;
+        Record::remove(&io, &dir).await?;
+        Ok(identity)
     }
 
     /// Releases all directories.
@@ -160,21 +244,63 @@ impl Recovery {
         logs().filter(|(_, start)| holds_all(start)).max_by_key(end).map(|(at, _)| at)
     }
 
-    async fn take_all(&mut self) -> Result<(), RecoveryError> {
+    /// The directory that a bucket's last entries are copied from, unless the first one has them.
+    fn source(&self, bucket: u16) -> Option<&Input> {
+        self.remains.get(self.best(bucket).filter(|at| *at > 0)?)
+    }
+
+    fn bytes_to_copy(&self, bucket: u16) -> u64 {
+        let own = self.remains.first().map_or(0, |own| own.log_bytes(bucket));
+        self.source(bucket).map_or(0, |source| source.log_bytes(bucket).saturating_sub(own))
+    }
+
+    /// Where the recovered database leaves the old one. Only entries that are known to be committed are common to both: the
+    /// lost nodes may have replaced later ones, and served those.
+    async fn fork(&self, own: &Input) -> Fork {
+        let parent = own.record.identity();
+        // An interrupted recovery has marked all that it kept as committed.
+        let mut limits = Vec::new();
+        for input in &self.remains {
+            let earlier = Fork::load(&self.io, &input.dir).await;
+            limits.push(earlier.filter(|fork| fork.parent == parent));
+        }
+        let next = |partition: u16| {
+            let committed = |(input, limit): (&Input, &Option<Fork>)| {
+                let limit =
+                    limit.as_ref().and_then(|it| it.next_sequences.get(usize::from(partition)));
+                let watermark = input.database.watch_all().watermark(PartitionId::new(partition));
+                limit.map_or(watermark, |limit| watermark.min(*limit))
+            };
+            self.remains.iter().zip(&limits).map(committed).max().unwrap_or(0)
+        };
+        Fork { parent, next_sequences: (0..own.database.partition_count()).map(next).collect() }
+    }
+
+    async fn take_all(
+        &mut self,
+        integrity: &Integrity,
+        on_progress: &mut (dyn FnMut(RecoveryProgress) + Send),
+    ) -> Result<(), RecoveryError> {
+        let Some(own) = self.remains.first() else { return Ok(()) };
+        let fork = self.fork(own).await;
         let plan: Vec<_> =
             self.salvage().into_iter().map(|it| (self.best(it.bucket), it)).collect();
+        let total_bytes = plan.iter().map(|(_, it)| self.bytes_to_copy(it.bucket)).sum();
+        let mut meter =
+            Meter { progress: RecoveryProgress { done_bytes: 0, total_bytes }, on_progress };
         let Some((own, others)) = self.remains.split_first_mut() else { return Ok(()) };
+        repair(own, others, integrity).await?;
         own.record.begin_recovery();
         own.record.store(&self.io, &own.dir).await?;
+        fork.store(&self.io, &own.dir).await?;
         own.logs.clear();
         for (best, Salvage { bucket, last, .. }) in plan {
             // Changes of the old cluster are passed over.
             let members = Membership { index: last, ..Membership::first(vec![1]) };
             let log = own.database.add_replica(bucket, 1, members).await?;
             let start = log.take_start().ok_or(OpenError::Interrupted)?;
-            let source = best.and_then(|at| others.get(at.checked_sub(1)?)?.log(bucket));
-            match source {
-                Some(source) => copy(source, (&log, &start)).await?,
+            match best.and_then(|at| others.get(at.checked_sub(1)?)) {
+                Some(source) => copy((source, others), (&log, &start), &mut meter).await?,
                 None => log.commit(start.last.0),
             }
         }
@@ -182,41 +308,29 @@ impl Recovery {
     }
 }
 
-impl Remains {
-    async fn open(
-        io: &Io,
-        dir: &Path,
-        identity: Option<uuid::Uuid>,
-    ) -> Result<Self, RecoveryError> {
-        let no_member = || RecoveryError::NoMember { dir: dir.to_owned() };
-        let options = Database::sizes_of(io, dir).await?.ok_or_else(no_member)?;
-        let record =
-            Record::load(io, dir).await?.filter(Record::is_formed).ok_or_else(no_member)?;
-        if identity.is_some_and(|identity| identity != record.identity()) {
-            return Err(RecoveryError::OtherCluster { dir: dir.to_owned() });
+/// Rewrites the corrupt entries of `own` that `others` have intact. Durable on return.
+async fn repair(own: &Input, others: &[Input], integrity: &Integrity) -> Result<(), RecoveryError> {
+    for place in integrity.repairable.iter().chain(&integrity.unrepairable) {
+        let Some((log, start)) = own.log(place.bucket) else { continue };
+        let scanned = match log.mender(place.segment).await {
+            Some(mender) => scan_segment((mender, start), place.bucket, others).await?,
+            None => Scanned::Unrepairable(0),
+        };
+        if matches!(scanned, Scanned::Unrepairable(_)) && integrity.repairable.contains(place) {
+            return Err(RecoveryError::Failed { cause: format!("failed to repair {place}") });
         }
-        let members = Members { own: 0, voters: std::collections::BTreeMap::new() };
-        let (database, logs) =
-            Database::open_all_replicas(io.clone(), dir, options, members).await?;
-        let logs = logs.into_iter().filter_map(|log| log.take_start().map(|it| (log, it)));
-        Ok(Self { dir: dir.to_owned(), record, database, logs: logs.collect() })
     }
-
-    fn log(&self, bucket: u16) -> Option<&(ReplicaLog, LogStart)> {
-        self.logs.iter().find(|(log, _)| log.bucket_id() == bucket)
-    }
+    Ok(())
 }
 
-/// The term of an entry in a log; `None` if damage hides it.
-fn term_of(start: &LogStart, index: u64) -> Option<u64> {
-    start.terms.iter().rfind(|(first, _)| *first <= index).map(|(_, term)| *term)
-}
-
-/// Gives a log all that a more advanced one holds behind what it knows to be committed. Durable on return.
+/// Gives a log all that a more advanced one holds after its own committed entries. Durable on return.
 async fn copy(
-    (source, whole): &(ReplicaLog, LogStart),
+    (source, others): (&Input, &[Input]),
     (log, start): (&ReplicaLog, &LogStart),
+    meter: &mut Meter<'_>,
 ) -> Result<(), RecoveryError> {
+    let bucket = log.bucket_id();
+    let Some((_, whole)) = source.log(bucket) else { return Ok(()) };
     let mut next = start.committed + 1;
     let is_damaged = start.standing != Standing::Sound;
     let mut order = Order {
@@ -226,11 +340,12 @@ async fn copy(
     };
     for ticket in 1.. {
         let entries: Vec<ReplicaEntry> = match next <= whole.committed {
-            true => source.fetch(next, whole.committed + 1, FETCH_BYTES).await?,
+            true => fetch_committed(source, (bucket, next), others).await?,
             false => whole.open.iter().filter(|entry| entry.index >= next).cloned().collect(),
         };
         let is_last = next > whole.committed;
         next = entries.last().map_or(next, |last| last.index + 1);
+        meter.add(entries.iter().map(ReplicaEntry::stored_len).sum());
         let ends_repair = is_last && is_damaged;
         log.store(Order { ticket, entries, ends_repair, ..std::mem::take(&mut order) });
         log.stored(ticket - 1).await.map_err(|cause| RecoveryError::Failed { cause })?;

@@ -55,6 +55,11 @@ pub(crate) enum Effect {
     Lacking(u64),
 }
 
+/// Whether a leader's message takes for granted that the receiver's log has the leader's history.
+pub(crate) fn rests_on_log(message: &Message) -> bool {
+    matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgReadIndexResp)
+}
+
 /// Whether a message gives somebody a vote.
 pub(crate) fn is_vote(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgRequestVoteResponse && !message.reject

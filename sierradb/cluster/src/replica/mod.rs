@@ -8,10 +8,12 @@ mod owed;
 mod step;
 
 pub(crate) use change::{Progress, Proposal};
-pub(crate) use effect::{Effect, Input, is_vote};
+pub(crate) use effect::{Effect, Input, is_vote, rests_on_log};
 pub use election::ElectionSlots;
 pub(crate) use owed::Owed;
 pub(crate) use raft::eraftpb::Message;
+#[cfg(test)]
+pub(crate) use raft::eraftpb::MessageType;
 pub(crate) use step::{Bugs, Leadership, Replica};
 
 #[cfg(test)]

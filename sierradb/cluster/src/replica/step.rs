@@ -157,6 +157,11 @@ impl Replica {
         next.map(|(id, _)| *id).filter(|_| raft.state == StateRole::Leader)
     }
 
+    /// The last entry of its log, durable or not.
+    pub(crate) fn last_index(&self) -> u64 {
+        self.node.raft.raft_log.last_index()
+    }
+
     /// How many entries of its log are not committed yet.
     pub(crate) fn open_count(&self) -> u64 {
         let log = &self.node.raft.raft_log;
@@ -420,6 +425,10 @@ impl Replica {
             MessageType::MsgHeartbeat => {
                 let is_old = message.term < self.node.raft.term;
                 is_old || message.commit <= self.node.raft.raft_log.last_index()
+            }
+            // A follower names its last committed entry. The library would count it as holding entries that do not exist yet.
+            MessageType::MsgAppendResponse if self.node.raft.state == StateRole::Leader => {
+                message.term != self.node.raft.term || message.index <= self.last_index()
             }
             MessageType::MsgReadIndex => message.term == 0,
             MessageType::MsgPropose => false,

@@ -8,12 +8,13 @@ use sierradb::replica::LogStart;
 use sierradb_io::{Clock, ClusterLink, Fut, Io, Mono, Shutdown, mutant_flag, site};
 use tokio::sync::oneshot;
 
-use crate::limits::{FETCH_BYTES, FEW_ENTRIES, TICK, UNFIT_TICKS};
+use crate::limits::{BLOCKED_TICKS, FETCH_BYTES, FEW_ENTRIES, TICK, UNFIT_TICKS};
 use crate::membership::ids::{index_of, node_of};
 use crate::read::committed::Reads;
 use crate::replica::{Bugs, Effect, Input, Leadership, Owed, Replica, is_vote};
 use crate::replication::fetches::{Fetched, Fetches};
 use crate::replication::handle::{ReplicaHandle, Status};
+use crate::replication::leader_check::{LeaderCheck, Verification};
 use crate::replication::pace::Pace;
 use crate::rpc::outbox::Outbox;
 
@@ -46,6 +47,9 @@ pub(crate) struct Driver {
     next_copy: Mono,
     pace: Pace,
     owed: Owed,
+    check: LeaderCheck,
+    /// Ticks for which the last failed read for another replica still counts, and the entry that it failed at.
+    blocked: (u32, u64),
 }
 
 /// Whether this node can do what a leader must.
@@ -116,6 +120,8 @@ impl Driver {
             fetches: Fetches::default(),
             next_copy: Mono(0),
             owed: Owed::default(),
+            check: LeaderCheck::default(),
+            blocked: (0, 0),
         }
     }
 
@@ -140,6 +146,7 @@ impl Driver {
                     self.handle.set_progress(self.replica.progress());
                     self.handle.count_tick();
                     self.look_at_disk();
+                    self.blocked.0 = self.blocked.0.saturating_sub(1);
                     self.leave_if_unfit(successor);
                     if let Some(question) = self.reads.tick() {
                         self.step(Input::Read(question));
@@ -174,6 +181,11 @@ impl Driver {
                 }
                 Event::Fetched((wanted, entries)) => {
                     self.fitness.is_unreadable |= entries.is_empty();
+                    if entries.is_empty() {
+                        self.blocked = (BLOCKED_TICKS, wanted.index);
+                    } else if self.blocked.1 == wanted.index {
+                        self.blocked.0 = 0;
+                    }
                     if self.replica.is_for_learners(wanted.index) {
                         self.pay_for_copy(entries.iter().map(|entry| entry.stored_len()).sum());
                     }
@@ -275,10 +287,18 @@ impl Driver {
     fn take_inbox(&mut self) {
         let inbox = self.handle.take();
         for peer in inbox.unreachable {
+            self.check.forget(peer);
             self.step(Input::Unreachable(peer));
         }
+        for (leader, checked) in inbox.checked {
+            for message in self.check.finish(leader, checked) {
+                self.step(Input::Peer(message));
+            }
+        }
         for message in inbox.messages {
-            self.step(Input::Peer(message));
+            if let Some(message) = self.check.admit(message, self.replica.leadership().term) {
+                self.step(Input::Peer(message));
+            }
         }
         if let Some(peer) = inbox.transfer {
             self.step(Input::Transfer(peer));
@@ -312,7 +332,8 @@ impl Driver {
             if std::mem::take(&mut self.has_voted) {
                 self.io.mark(site!("replica.voted"));
             }
-            if !self.status.is_voter {
+            self.status.verification = self.check.verification;
+            if !self.status.serves() {
                 self.reads.send_all_away();
             }
             if self.status.is_behind {
@@ -327,6 +348,10 @@ impl Driver {
         }
         self.begin_fetch();
         self.status.leadership = self.replica.leadership();
+        self.status.last_index = self.replica.last_index();
+        self.check.enter_term(self.status.leadership.term);
+        self.status.unchecked = self.check.unchecked;
+        self.status.is_blocked = self.blocked.0 > 0;
         self.handle.set_status(self.status);
     }
 
@@ -363,6 +388,7 @@ impl Driver {
                     self.io.event("raft.lead", &[("b", u64::from(bucket)), ("term", term)]);
                 }
                 self.announced = self.replica.leadership();
+                self.check.verification = Verification::Passed;
                 log.lead(term);
                 self.status.planning = Some(term);
             }
@@ -397,7 +423,7 @@ impl Driver {
         let (io, log, end) = (&self.io, &self.handle.log, self.status.applied + 1);
         self.fetches.begin(|index| {
             io.mark(site!("replica.catch_up_from_disk"));
-            let (io, log) = (io.clone(), log.clone());
+            let (io, log, handle) = (io.clone(), log.clone(), Arc::clone(&self.handle));
             let not_before = self.replica.is_for_learners(index).then_some(self.next_copy);
             Box::pin(async move {
                 wait_until(io.clock(), not_before).await;
@@ -406,7 +432,9 @@ impl Driver {
                 // A thousand frames are checked and made anew: appends must not wait for that.
                 io.spawner().apart(Box::pin(read)).await;
                 told.await.unwrap_or(Ok(Vec::new())).unwrap_or_else(|error| {
-                    tracing::warn!(%error, "entries for another replica cannot be read");
+                    if handle.set_unreadable(&error.to_string()) {
+                        tracing::warn!(%error, "failed to read entries for another replica");
+                    }
                     Vec::new()
                 })
             })

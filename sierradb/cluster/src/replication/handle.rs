@@ -1,7 +1,7 @@
 //! What the driver of a bucket's replica shares with the rest of its node.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sierradb::replica::{Membership, ReplicaLog};
@@ -12,6 +12,7 @@ use crate::limits::{DEFAULT_COPY_BYTES_PER_SECOND, FORSAKEN_TICKS, MAX_INBOX_MES
 use crate::read::committed::Reader;
 use crate::repair::log_recovery::OpenEntries;
 use crate::replica::{Leadership, Message, Progress, Proposal};
+use crate::replication::leader_check::{Checked, Verification};
 
 /// A bucket that this node holds a replica of.
 pub(crate) struct ReplicaHandle {
@@ -20,6 +21,10 @@ pub(crate) struct ReplicaHandle {
     pub(crate) id: u64,
     /// It takes no part any more, and all work on it ends.
     pub(crate) retired: Shutdown,
+    /// A majority holds another history: its files are to be set aside.
+    pub(crate) is_diverged: AtomicBool,
+    /// The place and the cause of the last failed read for another replica.
+    unreadable: Mutex<Option<String>>,
     /// In force here.
     members: Mutex<Membership>,
     /// How fast entries are read for learners, and how many bytes have been.
@@ -55,6 +60,8 @@ pub(crate) struct Inbox {
     pub(crate) refills: Vec<oneshot::Sender<OpenEntries>>,
     /// Entries that another replica needs could not be read.
     pub(crate) is_unreadable: bool,
+    /// Results of comparisons with leaders.
+    pub(crate) checked: Vec<(Leadership, Checked)>,
 }
 
 /// How the replica stands.
@@ -71,12 +78,20 @@ pub(crate) struct Status {
     pub(crate) is_voter: bool,
     /// Whether others have what will be missing here for a while, for want of room on the disk, say.
     pub(crate) is_behind: bool,
+    /// The last entry of its log, durable or not.
+    pub(crate) last_index: u64,
+    /// A new leader whose entries wait until the logs are compared.
+    pub(crate) unchecked: Option<Leadership>,
+    pub(crate) verification: Verification,
+    /// Whether it leads, and cannot read entries that another replica needs.
+    pub(crate) is_blocked: bool,
 }
 
 impl Status {
     /// Whether its node reads and follows the bucket here.
     pub(crate) fn serves(&self) -> bool {
-        self.takes_part && self.is_voter
+        let is_disputed = matches!(self.verification, Verification::Disputed { .. });
+        self.takes_part && self.is_voter && !is_disputed
     }
 }
 
@@ -87,6 +102,8 @@ impl ReplicaHandle {
             log,
             id,
             retired,
+            is_diverged: AtomicBool::new(false),
+            unreadable: Mutex::default(),
             members: Mutex::new(members),
             copy_bytes_per_second: AtomicU64::new(DEFAULT_COPY_BYTES_PER_SECOND),
             copied_bytes: AtomicU64::new(0),
@@ -141,13 +158,26 @@ impl ReplicaHandle {
             let mut current = self.status.lock().unwrap_or_else(PoisonError::into_inner);
             std::mem::replace(&mut *current, status)
         };
-        let news = |it: &Status| (it.leadership, it.planning, it.is_behind, it.serves());
+        let news = |it: &Status| {
+            let checks = (it.unchecked, it.verification, it.is_blocked);
+            (it.leadership, it.planning, it.is_behind, it.serves(), checks)
+        };
         if news(&before) != news(&status) {
             self.changed.notify_waiters();
         }
         if before.applied != status.applied {
             self.idle_ticks.store(0, Ordering::Relaxed);
         }
+    }
+
+    pub(crate) fn unreadable(&self) -> Option<String> {
+        self.unreadable.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Records why a read for another replica failed, and returns whether that is news.
+    pub(crate) fn set_unreadable(&self, cause: &str) -> bool {
+        let mut known = self.unreadable.lock().unwrap_or_else(PoisonError::into_inner);
+        known.replace(cause.to_owned()).is_none_or(|before| before != cause)
     }
 
     pub(crate) fn members(&self) -> Membership {

@@ -1,5 +1,6 @@
 //! What happens to disks: a bit turns over, a directory is emptied, an old copy is put back.
 
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use sierradb_io::Prng;
@@ -27,6 +28,39 @@ pub(crate) fn flip_bits(dir: &Path, prng: &mut Prng) -> usize {
         }
     }
     flipped
+}
+
+/// Overwrites six bytes in the first event of a segment that holds `marker`. No checksum can correct that many.
+pub(crate) fn overwrite(segment: &Path, marker: &str) {
+    let bytes = std::fs::read(segment).unwrap();
+    let at = bytes.windows(marker.len()).position(|it| it == marker.as_bytes()).unwrap();
+    let file = std::fs::File::options().write(true).open(segment).unwrap();
+    file.write_all_at(b"XXXXXX", at as u64).unwrap();
+}
+
+/// Changes the last event of a log in place, with checksums that fit: only another replica can tell.
+pub(crate) fn forge_last_frame(bucket: &Path) {
+    let is_used = |path: &&PathBuf| {
+        path.extension().is_some_and(|it| it == "seg") && used_len(path) > HEADER_LEN
+    };
+    let segment = files(bucket).iter().rfind(is_used).unwrap().clone();
+    let bytes = std::fs::read(&segment).unwrap();
+    let at = bytes.windows(4).rposition(|it| it == b"SFR1").unwrap();
+    let body_len = u32::from_le_bytes(bytes[at + 12..at + 16].try_into().unwrap()) as usize;
+    let mut frame = bytes[at..at + 64 + body_len].to_vec();
+    assert_eq!(frame[61..63], [0, 2], "it is a transaction without a mask");
+    *frame.last_mut().unwrap() ^= 1;
+    let body_crc = crc32c(&frame[64..]);
+    frame[8..12].copy_from_slice(&body_crc);
+    let header_crc = crc32c(&frame[8..64]);
+    frame[4..8].copy_from_slice(&header_crc);
+    let file = std::fs::File::options().write(true).open(segment).unwrap();
+    file.write_all_at(&frame, at as u64).unwrap();
+}
+
+fn crc32c(bytes: &[u8]) -> [u8; 4] {
+    let shift = |crc: u32, _| (crc >> 1) ^ ((crc & 1) * 0x82f6_3b78);
+    (!bytes.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), shift))).to_le_bytes()
 }
 
 /// Up to the last byte that is not zero.

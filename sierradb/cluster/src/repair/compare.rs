@@ -1,0 +1,164 @@
+//! Finds the first entry in which two logs of a bucket differ.
+//!
+//! Two rules of Raft make a difference a proof that the logs have different histories: a committed entry is the same in every
+//! log that holds it, and so are two entries with the same index and term. Equal logs cost one fingerprint from each side.
+
+use std::ops::RangeInclusive;
+
+use sierradb::replica::{Fingerprint, ReplicaLog};
+
+use crate::limits::COMPARED_ENTRIES;
+
+/// A log that can be compared: one here, or one on another node.
+pub(crate) trait Fingerprints: Sync {
+    /// Returns up to `count` fingerprints from index `first` on, or none if that entry is missing or unreadable.
+    fn read(&self, first: u64, count: usize) -> impl Future<Output = Vec<Fingerprint>> + Send;
+}
+
+impl Fingerprints for ReplicaLog {
+    async fn read(&self, first: u64, count: usize) -> Vec<Fingerprint> {
+        self.fingerprints(first, count).await
+    }
+}
+
+/// The result of a comparison.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Comparison {
+    Equal,
+    /// The entry with this index differs.
+    Differs(u64),
+    /// One of the logs could not be read.
+    Unknown,
+}
+
+/// Two logs.
+pub(crate) struct Pair<'a, A, B>(pub(crate) &'a A, pub(crate) &'a B);
+
+impl<A: Fingerprints, B: Fingerprints> Pair<'_, A, B> {
+    /// Compares the logs up to the end of `range`, which is committed. Where the same entries are stored as different bytes,
+    /// the chain of checksums proves nothing, and only the entries in `range` are compared.
+    pub(crate) async fn committed(&self, range: RangeInclusive<u64>) -> Comparison {
+        let Some(mut differing) = self.at(*range.end()).await else { return Comparison::Unknown };
+        if differing.0.chain == differing.1.chain {
+            return Comparison::Equal;
+        }
+        let (mut low, mut high) = (1, *range.end());
+        while high - low > 1 {
+            let middle = low + (high - low) / 2;
+            match self.at(middle).await {
+                Some((own, other)) if own.chain == other.chain => low = middle,
+                Some(pair) => (high, differing) = (middle, pair),
+                None => break,
+            }
+        }
+        if differing.0.content != differing.1.content {
+            return Comparison::Differs(high);
+        }
+        self.scan(high.max(*range.start())..=*range.end(), |_, _| true).await
+    }
+
+    /// Compares entries that are not known to be committed. Those of different terms may differ, and either log may end early.
+    pub(crate) async fn uncommitted(&self, range: RangeInclusive<u64>) -> Comparison {
+        match self.scan(range, |own, other| own.term == other.term).await {
+            Comparison::Unknown => Comparison::Equal,
+            found => found,
+        }
+    }
+
+    async fn at(&self, index: u64) -> Option<(Fingerprint, Fingerprint)> {
+        let own = *self.0.read(index, 1).await.first()?;
+        Some((own, *self.1.read(index, 1).await.first()?))
+    }
+
+    /// Compares entry by entry, for as long as they `must_match`.
+    async fn scan(
+        &self,
+        range: RangeInclusive<u64>,
+        must_match: fn(&Fingerprint, &Fingerprint) -> bool,
+    ) -> Comparison {
+        let mut index = *range.start();
+        while index <= *range.end() {
+            let left = usize::try_from(range.end() - index + 1).unwrap_or(usize::MAX);
+            let own = self.0.read(index, left.min(COMPARED_ENTRIES)).await;
+            let other =
+                if own.is_empty() { Vec::new() } else { self.1.read(index, own.len()).await };
+            if other.is_empty() {
+                return Comparison::Unknown;
+            }
+            for (own, other) in own.iter().zip(&other) {
+                if !must_match(own, other) {
+                    return Comparison::Equal;
+                }
+                if own.content != other.content {
+                    return Comparison::Differs(index);
+                }
+                index += 1;
+            }
+        }
+        Comparison::Equal
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// Entries from index 2 on.
+    struct Log(Vec<Fingerprint>);
+
+    impl Fingerprints for Log {
+        async fn read(&self, first: u64, count: usize) -> Vec<Fingerprint> {
+            let skipped = usize::try_from(first - 2).unwrap();
+            self.0.iter().skip(skipped).take(count.min(7)).copied().collect()
+        }
+    }
+
+    /// A log up to index 100. The entry at `content` is another one, and the one at `bytes` is only stored differently.
+    fn log(content: u64, bytes: u64) -> Log {
+        let print = |index: u64| Fingerprint {
+            term: 1,
+            content: if index == content { 0 } else { index },
+            chain: u32::from(index >= content) + 2 * u32::from(index >= bytes),
+        };
+        Log((2..=100).map(print).collect())
+    }
+
+    const NONE: u64 = u64::MAX;
+
+    fn committed(own: &Log, range: RangeInclusive<u64>) -> Comparison {
+        Pair(own, &log(NONE, NONE)).committed(range).now_or_never().unwrap()
+    }
+
+    #[test]
+    fn the_first_differing_entry_is_found_even_if_all_later_ones_are_equal() {
+        assert_eq!(committed(&log(NONE, NONE), 100..=100), Comparison::Equal);
+        for index in 2..=100 {
+            assert_eq!(committed(&log(index, NONE), 100..=100), Comparison::Differs(index));
+        }
+        assert_eq!(committed(&log(60, NONE), 2..=59), Comparison::Equal);
+    }
+
+    #[test]
+    fn equal_entries_that_are_stored_as_different_bytes_are_no_difference_and_hide_none() {
+        assert_eq!(committed(&log(NONE, 10), 2..=100), Comparison::Equal);
+        assert_eq!(committed(&log(50, 10), 40..=100), Comparison::Differs(50));
+    }
+
+    #[test]
+    fn an_entry_that_cannot_be_read_proves_nothing() {
+        assert_eq!(committed(&Log(Vec::new()), 2..=100), Comparison::Unknown);
+    }
+
+    #[test]
+    fn uncommitted_entries_must_be_equal_only_within_one_term() {
+        let uncommitted =
+            |own: &Log| Pair(own, &log(NONE, NONE)).uncommitted(40..=120).now_or_never().unwrap();
+        let mut own = log(50, NONE);
+        assert_eq!(uncommitted(&own), Comparison::Differs(50));
+        own.0.iter_mut().skip(48).for_each(|it| it.term = 2);
+        assert_eq!(uncommitted(&own), Comparison::Equal);
+        assert_eq!(uncommitted(&log(NONE, NONE)), Comparison::Equal);
+    }
+}

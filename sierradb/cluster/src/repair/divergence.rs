@@ -1,0 +1,363 @@
+//! Detects a replica whose history differs from that of its bucket, and gets it replaced.
+//!
+//! Consensus never produces such a replica. Copies of data directories do, when both the copy and the original have run.
+//!
+//! 1. A replica [compares](super::compare) its log with that of each new leader [before it accepts
+//!    entries](crate::replication::leader_check), and again after the scrub has read a segment.
+//! 2. If they differ, the replica is *disputed*: it logs an error, ignores that leader and serves no reads.
+//! 3. If that leader proves that a majority follows it, the replica's files are set aside. The leader then finds the replica
+//!    lost, and adds a new one. Otherwise the dispute lasts until the replica has a leader with the same log.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+
+use futures_util::future::{join4, select_all};
+use sierradb::PartitionId;
+use sierradb::replica::Fingerprint;
+use sierradb_io::{Mono, NodeId, site};
+
+use super::compare::{Comparison, Fingerprints, Pair};
+use crate::limits::{
+    CALL_TIMEOUT, COMPARE_ANSWER_WAITS, COMPARE_TIMEOUT, COMPARED_ENTRIES, DISPUTE_AGAIN,
+    LEADER_WAIT, UNVERIFIED_WAIT,
+};
+use crate::membership::ids::{index_of, node_of};
+use crate::message::rpc::{Authority, Content, LogSample, RepairCall};
+use crate::node::{Node, Shared};
+use crate::replica::Leadership;
+use crate::replication::handle::{ReplicaHandle, Status};
+use crate::replication::leader_check::{Checked, Verification};
+
+/// The index of the first entry of any log.
+const FIRST_INDEX: u64 = 2;
+
+const PENDING: u8 = 0;
+const PASSED: u8 = 1;
+const DISPUTED: u8 = 2;
+
+/// The last [`Verification`] of each bucket, where readers find it without a lock.
+pub(crate) struct Verified {
+    buckets: Vec<AtomicU8>,
+    /// Until then, readers wait for replicas that have had no leader yet.
+    wait_until: Mono,
+}
+
+impl Verified {
+    pub(crate) fn new(now: Mono, bucket_count: u16) -> Self {
+        let buckets = (0..bucket_count).map(|_| AtomicU8::new(PENDING)).collect();
+        Self { buckets, wait_until: now + UNVERIFIED_WAIT }
+    }
+
+    fn set(&self, bucket_id: u16, value: u8) {
+        if let Some(bucket) = self.buckets.get(usize::from(bucket_id)) {
+            bucket.store(value, Ordering::Release);
+        }
+    }
+}
+
+impl Node {
+    /// Whether events of a partition that this node holds may be served without asking the leader. Just after startup, this
+    /// waits for the first comparison with a leader, but not for long: there may be no majority.
+    pub async fn may_serve_locally(&self, partition: PartitionId) -> bool {
+        self.shared.may_serve_locally(partition).await
+    }
+}
+
+/// The log of a bucket on another node.
+struct Remote<'a> {
+    shared: &'a Shared,
+    node: NodeId,
+    bucket_id: u16,
+    authority: Authority,
+    /// Where its log ended at its last reply.
+    last_index: AtomicU64,
+    /// It lacks that authority, or its link is down.
+    is_gone: AtomicBool,
+}
+
+impl<'a> Remote<'a> {
+    fn new(shared: &'a Shared, (node, bucket_id): (NodeId, u16), authority: Authority) -> Self {
+        let (last_index, is_gone) = (AtomicU64::new(u64::MAX), AtomicBool::new(false));
+        Self { shared, node, bucket_id, authority, last_index, is_gone }
+    }
+
+    async fn ask(&self, first: u64, count: usize) -> Option<LogSample> {
+        let Self { shared, node, bucket_id, authority, .. } = *self;
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        let mut pending = Vec::new();
+        for wait in COMPARE_ANSWER_WAITS {
+            let call = RepairCall::Sample { bucket_id, authority, first, count };
+            let answer = match shared.ask_repair(node, call) {
+                Some(asked) => {
+                    pending.push(asked);
+                    shared.io.timeout(wait, select_all(&mut pending)).await.map(|(it, ..)| it.ok())
+                }
+                None => Some(None),
+            };
+            match answer {
+                None => {} // the question or the reply may be lost
+                Some(Some(Content::Repair(RepairCall::Sampled(Some(sample))))) => {
+                    self.last_index.store(sample.last_index, Ordering::Relaxed);
+                    return Some(sample);
+                }
+                Some(_) => {
+                    self.is_gone.store(true, Ordering::Relaxed);
+                    return None;
+                }
+            }
+        }
+        None
+    }
+}
+
+impl Fingerprints for Remote<'_> {
+    async fn read(&self, first: u64, count: usize) -> Vec<Fingerprint> {
+        let entries = self.ask(first, count).await.map(|it| it.entries).unwrap_or_default();
+        entries
+            .into_iter()
+            .map(|(term, content, chain)| Fingerprint { term, content, chain })
+            .collect()
+    }
+}
+
+impl Shared {
+    pub(crate) async fn may_serve_locally(&self, partition: PartitionId) -> bool {
+        let Verified { buckets, wait_until } = &self.repairs.verified;
+        let bucket_id = partition.get() % self.database.bucket_count();
+        let Some(bucket) = buckets.get(usize::from(bucket_id)) else { return false };
+        loop {
+            match bucket.load(Ordering::Acquire) {
+                PENDING if self.io.clock().now() < *wait_until => {
+                    self.io.sleep(LEADER_WAIT / 10).await;
+                }
+                value => return value != DISPUTED,
+            }
+        }
+    }
+
+    /// Compares a replica with its leaders, for as long as it is polled.
+    pub(crate) async fn watch_for_divergence(&self, handle: &ReplicaHandle) {
+        join4(
+            self.check_new_leaders(handle),
+            self.check_scrubbed_segments(handle),
+            self.publish_verification(handle),
+            self.settle_disputes(handle),
+        )
+        .await;
+    }
+
+    async fn check_new_leaders(&self, handle: &ReplicaHandle) {
+        loop {
+            handle.until(|status| status.unchecked.is_some()).await;
+            let status = handle.status();
+            let Some(leader) = status.unchecked else { continue };
+            let compared = self.compare_with(handle, (leader, &status), disputed_range(&status));
+            let checked = tokio::select! {
+                biased; // a result for a leader that was replaced is of no use
+                () = handle.until(|status| status.unchecked != Some(leader)) => continue,
+                // A disk that hangs here or there must not stop the bucket. The scrub compares again.
+                checked = self.io.timeout(COMPARE_TIMEOUT, compared) => checked,
+            };
+            let checked = checked.unwrap_or(Checked::Passed);
+            self.conclude(handle, leader, checked);
+            // The same leader may be due again at once, so a change of the status cannot be waited for without end.
+            let taken = handle.until(|status| status.unchecked != Some(leader));
+            self.io.timeout(LEADER_WAIT, taken).await;
+        }
+    }
+
+    async fn check_scrubbed_segments(&self, handle: &ReplicaHandle) {
+        loop {
+            let range = handle.log.scrubbed().await;
+            let status = handle.status();
+            let leader = status.leadership;
+            if ![0, handle.id].contains(&leader.leader)
+                && let checked @ Checked::Differs(_) =
+                    self.compare_with(handle, (leader, &status), Some(range)).await
+            {
+                self.conclude(handle, leader, checked);
+            }
+        }
+    }
+
+    async fn publish_verification(&self, handle: &ReplicaHandle) {
+        let mut published = Verification::Pending;
+        loop {
+            handle.until(|status| status.verification != published).await;
+            published = handle.status().verification;
+            let value = match published {
+                Verification::Pending => continue, // the replica has stopped
+                Verification::Passed => PASSED,
+                Verification::Disputed { .. } => DISPUTED,
+            };
+            self.repairs.verified.set(handle.log.bucket_id(), value);
+        }
+    }
+
+    /// Tells the replica, and the operator, how a comparison ended.
+    fn conclude(&self, handle: &ReplicaHandle, leader: Leadership, checked: Checked) {
+        if let Checked::Differs(index) = checked {
+            let (bucket, node) = (handle.log.bucket_id(), index_of(node_of(leader.leader)));
+            self.io.mark(site!("replica.diverged"));
+            tracing::error!(
+                "DIVERGED: the log of bucket {bucket} differs from that of its leader, node {node}, from entry {index} on. \
+                 One of the two data directories has run in a copy of this cluster. This node does not serve its own copy of \
+                 the bucket until a majority has decided which history counts"
+            );
+        }
+        handle.put(|inbox| inbox.checked.push((leader, checked)));
+    }
+
+    /// Compares a replica with the leader of a term. `status` is of that term or an earlier one, so the leader must hold all
+    /// that is applied in it. Entries in `suspect` are compared first.
+    async fn compare_with(
+        &self,
+        handle: &ReplicaHandle,
+        (leader, status): (Leadership, &Status),
+        suspect: Option<RangeInclusive<u64>>,
+    ) -> Checked {
+        let (node, committed) = (node_of(leader.leader), status.applied);
+        if status.last_index < FIRST_INDEX {
+            return Checked::Passed;
+        }
+        if !self.greetings().contains_key(&node) {
+            self.greet(node);
+            return Checked::LeaderGone;
+        }
+        if self.protocol_of(node) == 0 {
+            return Checked::Passed; // an earlier release cannot be asked
+        }
+        let place = (node, handle.log.bucket_id());
+        let remote = Remote::new(self, place, Authority::Leader { term: leader.term });
+        let logs = Pair(&handle.log, &remote);
+        let suspect = suspect.map(|range| *range.start()..=committed.min(*range.end()));
+        let ranges = suspect.into_iter().chain([committed..=committed]);
+        for range in ranges.filter(|range| !range.is_empty() && *range.end() >= FIRST_INDEX) {
+            if let Comparison::Differs(index) = logs.committed(range).await {
+                return Checked::Differs(index);
+            }
+        }
+        let last = remote.last_index.load(Ordering::Relaxed);
+        if last < committed {
+            let common = if last < FIRST_INDEX {
+                Comparison::Equal
+            } else {
+                logs.committed(last..=last).await
+            };
+            return Checked::Differs(if let Comparison::Differs(index) = common {
+                index
+            } else {
+                last + 1
+            });
+        }
+        match logs.uncommitted(committed + 1..=status.last_index).await {
+            Comparison::Differs(index) => Checked::Differs(index),
+            _ if remote.is_gone.load(Ordering::Relaxed) => Checked::LeaderGone,
+            _ => Checked::Passed,
+        }
+    }
+
+    /// Has a disputed replica set aside once it is certain that the bucket goes on with another history.
+    async fn settle_disputes(&self, handle: &ReplicaHandle) {
+        loop {
+            handle.until(|status| disputed_range(status).is_some()).await;
+            if self.is_outvoted(handle).await {
+                handle.is_diverged.store(true, Ordering::Release);
+                return self.gossip.came.notify_one(); // wakes the task that hosts replicas
+            }
+            self.io.sleep(DISPUTE_AGAIN).await;
+        }
+    }
+
+    /// Whether the leader that a replica differs from has a majority, and the replica's own history has none.
+    async fn is_outvoted(&self, handle: &ReplicaHandle) -> bool {
+        let (status, bucket_id) = (handle.status(), handle.log.bucket_id());
+        let Verification::Disputed { leader, .. } = status.verification else { return false };
+        let remote = Remote::new(self, (node_of(leader), bucket_id), Authority::Majority);
+        let Some(LogSample { term, .. }) = remote.ask(0, 0).await else { return false };
+        let leader = Leadership { term, leader };
+        let checked = self.compare_with(handle, (leader, &status), disputed_range(&status)).await;
+        let Checked::Differs(index) = checked else { return false };
+        // The other voters may follow this leader only because their scrub has not come to that entry yet.
+        let voters = self.replicas.holders(bucket_id);
+        let mut agreeing = usize::from(voters.contains(&self.id()));
+        for node in self.replicas.others(bucket_id) {
+            let remote = Remote::new(self, (node, bucket_id), Authority::Committed);
+            let compared = Pair(&handle.log, &remote).committed(index..=index).await;
+            agreeing += usize::from(compared == Comparison::Equal);
+        }
+        2 * agreeing <= voters.len()
+    }
+
+    /// Moves the files of diverged replicas aside. Only the task that adds and removes replicas may call this.
+    pub(crate) async fn set_diverged_replicas_aside(&self) {
+        let handles = self.replicas.all().into_iter();
+        let diverged = handles.filter(|handle| handle.is_diverged.load(Ordering::Acquire));
+        for bucket in diverged.map(|handle| handle.log.bucket_id()).collect::<Vec<_>>() {
+            self.replicas.retire(bucket);
+            match self.database.set_replica_aside(bucket).await {
+                Ok(folder) => tracing::error!(
+                    "DIVERGED: a majority holds another history of bucket {bucket}. This node has moved its own copy to {}, \
+                     and copies the bucket again. Events that only that folder holds may have been acknowledged: \
+                     `sierradb dump` prints its segment files",
+                    folder.display()
+                ),
+                Err(error) => {
+                    tracing::error!(bucket, %error, "failed to move a diverged replica aside")
+                }
+            }
+        }
+    }
+
+    /// Returns fingerprints of the replica here, if it has the authority that the other node asks for.
+    async fn sample(
+        &self,
+        handle: &ReplicaHandle,
+        authority: Authority,
+        (first, count): (u64, usize),
+    ) -> Option<LogSample> {
+        if authority == Authority::Majority {
+            self.io.timeout(CALL_TIMEOUT, handle.committed()).await.filter(|is_known| *is_known)?;
+        }
+        let status = handle.status();
+        let (term, leads) = (status.leadership.term, status.leadership.leader == handle.id);
+        let has_authority = match authority {
+            Authority::Leader { term: asked } => leads && term == asked,
+            Authority::Majority => leads && status.planning.is_some(),
+            Authority::Committed => count == 1 && first <= status.applied,
+        };
+        if !has_authority || !status.takes_part {
+            return None;
+        }
+        let entries =
+            if count == 0 { Vec::new() } else { handle.log.fingerprints(first, count).await };
+        let entries = entries.into_iter().map(|it| (it.term, it.content, it.chain)).collect();
+        Some(LogSample { term, last_index: status.last_index, entries })
+    }
+}
+
+/// The entry that a replica is disputed for.
+fn disputed_range(status: &Status) -> Option<RangeInclusive<u64>> {
+    let Verification::Disputed { index, .. } = status.verification else { return None };
+    Some(index..=index)
+}
+
+/// Answers a replica that compares its log with the one here.
+pub(super) fn answer(
+    shared: &Arc<Shared>,
+    (peer, number): (NodeId, u64),
+    (bucket_id, authority): (u16, Authority),
+    (first, count): (u64, u32),
+) {
+    let node = Arc::clone(shared);
+    let count = usize::try_from(count).unwrap_or(usize::MAX).min(COMPARED_ENTRIES);
+    let body = async move {
+        let sample = match node.replicas.handle(bucket_id) {
+            Some(handle) => node.sample(&handle, authority, (first, count)).await,
+            None => None,
+        };
+        node.calls.answer(peer, number, Content::Repair(RepairCall::Sampled(sample)));
+    };
+    shared.serve("sample", peer, body);
+}

@@ -1,0 +1,130 @@
+//! Passes the file `history` of a restored or recovered server on to the nodes that join it.
+//!
+//! The file says which cursors of the earlier database are still good, and it never changes while a cluster exists. So a node
+//! that lacks it asks the others, and saves the first one that it gets.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures_util::future::join_all;
+use sierradb::backup::Fork;
+use sierradb_io::{Io, NodeId, TaskName};
+
+use crate::limits::{CALL_TIMEOUT, HISTORY_AGAIN, LEADER_WAIT};
+use crate::message::rpc::{Content, RepairCall};
+use crate::node::{Node, Shared};
+
+/// What a node knows of the database that its own was restored or recovered from.
+pub(crate) struct History {
+    dir: PathBuf,
+    fork: Mutex<Option<Fork>>,
+}
+
+impl History {
+    pub(crate) fn new(dir: PathBuf) -> Self {
+        Self { dir, fork: Mutex::default() }
+    }
+
+    fn known(&self) -> MutexGuard<'_, Option<Fork>> {
+        self.fork.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns what is known, or else what the file says.
+    async fn load(&self, io: &Io) -> Option<Fork> {
+        if let Some(fork) = self.known().clone() {
+            return Some(fork);
+        }
+        let loaded = Fork::load(io, &self.dir).await?;
+        Some(self.known().get_or_insert(loaded).clone())
+    }
+}
+
+impl Node {
+    /// Returns where this database left the one that it was restored or recovered from, or `None` if there is no such
+    /// database. A node that has just joined asks the others.
+    pub async fn fork(&self) -> Option<Fork> {
+        let (shared, history) = (&self.shared, &self.shared.repairs.history);
+        if history.load(&shared.io).await.is_none() && shared.may_inherit_history() {
+            let asked = async {
+                // Just after startup, no link is up yet.
+                while shared.ask_for_history(shared.informants()).await.is_empty() {
+                    shared.io.sleep(LEADER_WAIT).await;
+                }
+            };
+            shared.io.timeout(CALL_TIMEOUT, asked).await;
+        }
+        history.known().clone()
+    }
+}
+
+impl Shared {
+    /// Whether another node may have the file: only a cluster that began as one server can, and this is not that server.
+    fn may_inherit_history(&self) -> bool {
+        let table = &self.layout().table;
+        table.charter.founders == 1 && !table.row(self.id()).is_some_and(|row| row.is_founder)
+    }
+
+    /// The nodes that can be asked now.
+    fn informants(&self) -> Vec<NodeId> {
+        let greetings = self.greetings();
+        greetings.iter().filter(|(_, it)| it.protocol() >= 1).map(|(node, _)| *node).collect()
+    }
+
+    /// Asks `nodes` for their history, and returns those that replied.
+    async fn ask_for_history(&self, nodes: Vec<NodeId>) -> Vec<NodeId> {
+        let ask = |node| async move {
+            let asked = self.ask_repair(node, RepairCall::History)?;
+            let answer = self.io.timeout(CALL_TIMEOUT, asked).await?.ok()?;
+            let Content::Repair(RepairCall::HistoryIs(history)) = answer else { return None };
+            if let Some((parent, next_sequences)) = history {
+                self.repairs.history.known().get_or_insert(Fork { parent, next_sequences });
+            }
+            Some(node)
+        };
+        join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
+    }
+
+    /// Asks each start of each other node once, and ends when the file is on this node's disk.
+    pub(crate) async fn inherit_history(self: Arc<Self>) {
+        let history = &self.repairs.history;
+        if !self.may_inherit_history() {
+            return;
+        }
+        if Fork::load(&self.io, &history.dir).await.is_some() {
+            return;
+        }
+        let mut asked = BTreeMap::new();
+        let fork = loop {
+            if let Some(fork) = history.known().clone() {
+                break fork;
+            }
+            self.io.sleep(if asked.is_empty() { LEADER_WAIT } else { HISTORY_AGAIN }).await;
+            let boots: BTreeMap<_, _> =
+                self.peers().values().map(|it| (it.node, it.boot)).collect();
+            asked.retain(|node, boot| boots.get(node) == Some(boot));
+            let mut nodes = self.informants();
+            nodes.retain(|node| !asked.contains_key(node));
+            let replied = self.ask_for_history(nodes).await.into_iter();
+            asked.extend(replied.filter_map(|node| Some((node, *boots.get(&node)?))));
+        };
+        let (io, dir) = (self.io.clone(), history.dir.clone());
+        let body = async move {
+            if let Err(error) = fork.store(&io, &dir).await {
+                tracing::warn!(%error, "failed to save the file `history`; the next start asks for it again");
+            }
+        };
+        self.io.spawner().dedicated(TaskName { role: "history", key: 1 }, Box::pin(body));
+    }
+}
+
+/// Tells another node the history that is known here.
+pub(super) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64)) {
+    let node = Arc::clone(shared);
+    let body = async move {
+        let history =
+            node.repairs.history.load(&node.io).await.map(|it| (it.parent, it.next_sequences));
+        node.calls.answer(peer, number, Content::Repair(RepairCall::HistoryIs(history)));
+    };
+    shared.serve("history", peer, body);
+}

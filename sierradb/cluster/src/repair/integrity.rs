@@ -1,0 +1,141 @@
+//! Reads every entry that a [recovery](super::new_quorum) keeps, and finds an intact copy of each corrupt one.
+//!
+//! The same code runs twice: first without writing, so that a recovery is refused before it has changed anything.
+
+use std::path::PathBuf;
+
+use sierradb::replica::{LogStart, Mender, ReplicaEntry, ReplicaLog};
+
+use super::inputs::{Input, term_of};
+use super::new_quorum::RecoveryError;
+use crate::limits::FETCH_BYTES;
+
+/// The corruption in the directory that is recovered, with one item for each segment that has any.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Integrity {
+    /// Other directories have all of these entries intact.
+    pub repairable: Vec<Corruption>,
+    /// No directory has these entries intact.
+    pub unrepairable: Vec<Corruption>,
+}
+
+/// A corrupt place in a log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Corruption {
+    /// The data directory.
+    pub dir: PathBuf,
+    /// The bucket.
+    pub bucket: u16,
+    /// The segment.
+    pub segment: u64,
+    /// Where the corrupt entry begins in the segment's file.
+    pub offset: u64,
+}
+
+impl std::fmt::Display for Corruption {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { dir, bucket, segment, offset } = self;
+        write!(f, "{}, bucket {bucket} segment {segment} offset {offset}", dir.display())
+    }
+}
+
+/// How far a step of a recovery has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RecoveryProgress {
+    /// Bytes that were read so far.
+    pub done_bytes: u64,
+    /// An estimate of all the bytes that the step reads.
+    pub total_bytes: u64,
+}
+
+/// Counts bytes, and tells the caller.
+pub(super) struct Meter<'a> {
+    pub(super) progress: RecoveryProgress,
+    pub(super) on_progress: &'a mut (dyn FnMut(RecoveryProgress) + Send),
+}
+
+impl Meter<'_> {
+    pub(super) fn add(&mut self, bytes: u64) {
+        let RecoveryProgress { done_bytes, total_bytes } = &mut self.progress;
+        *done_bytes += bytes;
+        *total_bytes = (*total_bytes).max(*done_bytes);
+        (self.on_progress)(self.progress);
+    }
+}
+
+/// The state of one segment.
+pub(super) enum Scanned {
+    Intact,
+    /// All corrupt entries were found elsewhere. The first one is at this offset.
+    Repaired(u64),
+    /// The entry at this offset was not.
+    Unrepairable(u64),
+}
+
+/// Reads a segment of the log that began as `start`, and gives `mender` an intact copy of each corrupt entry.
+pub(super) async fn scan_segment(
+    (mut mender, start): (Mender, &LogStart),
+    bucket: u16,
+    others: &[Input],
+) -> Result<Scanned, RecoveryError> {
+    let mut scanned = Scanned::Intact;
+    while let Some(index) = mender.next().await? {
+        let offset = mender.offset();
+        let mut copies = others.iter().filter_map(|other| other.log(bucket));
+        let entry = loop {
+            let Some(copy) = copies.next() else { return Ok(Scanned::Unrepairable(offset)) };
+            if let Some(entry) =
+                find_entry(copy, (index, term_of(start, index)), (mender.segment(), offset)).await
+            {
+                break entry;
+            }
+        };
+        match mender.write(&entry).await {
+            Ok(()) => {}
+            Err(sierradb::replica::MendError::Disk(error)) => return Err(error.into()),
+            Err(_) => return Ok(Scanned::Unrepairable(offset)),
+        }
+        if matches!(scanned, Scanned::Intact) {
+            scanned = Scanned::Repaired(offset);
+        }
+    }
+    Ok(scanned)
+}
+
+/// Looks in another copy of a log for a committed entry. One that the copy does not know to be committed must have `term`.
+async fn find_entry(
+    (log, start): &(ReplicaLog, LogStart),
+    (index, term): (u64, Option<u64>),
+    (segment, offset): (u64, u64),
+) -> Option<ReplicaEntry> {
+    if index > start.committed {
+        return start.open.iter().find(|it| it.index == index && Some(it.term) == term).cloned();
+    }
+    match log.entry_at(segment, offset).await.filter(|entry| entry.index == index) {
+        Some(entry) => Some(entry),
+        None => log.fetch(index, index + 1, 1).await.ok()?.pop(),
+    }
+}
+
+/// Returns at least one entry from `next` on, which `source` knows to be committed. If `source` cannot read that entry, it
+/// comes from one of `others`.
+pub(super) async fn fetch_committed(
+    source: &Input,
+    (bucket, next): (u16, u64),
+    others: &[Input],
+) -> Result<Vec<ReplicaEntry>, RecoveryError> {
+    let rest = others.iter().filter(|other| other.dir != source.dir);
+    let mut cause = None;
+    let end = source.log(bucket).map_or(0, |(_, start)| start.committed);
+    for (log, start) in [source].into_iter().chain(rest).filter_map(|it| it.log(bucket)) {
+        if next <= start.committed {
+            match log.fetch(next, start.committed.min(end) + 1, FETCH_BYTES).await {
+                Ok(entries) if entries.is_empty() => {}
+                Ok(entries) => return Ok(entries),
+                Err(error) => drop(cause.get_or_insert(error.to_string())),
+            }
+        }
+    }
+    let cause = cause.unwrap_or_else(|| format!("entry {next} of bucket {bucket} is missing"));
+    Err(RecoveryError::CorruptSource { dir: source.dir.clone(), cause })
+}

@@ -1,0 +1,72 @@
+//! Connects the modules of this folder to a running node: their shared state, their task per replica, and their messages.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures_util::future::join3;
+use sierradb_io::{Io, NodeId};
+use tokio::sync::oneshot;
+
+use super::blockage::Blockages;
+use super::divergence::{self, Verified};
+use super::history::{self, History};
+use crate::message::rpc::{Content, RepairCall};
+use crate::node::Shared;
+use crate::replication::handle::ReplicaHandle;
+
+/// What these modules keep for a whole node.
+pub(crate) struct Repairs {
+    pub(super) verified: Verified,
+    pub(super) history: History,
+    pub(super) blockages: Blockages,
+}
+
+impl Repairs {
+    /// For the node with the data directory `dir`.
+    pub(crate) fn new(io: &Io, dir: PathBuf, bucket_count: u16) -> Self {
+        Self {
+            verified: Verified::new(io.clock().now(), bucket_count),
+            history: History::new(dir),
+            blockages: Blockages::default(),
+        }
+    }
+}
+
+impl Shared {
+    /// Repairs a replica, compares it with its leaders and announces what it cannot read, for as long as it is polled.
+    pub(crate) async fn look_after(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
+        join3(
+            Arc::clone(&self).mend(Arc::clone(&handle)),
+            self.watch_for_divergence(&handle),
+            self.announce_blockages(&handle),
+        )
+        .await;
+    }
+
+    /// Sends a question, unless the node is down or runs a release that does not know it.
+    pub(super) fn ask_repair(
+        &self,
+        node: NodeId,
+        call: RepairCall,
+    ) -> Option<oneshot::Receiver<Content>> {
+        (self.protocol_of(node) >= 1).then(|| self.calls.ask(node, Content::Repair(call)).ok())?
+    }
+
+    /// Takes a message from another node.
+    pub(crate) fn take_repair_call(
+        self: &Arc<Self>,
+        (peer, number): (NodeId, u64),
+        call: RepairCall,
+    ) {
+        match call {
+            RepairCall::Sample { bucket_id, authority, first, count } => {
+                divergence::answer(self, (peer, number), (bucket_id, authority), (first, count));
+            }
+            RepairCall::History => history::answer(self, (peer, number)),
+            RepairCall::Blocked { bucket_id, reason } => self.note_blockage(bucket_id, reason),
+            RepairCall::Sampled(_) | RepairCall::HistoryIs(_) => {
+                self.calls.answered(peer, number, Content::Repair(call));
+            }
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Holds back a new leader's entries until this replica has [compared](crate::repair::divergence) its log with the leader's.
+//!
+//! Raft takes two logs for equal if their terms are. That does not hold for directories that ran in separate copies of a
+//! cluster: the replica would append to the wrong history, and serve it. Heartbeats and votes pass, so a comparison causes no
+//! election. A replica ignores a leader whose log differs, so a leader with the wrong history loses its majority.
+
+use std::collections::BTreeSet;
+
+use crate::limits::MAX_UNCHECKED_MESSAGES;
+use crate::replica::{Leadership, Message, rests_on_log};
+
+/// Whether a replica is known to hold the history of its bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Verification {
+    /// It has had no leader since it started.
+    #[default]
+    Pending,
+    /// It leads a majority, or has found no difference from its last leader.
+    Passed,
+    /// Its log differs from that of replica `leader` at entry `index`.
+    Disputed { leader: u64, index: u64 },
+}
+
+/// How a comparison with a leader ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Checked {
+    /// No difference was found.
+    Passed,
+    /// The entry with this index differs.
+    Differs(u64),
+    /// The other replica no longer leads, or its link is down.
+    LeaderGone,
+}
+
+/// The messages that one replica holds back or ignores.
+#[derive(Default)]
+pub(crate) struct LeaderCheck {
+    pub(crate) verification: Verification,
+    /// The leader whose messages are held back.
+    pub(crate) unchecked: Option<Leadership>,
+    held: Vec<Message>,
+    passed: Leadership,
+    /// Replicas whose logs differ.
+    ignored: BTreeSet<u64>,
+}
+
+impl LeaderCheck {
+    /// Returns the message if a replica in `term` may act on it now.
+    pub(crate) fn admit(&mut self, message: Message, term: u64) -> Option<Message> {
+        if self.ignored.contains(&message.from) {
+            return None;
+        }
+        let sender = Leadership { term: message.term, leader: message.from };
+        if sender == self.passed || sender.term < term || !rests_on_log(&message) {
+            return Some(message);
+        }
+        if self.unchecked.is_none_or(|unchecked| unchecked.term < sender.term) {
+            self.unchecked = Some(sender);
+            self.held.clear();
+        }
+        if self.unchecked == Some(sender) && self.held.len() < MAX_UNCHECKED_MESSAGES {
+            self.held.push(message);
+        }
+        None
+    }
+
+    /// Takes the result of a comparison with `leader`, and returns the messages that the replica may act on now.
+    pub(crate) fn finish(&mut self, leader: Leadership, checked: Checked) -> Vec<Message> {
+        let was_awaited = self.unchecked.take_if(|unchecked| *unchecked == leader).is_some();
+        let held = if was_awaited { std::mem::take(&mut self.held) } else { Vec::new() };
+        match checked {
+            Checked::Passed if was_awaited => {
+                (self.passed, self.verification) = (leader, Verification::Passed);
+                return held;
+            }
+            Checked::Differs(index) => {
+                self.ignored.insert(leader.leader);
+                self.passed = Leadership::default();
+                self.verification = Verification::Disputed { leader: leader.leader, index };
+            }
+            Checked::Passed | Checked::LeaderGone => {}
+        }
+        Vec::new()
+    }
+
+    /// The replica is in `term` now. A leader of an earlier term may lack entries that are committed by now.
+    pub(crate) fn enter_term(&mut self, term: u64) {
+        if self.unchecked.take_if(|unchecked| unchecked.term < term).is_some() {
+            self.held.clear();
+        }
+    }
+
+    /// The link to a replica is down. It may come back with other files.
+    pub(crate) fn forget(&mut self, replica: u64) {
+        self.ignored.remove(&replica);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::MessageType::{self, MsgAppend, MsgHeartbeat, MsgRequestVote};
+
+    const LEADER: Leadership = Leadership { term: 5, leader: 2 };
+
+    fn message(msg_type: MessageType, term: u64) -> Message {
+        Message { msg_type, from: LEADER.leader, term, ..Message::default() }
+    }
+
+    #[test]
+    fn entries_wait_for_one_comparison_per_term_and_heartbeats_do_not() {
+        let mut check = LeaderCheck::default();
+        assert!(check.admit(message(MsgHeartbeat, 5), 4).is_some());
+        assert!(check.admit(message(MsgAppend, 5), 5).is_none());
+        assert_eq!(check.finish(LEADER, Checked::Passed).len(), 1);
+        assert!(check.admit(message(MsgAppend, 5), 5).is_some());
+        assert!(check.admit(message(MsgAppend, 6), 5).is_none());
+        check.enter_term(7);
+        assert_eq!(check.unchecked, None, "an old leader is not compared with newer commits");
+    }
+
+    #[test]
+    fn a_leader_with_another_history_is_ignored_until_its_link_goes_down() {
+        let mut check = LeaderCheck::default();
+        assert!(check.admit(message(MsgAppend, 5), 5).is_none());
+        assert!(check.finish(LEADER, Checked::Differs(9)).is_empty());
+        assert_eq!(check.verification, Verification::Disputed { leader: 2, index: 9 });
+        assert!(check.admit(message(MsgRequestVote, 6), 5).is_none());
+        check.forget(LEADER.leader);
+        assert!(check.admit(message(MsgRequestVote, 6), 5).is_some());
+        assert!(check.admit(message(MsgAppend, 5), 5).is_none());
+    }
+}
