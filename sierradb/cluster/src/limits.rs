@@ -135,6 +135,31 @@ pub const MEND_AGAIN: Duration = Duration::from_secs(1);
 /// So often a disk may fail while one of its damaged segments is mended.
 pub const MEND_ATTEMPTS: u32 = 10;
 
+/// The most entries whose fingerprints travel in one message; a longer range takes several.
+pub const COMPARED_ENTRIES: usize = 4096;
+
+/// How long a replica waits for fingerprints before it asks again, attempt by attempt.
+pub const COMPARE_ANSWER_WAITS: [Duration; 4] =
+    [TICK, Duration::from_millis(200), Duration::from_millis(500), CALL_TIMEOUT];
+
+/// A replica that cannot compare its log with a new leader's within this time follows that leader unchecked.
+pub const COMPARE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Messages of a new leader that wait for the comparison; further ones are dropped, and sent again.
+pub const MAX_UNCHECKED_MESSAGES: usize = 64;
+
+/// After startup, local reads wait at most this long for the first comparison with a leader.
+pub const UNVERIFIED_WAIT: Duration = Duration::from_secs(5);
+
+/// A disputed replica asks this often whether a majority holds the other history.
+pub const DISPUTE_AGAIN: Duration = Duration::from_millis(250);
+
+/// A node without the file `history` looks this often for nodes that it has not asked yet.
+pub const HISTORY_AGAIN: Duration = Duration::from_secs(1);
+
+/// A leader counts as blocked for this many ticks after it failed to read entries for another replica.
+pub const BLOCKED_TICKS: u32 = 20;
+
 /// The longest wait for another leader that an operator wants.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 

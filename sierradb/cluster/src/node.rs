@@ -21,6 +21,7 @@ use crate::membership::rebalance::Holders;
 use crate::membership::registry::Layout;
 use crate::membership::table::{Row, Table};
 use crate::membership::trust::{Greeting, Trust};
+use crate::repair::tasks::Repairs;
 use crate::replication::driver::Driver;
 use crate::replication::handle::ReplicaHandle;
 use crate::replication::replicas::Replicas;
@@ -41,6 +42,7 @@ pub(crate) struct Shared {
     pub(crate) link: Arc<dyn ClusterLink>,
     pub(crate) replicas: Replicas,
     pub(crate) gossip: Gossip,
+    pub(crate) repairs: Repairs,
     /// Names this start.
     pub(crate) life: u64,
     /// Where each bucket was when the cluster began.
@@ -109,6 +111,7 @@ impl Node {
             calls: Calls::new(&io, Arc::clone(&link)),
             replicas: Replicas::new(own, known),
             gossip: Gossip::default(),
+            repairs: Repairs::new(&io, options.dir.clone(), database.bucket_count()),
             life: io.entropy().stream("life", 0).next_u64(),
             first_holders: layout.table.charter.first_holders(),
             layout: Mutex::new(Arc::new(layout)),
@@ -142,6 +145,7 @@ impl Node {
         shared.mind("reconcile", 0, Arc::clone(&shared).reconcile());
         shared.mind("host", 0, Arc::clone(&shared).host());
         shared.mind("table", 0, Arc::clone(&shared).keep_table());
+        shared.mind("history", 0, Arc::clone(&shared).inherit_history());
         let name = TaskName { role: "link", key: 0 };
         shared.io.spawner().spawn(name, Box::pin(Arc::clone(&shared).listen(trust)));
         Self { shared }
@@ -297,7 +301,7 @@ impl Shared {
         let (key, retired) = (log.bucket_id().into(), self.dismissed.child_token());
         let handle = ReplicaHandle::new(log, id, retired.clone());
         self.replicas.add(Arc::clone(&handle));
-        let mend = Arc::clone(self).mend(Arc::clone(&handle));
+        let mend = Arc::clone(self).look_after(Arc::clone(&handle));
         self.mind(
             "mend",
             key,

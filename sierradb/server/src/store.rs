@@ -171,7 +171,7 @@ impl Store {
         let is_here = self.is_level(partition);
         let here = self.database.read_stream(partition, stream_id, range).await;
         match &self.node {
-            Some(node) if here.is_err() || !is_here => {
+            Some(node) if here.is_err() || !is_here || !node.may_serve_locally(partition).await => {
                 node.read_stream(partition, stream_id, range).await
             }
             Some(_) | None => here,
@@ -187,7 +187,9 @@ impl Store {
         let is_here = self.is_level(partition);
         let here = self.database.read_partition(partition, range).await;
         match &self.node {
-            Some(node) if here.is_err() || !is_here => node.read_partition(partition, range).await,
+            Some(node) if here.is_err() || !is_here || !node.may_serve_locally(partition).await => {
+                node.read_partition(partition, range).await
+            }
             Some(_) | None => here,
         }
     }

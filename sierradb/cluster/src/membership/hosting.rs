@@ -23,6 +23,7 @@ impl Shared {
             if self.closing.is_cancelled() || self.dismissed.is_cancelled() {
                 return;
             }
+            self.set_diverged_replicas_aside().await;
             let handles = self.replicas.all().into_iter().filter(|it| self.is_needless(it));
             let needless: Vec<u16> = handles.map(|handle| handle.log.bucket_id()).collect();
             let mut has_failed = false;

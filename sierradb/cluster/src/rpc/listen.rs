@@ -238,6 +238,7 @@ impl Shared {
                     registry::answer(self, (peer, number), amendment);
                 }
             }
+            Content::Repair(call) => self.take_repair_call((peer, number), call),
             Content::Hold { is_on } => self.gate.set(&self.io, is_on),
             Content::Count { bucket_id } => backup::answer_count(self, (peer, number), bucket_id),
             Content::Copy { bucket_id, segment, offset, index } => {

@@ -42,8 +42,11 @@ impl Fork {
         fork
     }
 
-    /// Durable on return.
-    pub(super) async fn store(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
+    /// Writes it into the data directory `dir`. Durable on return.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub async fn store(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
         let body = format!(
             "format = 1\nparent = {}\nnext = {}\n",
             self.parent,

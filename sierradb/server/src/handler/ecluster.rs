@@ -311,7 +311,8 @@ impl<'a> Cluster<'a> {
     }
 
     fn movement(&self, (bucket, it): (u16, Movement)) -> Value {
-        let (step, reason) = it.stage.told();
+        let blockage = self.shared.database.node().and_then(|node| node.blockage(bucket, it.stage));
+        let (step, reason) = blockage.as_deref().map_or(it.stage.told(), |it| ("blocked", it));
         let leaderless = self.buckets.get(usize::from(bucket)).filter(|view| view.leader.is_none());
         let reason = leaderless.map_or(reason.to_owned(), |view| no_leader(view, &self.nodes));
         map([

@@ -216,7 +216,7 @@ async fn read_all(
     command: &EAll,
     page: &mut Metered<'_>,
 ) -> Result<Sources, Refusal> {
-    let mut sources = sources_at(shared, &command.cursor)?;
+    let mut sources = sources_at(shared, &command.cursor).await?;
     learn_ends(shared, &mut sources).await;
     refuse_ahead(shared, &sources).await?;
     let room = Room::new(command.count(), shared.config.network.reply_max_bytes);
@@ -229,10 +229,10 @@ async fn read_all(
 }
 
 /// All partitions from where `cursor` says.
-fn sources_at(shared: &Shared, cursor: &Cursor) -> Result<Sources, Refusal> {
+async fn sources_at(shared: &Shared, cursor: &Cursor) -> Result<Sources, Refusal> {
     let count = shared.database.partition_count();
     let next = match cursor.positions(shared.database.identity(), count) {
-        Err(CursorFault::Database) => Ok(inherited(shared, cursor)?),
+        Err(CursorFault::Database) => Ok(inherited(shared, cursor).await?),
         found => found,
     };
     let next = next.map_err(|fault| match fault {
@@ -247,8 +247,12 @@ fn sources_at(shared: &Shared, cursor: &Cursor) -> Result<Sources, Refusal> {
 }
 
 /// The positions of a cursor of the database that this one was restored from, if they lie before the two have parted.
-fn inherited<'a>(shared: &Shared, cursor: &'a Cursor) -> Result<&'a [u64], Refusal> {
-    let fork = shared.fork.as_ref().ok_or(Refusal::ForeignCursor)?;
+async fn inherited<'a>(shared: &Shared, cursor: &'a Cursor) -> Result<&'a [u64], Refusal> {
+    let fork = match (&shared.fork, shared.database.node()) {
+        (None, Some(node)) => node.fork().await,
+        (fork, _) => fork.clone(),
+    };
+    let fork = fork.ok_or(Refusal::ForeignCursor)?;
     let next = cursor.positions(fork.parent, shared.database.partition_count());
     let next = next.map_err(|_| Refusal::ForeignCursor)?;
     let common: Vec<u64> =
@@ -367,7 +371,7 @@ async fn list(
 ) -> Result<(Cursor, bool), Refusal> {
     let count = usize::try_from(command.count()).unwrap_or(usize::MAX);
     let first = usize::from(command.cursor.turn);
-    let sources = sources_at(shared, &command.cursor)?;
+    let sources = sources_at(shared, &command.cursor).await?;
     refuse_ahead(shared, &sources).await?;
     let mut next: Vec<u64> = sources.iter().map(|source| source.next).collect();
     let mut listing = Listing::new(command.prefix.clone().unwrap_or_default(), count, page);

@@ -15,9 +15,9 @@ use crate::writers::{Writer, check, places, read_all, settle};
 use crate::{Process, Starting};
 
 /// Test machines are busy.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-const FIRST: (&str, &str) = ("SIERRA_CLUSTER_ALLOW_JOIN", "true");
+pub(crate) const FIRST: (&str, &str) = ("SIERRA_CLUSTER_ALLOW_JOIN", "true");
 
 /// Directories and cluster ports of nodes.
 pub(crate) struct Site {
@@ -55,7 +55,7 @@ pub(crate) fn tool(words: &[&str]) -> Output {
 }
 
 /// Runs `sierradb cluster …`; returns what it printed, or its error.
-fn cluster(at: SocketAddr, words: &[&str]) -> Result<String, String> {
+pub(crate) fn cluster(at: SocketAddr, words: &[&str]) -> Result<String, String> {
     let output = tool(&[&["cluster"], words, &["--server", &at.to_string()]].concat());
     match output.status.success() {
         true => Ok(String::from_utf8(output.stdout).unwrap()),
