@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use futures_util::future::join3;
+use futures_util::future::join4;
 use sierradb_io::{Io, NodeId};
 use tokio::sync::oneshot;
 
@@ -35,10 +35,11 @@ impl Repairs {
 impl Shared {
     /// Repairs a replica, compares it with its leaders and announces what it cannot read, for as long as it is polled.
     pub(crate) async fn look_after(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
-        join3(
+        join4(
             Arc::clone(&self).mend(Arc::clone(&handle)),
             self.watch_for_divergence(&handle),
             self.announce_blockages(&handle),
+            self.catch_up_after_rollback(&handle),
         )
         .await;
     }

@@ -369,11 +369,12 @@ impl Driver {
             }
             Effect::Lacking(node) => {
                 self.io.mark(site!("replica.lacks_acknowledged"));
+                self.status.lacks_entries_of = node;
                 let bucket = log.bucket_id();
                 tracing::error!(
                     bucket,
                     node = index_of(node_of(node)),
-                    "another node counts on entries that this one does not hold: its disk has lost some"
+                    "this node lacks entries that it has acknowledged: its data directory is an older copy, or its disk has lost writes. It fetches them again from the other nodes"
                 );
             }
             Effect::Commit(index) => {

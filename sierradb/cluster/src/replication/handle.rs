@@ -85,6 +85,8 @@ pub(crate) struct Status {
     pub(crate) verification: Verification,
     /// Whether it leads, and cannot read entries that another replica needs.
     pub(crate) is_blocked: bool,
+    /// The replica that has counted on entries which are missing here; 0 if none has.
+    pub(crate) lacks_entries_of: u64,
 }
 
 impl Status {
@@ -159,7 +161,7 @@ impl ReplicaHandle {
             std::mem::replace(&mut *current, status)
         };
         let news = |it: &Status| {
-            let checks = (it.unchecked, it.verification, it.is_blocked);
+            let checks = (it.unchecked, it.verification, it.is_blocked, it.lacks_entries_of);
             (it.leadership, it.planning, it.is_behind, it.serves(), checks)
         };
         if news(&before) != news(&status) {

@@ -116,6 +116,24 @@ fn founders_on_empty_directories_begin_no_second_cluster() {
 }
 
 #[test]
+fn a_node_that_is_rolled_back_to_a_snapshot_catches_up() {
+    let [first, second, mut third] = grown(&[("SIERRA_BUCKET_COUNT", "1")]);
+    let snapshot = tempfile::tempdir().unwrap();
+    third.signal("-STOP");
+    copy(&third.dir(), snapshot.path());
+    third.signal("-CONT");
+    for version in 0..3 {
+        append(&[&first], &[], version);
+    }
+    first.orders(&[], "wait");
+    copy(snapshot.path(), &third.lose_disk().dir());
+    third.start().logs(READY);
+    first.orders(&[], "wait");
+    drop(second);
+    append(&[&third], &[], 3);
+}
+
+#[test]
 fn a_copy_of_a_node_neither_takes_its_place_nor_cuts_its_links() {
     let [mut first, second, mut third] = grown(&[]);
     let disconnects = |unit: &Unit| unit.log().matches("node 2 disconnected").count();
