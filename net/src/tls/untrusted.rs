@@ -5,11 +5,11 @@ use bytes::Bytes;
 use super::files::Pem;
 use super::x509::Certificate;
 
-/// Reads `bytes` as a certificate, and as a PEM file. Returns how many certificates were understood.
+/// Reads `bytes` as a certificate, and as a PEM file. Returns how many certificates with a common name were found.
 pub fn parse_certificates(bytes: &[u8]) -> usize {
     let file = Pem { path: "input.pem".into(), text: Bytes::copy_from_slice(bytes) };
     drop(file.keys()); // only its panics matter
     let found = file.certificates(&mut Vec::new()).unwrap_or_default();
     let all = found.iter().map(|der| der.as_ref()).chain([bytes]);
-    all.filter_map(Certificate::parse).map(|certificate| certificate.common_name()).count()
+    all.filter_map(Certificate::parse).filter_map(|certificate| certificate.common_name()).count()
 }
