@@ -19,6 +19,11 @@ pub trait Net: Send + Sync {
     /// Listens on `addr`; port 0 picks a free one.
     fn bind(&self, addr: SocketAddr) -> NetFut<'_, Box<dyn Listener>>;
 
+    /// As [`Net::bind`], but an IPv6 address never takes IPv4 connections.
+    fn bind_one_family(&self, addr: SocketAddr) -> NetFut<'_, Box<dyn Listener>> {
+        self.bind(addr)
+    }
+
     /// Connects to a host name or address.
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> NetFut<'a, Box<dyn Stream>>;
 

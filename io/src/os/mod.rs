@@ -38,6 +38,6 @@ pub use ambient::{OsClock, OsEntropy};
 pub use disk::OsDisk;
 pub use limit::raise_open_files_limit;
 pub use log::LogOutput;
-pub use net::{OsNet, stream};
+pub use net::OsNet;
 pub use task::{OnPanic, OsSpawner, Syncs, is_dedicated, wait};
 pub use world::OsOptions;

@@ -28,6 +28,17 @@ impl OsNet {
         Self { home }
     }
 
+    fn listener(&self, addr: SocketAddr, is_ipv6_only: bool) -> NetFut<'_, Box<dyn Listener>> {
+        self.at_home(async move {
+            let (listener, local) =
+                listen(addr, is_ipv6_only).map_err(|e| net_error("bind", &addr, &e))?;
+            let home = self.home.handle().clone();
+            let listener: Box<dyn Listener> =
+                Box::new(OsListener { listener, local, home, spare: Mutex::new(spare()) });
+            Ok(listener)
+        })
+    }
+
     /// Polls `future` where sockets find their reactor.
     fn at_home<'a, T: 'a>(&self, future: impl Future<Output = T> + Send + 'a) -> Fut<'a, T> {
         at(self.home.handle(), future)
@@ -36,13 +47,11 @@ impl OsNet {
 
 impl Net for OsNet {
     fn bind(&self, addr: SocketAddr) -> NetFut<'_, Box<dyn Listener>> {
-        self.at_home(async move {
-            let (listener, local) = listen(addr).map_err(|e| net_error("bind", &addr, &e))?;
-            let home = self.home.handle().clone();
-            let listener: Box<dyn Listener> =
-                Box::new(OsListener { listener, local, home, spare: Mutex::new(spare()) });
-            Ok(listener)
-        })
+        self.listener(addr, false)
+    }
+
+    fn bind_one_family(&self, addr: SocketAddr) -> NetFut<'_, Box<dyn Listener>> {
+        self.listener(addr, addr.is_ipv6())
     }
 
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> NetFut<'a, Box<dyn Stream>> {
@@ -80,9 +89,12 @@ async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, NetError> {
 }
 
 /// A restarted server takes its port back at once: connections of its last life may still be closing.
-fn listen(addr: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
+fn listen(addr: SocketAddr, is_ipv6_only: bool) -> io::Result<(TcpListener, SocketAddr)> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
+    if is_ipv6_only {
+        sockopt::set_ipv6_v6only(&socket, true)?;
+    }
     socket.bind(addr)?;
     let listener = socket.listen(limits::LISTEN_BACKLOG)?;
     let local = listener.local_addr()?;
@@ -142,14 +154,6 @@ impl Listener for OsListener {
     fn local_addr(&self) -> SocketAddr {
         self.local
     }
-}
-
-/// A socket of the machine that was connected elsewhere.
-///
-/// # Errors
-/// It is not connected any more.
-pub fn stream(stream: TcpStream) -> io::Result<Box<dyn Stream>> {
-    Ok(Box::new(OsStream::new(stream)?))
 }
 
 struct OsStream {

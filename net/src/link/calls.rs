@@ -10,7 +10,7 @@ use sierradb_io::{Io, Mono, NodeId};
 use tokio::sync::watch;
 
 use super::address::multiaddr;
-use super::handshake::Hello;
+use super::handshake::{ANY_MEMBER, Hello};
 use super::introduction::address_of;
 use super::links::{Links, Shared};
 use super::session;
@@ -24,8 +24,8 @@ pub enum Call {
     ForMember {
         /// Its cluster.
         cluster: u128,
-        /// The member that it expects.
-        node: NodeId,
+        /// The member that it expects; `None` if it only has this address as a seed.
+        node: Option<NodeId>,
         /// Where the caller listens, as a multiaddr; empty if that is not known.
         from: String,
     },
@@ -114,14 +114,25 @@ impl Shared {
     /// Records the call of `peer`, a node of another cluster at `ip`.
     pub(super) fn called_by(&self, peer: &Hello, ip: Option<IpAddr>) {
         let Some(node) = peer.expects.filter(|_| !peer.is_waiting) else { return };
+        let node = Some(node).filter(|node| *node != ANY_MEMBER);
         let from = address_of(ip, peer.listen).unwrap_or_default();
-        if self.own.node != Links::UNASSIGNED && self.call_warning.is_due(&self.io) {
+        if let Some(node) = node
+            && self.own.node != Links::UNASSIGNED
+            && self.call_warning.is_due(&self.io)
+        {
             tracing::error!(
                 "WRONG_CLUSTER: the node at {from} expects node {} of another cluster at this address. If this server should be that node, its disk may not be mounted: stop it, mount the disk or empty the data directory, and start it again",
                 node.0 - 1
             );
         }
-        self.calls.send_replace(Some(Call::ForMember { cluster: peer.cluster, node, from }));
+        self.calls.send_if_modified(|call| {
+            let is_news =
+                node.is_some() || !matches!(call, Some(Call::ForMember { node: Some(_), .. }));
+            if is_news {
+                *call = Some(Call::ForMember { cluster: peer.cluster, node, from });
+            }
+            is_news
+        });
     }
 
     /// Records a call from a node that did not say who it is.

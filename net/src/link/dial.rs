@@ -178,7 +178,7 @@ impl Shared {
             }
             let connected = self.io.timeout(LINK_DIAL_TIMEOUT, self.wires.connect(address));
             let ended = match connected.await {
-                Some(Ok(wire)) => self.serve(wire, Maker::Own(address, &mut peer)).await,
+                Some(Ok(wire)) => self.serve(wire, Maker::Own(address, patience, &mut peer)).await,
                 Some(Err(NoWire::Failed(cause) | NoWire::Handshake(cause))) => Err(cause),
                 Some(Err(NoWire::Own)) => {
                     peer = Some(self.own.node);

@@ -16,6 +16,9 @@ const VERSION: u16 = 4;
 /// Bytes that every greeting has. More may follow, which earlier versions neither send nor read.
 const LEN: usize = 52;
 
+/// What a caller expects at an address that its settings name, if it does not know which member was there.
+pub(super) const ANY_MEMBER: NodeId = NodeId(u32::MAX);
+
 /// What a node says of itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Hello {

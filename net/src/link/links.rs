@@ -14,7 +14,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use super::calls::{Calls, Throttle};
 use super::dial::{Known, Patience};
 use super::frame::Kind;
-use super::handshake::{Hello, Refused};
+use super::handshake::{ANY_MEMBER, Hello, Refused};
 use super::introduction::address_of;
 use super::session;
 use super::state::{State, Way};
@@ -123,7 +123,7 @@ impl Links {
 /// Who made a connection.
 pub(super) enum Maker<'a> {
     /// This node, by an address; it notes whom it met.
-    Own(&'a str, &'a mut Option<NodeId>),
+    Own(&'a str, Patience, &'a mut Option<NodeId>),
     /// Another one, which takes one of the places for those that have not said who they are.
     Other(Option<IpAddr>, OwnedSemaphorePermit),
 }
@@ -258,10 +258,11 @@ impl Shared {
         let is_waiting = self.is_waiting.load(Ordering::Relaxed);
         let own = Hello { is_waiting, ..self.own };
         match maker {
-            Maker::Own(address, known) => {
+            Maker::Own(address, patience, known) => {
                 let checked = own.check(session::meet(stream).await?);
                 if matches!(checked, Err(Refused::Cluster | Refused::Unassigned)) {
-                    let expects = self.lock().member_at(address);
+                    let is_seed = matches!(patience, Patience::Endless | Patience::Short);
+                    let expects = self.lock().member_at(address).or(is_seed.then_some(ANY_MEMBER));
                     session::greet(stream, Hello { expects, ..own }).await?;
                 }
                 let peer = checked.map_err(|refused| refused.to_string())?;

@@ -328,7 +328,20 @@ fn a_member_says_whom_it_expects_at_the_address_of_another_cluster() {
         let (empty, _member) =
             (by_tcp(io.clone(), at(1), unassigned).await, process_of_node_2(&io, 2).await);
         let expected =
-            Call::ForMember { cluster: 7, node: NodeId(1), from: super::multiaddr(at(2)) };
+            Call::ForMember { cluster: 7, node: Some(NodeId(1)), from: super::multiaddr(at(2)) };
+        assert_eq!(empty.call(|_| true).await, expected);
+    });
+}
+
+#[test]
+fn a_member_that_only_has_an_address_as_a_seed_expects_any_member_there() {
+    run_with(1, SimConfig::default(), |world| async move {
+        let io = world.boot();
+        let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, seeds: Vec::new() };
+        let empty = by_tcp(io.clone(), at(1), unassigned).await;
+        let seeded = LinkOptions { seeds: vec![super::multiaddr(at(1))], ..options(2) };
+        let _member = by_tcp(io.clone(), at(2), seeded).await;
+        let expected = Call::ForMember { cluster: 7, node: None, from: super::multiaddr(at(2)) };
         assert_eq!(empty.call(|_| true).await, expected);
     });
 }

@@ -66,7 +66,7 @@ impl LinkPort {
     /// # Errors
     /// The address is in use, or is not one of this machine.
     pub async fn bind(io: Io, listen: SocketAddr) -> Result<Self, NetError> {
-        let listener = io.net().bind(listen).await?.into();
+        let listener = io.net().bind_one_family(listen).await?.into();
         Ok(Self { io, listener })
     }
 

@@ -15,6 +15,9 @@ pub(crate) struct Certificates {
 
 impl ClientOptions {
     /// Trusts the authorities in this PEM text for `rediss://`, in place of those of the system.
+    ///
+    /// The rules of rustls apply. The server's certificate needs a `subjectAltName`, and must not be marked as a CA
+    /// (`CaUsedAsEndEntity`): add `-addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:<host>` to `openssl req`.
     #[must_use]
     pub fn trust(mut self, authorities: impl Into<Vec<u8>>) -> Self {
         self.tls.authorities = Some(authorities.into());

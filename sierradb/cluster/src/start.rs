@@ -33,7 +33,7 @@ pub struct NodeOptions {
     pub beginning: Beginning,
     /// Where clients of this node connect, for operators who ask another one.
     pub client_address: String,
-    /// The name of its cluster, for nodes that join.
+    /// The name of its cluster, for nodes that join; empty if it has only the default.
     pub cluster_name: String,
     /// Nodes that begin together wait at least this long, so that a member of an earlier cluster can tell them of it.
     pub first_start_wait: Duration,

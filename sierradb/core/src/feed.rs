@@ -76,6 +76,13 @@ impl Feed {
         }
     }
 
+    /// The events of a partition that this node had were of another history, and so was its watermark.
+    pub(crate) fn disown(&self, partition: PartitionId) {
+        if let Some(cell) = self.cell(partition) {
+            cell.told.store(0, Ordering::Release);
+        }
+    }
+
     /// Wakes the waiters of `partition`; called after the lock is gone.
     pub(crate) fn wake(&self, partition: PartitionId) {
         if let Some(cell) = self.cell(partition) {

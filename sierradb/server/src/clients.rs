@@ -126,6 +126,13 @@ impl Clients {
         self.all().iter().for_each(|client| client.kill.cancel());
     }
 
+    /// Closes the connections that have subscribed or waited for events, so that they come back and are checked again.
+    pub(crate) fn kill_followers(&self) {
+        let clients = self.matching(&Filter::default()).into_iter();
+        let followers = clients.filter(|client| client.named(|it| !it.lasting.is_empty()));
+        followers.for_each(|client| client.kill.cancel());
+    }
+
     /// How many have subscriptions.
     pub(crate) fn subscribed_count(&self) -> usize {
         self.all().iter().filter(|client| client.subscriptions() > 0).count()

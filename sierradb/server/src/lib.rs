@@ -3,6 +3,7 @@
 mod bridge;
 mod budget;
 pub mod bundle;
+mod client_port;
 mod clients;
 mod compute;
 pub mod config;

@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::xxh3_128;
 pub(crate) use self::access::{check_access, follow_access};
 use self::links::Port;
 use self::place::Seeker;
+use crate::client_port::ClientPort;
 use crate::config::{ClusterConfig, Config};
 use crate::node_key::{self, IdentityError};
 use crate::run::StartError;
@@ -25,6 +26,7 @@ use crate::run::StartError;
 pub(crate) async fn start(
     io: &Io,
     config: &mut Config,
+    client_port: &ClientPort,
 ) -> Result<Option<(Node, String)>, StartError> {
     let known = Node::belonging(io, &config.dir).await?;
     let has_peers = known.as_ref().is_some_and(|known| known.has_peers);
@@ -47,8 +49,11 @@ pub(crate) async fn start(
         Err(error) if is_node => return Err(error),
         Err(_) => return Ok(None), // a single server does not need that port
     };
+    if is_node {
+        client_port.open().await?; // a node that cannot serve should not wait for the others first
+    }
     let started = loop {
-        match start_on(io, (config, &mut cluster), &port).await {
+        match start_on(io, (config, &mut cluster), (&port, client_port)).await {
             // The member that it stood in for was removed meanwhile, so it is a new node.
             Err(StartError::Join(JoinError::NoPlace { .. }))
                 if cluster.join.is_some() && cluster.index.is_none() =>
@@ -65,12 +70,16 @@ pub(crate) async fn start(
 async fn start_on(
     io: &Io,
     (config, cluster): (&mut Config, &mut ClusterConfig),
-    port: &Port,
+    (port, client_port): (&Port, &ClientPort),
 ) -> Result<Option<(Node, String)>, StartError> {
     let known = Node::belonging(io, &config.dir).await?;
     let member = known.as_ref().filter(|known| known.is_member);
     let welcome = match member {
-        None => Seeker::new(io, (config, cluster), port, known.as_ref()).find_place().await?,
+        None => {
+            Seeker::new(io, (config, cluster), (port, client_port), known.as_ref())
+                .find_place()
+                .await?
+        }
         Some(_) => None,
     };
     let told = welcome.as_ref().and_then(Welcome::cluster_name);
@@ -79,6 +88,7 @@ async fn start_on(
         name.clone_into(&mut cluster.name);
         config.shown.insert("cluster.name", name.to_owned());
     }
+    let is_named = cluster.is_name_chosen || name.is_some();
     let index = cluster.index.map(node_of);
     let (own, beginning) = match (welcome, &cluster.join, member) {
         (Some(welcome), ..) => {
@@ -106,7 +116,7 @@ async fn start_on(
     };
     let options = NodeOptions {
         client_address: config.network.client_address.clone(),
-        cluster_name: cluster.name.clone(),
+        cluster_name: if is_named { cluster.name.clone() } else { String::new() },
         first_start_wait: port.call_wait(),
         replace_after: cluster.replace_after,
         copy_bytes_per_second: cluster.copy_bytes_per_second,

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 
 use crate::bridge::Bridge;
 use crate::budget::Budget;
+use crate::client_port::ClientPort;
 use crate::clients::Clients;
 use crate::config::{Config, split_address};
 use crate::conn::{self, Tls};
@@ -153,7 +154,8 @@ impl Server {
             Some(address) => Some(HttpPort::open(&io, address).await?),
             None => None,
         };
-        let opened = open_store(&io, &mut config, (address, &users)).await;
+        let port = ClientPort::new(&io, address, &config.network.client_address);
+        let opened = open_store(&io, &mut config, (&port, &users)).await;
         let (database, peer_id) = match opened {
             Ok(opened) => opened,
             Err(error) => return Err(host::explain(&io, &config, error).await),
@@ -166,12 +168,11 @@ impl Server {
         {
             tracing::warn!(target: "sierradb", "{warning}");
         }
-        let listener = match io.net().bind(address).await {
+        let listener = match port.open().await {
             Ok(listener) => listener,
-            Err(source) => {
+            Err(error) => {
                 database.close().await;
-                let address = config.network.client_address.clone();
-                return Err(StartError::Listen { address, source });
+                return Err(error);
             }
         };
         users.mark_directory().await;
@@ -343,20 +344,13 @@ pub(crate) async fn resolve(io: &Io, address: &str) -> Result<SocketAddr, StartE
     found.first().copied().ok_or_else(invalid)
 }
 
-/// Starts this server's part of a cluster, or opens the database of a single server. Clients will connect to `address`.
+/// Starts this server's part of a cluster, or opens the database of a single server.
 async fn open_store(
     io: &Io,
     config: &mut Config,
-    (address, users): (SocketAddr, &Arc<Users>),
+    (port, users): (&ClientPort, &Arc<Users>),
 ) -> Result<(Store, String), StartError> {
-    // A node that cannot serve must not get a number. The port stays closed until it does serve.
-    if let Some(cluster) = config.cluster.as_ref().filter(|cluster| cluster.is_wanted) {
-        let failed =
-            |source| StartError::Listen { address: config.network.client_address.clone(), source };
-        let _cluster_port = io.net().bind(cluster.listen).await; // the two may be the same; its own error comes later
-        io.net().bind(address).await.map_err(failed)?;
-    }
-    let Some((node, peer_id)) = member::start(io, config).await? else {
+    let Some((node, peer_id)) = member::start(io, config, port).await? else {
         return open(io, config).await;
     };
     if let Err(error) = member::check_access(io, config, (&node, users)).await {

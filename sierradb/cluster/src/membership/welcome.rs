@@ -70,21 +70,25 @@ impl Welcome {
         &self.table.charter
     }
 
-    /// The name of its cluster; `None` if a released version has given the welcome.
+    /// The name of its cluster, if the node that gave the welcome was configured with one or was told of it.
     pub fn cluster_name(&self) -> Option<&str> {
-        self.details.as_ref().map(|details| details.cluster_name.as_str())
+        self.details.as_ref().map(|it| it.cluster_name.as_str()).filter(|name| !name.is_empty())
     }
 
-    /// The same welcome for the number that the directory has already, or else for the member that was last seen at
-    /// `address`. `None` if there is neither, so that the directory needs a new number.
-    pub fn for_member_at(&self, address: &str) -> Option<Self> {
+    /// Whether it comes from a released version, which tells neither addresses nor a name.
+    pub fn is_from_released_version(&self) -> bool {
+        self.details.is_none()
+    }
+
+    /// The number that the directory has already, or else that of the member that was last seen at `address`.
+    pub fn member_at(&self, address: &str) -> Option<NodeId> {
         let own = self.table.rows.iter().find(|row| row.incarnation == self.incarnation);
         let mut addresses = self.details.iter().flat_map(|details| &details.addresses).rev();
         let stays =
             |node: u32| self.table.row(NodeId(node)).filter(|row| row.state != NodeState::Leaving);
         let row = own
             .or_else(|| addresses.find_map(|(node, at)| stays(*node).filter(|_| at == address)))?;
-        Some(Self { node: row.node().0, ..self.clone() })
+        Some(row.node())
     }
 
     /// Whether the directory has its place. Otherwise it waits until an operator lets it replace another one.
@@ -154,12 +158,11 @@ mod tests {
 
     #[test]
     fn an_empty_directory_stands_in_for_the_member_at_its_address_unless_that_one_leaves() {
-        let place =
-            |welcome: &Welcome, at| welcome.for_member_at(at).map(|it| (it.node, it.is_admitted()));
+        let place = |welcome: &Welcome, at| welcome.member_at(at).map(|node| node.0);
         let new = welcome(table(4, 3), 99);
-        assert_eq!(place(&new, "/ip4/10.0.0.3/tcp/1"), Some((3, false)));
+        assert_eq!(place(&new, "/ip4/10.0.0.3/tcp/1"), Some(3));
         assert_eq!(place(&new, "/ip4/10.0.0.3/tcp/2"), None);
-        assert_eq!(place(&welcome(table(4, 3), 4), "/ip4/10.0.0.3/tcp/1"), Some((4, true)));
+        assert_eq!(place(&welcome(table(4, 3), 4), "/ip4/10.0.0.3/tcp/1"), Some(4));
         let leaving = table(4, 3).amended(Amendment::Set { node: 3, state: NodeState::Leaving });
         assert_eq!(place(&welcome(leaving.unwrap().unwrap(), 99), "/ip4/10.0.0.3/tcp/1"), None);
     }

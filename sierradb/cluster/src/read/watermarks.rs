@@ -87,7 +87,8 @@ pub(crate) fn answer(
     let node = Arc::clone(shared);
     let body = async move {
         let shared = &node;
-        if shared.replicas.active(bucket_id).is_none() {
+        let is_held = shared.replicas.active(bucket_id).is_some();
+        if !is_held || !shared.may_serve_locally(PartitionId::new(bucket_id)).await {
             return shared.calls.answer(peer, number, Content::Watermarks(Vec::new()));
         }
         let feed = shared.database.watch_all();

@@ -41,12 +41,14 @@ pub(crate) struct Verified {
     buckets: Vec<AtomicU8>,
     /// Until then, readers wait for replicas that have had no leader yet.
     wait_until: Mono,
+    /// How many replicas were set aside since startup.
+    set_aside: AtomicU64,
 }
 
 impl Verified {
     pub(crate) fn new(now: Mono, bucket_count: u16) -> Self {
         let buckets = (0..bucket_count).map(|_| AtomicU8::new(PENDING)).collect();
-        Self { buckets, wait_until: now + UNVERIFIED_WAIT }
+        Self { buckets, wait_until: now + UNVERIFIED_WAIT, set_aside: AtomicU64::new(0) }
     }
 
     fn set(&self, bucket_id: u16, value: u8) {
@@ -61,6 +63,11 @@ impl Node {
     /// waits for the first comparison with a leader, but not for long: there may be no majority.
     pub async fn may_serve_locally(&self, partition: PartitionId) -> bool {
         self.shared.may_serve_locally(partition).await
+    }
+
+    /// How many diverged replicas were set aside since startup. A subscription from before may hold positions of theirs.
+    pub fn replicas_set_aside(&self) -> u64 {
+        self.shared.repairs.verified.set_aside.load(Ordering::Acquire)
     }
 }
 
@@ -123,7 +130,7 @@ impl Fingerprints for Remote<'_> {
 
 impl Shared {
     pub(crate) async fn may_serve_locally(&self, partition: PartitionId) -> bool {
-        let Verified { buckets, wait_until } = &self.repairs.verified;
+        let Verified { buckets, wait_until, .. } = &self.repairs.verified;
         let bucket_id = partition.get() % self.database.bucket_count();
         let Some(bucket) = buckets.get(usize::from(bucket_id)) else { return false };
         loop {
@@ -296,7 +303,9 @@ impl Shared {
         let diverged = handles.filter(|handle| handle.is_diverged.load(Ordering::Acquire));
         for bucket in diverged.map(|handle| handle.log.bucket_id()).collect::<Vec<_>>() {
             self.replicas.retire(bucket);
-            match self.database.set_replica_aside(bucket).await {
+            let moved = self.database.set_replica_aside(bucket).await;
+            self.repairs.verified.set_aside.fetch_add(1, Ordering::AcqRel);
+            match moved {
                 Ok(folder) => tracing::error!(
                     "DIVERGED: a majority holds another history of bucket {bucket}. This node has moved its own copy to {}, \
                      and copies the bucket again. Events that only that folder holds may have been acknowledged: \

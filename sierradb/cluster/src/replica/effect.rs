@@ -60,6 +60,10 @@ pub(crate) fn rests_on_log(message: &Message) -> bool {
     matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgReadIndexResp)
 }
 
+pub(crate) fn is_heartbeat(message: &Message) -> bool {
+    message.get_msg_type() == MessageType::MsgHeartbeat
+}
+
 /// Whether a message gives somebody a vote.
 pub(crate) fn is_vote(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgRequestVoteResponse && !message.reject

@@ -8,7 +8,7 @@ mod owed;
 mod step;
 
 pub(crate) use change::{Progress, Proposal};
-pub(crate) use effect::{Effect, Input, is_vote, rests_on_log};
+pub(crate) use effect::{Effect, Input, is_heartbeat, is_vote, rests_on_log};
 pub use election::ElectionSlots;
 pub(crate) use owed::Owed;
 pub(crate) use raft::eraftpb::Message;

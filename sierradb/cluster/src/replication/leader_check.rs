@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use crate::limits::MAX_UNCHECKED_MESSAGES;
-use crate::replica::{Leadership, Message, rests_on_log};
+use crate::replica::{Leadership, Message, is_heartbeat, rests_on_log};
 
 /// Whether a replica is known to hold the history of its bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -51,12 +51,18 @@ impl LeaderCheck {
             return None;
         }
         let sender = Leadership { term: message.term, leader: message.from };
-        if sender == self.passed || sender.term < term || !rests_on_log(&message) {
+        if sender == self.passed || sender.term < term {
             return Some(message);
         }
-        if self.unchecked.is_none_or(|unchecked| unchecked.term < sender.term) {
+        // After a restart in an idle cluster only heartbeats come, and readers wait for the first comparison.
+        let is_first = self.verification == Verification::Pending && is_heartbeat(&message);
+        let is_due = is_first || rests_on_log(&message);
+        if is_due && self.unchecked.is_none_or(|unchecked| unchecked.term < sender.term) {
             self.unchecked = Some(sender);
             self.held.clear();
+        }
+        if !rests_on_log(&message) {
+            return Some(message);
         }
         if self.unchecked == Some(sender) && self.held.len() < MAX_UNCHECKED_MESSAGES {
             self.held.push(message);
@@ -111,6 +117,7 @@ mod tests {
     fn entries_wait_for_one_comparison_per_term_and_heartbeats_do_not() {
         let mut check = LeaderCheck::default();
         assert!(check.admit(message(MsgHeartbeat, 5), 4).is_some());
+        assert_eq!(check.unchecked, Some(LEADER), "the first comparison needs no entry");
         assert!(check.admit(message(MsgAppend, 5), 5).is_none());
         assert_eq!(check.finish(LEADER, Checked::Passed).len(), 1);
         assert!(check.admit(message(MsgAppend, 5), 5).is_some());

@@ -86,6 +86,9 @@ impl Store {
     /// Closes a bucket and moves its files into a new folder inside the bucket's folder, which it returns.
     pub(crate) async fn set_replica_aside(&self, bucket_id: u16) -> Result<PathBuf, OpenError> {
         self.close_replica(bucket_id).await;
+        for partition in self.feed.partitions_of(bucket_id, self.settings.bucket_count) {
+            self.feed.disown(partition);
+        }
         let lock = self.dir_lock().ok_or(OpenError::Interrupted)?;
         let (io, notes) = (self.io.clone(), Arc::clone(&self.notes));
         let dir = bucket_dir(&self.recovery.dir, bucket_id);

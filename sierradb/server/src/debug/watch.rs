@@ -19,15 +19,22 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     let io = &shared.io;
     let (mut seen, mut clocks) = (Seen::default(), Clocks::of(io));
     let (mut relief, mut outage) = (Relief::default(), Outage::default());
+    let mut set_aside = 0;
     let tell = |event: &str, fields| shared.debug.note(io, event, fields);
     loop {
-        let stats = shared.database.stats();
-        seen.look(&stats, tell);
-        if shared.database.node().is_some() {
+        let (stats, all) = (shared.database.stats(), shared.database.bucket_count());
+        // A node may hold only some buckets, so a bucket's place in `stats` is not its number.
+        let held = (0..all).filter(|bucket| shared.database.log_bytes(*bucket).is_some());
+        seen.look(held, &stats, tell);
+        if let Some(node) = shared.database.node() {
+            let count = node.replicas_set_aside();
+            if std::mem::replace(&mut set_aside, count) != count {
+                shared.clients.kill_followers();
+            }
             let refusing = shared.database.refusing(&stats);
             match (outage.look(refusing.len()), refusing.first()) {
                 (Some(News::Begun), Some(cause)) => {
-                    let (count, all) = (refusing.len(), stats.buckets.len());
+                    let count = refusing.len();
                     tracing::warn!(target: "sierradb", "{count} of {all} buckets take no appends: {cause}");
                 }
                 (Some(News::Over), _) => {
@@ -52,15 +59,20 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 #[derive(Default)]
 struct Seen {
     /// Why buckets take no appends.
-    refusing: BTreeMap<usize, String>,
+    refusing: BTreeMap<u16, String>,
     /// Damaged ranges by bucket.
-    damaged: BTreeMap<usize, usize>,
+    damaged: BTreeMap<u16, usize>,
     rejected: u64,
 }
 
 impl Seen {
-    fn look(&mut self, stats: &Stats, tell: impl Fn(&str, Json)) {
-        for (bucket, stats) in stats.buckets.iter().enumerate() {
+    fn look(
+        &mut self,
+        held: impl IntoIterator<Item = u16>,
+        stats: &Stats,
+        tell: impl Fn(&str, Json),
+    ) {
+        for (bucket, stats) in held.into_iter().zip(&stats.buckets) {
             if self.refusing.get(&bucket) != stats.refusing.as_ref() {
                 let errno = errno_of(stats.refusing.as_ref());
                 tell(
@@ -185,22 +197,22 @@ mod tests {
         let tell = |event: &str, fields: Json| told.borrow_mut().push(format!("{event} {fields}"));
         let mut seen = Seen::default();
         let mut stats = Stats { buckets: vec![BucketStats::default(); 2], ..Stats::default() };
-        seen.look(&stats, tell);
+        seen.look([0, 3], &stats, tell);
         stats.buckets[1].refusing = Some("sync x: input/output error (os error 5)".to_owned());
         let place = DamagedPlace { segment: 3, offset: 4096, cause: "rot".to_owned() };
         stats.buckets[0].damaged.push(place);
-        seen.look(&stats, tell);
-        seen.look(&stats, tell);
+        seen.look([0, 3], &stats, tell);
+        seen.look([0, 3], &stats, tell);
         stats.buckets[1].refusing = None;
-        seen.look(&stats, tell);
+        seen.look([0, 3], &stats, tell);
         seen.look_at_clients(2, tell);
         seen.look_at_clients(2, tell);
         assert_eq!(
             told.into_inner(),
             [
                 r#"damage {"bucket":0,"cause":"rot","offset":4096,"segment":3}"#,
-                r#"bucket {"bucket":1,"errno":5,"refusing":"sync x: input/output error (os error 5)"}"#,
-                r#"bucket {"bucket":1,"errno":null,"refusing":null}"#,
+                r#"bucket {"bucket":3,"errno":5,"refusing":"sync x: input/output error (os error 5)"}"#,
+                r#"bucket {"bucket":3,"errno":null,"refusing":null}"#,
                 r#"clients_refused {"count":2}"#,
             ]
         );

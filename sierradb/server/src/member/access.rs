@@ -60,7 +60,10 @@ pub(crate) async fn check_access(
     }
     if node.is_access_unchecked() {
         if let Some((peer, lines)) = closed_peer(io, node, logins.access().anonymous).await {
-            close(config, users, (peer.0 - 1, lines)).await?;
+            let is_limited =
+                node.access_of(peer).is_some_and(|it| it.anonymous == Anonymous::Limited);
+            let wanted = if is_limited { Anonymous::Limited } else { Anonymous::Refused };
+            close(config, users, (peer.0 - 1, wanted, lines)).await?;
         }
         node.access_checked();
     }
@@ -117,11 +120,11 @@ fn decide(own: Anonymous, peers: &[(NodeId, Option<Anonymous>)], waited: Duratio
 async fn close(
     config: &Config,
     users: &Arc<Users>,
-    (peer, lines): (u32, String),
+    (peer, wanted, lines): (u32, Anonymous, String),
 ) -> Result<(), StartError> {
     let refused = |cause: String| StartError::Config {
         text: format!(
-            "node {peer} needs a login, and this new node would serve clients without one: {cause}"
+            "node {peer} restricts clients without a login, and this new node would not: {cause}"
         ),
     };
     // Other nodes may share that file.
@@ -137,9 +140,13 @@ async fn close(
         }
         false => "It has copied the users of that node",
     };
-    Arc::clone(users).close_like(lines).await.map_err(|error| refused(error.to_string()))?;
+    let stored = match wanted {
+        Anonymous::Limited => Arc::clone(users).limit_like(lines).await,
+        Anonymous::Unlimited | Anonymous::Refused => Arc::clone(users).close_like(lines).await,
+    };
+    stored.map_err(|error| refused(error.to_string()))?;
     tracing::warn!(
-        "node {peer} needs a login, so this new node needs one too. {copied}. If clients log in with auth.password, set that here and restart this node"
+        "node {peer} restricts clients without a login, so this new node does too. {copied}. If clients log in with auth.password, set that here and restart this node"
     );
     Ok(())
 }

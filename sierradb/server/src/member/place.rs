@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use sierradb::Database;
 use sierradb_cluster::{Belonging, Node, Welcome, new_name};
-use sierradb_io::Io;
+use sierradb_io::{Io, NodeId};
 use sierradb_net::{Call, Links, ProbeError};
 use uuid::Uuid;
 
 use super::links::Port;
 use super::{node_of, with_sizes};
+use crate::client_port::ClientPort;
 use crate::config::{ClusterConfig, Config};
 use crate::run::StartError;
 use crate::tool::{Host, NotJoined, Preview};
@@ -30,6 +31,7 @@ pub(super) struct Seeker<'a> {
     config: &'a Config,
     cluster: &'a ClusterConfig,
     port: &'a Port,
+    client_port: &'a ClientPort,
     known: Option<&'a Belonging>,
     incarnation: Uuid,
 }
@@ -38,11 +40,11 @@ impl<'a> Seeker<'a> {
     pub(super) fn new(
         io: &'a Io,
         (config, cluster): (&'a Config, &'a ClusterConfig),
-        port: &'a Port,
+        (port, client_port): (&'a Port, &'a ClientPort),
         known: Option<&'a Belonging>,
     ) -> Self {
         let incarnation = known.map_or_else(|| new_name(io), |known| known.incarnation);
-        Self { io, config, cluster, port, known, incarnation }
+        Self { io, config, cluster, port, client_port, known, incarnation }
     }
 
     /// Its welcome to an existing cluster. `None` if it begins as its settings say.
@@ -73,10 +75,12 @@ impl<'a> Seeker<'a> {
             "data directory {dir} is empty: listening for {} s whether a cluster expects a member at this address",
             wait.as_secs()
         );
+        // A member that has this address only as a seed expects the first node, if this is one.
+        let is_wanted = |call: &Call| matches!(call, Call::ForMember { node, .. } if node.is_some() || self.cluster.is_wanted);
         let mut links = self.port.links_of_visitor(Links::UNASSIGNED, 0)?;
         loop {
             let wait = if is_expected { TELL_AGAIN } else { wait };
-            if let Some(call) = self.io.timeout(wait, links.call(is_for_member)).await {
+            if let Some(call) = self.io.timeout(wait, links.call(is_wanted)).await {
                 drop(links);
                 if let Some(welcome) = self.answer(call).await? {
                     return Ok(Some(welcome));
@@ -95,12 +99,12 @@ impl<'a> Seeker<'a> {
     /// Learns of the cluster whose member has called. `None` if no member greets in time, or the number is no member's.
     async fn answer(&self, call: Call) -> Result<Option<Welcome>, StartError> {
         let Call::ForMember { cluster, node, from } = call else { return Ok(None) };
+        let node = node.unwrap_or(node_of(0));
         let links = self.port.links_of_visitor(node, cluster)?;
         let greeted = Welcome::from_caller(&links, self.incarnation);
         let Some(welcome) = self.io.timeout(self.port.call_wait(), greeted).await.flatten() else {
             return Ok(None);
         };
-        self.check_name(welcome.cluster_name()).map_err(|cause| not_admitted(&from, cause))?;
         tracing::info!("the node at {from} expects node {} at this address", node.0 - 1);
         Ok(Some(welcome))
     }
@@ -117,14 +121,10 @@ impl<'a> Seeker<'a> {
         loop {
             let (NotJoined { cause, may_pass }, may_be_called) =
                 match host.preview(self.incarnation).await {
-                    Ok(preview) => {
-                        self.check_name(preview.name.as_deref())
-                            .map_err(|cause| not_admitted(address, cause))?;
-                        match self.ask_for_place(&host, preview, &links).await? {
-                            Ok(welcome) => return Ok(welcome),
-                            Err(refused) => (refused, false),
-                        }
-                    }
+                    Ok(preview) => match self.ask_for_place(&host, preview, &links).await? {
+                        Ok(welcome) => return Ok(welcome),
+                        Err(refused) => (refused, false),
+                    },
                     Err(refused) => (refused, true),
                 };
             if !may_pass && !may_be_called {
@@ -150,34 +150,25 @@ impl<'a> Seeker<'a> {
         }
     }
 
-    /// Checks the way to the cluster of `preview` and the data directory, and only then asks for a number, if it needs one.
+    /// Checks the way to the cluster of `preview`, the data directory and the client port, and only then asks for a number, if
+    /// it needs one.
     async fn ask_for_place(
         &self,
         host: &Host<'_>,
-        Preview { welcome: preview, lacks_member, .. }: Preview,
+        preview: Preview,
         links: &Links,
     ) -> Result<Result<Welcome, NotJoined>, StartError> {
-        let at = &preview.address;
-        let own_address = match links.probe(at, preview.charter().cluster.as_u128()).await {
-            Ok(own_address) => own_address,
-            Err(error) => return Ok(Err(not_reached(at, &error))),
+        let number = match self.own_number(&preview, links).await {
+            Ok(number) => number,
+            Err(refused) => return Ok(Err(refused)),
         };
-        // A released version tells no addresses, and its members do not say whom they call.
-        if lacks_member && preview.cluster_name().is_none() && self.cluster.index.is_none() {
-            let wait = self.port.call_wait();
-            let is_called = self.io.timeout(wait, links.call(|_| true)).await.is_some();
-            if is_called && preview.for_member_at(&own_address).is_none() {
-                let cause = "a member is down, and the others call this address, so this may be its empty disk. That node runs an earlier version, which cannot tell: add --node-index with the number that `sierradb cluster status` shows as down";
-                return Ok(Err(NotJoined { cause: cause.to_owned(), may_pass: false }));
-            }
-        }
-        let options = with_sizes(&self.config.database, preview.charter());
+        let options = with_sizes(&self.config.database, preview.welcome.charter());
         Node::prepare(self.io, &self.config.dir, (options, self.incarnation)).await?;
-        let welcome =
-            match preview.for_member_at(&own_address).filter(|_| self.cluster.index.is_none()) {
-                Some(welcome) => Ok(welcome),
-                None => host.ask(self.incarnation, self.cluster.index).await,
-            };
+        self.client_port.hold().await?;
+        let welcome = host.ask(self.incarnation, number).await;
+        if !welcome.as_ref().is_ok_and(Welcome::is_admitted) {
+            self.client_port.release();
+        }
         match &welcome {
             Ok(it) if it.is_admitted() => {
                 tracing::info!(
@@ -196,25 +187,46 @@ impl<'a> Seeker<'a> {
         Ok(welcome)
     }
 
+    /// The index of the member that this directory is or stands in for; `None` if it needs a new one.
+    async fn own_number(&self, preview: &Preview, links: &Links) -> Result<Option<u16>, NotJoined> {
+        let Preview { welcome, name, may_lack_member } = preview;
+        let (at, own_cluster) = (&welcome.address, welcome.charter().cluster.as_u128());
+        let own_address =
+            links.probe(at, own_cluster).await.map_err(|error| not_reached(at, &error))?;
+        let index_of = |node: NodeId| u16::try_from(node.0 - 1).ok();
+        if let Some(node) = welcome.member_at(&own_address) {
+            return Ok(self.cluster.index.or(index_of(node)));
+        }
+        // The host may not know the address of the member that is down, but another node may call it.
+        if *may_lack_member && self.cluster.index.is_none() {
+            let is_wanted = |call: &Call| match call {
+                Call::ForMember { cluster, node, .. } => *cluster == own_cluster && node.is_some(),
+                Call::Unidentified => welcome.is_from_released_version(),
+            };
+            match self.io.timeout(self.port.call_wait(), links.call(is_wanted)).await {
+                Some(Call::ForMember { node, .. }) => return Ok(node.and_then(index_of)),
+                Some(Call::Unidentified) => {
+                    let cause = "a member is down, and the others call this address, so this may be its empty disk. That node runs an earlier version, which cannot tell: add --node-index with the number that `sierradb cluster status` shows as down";
+                    return Err(NotJoined { cause: cause.to_owned(), may_pass: false });
+                }
+                None => {}
+            }
+        }
+        // A node without a name of its own takes that of the cluster.
+        let own = &self.cluster.name;
+        if let Some(theirs) = name.as_ref().filter(|it| self.cluster.is_name_chosen && *it != own) {
+            let cause = format!(
+                "WRONG_CLUSTER: its cluster is named {theirs:?}, but cluster.name is {own:?} here. Correct cluster.name or the address"
+            );
+            return Err(NotJoined { cause, may_pass: false });
+        }
+        Ok(self.cluster.index)
+    }
+
     fn is_for_own_number(&self, call: &Call) -> bool {
-        let Call::ForMember { node, .. } = call else { return false };
+        let Call::ForMember { node: Some(node), .. } = call else { return false };
         self.cluster.index.is_none_or(|index| node_of(index) == *node)
     }
-
-    /// A node without a `cluster.name` of its own takes that of the cluster.
-    fn check_name(&self, theirs: Option<&str>) -> Result<(), String> {
-        let own = &self.cluster.name;
-        match theirs {
-            Some(theirs) if self.cluster.is_name_chosen && theirs != own => Err(format!(
-                "WRONG_CLUSTER: its cluster is named {theirs:?}, but cluster.name is {own:?} here. Correct cluster.name or the address"
-            )),
-            _ => Ok(()),
-        }
-    }
-}
-
-fn is_for_member(call: &Call) -> bool {
-    matches!(call, Call::ForMember { .. })
 }
 
 fn not_admitted(address: &str, cause: String) -> StartError {

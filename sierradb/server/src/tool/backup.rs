@@ -205,7 +205,7 @@ fn print_restored(args: &RestoreArgs, restored: &Restored) -> std::io::Result<()
     }
     writeln!(
         out,
-        "Users are not in a backup. Clients that have read later events must go back to this snapshot."
+        "Users are not in a backup: without users.acl or auth.password, its server needs no login. Clients that have read later events must go back to this snapshot."
     )
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use sierradb_cluster::Welcome;
 use sierradb_io::Io;
 use sierradb_net::{multiaddr, socket_addr};
-use sierradb_protocol::command::ECluster;
+use sierradb_protocol::command::{Acl, ECluster};
 use sierradb_protocol::{Command, ErrorCode, Value};
 use uuid::Uuid;
 
@@ -28,8 +28,8 @@ pub(crate) struct Preview {
     /// That of a stand-in for some member.
     pub(crate) welcome: Welcome,
     pub(crate) name: Option<String>,
-    /// Whether a member is known to be down.
-    pub(crate) lacks_member: bool,
+    /// False only if all members are known to be up.
+    pub(crate) may_lack_member: bool,
 }
 
 /// Why a node has not joined.
@@ -94,7 +94,8 @@ impl<'a> Host<'a> {
         let welcome = asked?.ok_or_else(not_understood)?;
         let name = welcome.cluster_name().map(str::to_owned);
         let name = name.or(status.as_ref().map(|status| text(status, "name")));
-        Ok(Preview { welcome, name, lacks_member: number("nodes_up") < number("nodes_total") })
+        let may_lack_member = status.is_none() || number("nodes_up") < number("nodes_total");
+        Ok(Preview { welcome, name, may_lack_member })
     }
 
     /// Asks to wait for the place of `node`, or without one for a new number.
@@ -108,12 +109,22 @@ impl<'a> Host<'a> {
     }
 }
 
-/// Whether the server at `address` serves clients that do not log in. `None` if it cannot be reached.
+/// Whether clients that do not log in may do everything at `address`. `None` if it cannot be reached.
 pub(crate) async fn is_open_to_anybody(io: &Io, address: &str) -> Option<bool> {
     let server = ServerArgs { server: Some(address.to_owned()), ..ServerArgs::default() };
-    match Peer::connect(io, &server).await {
-        Ok(_) => Some(true),
-        Err(error) => (!error.passes_by_itself()).then_some(false),
+    let users = async { Peer::connect(io, &server).await?.ask(&Command::Acl(Acl::List)).await };
+    let is_unlimited = |line: &Value| {
+        let Value::Bulk(line) = line else { return false };
+        let words: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
+        matches!(words.as_slice(), [b"user", b"default", .., b"+@all"])
+            && words.contains(&&b"~*"[..])
+    };
+    match users.await {
+        Ok(Value::Array(lines)) => Some(lines.iter().any(is_unlimited)),
+        Err(error) if error.passes_by_itself() => None,
+        // Version 9d6349f has no users, and does not know the command.
+        Err(PeerError::Refused { code, .. }) => Some(code != ErrorCode::NoPerm),
+        Ok(_) | Err(_) => Some(false),
     }
 }
 

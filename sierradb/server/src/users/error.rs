@@ -24,7 +24,7 @@ pub enum UsersError {
     #[error("{cause}")]
     Refused { cause: String },
     #[error(
-        "this server has required a login, but neither {path} nor auth.users defines the user default any more, so anybody would get in. Restore the users, or set auth.password. To open the server on purpose, put this line into that file: user default on nopass ~* +@all", path = path.display()
+        "this server has restricted clients without a login, but neither {path} nor auth.users defines the user default any more, so anybody would get in. Restore the users, or set auth.password. To open the server on purpose, put this line into that file: user default on nopass ~* +@all", path = path.display()
     )]
     Vanished { path: PathBuf },
     #[error("{path} is missing: restore it, or send ACL SAVE to write the users of this server into it", path = path.display())]

@@ -92,6 +92,11 @@ impl Users {
         self.change(Change::Write(Edit::Adopt(lines)), |_, _| ()).await.map(drop)
     }
 
+    /// As [`Self::close_like`], for a cluster in which clients without a login have some permissions: they get the same here.
+    pub(crate) async fn limit_like(self: Arc<Self>, lines: String) -> Result<(), UsersError> {
+        self.change(Change::Write(Edit::AdoptLimited(lines)), |_, _| ()).await.map(drop)
+    }
+
     /// Who a new connection is; `None` if it must log in.
     pub(crate) fn without_login(&self) -> Option<Arc<User>> {
         self.get(DEFAULT_USER.as_bytes()).filter(|user| user.is_open())

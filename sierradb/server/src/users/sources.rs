@@ -2,7 +2,7 @@
 //!
 //! Every change starts from what the file holds at that moment, so it never undoes an edit or a change by another node.
 //!
-//! If no line defines `default`, that user is open. A server that has required a login therefore refuses a file that has
+//! If no line defines `default`, that user is open. A server that has restricted that user therefore refuses a file that has
 //! lost this line, unless `auth.password` is set. Only `ACL LOAD` accepts such a file, if it has other users.
 
 use std::path::PathBuf;
@@ -57,6 +57,8 @@ pub(crate) enum Edit {
     Save,
     /// Adds the users of these lines that are not defined here, and makes `default` need a login.
     Adopt(String),
+    /// The same, but `default` may stay open if it has only some permissions.
+    AdoptLimited(String),
 }
 
 /// The result of a change.
@@ -114,7 +116,7 @@ impl Sources {
 
     /// Records in the data directory whether the users require a login. A failure is logged: they are in force anyway.
     pub(super) async fn mark(&self, stored: &Document) {
-        if let Err(error) = marker::set(&self.io, &self.dir, self.requires_login(stored)).await {
+        if let Err(error) = marker::set(&self.io, &self.dir, self.is_restricted(stored)).await {
             tracing::warn!(target: "sierradb", "failed to record whether the users require a login: {error}");
         }
     }
@@ -158,7 +160,10 @@ impl Sources {
         match edit {
             Edit::Set { name, rules } => stored.put(self.set(&stored, &name, &rules)?),
             Edit::Remove(names) => removed = self.remove(&mut stored, &names)?,
-            Edit::Adopt(lines) => self.adopt(&mut stored, &lines)?,
+            Edit::Adopt(lines) => self.adopt(&mut stored, &lines, |_| false)?,
+            Edit::AdoptLimited(lines) => {
+                self.adopt(&mut stored, &lines, |user| !user.is_unlimited())?
+            }
             Edit::Save => {}
         }
         file::replace(&self.io, &path, old.as_deref(), stored.text()?).await?;
@@ -188,10 +193,15 @@ impl Sources {
         self.defined_default(stored).is_some_and(|user| !user.is_open())
     }
 
+    /// Whether clients without a login may do less than they could if the line of `default` were lost.
+    fn is_restricted(&self, stored: &Document) -> bool {
+        self.defined_default(stored).is_some_and(|user| !(user.is_open() && user.is_unlimited()))
+    }
+
     /// Refuses a file that would open the server only because it has lost the line of `default`.
     fn refuse_to_open(&self, before: &Document, after: &Document) -> Result<(), UsersError> {
         let is_open = self.defined_default(after).is_none() && self.password.is_none();
-        match is_open && self.requires_login(before) {
+        match is_open && self.is_restricted(before) {
             true => Err(UsersError::Vanished { path: self.path.clone() }),
             false => Ok(()),
         }
@@ -250,7 +260,12 @@ impl Sources {
         Ok(removed)
     }
 
-    fn adopt(&self, stored: &mut Document, lines: &str) -> Result<(), UsersError> {
+    fn adopt(
+        &self,
+        stored: &mut Document,
+        lines: &str,
+        may_stay_open: fn(&User) -> bool,
+    ) -> Result<(), UsersError> {
         let origin = "the users of the other node";
         for user in Document::parse(&self.io, origin, lines, &Document::default())?.users() {
             let is_defined = self.fixed.contains_key(&user.name)
@@ -260,7 +275,8 @@ impl Sources {
                 stored.put_copy(User::clone(user));
             }
         }
-        if self.password.is_some() || self.requires_login(stored) {
+        let may_stay = self.with(stored).get(DEFAULT_USER).is_some_and(|user| may_stay_open(user));
+        if self.password.is_some() || self.requires_login(stored) || may_stay {
             return Ok(());
         }
         if self.fixed.contains_key(DEFAULT_USER) {

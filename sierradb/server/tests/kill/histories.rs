@@ -290,6 +290,13 @@ fn a_replica_with_another_history_is_not_served_and_is_set_aside() {
         assert_has(&run(0, &["dump", kept.to_str().unwrap()]), &ids[usize::from(bucket)]);
     }
     first.wait_for_three_voters();
+    // The watermark of the other history is gone too, so a consumer that comes back from there is told.
+    eventually("a position of the other history is ahead", || {
+        let mut consumer = Connection::open(first.addr()).unwrap();
+        let reply = consumer.call(&[b"EREAD", b"PARTITIONS", b"1", b"FROM", b"3"]).ok()?;
+        let Reply::Map(fields) = reply else { return None };
+        fields.iter().any(|(name, _)| *name == Reply::Text(b"ahead".to_vec())).then_some(())
+    });
 
     // The scrub finds a difference that arises while the leader stays.
     let is_done = |reply| (!matches!(reply, Reply::Error(_))).then_some(());

@@ -38,9 +38,22 @@ fn a_join_that_fails_leaves_no_member_behind() {
         "{waited:?}"
     );
 
-    // A node without a name takes the cluster's, keeps it, and holds newcomers to it.
-    second.start().logs("as node 1");
+    // Of two that want the same client port, only one gets a number.
+    let mut rival = Unit::joining(&first, &[SECRET]);
+    rival.client = second.client;
+    assert_eq!(first.ask(&[], "ACL SETUSER default -@write"), Some(Reply::Text("OK".into())));
+    second.start();
+    rival.start();
+    let lost = |unit: &Unit| unit.log().contains("Address already in use");
+    eventually("one has given up", || (lost(&second) || lost(&rival)).then_some(()));
+    let mut second = if lost(&second) { rival } else { second };
     second.logs(READY);
+    assert_eq!(first.nodes(&[]).len(), 2);
+    // Clients without a login may do there what they may do on the first node.
+    let appended = format!("{:?}", second.ask(&[], "EAPPEND orders Placed"));
+    assert!(appended.contains("NOPERM"), "{appended}");
+
+    // A node without a name takes the cluster's, keeps it, and holds newcomers to it.
     second.kill().start().logs(READY);
     assert_eq!(second.ask(&[], "ECLUSTER STATUS").unwrap().text("name"), "billing");
     Unit::joining(&second, &orders).start().fails_with("WRONG_CLUSTER");

@@ -245,7 +245,14 @@ fn a_server_whose_users_have_vanished_does_not_open() {
     let (_, log) = refused(dir, &FLAGS, &[]);
     let (_, advised) = log.split_once("put this line into that file: ").expect(&log);
     std::fs::write(&file, advised).unwrap();
-    assert_eq!(text(&Process::start(dir, &[]).connect().call("PING")), "PONG");
+    let server = Process::start(dir, &[]);
+    assert_eq!(text(&server.connect().call("PING")), "PONG");
+
+    // A user default without a password, but with few permissions, is protected too.
+    assert_eq!(server.resp3().call("ACL SETUSER default resetkeys ~public-*"), ok());
+    drop(server);
+    std::fs::remove_file(&file).unwrap();
+    assert!(refused(dir, &FLAGS, &[]).1.contains("anybody would get in"));
 }
 
 #[test]

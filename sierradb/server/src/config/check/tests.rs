@@ -143,3 +143,21 @@ fn the_data_directory_may_lie_below_the_home_directory() {
     let machine = Machine { home: Some("/home/ann".into()), ..Machine::default() };
     assert_eq!(check(loaded, &machine).unwrap().dir, PathBuf::from("/home/ann/events"));
 }
+
+#[test]
+fn a_password_that_serves_for_joining_and_for_default_is_warned_of() {
+    let joining = "[cluster]\njoin_user = 'admin'\n";
+    let shared = checked(&format!("{joining}[auth]\npassword = 'secret'")).unwrap();
+    assert!(shared.warnings.concat().contains("set cluster.join_password instead"));
+    let own = checked(&format!("{joining}join_password = 'secret'")).unwrap();
+    assert_eq!((own.password, own.join_password.as_deref()), (None, Some("secret")));
+    assert!(own.warnings.is_empty() && !own.shown.contains_key("cluster.join_password"));
+}
+
+#[test]
+fn the_previous_secret_is_a_secret_or_none() {
+    let previous = |text| checked(&format!("[cluster]\nprevious_secret = '{text}'"));
+    assert_eq!(previous("none").unwrap().previous_cluster_secret, Some(None));
+    assert!(previous("sixteen letters!").unwrap().warnings.concat().contains("remove it once"));
+    assert!(previous("None").unwrap_err().contains("or `none`"));
+}
