@@ -80,9 +80,14 @@ impl Shared {
         &self,
         stream: &mut Box<dyn Stream>,
         (peer, way): (Hello, &Way),
-        holder: Holder,
+        mut holder: Holder,
     ) {
         self.io.mark(site!("link.number_taken"));
+        // Bytes of a dead process may still be arriving. The newcomer is then its successor, and must not be called a copy.
+        let answer = self.look_at(holder.address.as_deref().unwrap_or_default()).await;
+        if !answer.is_ok_and(|(other, _)| other.life == holder.life) {
+            holder.for_rivals.clear();
+        }
         if !holder.for_rivals.is_empty() && self.rival_warning.is_due(&self.io) {
             let (node, unknown) = (peer.node.0.saturating_sub(1), "an unknown address");
             let [linked, other] =

@@ -59,6 +59,7 @@ pub(super) enum Entry {
 pub(super) struct Holder {
     /// Its epoch, and how often it has been read from.
     pub(super) activity: (LinkEpoch, u64),
+    pub(super) life: u64,
     pub(super) address: Option<String>,
     /// What the other process is told; nothing unless the holder is trusted.
     pub(super) for_rivals: Vec<Bytes>,
@@ -144,7 +145,7 @@ impl Connection {
             Standing::Unjudged | Standing::Replaceable => Vec::new(),
         };
         let activity = (self.ticket.epoch, self.ticket.reads.load(Ordering::Relaxed));
-        Holder { activity, address: self.way.address.clone(), for_rivals }
+        Holder { activity, life: self.life, address: self.way.address.clone(), for_rivals }
     }
 }
 

@@ -305,6 +305,42 @@ fn a_second_process_with_a_number_is_told_and_gets_the_link_only_once_the_first_
 }
 
 #[test]
+fn late_bytes_of_a_dead_process_do_not_make_its_successor_a_copy() {
+    run_with(1, SimConfig::default(), |world| async move {
+        let io = world.boot();
+        let judge = by_tcp(io.clone(), at(1), options(1)).await;
+        // Its connection goes on delivering, but nobody answers at its address.
+        let port = LinkPort::bind(io.clone(), at(2)).await.unwrap();
+        let dead = Links::living(io.clone(), options(2), Arc::new(Deaf(port)), 2);
+        dead.set_peers(&[(NodeId(1), super::multiaddr(at(1)))]);
+        let LinkEvent::Up { peer, epoch } = judge.recv().await else { panic!() };
+        judge.accept_peer(peer, epoch, vec!["taken".into()]);
+        let successor = process_of_node_2(&io, 3).await;
+        assert!(frames_until_down(&successor).await.is_empty());
+        drop(dead);
+        assert!(matches!(judge.recv().await, LinkEvent::Down { .. }));
+        assert!(matches!(judge.recv().await, LinkEvent::Up { .. }));
+    });
+}
+
+/// Sockets that call, and take no calls.
+struct Deaf(LinkPort);
+
+impl Wires for Deaf {
+    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Wire, NoWire>> {
+        self.0.connect(address)
+    }
+
+    fn accept(&self) -> Fut<'_, Result<(Arriving, Option<IpAddr>), String>> {
+        Box::pin(std::future::pending())
+    }
+
+    fn listens(&self) -> SocketAddr {
+        at(9)
+    }
+}
+
+#[test]
 fn a_process_at_the_known_address_goes_before_one_that_calls_first() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
