@@ -8,6 +8,7 @@ use sierradb::PartitionId;
 use sierradb_io::NodeId;
 use uuid::Uuid;
 
+use super::gossip::Leader;
 use super::ids::node_of;
 use super::table::{Charter, NodeState};
 use crate::limits::CALL_TIMEOUT;
@@ -106,8 +107,17 @@ impl Node {
         let (reports, version) =
             (shared.gossip.fresh(shared.io.clock().now()), shared.layout().table.version);
         let leaders = reports.leaders();
+        let is_missing = |bucket, id: u64| match node_of(id) == shared.id() {
+            true => shared.replicas.handle(bucket).is_none_or(|handle| handle.id != id),
+            false => reports.of(node_of(id)).is_some_and(|report| !report.holds(bucket, id)),
+        };
+        // Just after a disk was replaced, its leader still counts the lost replica and reports that nothing moves.
+        let is_informed = |bucket, leader: &Leader<'_>| {
+            let mut voters = leader.held.members.voters.iter();
+            leader.lead.movement.is_some() || !voters.any(|id| is_missing(bucket, *id))
+        };
         let movement = |bucket| match leaders.get(&bucket) {
-            Some(leader) if leader.table_version >= version => {
+            Some(leader) if leader.table_version >= version && is_informed(bucket, leader) => {
                 let movement = leader.lead.movement.clone()?;
                 // The sizes are from different moments, so under load they differ for learners that lack nothing.
                 let is_copied = movement.entries_left == 0;

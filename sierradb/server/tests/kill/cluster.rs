@@ -323,6 +323,10 @@ impl Campaign {
         self.cluster.nodes[0] = Some(waiting.ready());
         self.cluster
             .wait_until(0, &["ECLUSTER", "MOVES"], |moves| *moves == Reply::List(Vec::new()));
+        for bucket in 0..4 {
+            let state = dir.join(format!("buckets/{bucket:05}/state"));
+            assert!(state.exists(), "nothing moves, but bucket {bucket} has not been copied");
+        }
         self.cluster.read_all();
         self.cluster.nodes[1].take().unwrap().kill();
         let mut connection = Connection::open(self.cluster.process(0).addr).unwrap();
