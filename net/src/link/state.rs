@@ -45,7 +45,7 @@ enum Standing {
     Replaceable,
 }
 
-/// What becomes of a new connection.
+/// The outcome for a new connection.
 pub(super) enum Entry {
     /// It is in use.
     Entered(Ticket),

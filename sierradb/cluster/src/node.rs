@@ -51,7 +51,7 @@ pub(crate) struct Shared {
     layout: Mutex<Arc<Layout>>,
     /// A later table that is still to be noted.
     offer: (Mutex<Option<Table>>, Notify),
-    /// What this node says of itself, without its logins.
+    /// This node's greeting, without its logins.
     greeting: Mutex<Greeting>,
     /// Its logins and users, once the server has published them.
     access: Mutex<Option<Arc<dyn AccessSource>>>,

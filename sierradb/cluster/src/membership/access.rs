@@ -42,7 +42,7 @@ pub trait AccessSource: Send + Sync {
     fn users(&self) -> String;
 }
 
-/// What is known about the logins of another node.
+/// This node's knowledge of the logins of another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerAccess {
     /// It is down, or has not settled them yet.
@@ -83,7 +83,7 @@ impl Node {
         self.shared.greetings().get(&node)?.extras.as_ref()?.access
     }
 
-    /// What is known about the logins of each other node.
+    /// Returns the known logins of each other node.
     pub fn peer_access(&self) -> Vec<(NodeId, PeerAccess)> {
         let shared = &self.shared;
         let peers: Vec<NodeId> =
@@ -120,7 +120,7 @@ impl Node {
 }
 
 impl Shared {
-    /// What this node says of itself. It asks for the other side's greeting.
+    /// Returns this node's greeting. It asks for the other side's greeting.
     pub(crate) fn own_greeting(&self) -> Greeting {
         let access = self.access().map(|source| source.access());
         let mut greeting = self.greeting().clone();

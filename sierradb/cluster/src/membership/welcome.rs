@@ -19,7 +19,7 @@ pub struct Welcome {
     pub(crate) table: Table,
     /// The node that has given it.
     pub(crate) from: u32,
-    /// Where other nodes reach that one, as a multiaddr; for whoever has asked to fill in.
+    /// That node's cluster address, as a multiaddr. The joining node fills it in.
     pub address: String,
     /// Version 3d42a3d ends before this field, and does not read it.
     #[serde(deserialize_with = "if_there")]
@@ -65,7 +65,7 @@ impl Welcome {
         NodeId(self.node)
     }
 
-    /// What is fixed in its cluster.
+    /// Returns the fixed settings of its cluster.
     pub fn charter(&self) -> &Charter {
         &self.table.charter
     }
