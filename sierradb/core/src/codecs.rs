@@ -16,11 +16,11 @@ pub use index_file::{IndexAnswers, IndexQuestions, ask_index, seal_index};
 pub use manifest::decode_manifest;
 pub use run::ask_run;
 
+use crate::base::extension;
 use crate::replica::ReplicaEntry;
 use crate::segment::event_codec::{
     EventFlags, NewEventRef, decode_transaction, encode_transaction, event_keys,
 };
-use crate::segment::extension;
 use crate::segment::file::{ActiveSegment, SegmentHeader};
 use crate::segment::frame::{self, Frame, FramePlace, LogEntry};
 

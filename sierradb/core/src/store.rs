@@ -11,24 +11,26 @@ use sierradb_protocol::PartitionId;
 use tokio::sync::{Notify, oneshot};
 use uuid::Uuid;
 
-use crate::bucket::admission::AdmissionLimits;
+use crate::append::admission::AdmissionLimits;
+use crate::base::error::OpenError;
+use crate::base::feed::Feed;
+use crate::base::limits::CLOSE_DEADLINE;
+use crate::base::options::DatabaseOptions;
+use crate::base::stats::{BucketStats, CacheStats, Stats};
 use crate::bucket::open_buckets::OpenBuckets;
-use crate::bucket::recovery::{self, Recovered, RecoverySettings};
 use crate::bucket::running::Bucket;
 use crate::bucket::writer::{ActiveWriters, start_writers};
-use crate::data_dir::{self, bucket_dir, locked};
-use crate::error::OpenError;
-use crate::feed::Feed;
-use crate::index::damage_notes;
-use crate::limits::CLOSE_DEADLINE;
-use crate::log_ends::{self, Ends};
+use crate::cache::block_cache::{BlockCache, CacheOptions};
+use crate::directory::data_dir::{self, bucket_dir, locked};
+use crate::directory::log_ends::{self, Ends};
+use crate::directory::manifest::{Manifest, raise_transaction_limit};
+use crate::index::lookup::damage_notes;
 use crate::maintain::{Indexes, Maintenance, Notes, Scrub, SpaceWatch};
-use crate::manifest::{Manifest, raise_transaction_limit};
-use crate::options::DatabaseOptions;
-use crate::read::block_cache::{BlockCache, CacheOptions};
+use crate::recovery;
+use crate::recovery::open::{Recovered, RecoverySettings};
 use crate::replica::{Members, ReplicaLog};
-use crate::stats::{BucketStats, CacheStats, Stats};
 
+pub(crate) mod database;
 pub(crate) mod folders;
 mod launcher;
 mod replicas;
@@ -379,7 +381,7 @@ async fn prepare(
         let (sender, receiver) = oneshot::channel();
         let (world, shared) = (io.clone(), shared.clone());
         let body: Fut<'static, ()> = Box::pin(async move {
-            drop(sender.send(recovery::recover(&world, bucket_id, &shared).await));
+            drop(sender.send(recovery::open::recover(&world, bucket_id, &shared).await));
         });
         io.spawner().dedicated(TaskName { role: "recover", key: u64::from(bucket_id) }, body);
         running.push(receiver);

@@ -1,8 +1,6 @@
 //! The SierraDB server: Redis protocol on a durable event log.
 
-mod bridge;
-mod budget;
-pub mod bundle;
+mod cli;
 mod client_port;
 mod clients;
 mod compute;
@@ -10,23 +8,19 @@ pub mod config;
 mod conn;
 mod debug;
 mod errors;
-pub mod flags;
 mod handler;
-pub mod hints;
 mod host;
 pub mod http;
 mod ids;
 pub mod limits;
 pub mod logging;
 mod member;
+mod memory;
 mod metrics;
 mod node_key;
-pub mod offline;
 mod ops;
-pub mod process;
 mod prose;
-pub mod recover;
-pub mod repair;
+mod pubsub;
 mod run;
 mod session;
 mod shared;
@@ -34,10 +28,9 @@ pub mod stop;
 mod store;
 mod subscription;
 mod times;
-pub mod tool;
-mod uploads;
 mod users;
 
+pub use cli::{bundle, flags, hints, offline, process, recover, repair, tool};
 pub use run::{Server, StartError, run};
 pub use users::UsersError;
 

@@ -1,16 +1,16 @@
 //! One replica of one bucket: consensus without clock, chance, disk or network.
 
 mod change;
+mod deferred_appends;
 mod effect;
 mod election;
 mod library_log;
-mod owed;
 mod step;
 
 pub(crate) use change::{Progress, Proposal};
+pub(crate) use deferred_appends::Owed;
 pub(crate) use effect::{Effect, Input, is_heartbeat, is_vote, rests_on_log};
 pub use election::ElectionSlots;
-pub(crate) use owed::Owed;
 pub(crate) use raft::eraftpb::Message;
 #[cfg(test)]
 pub(crate) use raft::eraftpb::MessageType;

@@ -24,9 +24,9 @@ use super::error::BackupError;
 use super::files::MISSING;
 use super::origin::{LogPlace, Moment};
 use super::report::Corruption;
-use crate::data_dir::CATALOG_NAME;
-use crate::limits::{BACKUP_MOMENTS, MAX_CATALOG_BYTES, MAX_SEGMENT_NUMBER};
-use crate::lines;
+use crate::base::limits::{BACKUP_MOMENTS, MAX_CATALOG_BYTES, MAX_SEGMENT_NUMBER};
+use crate::base::lines;
+use crate::directory::data_dir::CATALOG_NAME;
 use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
 
 const FORMAT: &str = "1";

@@ -11,8 +11,8 @@ use super::error::BackupError;
 use super::origin::{Frames, LogPlace, Moment, Origin};
 use super::report::Progress;
 use super::source::{len_of, sound};
-use crate::data_dir::bucket_dir;
-use crate::limits::BACKUP_SYNC_BYTES;
+use crate::base::limits::BACKUP_SYNC_BYTES;
+use crate::directory::data_dir::bucket_dir;
 use crate::segment::file::{ActiveSegment, SegmentFile, SegmentHeader};
 use crate::store::folders::create_dirs;
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use sierradb_io::DiskError;
 
 use super::origin::LogPlace;
-use crate::error::{OpenError, ReadError};
+use crate::base::error::{OpenError, ReadError};
 
 /// What went wrong. The backup keeps the snapshots that it had.
 #[derive(Debug, thiserror::Error)]

@@ -6,8 +6,8 @@ use sierradb_io::{DiskError, Io};
 use uuid::Uuid;
 
 use super::catalog::{joined, numbers, value};
-use crate::limits::MAX_CATALOG_BYTES;
-use crate::lines;
+use crate::base::limits::MAX_CATALOG_BYTES;
+use crate::base::lines;
 
 /// File name inside the data directory.
 const HISTORY_NAME: &str = "history";

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::error::BackupError;
-use crate::options::DatabaseOptions;
+use crate::base::options::DatabaseOptions;
 
 /// A database, a node of a cluster, or a connection to either.
 pub trait Origin {

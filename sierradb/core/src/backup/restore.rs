@@ -15,18 +15,18 @@ use super::report::{OnProgress, OnReport, Progress, Report, only_copying};
 use super::salvage;
 use super::staging::{self, Staging};
 use super::target::{self, TargetDisk};
-use crate::bucket::state_file::{STATE_NAME, Slots, State};
-use crate::data_dir::bucket_dir;
-use crate::database::Database;
-use crate::error::OpenError;
-use crate::limits::{RESTORE_REPORT_INTERVAL, RESTORE_SEALS};
-use crate::log_ends::files_of;
-use crate::manifest::{MANIFEST_NAME, Manifest};
-use crate::options::{DatabaseOptions, Preallocate};
+use crate::base::error::OpenError;
+use crate::base::limits::{RESTORE_REPORT_INTERVAL, RESTORE_SEALS};
+use crate::base::options::{DatabaseOptions, Preallocate};
+use crate::base::stats::BucketStats;
+use crate::directory::data_dir::bucket_dir;
+use crate::directory::log_ends::files_of;
+use crate::directory::manifest::{MANIFEST_NAME, Manifest};
+use crate::directory::state_file::{STATE_NAME, Slots, State};
 use crate::repair::HoleLoss;
 use crate::replica::Membership;
 use crate::segment::file::{ActiveSegment, SegmentFile};
-use crate::stats::BucketStats;
+use crate::store::database::Database;
 
 /// Which snapshot is restored, and what happens at corruption.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -17,10 +17,10 @@ use super::origin::{LogPlace, Moment, Origin};
 use super::report::{OnProgress, OnReport, Progress, Report, only_copying};
 use super::source::sound;
 use super::target::{self, TargetDisk};
-use crate::data_dir::CATALOG_NAME;
-use crate::limits::BACKUP_SAVE_INTERVAL;
-use crate::log_ends::files_of;
-use crate::manifest::MANIFEST_NAME;
+use crate::base::limits::BACKUP_SAVE_INTERVAL;
+use crate::directory::data_dir::CATALOG_NAME;
+use crate::directory::log_ends::files_of;
+use crate::directory::manifest::MANIFEST_NAME;
 
 /// What a run has done.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -19,7 +19,7 @@ use super::report::{Corruption, Report};
 use super::run::Run;
 use super::source::{len_of, sound};
 use super::target;
-use crate::limits::{BACKUP_REREAD_MIN_BYTES, BACKUP_REREAD_PERIOD};
+use crate::base::limits::{BACKUP_REREAD_MIN_BYTES, BACKUP_REREAD_PERIOD};
 use crate::segment::file::ActiveSegment;
 use crate::store::folders::create_dirs;
 

@@ -8,14 +8,14 @@ use sierradb_protocol::PartitionId;
 
 use super::error::BackupError;
 use super::origin::{Frames, LogPlace, Moment, Origin};
+use crate::base::error::ReadError;
+use crate::base::limits::BACKUP_READ_BYTES;
 use crate::bucket::running::Bucket;
-use crate::database::Database;
-use crate::error::ReadError;
+use crate::cache::fetch::read;
 use crate::index::lookup::Segments;
-use crate::limits::BACKUP_READ_BYTES;
-use crate::read::fetch::read;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
 use crate::segment::frame::{self, Bugs, FrameError, FrameHeader};
+use crate::store::database::Database;
 
 /// Of a database that is alone; a cluster is asked through its node.
 impl Origin for Database {

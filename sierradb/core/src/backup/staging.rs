@@ -18,10 +18,10 @@ use sierradb_io::{DirLock, DiskErrorKind, Io, mutant};
 use super::error::BackupError;
 use super::fork::Fork;
 use super::target;
-use crate::data_dir::{BUCKETS_NAME, STAGING_NAME};
-use crate::error::OpenError;
-use crate::log_ends::{ENDS_NAME, files_of};
-use crate::manifest::{MANIFEST_NAME, Manifest};
+use crate::base::error::OpenError;
+use crate::directory::data_dir::{BUCKETS_NAME, STAGING_NAME};
+use crate::directory::log_ends::{ENDS_NAME, files_of};
+use crate::directory::manifest::{MANIFEST_NAME, Manifest};
 use crate::store::folders::create_dirs;
 
 /// A locked target of a restore.

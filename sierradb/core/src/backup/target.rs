@@ -11,9 +11,9 @@ use sierradb_io::{
 
 use super::error::BackupError;
 use super::report::{OnReport, Report};
-use crate::data_dir::{LOCK_NAME, is_foreign};
-use crate::error::OpenError;
-use crate::log_ends::files_of;
+use crate::base::error::OpenError;
+use crate::directory::data_dir::{LOCK_NAME, is_foreign};
+use crate::directory::log_ends::files_of;
 use crate::store::folders::{self, create_dirs};
 
 /// A disk that tolerates file systems which cannot sync directories, as some network and FUSE mounts.

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::catalog::Catalog;
 use super::*;
-use crate::limits::BACKUP_MOMENTS;
+use crate::base::limits::BACKUP_MOMENTS;
 use crate::{
     Database, DatabaseOptions, ExpectedVersion, NewEvent, OpenError, PartitionId, StreamId,
     Transaction,

@@ -10,18 +10,18 @@ use bytes::Bytes;
 use sierradb_io::mutant;
 use sierradb_protocol::PartitionId;
 
-use super::admission::{Answers, Wakes};
-use super::frames::Written;
-use super::health::Health;
-use super::planned::{Planned, PlannedEvent};
-use super::planner::PlanStart;
 use super::running::Bucket;
-use crate::index::hash::{event_id_hash, idempotency_hash, stream_hash};
-use crate::index::live::{LiveEvent, LiveFrame, LiveIndex, LiveStream};
+use crate::append::admission::{Answers, Wakes};
+use crate::append::frames::Written;
+use crate::append::health::Health;
+use crate::append::planned::{Planned, PlannedEvent};
+use crate::append::planner::PlanStart;
+use crate::base::extension::idempotency_key;
+use crate::base::hash::{event_id_hash, idempotency_hash, stream_hash};
+use crate::checkpoint::delta::{DeltaBuilder, LogPosition};
 use crate::index::lookup::{DataFile, LiveSegment, live_hash};
-use crate::segment::checkpoint::delta::{DeltaBuilder, LogPosition};
+use crate::index::memory::live::{LiveEvent, LiveFrame, LiveIndex, LiveStream};
 use crate::segment::event_codec::{EventError, timed_event_keys};
-use crate::segment::extension::idempotency_key;
 use crate::segment::frame::{Frame, FrameHeader, FrameKind};
 
 /// Entries that are visible and not yet answered for.
@@ -195,7 +195,7 @@ impl LiveSegment {
             delta,
             used_len: crate::segment::file::FIRST_FRAME_OFFSET,
             checkpointed_len: crate::segment::file::FIRST_FRAME_OFFSET,
-            next_delta_offset: crate::segment::checkpoint::delta::FIRST_OFFSET,
+            next_delta_offset: crate::checkpoint::delta::FIRST_OFFSET,
             end: None,
             is_rolled: false,
         }
@@ -284,7 +284,7 @@ impl LiveSegment {
 
     /// Whether a checkpoint of it is due by size.
     pub(crate) fn wants_delta(&self) -> bool {
-        self.used_len - self.checkpointed_len >= crate::limits::DELTA_LOG_BYTES
+        self.used_len - self.checkpointed_len >= crate::base::limits::DELTA_LOG_BYTES
     }
 }
 

@@ -5,7 +5,7 @@ use sierradb_io::{DiskError, File};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::seal::SealError;
-use crate::limits::DIGEST_READ_BYTES;
+use crate::base::limits::DIGEST_READ_BYTES;
 
 /// A digest under way. What the walk has in memory is not read again.
 #[derive(Default)]

@@ -13,17 +13,17 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use sierradb_io::{DiskError, DiskErrorKind, File, mutant, site};
 
-use super::health::{Health, stops_bucket};
-use super::log_space::LogSpace;
 use super::running::Bucket;
-use super::state_file::Slots;
-use super::witness::{DurableEnd, Witnesses};
-use crate::index::lookup::DataFile;
-use crate::limits::{
+use crate::append::health::{Health, stops_bucket};
+use crate::base::limits::{
     GROUP_COMMIT_MARK, HANDLE_CHECK_INTERVAL, SPACE_CHECK_INTERVAL, SYNCS_PER_WITNESS,
 };
-use crate::read::block_cache::BlockCache;
-use crate::read::fetch::CachedFile;
+use crate::cache::block_cache::BlockCache;
+use crate::cache::fetch::CachedFile;
+use crate::checkpoint::sync_marker::{DurableEnd, Witnesses};
+use crate::directory::log_space::LogSpace;
+use crate::directory::state_file::Slots;
+use crate::index::lookup::DataFile;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd};
 
 /// The log of a bucket as a start leaves it.

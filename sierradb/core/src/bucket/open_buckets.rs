@@ -6,8 +6,8 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use sierradb_io::Shutdown;
 
-use super::log_space::LogSpace;
 use super::running::Bucket;
+use crate::directory::log_space::LogSpace;
 
 /// A bucket with its files. Whoever writes to them holds this, so they are left alone once the last holder is gone.
 #[derive(Debug)]

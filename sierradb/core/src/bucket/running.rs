@@ -16,24 +16,24 @@ use sierradb_protocol::{PartitionId, StreamId};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
-use crate::bucket::admission::{Admission, Answers, Job, WaitingNeed, Wakes};
-use crate::bucket::health::Health;
-use crate::bucket::overlay::{Head, StreamName};
-use crate::bucket::planner::{ColdNeed, Facts, View};
-use crate::bucket::waiters::PendingAppend;
-use crate::error::{AppendError, ReadError};
-use crate::feed::Feed;
-use crate::index::hash::event_id_hash;
-use crate::index::identify::Wanted;
-use crate::index::lookup::{
-    Found, FoundStream, Places, SegmentSet, Segments, WantedPartition, live_hash,
-};
-use crate::limits::{
+use crate::append::admission::{Admission, Answers, Job, WaitingNeed, Wakes};
+use crate::append::health::Health;
+use crate::append::overlay::{Head, StreamName};
+use crate::append::planner::{ColdNeed, Facts, View};
+use crate::append::waiters::PendingAppend;
+use crate::base::error::{AppendError, ReadError};
+use crate::base::feed::Feed;
+use crate::base::hash::event_id_hash;
+use crate::base::limits::{
     COLD_READS_AT_ONCE, EXPIRY_INTERVAL, INDEX_REPAIRS_PER_READ, MAX_ROLLED_SEGMENTS,
     PREFETCHED_HEADS,
 };
+use crate::base::transaction::{Arrival, Transaction};
+use crate::index::lookup::identify::Wanted;
+use crate::index::lookup::{
+    Found, FoundStream, Places, SegmentSet, Segments, WantedPartition, live_hash,
+};
 use crate::segment::frame::Frame;
-use crate::transaction::{Arrival, Transaction};
 
 /// One bucket: its admission, its set of segments, and the wake-ups between its tasks.
 #[derive(Debug)]

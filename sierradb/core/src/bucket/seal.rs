@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use sierradb_io::{DiskError, DiskErrorKind, File, Io, mutant, site};
 
-use super::facts::{Collected, Facts, Memory};
+use super::index_entries::{Collected, Facts, Memory};
 use super::running::Bucket;
-use crate::index::build::{BuildError, SegmentEnd};
-use crate::index::footer::Format;
-use crate::index::index_file;
+use crate::cache::block_cache::BlockCache;
+use crate::index::file::build::{BuildError, SegmentEnd};
+use crate::index::file::footer::Format;
+use crate::index::file::index_file;
+use crate::index::file::page::Keys;
+use crate::index::file::pages::IndexError;
+use crate::index::file::sealed::{Expect, SealedIndex};
+use crate::index::lookup::sources::Source;
 use crate::index::lookup::{DataFile, SealedSegment};
-use crate::index::page::Keys;
-use crate::index::pages::IndexError;
-use crate::index::sealed::{Expect, SealedIndex};
-use crate::index::sources::Source;
-use crate::read::block_cache::BlockCache;
 use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader};
 use crate::segment::reader::{ReadHeaderError, ScanError, read_segment_header};
 

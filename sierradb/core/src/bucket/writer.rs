@@ -11,15 +11,15 @@ use sierradb_io::{DirLock, DiskError, DurableWrite, Io, Task, TaskName, mutant, 
 use tokio::sync::oneshot;
 
 use super::apply::Applied;
-use super::frames::{Batch, BatchPlace, Frames, Made};
-use super::health::Health;
 use super::log_writer::{Failure, Log, LogWriter, Patience};
-use super::planner::PlanStart;
 use super::running::Bucket;
-use crate::data_dir::locked;
-use crate::limits::{
+use crate::append::frames::{Batch, BatchPlace, Frames, Made};
+use crate::append::health::Health;
+use crate::append::planner::PlanStart;
+use crate::base::limits::{
     GATHER_TIME, GATHER_TURNS, LARGE_BATCH_APPENDS, LONE_BATCH_APPENDS, LONE_BATCH_BYTES,
 };
+use crate::directory::data_dir::locked;
 use crate::segment::file::ActiveSegment;
 
 /// Writes one bucket's log.

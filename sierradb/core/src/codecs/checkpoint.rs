@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::bucket::checkpoint::Recalled;
-use crate::index::live::LiveIndex;
-use crate::index::streams::StreamRef;
-use crate::segment::checkpoint::delta::{FIRST_OFFSET, HEADER_LEN};
-use crate::segment::checkpoint::header::CheckpointHeader;
+use crate::checkpoint::delta::{FIRST_OFFSET, HEADER_LEN};
+use crate::checkpoint::file::Recalled;
+use crate::checkpoint::header::CheckpointHeader;
+use crate::index::memory::live::LiveIndex;
+use crate::index::memory::streams::StreamRef;
 
 /// The segment that all these checkpoints belong to.
 const HEADER: CheckpointHeader =

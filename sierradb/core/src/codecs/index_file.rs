@@ -6,11 +6,11 @@ use std::sync::Arc;
 use sierradb_io::Io;
 use uuid::Uuid;
 
-use crate::index::hash::{event_id_hash, stream_hash};
-use crate::index::page::{Keys, PAGE_LEN, PageFault, PagePlace};
-use crate::index::pages::IndexError;
-use crate::index::sealed::SealedIndex;
-use crate::read::block_cache::{BlockCache, CacheOptions};
+use crate::base::hash::{event_id_hash, stream_hash};
+use crate::cache::block_cache::{BlockCache, CacheOptions};
+use crate::index::file::page::{Keys, PAGE_LEN, PageFault, PagePlace};
+use crate::index::file::pages::IndexError;
+use crate::index::file::sealed::SealedIndex;
 
 /// Where the footer, on the last page, tells the number of the segment.
 const SEGMENT_NUMBER: std::ops::Range<usize> = 24..32;

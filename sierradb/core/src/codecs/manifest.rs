@@ -1,7 +1,7 @@
 //! A manifest for the fuzzer.
 
-use crate::manifest::Manifest;
-use crate::options::DatabaseOptions;
+use crate::base::options::DatabaseOptions;
+use crate::directory::manifest::Manifest;
 
 /// Takes the bytes as a manifest, and then as one without its checksum line; returns the sizes that a database with
 /// this one has. `None` if it is refused.

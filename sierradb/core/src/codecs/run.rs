@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use sierradb_io::Io;
 
-use crate::index::index_file::Draft;
-use crate::index::page::{Keys, PAGE_LEN, PagePlace};
-use crate::index::run::{Run, Span, origin};
-use crate::read::block_cache::{BlockCache, CacheOptions};
+use crate::cache::block_cache::{BlockCache, CacheOptions};
+use crate::index::file::index_file::Draft;
+use crate::index::file::page::{Keys, PAGE_LEN, PagePlace};
+use crate::index::file::run::{Run, Span, origin};
 
 const SPAN: Span = Span { first: 1, last: 16 };
 /// Where the footer, on the last page, tells what the run was made of.

@@ -6,10 +6,10 @@ use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, File};
 
 use super::frames::Links;
-use crate::limits::MAX_CHECKPOINT_BYTES;
-use crate::segment::checkpoint::PAGE_LEN;
-use crate::segment::checkpoint::delta::{Delta, FIRST_OFFSET};
-use crate::segment::checkpoint::witness::{RING_OFFSET, SLOT_LEN, Witness};
+use crate::base::limits::MAX_CHECKPOINT_BYTES;
+use crate::checkpoint::PAGE_LEN;
+use crate::checkpoint::delta::{Delta, FIRST_OFFSET};
+use crate::checkpoint::marker_ring::{RING_OFFSET, SLOT_LEN, Witness};
 
 /// A checkpoint file in memory. It is read before its segment: then every frame it names is there.
 pub(super) struct Checkpoint {

@@ -12,12 +12,12 @@ use sierradb_io::{DiskError, File};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::filler::{Filler, blacken};
-use crate::limits::{EXPORT_PIECE_BYTES, MIN_READ_AHEAD_BYTES};
-use crate::segment::aftermath::leading_zero_steps;
+use crate::base::extension;
+use crate::base::limits::{EXPORT_PIECE_BYTES, MIN_READ_AHEAD_BYTES};
+use crate::recovery::tail_scan::leading_zero_steps;
 use crate::segment::event_codec::{
     EventKeys, NewEventRef, TRANSACTION_HEADER_LEN, append_time_ns, event_keys, put_transaction,
 };
-use crate::segment::extension;
 use crate::segment::file::{SEGMENT_HEADER_LEN, SegmentHeader};
 use crate::segment::frame::{
     self, FRAME_ALIGN, FRAME_HEADER_LEN, FRAME_MAGIC, Frame, FrameError, FrameHeader, FrameKind,

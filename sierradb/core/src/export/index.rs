@@ -5,9 +5,9 @@ use sierradb_io::{DiskError, File};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::frames::Link;
-use crate::index::footer::Footer;
-use crate::index::page::{HEADER_LEN, PagePlace};
-use crate::limits::DIGEST_READ_BYTES;
+use crate::base::limits::DIGEST_READ_BYTES;
+use crate::index::file::footer::Footer;
+use crate::index::file::page::{HEADER_LEN, PagePlace};
 
 /// A segment written anew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,12 +9,12 @@ use std::path::Path;
 use sierradb_io::{DiskError, DiskErrorKind, Entry, EntryKind, Io};
 
 use super::ExportDepth;
-use crate::bucket::damaged::DAMAGED_NAME;
-use crate::bucket::state_file::STATE_NAME;
-use crate::data_dir::BUCKETS_NAME;
-use crate::index::damage_notes::DAMAGE_LIST_NAME;
-use crate::log_ends::ENDS_NAME;
-use crate::manifest::MANIFEST_NAME;
+use crate::directory::damaged::DAMAGED_NAME;
+use crate::directory::data_dir::BUCKETS_NAME;
+use crate::directory::log_ends::ENDS_NAME;
+use crate::directory::manifest::MANIFEST_NAME;
+use crate::directory::state_file::STATE_NAME;
+use crate::index::lookup::damage_notes::DAMAGE_LIST_NAME;
 use crate::segment::file::SegmentFile;
 
 /// A file to be taken, or a part of it.

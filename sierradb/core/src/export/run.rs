@@ -12,8 +12,8 @@ use super::filler::Filler;
 use super::frames::{Link, Links, Rewriter};
 use super::index::{Rewritten, digest, footer_for};
 use super::plan::{self, Job, Take};
-use crate::limits::EXPORT_PIECE_BYTES;
-use crate::segment::checkpoint::PAGE_LEN;
+use crate::base::limits::EXPORT_PIECE_BYTES;
+use crate::checkpoint::PAGE_LEN;
 
 /// How much of a directory is taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

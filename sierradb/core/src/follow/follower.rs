@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use sierradb_protocol::{PartitionId, StreamId};
 use uuid::Uuid;
 
-use crate::database::Database;
-use crate::error::ReadError;
-use crate::event::{EventRecord, ReadRange};
+use crate::base::error::ReadError;
+use crate::base::event::{EventRecord, ReadRange};
 use crate::follow::{Source, Sources, Subject};
+use crate::store::database::Database;
 
 /// Events read at a time.
 const BATCH_EVENTS: usize = 256;

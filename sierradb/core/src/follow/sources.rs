@@ -15,9 +15,9 @@
 use sierradb_io::MutantFlag;
 use sierradb_protocol::{PartitionId, StreamId};
 
-use crate::error::ReadError;
-use crate::event::EventBatch;
-use crate::feed::WatchAll;
+use crate::base::error::ReadError;
+use crate::base::event::EventBatch;
+use crate::base::feed::WatchAll;
 
 /// What one source follows.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

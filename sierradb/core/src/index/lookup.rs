@@ -4,6 +4,18 @@
 //! under it sees the watermark that covers it. The lock is never held over a read; places found under it stay valid,
 //! since files are kept open by those who use them and no committed byte changes.
 
+pub(crate) mod damage_notes;
+pub(crate) mod damages;
+pub(crate) mod data_file;
+pub(crate) mod heads;
+pub(crate) mod identify;
+pub(crate) mod new_streams;
+pub(crate) mod repairs;
+pub(crate) mod sealed_heads;
+pub(crate) mod search;
+pub(crate) mod segments;
+pub(crate) mod sources;
+
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
@@ -14,27 +26,27 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use uuid::Uuid;
 
-use super::damages::DamageList;
-pub(crate) use super::data_file::DataFile;
-use super::hash::event_id_hash;
-use super::heads::{HeadCache, StreamHead};
-use super::identify::Wanted;
-use super::pages::IndexError;
-use super::repairs::IndexRepairs;
-use super::run::Run;
-use super::search::Search;
-pub(crate) use super::segments::{
+use super::file::pages::IndexError;
+use super::file::run::Run;
+use super::lookup::damages::DamageList;
+pub(crate) use super::lookup::data_file::DataFile;
+use super::lookup::heads::{HeadCache, StreamHead};
+use super::lookup::identify::Wanted;
+use super::lookup::repairs::IndexRepairs;
+use super::lookup::search::Search;
+pub(crate) use super::lookup::segments::{
     Damage, FoundStream, LiveSegment, Place, Places, SealedSegment, Segments, StreamPlace, overlap,
 };
-use super::sources::Sealed;
-use crate::error::ReadError;
-use crate::event::EventPlace;
-use crate::feed::Feed;
-use crate::limits::INLINE_FILTERS;
-use crate::read::fetch;
-use crate::read::opened::{OpenedFrame, ReadFrame, is_large};
+use super::lookup::sources::Sealed;
+use crate::base::error::ReadError;
+use crate::base::event::EventPlace;
+use crate::base::feed::Feed;
+use crate::base::hash::event_id_hash;
+use crate::base::limits::INLINE_FILTERS;
+use crate::base::stats::DamagedPlace;
+use crate::cache::fetch;
+use crate::cache::opened::{OpenedFrame, ReadFrame, is_large};
 use crate::segment::frame::{Bugs, FRAME_HEADER_LEN, FrameError};
-use crate::stats::DamagedPlace;
 
 /// The segments of one bucket and how to find things in them.
 #[derive(Debug)]

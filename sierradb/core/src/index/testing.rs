@@ -8,13 +8,15 @@ use futures_util::FutureExt;
 use sierradb_io::Prng;
 use uuid::Uuid;
 
-use super::build::{BuildError, BuildOptions, EventFact, FrameFact, IndexBuilder, SegmentEnd};
-use super::footer::Format;
-use super::hash::{event_id_hash, idempotency_hash};
-use super::pages::IndexError;
-use super::sealed::{Expect, SealedIndex};
-use crate::read::block_cache::{BlockCache, CacheOptions};
-use crate::read::testing::{MemDisk, MemFile};
+use super::file::build::{
+    BuildError, BuildOptions, EventFact, FrameFact, IndexBuilder, SegmentEnd,
+};
+use super::file::footer::Format;
+use super::file::pages::IndexError;
+use super::file::sealed::{Expect, SealedIndex};
+use crate::base::hash::{event_id_hash, idempotency_hash};
+use crate::cache::block_cache::{BlockCache, CacheOptions};
+use crate::cache::testing::{MemDisk, MemFile};
 
 pub(super) const SEED: u64 = 0x5eed;
 pub(super) const SEGMENT: u64 = 7;

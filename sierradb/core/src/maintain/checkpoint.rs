@@ -4,9 +4,9 @@ use std::path::Path;
 
 use sierradb_io::site;
 
-use crate::bucket::checkpoint::append_delta;
 use crate::bucket::running::Bucket;
-use crate::segment::checkpoint::header::CheckpointHeader;
+use crate::checkpoint::file::append_delta;
+use crate::checkpoint::header::CheckpointHeader;
 use crate::segment::reader::read_segment_header;
 
 /// Writes what the live index learned since the last checkpoint, if that is much, or anything at all when `is_idle`.

@@ -8,7 +8,7 @@ use sierradb_io::{Mono, site};
 use super::indexes::{Indexes, report};
 use super::retries::Retries;
 use crate::bucket::running::Bucket;
-use crate::index::page::Keys;
+use crate::index::file::page::Keys;
 
 /// Filters that are put in place together: each time the list of all sources is copied.
 const BATCH_FILTERS: usize = 64;

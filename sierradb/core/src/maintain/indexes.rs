@@ -10,14 +10,14 @@ use tokio::sync::futures::Notified;
 
 use super::retries::Retries;
 use super::{filters, merge};
+use crate::base::limits::{DEFAULT_FILTER_BYTES, DEFAULT_HEAD_BYTES, RUN_INPUTS};
+use crate::base::stats::IndexStats;
 use crate::bucket::open_buckets::OpenBuckets;
 use crate::bucket::running::Bucket;
-use crate::index::page::Keys;
-use crate::index::pages::IndexError;
-use crate::index::sources::Index;
-use crate::limits::{DEFAULT_FILTER_BYTES, DEFAULT_HEAD_BYTES, RUN_INPUTS};
-use crate::read::block_cache::BlockCache;
-use crate::stats::IndexStats;
+use crate::cache::block_cache::BlockCache;
+use crate::index::file::page::Keys;
+use crate::index::file::pages::IndexError;
+use crate::index::lookup::sources::Index;
 
 /// The sealed indexes of all buckets of a store.
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! Makes the [runs](crate::index::run) that are due, one at a time, and removes files of runs that nobody asks.
+//! Makes the [runs](crate::index::file::run) that are due, one at a time, and removes files of runs that nobody asks.
 //!
 //! A run is written, synced and renamed, then takes the place of its inputs in one step; only then smaller runs are
 //! removed. Which runs are due follows from the numbers of segments, so nothing else is stored: after a crash the widest
@@ -15,16 +15,16 @@ use bytes::Bytes;
 use sierradb_io::{File, Shutdown, site};
 
 use super::indexes::{Indexes, report};
-use crate::bucket::open_buckets::OpenBucket;
-use crate::bucket::running::Bucket;
-use crate::index::index_file::Draft;
-use crate::index::page::{Keys, PAGE_LEN};
-use crate::index::pages::IndexError;
-use crate::index::run::{MergeError, Output, Run, Span, merge};
-use crate::index::sources::{Index, Sealed, Source};
-use crate::limits::{
+use crate::base::limits::{
     MERGE_BYTES_PER_SECOND, MERGE_SYNC_BYTES, RUN_READ_ATTEMPTS, START_READ_PAUSE,
 };
+use crate::bucket::open_buckets::OpenBucket;
+use crate::bucket::running::Bucket;
+use crate::index::file::index_file::Draft;
+use crate::index::file::page::{Keys, PAGE_LEN};
+use crate::index::file::pages::IndexError;
+use crate::index::file::run::{MergeError, Output, Run, Span, merge};
+use crate::index::lookup::sources::{Index, Sealed, Source};
 
 /// How often, and after which pause, a run that is no source any more is checked for readers; then they free it.
 const RETIRE_LOOKS: u32 = 100;

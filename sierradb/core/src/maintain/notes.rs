@@ -9,9 +9,9 @@ use sierradb_io::{DiskError, Io, site};
 use tokio::sync::Mutex;
 
 use crate::bucket::running::Bucket;
-use crate::index::damage_notes;
+use crate::directory::log_ends::{End, Ends};
 use crate::index::lookup::SegmentSet;
-use crate::log_ends::{End, Ends};
+use crate::index::lookup::damage_notes;
 use crate::segment::file::FIRST_FRAME_OFFSET;
 use crate::segment::reader::{read_frame, read_segment_header};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use sierradb_io::Mono;
 
-use crate::index::run::Span;
-use crate::limits::{INDEX_RETRY_INTERVAL, INDEX_RETRY_MAX};
+use crate::base::limits::{INDEX_RETRY_INTERVAL, INDEX_RETRY_MAX};
+use crate::index::file::run::Span;
 
 /// By bucket and segments: failures so far, and the time of the next attempt.
 #[derive(Debug, Default)]

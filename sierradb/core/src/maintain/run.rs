@@ -15,15 +15,15 @@ use tokio::sync::Notify;
 
 use super::checkpoint::extend_checkpoint;
 use super::notes::{Notes, look_again};
-use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
-use crate::bucket::seal::{SealError, mend, note, oldest_rolled, seal_next};
-use crate::index::repairs::Outcome;
-use crate::limits::{
+use crate::base::limits::{
     CHECKPOINT_IDLE_INTERVAL, INDEX_REBUILD_PAUSE, MAX_ROLLED_SEGMENTS, SEAL_AT_ONCE_BYTES,
     SEAL_AT_ONCE_INDEX_BYTES, SEAL_ATTEMPTS, SEAL_BURST_BYTES_PER_SECOND, SEAL_RETRY_INTERVAL,
     SEAL_RETRY_MAX, SEAL_WATCH_INTERVAL,
 };
-use crate::read::block_cache::BlockCache;
+use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
+use crate::bucket::seal::{SealError, mend, note, oldest_rolled, seal_next};
+use crate::cache::block_cache::BlockCache;
+use crate::index::lookup::repairs::Outcome;
 
 /// The maintenance task.
 pub(crate) struct Maintenance {

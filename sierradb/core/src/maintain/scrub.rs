@@ -16,22 +16,22 @@ use sierradb_io::{Io, Mono, Shutdown, mutant, site};
 use tokio::sync::Notify;
 
 use super::indexes::report;
-use crate::bucket::open_buckets::OpenBuckets;
-use crate::bucket::running::Bucket;
-use crate::index::lookup::{DataFile, SealedSegment};
-use crate::index::page::PAGE_LEN;
-use crate::index::pages::IndexError;
-use crate::index::sealed::SealedIndex;
-use crate::index::sources::Index;
-use crate::limits::{
+use crate::base::limits::{
     DEFAULT_SCRUB_BYTES_PER_SECOND, DEFAULT_SCRUB_INTERVAL, MAX_NOTE_BYTES, MAX_SCRUB_INTERVAL,
     SCRUB_FIRST_PAUSE, SCRUB_NOTE_INTERVAL, SCRUB_PIECE_BYTES,
 };
-use crate::lines;
+use crate::base::lines;
+use crate::base::stats::ScrubStats;
+use crate::bucket::open_buckets::OpenBuckets;
+use crate::bucket::running::Bucket;
+use crate::index::file::page::PAGE_LEN;
+use crate::index::file::pages::IndexError;
+use crate::index::file::sealed::SealedIndex;
+use crate::index::lookup::sources::Index;
+use crate::index::lookup::{DataFile, SealedSegment};
 use crate::segment::around::Unreadable;
 use crate::segment::file::ActiveSegment;
 use crate::segment::reader::{FrameReader, ScanError, read_segment_header};
-use crate::stats::ScrubStats;
 
 /// File name inside the data directory.
 const SCRUB_NAME: &str = "scrub";

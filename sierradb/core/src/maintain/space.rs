@@ -6,11 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use sierradb_io::{DiskError, DiskErrorKind, Io, Mono, Shutdown, site};
 use tokio::sync::Notify;
 
-use crate::bucket::health::{Health, stops_bucket};
-use crate::bucket::log_space::LogSpace;
+use crate::append::health::{Health, stops_bucket};
+use crate::base::limits::{
+    SPACE_CHECK_INTERVAL, SPACE_QUIET_BYTES, SPACE_QUIET_TIME, SPACE_STEP_BYTES,
+};
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::running::Bucket;
-use crate::limits::{SPACE_CHECK_INTERVAL, SPACE_QUIET_BYTES, SPACE_QUIET_TIME, SPACE_STEP_BYTES};
+use crate::directory::log_space::LogSpace;
 
 /// The task that looks after space.
 pub(crate) struct SpaceWatch {

@@ -10,12 +10,12 @@
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-use crate::error::ReadError;
-use crate::event::Direction;
-use crate::index::identify::Wanted;
+use crate::base::error::ReadError;
+use crate::base::event::Direction;
+use crate::index::lookup::identify::Wanted;
+use crate::index::lookup::search::{Part, Search};
+use crate::index::lookup::sources::Sealed;
 use crate::index::lookup::{Place, Places, SealedSegment, SegmentSet, overlap};
-use crate::index::search::{Part, Search};
-use crate::index::sources::Sealed;
 
 /// Parts that a stream is expected to have at most, to save growing.
 const USUAL_PARTS: usize = 16;

@@ -6,22 +6,22 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use sierradb_protocol::PartitionId;
 
-use super::opened::{OpenedFrame, ReadFrame};
-use crate::event::{EventRecord, EventRef};
-use crate::index::identify::Wanted;
+use crate::base::event::{EventRecord, EventRef};
+use crate::base::extension::{self, ExtensionError};
+use crate::cache::opened::{OpenedFrame, ReadFrame};
+use crate::index::lookup::identify::Wanted;
 use crate::segment::event_codec::{EventError, EventKeys, event_keys};
-use crate::segment::extension::{self, ExtensionError};
 use crate::segment::frame::Frame;
 
 /// What is read.
 #[derive(Clone, Copy)]
-pub(super) enum Source<'a> {
+pub(crate) enum Source<'a> {
     Stream(&'a Wanted<'a>),
     Partition { partition: u16 },
 }
 
 /// Why a frame shows none of its events.
-pub(super) enum Refused {
+pub(crate) enum Refused {
     /// It is damaged.
     Malformed(EventError),
     /// An extension in it must be understood, and is not.
@@ -35,7 +35,7 @@ impl From<EventError> for Refused {
 }
 
 /// The events of one source in a frame.
-pub(super) enum Picked<'a> {
+pub(crate) enum Picked<'a> {
     /// Of a frame that was looked through for them.
     Walked(Walked<'a>),
     /// Of one that is open: they are found when they are asked for.
@@ -44,7 +44,7 @@ pub(super) enum Picked<'a> {
 
 impl<'a> Picked<'a> {
     /// An event that nobody may read without understanding it hides the others of its frame, too.
-    pub(super) fn new(source: Source<'a>, frame: &'a ReadFrame) -> Result<Self, Refused> {
+    pub(crate) fn new(source: Source<'a>, frame: &'a ReadFrame) -> Result<Self, Refused> {
         let opened = match frame {
             ReadFrame::Plain(frame) => return Walked::new(source, frame).map(Self::Walked),
             ReadFrame::Opened(opened) => opened,
@@ -58,7 +58,7 @@ impl<'a> Picked<'a> {
     }
 
     /// The event with this version or sequence.
-    pub(super) fn at(&self, position: u64) -> Option<EventRef<'a>> {
+    pub(crate) fn at(&self, position: u64) -> Option<EventRef<'a>> {
         match self {
             Self::Walked(walked) => walked.at(position),
             Self::Opened { source, opened, transaction_id } => {
@@ -85,7 +85,7 @@ fn find<'a>(source: Source<'_>, opened: &'a OpenedFrame, position: u64) -> Optio
 }
 
 /// The events of one source in a frame, found by a look at all.
-pub(super) struct Walked<'a> {
+pub(crate) struct Walked<'a> {
     frame: &'a Frame,
     partition_key: Uuid,
     transaction_id: Uuid,
@@ -165,7 +165,7 @@ fn event_ref<'a>(
 }
 
 /// The record of `event_id` in a frame that holds it. Only the extensions of that event and the first are looked into.
-pub(super) fn record_of(
+pub(crate) fn record_of(
     frame: &ReadFrame,
     event_id: Uuid,
 ) -> Result<Option<EventRecord>, EventError> {

@@ -8,14 +8,14 @@ use sierradb_protocol::{PartitionId, StreamId};
 use tokio::task::yield_now;
 
 use super::pick::{Picked, Refused, Source};
-use crate::error::ReadError;
-use crate::event::{Direction, EventRef, EventVisitor, ReadRange, Visited};
-use crate::index::identify::Wanted;
+use crate::base::error::ReadError;
+use crate::base::event::{Direction, EventRef, EventVisitor, ReadRange, Visited};
+use crate::base::limits::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES};
+use crate::cache::opened::ReadFrame;
+use crate::index::lookup::identify::Wanted;
 use crate::index::lookup::{Damage, DataFile, Place, Places, SegmentSet, StreamEnd};
-use crate::limits::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES};
 use crate::read::ahead::{fetch_ahead, read_neighbours};
 use crate::read::locate;
-use crate::read::opened::ReadFrame;
 
 /// A non-empty range, both ends included.
 #[derive(Clone, Copy)]

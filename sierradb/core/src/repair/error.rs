@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use sierradb_io::{DirLock, DiskError, DiskErrorKind, Io};
 
-use crate::data_dir::{self, BUCKETS_NAME};
-use crate::error::{OpenError, ReadError};
+use crate::base::error::{OpenError, ReadError};
+use crate::directory::data_dir::{self, BUCKETS_NAME};
 
 /// Why a repair was not made. The directory is as it was, unless the disk failed half-way; then the same repair can
 /// be asked for again.

@@ -12,8 +12,8 @@ use sierradb_protocol::{PartitionId, StreamId};
 use uuid::Uuid;
 
 use super::error::RepairError;
-use crate::index::live::LiveIndex;
 use crate::index::lookup::SegmentSet;
+use crate::index::memory::live::LiveIndex;
 use crate::segment::event_codec::{append_time_ns, timed_event_keys};
 use crate::segment::frame::{Frame, FrameHeader, FrameKind};
 
@@ -337,9 +337,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::feed::Feed;
+    use crate::base::feed::Feed;
     use crate::index::lookup::Segments;
-    use crate::index::recent::RecentFrames;
+    use crate::index::memory::recent::RecentFrames;
     use crate::segment::event_codec::{EventFlags, NewEventRef, encode_transaction};
     use crate::segment::frame::LogEntry;
     use crate::segment::testing::{TestSegment, now};

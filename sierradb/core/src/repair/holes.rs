@@ -11,9 +11,9 @@ use sierradb_io::{Io, OpenOptions};
 
 use super::error::{RepairError, lock};
 use super::tail::{self, LostPartition};
-use crate::data_dir::bucket_dir;
-use crate::limits::{MAX_LOST_FRAMES_LISTED, MIN_READ_AHEAD_BYTES};
-use crate::segment::aftermath::leading_zero_steps;
+use crate::base::limits::{MAX_LOST_FRAMES_LISTED, MIN_READ_AHEAD_BYTES};
+use crate::directory::data_dir::bucket_dir;
+use crate::recovery::tail_scan::leading_zero_steps;
 use crate::segment::around::Unreadable;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
 use crate::segment::frame::{self, FRAME_ALIGN, FrameError, FrameHeader, FrameKind};
@@ -25,7 +25,7 @@ use crate::segment::window::Window;
 pub struct Holes {
     /// The bucket.
     pub bucket_id: u16,
-    /// In log order, at most [`MAX_LOST_FRAMES_LISTED`](crate::limits::MAX_LOST_FRAMES_LISTED).
+    /// In log order, at most [`MAX_LOST_FRAMES_LISTED`](crate::base::limits::MAX_LOST_FRAMES_LISTED).
     pub holes: Vec<Hole>,
     /// All of them, listed or not.
     pub hole_count: u64,

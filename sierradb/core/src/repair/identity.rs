@@ -6,9 +6,9 @@ use sierradb_io::Io;
 use uuid::Uuid;
 
 use super::error::{RepairError, lock};
-use crate::bucket::state_file::{Found, Slots};
-use crate::data_dir::bucket_dir;
-use crate::manifest::Manifest;
+use crate::directory::data_dir::bucket_dir;
+use crate::directory::manifest::Manifest;
+use crate::directory::state_file::{Found, Slots};
 use crate::segment::around::Unreadable;
 
 /// Gives the database in `dir` a new [id](crate::Database::identity) and returns it. This is for a database that may give

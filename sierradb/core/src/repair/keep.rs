@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions};
 
-use crate::bucket::damaged::DAMAGED_NAME;
-use crate::limits::{REPAIR_COPY_BYTES, START_READ_ATTEMPTS, START_READ_PAUSE};
+use crate::base::limits::{REPAIR_COPY_BYTES, START_READ_ATTEMPTS, START_READ_PAUSE};
+use crate::directory::damaged::DAMAGED_NAME;
 use crate::segment::around::Around;
 
 /// A name inside `damaged/` of the bucket directory `dir` that nothing has yet. Creates the directory.

@@ -8,16 +8,16 @@ use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 use uuid::Uuid;
 
 use super::error::{RepairError, lock};
-use crate::bucket::state_file::{Found, Slots};
-use crate::data_dir::{BUCKETS_NAME, bucket_dir};
-use crate::error::OpenError;
-use crate::index::sealed::SealedIndex;
-use crate::manifest::{MANIFEST_NAME, Manifest};
-use crate::options::DatabaseOptions;
-use crate::read::block_cache::{BlockCache, CacheOptions};
+use crate::base::error::OpenError;
+use crate::base::options::DatabaseOptions;
+use crate::cache::block_cache::{BlockCache, CacheOptions};
+use crate::checkpoint::PAGE_LEN;
+use crate::checkpoint::header::CheckpointHeader;
+use crate::directory::data_dir::{BUCKETS_NAME, bucket_dir};
+use crate::directory::manifest::{MANIFEST_NAME, Manifest};
+use crate::directory::state_file::{Found, Slots};
+use crate::index::file::sealed::SealedIndex;
 use crate::segment::around::Unreadable;
-use crate::segment::checkpoint::PAGE_LEN;
-use crate::segment::checkpoint::header::CheckpointHeader;
 use crate::segment::file::SegmentFile;
 use crate::segment::reader::read_segment_header;
 
@@ -93,7 +93,7 @@ async fn find(io: &Io, dir: &Path) -> Result<ManifestPlan, RepairError> {
         Err(error) => return Err(error.into()),
     }
     let bucket_count = count_buckets(io, dir).await?;
-    crate::data_dir::refuse_backup(io, dir).await?;
+    crate::directory::data_dir::refuse_backup(io, dir).await?;
     let mut sizes = None;
     let (mut headers, mut hash_seed, mut incarnation) = (0, None, None);
     for bucket_id in 0..bucket_count {

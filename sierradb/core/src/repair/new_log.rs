@@ -8,8 +8,8 @@ use sierradb_io::{DiskError, File, Io, OpenOptions};
 use uuid::Uuid;
 
 use super::gaps::{Gap, LostRun};
-use crate::id::{uuid_to_partition_hash, uuid_v7_with_partition_hash_in};
-use crate::limits::{MAX_STAND_INS_BYTES, REPAIR_COPY_BYTES};
+use crate::base::id::{uuid_to_partition_hash, uuid_v7_with_partition_hash_in};
+use crate::base::limits::{MAX_STAND_INS_BYTES, REPAIR_COPY_BYTES};
 use crate::segment::event_codec::{EventFlags, NewEventRef, append_time_ns, encode_transaction};
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
 use crate::segment::frame::{self, Frame, FrameHeader, FrameKind, LogEntry};

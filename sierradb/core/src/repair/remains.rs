@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{DiskError, File};
 
-use crate::limits::MIN_READ_AHEAD_BYTES;
-use crate::segment::aftermath::leading_zero_steps;
+use crate::base::limits::MIN_READ_AHEAD_BYTES;
+use crate::recovery::tail_scan::leading_zero_steps;
 use crate::segment::around::Unreadable;
 use crate::segment::file::LogEnd;
 use crate::segment::flipped;

@@ -9,12 +9,12 @@ use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions, site};
 use super::error::RepairError;
 use super::keep;
 use super::new_log::{NEW_SUFFIX, new_name};
-use crate::bucket::state_file::{Found, Slots, State};
-use crate::data_dir::REPLACING_NAME;
-use crate::index::damage_notes;
-use crate::log_ends::files_of;
-use crate::read::fetch::read;
-use crate::segment::aftermath::holds_bytes;
+use crate::cache::fetch::read;
+use crate::directory::data_dir::REPLACING_NAME;
+use crate::directory::log_ends::files_of;
+use crate::directory::state_file::{Found, Slots, State};
+use crate::index::lookup::damage_notes;
+use crate::recovery::tail_scan::holds_bytes;
 use crate::segment::around::Unreadable;
 use crate::segment::file::SegmentFile;
 

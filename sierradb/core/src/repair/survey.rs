@@ -6,7 +6,7 @@ use sierradb_io::{DiskError, File};
 
 use super::remains::{Known, Remain, Remains};
 use super::tail::{LostFrame, LostPartition};
-use crate::limits::MAX_LOST_FRAMES_LISTED;
+use crate::base::limits::MAX_LOST_FRAMES_LISTED;
 use crate::segment::file::LogEnd;
 use crate::segment::frame::FrameHeader;
 

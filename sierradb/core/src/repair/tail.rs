@@ -7,14 +7,14 @@ use sierradb_io::{DiskErrorKind, Io, OpenOptions};
 use super::error::{RepairError, lock};
 use super::keep;
 use super::survey::Survey;
-use crate::bucket::diagnosis::{self, Diagnosis};
-use crate::bucket::recovery::RecoverySettings;
-use crate::bucket::state_file::{Found, Slots};
-use crate::data_dir::bucket_dir;
-use crate::error::OpenError;
-use crate::index::damage_notes;
-use crate::log_ends::{self, Ends, files_of};
-use crate::manifest::Manifest;
+use crate::base::error::OpenError;
+use crate::directory::data_dir::bucket_dir;
+use crate::directory::log_ends::{self, Ends, files_of};
+use crate::directory::manifest::Manifest;
+use crate::directory::state_file::{Found, Slots};
+use crate::index::lookup::damage_notes;
+use crate::recovery::diagnosis::{self, Diagnosis};
+use crate::recovery::open::RecoverySettings;
 use crate::segment::around::Unreadable;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
 
@@ -32,7 +32,7 @@ pub struct TailLoss {
     /// Log index of the last frame that is kept; 1 if none is.
     pub last_index: u64,
     /// Frames given up that can be named, in log order, at most
-    /// [`MAX_LOST_FRAMES_LISTED`](crate::limits::MAX_LOST_FRAMES_LISTED).
+    /// [`MAX_LOST_FRAMES_LISTED`](crate::base::limits::MAX_LOST_FRAMES_LISTED).
     pub frames: Vec<LostFrame>,
     /// All frames given up that can be named, listed or not.
     pub frame_count: u64,

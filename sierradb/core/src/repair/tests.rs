@@ -26,7 +26,7 @@ const KEY: Uuid = Uuid::from_u128(7);
 
 fn append(db: &Database) -> Result<u64, AppendError> {
     let event = NewEvent {
-        event_id: crate::id::uuid_v7_with_partition_hash(0),
+        event_id: crate::base::id::uuid_v7_with_partition_hash(0),
         stream_id: StreamId::new("s").unwrap(),
         stream_version: ExpectedVersion::Any,
         event_name: "E".into(),

@@ -7,9 +7,9 @@ use sierradb_protocol::PartitionId;
 
 use super::log::{Mark, ReplicaLog, Shared};
 use super::tail::{TailFrame, TailRun};
+use crate::base::limits::MARKED_ENTRIES;
 use crate::bucket::apply::note_end;
 use crate::index::lookup::Segments;
-use crate::limits::MARKED_ENTRIES;
 
 impl ReplicaLog {
     /// Entries up to `index` are committed: makes them visible, and answers for those that were planned here.

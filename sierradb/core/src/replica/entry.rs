@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::membership::{MAX_CHANGED_MEMBERS, Membership};
+use crate::base::membership::{MAX_CHANGED_MEMBERS, Membership};
 use crate::segment::event_codec::{EventError, check_events};
 use crate::segment::file::FIRST_FRAME_OFFSET;
 use crate::segment::frame::{

@@ -7,9 +7,9 @@ use uuid::Uuid;
 
 use super::entry::ReplicaEntry;
 use super::log::{Mark, ReplicaLog};
-use crate::error::ReadError;
+use crate::base::error::ReadError;
+use crate::base::limits::MARKED_ENTRIES;
 use crate::index::lookup::{DataFile, WantedPartition};
-use crate::limits::MARKED_ENTRIES;
 use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, LogEnd};
 use crate::segment::reader::{FrameReader, ReadFrameError, ScanError, read_frame};

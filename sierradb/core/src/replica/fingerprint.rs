@@ -74,7 +74,8 @@ impl ReplicaLog {
     async fn reader_before(&self, index: u64) -> Option<FrameReader> {
         let (file, end_offset) = self.place_of(index).await.ok()?;
         let segment = read_segment_header(file.raw.as_ref()).await.ok()?;
-        let bytes = crate::read::fetch::read(file.raw.as_ref(), end_offset, FRAME_HEADER_LEN).await;
+        let bytes =
+            crate::cache::fetch::read(file.raw.as_ref(), end_offset, FRAME_HEADER_LEN).await;
         let FrameHeader { index: next_index, term: last_term, prev_crc: chain, .. } =
             frame::decode_header(&bytes.ok()?).ok().filter(|header| header.index <= index)?;
         let end = LogEnd { next_index, last_term, chain, end_offset };

@@ -6,15 +6,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 use super::entry::{Packed, ReplicaEntry};
-use super::membership::Membership;
 use super::start::LogStart;
 use super::tail::Tail;
-use crate::bucket::admission::Wakes;
-use crate::bucket::health::Health;
+use crate::append::admission::Wakes;
+use crate::append::health::Health;
+use crate::append::planner::PlanStart;
+use crate::base::feed::WatchAll;
+use crate::base::membership::Membership;
 use crate::bucket::open_buckets::OpenBucket;
-use crate::bucket::planner::PlanStart;
 use crate::bucket::running::Bucket;
-use crate::feed::WatchAll;
 use crate::segment::file::ActiveSegment;
 
 /// Index of the first entry of any log.
@@ -43,13 +43,13 @@ pub struct Order {
 /// [`ReplicaLog::stored`] says so, and nothing is visible before [`ReplicaLog::commit`].
 #[derive(Debug, Clone)]
 pub struct ReplicaLog {
-    pub(super) shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
 }
 
 /// What the log's owner and its writer share.
 #[derive(Debug)]
-pub(super) struct Shared {
-    pub(super) bucket: Arc<Bucket>,
+pub(crate) struct Shared {
+    pub(crate) bucket: Arc<Bucket>,
     /// Its files, which stay while anybody holds this.
     pub(super) files: Arc<OpenBucket>,
     /// As the start found them.

@@ -11,19 +11,17 @@ mod fetch;
 mod fingerprint;
 pub(crate) mod log;
 mod members;
-pub(crate) mod membership;
-mod mend;
+mod repair;
 mod start;
 pub(crate) mod tail;
-pub(crate) mod terms;
 mod writer;
 
+pub use crate::base::membership::{MAX_CHANGED_MEMBERS, Membership};
 pub use entry::{EntryError, ReplicaEntry};
 pub use fingerprint::Fingerprint;
 pub use log::{Order, ReplicaLog};
 pub use members::Members;
-pub use membership::{MAX_CHANGED_MEMBERS, Membership};
-pub use mend::{MendError, Mender};
+pub use repair::{MendError, Mender};
 pub use start::{LogStart, Standing};
 pub(crate) use writer::ReplicaWriter;
 

@@ -10,12 +10,12 @@ use sierradb_io::{DiskError, DiskErrorKind, Io, mutant, site};
 
 use super::entry::{Packed, ReplicaEntry, members_in, stored_len};
 use super::log::{Order, ReplicaLog, Shared};
-use super::membership::Membership;
 use super::tail::{Content, TailFrame, TailRun, TailSegment};
-use crate::bucket::damaged::keep_copy;
+use crate::base::limits::{MAX_BATCH_BYTES, MAX_BATCH_FRAMES, WITNESS_PAUSE};
+use crate::base::membership::Membership;
 use crate::bucket::log_writer::{Failure, Log, LogWriter, Patience};
-use crate::bucket::state_file::{FLAG_REPAIRING, State as SlotState};
-use crate::limits::{MAX_BATCH_BYTES, MAX_BATCH_FRAMES, WITNESS_PAUSE};
+use crate::directory::damaged::keep_copy;
+use crate::directory::state_file::{FLAG_REPAIRING, State as SlotState};
 use crate::segment::around::PAGE_BYTES;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentFile};
 use crate::segment::frame;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, File};
 
-use crate::limits::MAX_UNREADABLE_PAGES;
+use crate::base::limits::MAX_UNREADABLE_PAGES;
 
 /// Stands for each byte that cannot be read.
 const UNREADABLE: u8 = 0xdb;

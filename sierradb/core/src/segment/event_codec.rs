@@ -20,9 +20,9 @@
 use bytes::{Buf, BufMut, Bytes};
 use uuid::Uuid;
 
-use super::extension::ExtensionError;
 use super::frame::{Frame, FrameHeader, FrameKind};
-use crate::limits::{
+use crate::base::extension::ExtensionError;
+use crate::base::limits::{
     MAX_EVENT_NAME_LEN, MAX_EVENTS_PER_TRANSACTION, MAX_EXTENSIONS_LEN, MAX_STREAM_ID_LEN,
 };
 
@@ -76,7 +76,7 @@ pub(crate) struct NewEventRef<'a> {
     pub(crate) stream_id: &'a [u8],
     /// Event name, 0..=255 bytes.
     pub(crate) name: &'a [u8],
-    /// Extensions as [`super::extension`] encodes them, at most 65 535 bytes.
+    /// Extensions as [`crate::base::extension`] encodes them, at most 65 535 bytes.
     pub(crate) extensions: &'a [u8],
     /// Metadata.
     pub(crate) metadata: &'a [u8],

@@ -20,7 +20,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::frame::{FrameHeader, FramePlace};
-use crate::limits::MAX_SEGMENT_NUMBER;
+use crate::base::limits::MAX_SEGMENT_NUMBER;
 
 /// Bytes of a segment header; the first frame follows.
 pub(crate) const SEGMENT_HEADER_LEN: usize = 4096;

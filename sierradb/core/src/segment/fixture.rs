@@ -4,10 +4,10 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::event_codec::{EventFlags, NewEventRef, decode_transaction, encode_transaction};
-use super::extension::{self, Extension};
 use super::frame::{Frame, FrameKind, LogEntry};
 use super::reader::{FrameReader, read_segment_header};
 use super::testing::{TestSegment, file, now};
+use crate::base::extension::{self, Extension};
 
 const FILE: &[u8] = include_bytes!("../../tests/fixtures/v1/0000000001.seg");
 

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::frame::{self, FRAME_HEADER_LEN, Frame, FrameHeader};
-use crate::limits::MAX_CORRECTED_BYTES;
+use crate::base::limits::MAX_CORRECTED_BYTES;
 
 /// The polynomial of CRC-32C, lowest power in the highest bit.
 const POLYNOMIAL: u32 = 0x82f6_3b78;

@@ -4,11 +4,8 @@
 //! log entry of kind [`frame::FrameKind::Transaction`] holds events. Nothing in here decides anything about
 //! streams, versions or commits: it turns values into bytes and checked bytes into values.
 
-pub(crate) mod aftermath;
 pub(crate) mod around;
-pub(crate) mod checkpoint;
 pub(crate) mod event_codec;
-pub(crate) mod extension;
 pub(crate) mod file;
 #[cfg(test)]
 mod fixture;

@@ -13,11 +13,11 @@ use bytes::Bytes;
 use sierradb_io::{DiskError, File, Io, OpenOptions, mutant};
 
 use super::file::SegmentFile;
-use crate::limits::{
+use crate::base::limits::{
     SPACE_AHEAD_BYTES, SPACE_PAUSE, SPACE_PIECE_BYTES, SPACE_STEP_BYTES, SPACE_URGENT_BYTES,
     ZERO_STEP_BYTES,
 };
-use crate::options::Preallocate;
+use crate::base::options::Preallocate;
 
 /// How far a segment file is ready to be written. It falls only by [`SegmentSpace::take_back`].
 #[derive(Debug, Clone)]

@@ -8,7 +8,7 @@ use sierradb_io::File;
 
 use super::file::{ActiveSegment, SegmentHeader};
 use super::frame::{self, Frame, FrameKind, LogEntry};
-use crate::read::testing::MemFile;
+use crate::cache::testing::MemFile;
 
 /// A segment under construction and its bytes.
 #[derive(Debug, Clone)]

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, File};
 
 use super::around::{Around, PAGE_BYTES, Unreadable};
-use crate::limits::{MAX_READ_AHEAD_BYTES, MIN_READ_AHEAD_BYTES};
+use crate::base::limits::{MAX_READ_AHEAD_BYTES, MIN_READ_AHEAD_BYTES};
 
 /// Reads a file forwards in large pieces and hands out slices of them.
 pub(crate) struct Window {

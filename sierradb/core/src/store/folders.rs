@@ -4,12 +4,12 @@ use std::path::Path;
 
 use sierradb_io::{DirLock, DiskErrorKind, Entry, Io};
 
-use crate::data_dir::{self, BUCKETS_NAME, STAGING_NAME, bucket_dir, is_foreign};
-use crate::error::OpenError;
-use crate::limits::{LOCK_AGAIN, LOCK_PATIENCE};
-use crate::log_ends::{self, ENDS_NAME};
-use crate::manifest::Manifest;
-use crate::options::DatabaseOptions;
+use crate::base::error::OpenError;
+use crate::base::limits::{LOCK_AGAIN, LOCK_PATIENCE};
+use crate::base::options::DatabaseOptions;
+use crate::directory::data_dir::{self, BUCKETS_NAME, STAGING_NAME, bucket_dir, is_foreign};
+use crate::directory::log_ends::{self, ENDS_NAME};
+use crate::directory::manifest::Manifest;
 
 /// Creates a database in a directory that has no manifest. It refuses to start afresh over data, or in the target of a restore.
 pub(super) async fn create(

@@ -6,16 +6,16 @@ use std::sync::atomic::AtomicBool;
 use sierradb_io::{DirLock, Io, Shutdown, Task, TaskName, mutant_flag, site};
 use tokio::sync::Notify;
 
-use crate::bucket::admission::{Admission, AdmissionLimits};
+use crate::append::admission::{Admission, AdmissionLimits};
+use crate::append::planner::{PlanStart, Planner};
+use crate::base::feed::Feed;
+use crate::base::limits::KEPT_HEADS;
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
-use crate::bucket::planner::{PlanStart, Planner};
-use crate::bucket::recovery::{Recovered, RecoveredReplica};
 use crate::bucket::running::Bucket;
 use crate::bucket::writer::{ActiveWriters, Writer};
-use crate::data_dir::locked;
-use crate::feed::Feed;
-use crate::limits::KEPT_HEADS;
-use crate::manifest::Manifest;
+use crate::directory::data_dir::locked;
+use crate::directory::manifest::Manifest;
+use crate::recovery::open::{Recovered, RecoveredReplica};
 use crate::replica::{ReplicaLog, ReplicaWriter};
 
 /// What all buckets of a store are started with.

@@ -8,11 +8,11 @@ use sierradb_io::{DiskError, DiskErrorKind, Entry, EntryKind, Io, site};
 
 use super::folders::make_missing;
 use super::{Store, on_own_thread};
-use crate::bucket::recovery;
-use crate::bucket::state_file::{Found, STATE_NAME, Slots, State};
-use crate::data_dir::{REMOVED_NAME, bucket_dir};
-use crate::error::OpenError;
-use crate::log_ends::files_of;
+use crate::base::error::OpenError;
+use crate::directory::data_dir::{REMOVED_NAME, bucket_dir};
+use crate::directory::log_ends::files_of;
+use crate::directory::state_file::{Found, STATE_NAME, Slots, State};
+use crate::recovery;
 use crate::replica::{Membership, ReplicaLog};
 use crate::segment::around::Unreadable;
 use crate::segment::file::SegmentFile;
@@ -40,7 +40,7 @@ impl Store {
             notes.forget_end(bucket_id).await?;
             let fresh = State::solo(bucket_id + 1, settings.manifest.incarnation);
             renew_state(&io, &dir, State { replica_id: id, members, flags: 0, ..fresh }).await?;
-            let recovered = recovery::recover(&io, bucket_id, &settings).await;
+            let recovered = recovery::open::recover(&io, bucket_id, &settings).await;
             drop(held);
             recovered
         };

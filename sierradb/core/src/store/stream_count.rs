@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::Store;
+use crate::base::error::ReadError;
 use crate::bucket::running::Bucket;
-use crate::error::ReadError;
 
 impl Store {
     /// Adds up the streams that begin in each segment. A corrupt index is rebuilt, and then read once more.

@@ -12,17 +12,17 @@ use super::report::{
 };
 use super::run::OnProgress;
 use super::{runs, slots};
-use crate::bucket::checkpoint;
-use crate::bucket::found_segments::{
+use crate::base::limits::{MAX_FINDINGS, MAX_ROLLED_SEGMENTS};
+use crate::checkpoint;
+use crate::directory::data_dir::bucket_dir;
+use crate::directory::log_ends::{End, files_of};
+use crate::directory::manifest::Manifest;
+use crate::directory::state_file::STATE_NAME;
+use crate::recovery::found_segments::{
     Evidence, FoundSegment, Purpose, find_segments, recall_without_header,
 };
-use crate::bucket::state_file::STATE_NAME;
-use crate::bucket::verdict::{NextGood, Verdict};
-use crate::data_dir::bucket_dir;
-use crate::limits::{MAX_FINDINGS, MAX_ROLLED_SEGMENTS};
-use crate::log_ends::{End, files_of};
-use crate::manifest::Manifest;
-use crate::segment::aftermath::Aftermath;
+use crate::recovery::tail_scan::Aftermath;
+use crate::recovery::verdict::{NextGood, Verdict};
 use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
 use crate::segment::reader::{FrameReader, ScanError};
@@ -283,7 +283,8 @@ impl<'a> BucketCheck<'a> {
         }
         if !segment.has_index || next.is_none() {
             let recalled =
-                checkpoint::recall(self.io, &self.dir, &header, self.manifest.hash_seed).await;
+                checkpoint::file::recall(self.io, &self.dir, &header, self.manifest.hash_seed)
+                    .await;
             let witnessed = recalled.witness.map_or(0, |witness| witness.index);
             self.checkpointed = recalled.end.map_or(0, |end| end.end_offset);
             self.durable_index = self.durable_index.max(witnessed);

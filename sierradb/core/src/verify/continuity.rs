@@ -11,9 +11,9 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::report::{Findings, PartitionReport, Place, Problem};
-use crate::manifest::Manifest;
+use crate::base::extension::{self, ExtensionError};
+use crate::directory::manifest::Manifest;
 use crate::segment::event_codec::{EventKeys, append_time_ns, event_keys};
-use crate::segment::extension::{self, ExtensionError};
 use crate::segment::frame::{Frame, FrameKind};
 
 /// A partition and an event id, exactly, in 18 bytes.

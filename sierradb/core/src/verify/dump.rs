@@ -6,7 +6,7 @@ use std::path::Path;
 use sierradb_io::{DiskError, Io, OpenOptions};
 use uuid::Uuid;
 
-use crate::segment::aftermath::{Nature, inspect};
+use crate::recovery::tail_scan::{Nature, inspect};
 use crate::segment::around::Unreadable;
 use crate::segment::event_codec::decode_transaction;
 use crate::segment::file::{ActiveSegment, SegmentHeader};

@@ -8,9 +8,9 @@ use sierradb_io::{File, Io, OpenOptions};
 
 use super::report::PartitionReport;
 use crate::bucket::seal;
-use crate::index::page::PAGE_LEN;
-use crate::index::sealed::{Expect, SealedIndex};
-use crate::read::block_cache::{BlockCache, CacheOptions};
+use crate::cache::block_cache::{BlockCache, CacheOptions};
+use crate::index::file::page::PAGE_LEN;
+use crate::index::file::sealed::{Expect, SealedIndex};
 use crate::segment::file::{FIRST_FRAME_OFFSET, LogEnd, SegmentFile, SegmentHeader};
 
 /// Bytes of frames in a sealed segment of this length.

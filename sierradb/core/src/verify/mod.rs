@@ -7,7 +7,7 @@
 //! is said per bucket. [`dump`](dump::dump) shows the frames of one segment file.
 //!
 //! Nothing is repaired here, and nothing is kept in memory without bound: ids and streams beyond
-//! [`VERIFY_ENTRIES_PER_PASS`](crate::limits::VERIFY_ENTRIES_PER_PASS) are checked in further passes.
+//! [`VERIFY_ENTRIES_PER_PASS`](crate::base::limits::VERIFY_ENTRIES_PER_PASS) are checked in further passes.
 
 mod bucket;
 mod continuity;

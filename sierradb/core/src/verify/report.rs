@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use sierradb_io::DiskError;
 use uuid::Uuid;
 
-use crate::error::OpenError;
+use crate::base::error::OpenError;
 
 /// What to check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -47,7 +47,7 @@ pub struct VerifyReport {
     pub partitions: Vec<PartitionReport>,
     /// What is not as it should be, in the order found.
     pub findings: Vec<Finding>,
-    /// Findings beyond [`MAX_FINDINGS`](crate::limits::MAX_FINDINGS).
+    /// Findings beyond [`MAX_FINDINGS`](crate::base::limits::MAX_FINDINGS).
     pub unlisted_findings: u64,
     /// The worst of all findings, listed or not.
     pub soundness: Soundness,
@@ -244,7 +244,7 @@ impl Findings {
 
     fn push(&mut self, soundness: Soundness, place: Place, problem: Problem) {
         self.soundness = self.soundness.max(soundness);
-        if self.listed.len() >= crate::limits::MAX_FINDINGS {
+        if self.listed.len() >= crate::base::limits::MAX_FINDINGS {
             self.unlisted += 1;
             return;
         }

@@ -8,13 +8,13 @@ use super::bucket::BucketCheck;
 use super::report::{
     Findings, LogEnding, VerifyError, VerifyOptions, VerifyProgress, VerifyReport,
 };
-use crate::bucket::diagnosis;
-use crate::bucket::recovery::RecoverySettings;
-use crate::data_dir;
-use crate::error::OpenError;
-use crate::limits::VERIFY_ENTRIES_PER_PASS;
-use crate::log_ends::Ends;
-use crate::manifest::Manifest;
+use crate::base::error::OpenError;
+use crate::base::limits::VERIFY_ENTRIES_PER_PASS;
+use crate::directory::data_dir;
+use crate::directory::log_ends::Ends;
+use crate::directory::manifest::Manifest;
+use crate::recovery::diagnosis;
+use crate::recovery::open::RecoverySettings;
 
 /// What is told about progress, and to whom.
 pub type OnProgress<'a> = &'a mut (dyn FnMut(VerifyProgress) + Send);

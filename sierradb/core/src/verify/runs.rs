@@ -8,14 +8,14 @@ use sierradb_io::{DiskError, File, Io, OpenOptions};
 
 use super::indexes::{no_cache, with_causes};
 use super::report::{Findings, Place, Problem};
-use crate::bucket::found_segments::FoundSegment;
+use crate::cache::fetch::{CachedFile, read};
+use crate::directory::log_ends::files_of;
+use crate::index::file::pages::IndexError;
+use crate::index::file::run::{MergeError, Output, Run, Span, merge};
+use crate::index::file::sealed::SealedIndex;
+use crate::index::lookup::sources::Sealed;
 use crate::index::lookup::{DataFile, SealedSegment};
-use crate::index::pages::IndexError;
-use crate::index::run::{MergeError, Output, Run, Span, merge};
-use crate::index::sealed::SealedIndex;
-use crate::index::sources::Sealed;
-use crate::log_ends::files_of;
-use crate::read::fetch::{CachedFile, read};
+use crate::recovery::found_segments::FoundSegment;
 use crate::segment::file::SegmentFile;
 
 /// Merges each run of a bucket again and compares it with its file. One that was made of other index files is no

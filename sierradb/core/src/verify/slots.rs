@@ -5,7 +5,7 @@ use std::path::Path;
 use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 
 use super::report::{Findings, Place, Problem};
-use crate::bucket::state_file::{SLOT_LEN, STATE_NAME, State};
+use crate::directory::state_file::{SLOT_LEN, STATE_NAME, State};
 use crate::segment::around::Around;
 
 /// The newer readable slot; `None` if there is none. A slot that was never written is all zero and no finding.

@@ -10,8 +10,9 @@ use super::continuity::Continuity;
 use super::dump::{DumpItem, dump_segment};
 use super::report::*;
 use super::run::{verify, verify_with_budget};
-use crate::manifest::Manifest;
-use crate::segment::checkpoint::{delta, witness};
+use crate::checkpoint::delta;
+use crate::checkpoint::marker_ring;
+use crate::directory::manifest::Manifest;
 use crate::segment::event_codec::{EventFlags, NewEventRef, encode_transaction};
 use crate::segment::file::{ActiveSegment, SegmentFile, SegmentHeader};
 use crate::segment::frame::{self, Frame, LogEntry};
@@ -238,7 +239,7 @@ fn proofs(number: u64) -> [(PathBuf, Range<u64>); 4] {
     let checkpoint = || file_of(SegmentFile::Checkpoint, number);
     [
         (state, 0..u64::MAX),
-        (checkpoint(), witness::RING_OFFSET..delta::FIRST_OFFSET),
+        (checkpoint(), marker_ring::RING_OFFSET..delta::FIRST_OFFSET),
         (checkpoint(), delta::FIRST_OFFSET..u64::MAX),
         (Path::new(DIR).join("ends"), 0..u64::MAX),
     ]

@@ -11,8 +11,9 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::config::{ConfigError, ConfigFile, FileFormat, Machine, Sources, memory};
-use crate::flags::ServeFlags;
+use crate::cli::flags::ServeFlags;
+use crate::config::memory;
+use crate::config::{ConfigError, ConfigFile, FileFormat, Machine, Sources};
 use crate::logging::Times;
 
 /// Environment, configuration file and flags of this process.

@@ -3,7 +3,6 @@
 mod accept;
 mod gather;
 mod quiet;
-pub(crate) mod relief;
 mod task;
 mod tls;
 

@@ -23,9 +23,9 @@ use crate::conn::quiet::Quiet;
 use crate::limits::{
     DRAIN_TIMEOUT, LINGER_TIMEOUT, READ_AHEAD_BYTES, RECEIVE_TURN_BYTES, ROUNDS_PER_WAKE,
 };
+use crate::memory::uploads::Upload;
 use crate::session::Session;
 use crate::shared::Shared;
-use crate::uploads::Upload;
 
 /// Serves one connection to its end.
 pub(crate) async fn serve(shared: Arc<Shared>, client: Arc<Client>, connection: Connection) {

@@ -7,8 +7,8 @@ use serde_json::{Value as Json, json};
 use sierradb::Stats;
 use sierradb_io::{Io, Mono};
 
-use crate::conn::relief::Relief;
 use crate::limits::{CLOCK_STEP_MIN, OUTAGE_TOLD_AFTER, STALL_MIN, WATCH_INTERVAL};
+use crate::memory::slow_clients::Relief;
 use crate::shared::Shared;
 
 /// Name of the ring.

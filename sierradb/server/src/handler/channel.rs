@@ -8,9 +8,9 @@ use sierradb_protocol::command::{
 };
 use sierradb_protocol::{PartitionItem, PartitionSet, Quoted, Refusal, Value};
 
-use crate::bridge::Form;
 use crate::handler::Caller;
 use crate::limits::MAX_SUBSCRIPTIONS;
+use crate::pubsub::Form;
 use crate::session::{Prepared, Reply, Work};
 use crate::store::Store;
 use crate::subscription::window::Window;

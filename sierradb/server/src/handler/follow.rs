@@ -4,9 +4,9 @@ use sierradb_io::mutant;
 use sierradb_protocol::Refusal;
 use sierradb_protocol::command::{EAck, EPSub, ESub, EUnsub, PushKind};
 
-use crate::bridge::Form;
 use crate::handler::Caller;
 use crate::limits::MAX_SUBSCRIPTIONS;
+use crate::pubsub::Form;
 use crate::session::{Prepared, Reply, Work};
 use crate::subscription::starts;
 use crate::subscription::window::Window;

@@ -10,10 +10,10 @@ use std::time::Duration;
 use sierradb_cluster::{Access, AccessSource, Anonymous, Node, PeerAccess};
 use sierradb_io::{Io, NodeId};
 
+use crate::cli::tool::is_open_to_anybody;
 use crate::config::Config;
 use crate::run::StartError;
 use crate::shared::Shared;
-use crate::tool::is_open_to_anybody;
 use crate::users::Users;
 
 /// Time between two looks at the other nodes while a new directory waits for them.

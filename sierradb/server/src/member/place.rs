@@ -14,10 +14,10 @@ use uuid::Uuid;
 
 use super::links::Port;
 use super::{node_of, with_sizes};
+use crate::cli::tool::{Host, NotJoined, Preview};
 use crate::client_port::ClientPort;
 use crate::config::{ClusterConfig, Config};
 use crate::run::StartError;
-use crate::tool::{Host, NotJoined, Preview};
 
 /// Pause between two attempts.
 pub(super) const AGAIN: Duration = Duration::from_secs(1);

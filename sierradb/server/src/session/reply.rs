@@ -11,9 +11,9 @@ use sierradb_protocol::reply::{
 use sierradb_protocol::{ErrorCode, Sink, StreamId, Value};
 use uuid::Uuid;
 
-use crate::bridge::Form;
 use crate::handler::meter::{Long, Postponed};
 use crate::metrics::Ended;
+use crate::pubsub::Form;
 use crate::subscription::window::Window;
 
 /// Event times are kept in nanoseconds and shown in milliseconds.

@@ -14,7 +14,6 @@ use sierradb_net::{Outgoing, ProtocolError};
 use sierradb_protocol::command::{AnyCommand, Auth, ClientCommand, Command, Spec, table};
 use sierradb_protocol::{ErrorCode, ParseError, Refusal, Request, StreamId, Word};
 
-use crate::bridge::form::of_channels;
 use crate::clients::Client;
 use crate::compute::apart;
 use crate::debug::journal::{self, Journal};
@@ -23,6 +22,7 @@ use crate::handler::{self, Caller, Target};
 use crate::ids::Ids;
 use crate::limits::LONG_REQUEST_WORDS;
 use crate::metrics::{Ended, Outcome, Tally};
+use crate::pubsub::form::of_channels;
 use crate::session::order::{Order, Ticket, Touches, Work};
 use crate::session::state::{ReplyMode, State};
 use crate::session::{Answer, Prepared, Reply};

@@ -11,8 +11,8 @@ use sierradb_protocol::Refusal;
 use tokio::sync::{Notify, Semaphore};
 use uuid::Uuid;
 
-use crate::bridge::Form;
 use crate::limits::SUBSCRIPTION_READERS;
+use crate::pubsub::Form;
 use crate::subscription::window::Window;
 
 /// What all subscriptions of one connection share.

@@ -9,7 +9,7 @@ use sierradb_net::Dialect;
 use sierradb_protocol::Refusal;
 use uuid::Uuid;
 
-use crate::bridge::Form;
+use crate::pubsub::Form;
 use crate::subscription::handle::{Lane, Subscription};
 
 /// By id; those that ended by themselves are forgotten when next asked.

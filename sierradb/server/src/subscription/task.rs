@@ -12,10 +12,10 @@ use sierradb_protocol::command::PushKind;
 use sierradb_protocol::reply::{FrameEnd, write_ahead, write_end, write_subscribed};
 use sierradb_protocol::{Refusal, Sink};
 
-use crate::bridge::Form;
 use crate::clients::Client;
 use crate::errors;
 use crate::limits::{BROKEN_CHANNEL_PAUSE, EXPLAIN_TIMEOUT};
+use crate::pubsub::Form;
 use crate::session::fields;
 use crate::shared::Shared;
 use crate::subscription::ahead::{self, Ahead};

@@ -1,6 +1,6 @@
 use super::super::testing::now;
 use super::*;
-use crate::read::testing::MemFile;
+use crate::cache::testing::MemFile;
 
 /// A file of 16 pages with ones, some of which are unreadable.
 fn file(unreadable: impl IntoIterator<Item = u64>) -> MemFile {

@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use super::super::file::FIRST_FRAME_OFFSET;
 use super::super::testing::{TestSegment, file, now};
 use super::*;
-use crate::limits::MAX_READ_AHEAD_BYTES;
-use crate::read::testing::MemFile;
+use crate::base::limits::MAX_READ_AHEAD_BYTES;
+use crate::cache::testing::MemFile;
 
 fn reader(bytes: Vec<u8>, segment: ActiveSegment) -> FrameReader {
     now(FrameReader::open(file(bytes), segment)).unwrap()

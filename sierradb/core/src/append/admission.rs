@@ -1,0 +1,371 @@
+//! Where a bucket's appends are judged: planner, entries in flight, and those who wait, behind one lock.
+//!
+//! Whoever brings an append plans it there and then; the writer takes what was planned; who commits takes it out and
+//! answers. So an append that needs no cold read changes threads twice only: to the writer and back.
+//!
+//! Lock order: the admission, then (inside) the segments' lock for reading, then for a moment that of remembered heads or of
+//! a part of the block cache. Never the other way, never over an await.
+//!
+//! Waiting is in order of arrival per partition: behind an append that waits for a read, later ones to the same
+//! partition wait too, so pipelined appends of one client get the numbers they would get one after another. A held
+//! refusal changes nothing and holds up nobody.
+
+mod ending;
+mod leading;
+mod waiting;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+use sierradb_io::{Mono, MutantFlag};
+use sierradb_protocol::PartitionId;
+
+use self::waiting::Waiting;
+pub(crate) use self::waiting::WaitingNeed;
+use crate::append::commits::{Commits, Ending};
+use crate::append::frames::{Frames, Outbox};
+use crate::append::health::Health;
+use crate::append::idempotency::{self, Identity};
+use crate::append::planned::Planned;
+use crate::append::planner::{Planner, Verdict, View};
+use crate::append::waiters::{Answer, PendingAppend, Waiter};
+use crate::base::error::AppendError;
+use crate::base::limits::MAX_IN_FLIGHT_BYTES;
+use crate::base::sorted::least_shared;
+use crate::base::transaction::Transaction;
+
+/// An append on its way in.
+#[derive(Debug)]
+pub(crate) struct Job {
+    pub(crate) transaction: Transaction,
+    pub(crate) partition: PartitionId,
+    pub(crate) begun: Mono,
+}
+
+/// An answer that waits for an entry.
+#[derive(Debug)]
+struct Held {
+    waiter: Waiter,
+    answer: Answer,
+    begun: Mono,
+}
+
+/// Bounds of an admission.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AdmissionLimits {
+    /// Entries in flight.
+    pub(crate) in_flight: usize,
+    /// The longest wait for a place, and for the sync.
+    pub(crate) timeout: Duration,
+}
+
+/// The state behind the lock.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    bucket_id: u16,
+    limits: AdmissionLimits,
+    planner: Planner,
+    health: Health,
+    /// In index order.
+    in_flight: VecDeque<Planned>,
+    in_flight_bytes: u64,
+    /// The frames of the last of them: those that the writer has not taken yet.
+    outbox: Outbox,
+    /// With so many of them the writer is woken.
+    enough: usize,
+    /// Shared with those who wait for what is in flight.
+    commits: Arc<Commits>,
+    leading: Leading,
+    /// Index of the last entry whose write was begun, by this process.
+    begun_index: u64,
+    waiting: VecDeque<Waiting>,
+    held: BTreeMap<u64, Vec<Held>>,
+    /// A refusal does not wait for what it rests on.
+    pub(crate) tells_early: MutantFlag,
+    /// What nobody knows is called refused.
+    pub(crate) hides_doubt: MutantFlag,
+    /// A retry of what is in flight is taken for something else.
+    pub(crate) is_forgetful: MutantFlag,
+    /// Who no longer leads answers as if its entries were committed.
+    pub(crate) denies_defeat: MutantFlag,
+    /// Appends meant for another term are planned.
+    pub(crate) ignores_term: MutantFlag,
+}
+
+/// Whether appends are planned here.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Leading {
+    /// Always: there is no cluster.
+    Alone,
+    /// In this term.
+    In(u64),
+    /// By another node.
+    Elsewhere,
+}
+
+/// An entry is being put into the index on another thread, and is still in the overlay: whoever asks for it waits until
+/// [`Admission::release`].
+struct Applied;
+
+/// Who has something to do now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Wakes {
+    /// The writer has something to do.
+    pub(crate) writer: bool,
+    /// Something must be read.
+    pub(crate) reader: bool,
+}
+
+impl Admission {
+    pub(crate) fn new(
+        bucket_id: u16,
+        limits: AdmissionLimits,
+        planner: Planner,
+        health: Health,
+    ) -> Self {
+        let commits = Commits::new(bucket_id, limits.timeout, planner.committed_index());
+        Self {
+            commits: Arc::new(commits),
+            bucket_id,
+            limits,
+            planner,
+            health,
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
+            outbox: Outbox::default(),
+            enough: 1,
+            leading: Leading::Alone,
+            begun_index: 0,
+            waiting: VecDeque::new(),
+            held: BTreeMap::new(),
+            tells_early: MutantFlag::default(),
+            hides_doubt: MutantFlag::default(),
+            is_forgetful: MutantFlag::default(),
+            denies_defeat: MutantFlag::default(),
+            ignores_term: MutantFlag::default(),
+        }
+    }
+
+    pub(crate) fn health(&self) -> &Health {
+        &self.health
+    }
+
+    /// Entries planned and not yet in the index.
+    pub(crate) fn in_flight_count(&self) -> usize {
+        self.in_flight.len()
+    }
+
+    /// The last entry that is planned and not yet in the index.
+    pub(crate) fn last_in_flight(&self) -> Option<u64> {
+        self.in_flight.back().map(|planned| planned.index)
+    }
+
+    /// Entries that wait for the writer.
+    pub(crate) fn untaken_count(&self) -> usize {
+        self.outbox.len()
+    }
+
+    /// Whether `count` entries, at least one, wait for the writer. If not, it is woken once they do.
+    pub(crate) fn has_untaken(&mut self, count: usize) -> bool {
+        self.enough = count.max(1);
+        self.outbox.len() >= self.enough
+    }
+
+    /// Appends not yet answered that only wait.
+    pub(crate) fn waiting_count(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// Whether nothing is in work.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty() && self.waiting.is_empty() && self.held.is_empty()
+    }
+
+    /// Takes a job in.
+    pub(crate) fn submit(
+        &mut self,
+        job: Job,
+        view: &dyn View,
+        now_ns: u64,
+    ) -> (PendingAppend, Wakes) {
+        if let Some(refusal) = self.health.refusal(self.bucket_id) {
+            return (PendingAppend::ready(Err(refusal)), Wakes::default());
+        }
+        if self.is_behind(job.partition) {
+            return self.wait_behind(job, view);
+        }
+        if !self.has_room() {
+            return self.wait(job, None, view);
+        }
+        match self.planner.plan((&job.transaction, job.partition), None, view, now_ns) {
+            Ok(planned) => {
+                let result = planned.result(&job.transaction.events);
+                let (commits, entry) = (Arc::clone(&self.commits), (planned.index, job.begun));
+                let pending = PendingAppend::planned(commits, entry, result);
+                (pending, self.launch(planned, job.transaction))
+            }
+            Err(Verdict::Answered(answer)) => (PendingAppend::ready(answer), Wakes::default()),
+            Err(Verdict::Cold(need)) => self.wait(job, Some(need), view),
+            Err(Verdict::Attached { index }) => match self.retry(&job.transaction, index) {
+                Ok(answer) => (self.hold_new(index, answer, job.begun), Wakes::default()),
+                Err(Applied) => self.wait(job, None, view),
+            },
+            Err(Verdict::Held { error, .. }) if self.tells_early.is_on() => {
+                (PendingAppend::ready(Err(error)), Wakes::default())
+            }
+            Err(Verdict::Held { index, error }) => {
+                (self.hold_new(index, Err(error), job.begun), Wakes::default())
+            }
+        }
+    }
+
+    fn hold_new(&mut self, index: u64, answer: Answer, begun: Mono) -> PendingAppend {
+        let (waiter, pending) = PendingAppend::waiting(self.bucket_id);
+        self.hold(index, Held { waiter, answer, begun });
+        pending
+    }
+
+    fn has_room(&self) -> bool {
+        self.in_flight.len() < self.limits.in_flight && self.in_flight_bytes < MAX_IN_FLIGHT_BYTES
+    }
+
+    /// A planned entry is in flight, for the writer. Of its transaction nothing is kept but what a retry needs.
+    fn launch(&mut self, mut planned: Planned, mut transaction: Transaction) -> Wakes {
+        self.outbox.push(&planned, |body| planned.put_body(&transaction.events, body));
+        if transaction.has_given_ids() {
+            transaction.detach();
+            planned.given = transaction.events;
+        }
+        self.in_flight_bytes += planned.frame_len();
+        self.in_flight.push_back(planned);
+        // Behind enough of them the writer has been woken already, and it does not sleep while there are so many.
+        Wakes { writer: self.outbox.len() == self.enough, reader: false }
+    }
+
+    fn hold(&mut self, index: u64, held: Held) {
+        self.held.entry(index).or_default().push(held);
+    }
+
+    /// What is answered, once entry `index` is committed, to a transaction that uses an id of it: to a retry the same,
+    /// to another a refusal.
+    fn retry(&self, transaction: &Transaction, index: u64) -> Result<Answer, Applied> {
+        let Some(planned) = self.entry(index) else { return Err(Applied) };
+        let same = idempotency::compare_entry(
+            transaction,
+            &planned.given_entry(),
+            index,
+            self.planner.bugs.identity,
+        );
+        if let Ok(Identity::Same(result)) = same
+            && !self.is_forgetful.is_on()
+        {
+            return Ok(Ok(result));
+        }
+        let ids = transaction.events.iter().map(|draft| draft.event_id);
+        let event_id = least_shared(ids, planned.given_ids()).unwrap_or_default();
+        Ok(Err(AppendError::Duplicate { event_id, partition_id: planned.fields.partition }))
+    }
+
+    /// An entry that is planned and not yet in the index.
+    pub(crate) fn entry(&self, index: u64) -> Option<&Planned> {
+        let first = self.in_flight.front()?.index;
+        let position = usize::try_from(index.checked_sub(first)?).ok()?;
+        self.in_flight.get(position)
+    }
+
+    /// Takes back memory that frames were written from, for others.
+    pub(crate) fn reuse(&mut self, memory: Option<Vec<u8>>) {
+        if let Some(memory) = memory {
+            self.outbox.reuse(memory);
+        }
+    }
+
+    /// Frames for the writer: one batch.
+    pub(crate) fn take_batch(&mut self) -> Frames {
+        self.outbox.take()
+    }
+
+    /// Entries up to `index` are about to be written; `false` if none may be any more. Poisoning comes before or after
+    /// this, never between: so it knows what may be on the disk.
+    pub(crate) fn begin_write(&mut self, index: u64) -> bool {
+        if self.health.is_poisoned() {
+            return false;
+        }
+        self.begun_index = index;
+        true
+    }
+
+    /// Entries up to `index` are durable: takes them out for the index. They stay in the planner's overlay until
+    /// [`Admission::release`].
+    pub(crate) fn take_committed(&mut self, index: u64, out: &mut Vec<Planned>) {
+        out.reserve(self.in_flight.partition_point(|planned| planned.index <= index));
+        while let Some(planned) = self.in_flight.pop_front_if(|first| first.index <= index) {
+            let is_taken = self.in_flight.len() >= self.outbox.len();
+            assert!(is_taken, "entry {} was committed before it was written", planned.index);
+            self.in_flight_bytes -= planned.frame_len();
+            out.push(planned);
+        }
+    }
+
+    /// The index of `segment` shows `applied`: answers what waited for them.
+    pub(crate) fn release(&mut self, applied: &[Planned], segment: u64, answers: &mut Answers) {
+        self.planner.release(applied, segment);
+        let last = self.planner.committed_index();
+        while let Some(first) = self.held.first_entry().filter(|first| *first.key() <= last) {
+            for held in first.remove() {
+                answers.push(held.waiter, held.answer);
+            }
+        }
+        self.commits.commit(last, &mut answers.wakers);
+        if self.in_flight.is_empty() && !self.health.is_poisoned() {
+            self.planner.assert_idle();
+        }
+    }
+}
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        let mut answers = Answers::default();
+        self.commits.end(0, Ending::Abandoned, &mut answers.wakers);
+        answers.give();
+    }
+}
+
+/// Answers to give, and whom to wake for one that is there already, once the lock is gone.
+#[derive(Debug, Default)]
+pub(crate) struct Answers {
+    pub(super) given: Vec<(Waiter, Answer)>,
+    pub(super) wakers: Vec<Waker>,
+}
+
+impl Answers {
+    pub(super) fn push(&mut self, waiter: Waiter, answer: Answer) {
+        self.given.push((waiter, answer));
+    }
+
+    /// Gives them.
+    pub(crate) fn give(mut self) {
+        self.wake_all();
+        for (waiter, answer) in std::mem::take(&mut self.given) {
+            waiter.answer(answer);
+        }
+    }
+
+    fn wake_all(&mut self) {
+        while let Some(waker) = self.wakers.pop() {
+            waker.wake();
+        }
+    }
+}
+
+impl Drop for Answers {
+    /// Whoever is to be woken is on no list any more: a panic there must not leave him asleep.
+    fn drop(&mut self) {
+        self.wake_all();
+    }
+}
+
+#[cfg(test)]
+mod tests;

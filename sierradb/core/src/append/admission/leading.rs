@@ -1,0 +1,70 @@
+//! In a cluster appends are planned by one node at a time: the admission opens when this node leads, and closes when it no
+//! longer does.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Admission, Answers, Leading};
+use crate::append::commits::{Commits, Ending};
+use crate::append::health::Health;
+use crate::append::planner::PlanStart;
+use crate::base::error::AppendError;
+
+impl Admission {
+    /// Refuses an append that is not for here; `term` is the one that its sender knows of.
+    pub(crate) fn refuse_elsewhere(&self, term: Option<u64>) -> Result<(), AppendError> {
+        let is_here = match (self.leading, term) {
+            (Leading::Alone, _) => true,
+            (Leading::In(leading), Some(term)) => leading == term || self.ignores_term.is_on(),
+            (Leading::In(_), None) | (Leading::Elsewhere, _) => false,
+        };
+        is_here.then_some(()).ok_or(AppendError::NotLeader { bucket_id: self.bucket_id })
+    }
+
+    /// Takes appends of `term` from now on, behind `start`, which is committed and in the index like all before it.
+    pub(crate) fn lead(&mut self, term: u64, start: PlanStart) {
+        assert!(self.is_idle(), "appends are in work of a time when this node did not lead");
+        let last_index = start.last_index;
+        self.commits = Arc::new(Commits::new(self.bucket_id, self.limits.timeout, last_index));
+        self.begun_index = last_index;
+        self.planner.restart(start);
+        self.leading = Leading::In(term);
+    }
+
+    /// The damage for which it took no appends is gone.
+    pub(crate) fn heal(&mut self) {
+        if let Health::ReadOnly { .. } = self.health {
+            self.health = Health::Serving;
+        }
+    }
+
+    /// Takes no more appends. Nobody here learns what becomes of entries in flight; what was not planned never is.
+    pub(crate) fn follow(&mut self, answers: &mut Answers) {
+        self.leading = Leading::Elsewhere;
+        let bucket_id = self.bucket_id;
+        let refusal = AppendError::NotLeader { bucket_id };
+        let unknown = AppendError::OutcomeUnknown {
+            bucket_id,
+            waited: Duration::ZERO,
+            cause: "this node no longer leads the bucket".to_owned(),
+        };
+        if self.denies_defeat.is_on() {
+            let last = self.in_flight.back().map_or(0, |last| last.index);
+            self.commits.commit(last, &mut answers.wakers);
+        }
+        let after = self.planner.committed_index();
+        self.commits.end(after, Ending::Refused(unknown.clone()), &mut answers.wakers);
+        self.commits = Arc::new(Commits::new(self.bucket_id, self.limits.timeout, after));
+        self.in_flight.clear();
+        self.in_flight_bytes = 0;
+        self.outbox.clear();
+        for held in std::mem::take(&mut self.held).into_values().flatten() {
+            // An answer that is none rests on an entry in flight: of this one, or of one that it repeats.
+            let error = if held.answer.is_ok() { &unknown } else { &refusal };
+            answers.push(held.waiter, Err(error.clone()));
+        }
+        for waiting in self.waiting.drain(..) {
+            answers.push(waiting.waiter, Err(refusal.clone()));
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Appends that could not be planned when they came: what they need must be read, others of their partition come first,
+//! or there is no room.
+
+use std::collections::VecDeque;
+
+use sierradb_io::Mono;
+use sierradb_protocol::PartitionId;
+
+use super::{Admission, Answers, Applied, Held, Job, Wakes};
+use crate::append::planner::{ColdNeed, Facts, Planner, Verdict, View};
+use crate::append::waiters::{PendingAppend, Waiter};
+use crate::base::error::AppendError;
+use crate::base::limits::{LOOKS_AT_ONCE, MAX_WAITING_APPENDS};
+
+/// What must be read, and for whom: when the append began, and its partition.
+pub(crate) type WaitingNeed = (Mono, PartitionId, ColdNeed);
+
+/// A job that could not be planned yet.
+#[derive(Debug)]
+pub(super) struct Waiting {
+    pub(super) job: Job,
+    pub(super) waiter: Waiter,
+    /// Whether it is for lack of room: then everybody else waits behind it.
+    is_for_room: bool,
+    /// What must be read for it.
+    need: Option<ColdNeed>,
+    /// Somebody reads that, or has.
+    is_read: bool,
+    facts: Option<Facts>,
+    /// The last sealed segment when it was looked at.
+    last_sealed: u64,
+}
+
+impl Waiting {
+    /// Whether something must be read for it, and nobody does yet.
+    fn is_unread(&self) -> bool {
+        self.need.is_some() && !self.is_read
+    }
+
+    /// Whether it is not worth a look before what is read for it is there. A single stream may be known by then: others
+    /// in front went there as well.
+    fn awaits_read(&self) -> bool {
+        let is_much = |need: &ColdNeed| !need.ids.is_empty() || need.streams.len() > 1;
+        self.facts.is_none() && self.need.as_ref().is_some_and(is_much)
+    }
+
+    /// It must be read for. What was read before is read again with it: two things asked for in turns would never both be
+    /// known.
+    fn ask_for(&mut self, need: ColdNeed) {
+        let all = Some(self.need.iter().cloned().fold(need, ColdNeed::with));
+        self.is_read &= self.facts.take().is_none() && all == self.need;
+        self.need = all;
+    }
+
+    /// Forgets what was read before another segment was sealed, which it does not cover. After each seal more may have to
+    /// be read: if it `may`, looks what, once. Returns whether it looked.
+    fn look_again(&mut self, planner: &Planner, view: &dyn View, may: bool) -> bool {
+        let last_sealed = view.last_sealed();
+        if self.facts.take_if(|facts| facts.through_segment < last_sealed).is_some() {
+            self.is_read = false;
+        }
+        if !may || self.last_sealed == last_sealed {
+            return false;
+        }
+        self.last_sealed = last_sealed;
+        let asked = (&self.job.transaction, self.job.partition);
+        if self.facts.is_none()
+            && let Some(need) = planner.foresee(asked, view)
+        {
+            self.ask_for(need);
+        }
+        true
+    }
+}
+
+impl Admission {
+    /// Whether an append to `partition` that comes now must wait behind others.
+    pub(super) fn is_behind(&self, partition: PartitionId) -> bool {
+        let mut waiting = self.waiting.iter();
+        waiting.any(|waiting| waiting.is_for_room || waiting.job.partition == partition)
+    }
+
+    /// Lets a job wait behind others of its partition. What it needs is read meanwhile: else a pipeline would wait for
+    /// the disk append by append.
+    pub(super) fn wait_behind(&mut self, job: Job, view: &dyn View) -> (PendingAppend, Wakes) {
+        let need = self.planner.foresee((&job.transaction, job.partition), view);
+        self.wait(job, need, view)
+    }
+
+    /// Lets a job wait until something is read for it, or until there is room.
+    pub(super) fn wait(
+        &mut self,
+        mut job: Job,
+        need: Option<ColdNeed>,
+        view: &dyn View,
+    ) -> (PendingAppend, Wakes) {
+        if self.waiting.len() >= MAX_WAITING_APPENDS {
+            let busy = AppendError::Busy { partition_id: job.partition.get() };
+            return (PendingAppend::ready(Err(busy)), Wakes::default());
+        }
+        job.transaction.detach();
+        let wakes = Wakes { reader: need.is_some(), writer: false };
+        let is_for_room = !self.has_room();
+        let (waiter, pending) = PendingAppend::waiting(self.bucket_id);
+        self.waiting.push_back(Waiting {
+            job,
+            waiter,
+            is_for_room,
+            need,
+            is_read: false,
+            facts: None,
+            last_sealed: view.last_sealed(),
+        });
+        (pending, wakes)
+    }
+
+    /// Judges again, in order of arrival, what waits.
+    pub(crate) fn resume(&mut self, view: &dyn View, now_ns: u64, answers: &mut Answers) -> Wakes {
+        let mut wakes = Wakes::default();
+        if self.waiting.is_empty() {
+            return wakes;
+        }
+        let mut looks = 0;
+        let mut blocked: Vec<PartitionId> = Vec::new();
+        let mut kept = VecDeque::new();
+        while let Some(mut waiting) = self.waiting.pop_front() {
+            waiting.is_for_room = !self.has_room();
+            if waiting.is_for_room {
+                kept.push_back(waiting);
+                break;
+            }
+            looks += usize::from(waiting.look_again(&self.planner, view, looks < LOOKS_AT_ONCE));
+            let partition = waiting.job.partition;
+            if !blocked.contains(&partition) && !waiting.awaits_read() {
+                match self.judge(waiting, view, now_ns, answers) {
+                    Ok(more) => {
+                        wakes.writer |= more.writer;
+                        continue;
+                    }
+                    Err(again) => waiting = *again,
+                }
+            }
+            if !blocked.contains(&partition) {
+                blocked.push(partition);
+            }
+            wakes.reader |= waiting.is_unread();
+            kept.push_back(waiting);
+        }
+        kept.append(&mut self.waiting);
+        self.waiting = kept;
+        wakes
+    }
+
+    /// Judges again a job that has waited. An error: it must wait on.
+    fn judge(
+        &mut self,
+        mut waiting: Waiting,
+        view: &dyn View,
+        now_ns: u64,
+        answers: &mut Answers,
+    ) -> Result<Wakes, Box<Waiting>> {
+        let job = &waiting.job;
+        let asked = (&job.transaction, job.partition);
+        let (index, answer) = match self.planner.plan(asked, waiting.facts.as_ref(), view, now_ns) {
+            Ok(planned) => {
+                let answer = Ok(planned.result(&job.transaction.events));
+                let Waiting { job, waiter, .. } = waiting;
+                self.hold(planned.index, Held { waiter, answer, begun: job.begun });
+                return Ok(self.launch(planned, job.transaction));
+            }
+            Err(Verdict::Answered(answer)) => {
+                answers.push(waiting.waiter, answer);
+                return Ok(Wakes::default());
+            }
+            Err(Verdict::Held { index, error }) => (index, Err(error)),
+            Err(Verdict::Attached { index }) => match self.retry(&job.transaction, index) {
+                Ok(answer) => (index, answer),
+                Err(Applied) => {
+                    (waiting.need, waiting.is_read, waiting.facts) = (None, false, None);
+                    return Err(Box::new(waiting));
+                }
+            },
+            Err(Verdict::Cold(need)) => {
+                waiting.ask_for(need);
+                return Err(Box::new(waiting));
+            }
+        };
+        let Waiting { job, waiter, .. } = waiting;
+        self.hold(index, Held { waiter, answer, begun: job.begun });
+        Ok(Wakes::default())
+    }
+
+    /// The next things to read, oldest first, at most `count`; each is handed out once.
+    pub(crate) fn take_needs(&mut self, count: usize) -> Vec<WaitingNeed> {
+        let mut needs = Vec::new();
+        for waiting in &mut self.waiting {
+            if needs.len() >= count {
+                break;
+            }
+            if let (Some(need), false) = (&waiting.need, waiting.is_read) {
+                needs.push((waiting.job.begun, waiting.job.partition, need.clone()));
+                waiting.is_read = true;
+            }
+        }
+        needs
+    }
+
+    /// What was read for the job that began at `begun`; an error answers it.
+    pub(crate) fn provide(
+        &mut self,
+        (begun, partition, need): WaitingNeed,
+        facts: Result<Facts, AppendError>,
+        answers: &mut Answers,
+    ) {
+        let found = self.waiting.iter().position(|waiting| {
+            waiting.is_read
+                && waiting.facts.is_none()
+                && waiting.job.begun == begun
+                && waiting.job.partition == partition
+                && waiting.need.as_ref() == Some(&need)
+        });
+        let Some(position) = found else { return };
+        match facts {
+            Ok(facts) => {
+                if let Some(waiting) = self.waiting.get_mut(position) {
+                    waiting.facts = Some(facts);
+                }
+            }
+            Err(error) => {
+                if let Some(waiting) = self.waiting.remove(position) {
+                    answers.push(waiting.waiter, Err(error));
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

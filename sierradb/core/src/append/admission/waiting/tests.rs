@@ -1,0 +1,190 @@
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use sierradb_protocol::{ExpectedVersion, StreamId};
+use uuid::Uuid;
+
+use super::*;
+use crate::append::admission::AdmissionLimits;
+use crate::append::health::Health;
+use crate::append::overlay::{Head, StreamName};
+use crate::append::planner::{PlanStart, Planner};
+use crate::base::transaction::{NewEvent, Transaction};
+use crate::index::lookup::FoundStream;
+
+/// Sealed segments, of each of which memory knows some hundred ids more that it does not have.
+struct Sealed {
+    last: Cell<u64>,
+}
+
+impl View for Sealed {
+    fn live_stream(&self, _name: StreamName<'_>) -> Option<FoundStream> {
+        None
+    }
+
+    fn live_candidates(&self, _event_id: Uuid) -> Vec<(u64, u64)> {
+        Vec::new()
+    }
+
+    fn last_sealed(&self) -> u64 {
+        self.last.get()
+    }
+
+    fn sealed_lack_event(&self, event_id: Uuid) -> bool {
+        event_id.as_u128() > 100 * u128::from(self.last.get())
+    }
+
+    fn sealed_head(&self, _name: StreamName<'_>, _key: Uuid) -> Option<Option<Head>> {
+        Some(None)
+    }
+}
+
+fn view() -> Sealed {
+    Sealed { last: Cell::new(1) }
+}
+
+fn admission(in_flight: usize) -> Admission {
+    let start = PlanStart { last_index: 1, next_sequences: vec![0, 0], last_append_time_ns: 0 };
+    let limits = AdmissionLimits { in_flight, timeout: Duration::from_secs(1) };
+    Admission::new(0, limits, Planner::new(0, 1, 7, start), Health::Serving)
+}
+
+/// Brings the append of event `id`, so many milliseconds after the start.
+fn submit(admission: &mut Admission, view: &Sealed, (id, partition): (u128, u16)) -> PendingAppend {
+    let event = NewEvent {
+        event_id: Uuid::from_u128(id),
+        stream_id: StreamId::new("s").unwrap(),
+        stream_version: ExpectedVersion::Any,
+        event_name: "Happened".into(),
+        timestamp: 1,
+        payload: vec![],
+        metadata: vec![],
+    };
+    let key = Uuid::from_u128(partition.into());
+    let transaction = Transaction::new(key, key, vec![event]).unwrap();
+    let begun = Mono(u64::try_from(id).unwrap() * 1_000_000);
+    let job = Job { transaction, partition: PartitionId::new(partition), begun };
+    admission.submit(job, view, 0).0
+}
+
+fn resume(admission: &mut Admission, view: &Sealed) -> Wakes {
+    let mut answers = Answers::default();
+    let wakes = admission.resume(view, 0, &mut answers);
+    answers.give();
+    wakes
+}
+
+/// Reads for all who wait that sealed segments have nothing of theirs, but for the event `hangs`.
+fn read(admission: &mut Admission, view: &Sealed, hangs: u128) -> usize {
+    let needs = admission.take_needs(10);
+    let count = needs.len();
+    for need in needs.into_iter().filter(|need| !need.2.ids.contains(&Uuid::from_u128(hangs))) {
+        let ids = need.2.ids.iter().map(|id| (*id, None)).collect();
+        let facts = Facts { through_segment: view.last_sealed(), ids, ..Facts::default() };
+        admission.provide(need, Ok(facts), &mut Answers::default());
+    }
+    count
+}
+
+#[test]
+fn those_behind_a_read_are_read_for_as_well_and_wait_no_longer_than_it() {
+    let (mut admission, view) = (admission(10), view());
+    let appends = [1, 50, 99].map(|id| submit(&mut admission, &view, (id, 0)));
+    assert_eq!(read(&mut admission, &view, 1), 3);
+    assert_eq!(resume(&mut admission, &view), Wakes::default());
+    assert_eq!(admission.in_flight_count(), 0, "the first one is missing");
+    let mut answers = Answers::default();
+    admission.expire(Mono(1_020_000_000), &mut answers); // after a second and 20 ms: the first one alone
+    answers.give();
+    assert!(resume(&mut admission, &view).writer);
+    assert_eq!((admission.waiting_count(), admission.in_flight_count()), (0, 2));
+    drop(appends);
+}
+
+#[test]
+fn what_was_read_before_another_seal_is_read_again_for_all() {
+    let (mut admission, view) = (admission(10), view());
+    let appends = [1, 2, 3].map(|id| submit(&mut admission, &view, (id, 0)));
+    assert_eq!(read(&mut admission, &view, 1), 3);
+    view.last.set(2);
+    assert!(resume(&mut admission, &view).reader);
+    assert_eq!(read(&mut admission, &view, 0), 2, "the first one is still being read for");
+    drop(appends);
+}
+
+#[test]
+fn what_comes_after_a_seal_and_was_read_before_is_read_again_for_all() {
+    let (mut admission, view) = (admission(10), view());
+    let appends = [1, 2, 3].map(|id| submit(&mut admission, &view, (id, 0)));
+    let needs = admission.take_needs(10);
+    view.last.set(2);
+    assert!(!resume(&mut admission, &view).reader, "all are being read for");
+    for need in needs {
+        let facts = Facts { through_segment: 1, ..Facts::default() };
+        admission.provide(need, Ok(facts), &mut Answers::default());
+    }
+    assert!(resume(&mut admission, &view).reader);
+    assert_eq!(read(&mut admission, &view, 0), 3);
+    assert!(resume(&mut admission, &view).writer);
+    assert_eq!((admission.waiting_count(), admission.in_flight_count()), (0, 3));
+    drop(appends);
+}
+
+#[test]
+fn a_retry_that_met_the_first_one_half_committed_is_read_for_again_after_a_seal() {
+    let (mut admission, view) = (admission(10), view());
+    let appends = [1, 1].map(|id| submit(&mut admission, &view, (id, 0)));
+    let mut needs = admission.take_needs(10);
+    let late = needs.pop().unwrap();
+    let facts = || {
+        let ids = [(Uuid::from_u128(1), None)].into();
+        Facts { through_segment: 1, ids, ..Facts::default() }
+    };
+    admission.provide(needs.pop().unwrap(), Ok(facts()), &mut Answers::default());
+    assert!(resume(&mut admission, &view).writer);
+    assert_eq!(admission.take_batch().len(), 1);
+    assert!(admission.begin_write(2));
+    let mut applied = Vec::new();
+    admission.take_committed(2, &mut applied);
+    admission.provide(late, Ok(facts()), &mut Answers::default());
+    assert_eq!(resume(&mut admission, &view), Wakes::default(), "the index does not show it yet");
+    view.last.set(2);
+    admission.release(&applied, 1, &mut Answers::default());
+    assert!(resume(&mut admission, &view).reader);
+    assert_eq!(admission.take_needs(10).len(), 1);
+    drop(appends);
+}
+
+#[test]
+fn what_needed_no_read_before_another_seal_may_need_one() {
+    let (mut admission, view) = (admission(10), view());
+    let appends = [1, 101, 102].map(|id| submit(&mut admission, &view, (id, 0)));
+    assert_eq!(read(&mut admission, &view, 1), 1);
+    view.last.set(2);
+    assert!(resume(&mut admission, &view).reader);
+    assert_eq!(read(&mut admission, &view, 0), 2, "those behind");
+    drop(appends);
+}
+
+#[test]
+fn a_read_holds_up_its_partition_alone() {
+    let (mut admission, view) = (admission(10), view());
+    let cold = submit(&mut admission, &view, (1, 0));
+    let behind = submit(&mut admission, &view, (101, 0)); // needs no read
+    let other = submit(&mut admission, &view, (102, 1));
+    assert_eq!((admission.waiting_count(), admission.in_flight_count()), (2, 1));
+    drop((cold, behind, other));
+}
+
+#[test]
+fn those_who_wait_for_room_come_before_new_ones() {
+    let (mut admission, view) = (admission(1), view());
+    let first = submit(&mut admission, &view, (101, 0));
+    let second = submit(&mut admission, &view, (102, 0));
+    admission.limits.in_flight = 2;
+    let third = submit(&mut admission, &view, (103, 1));
+    assert_eq!((admission.waiting_count(), admission.in_flight_count()), (2, 1));
+    assert!(second.now_or_never().is_none());
+    drop((first, third));
+}

@@ -1,0 +1,179 @@
+use std::iter::once;
+
+use sierradb_protocol::{EventName, ExpectedVersion, StreamId};
+use smallvec::smallvec;
+use uuid::Uuid;
+
+use super::super::planned::{Planned, PlannedEvent};
+use super::*;
+use crate::base::limits::{
+    JOINED_FRAME_BYTES, MAX_BATCH_BYTES, MAX_BATCH_FRAMES, SPARE_MEMORY_BYTES,
+};
+use crate::base::transaction::{EventDraft, IdOrigin};
+use crate::index::lookup::StreamPlace;
+use crate::index::memory::streams::StreamRef;
+use crate::segment::event_codec::event_keys;
+use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentHeader};
+use crate::segment::frame::{EntryFields, decode};
+
+/// Puts an entry of one event into `outbox`. Its payload is of this length, and all `byte`; its stream is known in the
+/// segment `known_in`.
+fn push(outbox: &mut Outbox, index: u64, (byte, payload_len): (u8, u64), known_in: u64) -> u64 {
+    let drafts = [EventDraft {
+        event_id: Uuid::nil(),
+        id_origin: IdOrigin::Assigned,
+        stream_id: StreamId::new(format!("s{byte}")).unwrap(),
+        expected: ExpectedVersion::Any,
+        event_name: EventName::new("Happened").unwrap(),
+        timestamp_ns: None,
+        payload: vec![byte; usize::try_from(payload_len).unwrap()].into(),
+        metadata: Bytes::new(),
+        extensions: Bytes::new(),
+    }];
+    let place = Some(StreamPlace { segment: known_in, stream: StreamRef(9) });
+    let planned = Planned {
+        index,
+        fields: EntryFields::transaction(0, 1, index, 0),
+        partition_key: Uuid::nil(),
+        append_time_ns: 0,
+        body_len: Planned::body_len(&drafts),
+        events: smallvec![PlannedEvent { id_hash: 0, version: 0, stream_hash: 0, place }],
+        given: Vec::new(),
+    };
+    outbox.push(&planned, |body| planned.put_body(&drafts, body));
+    planned.frame_len()
+}
+
+/// A batch of events with payloads of these lengths, at the start of segment 1; `has_header`: not of its file. The
+/// streams of all but the first are known there.
+fn made(lens: &[u64], has_header: bool) -> Made {
+    let before = ActiveSegment::new(SegmentHeader::first(1, 1 << 20, 32));
+    let mut outbox = Outbox::default();
+    let known_in = once(2).chain(std::iter::repeat(1));
+    let entries = (before.end().next_index..).zip((1..).zip(lens)).zip(known_in);
+    for ((index, (byte, len)), known_in) in entries {
+        push(&mut outbox, index, (byte, *len), known_in);
+    }
+    let batch = Batch::take(&mut outbox.take(), BatchPlace { before, has_header, term: 1 });
+    assert_eq!(outbox.len(), 0);
+    batch.make()
+}
+
+#[test]
+fn memory_of_an_earlier_batch_carries_the_next_if_it_is_about_as_long() {
+    let mut outbox = Outbox::default();
+    let mut before = ActiveSegment::new(SegmentHeader::first(1, 1 << 20, 32));
+    let mut batch_of_100 = |spare: Option<Vec<u8>>| {
+        spare.into_iter().for_each(|spare| outbox.reuse(spare));
+        let next = before.end().next_index;
+        let bytes: u64 =
+            (next..next + 100).map(|index| push(&mut outbox, index, (7, 500), 1)).sum();
+        let place = BatchPlace { before, has_header: true, term: 1 };
+        let made = Batch::take(&mut outbox.take(), place).make();
+        before = made.after;
+        drop(made.written);
+        let [memory] = <[Bytes; 1]>::try_from(made.buffers).unwrap();
+        (usize::try_from(bytes).unwrap(), memory.try_into_mut().unwrap().capacity())
+    };
+    let (bytes, _) = batch_of_100(None);
+    for (capacity, is_used) in
+        [(bytes, false), (bytes / 2 * 3, true), (bytes * 3, false), (SPARE_MEMORY_BYTES + 1, false)]
+    {
+        let (_, used) = batch_of_100(Some(Vec::with_capacity(capacity)));
+        assert_eq!(used == capacity, is_used, "{capacity} for {bytes} bytes");
+    }
+}
+
+#[test]
+fn what_is_kept_of_a_batch_lies_where_it_is_written() {
+    let long = JOINED_FRAME_BYTES + 1;
+    for lens in [&[10, long, 20, 30][..], &[long, 10], &[10, long], &[long, long], &[10, 20]] {
+        for has_header in [true, false] {
+            let batch = made(lens, has_header);
+            let active = batch.after;
+            let start = if has_header { FIRST_FRAME_OFFSET } else { 0 };
+            let bytes = Bytes::from(batch.buffers.concat());
+            let at = |offset: u64| usize::try_from(offset - start).unwrap();
+            assert_eq!(at(active.end().end_offset), bytes.len(), "{lens:?}");
+            for (offset, kept) in &batch.written.stretches {
+                assert_eq!(bytes[at(*offset)..][..kept.len()], kept[..], "{lens:?}");
+            }
+            assert_eq!(batch.written.offsets.len(), lens.len());
+            assert_eq!(batch.written.next_index(), active.end().next_index);
+            assert_eq!(batch.written.chain, active.end().chain);
+            assert_eq!(batch.written.names.iter().collect::<Vec<_>>(), [b"s1"], "{lens:?}");
+            for ((offset, len), byte) in batch.written.offsets.iter().zip(lens).zip(1..) {
+                let frame = decode(bytes.slice(at(*offset)..), *offset).unwrap();
+                let payload = event_keys(&frame).unwrap().1.next().unwrap().unwrap().payload;
+                assert_eq!(payload, vec![byte; usize::try_from(*len).unwrap()], "{lens:?}");
+                let is_kept = batch
+                    .written
+                    .stretches
+                    .iter()
+                    .any(|(start, kept)| (*start..*start + kept.len() as u64).contains(offset));
+                assert_eq!(is_kept, *len < long, "{lens:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_batch_takes_what_fits_and_announces_what_it_makes() {
+    let segment_size = FIRST_FRAME_OFFSET + (40 << 10);
+    let before = ActiveSegment::new(SegmentHeader::first(1, segment_size, 32));
+    let first = before.end().next_index;
+    // Long frames lie alone in memory: the cut is behind one, before one, and among short ones.
+    let long = JOINED_FRAME_BYTES;
+    for lens in [[300; 60], [1_000; 60], [long; 60]] {
+        for at_long in [0, 7, 30] {
+            for has_header in [true, false] {
+                let mut outbox = Outbox::default();
+                let mut frame_lens = Vec::new();
+                for (index, (number, len)) in (first..).zip(lens.iter().enumerate()) {
+                    let len = if number == at_long { long } else { *len };
+                    frame_lens.push(push(&mut outbox, index, (7, len), 1));
+                }
+                let mut frames = outbox.take();
+                let batch = Batch::take(&mut frames, BatchPlace { before, has_header, term: 1 });
+                let room = segment_size - FIRST_FRAME_OFFSET;
+                let sums = frame_lens.iter().scan(0, |sum, len| {
+                    *sum += len;
+                    Some(*sum)
+                });
+                let fitting = sums.take_while(|sum| *sum <= room).count();
+                assert!((2..60).contains(&fitting));
+                assert_eq!((batch.len(), frames.len()), (fitting, 60 - fitting));
+                assert_eq!(frames.first_len(), frame_lens.get(fitting).copied());
+                assert_eq!(frames.bytes(), frame_lens[fitting..].iter().sum::<u64>());
+                assert_eq!(batch.offset(), if has_header { FIRST_FRAME_OFFSET } else { 0 });
+                let (bytes, end, last) = (batch.bytes(), batch.end_offset(), batch.last_index());
+                let made = batch.make();
+                let written: usize = made.buffers.iter().map(Bytes::len).sum();
+                assert_eq!(u64::try_from(written).unwrap(), bytes);
+                let after = made.after.end();
+                assert_eq!((after.end_offset, after.next_index), (end, last + 1));
+                assert_eq!(made.written.next_index(), last + 1);
+                // The others go on in the next segment.
+                let next = ActiveSegment::new(made.after.roll().next_header());
+                let place = BatchPlace { before: next, has_header: false, term: 1 };
+                assert_eq!(Batch::take(&mut frames, place).make().written.first_index, last + 1);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_batch_ends_where_recovery_expects_its_end() {
+    let mut outbox = Outbox::default();
+    let count = MAX_BATCH_FRAMES + 5;
+    for index in 1..=count {
+        push(&mut outbox, index, (1, 1), 1);
+    }
+    assert_eq!(u64::try_from(outbox.len()).unwrap(), count);
+    assert_eq!(u64::try_from(outbox.take().len()).unwrap(), MAX_BATCH_FRAMES);
+    assert_eq!((outbox.take().len(), outbox.take().len()), (5, 0));
+    for index in 1..=3 {
+        push(&mut outbox, index, (1, MAX_BATCH_BYTES / 2), 1);
+    }
+    assert_eq!((outbox.take().len(), outbox.take().len(), outbox.len()), (2, 1, 0));
+}

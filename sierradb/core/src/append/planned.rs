@@ -1,0 +1,168 @@
+//! Entries that have their numbers, on their way to the log.
+//!
+//! What an entry says is in its [frame](super::frames) from the moment it is planned. Here is what is needed of it until
+//! it is committed: its numbers, for the index, and the events themselves only if somebody may bring them again.
+
+use bytes::Bytes;
+use sierradb_protocol::PartitionId;
+use smallvec::SmallVec;
+use uuid::Uuid;
+
+use crate::base::event::{AppendResult, AppendedEvent};
+use crate::base::transaction::{EventDraft, IdOrigin};
+use crate::index::lookup::StreamPlace;
+use crate::segment::event_codec::{
+    EventFlags, NewEventRef, TRANSACTION_HEADER_LEN, put_transaction,
+};
+use crate::segment::frame::{self, EntryFields, LogEntry};
+
+/// A planned entry: the numbers are given out, nothing is written.
+#[derive(Debug)]
+pub(crate) struct Planned {
+    pub(crate) index: u64,
+    pub(crate) fields: EntryFields,
+    pub(crate) partition_key: Uuid,
+    /// By the bucket's clock, which never goes back.
+    pub(crate) append_time_ns: u64,
+    /// What each of its events got.
+    pub(crate) events: SmallVec<[PlannedEvent; 1]>,
+    /// Bytes of its body.
+    pub(crate) body_len: u32,
+    /// Its events, if one has an id that the caller gave: a retry is compared with them. Else none.
+    pub(crate) given: Vec<EventDraft>,
+}
+
+/// What a planned event got, and what is remembered of it until it is committed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PlannedEvent {
+    /// Upper 32 bits of the hash of its id.
+    pub(crate) id_hash: u32,
+    /// Its place in its stream.
+    pub(crate) version: u64,
+    /// Hash of partition and stream id.
+    pub(crate) stream_hash: u64,
+    /// Where the unsealed segments had the stream; spares a search once the event is committed.
+    pub(crate) place: Option<StreamPlace>,
+}
+
+impl Planned {
+    /// Bytes of the body of an entry with these events.
+    pub(crate) fn body_len(drafts: &[EventDraft]) -> u32 {
+        let lens = drafts.iter().map(|draft| event_ref(draft, 0, 0).encoded_len());
+        let len = lens.fold(TRANSACTION_HEADER_LEN, usize::saturating_add);
+        u32::try_from(len).expect("the limit of a transaction is far below 4 GiB")
+    }
+
+    /// Bytes it occupies in a segment.
+    pub(crate) fn frame_len(&self) -> u64 {
+        frame::frame_len(self.body_len)
+    }
+
+    pub(crate) fn partition(&self) -> PartitionId {
+        PartitionId::new(self.fields.partition)
+    }
+
+    /// Appends its body to `out`; `drafts` are its events.
+    pub(crate) fn put_body(&self, drafts: &[EventDraft], out: &mut Vec<u8>) {
+        put_transaction(out, self.partition_key, self.append_time_ns, self.encoded(drafts));
+    }
+
+    fn encoded<'a>(&'a self, drafts: &'a [EventDraft]) -> impl Iterator<Item = NewEventRef<'a>> {
+        let events = drafts.iter().zip(&self.events);
+        events.map(|(draft, event)| event_ref(draft, event.version, self.append_time_ns))
+    }
+
+    /// The same entry with its body, as it is stored; without events if no id was given.
+    pub(crate) fn given_entry(&self) -> LogEntry {
+        let mut body = Vec::with_capacity(usize::try_from(self.body_len).unwrap_or(0));
+        self.put_body(&self.given, &mut body);
+        LogEntry::new(self.fields, Bytes::from(body))
+    }
+
+    /// What is answered once it is committed; `drafts` are its events.
+    pub(crate) fn result(&self, drafts: &[EventDraft]) -> AppendResult {
+        let EntryFields { first_sequence, event_count, .. } = self.fields;
+        let appended = |event: NewEventRef<'_>| AppendedEvent {
+            event_id: event.event_id,
+            stream_version: event.stream_version,
+            timestamp_ns: event.timestamp_ns,
+        };
+        let mut events = self.encoded(drafts).map(appended);
+        let events = match events.next() {
+            Some(only) if event_count == 1 => SmallVec::from_buf([only]), // nearly always
+            first => first.into_iter().chain(events).collect(),
+        };
+        AppendResult {
+            partition_key: self.partition_key,
+            partition_id: self.partition(),
+            first_partition_sequence: first_sequence,
+            last_partition_sequence: first_sequence + u64::from(event_count) - 1,
+            events,
+            duplicate: false,
+        }
+    }
+
+    /// Ids of its events that a retry may bring again.
+    pub(crate) fn given_ids(&self) -> impl Iterator<Item = Uuid> {
+        let given = self.given.iter().filter(|draft| draft.id_origin == IdOrigin::Given);
+        given.map(|draft| draft.event_id)
+    }
+
+    /// The segment whose index had all its streams when it was planned, if there was one.
+    pub(crate) fn known_in(&self) -> Option<u64> {
+        let mut segments = self.events.iter().map(|event| event.place.map(|place| place.segment));
+        let first = segments.next()?;
+        first.filter(|_| segments.all(|segment| segment == first))
+    }
+}
+
+impl PlannedEvent {
+    /// Whether the index of `segment` had its stream when it was planned.
+    pub(crate) fn is_known_in(&self, segment: u64) -> bool {
+        self.place.is_some_and(|place| place.segment == segment)
+    }
+}
+
+/// Names of streams, one behind the other.
+#[derive(Debug, Default)]
+pub(crate) struct Names {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl Names {
+    /// Adds one.
+    pub(crate) fn push(&mut self, name: &[u8]) {
+        self.bytes.extend_from_slice(name);
+        self.ends.push(self.bytes.len());
+    }
+
+    /// All of them, in order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let starts = std::iter::once(0).chain(self.ends.iter().copied());
+        let ranges = starts.zip(&self.ends);
+        ranges.map(|(start, end)| self.bytes.get(start..*end).unwrap_or_default())
+    }
+}
+
+/// An event as it is stored.
+fn event_ref(draft: &EventDraft, stream_version: u64, append_time_ns: u64) -> NewEventRef<'_> {
+    let mut flags = EventFlags::NONE;
+    if draft.timestamp_ns.is_none() {
+        flags = flags.with(EventFlags::TIMESTAMP_ASSIGNED);
+    }
+    if draft.id_origin == IdOrigin::Assigned {
+        flags = flags.with(EventFlags::ID_ASSIGNED);
+    }
+    NewEventRef {
+        event_id: draft.event_id,
+        stream_version,
+        timestamp_ns: draft.timestamp_ns.unwrap_or(append_time_ns),
+        flags,
+        stream_id: draft.stream_id.as_bytes(),
+        name: draft.event_name.as_bytes(),
+        extensions: &draft.extensions,
+        metadata: &draft.metadata,
+        payload: &draft.payload,
+    }
+}

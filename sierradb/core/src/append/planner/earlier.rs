@@ -1,0 +1,49 @@
+//! What earlier events of a transaction have left of its streams. One transaction may bring 65,535 events.
+
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
+
+use crate::base::transaction::EventDraft;
+
+/// The next version of each stream that an earlier event of the transaction has written.
+pub(super) struct Earlier<'a> {
+    events: &'a [EventDraft],
+    streams: HashTable<Written>,
+}
+
+struct Written {
+    /// Of the stream.
+    hash: u64,
+    /// Its last event so far.
+    position: usize,
+    next_version: u64,
+}
+
+impl<'a> Earlier<'a> {
+    pub(super) fn none(events: &'a [EventDraft]) -> Self {
+        Self { events, streams: HashTable::with_capacity(events.len()) }
+    }
+
+    /// Next version of the stream of event `position`, whose hash is `hash`, if an earlier event has written it.
+    pub(super) fn next_version(&self, position: usize, hash: u64) -> Option<u64> {
+        let is_same = |written: &Written| is_same(self.events, written, position, hash);
+        self.streams.find(hash, is_same).map(|written| written.next_version)
+    }
+
+    /// Event `position` makes `next_version` the next one of its stream.
+    pub(super) fn set(&mut self, position: usize, hash: u64, next_version: u64) {
+        let events = self.events;
+        let is_same = |written: &Written| is_same(events, written, position, hash);
+        let written = Written { hash, position, next_version };
+        match self.streams.entry(hash, is_same, |written| written.hash) {
+            Entry::Occupied(mut known) => *known.get_mut() = written,
+            Entry::Vacant(free) => drop(free.insert(written)),
+        }
+    }
+}
+
+/// Whether event `position` is of the stream that `written` is about.
+fn is_same(events: &[EventDraft], written: &Written, position: usize, hash: u64) -> bool {
+    let stream = |position: usize| events.get(position).map(|event| &event.stream_id);
+    written.hash == hash && stream(written.position) == stream(position)
+}

@@ -1,0 +1,326 @@
+//! Frames of many events, kept open for a while.
+//!
+//! A frame is verified as a whole, and its events lie one behind the other: to find one of them takes a look at all
+//! before it. Readers come back for the next few, or for one stream of many, and would begin anew each time, so that to
+//! read a transaction would take the square of its length. So a [large](is_large) frame is verified once; from then on
+//! each of its events is found at once: by its number, by stream and version, or by id.
+//!
+//! Nothing is decided here: what an event is compared with is what the frame says.
+
+#![expect(
+    clippy::disallowed_types,
+    reason = "directories follow from their frame alone, and are gone with it"
+)]
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use bytes::Bytes;
+use sierradb_protocol::PartitionId;
+use uuid::Uuid;
+
+use super::block_cache::FileId;
+use crate::base::event::EventPlace;
+use crate::base::extension::{self, ExtensionError};
+use crate::base::hash::{event_id_hash, stream_hash};
+use crate::base::limits::{LARGE_FRAME_EVENTS, MAX_CACHED_RANGE, OPENED_FRAMES_BYTES};
+use crate::segment::event_codec::{EventError, EventKeys, event_at, event_keys, first_event_at};
+use crate::segment::frame::{Frame, FrameHeader};
+
+/// Bits of a directory's entry that hold the number of the event; the others are from its hash.
+const NUMBER_BITS: u32 = u16::BITS;
+
+/// Whether a frame is kept open: it has many events, or several that are longer than what the block cache takes.
+pub(crate) fn is_large(header: &FrameHeader) -> bool {
+    let is_long = usize::try_from(header.body_len).is_ok_and(|len| len > MAX_CACHED_RANGE);
+    header.event_count >= LARGE_FRAME_EVENTS || (header.event_count > 1 && is_long)
+}
+
+/// A verified frame, opened if it is a large one.
+#[derive(Debug, Clone)]
+pub(crate) enum ReadFrame {
+    Plain(Frame),
+    Opened(Arc<OpenedFrame>),
+}
+
+impl Deref for ReadFrame {
+    type Target = Frame;
+
+    fn deref(&self) -> &Frame {
+        match self {
+            Self::Plain(frame) => frame,
+            Self::Opened(opened) => &opened.frame,
+        }
+    }
+}
+
+impl ReadFrame {
+    /// Its partition key if an event of it has this id.
+    ///
+    /// # Errors
+    /// An event before that cannot be read.
+    pub(crate) fn has_event(&self, event_id: Uuid) -> Result<bool, EventError> {
+        match self {
+            Self::Opened(opened) => Ok(opened.by_id(event_id).is_some()),
+            Self::Plain(frame) => {
+                for event in event_keys(frame)?.1 {
+                    if event?.event_id == event_id {
+                        return Ok(true);
+                    }
+                }
+                Ok(false)
+            }
+        }
+    }
+
+    /// Where the event with this id is, if the frame holds it.
+    ///
+    /// # Errors
+    /// An event before it cannot be read.
+    pub(crate) fn place_of(&self, event_id: Uuid) -> Result<Option<EventPlace>, EventError> {
+        let place = |event: EventKeys<'_>| {
+            EventPlace::new(
+                PartitionId::new(self.header.partition),
+                self.header.first_sequence + u64::from(event.position),
+                Bytes::copy_from_slice(event.stream_id),
+            )
+        };
+        match self {
+            Self::Opened(opened) => Ok(opened.by_id(event_id).map(place)),
+            Self::Plain(frame) => {
+                let is_last = |event: &Result<EventKeys<'_>, _>| {
+                    event.as_ref().map_or(true, |event| event.event_id == event_id)
+                };
+                Ok(event_keys(frame)?.1.find(is_last).transpose()?.map(place))
+            }
+        }
+    }
+
+    /// The partition key, and whether an event of it belongs to this stream.
+    ///
+    /// # Errors
+    /// It holds no transaction.
+    pub(crate) fn has_stream(&self, stream_id: &[u8]) -> Result<(Uuid, bool), EventError> {
+        match self {
+            Self::Opened(opened) => {
+                Ok((opened.partition_key, opened.of_stream(stream_id).next().is_some()))
+            }
+            Self::Plain(frame) => {
+                let (partition_key, mut events) = event_keys(frame)?;
+                let is_it = |event: Result<EventKeys<'_>, _>| {
+                    event.is_ok_and(|event| event.stream_id == stream_id)
+                };
+                Ok((partition_key, events.any(is_it)))
+            }
+        }
+    }
+}
+
+/// A verified frame and where its events are.
+#[derive(Debug)]
+pub(crate) struct OpenedFrame {
+    pub(crate) frame: Frame,
+    pub(crate) partition_key: Uuid,
+    /// Where each event begins in the body.
+    starts: Box<[u32]>,
+    /// Why nobody may be shown any of them.
+    pub(crate) unreadable: Option<ExtensionError>,
+    hash_seed: u64,
+    streams: OnceLock<Directory>,
+    ids: OnceLock<Directory>,
+}
+
+impl OpenedFrame {
+    /// Looks at every event of a verified frame.
+    ///
+    /// # Errors
+    /// An event leads out of the body, or it holds no transaction.
+    pub(crate) fn new(frame: Frame, hash_seed: u64) -> Result<Self, EventError> {
+        let (partition_key, events) = event_keys(&frame)?;
+        let mut starts = Vec::with_capacity(usize::from(frame.header.event_count));
+        let (mut next, mut unreadable) = (first_event_at(), None);
+        for event in events {
+            let event = event?;
+            starts.push(next);
+            next = next.saturating_add(event.encoded_len());
+            if !event.extensions.is_empty() && unreadable.is_none() {
+                unreadable = extension::check_readable(event.extensions).err();
+            }
+        }
+        Ok(Self {
+            partition_key,
+            starts: starts.into_boxed_slice(),
+            unreadable,
+            hash_seed,
+            streams: OnceLock::new(),
+            ids: OnceLock::new(),
+            frame,
+        })
+    }
+
+    /// Event number `nth`, from 0.
+    pub(crate) fn event(&self, nth: u16) -> Option<EventKeys<'_>> {
+        let start = self.starts.get(usize::from(nth))?;
+        event_at(&self.frame.body, *start, nth).ok()
+    }
+
+    /// Its events, in order.
+    fn events(&self) -> impl Iterator<Item = EventKeys<'_>> {
+        (0..self.frame.header.event_count).filter_map(|nth| self.event(nth))
+    }
+
+    /// The event with this id.
+    pub(crate) fn by_id(&self, event_id: Uuid) -> Option<EventKeys<'_>> {
+        let hash = |id: &Uuid| event_id_hash(self.hash_seed, id);
+        let ids = self
+            .ids
+            .get_or_init(|| Directory::new(self.events().map(|event| hash(&event.event_id))));
+        let found = ids.find(hash(&event_id)).iter().filter_map(|entry| self.event(number(*entry)));
+        found.filter(|event| event.event_id == event_id).min_by_key(|event| event.position)
+    }
+
+    /// The events of a stream, in order.
+    fn of_stream<'a>(&'a self, stream_id: &'a [u8]) -> impl Iterator<Item = EventKeys<'a>> {
+        let found = self.entries_of(stream_id).iter();
+        let found = found.filter_map(|entry| self.event(number(*entry)));
+        found.filter(move |event| event.stream_id == stream_id)
+    }
+
+    fn entries_of(&self, stream_id: &[u8]) -> &[u64] {
+        let partition = self.frame.header.partition;
+        let hash = |id: &[u8]| stream_hash(self.hash_seed, partition, id);
+        let streams = self
+            .streams
+            .get_or_init(|| Directory::new(self.events().map(|event| hash(event.stream_id))));
+        streams.find(hash(stream_id))
+    }
+
+    /// The event of a stream with this version. Versions of a stream follow each other, so its place is known from the
+    /// first one; only where two streams have the same hash all of them are looked at.
+    pub(crate) fn by_version(&self, stream_id: &[u8], version: u64) -> Option<EventKeys<'_>> {
+        let entries = self.entries_of(stream_id);
+        let is_it =
+            |event: &EventKeys<'_>| event.stream_version == version && event.stream_id == stream_id;
+        let first = self.event(number(*entries.first()?))?;
+        let ahead = version.checked_sub(first.stream_version);
+        let ahead = ahead.and_then(|ahead| usize::try_from(ahead).ok());
+        let expected = ahead.and_then(|ahead| entries.get(ahead));
+        let expected = expected.and_then(|entry| self.event(number(*entry))).filter(is_it);
+        let all = || entries.iter().filter_map(|entry| self.event(number(*entry))).find(is_it);
+        expected.or_else(all)
+    }
+
+    /// What it takes of memory, directories included.
+    fn memory_bytes(&self) -> usize {
+        let per_event = size_of::<u32>() + 2 * size_of::<u64>();
+        self.frame.body.len().saturating_add(self.starts.len() * per_event)
+    }
+}
+
+/// The numbers of events, by a hash of what they are looked for by.
+#[derive(Debug)]
+struct Directory(Box<[u64]>);
+
+impl Directory {
+    /// The hash of each event, in order.
+    fn new(hashes: impl Iterator<Item = u64>) -> Self {
+        let mut entries: Vec<u64> = hashes.zip(0..).map(|(hash, nth)| prefix(hash) | nth).collect();
+        entries.sort_unstable();
+        Self(entries.into_boxed_slice())
+    }
+
+    /// Entries of events with this hash, in order; perhaps of others.
+    fn find(&self, hash: u64) -> &[u64] {
+        let begin = self.0.partition_point(|entry| *entry < prefix(hash));
+        let rest = self.0.get(begin..).unwrap_or_default();
+        let count = rest.partition_point(|entry| prefix(*entry) == prefix(hash));
+        rest.get(..count).unwrap_or_default()
+    }
+}
+
+const fn prefix(hash: u64) -> u64 {
+    hash >> NUMBER_BITS << NUMBER_BITS
+}
+
+fn number(entry: u64) -> u16 {
+    u16::try_from(entry ^ prefix(entry)).expect("16 bits are left")
+}
+
+/// The frames that are open, of all files that share a block cache.
+#[derive(Debug)]
+pub(crate) struct OpenedFrames {
+    max_bytes: usize,
+    kept: Mutex<Kept>,
+}
+
+#[derive(Debug, Default)]
+struct Kept {
+    /// By file and offset, with the time of the last use.
+    frames: BTreeMap<(FileId, u64), (u64, Arc<OpenedFrame>)>,
+    bytes: usize,
+    /// Uses so far.
+    time: u64,
+}
+
+impl OpenedFrames {
+    /// Takes an eighth of the block cache's capacity, within fixed limits.
+    pub(crate) fn beside_cache(capacity_bytes: u64) -> Self {
+        let share = usize::try_from(capacity_bytes / 8).unwrap_or(usize::MAX);
+        let max_bytes = share.clamp(OPENED_FRAMES_BYTES / 8, OPENED_FRAMES_BYTES);
+        Self { max_bytes, kept: Mutex::default() }
+    }
+
+    /// The frame with this header at a place, if it is open.
+    pub(crate) fn get(
+        &self,
+        place: (FileId, u64),
+        header: &FrameHeader,
+    ) -> Option<Arc<OpenedFrame>> {
+        let mut kept = self.lock();
+        kept.time += 1;
+        let time = kept.time;
+        let (used, opened) = kept.frames.get_mut(&place)?;
+        *used = time;
+        (opened.frame.header == *header).then(|| Arc::clone(opened))
+    }
+
+    /// Keeps a frame open. Those used longest ago make room: all together take `max_bytes`, or it is one.
+    pub(crate) fn keep(&self, place: (FileId, u64), opened: &Arc<OpenedFrame>) {
+        let mut kept = self.lock();
+        kept.remove(place);
+        kept.time += 1;
+        let time = kept.time;
+        kept.bytes = kept.bytes.saturating_add(opened.memory_bytes());
+        kept.frames.insert(place, (time, Arc::clone(opened)));
+        while kept.bytes > self.max_bytes && kept.frames.len() > 1 {
+            let oldest = kept.frames.iter().min_by_key(|(_, (used, _))| *used);
+            let Some(oldest) = oldest.map(|(place, _)| *place) else { return };
+            kept.remove(oldest);
+        }
+    }
+
+    /// Forgets those of a file.
+    pub(crate) fn forget(&self, file: FileId) {
+        let mut kept = self.lock();
+        let of_it = kept.frames.range((file, 0)..=(file, u64::MAX)).map(|(place, _)| *place);
+        for place in of_it.collect::<Vec<_>>() {
+            kept.remove(place);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Kept> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Kept {
+    fn remove(&mut self, place: (FileId, u64)) {
+        if let Some((_, opened)) = self.frames.remove(&place) {
+            self.bytes = self.bytes.saturating_sub(opened.memory_bytes());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,138 @@
+//! Witnesses of one bucket's log: notes of completed syncs, where the next start may find them. Losing one costs
+//! sharpness only, so they are no part of any answer.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions};
+
+use crate::checkpoint::PAGE_LEN;
+use crate::checkpoint::header::CheckpointHeader;
+use crate::checkpoint::marker_ring::{RING_OFFSET, Witness};
+use crate::segment::file::{SegmentFile, SegmentHeader};
+
+/// Writes witnesses beside the segment that the log ends in.
+pub(crate) struct Witnesses {
+    io: Io,
+    dir: PathBuf,
+    hash_seed: u64,
+    ring: Option<Ring>,
+}
+
+/// The witness ring of a segment.
+struct Ring {
+    segment: u64,
+    file: Arc<dyn File>,
+    next_count: u32,
+}
+
+/// How far a segment was durable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct DurableEnd {
+    /// Index of the last frame.
+    pub(crate) index: u64,
+    /// Where it ends.
+    pub(crate) end_offset: u64,
+    /// Its header checksum.
+    pub(crate) chain: u32,
+}
+
+impl Witnesses {
+    /// For the log in `dir`.
+    pub(crate) fn new(io: Io, dir: PathBuf, hash_seed: u64) -> Self {
+        Self { io, dir, hash_seed, ring: None }
+    }
+
+    /// Notes that the segment with this header was durable up to `end`.
+    pub(crate) async fn note(&mut self, header: &SegmentHeader, end: DurableEnd) {
+        if let Err(error) = self.write(header, end).await {
+            tracing::debug!(dir = %self.dir.display(), %error, "witness not written");
+            self.ring = None;
+        }
+    }
+
+    /// Forgets what was noted beside `segment`: frames of it are about to be taken back. Durable on return, so that they
+    /// are not missed later.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub(crate) async fn forget(&mut self, segment: u64) -> Result<(), DiskError> {
+        self.ring = None;
+        let path = self.dir.join(SegmentFile::Checkpoint.name(segment));
+        match self.clear(&path).await {
+            // It may have been removed a moment ago, and its name not durably.
+            Err(error) if error.kind == DiskErrorKind::NotFound => {
+                self.io.disk().sync_dir(&self.dir).await
+            }
+            Err(error) if !error.lacks_handles() => {
+                // It could not be written, now or before, and is not written to again. A start does without it.
+                tracing::warn!(%error, "a checkpoint is removed");
+                self.io.disk().remove(&path).await?;
+                self.io.disk().sync_dir(&self.dir).await
+            }
+            cleared => cleared,
+        }
+    }
+
+    async fn clear(&self, path: &Path) -> Result<(), DiskError> {
+        let file = self.io.disk().open(path, OpenOptions::WRITE).await?;
+        file.write_all_at(vec![Bytes::from_static(&[0; PAGE_LEN])], RING_OFFSET).await?;
+        file.sync_data().await
+    }
+
+    async fn write(&mut self, header: &SegmentHeader, end: DurableEnd) -> Result<(), DiskError> {
+        let mut ring = match self.ring.take().filter(|ring| ring.segment == header.number) {
+            Some(ring) => ring,
+            None => self.open(header).await?,
+        };
+        let DurableEnd { index, end_offset, chain } = end;
+        let witness = Witness { index, end_offset, chain, count: ring.next_count };
+        ring.next_count = ring.next_count.wrapping_add(1);
+        let slot = Bytes::copy_from_slice(&witness.encode());
+        ring.file.write_all_at(vec![slot], witness.file_offset()).await?;
+        self.ring = Some(ring);
+        Ok(())
+    }
+
+    async fn open(&self, header: &SegmentHeader) -> Result<Ring, DiskError> {
+        let path = self.dir.join(SegmentFile::Checkpoint.name(header.number));
+        let file = self.io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
+        let checkpoint = CheckpointHeader {
+            group: header.group,
+            segment: header.number,
+            first_index: header.first_index,
+            hash_seed: self.hash_seed,
+        };
+        file.write_all_at(vec![Bytes::from(checkpoint.encode())], 0).await?;
+        // A count above any earlier one, so that the newest slot is always the one written last.
+        let next_count = super::file::next_witness_count(file.as_ref()).await;
+        Ok(Ring { segment: header.number, file, next_count })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb_io::DiskOp;
+    use sierradb_io::sim::{Fault, OpFault, Target, run};
+
+    use super::*;
+
+    #[test]
+    fn what_cannot_be_written_over_is_removed() {
+        run(1, |host| async move {
+            let (io, dir) = (host.boot(), Path::new("/data"));
+            io.disk().create_dir(dir).await.unwrap();
+            let mut witnesses = Witnesses::new(io.clone(), dir.to_owned(), 7);
+            let header = SegmentHeader::first(1, 1 << 20, 4);
+            let end = DurableEnd { index: 3, end_offset: 8_192, chain: 5 };
+            witnesses.note(&header, end).await;
+            let target = Target::Suffix(".ckp".to_owned());
+            host.inject(Fault::On { op: DiskOp::Write, target, after: 0, fault: OpFault::Eio });
+            witnesses.note(&header, end).await; // tolerated, and the file is not written to again
+            witnesses.forget(header.number).await.unwrap();
+            assert!(host.files().iter().all(|(path, _)| path.extension().is_none()));
+            witnesses.forget(header.number).await.unwrap();
+        });
+    }
+}

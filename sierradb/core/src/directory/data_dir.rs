@@ -1,0 +1,95 @@
+//! Names in a data directory, and the lock that its tasks hold.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use sierradb_io::{DirLock, DiskError, DiskErrorKind, Entry, EntryKind, Fut, Io};
+
+use crate::base::error::OpenError;
+
+/// File name of the lock inside the data directory.
+pub(crate) const LOCK_NAME: &str = "LOCK";
+/// Name of the directory of the buckets.
+pub(crate) const BUCKETS_NAME: &str = "buckets";
+
+/// A file that is there while a repair replaces segments of its bucket.
+pub(crate) const REPLACING_NAME: &str = "replacing";
+
+/// What the state file of a replica is called while its files are deleted.
+pub(crate) const REMOVED_NAME: &str = "removed";
+
+/// The file that makes a directory a backup.
+pub(crate) const CATALOG_NAME: &str = "backup";
+
+/// The directory in which a restore builds its database.
+pub(crate) const STAGING_NAME: &str = "restore.partial";
+
+/// Whether a file system, a storage appliance or a file manager has put this name into a directory. Such entries do not keep
+/// a directory from counting as empty. None of our own names is hidden.
+pub(crate) fn is_foreign(name: &str) -> bool {
+    const KNOWN: [&str; 9] = [
+        "lost+found",
+        "aquota.user",
+        "aquota.group",
+        "#recycle",
+        "#snapshot",
+        "$RECYCLE.BIN",
+        "System Volume Information",
+        "Thumbs.db",
+        "desktop.ini",
+    ];
+    // `.snapshot`, `.zfs`, `.DS_Store`, `.nfs0001`; `@eaDir`, `@Recycle`; `~snapshot`.
+    name.starts_with(['.', '@', '~']) || KNOWN.iter().any(|it| it.eq_ignore_ascii_case(name))
+}
+
+/// Refuses a backup where a data directory without a manifest is looked at: it must not be mended into one.
+///
+/// # Errors
+/// [`OpenError::Backup`], or the disk's.
+pub(crate) async fn refuse_backup(io: &Io, dir: &Path) -> Result<(), OpenError> {
+    let is_catalog = |entry: &Entry| entry.name == CATALOG_NAME && entry.kind == EntryKind::File;
+    match io.disk().list(dir).await?.iter().any(is_catalog) {
+        true => Err(OpenError::Backup { dir: dir.to_owned() }),
+        false => Ok(()),
+    }
+}
+
+/// Name of a bucket's directory.
+pub(crate) fn bucket_dir(dir: &Path, bucket_id: u16) -> PathBuf {
+    dir.join(BUCKETS_NAME).join(format!("{bucket_id:05}"))
+}
+
+/// Locks the data directory `dir`. Its lock file is what earlier versions look at; somebody may remove it, so the
+/// directory itself is held as well.
+///
+/// # Errors
+/// `Locked` if another process has it open.
+pub(crate) async fn lock(io: &Io, dir: &Path) -> Result<DirLock, DiskError> {
+    let held = io.disk().hold_dir(dir).await?;
+    let lock = io.disk().lock(&dir.join(LOCK_NAME)).await?;
+    Ok(DirLock::new(Box::new((held, lock))))
+}
+
+/// Holds the folder of the buckets as well: people also replace what is in a data directory, and leave itself in place.
+///
+/// # Errors
+/// The disk's.
+pub(crate) async fn hold_buckets(io: &Io, dir: &Path, lock: DirLock) -> Result<DirLock, DiskError> {
+    match io.disk().hold_dir(&dir.join(BUCKETS_NAME)).await {
+        Ok(held) => Ok(DirLock::new(Box::new((held, lock)))),
+        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(lock), // this node holds none
+        Err(error) => Err(error),
+    }
+}
+
+/// A task that writes. Nobody else opens the directory before it has ended, whatever became of the store.
+pub(crate) fn locked(
+    lock: &Arc<DirLock>,
+    work: impl Future<Output = ()> + Send + 'static,
+) -> Fut<'static, ()> {
+    let lock = Arc::clone(lock);
+    Box::pin(async move {
+        work.await;
+        drop(lock);
+    })
+}

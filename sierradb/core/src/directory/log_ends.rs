@@ -1,0 +1,317 @@
+//! How far the log of each bucket went, noted outside of the buckets, in the file `ends`.
+//!
+//! Whatever a bucket says about itself goes away with its files. Who leaves out a part of a directory while copying it
+//! would get one that looks sound, and gives the numbers of lost events to new ones. So the directory notes once in a
+//! while where each log ended, and a start compares.
+//!
+//! A log only grows. So an older note is a weaker one and never a wrong one, a missing or damaged one proves nothing,
+//! and an older copy of a whole directory agrees with itself. What can be taken back is not noted: the last entry that
+//! is committed and durable here is the end.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+
+use bytes::Bytes;
+use sierradb_io::{DiskError, DiskErrorKind, Entry, Io, mutant, site};
+
+use crate::base::error::OpenError;
+use crate::base::limits::MAX_NOTE_BYTES;
+use crate::base::lines::{self, LinesError};
+use crate::directory::data_dir::REPLACING_NAME;
+use crate::directory::data_dir::bucket_dir;
+use crate::directory::manifest::Manifest;
+use crate::directory::state_file::{Found, STATE_NAME, Slots};
+use crate::segment::around::Unreadable;
+use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
+
+/// File name inside the data directory.
+pub(crate) const ENDS_NAME: &str = "ends";
+const FORMAT: &str = "1";
+
+/// Where the log of a bucket ended: it may go on behind that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct End {
+    /// Segment and byte behind the last entry.
+    pub(crate) place: (u64, u64),
+    /// Events up to there; 0 if that is not known.
+    pub(crate) events: u64,
+}
+
+/// Where the logs of a directory ended, by bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Ends {
+    by_bucket: BTreeMap<u16, End>,
+}
+
+/// Why bytes are no such notes.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum EndsError {
+    #[error(transparent)]
+    Lines(#[from] LinesError),
+    #[error("its format is not known")]
+    Format,
+    #[error("value '{value}' of {key} is not valid")]
+    Value { key: String, value: String },
+}
+
+impl fmt::Display for End {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { place: (segment, offset), events } = self;
+        write!(f, "byte {offset} of segment {segment}")?;
+        match events {
+            0 => Ok(()),
+            events => write!(f, ", with {events} events"),
+        }
+    }
+}
+
+impl Ends {
+    /// Reads the notes of the directory `dir`, which has the buckets `held`. They may be missing, or damaged: that is no
+    /// reason to refuse anything.
+    ///
+    /// # Errors
+    /// The disk's, if folders cannot be listed.
+    pub(crate) async fn load(io: &Io, dir: &Path, held: &[u16]) -> Result<Self, DiskError> {
+        let read = lines::read(io, (dir, ENDS_NAME), MAX_NOTE_BYTES).await;
+        let decoded = match &read {
+            Ok(Some(bytes)) => Self::decode(bytes).map_err(|error| error.to_string()),
+            Ok(None) => Ok(Self::default()),
+            Err(error) => Err(error.to_string()),
+        };
+        let mut ends = decoded.unwrap_or_else(|cause| {
+            tracing::warn!(cause, "file `{ENDS_NAME}` is not readable; it is made anew");
+            Self::default()
+        });
+        ends.infer(io, dir, held).await?;
+        Ok(ends)
+    }
+
+    /// The same for a look at a directory that nobody serves.
+    ///
+    /// # Errors
+    /// As there.
+    pub(crate) async fn look(io: &Io, dir: &Path, manifest: &Manifest) -> Result<Self, DiskError> {
+        for bucket_id in 0..manifest.bucket_count {
+            let path = bucket_dir(dir, bucket_id);
+            let has_state = files_of(io, &path).await?.iter().any(|it| it.name == STATE_NAME);
+            if has_state
+                && let Found::State(state) = Slots::read(io, &path, Unreadable::IsDamage).await?
+                && !state.is_alone()
+            {
+                return Self::load(io, dir, &[]).await; // buckets without files may be held elsewhere
+            }
+        }
+        let held: Vec<u16> = (0..manifest.bucket_count).collect();
+        Self::load(io, dir, &held).await
+    }
+
+    /// Without notes, too, a bucket that has nothing has lost something if others have events: before the first event is
+    /// stored, all have a state.
+    async fn infer(&mut self, io: &Io, dir: &Path, held: &[u16]) -> Result<(), DiskError> {
+        let mut emptied = Vec::new();
+        let mut has_events = !self.by_bucket.is_empty();
+        for bucket_id in held.iter().filter(|id| !self.by_bucket.contains_key(id)) {
+            let entries = files_of(io, &bucket_dir(dir, *bucket_id)).await?;
+            has_events |= entries.iter().any(|entry| {
+                let kind = SegmentFile::parse(&entry.name).map(|(kind, _)| kind);
+                matches!(kind, Some(SegmentFile::Index | SegmentFile::Checkpoint))
+            });
+            if entries.iter().all(|entry| entry.len == 0) {
+                emptied.push(*bucket_id);
+            }
+        }
+        if has_events {
+            let end = End { place: (1, FIRST_FRAME_OFFSET), events: 0 };
+            self.by_bucket.extend(emptied.into_iter().map(|bucket_id| (bucket_id, end)));
+        }
+        Ok(())
+    }
+
+    /// Where the log of a bucket ended; `None` if it held nothing, or nobody knows.
+    pub(crate) fn of(&self, bucket_id: u16) -> Option<End> {
+        self.by_bucket.get(&bucket_id).copied()
+    }
+
+    /// The same, if the log went on behind this segment and byte.
+    pub(crate) fn behind(&self, bucket_id: u16, place: (u64, u64)) -> Option<End> {
+        self.of(bucket_id).filter(|end| end.place > place)
+    }
+
+    /// Notes where a log ends, unless it went further before.
+    pub(crate) fn raise(&mut self, bucket_id: u16, end: End) {
+        if self.of(bucket_id).is_none_or(|known| known.place < end.place) {
+            self.by_bucket.insert(bucket_id, end);
+        }
+    }
+
+    /// Says nothing of a bucket any more; whether it did.
+    pub(crate) fn forget(&mut self, bucket_id: u16) -> bool {
+        self.by_bucket.remove(&bucket_id).is_some()
+    }
+
+    /// Replaces the notes in `dir`. Durable on return.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub(crate) async fn store(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
+        lines::replace(io, (dir, ENDS_NAME), self.encode()).await
+    }
+
+    fn encode(&self) -> Bytes {
+        let line = |(bucket_id, End { place: (segment, offset), events }): (&u16, &End)| {
+            format!("bucket.{bucket_id} = {segment} {offset} {events}\n")
+        };
+        let buckets: String = self.by_bucket.iter().map(line).collect();
+        lines::encode(&format!("format = {FORMAT}\n{buckets}"))
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, EndsError> {
+        let mut fields = lines::decode(bytes)?;
+        if fields.remove("format") != Some(FORMAT) {
+            return Err(EndsError::Format);
+        }
+        let mut ends = Self::default();
+        for (key, value) in fields {
+            let bucket_id = key.strip_prefix("bucket.").and_then(|id| id.parse().ok());
+            let numbers: Vec<u64> = value.split(' ').map_while(|it| it.parse().ok()).collect();
+            let (Some(bucket_id), [segment, offset, events]) = (bucket_id, numbers.as_slice())
+            else {
+                return Err(EndsError::Value { key: key.to_owned(), value: value.to_owned() });
+            };
+            ends.by_bucket.insert(bucket_id, End { place: (*segment, *offset), events: *events });
+        }
+        Ok(ends)
+    }
+}
+
+/// Whether there are notes of any events in `dir`.
+///
+/// # Errors
+/// The disk's.
+pub(crate) async fn has_notes(io: &Io, dir: &Path) -> Result<bool, DiskError> {
+    let bytes = lines::read(io, (dir, ENDS_NAME), MAX_NOTE_BYTES).await?;
+    let ends = bytes.and_then(|bytes| Ends::decode(&bytes).ok());
+    Ok(ends.is_some_and(|ends| !ends.by_bucket.is_empty()))
+}
+
+/// Forgets where the log of a bucket ended, since what is lost of it was given up. Durable on return.
+///
+/// # Errors
+/// The disk's.
+pub(crate) async fn forget(io: &Io, dir: &Path, bucket_id: u16) -> Result<(), DiskError> {
+    let Some(bytes) = lines::read(io, (dir, ENDS_NAME), MAX_NOTE_BYTES).await? else {
+        return Ok(());
+    };
+    // Damaged notes say nothing, also of this bucket.
+    let Ok(mut ends) = Ends::decode(&bytes) else { return Ok(()) };
+    match ends.by_bucket.remove(&bucket_id) {
+        Some(_) => ends.store(io, dir).await,
+        None => Ok(()),
+    }
+}
+
+/// Refuses a directory that lacks the last segments of one of the buckets `alone`, whose events nobody else has. Nothing
+/// in it was changed.
+///
+/// # Errors
+/// [`OpenError::Incomplete`], or the disk's.
+pub(crate) async fn check(
+    io: &Io,
+    (dir, ends): (&Path, &Ends),
+    alone: impl Iterator<Item = u16>,
+) -> Result<(), OpenError> {
+    for bucket_id in alone {
+        let Some(end) = ends.of(bucket_id) else { continue };
+        let entries = files_of(io, &bucket_dir(dir, bucket_id)).await?;
+        if entries.iter().any(|entry| entry.name == REPLACING_NAME) {
+            continue; // it says itself why it cannot be opened
+        }
+        let last = last_segment(&entries, end.place.0);
+        if last < end.place.0 && !mutant!(io, missing_log_passed) {
+            io.mark(site!("recovery.segments_missing"));
+            let found = match last {
+                0 => "none of it is there".to_owned(),
+                last => format!("it is there up to segment {last}"),
+            };
+            return Err(OpenError::Incomplete {
+                path: bucket_dir(dir, bucket_id),
+                dir: dir.to_owned(),
+                bucket_id,
+                noted: end.to_string().into(),
+                found: found.into(),
+                file: SegmentFile::Log.name(last.saturating_add(1)).into(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Number of the last segment among the files of a bucket, up to segment `noted`; 0 if there is none. Behind that one may
+/// lie files that were made ready and never used.
+fn last_segment(entries: &[Entry], noted: u64) -> u64 {
+    let numbers = entries.iter().filter_map(|entry| match SegmentFile::parse(&entry.name) {
+        Some((SegmentFile::Log, number)) if number <= noted => Some(number),
+        Some(_) | None => None,
+    });
+    numbers.max().unwrap_or(0)
+}
+
+/// What the folder of a bucket holds; nothing if there is none.
+pub(crate) async fn files_of(io: &Io, dir: &Path) -> Result<Vec<Entry>, DiskError> {
+    match io.disk().list(dir).await {
+        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn sample() -> Ends {
+        let mut ends = Ends::default();
+        ends.raise(0, End { place: (3, 9_000), events: 120 });
+        ends.raise(7, End { place: (1, 4_200), events: 1 });
+        ends
+    }
+
+    #[test]
+    fn the_bytes_never_change() {
+        let expected = "format = 1\nbucket.0 = 3 9000 120\nbucket.7 = 1 4200 1\ncrc32c = ";
+        let encoded = sample().encode();
+        assert!(encoded.starts_with(expected.as_bytes()), "{encoded:?}");
+        assert_eq!(Ends::decode(&encoded), Ok(sample()));
+    }
+
+    #[test]
+    fn an_end_only_rises() {
+        let mut ends = sample();
+        ends.raise(0, End { place: (2, 10_000), events: 500 });
+        assert_eq!(ends, sample());
+        ends.raise(0, End { place: (3, 9_100), events: 121 });
+        assert_eq!(
+            ends.behind(0, (3, 9_000)).unwrap().to_string(),
+            "byte 9100 of segment 3, with 121 events"
+        );
+        assert_eq!(ends.behind(0, (3, 9_100)), None);
+        assert_eq!(ends.behind(1, (1, 0)), None);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(256))]
+        #[test]
+        fn every_flipped_bit_is_noticed(bit in 0usize..sample().encode().len() * 8) {
+            let mut bytes = sample().encode().to_vec();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            prop_assert!(Ends::decode(&bytes).is_err());
+        }
+
+        #[test]
+        fn arbitrary_lines_never_panic(lines in "(format = 1\n)?[a-z.0-9]{0,9} = [0-9 ]{0,50}\n") {
+            drop(Ends::decode(&lines::encode(&lines)));
+        }
+    }
+}

@@ -1,0 +1,576 @@
+//! Space for the log of one bucket, made ready before it is needed.
+//!
+//! In the background while all goes well; by the writer itself when the background was too slow. Making ready and
+//! taking are exclusive: zeros are never written over a frame.
+//!
+//! Zeros make short syncs faster, and double what is written. So a log with long writes gets space that is only reserved.
+//! What is left of that when times are quiet again is taken back, behind all that the writer has claimed, and made anew.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use sierradb_io::{DiskError, Io, Mono, mutant, site};
+use tokio::sync::{Mutex, Notify};
+
+use crate::base::limits::{
+    BLOCK_BYTES, SPACE_BURST_BYTES, SPACE_BURST_PART_OF_FREE, SPACE_LEFT_BYTES, SPACE_RATE_TIME,
+    SPACE_STEP_BYTES, SPACE_URGENT_BYTES, ZERO_BELOW_BYTES_PER_WRITE, ZERO_STEP_BYTES,
+};
+use crate::base::options::Preallocate;
+use crate::segment::file::SegmentFile;
+use crate::segment::space::{Haste, SegmentSpace, StopSign, zeros};
+
+/// Space of the active segment and of its successor.
+pub(crate) struct LogSpace {
+    io: Io,
+    dir: PathBuf,
+    segment_size_bytes: u64,
+    mode: Preallocate,
+    /// End of the log in the active segment, as last told by the writer.
+    end_offset: AtomicU64,
+    /// Bytes by which the log has grown since it was opened, and in how many writes.
+    grown: AtomicU64,
+    writes: AtomicU64,
+    /// Taken without `spaces`, or behind it.
+    claim: std::sync::Mutex<Claim>,
+    /// Something should be prepared; shared by all buckets.
+    wanted: Arc<Notify>,
+    stop: StopSign,
+    spaces: Mutex<Spaces>,
+}
+
+/// What the writer knows of the active segment, for a cheap question on every batch.
+struct Claim {
+    /// Up to where it was ready at the last look.
+    ready: u64,
+    /// No write goes, or will go, further.
+    end_offset: u64,
+}
+
+struct Spaces {
+    active_number: u64,
+    active: SegmentSpace,
+    next: Option<SegmentSpace>,
+    growth: Growth,
+}
+
+/// How fast the log grows, and so how its space is made ready.
+struct Growth {
+    mode: Preallocate,
+    /// When that was found.
+    since: Progress,
+    /// Writes of this length are long ones.
+    long_write_bytes: u64,
+}
+
+/// What was written to a log up to some moment.
+#[derive(Clone, Copy)]
+struct Progress {
+    at: Mono,
+    bytes: u64,
+    writes: u64,
+}
+
+impl LogSpace {
+    pub(crate) fn new(
+        io: Io,
+        (dir, segment_size_bytes): (PathBuf, u64),
+        mode: Preallocate,
+        (active_number, active): (u64, SegmentSpace),
+        wanted: Arc<Notify>,
+    ) -> Self {
+        let stop = StopSign::default();
+        let active = active.with_stop(stop.clone());
+        let ready = active.mark().get();
+        let since = Progress { at: io.clock().now(), bytes: 0, writes: 0 };
+        let long_write_bytes = io.knob(site!("space.long_write"), ZERO_BELOW_BYTES_PER_WRITE, 1);
+        let growth = Growth { mode, since, long_write_bytes };
+        let spaces = Spaces { active_number, active, next: None, growth };
+        Self {
+            io,
+            dir,
+            segment_size_bytes,
+            mode,
+            end_offset: AtomicU64::new(0),
+            grown: AtomicU64::new(0),
+            writes: AtomicU64::new(0),
+            claim: std::sync::Mutex::new(Claim { ready, end_offset: ready }),
+            wanted,
+            stop,
+            spaces: Mutex::new(spaces),
+        }
+    }
+
+    /// A write or sync of the log failed, and its bucket knows: nothing more is made ready.
+    pub(crate) fn stop(&self) {
+        self.stop.raise();
+    }
+
+    /// Tells where the log ends behind one more write.
+    pub(crate) fn wrote(&self, end_offset: u64) {
+        let before = self.end_offset.load(Ordering::Acquire);
+        self.grown.fetch_add(end_offset.saturating_sub(before), Ordering::Relaxed);
+        self.writes.fetch_add(1, Ordering::Relaxed);
+        self.set_end(end_offset);
+    }
+
+    /// Tells where the log ends now.
+    pub(crate) fn set_end(&self, end_offset: u64) {
+        let before = self.end_offset.swap(end_offset, Ordering::AcqRel);
+        let step = (self.segment_size_bytes / 4).min(ZERO_STEP_BYTES);
+        if before > end_offset || before / step != end_offset / step {
+            self.wanted.notify_one();
+        }
+    }
+
+    /// Bytes by which the log has grown since it was opened.
+    pub(crate) fn grown_bytes(&self) -> u64 {
+        self.grown.load(Ordering::Relaxed)
+    }
+
+    /// What one step takes at most: 16 MiB, or a whole segment if that is smaller.
+    pub(crate) fn step_bytes(&self) -> u64 {
+        SPACE_STEP_BYTES.min(self.segment_size_bytes)
+    }
+
+    /// Zeros from `end_offset`, where a write to the log ends, to the end of that block. They lie there already; with them
+    /// the write covers the block, and the file system need not read it.
+    pub(crate) fn rest_of_block(&self, end_offset: u64) -> Bytes {
+        let block_end = end_offset.next_multiple_of(BLOCK_BYTES);
+        let is_ready = self.try_claim(block_end);
+        let len = usize::try_from(block_end - end_offset).unwrap_or_default();
+        zeros(len).pop().filter(|_| is_ready).unwrap_or_default()
+    }
+
+    /// The log will grow up to `end_offset`; whether it may without any wait.
+    fn try_claim(&self, end_offset: u64) -> bool {
+        let mut claim = self.claim();
+        claim.end_offset = claim.end_offset.max(end_offset);
+        claim.ready >= end_offset
+    }
+
+    fn claim(&self) -> MutexGuard<'_, Claim> {
+        self.claim.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// How the next step is made.
+    fn next_mode(&self, spaces: &mut Spaces) -> Preallocate {
+        let (bytes, writes) = (self.grown_bytes(), self.writes.load(Ordering::Relaxed));
+        spaces.growth.mode(self.mode, Progress { at: self.io.clock().now(), bytes, writes })
+    }
+
+    /// Makes the active segment ready up to `end_offset` at least. Returns at once if it is; false if it never will
+    /// be, because it was stopped.
+    ///
+    /// # Errors
+    /// The disk's; nothing of the log was touched.
+    pub(crate) async fn reach(&self, end_offset: u64) -> Result<bool, DiskError> {
+        if self.try_claim(end_offset) {
+            return Ok(true);
+        }
+        let mut spaces = self.spaces.lock().await;
+        while spaces.active.mark().get() < end_offset {
+            if self.stop.is_raised() {
+                return Ok(false);
+            }
+            self.io.mark(site!("append.space_not_ready"));
+            let mode = self.next_mode(&mut spaces);
+            spaces.active.step(mode, Haste::WriterWaits).await?;
+        }
+        self.claim().ready = spaces.active.mark().get();
+        Ok(true)
+    }
+
+    /// Makes segment `number`, the successor of the active one, the active one; `None` once it was stopped.
+    ///
+    /// # Errors
+    /// The disk's; the active segment then stays what it was.
+    pub(crate) async fn advance(&self, number: u64) -> Result<Option<SegmentSpace>, DiskError> {
+        let mut spaces = self.spaces.lock().await;
+        if self.stop.is_raised() {
+            return Ok(None);
+        }
+        assert_eq!(number, spaces.active_number + 1, "segments follow each other");
+        let next = match spaces.next.take() {
+            Some(next) => next,
+            None => {
+                self.io.mark(site!("segment.roll_before_ready"));
+                self.create(number).await?
+            }
+        };
+        (spaces.active_number, spaces.active) = (number, next.clone());
+        *self.claim() = Claim { ready: next.mark().get(), end_offset: 0 };
+        Ok(Some(next))
+    }
+
+    /// Makes segment `number` the active one again: what was written behind it is zero again. `None` once it was stopped.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub(crate) async fn retreat(&self, number: u64) -> Result<Option<SegmentSpace>, DiskError> {
+        let mut spaces = self.spaces.lock().await;
+        if self.stop.is_raised() {
+            return Ok(None);
+        }
+        assert!(number < spaces.active_number, "there is no way back to segment {number}");
+        let size = self.segment_size_bytes;
+        let space = SegmentSpace::open(&self.io, &self.dir, number, size).await?;
+        let space = space.with_stop(self.stop.clone());
+        let left = std::mem::replace(&mut spaces.active, space.clone());
+        // A file further behind is found again when its turn comes.
+        spaces.next = (spaces.active_number == number + 1).then_some(left);
+        spaces.active_number = number;
+        let ready = space.mark().get();
+        *self.claim() = Claim { ready, end_offset: ready };
+        Ok(Some(space))
+    }
+
+    /// Removes the logs of all segments behind the active one, the one made ready included. Durable once the directory is
+    /// synced.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub(crate) async fn remove_successors(&self) -> Result<(), DiskError> {
+        let mut spaces = self.spaces.lock().await;
+        spaces.next = None;
+        for entry in self.io.disk().list(&self.dir).await? {
+            let is_log_of = |(kind, of)| kind == SegmentFile::Log && of > spaces.active_number;
+            if SegmentFile::parse(&entry.name).is_some_and(is_log_of) {
+                self.io.disk().remove(&self.dir.join(&entry.name)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Background work: one step, and one for the successor, if it is time. True if the next one is due already.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub(crate) async fn prepare(&self) -> Result<bool, DiskError> {
+        let mut spaces = self.spaces.lock().await;
+        let end_offset = self.end_offset.load(Ordering::Acquire);
+        if spaces.active.wants_step(end_offset) {
+            let ready = spaces.active.mark().get().saturating_sub(end_offset);
+            let is_urgent = ready < SPACE_URGENT_BYTES;
+            let haste = if is_urgent { Haste::NobodyWrites } else { Haste::WriterWrites(&self.io) };
+            let mode = self.next_mode(&mut spaces);
+            spaces.active.step(mode, haste).await?;
+        }
+        // The writer may have met an error in that very file while this waited for its turn.
+        if spaces.wants_next(end_offset) && !self.stop.is_raised() {
+            let mode = self.next_mode(&mut spaces);
+            self.step_next(&mut spaces, mode).await?;
+        }
+        let end_offset = self.end_offset.load(Ordering::Acquire);
+        let is_due = spaces.active.wants_step(end_offset) || spaces.wants_next(end_offset);
+        Ok(is_due && !self.stop.is_raised())
+    }
+
+    /// One step of the successor, which is created if there is none.
+    async fn step_next(&self, spaces: &mut Spaces, mode: Preallocate) -> Result<(), DiskError> {
+        let next = match spaces.next.take() {
+            Some(next) => next,
+            None => self.create(spaces.active_number + 1).await?,
+        };
+        let made = next.step(mode, Haste::NobodyWrites).await;
+        spaces.next = Some(next);
+        made
+    }
+
+    /// Work for quiet times, with so much free space: one step more than [`Self::prepare`] makes, as long as less is
+    /// ready in front of the log than it is long, so that a burst finds its space. False if nothing was to do.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub(crate) async fn prepare_for_burst(&self, free_bytes: u64) -> Result<bool, DiskError> {
+        let mut spaces = self.spaces.lock().await;
+        let is_taken_back = self.take_back_reserved(&mut spaces);
+        let end_offset = self.end_offset.load(Ordering::Acquire);
+        let is_in_first = spaces.active_number <= 1;
+        let log_bytes = if is_in_first { end_offset } else { self.segment_size_bytes };
+        let wanted = log_bytes.min(SPACE_BURST_BYTES).min(free_bytes / SPACE_BURST_PART_OF_FREE);
+        let ready_before = spaces.ready_bytes(end_offset);
+        if ready_before >= wanted {
+            return Ok(is_taken_back);
+        }
+        if spaces.active.mark().get() < self.segment_size_bytes {
+            let haste = Haste::WriterWrites(&self.io); // an append may come at any time
+            spaces.active.step(self.mode, haste).await?;
+        } else if !self.stop.is_raised() {
+            self.step_next(&mut spaces, self.mode).await?;
+        }
+        Ok(spaces.ready_bytes(end_offset) > ready_before)
+    }
+
+    /// The load that wanted no zeros is over. False if none of its space is left.
+    fn take_back_reserved(&self, spaces: &mut Spaces) -> bool {
+        if self.mode == Preallocate::Reserve {
+            return false;
+        }
+        let (bytes, writes) = (self.grown_bytes(), self.writes.load(Ordering::Relaxed));
+        spaces.growth.mode = self.mode;
+        spaces.growth.since = Progress { at: self.io.clock().now(), bytes, writes };
+        let mut claim = self.claim();
+        let left = SPACE_LEFT_BYTES.min(self.segment_size_bytes / 16);
+        let mut from = (claim.end_offset + left).next_multiple_of(BLOCK_BYTES);
+        if mutant!(self.io, claim_forgotten) {
+            from = self.end_offset.load(Ordering::Acquire);
+        }
+        let is_taken_back = spaces.active.take_back(from);
+        claim.ready = spaces.active.mark().get();
+        if is_taken_back {
+            self.io.mark(site!("space.taken_back"));
+        }
+        is_taken_back | spaces.next.as_ref().is_some_and(|next| next.take_back(0))
+    }
+
+    /// Opens a file that was prepared before a crash, or creates it.
+    async fn create(&self, number: u64) -> Result<SegmentSpace, DiskError> {
+        let created =
+            SegmentSpace::create(&self.io, &self.dir, number, self.segment_size_bytes).await;
+        let space = match created {
+            Err(error) if error.kind == sierradb_io::DiskErrorKind::Exists => {
+                SegmentSpace::open(&self.io, &self.dir, number, self.segment_size_bytes).await
+            }
+            other => other,
+        };
+        Ok(space?.with_stop(self.stop.clone()))
+    }
+}
+
+impl Spaces {
+    /// What a log that ends at `end_offset` finds ready, in its successor as well.
+    fn ready_bytes(&self, end_offset: u64) -> u64 {
+        let next = self.next.as_ref().map_or(0, |next| next.mark().get());
+        self.active.mark().get().saturating_sub(end_offset) + next
+    }
+
+    /// Whether a log that ends at `end_offset` will soon need its next segment, and finds too little there.
+    fn wants_next(&self, end_offset: u64) -> bool {
+        let is_near = self.active.wants_successor(end_offset);
+        is_near && self.next.as_ref().is_none_or(|next| next.wants_step(0))
+    }
+}
+
+impl Growth {
+    /// How the next step is made, if `wanted` is how a slow log with short writes gets its space.
+    fn mode(&mut self, wanted: Preallocate, now: Progress) -> Preallocate {
+        let elapsed = now.at.since(self.since.at);
+        if elapsed >= SPACE_RATE_TIME {
+            let grown = now.bytes - self.since.bytes;
+            let write_bytes = grown / (now.writes - self.since.writes).max(1);
+            let is_long = write_bytes >= self.long_write_bytes;
+            self.mode = if is_long { Preallocate::Reserve } else { wanted.at_rate(grown, elapsed) };
+            self.since = now;
+        }
+        self.mode
+    }
+}
+
+impl std::fmt::Debug for LogSpace {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LogSpace").field("dir", &self.dir).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SEGMENT_SIZE_BYTES: u64 = 64 << 10;
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn a_stopped_room_makes_nothing_ready() {
+        sierradb_io::sim::run(1, |host| async move {
+            let (io, dir) = (host.boot(), PathBuf::from("/log"));
+            host.make_dir(&dir);
+            let space = SegmentSpace::create(&io, &dir, 1, SEGMENT_SIZE_BYTES).await.unwrap();
+            let place = (dir.clone(), SEGMENT_SIZE_BYTES);
+            let wanted = Arc::new(Notify::new());
+            let log_space = LogSpace::new(io.clone(), place, Preallocate::Zero, (1, space), wanted);
+            log_space.set_end(SEGMENT_SIZE_BYTES);
+            log_space.stop();
+            log_space.prepare().await.unwrap();
+            assert!(!log_space.reach(SEGMENT_SIZE_BYTES).await.unwrap());
+            assert!(log_space.advance(2).await.unwrap().is_none());
+            let names = io.disk().list(&dir).await.unwrap();
+            assert_eq!((names.len(), names[0].len), (1, 0), "{names:?}");
+        });
+    }
+
+    #[test]
+    fn a_write_is_filled_up_with_what_is_ready_of_its_last_block() {
+        sierradb_io::sim::run(1, |host| async move {
+            let io = host.boot();
+            host.make_dir("/log");
+            let log_space = large_room(&io, 1, SEGMENT_SIZE_BYTES + 100).await;
+            let len = |end_offset| log_space.rest_of_block(end_offset).len();
+            assert_eq!(len(1), 0, "nothing is ready");
+            log_space.reach(SEGMENT_SIZE_BYTES + 1).await.unwrap();
+            let end = SEGMENT_SIZE_BYTES;
+            assert_eq!([end, end - 1, end - 4_095, end - 4_096].map(len), [0, 1, 4_095, 0]);
+            assert_eq!(len(end + 1), 0, "the segment ends before the block");
+        });
+    }
+
+    /// Space for a log of long segments, and no zeros, which would take the test's time.
+    async fn large_room(io: &Io, number: u64, segment_size_bytes: u64) -> LogSpace {
+        let dir = PathBuf::from("/log");
+        let space = SegmentSpace::create(io, &dir, number, segment_size_bytes).await.unwrap();
+        let place = (dir, segment_size_bytes);
+        let wanted = Arc::new(Notify::new());
+        LogSpace::new(io.clone(), place, Preallocate::Reserve, (number, space), wanted)
+    }
+
+    /// What is ready in front of a log that ends at `end_offset`, when nothing more is to do.
+    async fn ready_in_quiet_times(log_space: &LogSpace, end_offset: u64, free_bytes: u64) -> u64 {
+        log_space.set_end(end_offset);
+        log_space.reach(end_offset).await.unwrap();
+        for _ in 0..20 {
+            log_space.prepare().await.unwrap();
+        }
+        for _ in 0..20 {
+            if !log_space.prepare_for_burst(free_bytes).await.unwrap() {
+                return log_space.spaces.lock().await.ready_bytes(end_offset);
+            }
+        }
+        panic!("it ends nowhere");
+    }
+
+    #[test]
+    fn quiet_times_make_ready_what_a_burst_may_take() {
+        sierradb_io::sim::run(1, |host| async move {
+            let io = host.boot();
+            host.make_dir("/log");
+            let first = large_room(&io, 1, 128 * MIB).await;
+            for (end, ready) in [
+                (0, 16), // an empty log needs none, and the step that it has is made anyway
+                (17, 31),
+                (30, 34),
+                (60, 68),
+                (90, 38 + 64), // to the end of the file, and four steps of its successor
+                (100, 28 + 80),
+            ] {
+                let found = ready_in_quiet_times(&first, end * MIB, u64::MAX).await;
+                assert_eq!(found / MIB, ready, "in front of {end} MiB");
+            }
+        });
+    }
+
+    #[test]
+    fn zeros_come_in_small_steps_one_after_another_until_enough_is_ready() {
+        let folder = tempfile::tempdir().unwrap();
+        let place = (folder.path().to_owned(), 32 * MIB);
+        sierradb_io::os::wait(async move {
+            let io = Io::os();
+            let space = SegmentSpace::create(&io, &place.0, 1, place.1).await.unwrap();
+            let mark = space.mark();
+            let log_space =
+                LogSpace::new(io, place, Preallocate::Zero, (1, space), Arc::new(Notify::new()));
+            log_space.spaces.lock().await.growth.since.at = Mono(u64::MAX); // however fast this test is
+            for (end, steps) in [(0, &[2, 4, 6, 8][..]), (1, &[10]), (24, &[26, 28, 30, 32])] {
+                log_space.set_end(end * MIB);
+                log_space.reach(end * MIB).await.unwrap();
+                for ready in steps {
+                    let is_due = log_space.prepare().await.unwrap();
+                    assert_eq!(mark.get() / MIB, *ready, "in front of {end} MiB");
+                    assert!(is_due || ready == steps.last().unwrap());
+                }
+            }
+            let next =
+                async || log_space.spaces.lock().await.next.as_ref().unwrap().mark().get() / MIB;
+            assert_eq!(next().await, 8, "and then in the next segment");
+        });
+    }
+
+    #[test]
+    fn how_fast_a_log_grows_is_found_over_some_time() {
+        let (since, long_write_bytes) = (Progress { at: Mono(0), bytes: 0, writes: 0 }, MIB / 64);
+        let mut growth = Growth { mode: Preallocate::Zero, since, long_write_bytes };
+        for (millis, end, writes, mode) in [
+            (50, 40, 10_000, Preallocate::Zero), // nobody knows yet
+            (100, 40, 10_000, Preallocate::Reserve),
+            (110, 40, 10_000, Preallocate::Reserve),
+            (1_100, 50, 10_641, Preallocate::Zero),
+            (2_100, 60, 11_281, Preallocate::Reserve), // as slowly, in longer writes
+            (3_100, 60, 11_281, Preallocate::Zero),
+        ] {
+            let now = Progress { at: Mono(millis * 1_000_000), bytes: end * MIB, writes };
+            assert_eq!(growth.mode(Preallocate::Zero, now), mode, "after {millis} ms");
+        }
+    }
+
+    #[test]
+    fn space_of_long_writes_gets_its_zeros_afterwards_but_for_what_is_claimed() {
+        sierradb_io::sim::run(1, |host| async move {
+            let (io, dir) = (host.boot(), PathBuf::from("/log"));
+            host.make_dir(&dir);
+            let space = SegmentSpace::create(&io, &dir, 1, MIB).await.unwrap();
+            let (file, wanted) = (space.file().clone(), Arc::new(Notify::new()));
+            let log_space =
+                LogSpace::new(io.clone(), (dir, MIB), Preallocate::Zero, (1, space), wanted);
+            let noise = || file.write_all_at(vec![Bytes::from(vec![7; 1 << 20])], 0);
+            let first_zero = async || {
+                let (bytes, _) = file.read_at(bytes::BytesMut::zeroed(1 << 20), 0).await;
+                bytes.iter().position(|byte| *byte == 0)
+            };
+            noise().await.unwrap();
+            log_space.wrote(ZERO_BELOW_BYTES_PER_WRITE);
+            io.sleep(SPACE_RATE_TIME).await;
+            assert!(log_space.reach(100_000).await.unwrap()); // and this write is under way
+            assert_eq!(first_zero().await, None);
+            assert!(log_space.prepare_for_burst(0).await.unwrap());
+            assert!(!log_space.try_claim(MIB), "the writer waits for the zeros");
+            log_space.prepare().await.unwrap();
+            assert_eq!(first_zero().await, Some(164 << 10));
+            assert!(!log_space.prepare_for_burst(0).await.unwrap());
+        });
+    }
+
+    #[test]
+    fn what_is_made_ready_for_a_burst_is_filled_with_zeros_however_fast() {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = folder.path().to_owned();
+        sierradb_io::os::wait(async move {
+            let io = Io::os();
+            let size = 3 * SPACE_STEP_BYTES;
+            let space = SegmentSpace::create(&io, &dir, 1, size).await.unwrap();
+            let file = space.file().clone();
+            let log_space = LogSpace::new(
+                io,
+                (dir, size),
+                Preallocate::Zero,
+                (1, space),
+                Arc::new(Notify::new()),
+            );
+            log_space.reach(SPACE_STEP_BYTES).await.unwrap();
+            log_space.set_end(SPACE_STEP_BYTES + 1);
+            for step in [0, 1] {
+                let at = SPACE_STEP_BYTES + step * ZERO_STEP_BYTES;
+                let noise = bytes::Bytes::from_static(&[7]);
+                file.write_all_at(vec![noise], at).await.unwrap();
+                assert!(log_space.prepare_for_burst(u64::MAX).await.unwrap());
+                let found = file.read_at(bytes::BytesMut::zeroed(1), at).await;
+                assert_eq!(found.0[..], [0], "only reserved");
+            }
+        });
+    }
+
+    #[test]
+    fn later_segments_are_as_good_as_long_ones_and_little_free_space_is_left_alone() {
+        sierradb_io::sim::run(2, |host| async move {
+            let io = host.boot();
+            host.make_dir("/log");
+            let log_space = large_room(&io, 2, 256 * MIB).await;
+            let tight = 64 * 16 * MIB;
+            assert_eq!(ready_in_quiet_times(&log_space, 0, tight).await, 16 * MIB);
+            assert_eq!(ready_in_quiet_times(&log_space, 0, tight + 64).await, 32 * MIB);
+            assert_eq!(ready_in_quiet_times(&log_space, 0, u64::MAX).await, SPACE_BURST_BYTES);
+            log_space.stop();
+            assert!(!log_space.prepare_for_burst(u64::MAX).await.unwrap());
+        });
+    }
+}

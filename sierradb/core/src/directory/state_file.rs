@@ -1,0 +1,402 @@
+//! The state file of a bucket: term, vote, members, log base and how far the log was certainly durable.
+//!
+//! Two slots of 4,096 bytes; the older one is overwritten and synced, so one valid slot always remains. What a
+//! replica must not forget, as its vote, is written to both. All numbers little endian.
+//!
+//! | Offset | Size | Field | | Offset | Size | Field |
+//! |--:|--:|---|---|--:|--:|---|
+//! | 0 | 8+2+2 | `SIERSTAT`, major, minor | | 72 | 8 | index of the members |
+//! | 12 | 2 | group | | 80 | 8+8 | log base index, term |
+//! | 14 | 2 | flags: 1 quarantined, 2 repairing, 4 written solo | | 96 | 8 | first segment number |
+//! | 16 | 8 | generation | | 104 | 4 | counts u8: voters, those before, learners, those before |
+//! | 24 | 8 | term | | 112 | 8·n | ids in that order (n ≤ 64) |
+//! | 32 | 8 | vote (0 none) | | 624 | 4+8+8 | members: number, changed_voter, table index |
+//! | 40 | 8 | min(commit, durable index) | | 644 | 4+8+8 | the same of those before |
+//! | 48 | 8 | own replica id | | 664 | 8 | index of those before |
+//! | 56 | 16 | incarnation | | 4092 | 4 | CRC32C of 0..4092 |
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions};
+use uuid::Uuid;
+
+use crate::base::membership::Membership;
+use crate::segment::around::{Around, Unreadable};
+
+/// File name inside a bucket's directory.
+pub(crate) const STATE_NAME: &str = "state";
+/// Bytes of one slot.
+pub(crate) const SLOT_LEN: usize = 4096;
+const SLOT_LEN_U64: u64 = 4096;
+const CRC_AT: usize = SLOT_LEN - 4;
+const MAGIC: &[u8; 8] = b"SIERSTAT";
+const MAJOR: u16 = 1;
+const MINOR: u16 = 0;
+const MAX_IDS: usize = 64;
+const FIXED_LEN: usize = 112;
+const CHANGES_AT: usize = FIXED_LEN + 8 * MAX_IDS;
+const _: () = assert!(CHANGES_AT == 624);
+
+/// What it promised before is not known any more: it must never vote again under its id.
+pub(crate) const FLAG_QUARANTINED: u16 = 1;
+/// What a start found damaged is being written again: until that is done, entries are missing at the log's end.
+pub(crate) const FLAG_REPAIRING: u16 = 2;
+/// Written by the solo driver: a server may take it over as a group of one.
+pub(crate) const FLAG_SOLO: u16 = 4;
+
+/// One slot's content.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct State {
+    pub(crate) group: u16,
+    pub(crate) flags: u16,
+    pub(crate) generation: u64,
+    pub(crate) term: u64,
+    pub(crate) vote: u64,
+    /// Every entry up to this index was committed and durable here when the slot was written.
+    pub(crate) durable_commit: u64,
+    pub(crate) replica_id: u64,
+    pub(crate) incarnation: Uuid,
+    pub(crate) base_index: u64,
+    pub(crate) base_term: u64,
+    pub(crate) first_segment: u64,
+    /// Those of the last change in the log; it is noted here before its frame is written.
+    pub(crate) members: Membership,
+    /// Those before, which are committed; `None` if `members` are known to be.
+    pub(crate) members_before: Option<Membership>,
+}
+
+/// Why bytes are not a slot.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SlotError {
+    #[error("slot of {len} bytes is shorter than 4096")]
+    Short { len: usize },
+    #[error("slot checksum mismatch (stored {stored:08x}, actual {actual:08x})")]
+    Checksum { stored: u32, actual: u32 },
+    #[error("not a state slot")]
+    Magic,
+    #[error("state format {major}.x is not known, this version reads 1.x")]
+    Format { major: u16 },
+    #[error("{count} member ids exceed the limit of 64")]
+    Members { count: usize },
+}
+
+impl State {
+    /// The state of a new bucket with this process as its only voter.
+    pub(crate) fn solo(group: u16, incarnation: Uuid) -> Self {
+        Self {
+            group,
+            flags: FLAG_SOLO,
+            generation: 0,
+            term: 1,
+            vote: 0,
+            durable_commit: 1,
+            replica_id: 1,
+            incarnation,
+            base_index: 1,
+            base_term: 1,
+            first_segment: 1,
+            members: Membership::first(vec![1]),
+            members_before: None,
+        }
+    }
+
+    /// Whether nobody but this replica votes or learns.
+    pub(crate) fn is_alone(&self) -> bool {
+        let mut all = self.members_before.iter().chain([&self.members]);
+        self.flags & FLAG_QUARANTINED == 0 && all.all(|it| it.replicas().eq([self.replica_id]))
+    }
+
+    /// Whether nobody but this replica votes. No other replica is then certain to hold its entries.
+    pub(crate) fn is_sole_voter(&self) -> bool {
+        let mut all = self.members_before.iter().chain([&self.members]);
+        self.flags & FLAG_QUARANTINED == 0 && all.all(|it| it.voters == [self.replica_id])
+    }
+
+    /// The members in force once entries up to `committed` are.
+    pub(crate) fn members_at(&self, committed: u64) -> &Membership {
+        let before = self.members_before.as_ref().filter(|_| committed < self.members.index);
+        before.unwrap_or(&self.members)
+    }
+
+    /// Whether a change is noted that a log which ends with entry `last` does not hold.
+    pub(crate) fn has_change_behind(&self, last: u64) -> bool {
+        self.members_before.is_some() && last < self.members.index
+    }
+
+    /// The last change is not in the log, or no longer.
+    pub(crate) fn take_change_back(&mut self) {
+        if let Some(before) = self.members_before.take() {
+            self.members = before;
+        }
+    }
+
+    /// The slot's 4,096 bytes.
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::with_capacity(SLOT_LEN);
+        out.put_slice(MAGIC);
+        out.put_u16_le(MAJOR);
+        out.put_u16_le(MINOR);
+        out.put_u16_le(self.group);
+        out.put_u16_le(self.flags);
+        for number in [self.generation, self.term, self.vote, self.durable_commit, self.replica_id]
+        {
+            out.put_u64_le(number);
+        }
+        out.put_slice(self.incarnation.as_bytes());
+        for number in [self.members.index, self.base_index, self.base_term, self.first_segment] {
+            out.put_u64_le(number);
+        }
+        let (last, before) = (&self.members, self.members_before.clone().unwrap_or_default());
+        let members = [&last.voters, &before.voters, &last.learners, &before.learners];
+        let count: usize = members.iter().map(|ids| ids.len()).sum();
+        assert!(count <= MAX_IDS, "{count} member ids exceed the slot's limit");
+        for ids in members {
+            out.put_u8(u8::try_from(ids.len()).expect("at most 64, checked above"));
+        }
+        out.put_bytes(0, 4);
+        for id in members.into_iter().flatten() {
+            out.put_u64_le(*id);
+        }
+        out.resize(CHANGES_AT, 0);
+        for members in [last, &before] {
+            out.put_u32_le(members.number);
+            out.put_u64_le(members.changed_voter);
+            out.put_u64_le(members.table_index);
+        }
+        out.put_u64_le(before.index);
+        out.resize(CRC_AT, 0);
+        let crc = crc32c::crc32c(&out);
+        out.put_u32_le(crc);
+        out.freeze()
+    }
+
+    /// Reads a slot.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, SlotError> {
+        let short = SlotError::Short { len: bytes.len() };
+        let (mut body, mut crc) =
+            bytes.get(..SLOT_LEN).and_then(|slot| slot.split_at_checked(CRC_AT)).ok_or(short)?;
+        let (stored, actual) = (crc.get_u32_le(), crc32c::crc32c(body));
+        if stored != actual {
+            return Err(SlotError::Checksum { stored, actual });
+        }
+        let mut magic = [0u8; 8];
+        body.copy_to_slice(&mut magic);
+        if &magic != MAGIC {
+            return Err(SlotError::Magic);
+        }
+        let major = body.get_u16_le();
+        if major != MAJOR {
+            return Err(SlotError::Format { major });
+        }
+        body.advance(2);
+        let (group, flags) = (body.get_u16_le(), body.get_u16_le());
+        let (generation, term, vote) = (body.get_u64_le(), body.get_u64_le(), body.get_u64_le());
+        let (durable_commit, replica_id) = (body.get_u64_le(), body.get_u64_le());
+        let mut incarnation = [0u8; 16];
+        body.copy_to_slice(&mut incarnation);
+        let (conf_index, base_index) = (body.get_u64_le(), body.get_u64_le());
+        let (base_term, first_segment) = (body.get_u64_le(), body.get_u64_le());
+        let counts = [body.get_u8(), body.get_u8(), body.get_u8(), body.get_u8()].map(usize::from);
+        body.advance(4);
+        let count = counts.iter().sum();
+        if count > MAX_IDS {
+            return Err(SlotError::Members { count });
+        }
+        let [voters, voters_before, learners, learners_before] =
+            counts.map(|count| (0..count).map(|_| body.get_u64_le()).collect());
+        body.advance(8 * (MAX_IDS - count));
+        let mut take = |voters, learners| {
+            let number = body.get_u32_le();
+            let (changed_voter, table_index) = (body.get_u64_le(), body.get_u64_le());
+            Membership { index: conf_index, number, voters, learners, changed_voter, table_index }
+        };
+        let (members, before) = (take(voters, learners), take(voters_before, learners_before));
+        let before = Membership { index: body.get_u64_le(), ..before };
+        Ok(Self {
+            group,
+            flags,
+            generation,
+            term,
+            vote,
+            durable_commit,
+            replica_id,
+            incarnation: Uuid::from_bytes(incarnation),
+            base_index,
+            base_term,
+            first_segment,
+            members,
+            members_before: (!before.voters.is_empty()).then_some(before),
+        })
+    }
+}
+
+/// The open state file.
+pub(crate) struct Slots {
+    file: Arc<dyn File>,
+    path: PathBuf,
+    /// What the newer valid slot holds.
+    current: State,
+}
+
+/// What the two slots held at the start.
+pub(crate) enum Found {
+    /// A new bucket.
+    Nothing,
+    /// The newer valid slot; the other may be of any quality.
+    State(State),
+    /// Both slots were written once and neither is readable.
+    BothDamaged,
+    /// The disk cannot read one of them, and the other one tells nothing.
+    Unreadable(DiskError),
+}
+
+impl Slots {
+    /// Reads the state file of the bucket in `dir`.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub(crate) async fn read(
+        io: &Io,
+        dir: &Path,
+        unreadable: Unreadable,
+    ) -> Result<Found, DiskError> {
+        let path = dir.join(STATE_NAME);
+        let file = match io.disk().open(&path, OpenOptions::READ).await {
+            Err(error) if error.kind == DiskErrorKind::NotFound => return Ok(Found::Nothing),
+            file => file?,
+        };
+        let mut around = Around::again();
+        let bytes = match unreadable {
+            Unreadable::Fails => {
+                let (bytes, read) = file.read_at(BytesMut::zeroed(2 * SLOT_LEN), 0).await;
+                read.map(|_| bytes.freeze())?
+            }
+            Unreadable::IsDamage => around.bytes(file.as_ref(), 0, 2 * SLOT_LEN).await?,
+        };
+        let (first, second) = bytes.split_at_checked(SLOT_LEN).unwrap_or((&bytes, &[]));
+        let newest = [first, second]
+            .into_iter()
+            .filter_map(|slot| State::decode(slot).ok())
+            .max_by_key(|state| state.generation);
+        Ok(match newest {
+            Some(state) => Found::State(state),
+            None if let Some(error) = around.error_in(0, u64::MAX) => {
+                Found::Unreadable(error.clone())
+            }
+            None if bytes.iter().all(|byte| *byte == 0) => Found::Nothing,
+            None => Found::BothDamaged,
+        })
+    }
+
+    /// Opens the file for writing, with `current` as what it holds (or shall hold after the first save).
+    ///
+    /// # Errors
+    /// The disk's.
+    pub(crate) async fn open(io: &Io, dir: &Path, current: State) -> Result<Self, DiskError> {
+        let path = dir.join(STATE_NAME);
+        let file = io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
+        Ok(Self { file, path, current })
+    }
+
+    /// Overwrites the older slot with `change` applied to the current state. Durable on return.
+    ///
+    /// # Errors
+    /// The disk's; the current state then stays what it was.
+    pub(crate) async fn save(&mut self, change: impl FnOnce(&mut State)) -> Result<(), DiskError> {
+        let mut next = self.current.clone();
+        change(&mut next);
+        next.generation = self.current.generation.saturating_add(1);
+        let slot = next.generation % 2;
+        self.file.write_all_at(vec![next.encode()], slot * SLOT_LEN_U64).await?;
+        self.file.sync_data().await?;
+        self.current = next;
+        Ok(())
+    }
+
+    /// Saves a change in both slots. On return it outlives the rot of either: for what must not be forgotten.
+    ///
+    /// # Errors
+    /// As [`Self::save`].
+    pub(crate) async fn promise(
+        &mut self,
+        change: impl FnOnce(&mut State),
+    ) -> Result<(), DiskError> {
+        self.save(change).await?;
+        self.save(|_| {}).await
+    }
+
+    /// What the newest slot holds.
+    pub(crate) fn current(&self) -> &State {
+        &self.current
+    }
+}
+
+impl std::fmt::Debug for Slots {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Slots").field("path", &self.path).field("current", &self.current).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn sample() -> State {
+        State {
+            vote: 3,
+            generation: 9,
+            members: Membership {
+                index: 70,
+                number: 5,
+                voters: vec![1, 2, 3],
+                learners: vec![1000],
+                changed_voter: 4,
+                table_index: 33,
+            },
+            members_before: Some(Membership {
+                index: 60,
+                number: 4,
+                table_index: 33,
+                ..Membership::first(vec![1, 2, 3, 4])
+            }),
+            ..State::solo(5, Uuid::from_u128(0x0102))
+        }
+    }
+
+    #[test]
+    fn what_was_written_is_read_back() {
+        assert_eq!(State::decode(&sample().encode()), Ok(sample()));
+        assert_eq!(sample().encode().len(), SLOT_LEN);
+    }
+
+    #[test]
+    fn the_first_bytes_never_change() {
+        let encoded = State::solo(5, Uuid::from_u128(0x0102)).encode();
+        let head: String = encoded[..120].iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(
+            head,
+            "5349455253544154010000000500040000000000000000000100000000000000000000000000000001000000\
+             0000000001000000000000000000000000000000000000000000010201000000000000000100000000000000\
+             0100000000000000010000000000000001000000000000000100000000000000"
+        );
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(128))]
+        #[test]
+        fn every_flipped_bit_is_noticed(bit in 0usize..SLOT_LEN * 8) {
+            let mut bytes = sample().encode().to_vec();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            prop_assert!(State::decode(&bytes).is_err());
+        }
+
+        #[test]
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..5000)) {
+            prop_assert!(State::decode(&bytes).is_err());
+        }
+    }
+}

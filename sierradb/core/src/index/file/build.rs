@@ -1,0 +1,545 @@
+//! Makes the pages of an `.idx` file from the frames of its segment, in their order.
+//!
+//! The sealer and the rebuilder push every frame and its events; [`IndexBuilder::finish`] sorts and lays out. The
+//! result is a function of the pushed facts alone: the same segment and seed give the same bytes, so an index can be
+//! checked by building it again.
+//!
+//! Entries with equal first 32 hash bits are kept on one page as long as they fit, so that the fences lead any
+//! question to exactly one page.
+//!
+//! Memory for n events: 18 B each while frames come, about 45 B each at the peak inside `finish`. Contradictions
+//! between facts (a gap in versions, falling offsets) are kept and returned by `finish`: they mean that the segment is
+//! damaged or its reader wrong, and no index may be made of it.
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use super::build_streams::{StreamEvent, StreamFacts, Streams};
+use super::footer::{Footer, Format};
+use super::id_times::IdTimes;
+use super::layout::{Lists, pack, prefix, put_filter, put_together, sorted_by_hash};
+use super::page::{Extent, PageWriter, Section};
+use crate::base::hash::{event_id_hash, idempotency_hash};
+
+/// Frames between two entries of the R section.
+pub(crate) const LOG_EVERY: u64 = 64;
+/// Most bits of an offset / 8, so that an entry keeps at least 32 of its hash.
+pub(crate) const MAX_OFFSET_BITS: u8 = 32;
+
+/// Collects facts; see the module.
+pub(crate) struct IndexBuilder {
+    options: BuildOptions,
+    offset_bits: u8,
+    /// Per event, in order.
+    hashes: Vec<u64>,
+    offsets: Vec<u32>,
+    /// Places in `partitions`.
+    event_partitions: Vec<u16>,
+    /// Hash and offset / 8 of idempotency keys.
+    keys: Vec<(u64, u32)>,
+    streams: Streams,
+    /// In the order in which they came.
+    partitions: Vec<PartitionFacts>,
+    /// By partition, where its facts are in `partitions`, counted from 1; 0 is nowhere.
+    partition_places: Vec<u32>,
+    log: Vec<LogEntry>,
+    last: Option<FrameFact>,
+    /// Offset / 8 of the last frame.
+    last_offset: u32,
+    last_has_events: bool,
+    /// Of some ids only 32 bits of the hash are known: none has more, and there is no filter.
+    is_coarse: bool,
+    id_times: IdTimes,
+    min_append_ns: u64,
+    max_append_ns: u64,
+    error: Option<BuildError>,
+}
+
+struct PartitionFacts {
+    partition: u16,
+    first_sequence: u64,
+    first_offset: u32,
+    count: u32,
+}
+
+struct LogEntry {
+    index: u64,
+    term: u64,
+    offset: u64,
+}
+
+impl IndexBuilder {
+    /// Begins an index.
+    pub(crate) fn new(options: BuildOptions) -> Self {
+        let units = options.segment_size.div_ceil(8).max(1);
+        let bits = units.checked_next_power_of_two().map_or(64, u64::trailing_zeros);
+        let expected = options.expected_events;
+        Self {
+            options,
+            offset_bits: u8::try_from(bits).unwrap_or(64),
+            hashes: Vec::with_capacity(expected),
+            offsets: Vec::with_capacity(expected),
+            event_partitions: Vec::with_capacity(expected),
+            keys: Vec::new(),
+            streams: Streams::new(expected),
+            partitions: Vec::new(),
+            partition_places: Vec::new(),
+            log: Vec::new(),
+            last: None,
+            last_offset: 0,
+            last_has_events: false,
+            is_coarse: false,
+            id_times: IdTimes::default(),
+            min_append_ns: u64::MAX,
+            max_append_ns: 0,
+            error: None,
+        }
+    }
+
+    /// The next frame, whatever its kind.
+    pub(crate) fn frame(&mut self, frame: FrameFact) {
+        let outcome = self.try_frame(frame);
+        self.note(outcome);
+    }
+
+    /// The next event of the last frame.
+    pub(crate) fn event(&mut self, event: EventFact<'_>) {
+        let outcome = self.try_event(event);
+        self.note(outcome);
+    }
+
+    /// The next event of the last frame, if that frame is damaged. From then on ids are found by 32 bits of their
+    /// hash; each look-up reads and compares the frame anyway.
+    pub(crate) fn lost_event(&mut self, event: LostEventFact<'_>) {
+        let outcome = self.try_lost_event(event);
+        self.note(outcome);
+    }
+
+    /// Keeps the first error; streams may still have an earlier one.
+    fn note(&mut self, outcome: Result<(), BuildError>) {
+        if let Err(error) = outcome {
+            let first = self.streams.settle().err().unwrap_or(error);
+            self.error.get_or_insert(first);
+        }
+    }
+
+    fn try_frame(&mut self, frame: FrameFact) -> Result<(), BuildError> {
+        let before = self.last.map_or(0, |last| last.offset);
+        let misplaced = BuildError::FrameOffset { before, offset: frame.offset };
+        let units = u32::try_from(frame.offset / 8).map_err(|_| misplaced)?;
+        let fits = self.offset_bits >= 32 || units >> self.offset_bits == 0;
+        if !frame.offset.is_multiple_of(8) || frame.offset <= before || !fits {
+            return Err(misplaced);
+        }
+        let expected = self.last.map_or(self.options.first_index, |last| last.index + 1);
+        if frame.index != expected {
+            return Err(BuildError::FrameIndex { expected, found: frame.index });
+        }
+        let distance = frame.index - self.options.first_index;
+        if distance.is_multiple_of(LOG_EVERY)
+            || self.last.is_none_or(|last| last.term != frame.term)
+        {
+            self.log.push(LogEntry { index: frame.index, term: frame.term, offset: frame.offset });
+        }
+        self.last = Some(frame);
+        self.last_offset = units;
+        self.last_has_events = false;
+        Ok(())
+    }
+
+    fn try_event(&mut self, event: EventFact<'_>) -> Result<(), BuildError> {
+        let hash = event_id_hash(self.options.hash_seed, event.event_id);
+        let key = Some(event.partition_key);
+        let frame = self.count(event.stream_id, key, event.stream_version, hash)?;
+        self.id_times.add(event.event_id);
+        if let Some(key) = event.idempotency_key {
+            let hash = idempotency_hash(self.options.hash_seed, frame.partition, key);
+            self.keys.push((hash, self.last_offset));
+        }
+        Ok(())
+    }
+
+    fn try_lost_event(&mut self, event: LostEventFact<'_>) -> Result<(), BuildError> {
+        self.is_coarse = true;
+        self.id_times = IdTimes::any();
+        let mut hashes = event.hashes.iter().map(|hash| u64::from(*hash) << 32);
+        let first = hashes.next().ok_or(BuildError::UnknownId { version: event.stream_version })?;
+        self.count(event.stream_id, None, event.stream_version, first)?;
+        let offset = self.last_offset;
+        self.keys.extend(hashes.map(|hash| (hash, offset)));
+        Ok(())
+    }
+
+    /// An event of the last frame, which is returned.
+    fn count(
+        &mut self,
+        stream_id: &[u8],
+        partition_key: Option<&Uuid>,
+        version: u64,
+        hash: u64,
+    ) -> Result<FrameFact, BuildError> {
+        let frame = self.last.ok_or(BuildError::EventWithoutFrame)?;
+        let partition = self.count_in_partition(frame)?;
+        let event =
+            StreamEvent::new(self.options.hash_seed, frame, stream_id, partition_key, version);
+        self.streams.push(event)?;
+        self.hashes.push(hash);
+        self.offsets.push(self.last_offset);
+        self.event_partitions.push(partition);
+        self.last_has_events = true;
+        self.min_append_ns = self.min_append_ns.min(frame.append_time_ns);
+        self.max_append_ns = self.max_append_ns.max(frame.append_time_ns);
+        Ok(frame)
+    }
+
+    /// Adds the event to its partition; returns where that is among `partitions`.
+    fn count_in_partition(&mut self, frame: FrameFact) -> Result<u16, BuildError> {
+        let place = self.place_of(frame)?;
+        let too_many = BuildError::TooMany { what: "events" };
+        let facts = self.partitions.get_mut(usize::from(place)).ok_or(too_many)?;
+        let expected = facts.first_sequence.saturating_add(u64::from(facts.count));
+        if !self.last_has_events && frame.first_sequence != expected {
+            let (partition, found) = (frame.partition, frame.first_sequence);
+            return Err(BuildError::Sequence { partition, expected, found });
+        }
+        facts.count = facts.count.checked_add(1).ok_or(too_many)?;
+        Ok(place)
+    }
+
+    /// Where the facts of the frame's partition are; they begin with it if there were none.
+    fn place_of(&mut self, frame: FrameFact) -> Result<u16, BuildError> {
+        let too_many = BuildError::TooMany { what: "partitions" };
+        let at = usize::from(frame.partition);
+        if self.partition_places.len() <= at {
+            self.partition_places.resize(at + 1, 0);
+        }
+        let place = self.partition_places.get_mut(at).ok_or(too_many)?;
+        if *place == 0 {
+            self.partitions.push(PartitionFacts {
+                partition: frame.partition,
+                first_sequence: frame.first_sequence,
+                first_offset: self.last_offset,
+                count: 0,
+            });
+            *place = u32::try_from(self.partitions.len()).map_err(|_| too_many)?;
+        }
+        u16::try_from(*place - 1).map_err(|_| too_many)
+    }
+
+    /// Lays the file out; returns its bytes in pieces, for [`write`].
+    ///
+    /// # Errors
+    /// The first contradiction between the facts, or one with `end`.
+    pub(crate) fn finish(mut self, end: SegmentEnd) -> Result<Vec<Bytes>, BuildError> {
+        let settled = self.streams.settle();
+        self.note(settled);
+        self.check_end(end)?;
+        if self.is_coarse {
+            self.offset_bits = MAX_OFFSET_BITS;
+        }
+        self.streams.forget_hashes();
+        let mut writer = PageWriter::new(self.options.segment_number);
+        let mut fences = Vec::new();
+        let mut sections = [Extent::default(); 9];
+        let mut note = |section: Section, extent| {
+            if let Some(at) = sections.get_mut(usize::from(section.tag()) - 1) {
+                *at = extent;
+            }
+        };
+        let (events, mut event_hashes) = (self.hashes.len(), Vec::new());
+        note(Section::Events, self.put_events(&mut writer, &mut fences, &mut event_hashes));
+        let (lists, stream_lists) = self.put_stream_postings(&mut writer)?;
+        note(Section::StreamPostings, lists);
+        let mut stream_hashes = Vec::with_capacity(self.streams.facts.len());
+        let streams = self.put_streams(&mut writer, &stream_lists, &mut fences, &mut stream_hashes);
+        note(Section::Streams, streams);
+        drop((stream_lists, std::mem::take(&mut self.streams.facts)));
+        let (lists, partition_lists) = self.put_partition_postings(&mut writer)?;
+        note(Section::PartitionPostings, lists);
+        note(Section::Log, self.put_log(&mut writer, &mut fences));
+        (self.offsets, self.event_partitions) = (Vec::new(), Vec::new());
+        if self.is_coarse {
+            event_hashes.clear(); // it would deny ids of which only a part is known
+        }
+        let (event_filter, extent) = put_filter(&mut writer, Section::EventFilter, event_hashes);
+        note(Section::EventFilter, extent);
+        let (stream_filter, extent) = put_filter(&mut writer, Section::StreamFilter, stream_hashes);
+        note(Section::StreamFilter, extent);
+        note(Section::Partitions, self.put_partitions(&mut writer, &partition_lists));
+        writer.begin(Section::Fences);
+        fences.iter().for_each(|fence: &u32| writer.entry(&fence.to_le_bytes()));
+        note(Section::Fences, writer.end());
+        let footer = Footer {
+            format: self.options.format,
+            id_times: self.id_times,
+            offset_bits: self.offset_bits,
+            segment_number: self.options.segment_number,
+            hash_seed: self.options.hash_seed,
+            first_index: self.options.first_index,
+            last_index: end.last_index,
+            last_term: self.last.map_or(0, |last| last.term),
+            min_append_ns: if events == 0 { 0 } else { self.min_append_ns },
+            max_append_ns: self.max_append_ns,
+            used_len: end.used_len,
+            events: u64::try_from(events).unwrap_or(u64::MAX),
+            frames: end.last_index + 1 - self.options.first_index,
+            end_chain: end.end_chain,
+            pages: writer.next_page() + 1,
+            segment_digest: end.segment_digest,
+            event_filter,
+            stream_filter,
+            sections,
+        };
+        writer.begin(Section::Footer);
+        writer.bytes(&footer.encode());
+        writer.end();
+        Ok(writer.finish())
+    }
+
+    fn check_end(&self, end: SegmentEnd) -> Result<(), BuildError> {
+        if let Some(error) = self.error {
+            return Err(error);
+        }
+        if self.offset_bits > MAX_OFFSET_BITS {
+            return Err(BuildError::TooMany { what: "bytes per segment" });
+        }
+        let last_index = self.last.map_or(self.options.first_index - 1, |last| last.index);
+        if end.last_index != last_index {
+            let (expected, found) = (last_index, end.last_index);
+            return Err(BuildError::End { field: "last index", expected, found });
+        }
+        if let Some(last) = self.last {
+            if end.end_chain != last.header_crc {
+                let (expected, found) = (last.header_crc.into(), end.end_chain.into());
+                return Err(BuildError::End { field: "chain", expected, found });
+            }
+            if end.used_len <= last.offset {
+                let (expected, found) = (last.offset, end.used_len);
+                return Err(BuildError::End { field: "used length", expected, found });
+            }
+        }
+        Ok(())
+    }
+
+    /// Also hands out all hashes, sorted.
+    fn put_events(
+        &mut self,
+        writer: &mut PageWriter,
+        fences: &mut Vec<u32>,
+        hashes: &mut Vec<u64>,
+    ) -> Extent {
+        let events = std::mem::take(&mut self.hashes);
+        let entries = events.iter().copied().zip(self.offsets.iter().copied());
+        let entries = sorted_by_hash(entries.chain(self.keys.iter().copied()));
+        drop(events);
+        writer.begin(Section::Events);
+        let mut packed: Vec<u64> = Vec::new();
+        for equal in entries.chunk_by(|a, b| prefix(a.0) == prefix(b.0)) {
+            packed.clear();
+            packed
+                .extend(equal.iter().map(|(hash, offset)| pack(*hash, *offset, self.offset_bits)));
+            packed.sort_unstable(); // offsets have taken the place of lower bits
+            put_together(
+                writer,
+                fences,
+                packed.iter().map(|entry| (prefix(*entry), entry.to_le_bytes())),
+            );
+        }
+        hashes.extend(entries.iter().map(|(hash, _)| *hash));
+        writer.end()
+    }
+
+    /// Writes the lists of all streams, in the order of their hashes; returns, in that order, the number of each
+    /// stream and where its list begins.
+    fn put_stream_postings(
+        &mut self,
+        writer: &mut PageWriter,
+    ) -> Result<(Extent, Vec<(u32, u32)>), BuildError> {
+        let counts: Vec<u32> = self.streams.facts.iter().map(|stream| stream.count).collect();
+        let groups = std::mem::take(&mut self.streams.of_events);
+        let lists = Lists::new(&counts, groups.into_iter(), &self.offsets);
+        let mut order = sorted_by_hash(self.streams.facts.iter().map(|it| it.hash).zip(0..));
+        for equal in order.chunk_by_mut(|a, b| a.0 == b.0) {
+            equal.sort_unstable_by_key(|(_, number)| {
+                self.streams.get(*number).map(|it| (it.partition, it.first_offset, it.second))
+            });
+        }
+        let order: Vec<u32> = order.into_iter().map(|(_, number)| number).collect();
+        writer.begin(Section::StreamPostings);
+        let starts = lists.put(writer, order.iter().copied())?;
+        Ok((writer.end(), order.into_iter().zip(starts).collect()))
+    }
+
+    fn put_streams(
+        &self,
+        writer: &mut PageWriter,
+        lists: &[(u32, u32)],
+        fences: &mut Vec<u32>,
+        hashes: &mut Vec<u64>,
+    ) -> Extent {
+        let streams: Vec<(&StreamFacts, u32)> = lists
+            .iter()
+            .filter_map(|(number, start)| Some((self.streams.get(*number)?, *start)))
+            .collect();
+        writer.begin(Section::Streams);
+        for equal in streams.chunk_by(|a, b| prefix(a.0.hash) == prefix(b.0.hash)) {
+            hashes.extend(equal.iter().map(|(stream, _)| stream.hash));
+            let entries = equal.iter().map(|(stream, start)| {
+                (prefix(stream.hash), stream.entry(*start, self.options.format))
+            });
+            put_together(writer, fences, entries);
+        }
+        writer.end()
+    }
+
+    /// Likewise for partitions, which are written in the order of their numbers.
+    fn put_partition_postings(
+        &self,
+        writer: &mut PageWriter,
+    ) -> Result<(Extent, Vec<(u32, u32)>), BuildError> {
+        let counts: Vec<u32> = self.partitions.iter().map(|facts| facts.count).collect();
+        let groups = self.event_partitions.iter().map(|place| u32::from(*place));
+        let lists = Lists::new(&counts, groups, &self.offsets);
+        let order = self.partition_places.iter().filter_map(|place| place.checked_sub(1));
+        writer.begin(Section::PartitionPostings);
+        let starts = lists.put(writer, order.clone())?;
+        Ok((writer.end(), order.zip(starts).collect()))
+    }
+
+    fn put_partitions(&self, writer: &mut PageWriter, lists: &[(u32, u32)]) -> Extent {
+        writer.begin(Section::Partitions);
+        for (place, start) in lists {
+            let place = usize::try_from(*place).ok();
+            let Some(facts) = place.and_then(|place| self.partitions.get(place)) else { continue };
+            let mut entry = Vec::with_capacity(24);
+            entry.extend(facts.partition.to_le_bytes());
+            entry.extend([0; 2]);
+            entry.extend(facts.count.to_le_bytes());
+            entry.extend(facts.first_sequence.to_le_bytes());
+            entry.extend(start.to_le_bytes());
+            entry.extend(facts.first_offset.to_le_bytes());
+            writer.entry(&entry);
+        }
+        writer.end()
+    }
+
+    fn put_log(&self, writer: &mut PageWriter, fences: &mut Vec<u32>) -> Extent {
+        writer.begin(Section::Log);
+        for entry in &self.log {
+            if writer.at_page_start() {
+                // A segment has fewer frames than multiples of 8 below 32 bits of them.
+                let distance = entry.index - self.options.first_index;
+                fences.push(u32::try_from(distance).unwrap_or(u32::MAX));
+            }
+            let mut bytes = [0; 24];
+            let fields = [entry.index, entry.term, entry.offset];
+            for (to, from) in bytes.iter_mut().zip(fields.into_iter().flat_map(u64::to_le_bytes)) {
+                *to = from;
+            }
+            writer.entry(&bytes);
+        }
+        writer.end()
+    }
+}
+
+/// What is known before the first frame.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct BuildOptions {
+    pub(crate) format: Format,
+    /// Seed of the database's hashes, from the manifest.
+    pub(crate) hash_seed: u64,
+    /// Number of the segment.
+    pub(crate) segment_number: u64,
+    /// Log index of its first frame.
+    pub(crate) first_index: u64,
+    /// Its size limit in bytes, which decides how entries are packed.
+    pub(crate) segment_size: u64,
+    /// How many events will come, if known: saves growing. 0 is fine.
+    pub(crate) expected_events: usize,
+}
+
+/// A frame of any kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FrameFact {
+    /// Where it begins in the segment.
+    pub(crate) offset: u64,
+    /// Its log index.
+    pub(crate) index: u64,
+    /// Its term.
+    pub(crate) term: u64,
+    /// Its partition; meaningless without events.
+    pub(crate) partition: u16,
+    /// Sequence of its first event; meaningless without events.
+    pub(crate) first_sequence: u64,
+    /// Append time of its events; meaningless without events.
+    pub(crate) append_time_ns: u64,
+    /// Checksum of its header.
+    pub(crate) header_crc: u32,
+}
+
+/// An event of the frame pushed last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct EventFact<'a> {
+    /// Its id.
+    pub(crate) event_id: &'a Uuid,
+    /// That of its transaction.
+    pub(crate) partition_key: &'a Uuid,
+    /// Its stream.
+    pub(crate) stream_id: &'a [u8],
+    /// Its version in the stream.
+    pub(crate) stream_version: u64,
+    /// The transaction's idempotency key, on its first event.
+    pub(crate) idempotency_key: Option<&'a [u8]>,
+}
+
+/// An event of the frame pushed last, which cannot be read any more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LostEventFact<'a> {
+    /// Its stream.
+    pub(crate) stream_id: &'a [u8],
+    /// Its version in the stream.
+    pub(crate) stream_version: u64,
+    /// Upper 32 bits of hashes, among them that of its id and, if it has one, of its idempotency key.
+    pub(crate) hashes: &'a [u32],
+}
+
+/// What is known after the last frame.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SegmentEnd {
+    /// Length of the segment.
+    pub(crate) used_len: u64,
+    /// Log index of the last frame.
+    pub(crate) last_index: u64,
+    /// Header checksum of the last frame.
+    pub(crate) end_chain: u32,
+    /// xxh3-128 of the whole segment file.
+    pub(crate) segment_digest: u128,
+}
+
+/// Facts that contradict each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum BuildError {
+    #[error("frame at offset {offset} after one at {before}")]
+    FrameOffset { before: u64, offset: u64 },
+    #[error("frame with index {found} where {expected} was expected")]
+    FrameIndex { expected: u64, found: u64 },
+    #[error("no hash is known of the id of an event of version {version}")]
+    UnknownId { version: u64 },
+    #[error("event before the first frame")]
+    EventWithoutFrame,
+    #[error("partition {partition}: sequence {found} where {expected} was expected")]
+    Sequence { partition: u16, expected: u64, found: u64 },
+    #[error(
+        "stream of partition {partition}: version {found} where {expected} was expected, at offset {offset}"
+    )]
+    Version { partition: u16, offset: u64, expected: u64, found: u64 },
+    #[error("stream id of {len} bytes at offset {offset}")]
+    StreamId { offset: u64, len: usize },
+    #[error("the segment ends with {field} {found}, its last frame says {expected}")]
+    End { field: &'static str, expected: u64, found: u64 },
+    #[error("too many {what} for one index")]
+    TooMany { what: &'static str },
+}
+
+#[cfg(test)]
+mod tests;

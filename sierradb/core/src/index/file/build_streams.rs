@@ -1,0 +1,187 @@
+//! The streams of a segment, and which of them each event belongs to.
+//!
+//! Each event asks for its stream by hash, and both the table and the stream lie where chance put them, far from the
+//! processor. So events wait for each other: a group looks at all its places at once, and the waits for memory come
+//! together instead of one after another.
+
+use bytes::BufMut;
+use uuid::Uuid;
+
+use super::build::{BuildError, FrameFact};
+use super::footer::Format;
+use super::layout::StreamTable;
+use crate::base::hash::{NO_CHECK_WORD, check_word, second_hash, stream_hash};
+
+/// Events of a group. More would save little, and the group itself should stay close.
+const GROUP_LEN: usize = 64;
+
+/// See the module.
+pub(crate) struct Streams {
+    /// In the order in which they came.
+    pub(crate) facts: Vec<StreamFacts>,
+    /// Per event, in order, the number of its stream.
+    pub(crate) of_events: Vec<u32>,
+    by_hash: StreamTable,
+    /// Events whose streams have not been looked up yet.
+    waiting: Vec<StreamEvent>,
+}
+
+/// A stream in this segment.
+pub(crate) struct StreamFacts {
+    pub(crate) hash: u64,
+    /// A second hash of the same bytes: streams are told apart by 128 bits.
+    pub(crate) second: u64,
+    first_version: u64,
+    pub(crate) first_offset: u32,
+    pub(crate) count: u32,
+    pub(crate) partition: u16,
+    id_len: u8,
+    check: u32,
+}
+
+/// An event and what tells its stream.
+#[derive(Clone, Copy)]
+pub(crate) struct StreamEvent {
+    hash: u64,
+    second: u64,
+    version: u64,
+    frame_offset: u64,
+    id_len: usize,
+    check: u32,
+    partition: u16,
+}
+
+impl StreamEvent {
+    /// An event of `frame`; the key of a lost one is not known.
+    pub(crate) fn new(
+        hash_seed: u64,
+        frame: FrameFact,
+        stream_id: &[u8],
+        partition_key: Option<&Uuid>,
+        version: u64,
+    ) -> Self {
+        let partition = frame.partition;
+        let second = second_hash(hash_seed, partition, stream_id);
+        Self {
+            hash: stream_hash(hash_seed, partition, stream_id),
+            second,
+            check: partition_key.map_or(NO_CHECK_WORD, |key| check_word(second, Some(key))),
+            version,
+            frame_offset: frame.offset,
+            id_len: stream_id.len(),
+            partition,
+        }
+    }
+}
+
+impl Streams {
+    /// None yet, of so many events.
+    pub(crate) fn new(expected_events: usize) -> Self {
+        Self {
+            // What is not used of it takes no memory; to grow would leave half as much behind.
+            facts: Vec::with_capacity(expected_events),
+            of_events: Vec::with_capacity(expected_events),
+            by_hash: StreamTable::default(),
+            waiting: Vec::with_capacity(GROUP_LEN),
+        }
+    }
+
+    /// The next event.
+    ///
+    /// # Errors
+    /// As [`Self::settle`], also for events before this one.
+    pub(crate) fn push(&mut self, event: StreamEvent) -> Result<(), BuildError> {
+        self.waiting.push(event);
+        if self.waiting.len() < GROUP_LEN { Ok(()) } else { self.settle() }
+    }
+
+    /// Finds the streams of all events so far.
+    ///
+    /// # Errors
+    /// The first event that contradicts those before it; what comes behind it is forgotten.
+    pub(crate) fn settle(&mut self) -> Result<(), BuildError> {
+        let mut waiting = std::mem::take(&mut self.waiting);
+        let seen = waiting.iter().fold(0, |seen, event| seen ^ self.look(event.hash));
+        std::hint::black_box(seen); // else the looks are left out as useless
+        let outcome = waiting.iter().try_for_each(|event| {
+            let number = self.count(event)?;
+            self.of_events.push(number);
+            Ok(())
+        });
+        waiting.clear();
+        self.waiting = waiting;
+        outcome
+    }
+
+    /// Touches what an event of this stream will change.
+    fn look(&self, hash: u64) -> u32 {
+        self.by_hash.first(hash).and_then(|number| self.get(number)).map_or(0, |found| found.count)
+    }
+
+    /// Adds the event to its stream; returns the stream's number.
+    fn count(&mut self, event: &StreamEvent) -> Result<u32, BuildError> {
+        let StreamEvent { hash, second, version: found, frame_offset: offset, .. } = *event;
+        let partition = event.partition;
+        let facts = &self.facts;
+        let known = self.by_hash.find(hash, |number| {
+            stream_at(facts, number).is_some_and(|stream| stream.second == second)
+        });
+        let stream = known.and_then(|number| self.facts.get_mut(usize::try_from(number).ok()?));
+        if let (Some(number), Some(stream)) = (known, stream) {
+            let expected = stream.first_version.saturating_add(u64::from(stream.count));
+            if found != expected {
+                return Err(BuildError::Version { partition, offset, expected, found });
+            }
+            // Cannot overflow: a stream has no more events than its partition, which was counted before.
+            stream.count = stream.count.saturating_add(1);
+            return Ok(number);
+        }
+        let bad_id = BuildError::StreamId { offset, len: event.id_len };
+        let number = u32::try_from(self.facts.len());
+        let number = number.map_err(|_| BuildError::TooMany { what: "streams" })?;
+        self.facts.push(StreamFacts {
+            hash,
+            second,
+            first_version: found,
+            first_offset: u32::try_from(offset / 8).map_err(|_| bad_id)?,
+            count: 1,
+            check: event.check,
+            partition,
+            id_len: u8::try_from(event.id_len).map_err(|_| bad_id)?,
+        });
+        self.by_hash.insert(hash, number);
+        Ok(number)
+    }
+
+    /// The stream with this number.
+    pub(crate) fn get(&self, number: u32) -> Option<&StreamFacts> {
+        stream_at(&self.facts, number)
+    }
+
+    /// Frees what finds streams, once all events are settled.
+    pub(crate) fn forget_hashes(&mut self) {
+        self.by_hash = StreamTable::default();
+    }
+}
+
+impl StreamFacts {
+    /// The 32 bytes of the S section.
+    pub(crate) fn entry(&self, list_start: u32, format: Format) -> [u8; 32] {
+        let mut bytes = [0; 32];
+        let mut rest = bytes.as_mut_slice();
+        rest.put_u64_le(self.hash);
+        rest.put_u64_le(self.first_version);
+        rest.put_u32_le(self.count);
+        rest.put_u32_le(list_start);
+        rest.put_u32_le(self.first_offset);
+        rest.put_u32_le(match format {
+            Format::V1 => u32::from(self.partition) | u32::from(self.id_len) << 16,
+            Format::V2 => self.check,
+        });
+        bytes
+    }
+}
+
+fn stream_at(facts: &[StreamFacts], number: u32) -> Option<&StreamFacts> {
+    facts.get(usize::try_from(number).ok()?)
+}

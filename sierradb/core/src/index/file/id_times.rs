@@ -1,0 +1,127 @@
+//! When the event ids of a segment were made, as far as they tell it: ids of version 7 begin with their time.
+//!
+//! An id whose time lies outside all intervals is not in the segment, whatever clocks said. So a new id is ruled out of
+//! old segments without their filters. There are several intervals so that a few ids from a clock that is far off do
+//! not make one that holds everything.
+
+use smallvec::SmallVec;
+use uuid::Uuid;
+
+use super::page::take;
+
+/// Most intervals; then the two that are closest become one. Part of the format.
+const MAX_INTERVALS: usize = 8;
+
+/// Intervals of milliseconds, both ends included, ascending and apart.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct IdTimes(SmallVec<[(u64, u64); MAX_INTERVALS + 1]>);
+
+impl IdTimes {
+    /// For ids that are not known.
+    pub(crate) fn any() -> Self {
+        Self(SmallVec::from_slice(&[(0, u64::MAX)]))
+    }
+
+    pub(crate) fn add(&mut self, id: &Uuid) {
+        if let Some(time) = time_ms(id).filter(|time| !self.has(*time)) {
+            self.cover((time, time));
+        }
+    }
+
+    /// Holds all that `other` holds, too.
+    pub(crate) fn join(&mut self, other: &Self) {
+        other.0.iter().for_each(|interval| self.cover(*interval));
+    }
+
+    /// Whether `id` surely was not added.
+    pub(crate) fn lacks(&self, id: &Uuid) -> bool {
+        time_ms(id).is_some_and(|time| !self.has(time))
+    }
+
+    /// Their number u32, then first and last millisecond of each, u64.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.extend(u32::try_from(self.0.len()).unwrap_or(0).to_le_bytes());
+        let ends = self.0.iter().flat_map(|(first, last)| [*first, *last]);
+        out.extend(ends.flat_map(u64::to_le_bytes));
+    }
+
+    pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        let count = usize::try_from(take(bytes).map(u32::from_le_bytes)?).ok()?;
+        if count > MAX_INTERVALS {
+            return None;
+        }
+        let mut end = || take(bytes).map(u64::from_le_bytes);
+        (0..count).map(|_| end().zip(end())).collect::<Option<_>>().map(Self)
+    }
+
+    /// For a deliberate bug.
+    pub(crate) fn forget_latest(&mut self) {
+        self.0.pop();
+    }
+
+    fn has(&self, time: u64) -> bool {
+        self.0.iter().rev().any(|(first, last)| (*first..=*last).contains(&time))
+    }
+
+    fn cover(&mut self, interval: (u64, u64)) {
+        self.0.insert(self.0.partition_point(|other| *other < interval), interval);
+        while let Some((gap, at)) = self.narrowest_gap()
+            && (gap <= 1 || self.0.len() > MAX_INTERVALS)
+        {
+            let (_, end) = self.0.remove(at + 1);
+            if let Some((_, last)) = self.0.get_mut(at) {
+                *last = end.max(*last);
+            }
+        }
+    }
+
+    /// Its width, and the interval before it.
+    fn narrowest_gap(&self) -> Option<(u64, usize)> {
+        let pairs = self.0.iter().zip(self.0.iter().skip(1));
+        pairs.map(|((_, last), (first, _))| first.saturating_sub(*last)).zip(0..).min()
+    }
+}
+
+fn time_ms(id: &Uuid) -> Option<u64> {
+    (id.get_version_num() == 7).then(|| id.as_u64_pair().0 >> 16)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use sierradb_protocol::id::uuid_v7_with_partition_hash_from;
+
+    use super::*;
+
+    fn id(time_ms: u64) -> Uuid {
+        uuid_v7_with_partition_hash_from(time_ms, 1, 2, 3)
+    }
+
+    fn of(times: impl IntoIterator<Item = u64>) -> IdTimes {
+        let mut all = IdTimes::default();
+        times.into_iter().for_each(|time| all.add(&id(time)));
+        all
+    }
+
+    proptest! {
+        #[test]
+        fn no_id_is_denied_that_was_added_joined_or_stored(
+            own in prop::collection::vec(0_u64..300, 0..40),
+            other in prop::collection::vec(0_u64..300, 0..40),
+        ) {
+            let mut times = of(own.clone());
+            times.join(&of(other.clone()));
+            let mut bytes = Vec::new();
+            times.encode(&mut bytes);
+            let times = IdTimes::decode(&mut bytes.as_slice()).unwrap();
+            prop_assert!(own.iter().chain(&other).all(|time| !times.lacks(&id(*time))));
+        }
+    }
+
+    #[test]
+    fn a_few_clocks_far_off_leave_the_present_ruled_out() {
+        let times = of([5, 1 << 47].into_iter().chain((1_000_000..1_010_000).step_by(3)));
+        assert!(times.lacks(&id(1_010_001)));
+        assert!(!times.lacks(&Uuid::from_u128(9)), "other ids tell no time");
+    }
+}

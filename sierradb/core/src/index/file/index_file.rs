@@ -1,0 +1,117 @@
+//! Stores an index file: whole under its name, or not at all.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sierradb_io::{Disk, DiskError, DiskErrorKind, File, Io, OpenOptions};
+
+/// Name of an index file.
+pub(crate) fn file_name(segment_number: u64) -> String {
+    format!("{segment_number:010}.idx")
+}
+
+/// Stores an index under its name in `dir`. On return it is durable, name included.
+///
+/// It is written as `<name>.tmp`, synced, renamed, and the directory synced: a crash leaves the whole file or none
+/// under the name. What an earlier attempt left as `.tmp` is removed first, since a failed sync poisons its file.
+///
+/// # Errors
+/// What the disk said. The index is not there then, or not surely so; try again with a new call.
+pub(crate) async fn write(
+    io: &Io,
+    dir: &Path,
+    number: u64,
+    pages: Vec<Bytes>,
+) -> Result<(), DiskError> {
+    write_on(io.disk(), dir, number, pages).await
+}
+
+async fn write_on(
+    disk: &dyn Disk,
+    dir: &Path,
+    number: u64,
+    pages: Vec<Bytes>,
+) -> Result<(), DiskError> {
+    let mut draft = Draft::create(disk, dir, &file_name(number)).await?;
+    for piece in pages {
+        draft.append(piece).await?;
+    }
+    draft.finish(disk).await
+}
+
+/// An index file on its way, as `<name>.tmp`.
+pub(crate) struct Draft {
+    pub(crate) file: Arc<dyn File>,
+    /// Bytes so far.
+    pub(crate) len: u64,
+    dir: PathBuf,
+    name: String,
+}
+
+impl Draft {
+    /// What follows the name of a file until it is whole.
+    pub(crate) const SUFFIX: &str = ".tmp";
+
+    pub(crate) async fn create(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Self, DiskError> {
+        let path = Self::path(dir, name);
+        match disk.remove(&path).await {
+            Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        let file = disk.open(&path, OpenOptions::CREATE_NEW).await?;
+        Ok(Self { file, len: 0, dir: dir.to_owned(), name: name.to_owned() })
+    }
+
+    pub(crate) async fn append(&mut self, pages: Bytes) -> Result<(), DiskError> {
+        let offset = self.len;
+        self.len += pages.len() as u64;
+        self.file.write_all_at(vec![pages], offset).await
+    }
+
+    /// On return it is durable under its name.
+    pub(crate) async fn finish(self, disk: &dyn Disk) -> Result<(), DiskError> {
+        self.file.sync_data().await?;
+        disk.rename(&Self::path(&self.dir, &self.name), &self.dir.join(&self.name)).await?;
+        disk.sync_dir(&self.dir).await
+    }
+
+    fn path(dir: &Path, name: &str) -> PathBuf {
+        dir.join(format!("{name}{}", Self::SUFFIX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::cache::testing::MemDisk;
+    use crate::index::testing::{SEGMENT, Sample, Shape};
+
+    const SHAPE: Shape = Shape { frames: 40, partitions: 3, streams: 4, events_per_frame: 3 };
+
+    #[test]
+    fn a_written_index_is_synced_renamed_and_its_name_synced() {
+        let disk = MemDisk::default();
+        disk.put("/b/0000000007.idx.tmp", b"left by a crash".to_vec());
+        let bytes = Sample::new(5, SHAPE).build();
+        let pieces = bytes.chunks(5000).map(Bytes::copy_from_slice).collect();
+        let dir = Path::new("/b");
+        write_on(&disk, dir, SEGMENT, pieces).now_or_never().unwrap().unwrap();
+        let files = disk.files.lock().unwrap();
+        let names: Vec<_> = files.keys().map(|path| path.display().to_string()).collect();
+        assert_eq!(names, ["/b/0000000007.idx"]);
+        assert_eq!(files.values().next().unwrap().content(), bytes);
+        assert_eq!(
+            *disk.journal.lock().unwrap(),
+            [
+                "remove /b/0000000007.idx.tmp",
+                "open /b/0000000007.idx.tmp",
+                "sync /b/0000000007.idx.tmp",
+                "rename /b/0000000007.idx.tmp /b/0000000007.idx",
+                "sync_dir /b",
+            ]
+        );
+    }
+}

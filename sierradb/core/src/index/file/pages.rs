@@ -1,0 +1,234 @@
+//! The pages of one `.idx` file, read through the block cache.
+//!
+//! Each page is a block of its own and is verified when it is loaded, so that a hit costs no checksum. Whole sections
+//! are read past the cache.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use sierradb_io::{DiskError, File, MutantFlag};
+
+use super::footer::FooterFault;
+use super::page::{BODY_LEN, Extent, HEADER_LEN, PAGE_LEN, PageFault, PagePlace, Section, entries};
+use crate::cache::block_cache::{BlockCache, BlockKey, Entered, FileId};
+use crate::cache::fetch::{read, try_read};
+
+/// Length of a page as a distance in a file.
+const PAGE_STEP: u64 = 4096;
+
+/// Most pages of a section that are read at once.
+const READ_PAGES: usize = 64;
+
+const _: () = assert!(PAGE_LEN == 4096);
+
+/// Why an index does not answer. Answer from the segment then, and build the index again.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum IndexError {
+    #[error("reading the index failed")]
+    Disk(#[from] DiskError),
+    /// The last page: the file cannot be opened.
+    #[error("footer of the index")]
+    Footer(#[source] FooterFault),
+    #[error("page {page} of the index, section {section}")]
+    Damaged {
+        section: Section,
+        page: u32,
+        #[source]
+        fault: PageFault,
+    },
+    /// A sound file that belongs to another segment, or to another state of this one.
+    #[error("index with {field} {found}, the segment has {expected}")]
+    Mismatch { field: &'static str, expected: u64, found: u64 },
+}
+
+impl IndexError {
+    /// A page with a good checksum says what cannot be.
+    pub(crate) fn content(section: Section, page: u32, what: &'static str) -> Self {
+        Self::Damaged { section, page, fault: PageFault::Content { what } }
+    }
+}
+
+/// See the module.
+pub(crate) struct Pages {
+    file: Arc<dyn File>,
+    cache: Arc<BlockCache>,
+    id: FileId,
+    segment_number: u64,
+    count: u32,
+    /// Deliberate bug: pages are not verified.
+    pub(crate) trusts: MutantFlag,
+}
+
+impl Pages {
+    /// A file of `count` pages, whose checksums cover `segment_number`.
+    pub(crate) fn new(
+        file: Arc<dyn File>,
+        cache: Arc<BlockCache>,
+        segment_number: u64,
+        count: u32,
+    ) -> Self {
+        let id = cache.next_file_id();
+        Self { file, cache, id, segment_number, count, trusts: MutantFlag::default() }
+    }
+
+    pub(crate) fn file(&self) -> &dyn File {
+        self.file.as_ref()
+    }
+
+    /// How many pages the file has.
+    pub(crate) fn count(&self) -> u32 {
+        self.count
+    }
+
+    /// The entries of a page if that needs no waiting. A bad page counts as "not without waiting".
+    pub(crate) fn try_entries(&self, section: Section, page: u32) -> Option<Bytes> {
+        let bytes = match self.cache.enter(self.key(page)) {
+            Entered::Hit(bytes) => bytes,
+            Entered::Wait(_) => return None,
+            Entered::Load(flight) => {
+                let bytes = try_read(self.file(), u64::from(page) * PAGE_STEP, PAGE_LEN).ok()??;
+                self.verify(page, &bytes).ok()?;
+                flight.land(bytes.clone());
+                bytes
+            }
+        };
+        entries_of(bytes, section, page).ok()
+    }
+
+    /// The entries of a page.
+    ///
+    /// # Errors
+    /// The disk failed, or this page is bad.
+    pub(crate) async fn entries(&self, section: Section, page: u32) -> Result<Bytes, IndexError> {
+        let bytes = self.cache.get_or_load(self.key(page), || self.load(section, page)).await?;
+        entries_of(bytes, section, page)
+    }
+
+    /// The entries of a page as the file has them now.
+    ///
+    /// # Errors
+    /// The disk failed, or this page is bad.
+    pub(crate) async fn entries_uncached(
+        &self,
+        section: Section,
+        page: u32,
+    ) -> Result<Bytes, IndexError> {
+        entries_of(self.load(section, page).await?, section, page)
+    }
+
+    /// All entries of a section.
+    ///
+    /// # Errors
+    /// The disk failed, or a page is bad.
+    pub(crate) async fn section(
+        &self,
+        section: Section,
+        extent: Extent,
+    ) -> Result<Vec<u8>, IndexError> {
+        let mut reader = self.reader(section, extent);
+        let mut all = Vec::with_capacity(extent.pages as usize * BODY_LEN);
+        while reader.read(self.file(), &mut all).await? {}
+        all.shrink_to_fit();
+        Ok(all)
+    }
+
+    pub(crate) fn reader(&self, section: Section, extent: Extent) -> SectionReader {
+        let reader = SectionReader::new(self.segment_number, section, extent);
+        SectionReader { trusts: self.trusts, ..reader }
+    }
+
+    async fn load(&self, section: Section, page: u32) -> Result<Bytes, IndexError> {
+        let bytes = read(self.file(), u64::from(page) * PAGE_STEP, PAGE_LEN).await?;
+        self.verify(page, &bytes).map_err(|fault| IndexError::Damaged { section, page, fault })?;
+        Ok(bytes)
+    }
+
+    fn key(&self, page: u32) -> BlockKey {
+        BlockKey { file: self.id, block: page.into() }
+    }
+
+    fn verify(&self, page: u32, bytes: &[u8]) -> Result<(), PageFault> {
+        let place = PagePlace { segment_number: self.segment_number, page };
+        if self.trusts.is_on() { Ok(()) } else { place.verify(bytes) }
+    }
+}
+
+impl Drop for Pages {
+    /// Blocks of a file that nobody can ask for again only take room.
+    fn drop(&mut self) {
+        self.cache.invalidate(self.id);
+    }
+}
+
+impl fmt::Debug for Pages {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pages").field("count", &self.count).finish_non_exhaustive()
+    }
+}
+
+/// Reads a section from its beginning to its end.
+pub(crate) struct SectionReader {
+    segment_number: u64,
+    section: Section,
+    left: Range<u32>,
+    /// Pages of one read.
+    step: usize,
+    trusts: MutantFlag,
+}
+
+impl SectionReader {
+    pub(crate) fn new(segment_number: u64, section: Section, extent: Extent) -> Self {
+        let left = extent.first_page..extent.first_page.saturating_add(extent.pages);
+        Self { segment_number, section, left, step: READ_PAGES, trusts: MutantFlag::default() }
+    }
+
+    /// The same with reads of at most so many pages.
+    pub(crate) fn by(self, pages: usize) -> Self {
+        Self { step: pages.clamp(1, READ_PAGES), ..self }
+    }
+
+    pub(crate) fn entry_len(&self) -> usize {
+        self.section.entry_len()
+    }
+
+    /// Appends the entries of the next pages to `out`; `false` at the end.
+    ///
+    /// # Errors
+    /// The disk failed, or a page is bad.
+    pub(crate) async fn read(
+        &mut self,
+        file: &dyn File,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, IndexError> {
+        let (section, count) = (self.section, self.left.len().min(self.step));
+        if count == 0 {
+            return Ok(false);
+        }
+        let bytes = read(file, u64::from(self.left.start) * PAGE_STEP, count * PAGE_LEN).await?;
+        let mut pages = bytes.chunks(PAGE_LEN);
+        for page in self.left.by_ref().take(count) {
+            let bytes = pages.next().unwrap_or_default(); // what the file lacks is short, hence bad
+            let place = PagePlace { segment_number: self.segment_number, page };
+            let verified = if self.trusts.is_on() { Ok(()) } else { place.verify(bytes) };
+            let found = verified.and_then(|()| entries(bytes, section));
+            out.extend_from_slice(found.map_err(|fault| IndexError::Damaged {
+                section,
+                page,
+                fault,
+            })?);
+        }
+        Ok(true)
+    }
+}
+
+/// The entries in the verified `bytes` of a page.
+fn entries_of(mut bytes: Bytes, section: Section, page: u32) -> Result<Bytes, IndexError> {
+    let len = entries(&bytes, section)
+        .map_err(|fault| IndexError::Damaged { section, page, fault })?
+        .len();
+    bytes.advance(HEADER_LEN);
+    bytes.truncate(len);
+    Ok(bytes)
+}

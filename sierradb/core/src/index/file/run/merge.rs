@@ -1,0 +1,252 @@
+//! Makes the file of a run from index files of segments, or from smaller runs.
+//!
+//! Keys are hashes, so a range of them holds a known share of all entries. The merge takes one range after the other
+//! from all inputs, sorts it and writes it; filters are then made range by range from what was written. Beside the
+//! fences it needs the same memory for a run of any size.
+//!
+//! The bytes depend on the segments alone, not on the runs that they came through: a run is checked by making it again.
+
+use bytes::Bytes;
+use sierradb_io::{DiskError, File, Io, mutant};
+
+use super::footer::{RunFooter, Sections, origin};
+use super::span::Span;
+use crate::index::file::entries::{CHECK_WORD_AT, segment_in_run};
+use crate::index::file::filter::{self, FilterShape, range_of};
+use crate::index::file::footer::Format;
+use crate::index::file::layout::{prefix, put_together};
+use crate::index::file::page::{Extent, Keys, PAGE_LEN, PageWriter, Section};
+use crate::index::file::pages::{IndexError, SectionReader};
+use crate::index::file::sorted_pages::key_of;
+use crate::index::lookup::sources::{Index, Sealed, Source};
+
+/// Entries that are sorted together, on average.
+const STEP_ENTRIES: u64 = 8_192;
+
+/// Entries that one part of a filter is made of, on average: to build it takes some 4 MB. Part of the format.
+const FILTER_PART_ENTRIES: u64 = 131_072;
+
+/// Bytes that all inputs together have read ahead.
+const READ_AHEAD_BYTES: usize = 4 << 20;
+
+/// Where the pages of a run go.
+pub(crate) trait Output {
+    /// The next pages.
+    fn put(&mut self, pages: Bytes) -> impl Future<Output = Result<(), MergeError>> + Send;
+
+    /// The file that has all pages so far.
+    fn file(&self) -> &dyn File;
+}
+
+/// Why no run was made.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MergeError {
+    #[error("the index of segments {span} cannot be read")]
+    Input {
+        span: Span,
+        #[source]
+        source: IndexError,
+    },
+    #[error("the run cannot be read")]
+    Output(#[from] IndexError),
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error("{why}")]
+    GivenUp { why: &'static str },
+}
+
+/// Merges the sources of `sealed` that make up `span`.
+///
+/// # Errors
+/// [`MergeError`]; what was put out is of no use then.
+pub(crate) async fn merge(
+    io: &Io,
+    sealed: &Sealed,
+    span: Span,
+    output: &mut impl Output,
+) -> Result<(), MergeError> {
+    let found = sealed.sources_of(span).zip(sealed.segments_of(span));
+    let (inputs, segments) = found.ok_or(MergeError::GivenUp { why: "its inputs have changed" })?;
+    // A segment that was sealed around damage knows fewer bits of its hashes. Then so does the run.
+    let offset_bits = inputs.iter().map(|input| input.index.offset_bits()).max().unwrap_or(0);
+    let writer = PageWriter::new(span.page_owner());
+    let mut merge = Merge { io, inputs, span, offset_bits, writer, output };
+    let events = merge.put::<{ Section::RunEvents.entry_len() }>(Keys::Events).await?;
+    let streams = merge.put::<{ Section::RunStreams.entry_len() }>(Keys::Streams).await?;
+    let footer = RunFooter { offset_bits, origin: origin(segments), events, streams };
+    merge.put_section(Section::Footer, &footer.encode()).await.map(drop)
+}
+
+struct Merge<'a, O> {
+    io: &'a Io,
+    /// Oldest first.
+    inputs: &'a [Source],
+    span: Span,
+    offset_bits: u8,
+    writer: PageWriter,
+    output: &'a mut O,
+}
+
+impl<O: Output> Merge<'_, O> {
+    /// All sections about `keys`, whose entries have `N` bytes.
+    async fn put<const N: usize>(&mut self, keys: Keys) -> Result<Sections, MergeError> {
+        let (entries, fences) = self.put_entries::<N>(keys).await?;
+        let (fingerprints, shapes) = self.put_filter(keys, entries).await?;
+        let shapes = self.put_section(Section::FilterShapes, &shapes).await?;
+        let fences: Vec<u8> = fences.into_iter().flat_map(u32::to_le_bytes).collect();
+        let fences = self.put_section(Section::Fences, &fences).await?;
+        Ok(Sections { entries, fingerprints, shapes, fences })
+    }
+
+    /// Also returns the fences.
+    async fn put_entries<const N: usize>(
+        &mut self,
+        keys: Keys,
+    ) -> Result<(Extent, Vec<u32>), MergeError> {
+        let (mut cursors, mut count) = (Vec::new(), 0);
+        for input in self.inputs {
+            let sorted = input.index.sorted(keys);
+            count += sorted.extent.entries;
+            let reader = sorted.pages.reader(sorted.section, sorted.extent);
+            cursors.push(Cursor::new(reader.by(READ_AHEAD_BYTES / PAGE_LEN / self.inputs.len())));
+        }
+        let steps = count.div_ceil(STEP_ENTRIES);
+        let (mut fences, mut entries) = (Vec::new(), Vec::<[u8; N]>::new());
+        self.writer.begin(keys.of_run());
+        for step in 0..steps {
+            entries.clear();
+            for (input, cursor) in self.inputs.iter().zip(&mut cursors) {
+                let (index, span) = (&input.index, input.index.span());
+                let change = Change::new(index, keys, self.span, self.offset_bits);
+                let file = index.sorted(keys).pages.file();
+                let taken = cursor.take(file, step, steps, |it| entries.push(change.apply(it)));
+                taken.await.map_err(|source| MergeError::Input { span, source })?;
+            }
+            let flipped = if mutant!(self.io, merge_keeps_older_head) { u16::MAX } else { 0 };
+            entries.sort_by_key(|entry| (key_of(entry), segment_in_run(entry) ^ flipped));
+            for equal in entries.chunk_by(|a, b| prefix(key_of(a)) == prefix(key_of(b))) {
+                let equal = equal.iter().map(|entry| (prefix(key_of(entry)), *entry));
+                put_together(&mut self.writer, &mut fences, equal);
+            }
+            self.flush().await?;
+        }
+        let extent = self.writer.end();
+        self.flush().await?;
+        Ok((extent, fences))
+    }
+
+    /// Also returns the shapes of its parts.
+    async fn put_filter(
+        &mut self,
+        keys: Keys,
+        entries: Extent,
+    ) -> Result<(Extent, Vec<u8>), MergeError> {
+        let mut cursor =
+            Cursor::new(SectionReader::new(self.span.page_owner(), keys.of_run(), entries));
+        let parts = entries.entries.div_ceil(FILTER_PART_ENTRIES);
+        let offset_bits = keys.offset_bits(self.offset_bits);
+        let (mut shapes, mut hashes) = (Vec::new(), Vec::new());
+        self.writer.begin(keys.filter());
+        for part in 0..parts {
+            hashes.clear();
+            let keep = |entry: &[u8]| hashes.push(key_of(entry) >> offset_bits);
+            cursor.take(self.output.file(), part, parts, keep).await?;
+            let (shape, fingerprints) = filter::build(&mut hashes).unzip();
+            FilterShape::encode(shape, &mut shapes);
+            self.writer.bytes(&fingerprints.unwrap_or_default());
+            self.flush().await?;
+        }
+        Ok((self.writer.end(), shapes))
+    }
+
+    async fn put_section(&mut self, section: Section, bytes: &[u8]) -> Result<Extent, MergeError> {
+        self.writer.begin(section);
+        bytes.chunks(section.entry_len()).for_each(|entry| self.writer.entry(entry));
+        let extent = self.writer.end();
+        self.flush().await?;
+        Ok(extent)
+    }
+
+    async fn flush(&mut self) -> Result<(), MergeError> {
+        for pages in self.writer.take_closed() {
+            self.output.put(pages).await?;
+        }
+        Ok(())
+    }
+}
+
+/// What makes an entry of the run out of one of an input.
+struct Change {
+    /// Segments of the run before the input's first.
+    segments_before: u16,
+    /// Bits of a key that are hash in the input and offset in the run.
+    cleared: u64,
+    lacks_check_word: bool,
+}
+
+impl Change {
+    fn new(input: &Index, keys: Keys, run: Span, offset_bits: u8) -> Self {
+        let below = |bits| (1_u64 << keys.offset_bits(bits)) - 1;
+        Self {
+            segments_before: u16::try_from(input.span().first - run.first)
+                .expect("a run has at most 4,096 segments"),
+            cleared: below(offset_bits) ^ below(input.offset_bits()),
+            lacks_check_word: keys == Keys::Streams && input.format() == Format::V1,
+        }
+    }
+
+    fn apply<const N: usize>(&self, input: &[u8]) -> [u8; N] {
+        let mut entry = [0; N];
+        entry.iter_mut().zip(input).for_each(|(to, from)| *to = *from);
+        if let Some(key) = entry.first_chunk_mut() {
+            *key = (key_of(input) & !self.cleared).to_le_bytes();
+        }
+        if let Some(word) = entry.get_mut(CHECK_WORD_AT).filter(|_| self.lacks_check_word) {
+            word.fill(0);
+        }
+        let segment = segment_in_run(&entry).saturating_add(self.segments_before);
+        if let Some(last) = entry.last_chunk_mut() {
+            *last = segment.to_le_bytes();
+        }
+        entry
+    }
+}
+
+/// Goes through the entries of a section, range of keys by range.
+struct Cursor {
+    reader: SectionReader,
+    read: Vec<u8>,
+    /// Bytes of `read` that were taken.
+    taken: usize,
+}
+
+impl Cursor {
+    fn new(reader: SectionReader) -> Self {
+        Self { reader, read: Vec::new(), taken: 0 }
+    }
+
+    /// Shows what is left of the entries up to the end of the `nth` of `count` ranges.
+    async fn take(
+        &mut self,
+        file: &dyn File,
+        nth: u64,
+        count: u64,
+        mut each: impl FnMut(&[u8]),
+    ) -> Result<(), IndexError> {
+        loop {
+            let rest = self.read.get(self.taken..).unwrap_or_default();
+            for entry in rest.chunks_exact(self.reader.entry_len()) {
+                if range_of(key_of(entry), count) > nth {
+                    return Ok(());
+                }
+                each(entry);
+                self.taken += entry.len();
+            }
+            self.read.clear();
+            self.taken = 0;
+            if !self.reader.read(file, &mut self.read).await? {
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The file of a run, open for questions.
+//!
+//! An entry is that of a segment's index file with two more bytes: the segment, counted from the run's first. Entries
+//! with equal keys are in the order of their segments, so the parts of a stream lie side by side, its head last.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use sierradb_io::{Disk, OpenOptions};
+
+use super::footer::{RunFooter, Sections, origin};
+use super::span::Span;
+use crate::base::limits::RUN_READ_ATTEMPTS;
+use crate::cache::block_cache::BlockCache;
+use crate::index::file::filter::{Filter, FilterShape, SHAPE_LEN};
+use crate::index::file::id_times::IdTimes;
+use crate::index::file::page::{Keys, PAGE_LEN, PagePlace, Section};
+use crate::index::file::pages::{IndexError, Pages};
+use crate::index::file::sorted_pages::SortedPages;
+use crate::index::file::tail::Tail;
+use crate::index::lookup::segments::SealedSegment;
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Run {
+    pub(crate) span: Span,
+    /// Those of its segments together.
+    pub(crate) id_times: IdTimes,
+    pages: Pages,
+    footer: RunFooter,
+    event_fences: Box<[u32]>,
+    stream_fences: Box<[u32]>,
+    has_failed: AtomicBool,
+    disk_errors: AtomicU32,
+}
+
+impl Run {
+    /// Opens the run of `span` in `dir`, which must be made of `segments`.
+    ///
+    /// # Errors
+    /// The disk failed, footer or fences are damaged, or it was made of other index files.
+    pub(crate) async fn open(
+        disk: &dyn Disk,
+        dir: &Path,
+        span: Span,
+        segments: &[Arc<SealedSegment>],
+        cache: Arc<BlockCache>,
+    ) -> Result<Self, IndexError> {
+        let file = disk.open(&dir.join(span.file_name()), OpenOptions::READ).await?;
+        let tail = Tail::read(file.as_ref()).await?;
+        let place = PagePlace { segment_number: span.page_owner(), page: tail.pages - 1 };
+        let footer = RunFooter::decode(tail.last_page(), place).map_err(IndexError::Footer)?;
+        let (expected, found) = (origin(segments), footer.origin);
+        if expected != found {
+            return Err(IndexError::Mismatch { field: "origin", expected, found });
+        }
+        let pages = Pages::new(file, cache, span.page_owner(), tail.pages);
+        let event_fences = fences(&pages, footer.events).await?;
+        let stream_fences = fences(&pages, footer.streams).await?;
+        let mut id_times = IdTimes::default();
+        segments.iter().for_each(|segment| id_times.join(&segment.index.footer().id_times));
+        let (has_failed, disk_errors) = (AtomicBool::new(false), AtomicU32::new(0));
+        Ok(Self {
+            span,
+            id_times,
+            pages,
+            footer,
+            event_fences,
+            stream_fences,
+            has_failed,
+            disk_errors,
+        })
+    }
+
+    pub(crate) fn is_made_of(&self, segments: &[Arc<SealedSegment>]) -> bool {
+        self.footer.origin == origin(segments)
+    }
+
+    /// Nobody is to ask it again. Returns whether that is news.
+    pub(crate) fn fail(&self) -> bool {
+        !self.has_failed.swap(true, Ordering::Relaxed)
+    }
+
+    /// It [fails](Self::fail) for `error`, unless that may pass.
+    pub(crate) fn fail_for(&self, error: &IndexError) -> bool {
+        let may_pass = matches!(error, IndexError::Disk(_))
+            && self.disk_errors.fetch_add(1, Ordering::Relaxed) < RUN_READ_ATTEMPTS - 1;
+        !may_pass && self.fail()
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn file_bytes(&self) -> u64 {
+        u64::from(self.pages.count()) * PAGE_LEN as u64
+    }
+
+    /// Bytes that it holds in memory whatever the cache does.
+    pub(crate) fn pinned_bytes(&self) -> usize {
+        size_of::<Self>() + size_of_val(&*self.event_fences) + size_of_val(&*self.stream_fences)
+    }
+
+    /// Low bits of an event's entry that hold the offset / 8.
+    pub(crate) fn offset_bits(&self) -> u8 {
+        self.footer.offset_bits
+    }
+
+    pub(crate) fn sorted(&self, keys: Keys) -> SortedPages<'_> {
+        let fences = match keys {
+            Keys::Events => &self.event_fences,
+            Keys::Streams => &self.stream_fences,
+        };
+        let extent = self.sections(keys).entries;
+        SortedPages { pages: &self.pages, section: keys.of_run(), extent, fences }
+    }
+
+    pub(crate) fn filter_bytes(&self, keys: Keys) -> u64 {
+        self.sections(keys).fingerprints.entries
+    }
+
+    pub(crate) async fn read_filter(&self, keys: Keys) -> Result<Filter, IndexError> {
+        let Sections { fingerprints, shapes, .. } = self.sections(keys);
+        let stored = self.pages.section(Section::FilterShapes, shapes).await?;
+        let stored = stored.chunks(SHAPE_LEN).map(|mut it| FilterShape::decode(&mut it).flatten());
+        let fingerprints = self.pages.section(keys.filter(), fingerprints).await?;
+        Filter::new(stored, fingerprints, keys.offset_bits(self.footer.offset_bits)).ok_or(
+            IndexError::content(Section::FilterShapes, shapes.first_page, "an impossible filter"),
+        )
+    }
+
+    fn sections(&self, keys: Keys) -> Sections {
+        match keys {
+            Keys::Events => self.footer.events,
+            Keys::Streams => self.footer.streams,
+        }
+    }
+}
+
+async fn fences(pages: &Pages, sections: Sections) -> Result<Box<[u32]>, IndexError> {
+    let bytes = pages.section(Section::Fences, sections.fences).await?;
+    let fences: Box<[u32]> = bytes.as_chunks().0.iter().map(|it| u32::from_le_bytes(*it)).collect();
+    if u32::try_from(fences.len()) != Ok(sections.entries.pages) {
+        let page = sections.fences.first_page;
+        return Err(IndexError::content(Section::Fences, page, "not one fence for each page"));
+    }
+    Ok(fences)
+}

@@ -1,0 +1,45 @@
+//! Which segments a run is about, and the name of its file.
+
+use std::fmt;
+
+use crate::base::limits::{MAX_RUN_SEGMENTS, MAX_SEGMENT_NUMBER};
+
+/// Numbers of neighbouring segments, both ends included.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Span {
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+}
+
+impl Span {
+    /// The span of the run whose file has this name.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let (first, last) = name.strip_suffix(".idx")?.split_once('-')?;
+        let span = Self { first: first.parse().ok()?, last: last.parse().ok()? };
+        let is_possible = span.first < span.last
+            && span.last <= MAX_SEGMENT_NUMBER
+            && span.count() <= MAX_RUN_SEGMENTS;
+        (is_possible && span.file_name() == name).then_some(span)
+    }
+
+    pub(crate) fn file_name(self) -> String {
+        format!("{:010}-{:010}.idx", self.first, self.last)
+    }
+
+    pub(crate) fn count(self) -> u64 {
+        self.last - self.first + 1
+    }
+
+    /// What the checksums of its pages cover in place of a segment's number. No segment has this one.
+    pub(crate) fn page_owner(self) -> u64 {
+        self.count() << 40 | self.first
+    }
+}
+
+const _: () = assert!(MAX_SEGMENT_NUMBER < 1 << 40);
+
+impl fmt::Display for Span {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.first, self.last)
+    }
+}

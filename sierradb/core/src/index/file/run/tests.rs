@@ -1,0 +1,217 @@
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use proptest::prelude::*;
+use sierradb_io::{File, Io, Prng};
+
+use super::*;
+use crate::base::feed::Feed;
+use crate::base::hash::{event_id_hash, stream_hash};
+use crate::cache::fetch::CachedFile;
+use crate::cache::testing::{MemDisk, MemFile};
+use crate::index::file::entries::StreamEntry;
+use crate::index::file::footer::Format;
+use crate::index::file::page::{Keys, PAGE_LEN, PagePlace};
+use crate::index::file::pages::IndexError;
+use crate::index::lookup::search::Search;
+use crate::index::lookup::sources::{Index, Sealed, Source};
+use crate::index::lookup::{DataFile, SealedSegment, SegmentSet, Segments};
+use crate::index::memory::recent::RecentFrames;
+use crate::index::testing::{SEED, Sample, Shape, cache, now, open};
+
+const SMALL: Shape = Shape { frames: 100, partitions: 3, streams: 40, events_per_frame: 3 };
+const ALL: Span = Span { first: 1, last: 4 };
+
+impl Output for MemFile {
+    async fn put(&mut self, pages: Bytes) -> Result<(), MergeError> {
+        self.change(|bytes| bytes.extend_from_slice(&pages));
+        Ok(())
+    }
+
+    fn file(&self) -> &dyn File {
+        self
+    }
+}
+
+/// Segments from 1 on. The second has the older format; by `seed` the third keeps 32 bits of its ids' hashes.
+fn segments(seed: u64, count: u64, shape: Shape) -> (Vec<Sample>, Sealed) {
+    let made = (1..=count).map(|number| {
+        let mut sample = Sample::new(seed.wrapping_mul(1_000).wrapping_add(number), shape);
+        sample.options.segment_number = number;
+        match number {
+            2 => sample.options.format = Format::V1,
+            3 if seed % 2 == 1 => sample.options.segment_size = 1 << 35,
+            _ => {}
+        }
+        let raw = Arc::new(MemFile::new(Vec::new()));
+        let file =
+            Arc::new(DataFile { number, data: CachedFile::new(raw.clone(), cache(0), 0), raw });
+        let index = open(sample.build(), None).1.unwrap();
+        (sample, Arc::new(SealedSegment { file, index }))
+    });
+    let (samples, segments) = made.unzip();
+    (samples, Sealed::new(segments))
+}
+
+fn merged(sealed: &Sealed, span: Span) -> Vec<u8> {
+    let mut file = MemFile::new(Vec::new());
+    now(merge(&Io::os(), sealed, span, &mut file)).unwrap();
+    file.content()
+}
+
+/// Makes a run of these bytes a source, with those filters that can be read.
+fn add(sealed: &mut Sealed, span: Span, bytes: Vec<u8>) -> Result<(), IndexError> {
+    let disk = MemDisk::default();
+    disk.put(format!("/b/{}", span.file_name()), bytes);
+    let segments = sealed.segments_of(span).unwrap();
+    let run = now(Run::open(&disk, Path::new("/b"), span, segments, cache(64 << 20)))?;
+    let mut source = Source::new(Index::Run(Arc::new(run)));
+    for keys in Keys::ALL {
+        source.set_filter(keys, now(source.index.read_filter(keys)).ok());
+    }
+    assert!(sealed.add(source));
+    Ok(())
+}
+
+/// A step of a search, which may let others go first once.
+fn in_turn<T>(step: impl Future<Output = T>) -> T {
+    let mut step = std::pin::pin!(step);
+    step.as_mut().now_or_never().unwrap_or_else(|| now(step))
+}
+
+/// By hash, the parts of each stream and the frames of each id, newest first, each with its segment.
+type Answers = (BTreeMap<u64, Vec<(u64, StreamEntry)>>, BTreeMap<u64, Vec<(u64, u64)>>);
+
+fn answers(samples: &[Sample], sealed: &Sealed, step: usize) -> Answers {
+    let none = Segments {
+        live: vec![],
+        sealed: Arc::default(),
+        recent: RecentFrames::default(),
+        damage: None,
+    };
+    let set = SegmentSet::new((0, 1), SEED, Arc::new(Feed::new(1)), none);
+    let (mut streams, mut ids) = Answers::default();
+    for (frame, events) in samples.iter().flat_map(|sample| &sample.frames).step_by(step) {
+        for event in events {
+            let hash = stream_hash(SEED, frame.partition, &event.stream);
+            let (mut search, mut parts) = (Search::new(&set, sealed), Vec::new());
+            while let Some(found) = in_turn(search.next_parts(hash)).unwrap() {
+                parts.extend(found.iter().rev().map(|it| (it.segment.file.number, it.entry)));
+            }
+            streams.insert(hash, parts);
+            let (mut search, hash) = (Search::new(&set, sealed), event_id_hash(SEED, &event.id));
+            while let Some(found) = in_turn(search.next_frames(&event.id, hash)).unwrap() {
+                let found = found.iter().map(|(segment, offset)| (segment.file.number, *offset));
+                ids.entry(hash).or_default().extend(found);
+            }
+        }
+    }
+    (streams, ids)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(32) })]
+    #[test]
+    fn a_run_answers_as_its_segments_and_is_the_same_through_smaller_runs(seed: u64, frames in 0_u64..200) {
+        let (samples, mut sealed) = segments(seed, 5, Shape { frames, ..SMALL });
+        let (expected, direct) = (answers(&samples, &sealed, 1), merged(&sealed, ALL));
+        for span in [Span { first: 3, last: 4 }, Span { first: 1, last: 2 }, ALL] {
+            prop_assert_eq!(sealed.due_runs(2).next(), Some(span));
+            let bytes = merged(&sealed, span);
+            prop_assert!(span != ALL || bytes == direct);
+            add(&mut sealed, span, bytes).unwrap();
+            prop_assert!(answers(&samples, &sealed, 1) == expected);
+            prop_assert!(sealed.runs().all(|run| !run.has_failed()));
+        }
+        prop_assert_eq!((sealed.sources().len(), sealed.due_runs(2).next()), (2, None));
+    }
+
+    #[test]
+    fn no_flipped_bit_changes_an_answer(at: prop::sample::Index, bit in 0_u8..8) {
+        let (samples, mut sealed) = segments(1, 4, SMALL);
+        let (expected, mut bytes) = (answers(&samples, &sealed, 1), merged(&sealed, ALL));
+        *at.get_mut(&mut bytes) ^= 1_u8 << bit;
+        if add(&mut sealed, ALL, bytes).is_ok() {
+            prop_assert!(answers(&samples, &sealed, 1) == expected);
+            let lacks_filter = Keys::ALL.iter().any(|keys| !sealed.sources()[0].has_filter(*keys));
+            prop_assert!(lacks_filter || sealed.runs().all(|run| run.has_failed()), "not noticed");
+        }
+    }
+
+    #[test]
+    fn nothing_panics_on_pages_with_sound_checksums_and_any_content(
+        page: prop::sample::Index,
+        edits in prop::collection::vec((6_usize..170, any::<u8>()), 1..8),
+    ) {
+        let (samples, mut sealed) = segments(1, 4, SMALL);
+        let mut bytes = merged(&sealed, ALL);
+        let page = page.index(bytes.len() / PAGE_LEN);
+        let forged = &mut bytes[page * PAGE_LEN..][..PAGE_LEN];
+        edits.iter().for_each(|(at, byte)| forged[*at] = *byte);
+        PagePlace { segment_number: ALL.page_owner(), page: page.try_into().unwrap() }.seal(forged);
+        if add(&mut sealed, ALL, bytes).is_ok() {
+            answers(&samples, &sealed, 1); // they may be wrong, since somebody forged them
+        }
+    }
+}
+
+#[test]
+fn a_filter_of_several_parts_knows_all_and_denies_most_others() {
+    let (samples, mut sealed) =
+        segments(2, 4, Shape { frames: 2_000, streams: 3_000, events_per_frame: 40, ..SMALL });
+    assert!(samples.iter().map(Sample::event_count).sum::<u64>() > 140_000);
+    let (expected, bytes) = (answers(&samples, &sealed, 50), merged(&sealed, ALL));
+    add(&mut sealed, ALL, bytes).unwrap();
+    assert!(answers(&samples, &sealed, 50) == expected);
+    let filter = now(sealed.sources()[0].index.read_filter(Keys::Events)).unwrap();
+    assert!(samples.iter().flat_map(Sample::hashes).all(|(hash, _)| !filter.lacks(hash)));
+    let mut prng = Prng::new(1);
+    assert!((0..10_000).filter(|_| !filter.lacks(prng.next_u64())).count() < 80);
+}
+
+#[test]
+fn a_stream_may_have_more_parts_than_a_page_holds() {
+    let (samples, mut sealed) =
+        segments(2, 256, Shape { frames: 3, partitions: 1, streams: 2, ..SMALL });
+    let expected = answers(&samples, &sealed, 100);
+    assert!(expected.0.values().all(|parts| parts.len() > 200));
+    while let Some(span) = { sealed.due_runs(16).next() } {
+        let bytes = merged(&sealed, span);
+        add(&mut sealed, span, bytes).unwrap();
+    }
+    assert_eq!(sealed.sources().len(), 1);
+    assert!(answers(&samples, &sealed, 100) == expected);
+}
+
+#[test]
+fn a_run_counts_only_for_the_index_files_that_it_was_made_of() {
+    let ((_, mut sealed), (_, mut other)) = (segments(1, 4, SMALL), segments(2, 4, SMALL));
+    let bytes = merged(&sealed, ALL);
+    assert!(matches!(add(&mut other, ALL, bytes.clone()), Err(IndexError::Mismatch { .. })));
+    add(&mut sealed, ALL, bytes).unwrap();
+    sealed.replace(&segments(1, 4, SMALL).1[2]);
+    assert!(!sealed.runs().next().unwrap().has_failed(), "the same file again");
+    sealed.replace(&other[2]);
+    assert!(sealed.runs().next().unwrap().has_failed());
+}
+
+#[test]
+fn the_bytes_of_a_run_never_change() {
+    assert_eq!(
+        xxhash_rust::xxh3::xxh3_64(&merged(&segments(1, 4, SMALL).1, ALL)),
+        885_434_079_275_430_223
+    );
+}
+
+#[test]
+fn only_names_of_runs_are_taken_for_them() {
+    assert_eq!(Span::parse("0000000001-0000000004.idx"), Some(ALL));
+    for name in
+        ["0000000001.idx", "1-4.idx", "0000000004-0000000001.idx", "0000000001-0000070000.idx"]
+    {
+        assert_eq!(Span::parse(name), None, "{name}");
+    }
+}

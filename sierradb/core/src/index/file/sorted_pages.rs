@@ -1,0 +1,91 @@
+//! A section whose entries begin with a key of 64 bits and are sorted by it: events or streams, of a segment or a run.
+//!
+//! The fences, the first 32 bits of each page's first key, lead a question to one page. Keys are hashes, spread evenly,
+//! so the fences also tell where in the page to begin: a binary search would wait for memory at each step.
+
+use std::ops::{Range, RangeInclusive};
+
+use super::layout::prefix;
+use super::page::{Extent, Section};
+use super::pages::{IndexError, Pages};
+
+/// See the module.
+#[derive(Clone, Copy)]
+pub(crate) struct SortedPages<'a> {
+    pub(crate) pages: &'a Pages,
+    pub(crate) section: Section,
+    pub(crate) extent: Extent,
+    pub(crate) fences: &'a [u32],
+}
+
+impl SortedPages<'_> {
+    /// Shows the entries with these keys, which share their first 32 bits, in order. `each` says what is wrong with one
+    /// that cannot be.
+    ///
+    /// # Errors
+    /// A page is bad or the disk failed.
+    pub(crate) async fn find(
+        self,
+        keys: RangeInclusive<u64>,
+        mut each: impl FnMut(&[u8]) -> Result<(), &'static str>,
+    ) -> Result<(), IndexError> {
+        for nth in candidate_pages(self.fences, prefix(*keys.start())) {
+            let page = self.extent.first_page.saturating_add(nth);
+            let body = self.pages.entries(self.section, page).await?;
+            let shown = self.matches(nth, &body, &keys).try_for_each(&mut each);
+            shown.map_err(|what| IndexError::content(self.section, page, what))?;
+        }
+        Ok(())
+    }
+
+    /// The last entry with `key`, if that needs no waiting; the outer `None` is no answer.
+    pub(crate) fn try_last<T>(self, key: u64, read: impl Fn(&[u8]) -> T) -> Option<Option<T>> {
+        for nth in candidate_pages(self.fences, prefix(key)).rev() {
+            let page = self.extent.first_page.saturating_add(nth);
+            let body = self.pages.try_entries(self.section, page)?;
+            if let Some(entry) = self.matches(nth, &body, &(key..=key)).last() {
+                return Some(Some(read(entry)));
+            }
+        }
+        Some(None)
+    }
+
+    fn matches<'b>(
+        self,
+        nth: u32,
+        body: &'b [u8],
+        keys: &RangeInclusive<u64>,
+    ) -> impl Iterator<Item = &'b [u8]> + use<'b> {
+        let (low, high) = (*keys.start(), *keys.end());
+        let entries = body.chunks_exact(self.section.entry_len());
+        let guess = self.guess(nth, prefix(low), entries.len());
+        let too_far = entries.clone().take(guess).rev().take_while(|it| key_of(it) >= low).count();
+        let entries = entries.skip(guess - too_far).skip_while(move |it| key_of(it) < low);
+        entries.take_while(move |it| key_of(it) <= high)
+    }
+
+    /// Where among the `count` entries of page `nth` one with this prefix is likely to be.
+    fn guess(self, nth: u32, prefix: u32, count: usize) -> usize {
+        let mut fences = self.fences.iter().skip(nth as usize).copied();
+        let (low, high) = (fences.next().unwrap_or(0), fences.next().unwrap_or(u32::MAX));
+        let ahead = u64::from(prefix.saturating_sub(low)) * count as u64;
+        let guess = ahead / (u64::from(high.saturating_sub(low)) + 1);
+        usize::try_from(guess).unwrap_or(0).min(count)
+    }
+}
+
+/// The key that an entry begins with.
+pub(crate) fn key_of(entry: &[u8]) -> u64 {
+    entry.first_chunk().map_or(0, |key| u64::from_le_bytes(*key))
+}
+
+/// The pages that can hold entries of a prefix, by the first prefix of each page. One, unless entries with equal
+/// prefixes fill more: builders keep those together.
+pub(crate) fn candidate_pages(fences: &[u32], prefix: u32) -> Range<u32> {
+    let first = fences.partition_point(|fence| *fence < prefix);
+    let end = first + fences.iter().skip(first).take_while(|fence| **fence == prefix).count();
+    // No page begins with the prefix: it can only lie inside the page before.
+    let first = if first == end { first.saturating_sub(1) } else { first };
+    let narrow = |at: usize| u32::try_from(at).unwrap_or(u32::MAX);
+    narrow(first)..narrow(end)
+}

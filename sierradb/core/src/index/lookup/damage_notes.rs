@@ -1,0 +1,128 @@
+//! The damaged places of a bucket that are known, kept for the next start in the file `damage.list` of its folder.
+//!
+//! Whoever looks after a database should not have to meet the same damage again after each start. The list is no more
+//! than that: a missing or damaged one is met again place by place.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use sierradb_io::{DiskError, DiskErrorKind, Io};
+
+use crate::base::limits::{MAX_CAUSE_CHARS, MAX_DAMAGES_NOTED, MAX_NOTE_BYTES};
+use crate::base::lines;
+use crate::base::stats::DamagedPlace;
+
+/// File name inside a bucket's directory.
+pub(crate) const DAMAGE_LIST_NAME: &str = "damage.list";
+const FORMAT: &str = "1";
+
+/// Reads the list of the bucket in `dir`; an empty one if there is none that can be read.
+pub(crate) async fn load(io: &Io, dir: &Path) -> Vec<DamagedPlace> {
+    let cause = match lines::read(io, (dir, DAMAGE_LIST_NAME), MAX_NOTE_BYTES).await {
+        Ok(None) => return Vec::new(),
+        Ok(Some(bytes)) => match decode(&bytes) {
+            Some(places) => return places,
+            None => "its bytes are damaged".to_owned(),
+        },
+        Err(error) => error.to_string(),
+    };
+    tracing::warn!(dir = %dir.display(), cause, "file `{DAMAGE_LIST_NAME}` is not readable");
+    Vec::new()
+}
+
+/// Replaces the list of the bucket in `dir`, or removes it if there are no places. Durable on return.
+///
+/// # Errors
+/// The disk's.
+pub(crate) async fn store(io: &Io, dir: &Path, places: &[DamagedPlace]) -> Result<(), DiskError> {
+    if !places.is_empty() {
+        return lines::replace(io, (dir, DAMAGE_LIST_NAME), encode(places)).await;
+    }
+    match io.disk().remove(&dir.join(DAMAGE_LIST_NAME)).await {
+        Ok(()) => io.disk().sync_dir(dir).await,
+        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Forgets what is known of the log from this segment and byte on: something else is there now.
+///
+/// # Errors
+/// The disk's.
+pub(crate) async fn forget_from(io: &Io, dir: &Path, place: (u64, u64)) -> Result<(), DiskError> {
+    let known = load(io, dir).await;
+    let is_kept = |known: &&DamagedPlace| (known.segment, known.offset) < place;
+    let kept: Vec<DamagedPlace> = known.iter().filter(is_kept).cloned().collect();
+    store(io, dir, &kept).await
+}
+
+fn encode(places: &[DamagedPlace]) -> Bytes {
+    let line = |DamagedPlace { segment, offset, cause }: &DamagedPlace| {
+        let printed = |letter: char| if letter.is_control() { ' ' } else { letter };
+        let cause: String = cause.chars().map(printed).take(MAX_CAUSE_CHARS).collect();
+        format!("{segment} {offset} = {cause}\n")
+    };
+    let lines: String = places.iter().take(MAX_DAMAGES_NOTED).map(line).collect();
+    lines::encode(&format!("format = {FORMAT}\n{lines}"))
+}
+
+fn decode(bytes: &[u8]) -> Option<Vec<DamagedPlace>> {
+    let mut fields = lines::decode(bytes).ok()?;
+    if fields.remove("format")? != FORMAT {
+        return None;
+    }
+    let place = |(key, cause): (&str, &str)| {
+        let (segment, offset) = key.split_once(' ')?;
+        let (segment, offset) = (segment.parse().ok()?, offset.parse().ok()?);
+        Some(DamagedPlace { segment, offset, cause: cause.to_owned() })
+    };
+    let mut places = fields.into_iter().map(place).collect::<Option<Vec<_>>>()?;
+    places.sort_by_key(|place| (place.segment, place.offset));
+    Some(places)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn place(segment: u64, offset: u64, cause: &str) -> DamagedPlace {
+        DamagedPlace { segment, offset, cause: cause.to_owned() }
+    }
+
+    fn sample() -> Vec<DamagedPlace> {
+        vec![place(2, 4_096, "a = b"), place(2, 12_000, "crc32c = 0"), place(11, 0, "")]
+    }
+
+    #[test]
+    fn the_bytes_never_change() {
+        let expected = "format = 1\n2 4096 = a = b\n2 12000 = crc32c = 0\n11 0 = \ncrc32c = ";
+        let encoded = encode(&sample());
+        assert!(encoded.starts_with(expected.as_bytes()), "{encoded:?}");
+        assert_eq!(decode(&encoded), Some(sample()));
+    }
+
+    #[test]
+    fn a_cause_stays_on_its_line_and_has_an_end() {
+        let long = "x".repeat(1_000);
+        let read = decode(&encode(&[place(1, 2, "one\ntwo"), place(1, 3, &long)])).unwrap();
+        assert_eq!(read[0], place(1, 2, "one two"));
+        assert_eq!(read[1].cause.len(), MAX_CAUSE_CHARS);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(256))]
+        #[test]
+        fn every_flipped_bit_is_noticed(bit in 0usize..encode(&sample()).len() * 8) {
+            let mut bytes = encode(&sample()).to_vec();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            prop_assert_eq!(decode(&bytes), None);
+        }
+
+        #[test]
+        fn arbitrary_lines_never_panic(lines in "(format = 1\n)?[0-9 ]{0,9} = [a-z]{0,9}\n") {
+            drop(decode(&lines::encode(&lines)));
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! Bounded memory of stream heads that only sealed segments know.
+//!
+//! An entry has 16 bytes: the hash of a stream, a check word, and the stream's next version in all sealed segments, 0 if
+//! it has no event there. It stays true, so a hit asks no index: before a segment counts as sealed, its heads take the
+//! place of all entries with their hashes, and from then on nothing is taken from those who have not looked into it.
+//!
+//! The upper bits of a hash choose a shard, the lower ones a set of eight entries, of which the one written longest ago makes
+//! room. So a question waits for memory once, and a seal, whose streams are sorted by hash, fills one shard after
+//! the other.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use sierradb_protocol::StreamId;
+use sierradb_protocol::id::default_partition_key;
+use uuid::Uuid;
+
+use crate::base::hash::NO_CHECK_WORD;
+use crate::index::file::filter::range_of;
+
+/// Small shards: one grows without a noticeable pause, and a seal holds up no append for longer.
+const SHARD_BITS: u32 = 8;
+
+/// Entries of a set: two neighbouring lines of the processor's cache.
+const WAYS: usize = 8;
+
+/// A shard doubles once its sets have more entries than this on average; by then one in a hundred has had to make room.
+const GROW_AT: usize = 4;
+
+/// The newest event of a stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct StreamHead {
+    /// One above the version of its last event.
+    pub(crate) next_version: u64,
+    /// The key all its events share.
+    pub(crate) partition_key: Uuid,
+}
+
+/// The key that all events of a stream share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StreamKey {
+    /// The one that follows from the stream's id; made only where somebody needs it.
+    Default,
+    /// This one, whether or not it is the default one.
+    Chosen(Uuid),
+}
+
+impl StreamKey {
+    /// The key, for the stream of this id.
+    pub(crate) fn of(self, stream_id: &StreamId) -> Uuid {
+        match self {
+            Self::Default => default_partition_key(stream_id.as_bytes()),
+            Self::Chosen(key) => key,
+        }
+    }
+}
+
+/// Heads of streams outside the live index.
+#[derive(Debug)]
+pub(crate) struct HeadCache {
+    shards: Vec<Mutex<Shard>>,
+    /// The newest segment whose heads are here, or on their way.
+    through_segment: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Shard {
+    sets: Vec<Set>,
+    entries: usize,
+    max_sets: usize,
+}
+
+/// The entry written last comes first, free ones last.
+#[derive(Debug, Clone, Copy, Default)]
+#[repr(align(128))]
+struct Set([Entry; WAYS]);
+
+/// Free without a check word.
+#[derive(Debug, Clone, Copy, Default)]
+struct Entry {
+    hash: u64,
+    check: u32,
+    next_version: u32,
+}
+
+const _: () = assert!(size_of::<Set>() == WAYS * 16 && NO_CHECK_WORD == 0);
+
+impl HeadCache {
+    /// One that keeps nothing, for sealed segments up to this one.
+    pub(crate) fn new(through_segment: u64) -> Self {
+        let shards = (0..1 << SHARD_BITS).map(|_| Mutex::default()).collect();
+        Self { shards, through_segment: through_segment.into() }
+    }
+
+    /// It takes at most so much from now on, and no more than its entries need.
+    pub(crate) fn set_max_bytes(&self, max_bytes: u64) {
+        let sets = usize::try_from(max_bytes).unwrap_or(usize::MAX) / size_of::<Set>();
+        for (nth, mut shard) in self.shards.iter().map(lock).enumerate() {
+            let max_sets = (sets + nth) >> SHARD_BITS; // the last ones share the remainder
+            if shard.sets.len() > max_sets {
+                *shard = Shard::default();
+            }
+            shard.max_sets = max_sets;
+        }
+    }
+
+    /// The next version of the stream with this hash and check word, if it is known.
+    pub(crate) fn get(&self, hash: u64, check: u32) -> Option<u64> {
+        self.shard(hash).get(hash, check)
+    }
+
+    /// Remembers what the caller has found in the segments up to `through_segment`, unless there is a newer one.
+    pub(crate) fn insert(&self, through_segment: u64, hash: u64, check: u32, next_version: u64) {
+        let mut shard = self.shard(hash);
+        // Under the lock: a seal that has refreshed this hash is seen, and any other refreshes it later.
+        let is_current = through_segment == self.through_segment.load(Ordering::Acquire);
+        if is_current && shard.get(hash, check).is_none() {
+            shard.put(hash, check, next_version);
+        }
+    }
+
+    /// Each stream of this segment is [refreshed](Self::refresh) next.
+    pub(crate) fn begin_segment(&self, number: u64) {
+        self.through_segment.store(number, Ordering::Release);
+    }
+
+    /// A stream has grown: nothing else holds under its hash.
+    pub(crate) fn refresh(&self, hash: u64, check: u32, next_version: u64) {
+        let mut shard = self.shard(hash);
+        shard.remove(hash);
+        shard.put(hash, check, next_version);
+    }
+
+    /// Entries held.
+    pub(crate) fn len(&self) -> usize {
+        self.shards.iter().map(|shard| lock(shard).entries).sum()
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.shards.iter().map(|shard| size_of_val(lock(shard).sets.as_slice())).sum()
+    }
+
+    fn shard(&self, hash: u64) -> MutexGuard<'_, Shard> {
+        let at = usize::try_from(hash >> (u64::BITS - SHARD_BITS)).unwrap_or(0);
+        lock(self.shards.get(at).expect("there is one for each value of these bits"))
+    }
+}
+
+impl Shard {
+    fn get(&self, hash: u64, check: u32) -> Option<u64> {
+        let Set(entries) = self.sets.get(self.set_of(hash))?;
+        let found = entries.iter().find(|entry| entry.hash == hash && entry.check == check);
+        found.map(|entry| entry.next_version.into())
+    }
+
+    /// Versions beyond 32 bits are not kept: such a stream is in the newest segments.
+    fn put(&mut self, hash: u64, check: u32, next_version: u64) {
+        let Ok(next_version) = u32::try_from(next_version) else { return };
+        if self.entries >= self.sets.len() * GROW_AT && self.sets.len() < self.max_sets {
+            self.resize((self.sets.len() * 2).clamp(1, self.max_sets));
+        }
+        self.push(Entry { hash, check, next_version });
+    }
+
+    fn set_of(&self, hash: u64) -> usize {
+        usize::try_from(range_of(hash << 32, self.sets.len() as u64)).unwrap_or(0)
+    }
+
+    fn push(&mut self, entry: Entry) {
+        let at = self.set_of(entry.hash);
+        let Some(Set(entries)) = self.sets.get_mut(at).filter(|_| !entry.is_free()) else { return };
+        self.entries += usize::from(entries[WAYS - 1].is_free());
+        entries.copy_within(..WAYS - 1, 1);
+        entries[0] = entry;
+    }
+
+    fn remove(&mut self, hash: u64) {
+        let at = self.set_of(hash);
+        let Some(Set(entries)) = self.sets.get_mut(at) else { return };
+        while let Some(at) = entries.iter().position(|it| it.hash == hash && !it.is_free()) {
+            entries.copy_within(at + 1.., at);
+            entries[WAYS - 1] = Entry::default();
+            self.entries -= 1;
+        }
+    }
+
+    fn resize(&mut self, sets: usize) {
+        let old = std::mem::replace(&mut self.sets, vec![Set::default(); sets]);
+        self.entries = 0;
+        old.iter().flat_map(|set| set.0.iter().rev()).for_each(|entry| self.push(*entry));
+    }
+}
+
+impl Entry {
+    fn is_free(&self) -> bool {
+        self.check == NO_CHECK_WORD
+    }
+}
+
+fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
+    shard.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use sierradb_io::Prng;
+
+    use super::*;
+
+    fn cache(max_bytes: u64) -> HeadCache {
+        let cache = HeadCache::new(1);
+        cache.set_max_bytes(max_bytes);
+        cache
+    }
+
+    #[test]
+    fn what_it_answers_is_the_newest_and_it_never_exceeds_its_bound() {
+        let (cache, mut told, mut prng) = (cache(100_000), BTreeMap::new(), Prng::new(5));
+        let mut hits = 0;
+        for step in 1..60_000 {
+            // Two streams share each hash.
+            let hash = Prng::new(prng.below(10_000)).next_u64();
+            let check = 1 + u32::from(prng.chance(1, 2));
+            let next_version = told.entry((hash, check)).or_insert(0);
+            if prng.chance(1, 2) {
+                *next_version = step;
+                cache.refresh(hash, check, step);
+            } else if let Some(found) = cache.get(hash, check) {
+                assert_eq!(found, *next_version);
+                hits += 1;
+            } else {
+                cache.insert(1, hash, check, *next_version);
+            }
+        }
+        assert!(hits > 5_000, "{hits}");
+        assert!((90_000..=100_000).contains(&cache.memory_bytes()), "{}", cache.memory_bytes());
+        cache.set_max_bytes(0);
+        assert_eq!((cache.len(), cache.memory_bytes()), (0, 0));
+    }
+
+    #[test]
+    fn nearly_all_heads_of_a_seal_are_kept_although_they_come_sorted() {
+        let (cache, mut prng) = (cache(1 << 30), Prng::new(5));
+        let mut hashes: Vec<u64> = (0..50_000).map(|_| prng.next_u64()).collect();
+        hashes.sort_unstable();
+        hashes.iter().for_each(|hash| cache.refresh(*hash, 1, 1));
+        assert!(cache.len() > 48_000, "{}", cache.len());
+        assert!(cache.memory_bytes() < 50_000 * 64, "{}", cache.memory_bytes());
+    }
+
+    #[test]
+    fn who_has_not_seen_the_newest_segment_adds_nothing() {
+        let cache = cache(1 << 20);
+        cache.begin_segment(2);
+        cache.insert(1, 7, 1, 5);
+        assert_eq!(cache.get(7, 1), None);
+        cache.insert(2, 7, 1, 6);
+        assert_eq!(cache.get(7, 1), Some(6));
+    }
+
+    #[test]
+    fn a_head_that_cannot_be_kept_still_ends_the_older_one() {
+        for (check, next_version) in [(NO_CHECK_WORD, 6), (1, 1 << 32)] {
+            let cache = cache(1 << 20);
+            cache.insert(1, 7, 1, 5);
+            cache.refresh(7, check, next_version);
+            assert_eq!((cache.get(7, 1), cache.len()), (None, 0));
+        }
+    }
+}

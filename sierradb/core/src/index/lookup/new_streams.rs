@@ -1,0 +1,82 @@
+//! Counts the streams that begin in a sealed segment.
+//!
+//! A stream has an entry in the index of every segment that it touches, and exactly one of those entries starts at
+//! version 0. The sum of such entries over all segments is therefore the number of streams.
+//!
+//! The index file does not store this count. It is read from the file's stream entries when it is first needed, and
+//! kept while the file is open. A rebuilt index is another file and is counted again.
+
+use crate::index::file::entries::stream_entry;
+use crate::index::file::page::Section;
+use crate::index::file::pages::{IndexError, SectionReader};
+use crate::index::file::sealed::SealedIndex;
+
+/// How far one index file has been counted. The lock is held during reads, so concurrent callers share the work.
+#[derive(Default)]
+pub(crate) struct NewStreams(tokio::sync::Mutex<Progress>);
+
+#[derive(Default)]
+enum Progress {
+    #[default]
+    NotStarted,
+    Counting {
+        reader: SectionReader,
+        count: u64,
+    },
+    Counted(u64),
+}
+
+impl SealedIndex {
+    /// The number of streams whose first event is in this segment. A call that is dropped keeps its progress.
+    ///
+    /// # Errors
+    /// A page is corrupt or the disk failed. The next call starts again.
+    pub(crate) async fn count_new_streams(&self) -> Result<u64, IndexError> {
+        let (mut progress, mut entries) = (self.new_streams.0.lock().await, Vec::new());
+        loop {
+            match &mut *progress {
+                Progress::Counted(count) => return Ok(*count),
+                Progress::NotStarted => {
+                    let extent = self.footer.extent(Section::Streams);
+                    let reader = self.pages.reader(Section::Streams, extent);
+                    *progress = Progress::Counting { reader, count: 0 };
+                }
+                Progress::Counting { reader, count } => {
+                    entries.clear();
+                    match reader.read(self.pages.file(), &mut entries).await {
+                        Ok(true) => {
+                            let is_new = |it: &&[u8]| {
+                                stream_entry(it, self.footer.format).1.first_version == 0
+                            };
+                            *count +=
+                                entries.chunks_exact(reader.entry_len()).filter(is_new).count()
+                                    as u64;
+                            tokio::task::yield_now().await; // the pages may all be in memory, and clients wait
+                        }
+                        Ok(false) => *progress = Progress::Counted(*count),
+                        Err(error) => {
+                            *progress = Progress::NotStarted;
+                            return Err(error);
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// The same number if it is known without a read. Otherwise all streams of the segment, which is an upper bound.
+    pub(crate) fn new_streams_at_most(&self) -> u64 {
+        match self.new_streams.0.try_lock().as_deref() {
+            Ok(Progress::Counted(count)) => *count,
+            Ok(Progress::NotStarted | Progress::Counting { .. }) | Err(_) => {
+                self.footer.extent(Section::Streams).entries
+            }
+        }
+    }
+}
+
+impl std::fmt::Debug for NewStreams {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NewStreams").finish_non_exhaustive()
+    }
+}

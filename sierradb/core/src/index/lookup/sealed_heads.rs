@@ -1,0 +1,131 @@
+//! The head of a stream in sealed segments: remembered, ruled out by filters, or read from the newest source that has
+//! the stream.
+
+use bytes::Bytes;
+use sierradb_protocol::StreamId;
+use uuid::Uuid;
+
+use super::SegmentSet;
+use super::heads::StreamHead;
+use super::identify::Wanted;
+use super::search::Search;
+use super::sources::Sealed;
+use crate::base::error::ReadError;
+use crate::base::hash::{check_word, stream_hash};
+use crate::base::limits::INLINE_FILTERS;
+use crate::index::file::entries::stream_entry;
+use crate::index::file::footer::Format;
+use crate::index::file::page::{Keys, PAGE_LEN, Section, entries};
+
+impl SegmentSet {
+    /// Head of a stream as far as `sealed` knows it, or a later one.
+    pub(crate) async fn sealed_head(
+        &self,
+        sealed: &Sealed,
+        wanted: &Wanted<'_>,
+    ) -> Result<Option<StreamHead>, ReadError> {
+        if let Some(head) = self.cached_head(wanted) {
+            return Ok(head);
+        }
+        let mut search = Search::new(self, sealed);
+        let mut was_read = false;
+        while let Some(parts) = search.next_parts(wanted.hash).await? {
+            was_read = true;
+            for part in parts.iter().rev() {
+                if let Some(partition_key) = self.identify(part, wanted, None).await? {
+                    let next_version = part.entry.versions().end;
+                    let check = check_word(wanted.second_hash, Some(&partition_key));
+                    self.heads.insert(sealed.last_number(), wanted.hash, check, next_version);
+                    return Ok(Some(StreamHead { next_version, partition_key }));
+                }
+            }
+        }
+        if was_read {
+            self.heads.insert(sealed.last_number(), wanted.hash, wanted.check, 0);
+        }
+        Ok(None)
+    }
+
+    /// The same for a reader, who can only guess the key: one above the last version, 0 without events.
+    pub(crate) async fn sealed_next_version(
+        &self,
+        sealed: &Sealed,
+        wanted: &Wanted<'_>,
+    ) -> Result<u64, ReadError> {
+        let any_key = check_word(wanted.second_hash, None);
+        if let Some(next_version) = self.heads.get(wanted.hash, any_key) {
+            return Ok(next_version);
+        }
+        let Some(head) = self.sealed_head(sealed, wanted).await? else { return Ok(0) };
+        if head.partition_key != wanted.key {
+            // It took a frame, which may be large, and subscriptions ask again and again.
+            self.heads.insert(sealed.last_number(), wanted.hash, any_key, head.next_version);
+        }
+        Ok(head.next_version)
+    }
+
+    /// As [`Self::sealed_head`], if memory can tell. Reads nothing; the outer `None` is no answer.
+    pub(crate) fn remembered_head(
+        &self,
+        sealed: &Sealed,
+        wanted: &Wanted<'_>,
+    ) -> Option<Option<StreamHead>> {
+        self.cached_head(wanted).or_else(|| {
+            let sources = sealed.sources();
+            let is_new = sources.len() <= INLINE_FILTERS
+                && sources.iter().rev().all(|source| source.lacks_stream(wanted.hash));
+            is_new.then_some(None)
+        })
+    }
+
+    /// Brings the head of a stream into memory if that needs no waiting. An append does so before it takes its bucket's
+    /// lock, under which nothing is read; else it would wait for a reader, and its partition behind it.
+    pub(crate) fn prefetch_head(&self, partition: u16, stream_id: &StreamId, key: Uuid) {
+        let segments = self.read();
+        if !(1..=INLINE_FILTERS).contains(&segments.sealed.sources().len()) {
+            return;
+        }
+        let hash = stream_hash(self.hash_seed(), partition, stream_id.as_bytes());
+        if segments.live_stream(partition, stream_id.as_bytes(), hash).is_some() {
+            return;
+        }
+        let wanted = self.wanted(partition, stream_id, key);
+        if self.cached_head(&wanted).is_some() {
+            return;
+        }
+        let sealed = segments.sealed.clone();
+        drop(segments);
+        if let Some(next_version) = self.try_next_version(&sealed, &wanted) {
+            self.heads.insert(sealed.last_number(), wanted.hash, wanted.check, next_version);
+        }
+    }
+
+    /// Remembers the heads in the `pages` of a new index file, while its segment is still looked up in memory.
+    pub(crate) fn refresh_heads(&self, segment: u64, pages: &[Bytes]) {
+        self.heads.begin_segment(segment);
+        let pages = pages.iter().flat_map(|pages| pages.chunks(PAGE_LEN));
+        for page in pages.filter_map(|page| entries(page, Section::Streams).ok()) {
+            for bytes in page.chunks_exact(Section::Streams.entry_len()) {
+                let (hash, entry) = stream_entry(bytes, Format::V2);
+                self.heads.refresh(hash, entry.check, entry.versions().end);
+            }
+        }
+    }
+
+    fn cached_head(&self, wanted: &Wanted<'_>) -> Option<Option<StreamHead>> {
+        let next_version = self.heads.get(wanted.hash, wanted.check)?;
+        Some((next_version > 0).then_some(StreamHead { next_version, partition_key: wanted.key }))
+    }
+
+    /// `None` if a page is not at hand, or only a frame can tell.
+    fn try_next_version(&self, sealed: &Sealed, wanted: &Wanted<'_>) -> Option<u64> {
+        let asked = sealed.sources().iter().rev().filter(|it| !it.lacks_stream(wanted.hash));
+        for source in asked {
+            let read = |bytes: &[u8]| stream_entry(bytes, source.index.format()).1;
+            if let Some(entry) = source.index.sorted(Keys::Streams).try_last(wanted.hash, read)? {
+                return self.is_proven(&entry, wanted).then(|| entry.versions().end);
+            }
+        }
+        Some(0)
+    }
+}

@@ -1,0 +1,190 @@
+//! Asks the sources of a bucket about a stream or an event id, newest first, one at a time.
+//!
+//! A source that memory rules out is passed. A filter that is not in memory is not read: the page of entries costs the
+//! same one read, and has the answer. Where a run fails its segments answer, so no error of a run reaches anybody.
+
+use std::slice;
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+use tokio::task::yield_now;
+use uuid::Uuid;
+
+use super::sources::{Index, Sealed, Source};
+use super::{SealedSegment, SegmentSet};
+use crate::base::error::ReadError;
+use crate::base::limits::SEARCH_TURN_SOURCES;
+use crate::index::file::entries::{StreamEntry, event_keys, segment_in_run, stream_entry};
+use crate::index::file::footer::Format;
+use crate::index::file::page::Keys;
+use crate::index::file::pages::IndexError;
+use crate::index::file::run::Run;
+use crate::index::file::sorted_pages::key_of;
+
+/// What a segment has under the hash of a stream. It may be of another stream.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Part<'a> {
+    pub(crate) segment: &'a SealedSegment,
+    pub(crate) entry: StreamEntry,
+}
+
+/// Parts in one source, oldest first.
+pub(crate) type Parts<'a> = SmallVec<[Part<'a>; 4]>;
+
+/// Frames in one source that may hold an event: segment and offset.
+pub(crate) type Candidates<'a> = SmallVec<[(&'a SealedSegment, u64); 1]>;
+
+/// One question on its way through the sources.
+pub(crate) struct Search<'a> {
+    segment_set: &'a SegmentSet,
+    sealed: &'a Sealed,
+    sources: slice::Iter<'a, Source>,
+    /// Those that are left of a run that failed.
+    segments: slice::Iter<'a, Arc<SealedSegment>>,
+    asked: u32,
+}
+
+/// Who is asked next.
+enum Next<'a> {
+    Segment(&'a SealedSegment),
+    Run(&'a Run, &'a [Arc<SealedSegment>]),
+}
+
+impl<'a> Search<'a> {
+    pub(crate) fn new(segment_set: &'a SegmentSet, sealed: &'a Sealed) -> Self {
+        Self {
+            segment_set,
+            sealed,
+            sources: sealed.sources().iter(),
+            segments: [].iter(),
+            asked: 0,
+        }
+    }
+
+    /// What the next source has under the hash of a stream; `None` behind the oldest.
+    ///
+    /// # Errors
+    /// The index file of a segment cannot be read. The search may go on behind it.
+    pub(crate) async fn next_parts(&mut self, hash: u64) -> Result<Option<Parts<'a>>, ReadError> {
+        self.take_turn().await;
+        let mut parts = Parts::new();
+        match self.next(|source| source.lacks_stream(hash)) {
+            None => return Ok(None),
+            Some(Next::Segment(segment)) => {
+                let entries = match segment.index.stream(hash).await {
+                    Ok(entries) => entries,
+                    Err(error) => {
+                        Box::pin(self.despite(&error, segment, Keys::Streams, hash)).await?
+                    }
+                };
+                parts.extend(entries.into_iter().map(|entry| Part { segment, entry }));
+            }
+            Some(Next::Run(run, segments)) => {
+                let found = run.sorted(Keys::Streams).find(hash..=hash, |bytes| {
+                    let (_, entry) = stream_entry(bytes, Format::V2);
+                    parts.push(Part { segment: segment_of(segments, bytes)?, entry });
+                    Ok(())
+                });
+                if let Err(error) = found.await {
+                    self.segment_set.run_failed(run, &error);
+                    self.fall_back(segments);
+                    parts.clear();
+                }
+            }
+        }
+        Ok(Some(parts))
+    }
+
+    /// The same for an event id with this hash.
+    ///
+    /// # Errors
+    /// As [`Self::next_parts`].
+    pub(crate) async fn next_frames(
+        &mut self,
+        event_id: &Uuid,
+        hash: u64,
+    ) -> Result<Option<Candidates<'a>>, ReadError> {
+        self.take_turn().await;
+        let mut frames = Candidates::new();
+        match self.next(|source| source.lacks_event(event_id, hash)) {
+            None => return Ok(None),
+            Some(Next::Segment(segment)) => {
+                let offsets = match segment.index.event_offsets(hash).await {
+                    Ok(offsets) => offsets,
+                    Err(error) => {
+                        Box::pin(self.despite(&error, segment, Keys::Events, hash)).await?
+                    }
+                };
+                frames.extend(offsets.into_iter().map(|offset| (segment, offset)));
+            }
+            Some(Next::Run(run, segments)) => {
+                let keys = event_keys(hash, run.offset_bits());
+                let found = run.sorted(Keys::Events).find(keys.clone(), |bytes| {
+                    let segment = segment_of(segments, bytes)?;
+                    frames.push((segment, segment.index.in_bytes(key_of(bytes) ^ keys.start())?));
+                    Ok(())
+                });
+                if let Err(error) = found.await {
+                    self.segment_set.run_failed(run, &error);
+                    self.fall_back(segments);
+                    frames.clear();
+                }
+            }
+        }
+        Ok(Some(frames))
+    }
+
+    /// Nothing, if the filter of a segment with a bad page rules `hash` out: its index may be beyond repair.
+    async fn despite<T: Default>(
+        &self,
+        error: &IndexError,
+        segment: &SealedSegment,
+        keys: Keys,
+        hash: u64,
+    ) -> Result<T, ReadError> {
+        let is_absent =
+            segment.index.read_filter(keys).await.is_ok_and(|filter| filter.lacks(hash));
+        let error = self.segment_set.index_error(&segment.file, error);
+        is_absent.then(T::default).ok_or(error)
+    }
+
+    /// Without runs and filters a search may read thousands of pages, and never wait for one.
+    async fn take_turn(&mut self) {
+        self.asked += 1;
+        if self.asked.is_multiple_of(SEARCH_TURN_SOURCES) {
+            yield_now().await;
+        }
+    }
+
+    fn next(&mut self, is_ruled_out: impl Fn(&Source) -> bool) -> Option<Next<'a>> {
+        loop {
+            if let Some(segment) = self.segments.next_back() {
+                return Some(Next::Segment(segment));
+            }
+            let run = match &self.sources.rfind(|source| !is_ruled_out(source))?.index {
+                Index::Segment(segment) => return Some(Next::Segment(segment)),
+                Index::Run(run) => run,
+            };
+            let segments = self.sealed.segments_of(run.span).expect("checked when it was added");
+            if !run.has_failed() {
+                return Some(Next::Run(run, segments));
+            }
+            self.fall_back(segments);
+        }
+    }
+
+    fn fall_back(&mut self, segments: &'a [Arc<SealedSegment>]) {
+        if !self.segment_set.index_bugs.passes_failed_run.is_on() {
+            self.segments = segments.iter();
+        }
+    }
+}
+
+/// The segment that an entry of a run names.
+fn segment_of<'a>(
+    segments: &'a [Arc<SealedSegment>],
+    entry: &[u8],
+) -> Result<&'a SealedSegment, &'static str> {
+    let segment = segments.get(usize::from(segment_in_run(entry)));
+    segment.map(Arc::as_ref).ok_or("a segment beyond the run")
+}

@@ -1,0 +1,209 @@
+//! The segments of a bucket: the unsealed ones with their indexes in memory, the sealed ones with their index files.
+
+use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sierradb_protocol::StreamId;
+use smallvec::SmallVec;
+
+use super::data_file::DataFile;
+use super::heads::{StreamHead, StreamKey};
+use super::identify::Wanted;
+use super::sources::Sealed;
+use crate::base::hash::stream_hash;
+use crate::checkpoint::delta::{DeltaBuilder, LogPosition};
+use crate::index::file::sealed::SealedIndex;
+use crate::index::memory::live::{EventAt, LiveIndex};
+use crate::index::memory::recent::RecentFrames;
+use crate::index::memory::streams::StreamRef;
+
+/// A segment without an index file: the active one, or a rolled one.
+#[derive(Debug)]
+pub(crate) struct LiveSegment {
+    pub(crate) file: Arc<DataFile>,
+    pub(crate) index: LiveIndex,
+    /// What the index learned since the last checkpoint.
+    pub(crate) delta: DeltaBuilder,
+    /// End of the last committed frame.
+    pub(crate) used_len: u64,
+    /// Up to where checkpoints cover it.
+    pub(crate) checkpointed_len: u64,
+    /// Where the next delta belongs in the checkpoint file.
+    pub(crate) next_delta_offset: u64,
+    /// The last committed frame; `None` if there is none.
+    pub(crate) end: Option<LogPosition>,
+    /// Whether a later segment has begun.
+    pub(crate) is_rolled: bool,
+}
+
+/// A segment that never changes again.
+#[derive(Debug)]
+pub(crate) struct SealedSegment {
+    pub(crate) file: Arc<DataFile>,
+    pub(crate) index: SealedIndex,
+}
+
+/// Sealed segments, oldest first.
+pub(crate) type SealedList = Arc<Sealed>;
+
+/// All segments of a bucket.
+#[derive(Debug)]
+pub(crate) struct Segments {
+    /// Oldest first; the last one is active.
+    pub(crate) live: Vec<LiveSegment>,
+    pub(crate) sealed: SealedList,
+    /// Frames committed last, so that followers of the tail need no read.
+    pub(crate) recent: RecentFrames,
+    /// The log is damaged from here on: what lies behind is not known.
+    pub(crate) damage: Option<Damage>,
+}
+
+/// Where the readable log ends before its real end.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Damage {
+    pub(crate) segment: u64,
+    pub(crate) offset: u64,
+    pub(crate) cause: String,
+}
+
+/// Where an unsealed segment has a stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct StreamPlace {
+    /// Number of the segment.
+    pub(crate) segment: u64,
+    /// The stream in that segment's index.
+    pub(crate) stream: StreamRef,
+}
+
+/// A stream that an unsealed segment has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FoundStream {
+    /// One above the version of its last event.
+    pub(crate) next_version: u64,
+    pub(crate) key: StreamKey,
+    pub(crate) place: StreamPlace,
+}
+
+/// Frames of one segment to be read.
+#[derive(Debug)]
+pub(crate) struct Places {
+    pub(crate) file: Arc<DataFile>,
+    pub(crate) frames: SmallVec<[Place; 1]>,
+}
+
+/// A frame to be read, and which event of it.
+#[derive(Debug)]
+pub(crate) struct Place {
+    /// Where the frame starts.
+    pub(crate) offset: u64,
+    /// The version or sequence wanted.
+    pub(crate) position: u64,
+    /// The frame's bytes, if they are at hand: perhaps not all of them.
+    pub(crate) bytes: Option<Bytes>,
+}
+
+impl Segments {
+    /// Head of a stream in unsealed segments, newest first.
+    pub(crate) fn live_head(&self, partition: u16, stream_id: &StreamId) -> Option<StreamHead> {
+        let hash =
+            stream_hash(self.live.last()?.index.hash_seed(), partition, stream_id.as_bytes());
+        let found = self.live_stream(partition, stream_id.as_bytes(), hash)?;
+        let partition_key = found.key.of(stream_id);
+        Some(StreamHead { next_version: found.next_version, partition_key })
+    }
+
+    /// The same, and where it is; `hash` is that of the stream.
+    pub(crate) fn live_stream(
+        &self,
+        partition: u16,
+        stream_id: &[u8],
+        hash: u64,
+    ) -> Option<FoundStream> {
+        self.live.iter().rev().find_map(|segment| {
+            let span = segment.index.hashed_stream(partition, stream_id, hash)?;
+            let key = span.chosen_key.map_or(StreamKey::Default, StreamKey::Chosen);
+            let place = StreamPlace { segment: segment.file.number, stream: span.stream };
+            Some(FoundStream { next_version: span.next_version, key, place })
+        })
+    }
+
+    /// Frames in unsealed segments that may hold an event id, newest segment first.
+    pub(crate) fn candidates(&self, id_hash: u32) -> Vec<Places> {
+        let mut candidates = Vec::new();
+        for segment in self.live.iter().rev() {
+            let offsets = segment.index.event_offsets(id_hash);
+            if !offsets.is_empty() {
+                let found = offsets.into_iter().map(|offset| EventAt { position: 0, offset });
+                candidates.push(self.places(segment, found));
+            }
+        }
+        candidates
+    }
+
+    /// Number of the newest sealed segment; 0 if there is none.
+    pub(crate) fn last_sealed(&self) -> u64 {
+        self.sealed.last_number()
+    }
+
+    /// Places of those of the versions `wanted` of a stream that unsealed segments have, ascending.
+    pub(crate) fn live_stream_places(
+        &self,
+        stream: &Wanted<'_>,
+        wanted: &RangeInclusive<u64>,
+    ) -> impl Iterator<Item = Places> {
+        self.live.iter().filter_map(|segment| {
+            let span =
+                segment.index.hashed_stream(stream.partition, stream.id.as_bytes(), stream.hash)?;
+            let anchor = span.first_version.max(*wanted.start()).min(*wanted.end());
+            let (from, count) = overlap(span.first_version..span.next_version, anchor, wanted)?;
+            let mut found = Vec::with_capacity(count);
+            segment.index.stream_offsets(span.stream, from, count, &mut found);
+            Some(self.places(segment, found.into_iter()))
+        })
+    }
+
+    /// Places of the sequences `wanted` of a partition, as far as the unsealed segment that holds sequence `anchor` has
+    /// them; `None` if no unsealed segment holds it.
+    pub(crate) fn live_partition_places(
+        &self,
+        partition: u16,
+        anchor: u64,
+        wanted: RangeInclusive<u64>,
+    ) -> Option<Places> {
+        self.live.iter().find_map(|segment| {
+            let span = segment.index.partition_span(partition)?;
+            let (from, count) = overlap(span.first_sequence..span.next_sequence, anchor, &wanted)?;
+            let mut found = Vec::new();
+            segment.index.partition_offsets(partition, from, count, &mut found);
+            Some(self.places(segment, found.into_iter()))
+        })
+    }
+
+    fn places(&self, segment: &LiveSegment, found: impl Iterator<Item = EventAt>) -> Places {
+        let file = &segment.file;
+        let place = |at: EventAt| Place {
+            offset: at.offset,
+            position: at.position,
+            // Only the last, still growing block cannot be cached; for all others the cache is the shorter way.
+            bytes: (!file.data.is_cacheable(at.offset))
+                .then(|| self.recent.get(file.number, at.offset))
+                .flatten(),
+        };
+        Places { file: Arc::clone(file), frames: found.map(place).collect() }
+    }
+}
+
+/// If a range of positions holds `anchor`: the first of `wanted` inside the range, and how many.
+pub(crate) fn overlap(
+    range: Range<u64>,
+    anchor: u64,
+    wanted: &RangeInclusive<u64>,
+) -> Option<(u64, usize)> {
+    if !range.contains(&anchor) {
+        return None;
+    }
+    let first = range.start.max(*wanted.start());
+    let end = range.end.min(wanted.end().saturating_add(1));
+    Some((first, usize::try_from(end.saturating_sub(first)).unwrap_or(usize::MAX)))
+}

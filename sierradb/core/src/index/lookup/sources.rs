@@ -1,0 +1,272 @@
+//! The sealed segments of a bucket, and the *sources* that are asked about them: runs, and the index files of segments
+//! that are in no run.
+//!
+//! A list never changes. Who changes something puts another list in its place, and readers keep theirs with its files
+//! and filters.
+//!
+//! Invariant: each segment belongs to exactly one source, and both are in the order of their numbers.
+
+use std::ops::{Deref, Range};
+use std::sync::Arc;
+
+use uuid::Uuid;
+
+use super::segments::SealedSegment;
+use crate::base::limits::{MAX_RUN_SEGMENTS, RUN_INPUTS};
+use crate::index::file::entries::PartitionEntry;
+use crate::index::file::filter::Filter;
+use crate::index::file::footer::Format;
+use crate::index::file::page::Keys;
+use crate::index::file::pages::IndexError;
+use crate::index::file::run::{Run, Span};
+use crate::index::file::sorted_pages::SortedPages;
+
+/// See the module. It derefs to the segments, oldest first.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Sealed {
+    segments: Vec<Arc<SealedSegment>>,
+    sources: Vec<Source>,
+}
+
+/// An index file that look-ups ask, and those of its filters that are in memory.
+#[derive(Debug, Clone)]
+pub(crate) struct Source {
+    pub(crate) index: Index,
+    event_filter: Option<Arc<Filter>>,
+    stream_filter: Option<Arc<Filter>>,
+}
+
+/// An index file of either kind.
+#[derive(Debug, Clone)]
+pub(crate) enum Index {
+    Segment(Arc<SealedSegment>),
+    Run(Arc<Run>),
+}
+
+impl Sealed {
+    /// Without runs and filters.
+    pub(crate) fn new(segments: Vec<Arc<SealedSegment>>) -> Self {
+        Self { sources: segments.iter().map(Source::of_segment).collect(), segments }
+    }
+
+    /// Oldest first.
+    pub(crate) fn sources(&self) -> &[Source] {
+        &self.sources
+    }
+
+    pub(crate) fn runs(&self) -> impl Iterator<Item = &Arc<Run>> {
+        self.sources.iter().filter_map(|source| match &source.index {
+            Index::Run(run) => Some(run),
+            Index::Segment(_) => None,
+        })
+    }
+
+    /// Number of the newest segment; 0 if there is none.
+    pub(crate) fn last_number(&self) -> u64 {
+        self.segments.last().map_or(0, |segment| segment.file.number)
+    }
+
+    /// The segments of `span`, if all of them are here.
+    pub(crate) fn segments_of(&self, span: Span) -> Option<&[Arc<SealedSegment>]> {
+        let oldest = self.segments.first()?.file.number;
+        let place = |number: u64| usize::try_from(number.checked_sub(oldest)?).ok();
+        let segments = self.segments.get(place(span.first)?..=place(span.last)?)?;
+        (segments.last()?.file.number == span.last).then_some(segments)
+    }
+
+    /// The sources that are about `span`, if they are about nothing else.
+    pub(crate) fn sources_of(&self, span: Span) -> Option<&[Source]> {
+        self.sources.get(self.places_of(span)?)
+    }
+
+    /// The segment that holds `sequence` of a partition, and what it has of that partition.
+    pub(crate) fn with_sequence(
+        &self,
+        partition: u16,
+        sequence: u64,
+    ) -> Option<(&SealedSegment, PartitionEntry)> {
+        let mut left = self.segments.as_slice();
+        while !left.is_empty() {
+            let (older, newer) = left.split_at(left.len() / 2);
+            let mut newer = newer.iter();
+            left = match newer.find_map(|it| Some((it, it.index.partition(partition)?))) {
+                Some((segment, entry)) if entry.sequences().contains(&sequence) => {
+                    return Some((segment, entry));
+                }
+                Some((_, entry)) if entry.first_sequence < sequence => newer.as_slice(),
+                Some(_) | None => older,
+            };
+        }
+        None
+    }
+
+    /// The runs that can be made now if `inputs` sources make one: small ones first, of those the newest.
+    pub(crate) fn due_runs(&self, inputs: u64) -> impl Iterator<Item = Span> {
+        let widths = std::iter::successors(Some(inputs), move |width| width.checked_mul(inputs));
+        let spans = widths.take_while(|width| *width <= MAX_RUN_SEGMENTS).flat_map(|width| {
+            let whole = (0..self.last_number() / width).rev();
+            whole.map(move |nth| Span { first: nth * width + 1, last: (nth + 1) * width })
+        });
+        let is_enough = |places: Range<usize>| (2..=RUN_INPUTS).contains(&(places.len() as u64));
+        spans.filter(move |span| self.places_of(*span).is_some_and(is_enough))
+    }
+
+    /// Adds the newest segment, or puts a run in the place of the sources that it covers. Returns `false`, and changes
+    /// nothing, for a run that does not fit them.
+    pub(crate) fn add(&mut self, source: Source) -> bool {
+        let places = match &source.index {
+            Index::Segment(segment) => {
+                self.segments.push(Arc::clone(segment));
+                Some(self.sources.len()..self.sources.len())
+            }
+            Index::Run(run) => self.places_of(run.span).filter(|_| self.is_origin_of(run)),
+        };
+        places.map(|places| self.sources.splice(places, [source])).is_some()
+    }
+
+    /// Its segments answer for themselves again.
+    pub(crate) fn drop_run(&mut self, span: Span) {
+        if let Some((places, segments)) = self.places_of(span).zip(self.segments_of(span)) {
+            let sources: Vec<Source> = segments.iter().map(Source::of_segment).collect();
+            self.sources.splice(places, sources);
+        }
+    }
+
+    /// A segment has a new index file. A run that was made of another one fails.
+    pub(crate) fn replace(&mut self, segment: &Arc<SealedSegment>) {
+        let number = segment.file.number;
+        if let Some(old) = self.segments.iter_mut().find(|old| old.file.number == number) {
+            *old = Arc::clone(segment);
+        }
+        let at = self.sources.partition_point(|source| source.index.span().last < number);
+        let Some(source) = self.sources.get_mut(at) else { return };
+        match source.index.clone() {
+            Index::Segment(_) => *source = Source::of_segment(segment),
+            Index::Run(run) if self.is_origin_of(&run) => {}
+            Index::Run(run) => drop(run.fail()),
+        }
+    }
+
+    /// Keeps a filter of `index` in memory, or none; nothing happens if that is no source any more.
+    pub(crate) fn set_filter(&mut self, index: &Index, keys: Keys, filter: Option<Filter>) {
+        let source = self.places_of(index.span()).and_then(|at| self.sources.get_mut(at.start));
+        if let Some(source) = source.filter(|source| source.index.is_same(index)) {
+            source.set_filter(keys, filter);
+        }
+    }
+
+    fn is_origin_of(&self, run: &Run) -> bool {
+        self.segments_of(run.span).is_some_and(|segments| run.is_made_of(segments))
+    }
+
+    fn places_of(&self, span: Span) -> Option<Range<usize>> {
+        let first = self.sources.binary_search_by_key(&span.first, |it| it.index.span().first);
+        let last = self.sources.binary_search_by_key(&span.last, |it| it.index.span().last);
+        Some(first.ok()?..last.ok()? + 1)
+    }
+}
+
+impl Deref for Sealed {
+    type Target = [Arc<SealedSegment>];
+
+    fn deref(&self) -> &Self::Target {
+        &self.segments
+    }
+}
+
+impl Source {
+    pub(crate) fn new(index: Index) -> Self {
+        Self { index, event_filter: None, stream_filter: None }
+    }
+
+    pub(crate) fn of_segment(segment: &Arc<SealedSegment>) -> Self {
+        Self::new(Index::Segment(Arc::clone(segment)))
+    }
+
+    pub(crate) fn has_filter(&self, keys: Keys) -> bool {
+        match keys {
+            Keys::Events => self.event_filter.is_some(),
+            Keys::Streams => self.stream_filter.is_some(),
+        }
+    }
+
+    pub(crate) fn set_filter(&mut self, keys: Keys, filter: Option<Filter>) {
+        match keys {
+            Keys::Events => self.event_filter = filter.map(Arc::new),
+            Keys::Streams => self.stream_filter = filter.map(Arc::new),
+        }
+    }
+
+    /// Whether memory proves that no stream here has this hash.
+    pub(crate) fn lacks_stream(&self, hash: u64) -> bool {
+        self.stream_filter.as_ref().is_some_and(|filter| filter.lacks(hash))
+    }
+
+    /// Whether memory proves that no event here has this id, which has this hash.
+    pub(crate) fn lacks_event(&self, event_id: &Uuid, hash: u64) -> bool {
+        let times = match &self.index {
+            Index::Segment(segment) => &segment.index.footer().id_times,
+            Index::Run(run) => &run.id_times,
+        };
+        times.lacks(event_id) || self.event_filter.as_ref().is_some_and(|it| it.lacks(hash))
+    }
+}
+
+impl Index {
+    pub(crate) fn span(&self) -> Span {
+        match self {
+            Self::Segment(it) => Span { first: it.file.number, last: it.file.number },
+            Self::Run(run) => run.span,
+        }
+    }
+
+    /// What a filter takes of memory.
+    pub(crate) fn filter_bytes(&self, keys: Keys) -> u64 {
+        match self {
+            Self::Segment(segment) => segment.index.footer().extent(keys.filter()).entries,
+            Self::Run(run) => run.filter_bytes(keys),
+        }
+    }
+
+    /// Reads a filter, past the cache.
+    ///
+    /// # Errors
+    /// A page is bad or the disk failed.
+    pub(crate) async fn read_filter(&self, keys: Keys) -> Result<Filter, IndexError> {
+        match self {
+            Self::Segment(segment) => segment.index.read_filter(keys).await,
+            Self::Run(run) => run.read_filter(keys).await,
+        }
+    }
+
+    pub(crate) fn sorted(&self, keys: Keys) -> SortedPages<'_> {
+        match self {
+            Self::Segment(segment) => segment.index.sorted(keys),
+            Self::Run(run) => run.sorted(keys),
+        }
+    }
+
+    /// Low bits of an event's entry that hold the offset / 8.
+    pub(crate) fn offset_bits(&self) -> u8 {
+        match self {
+            Self::Segment(segment) => segment.index.footer().offset_bits,
+            Self::Run(run) => run.offset_bits(),
+        }
+    }
+
+    /// That of its streams' entries.
+    pub(crate) fn format(&self) -> Format {
+        match self {
+            Self::Segment(segment) => segment.index.footer().format,
+            Self::Run(_) => Format::V2,
+        }
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Segment(own), Self::Segment(other)) => Arc::ptr_eq(own, other),
+            (Self::Run(own), Self::Run(other)) => Arc::ptr_eq(own, other),
+            (Self::Segment(_) | Self::Run(_), _) => false,
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! The frames committed last, kept in memory: followers of the tail need no read.
+//!
+//! They are kept as they were written, a stretch of frames in one piece. While nobody follows, only a few are: their
+//! memory is soon used again, and the processor still has it at hand.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+
+use crate::base::limits::{RECENT_FRAMES_BYTES, UNREAD_FRAMES_BYTES};
+
+/// Frames committed last, newest at the back, bounded in bytes.
+#[derive(Debug, Default)]
+pub(crate) struct RecentFrames {
+    stretches: VecDeque<Stretch>,
+    bytes: usize,
+    /// Somebody has asked for one since the last was added.
+    is_wanted: AtomicBool,
+    /// Bytes to be added until nobody counts as a follower any more.
+    followed_bytes: usize,
+}
+
+/// A part of a segment, cut between frames.
+#[derive(Debug)]
+struct Stretch {
+    segment: u64,
+    offset: u64,
+    bytes: Bytes,
+}
+
+impl RecentFrames {
+    /// Keeps a stretch of whole frames, with the header of the segment if it begins at 0; older ones make room. Returns
+    /// the last of those.
+    pub(crate) fn push(&mut self, segment: u64, offset: u64, bytes: Bytes) -> Option<Bytes> {
+        self.bytes += bytes.len();
+        self.followed_bytes = if std::mem::take(self.is_wanted.get_mut()) {
+            RECENT_FRAMES_BYTES
+        } else {
+            self.followed_bytes.saturating_sub(bytes.len())
+        };
+        self.stretches.push_back(Stretch { segment, offset, bytes });
+        let most = if self.followed_bytes > 0 { RECENT_FRAMES_BYTES } else { UNREAD_FRAMES_BYTES };
+        let mut left = None;
+        while self.bytes > most
+            && let Some(oldest) = self.stretches.pop_front()
+        {
+            self.bytes -= oldest.bytes.len();
+            left = Some(oldest.bytes);
+        }
+        left
+    }
+
+    /// The frame at a place, if it is still kept, and what was written behind it.
+    pub(crate) fn get(&self, segment: u64, offset: u64) -> Option<Bytes> {
+        self.is_wanted.store(true, Ordering::Relaxed); // it guards nothing
+        let key = (segment, offset);
+        let behind = self.stretches.partition_point(|it| (it.segment, it.offset) <= key);
+        let stretch = self.stretches.get(behind.checked_sub(1)?)?;
+        if stretch.segment != segment {
+            return None;
+        }
+        let skip = usize::try_from(offset.checked_sub(stretch.offset)?).ok()?;
+        (skip < stretch.bytes.len()).then(|| stretch.bytes.slice(skip..))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_is_found_within_its_stretch_alone() {
+        let mut recent = RecentFrames::default();
+        recent.push(1, 4_096, Bytes::from_static(b"frame-01frame-02"));
+        recent.push(1, 8_192, Bytes::from_static(b"frame-03"));
+        recent.push(2, 4_096, Bytes::from_static(b"frame-04"));
+        let found = |segment, offset| recent.get(segment, offset);
+        assert_eq!(found(1, 4_096).unwrap(), b"frame-01frame-02"[..]);
+        assert_eq!(found(1, 4_104).unwrap(), b"frame-02"[..]);
+        assert_eq!(found(1, 8_192).unwrap(), b"frame-03"[..]);
+        assert_eq!(found(2, 4_096).unwrap(), b"frame-04"[..]);
+        for (segment, offset) in
+            [(0, 4_096), (1, 0), (1, 4_112), (1, 8_200), (2, 0), (2, 8_192), (3, 4_096)]
+        {
+            assert_eq!(found(segment, offset), None, "segment {segment}, offset {offset}");
+        }
+    }
+
+    /// Adds stretches of `len` bytes, one behind the other, and returns where they begin.
+    fn push_many(recent: &mut RecentFrames, from: u64, len: usize, count: u64) -> Vec<u64> {
+        let begins = (0..count).map(|nth| from + nth * len as u64);
+        begins.inspect(|begin| drop(recent.push(1, *begin, vec![1; len].into()))).collect()
+    }
+
+    #[test]
+    fn the_oldest_stretches_make_room() {
+        let mut recent = RecentFrames::default();
+        assert_eq!(recent.get(1, 0), None); // somebody follows
+        let third = RECENT_FRAMES_BYTES / 3;
+        let begins = push_many(&mut recent, 0, third, 3);
+        assert_eq!(recent.get(1, begins[0]).map(|bytes| bytes.len()), Some(third));
+        let left = recent.push(1, 3 * third as u64, vec![2; third].into());
+        assert_eq!(left.map(|bytes| bytes[0]), Some(1));
+        assert_eq!(recent.get(1, begins[0]), None);
+        assert_eq!(recent.get(1, begins[1]).map(|bytes| bytes.len()), Some(third));
+    }
+
+    #[test]
+    fn little_is_kept_until_somebody_follows_and_once_nobody_does() {
+        let mut recent = RecentFrames::default();
+        let (len, fitting) =
+            (UNREAD_FRAMES_BYTES / 4, RECENT_FRAMES_BYTES / UNREAD_FRAMES_BYTES * 4);
+        let kept = |recent: &RecentFrames| recent.stretches.len();
+        let end = push_many(&mut recent, 0, len, 9).len() as u64 * len as u64;
+        assert_eq!(kept(&recent), 4);
+        assert!(recent.get(1, end - len as u64).is_some());
+        let more = push_many(&mut recent, end, len, fitting as u64 - 4);
+        assert_eq!(kept(&recent), fitting);
+        push_many(&mut recent, more.last().unwrap() + len as u64, len, 5);
+        assert_eq!(kept(&recent), 4, "what was kept for a follower is given back");
+    }
+}

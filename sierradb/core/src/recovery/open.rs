@@ -1,0 +1,443 @@
+//! The start of one bucket: from files to an index, an end of the log, and a verdict on what does not fit.
+//!
+//! Sealed segments are known by the footers of their index files. Unsealed ones are read: from the last checkpoint
+//! on, frame by frame, each verified, up to the first position that holds no frame. What that means is for
+//! [`verdict`](super::verdict) to say: the clean end, a torn write that nobody was told about (cut, after a copy was
+//! put aside), or damage. Damage is never cut: the bucket serves what lies before it and takes no appends.
+//!
+//! A crash during recovery leads to the same log: all that is written here is what was read, where nothing proves that it
+//! was synced, the lengths of files, index files that the data determines, and copies.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use sierradb_io::{DiskError, DiskErrorKind, Io, mutant, mutant_flag, site};
+use sierradb_protocol::PartitionId;
+use tokio::sync::Notify;
+
+use super::found_segments::{FoundSegment, Purpose, find_segments};
+use super::replay::{Mode, Walk};
+use crate::append::health::Health;
+use crate::append::planner::PlanStart;
+use crate::base::error::OpenError;
+use crate::base::feed::Feed;
+use crate::base::limits::{DEFAULT_CACHE_BYTES, START_READ_ATTEMPTS, START_READ_PAUSE};
+use crate::base::options::Preallocate;
+use crate::bucket::log_writer::Log;
+use crate::cache::block_cache::{BlockCache, CacheOptions};
+use crate::directory::data_dir::{REPLACING_NAME, bucket_dir};
+use crate::directory::log_ends::{Ends, files_of};
+use crate::directory::log_space::LogSpace;
+use crate::directory::manifest::Manifest;
+use crate::directory::state_file::{FLAG_QUARANTINED, FLAG_REPAIRING, Found, Slots, State};
+use crate::index::lookup::sources::Sealed;
+use crate::index::lookup::{Damage, IndexBugs, LiveSegment, SegmentSet, Segments};
+use crate::index::memory::recent::RecentFrames;
+use crate::recovery::terms::terms;
+use crate::replica::log::Mark;
+use crate::replica::tail::{Tail, TailRun, TailSegment};
+use crate::replica::{LogStart, Members, Membership, ReplicaEntry, Standing};
+use crate::segment::around::Unreadable;
+use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentFile, SegmentHeader};
+use crate::segment::frame::Bugs;
+use crate::segment::space::SegmentSpace;
+
+/// What all buckets of a start share.
+#[derive(Debug, Clone)]
+pub(crate) struct RecoverySettings {
+    pub(crate) dir: PathBuf,
+    pub(crate) manifest: Manifest,
+    pub(crate) feed: Arc<Feed>,
+    pub(crate) cache: Arc<BlockCache>,
+    pub(crate) preallocate: Preallocate,
+    /// Wakes the task that makes space ready; shared by all buckets.
+    pub(crate) space_wanted: Arc<Notify>,
+    /// Wakes the task that merges indexes and keeps filters; shared likewise.
+    pub(crate) sources_changed: Arc<Notify>,
+    /// In a cluster: whose replicas some of these must be. The others say themselves whose they are.
+    pub(crate) members: Option<Members>,
+    /// Where the logs ended at least.
+    pub(crate) ends: Ends,
+}
+
+impl RecoverySettings {
+    /// The same for a replica that has its id from a leader, and has promised nothing yet.
+    pub(crate) fn for_new_replica(&self) -> Self {
+        let members = Some(Members { own: 0, voters: BTreeMap::new() });
+        Self { members, ends: Ends::default(), ..self.clone() }
+    }
+
+    /// Settings for a look at a directory that nobody serves.
+    pub(crate) fn to_look(dir: &Path, manifest: Manifest, ends: Ends) -> Self {
+        let cache = CacheOptions { capacity_bytes: DEFAULT_CACHE_BYTES, ..CacheOptions::default() };
+        Self {
+            dir: dir.to_owned(),
+            feed: Arc::new(Feed::new(manifest.partition_count)),
+            manifest,
+            cache: Arc::new(BlockCache::new(cache)),
+            preallocate: Preallocate::default(),
+            space_wanted: Arc::new(Notify::new()),
+            sources_changed: Arc::default(),
+            members: None,
+            ends,
+        }
+    }
+}
+
+/// A bucket ready to run.
+pub(crate) struct Recovered {
+    pub(crate) segment_set: Arc<SegmentSet>,
+    pub(crate) start: PlanStart,
+    pub(crate) health: Health,
+    pub(crate) log: Log,
+    /// In a cluster.
+    pub(crate) replica: Option<RecoveredReplica>,
+}
+
+/// What consensus needs of a bucket beside that.
+pub(crate) struct RecoveredReplica {
+    pub(crate) tail: Tail,
+    /// Where unsealed segments begin.
+    pub(crate) marks: Vec<Mark>,
+    pub(crate) start: LogStart,
+    /// In force at what is known to be committed.
+    pub(crate) members: Membership,
+    /// The segment that is written to.
+    pub(crate) segment: Arc<TailSegment>,
+}
+
+/// Recovers bucket `bucket_id`. What the disk cannot read in several attempts is damage.
+///
+/// # Errors
+/// [`OpenError`] if the disk fails or the directory belongs to a cluster. Damage is not an error here.
+pub(crate) async fn recover(
+    io: &Io,
+    bucket_id: u16,
+    settings: &RecoverySettings,
+) -> Result<Recovered, OpenError> {
+    for _ in 1..START_READ_ATTEMPTS {
+        match recover_once(io, bucket_id, settings, Unreadable::Fails).await {
+            Err(OpenError::Disk(error)) if error.is_unreadable() => {
+                tracing::warn!(bucket = bucket_id, %error, "reading the log once more");
+                io.sleep(START_READ_PAUSE).await;
+            }
+            outcome => return outcome,
+        }
+    }
+    recover_once(io, bucket_id, settings, Unreadable::IsDamage).await
+}
+
+async fn recover_once(
+    io: &Io,
+    bucket_id: u16,
+    settings: &RecoverySettings,
+    unreadable: Unreadable,
+) -> Result<Recovered, OpenError> {
+    let dir = bucket_dir(&settings.dir, bucket_id);
+    let state = read_state(io, &dir, (bucket_id, unreadable), settings).await?;
+    let mut walk = Walk::new(io, bucket_id, settings, &state, (Mode::Repair, unreadable));
+    let candidates = list_segments(io, (bucket_id, settings), unreadable).await?;
+    walk.run(candidates, state.first_segment).await?;
+    if walk.active.is_none() {
+        walk.begin(&state).await?;
+    }
+    walk.store_unproven().await?;
+    walk.settle();
+    walk.finish(state).await
+}
+
+/// The state; quarantined if what it held before is lost.
+async fn read_state(
+    io: &Io,
+    dir: &Path,
+    (bucket_id, unreadable): (u16, Unreadable),
+    settings: &RecoverySettings,
+) -> Result<State, OpenError> {
+    let mut fresh = State::solo(bucket_id + 1, settings.manifest.incarnation);
+    let listed = settings.members.as_ref().map(|it| (it.own, it.voters.get(&bucket_id)));
+    match listed {
+        None => {}
+        Some((own, Some(voters))) => {
+            (fresh.replica_id, fresh.flags) = (own, 0);
+            fresh.members = Membership::first(voters.clone());
+        }
+        Some((_, None)) => {
+            (fresh.replica_id, fresh.flags) = (0, FLAG_QUARANTINED);
+            fresh.members = Membership::default();
+        }
+    }
+    let is_shared = !fresh.is_alone();
+    let mut is_stored = false;
+    // The state was durable before the first segment was made.
+    let has_begun = async || {
+        Ok::<_, DiskError>(settings.ends.of(bucket_id).is_some() || has_segments(io, dir).await?)
+    };
+    let found = match Slots::read(io, dir, unreadable).await? {
+        Found::BothDamaged if is_shared && !has_begun().await? => Found::Nothing, // its first write was torn
+        found => found,
+    };
+    let state = match found {
+        Found::State(state) => {
+            is_stored = true;
+            state
+        }
+        Found::Nothing if is_shared && has_begun().await? => {
+            tracing::error!(bucket = bucket_id, "the state file is gone");
+            State { flags: FLAG_QUARANTINED, ..fresh }
+        }
+        Found::Nothing => {
+            if has_segments(io, dir).await? {
+                tracing::warn!(
+                    bucket = bucket_id,
+                    "the state file is gone: made anew from the log"
+                );
+            }
+            let mut slots = Slots::open(io, dir, fresh).await?;
+            slots.save(|_| {}).await?;
+            io.disk().sync_dir(dir).await?;
+            slots.current().clone()
+        }
+        // Another start may read what this replica has promised.
+        Found::Unreadable(error) if is_shared => return Err(error.into()),
+        Found::BothDamaged | Found::Unreadable(_) => {
+            tracing::warn!(
+                bucket = bucket_id,
+                "both state slots are damaged: made anew from the log"
+            );
+            io.mark(site!("recovery.both_slots_bad"));
+            fresh.flags |= if is_shared { FLAG_QUARANTINED } else { 0 };
+            fresh
+        }
+    };
+    let Some((own, voters)) = listed else { return alone(state, bucket_id, settings) };
+    if voters.is_some_and(|voters| state.replica_id != own || state.members.voters != *voters) {
+        let (dir, found, voters) = (settings.dir.clone(), state.replica_id, state.members.voters);
+        return Err(OpenError::OtherMembers { dir, bucket_id, found, voters });
+    }
+    if !is_stored || state.is_alone() {
+        return Ok(state);
+    }
+    // A crash may have left its last promise in one slot alone, a failed sync in memory alone.
+    let mut slots = Slots::open(io, dir, state).await?;
+    slots.promise(|_| {}).await?;
+    Ok(slots.current().clone())
+}
+
+fn describe(Damage { segment, offset, cause }: &Damage) -> String {
+    format!("{cause} in segment {segment} at offset {offset}")
+}
+
+async fn has_segments(io: &Io, dir: &Path) -> Result<bool, DiskError> {
+    let entries = io.disk().list(dir).await?;
+    let is_log = |name: &str| matches!(SegmentFile::parse(name), Some((SegmentFile::Log, _)));
+    Ok(entries.iter().any(|entry| is_log(&entry.name)))
+}
+
+pub(super) fn alone(
+    state: State,
+    bucket_id: u16,
+    settings: &RecoverySettings,
+) -> Result<State, OpenError> {
+    if !state.is_alone() {
+        let (dir, voters) = (settings.dir.clone(), state.members.voters.len());
+        return Err(OpenError::Clustered { dir, bucket_id, voters });
+    }
+    Ok(state)
+}
+
+/// The segments of a bucket; none if a repair of it was interrupted.
+pub(super) async fn list_segments(
+    io: &Io,
+    (bucket_id, settings): (u16, &RecoverySettings),
+    unreadable: Unreadable,
+) -> Result<Vec<FoundSegment>, OpenError> {
+    let dir = bucket_dir(&settings.dir, bucket_id);
+    let entries = files_of(io, &dir).await?;
+    if entries.iter().any(|entry| entry.name == REPLACING_NAME) {
+        return Err(OpenError::Repairing { dir: settings.dir.clone(), bucket_id });
+    }
+    Ok(find_segments(io, (&dir, &entries), Purpose::Serve, unreadable).await?)
+}
+
+impl Walk<'_> {
+    /// A bucket without segments gets its first one; one whose log ends in damage gets none to write to.
+    async fn begin(&mut self, state: &State) -> Result<(), OpenError> {
+        let header = SegmentHeader::first(
+            self.bucket_id + 1,
+            self.settings.manifest.segment_size_bytes,
+            u32::from(self.settings.manifest.partition_count),
+        );
+        let last = self.sealed.last().map(|segment| segment.file.clone());
+        let last = self.live.last().map(|segment| segment.file.clone()).or(last);
+        let had_entries = last.is_some()
+            || self.durable_index > state.base_index
+            || self.settings.ends.of(self.bucket_id).is_some();
+        if self.damage.is_none() && had_entries {
+            let number = last.as_ref().map_or(state.first_segment, |file| file.number + 1);
+            self.damaged(number, 0, "the segment file is missing");
+        }
+        if let Some(file) = last {
+            // Never written to: the bucket is read-only.
+            let header = SegmentHeader { number: file.number, ..header };
+            self.active = Some((ActiveSegment::new(header), file.raw.clone()));
+            return Ok(());
+        }
+        let number = state.first_segment;
+        let size = self.settings.manifest.segment_size_bytes;
+        let space = match SegmentSpace::create(self.io, &self.dir, number, size).await {
+            Err(error) if error.kind == DiskErrorKind::Exists => {
+                SegmentSpace::open(self.io, &self.dir, number, size).await?
+            }
+            other => other?,
+        };
+        let file = space.file().clone();
+        let data = self.data_file(number, &file);
+        self.live.push(LiveSegment::empty(data, self.settings.manifest.hash_seed));
+        self.active = Some((ActiveSegment::new(header), file));
+        self.has_header = false;
+        Ok(())
+    }
+
+    /// What a cluster needs to know. The log is as it was found.
+    async fn replica(&mut self, state: &State) -> Result<Option<RecoveredReplica>, OpenError> {
+        let (Some(tail), Some((active, file))) = (self.tail.take(), &self.active) else {
+            return Ok(None);
+        };
+        let (header, end) = (*active.header(), active.end());
+        let of_shelf = self.live.iter().map(|live| &live.file);
+        let data = of_shelf.clone().find(|it| it.number == header.number).cloned();
+        let known = tail.runs().last().map(|last| Arc::clone(&last.segment));
+        let segment = known.filter(|it| it.header.number == header.number).unwrap_or_else(|| {
+            let file = data.unwrap_or_else(|| self.data_file(header.number, file));
+            Arc::new(TailSegment { header, file })
+        });
+        let unsealed = self.spans.iter().filter(|span| span.sealed.is_none());
+        let marks = unsealed.map(|span| Mark {
+            index: span.header.first_index,
+            segment: span.header.number,
+            offset: FIRST_FRAME_OFFSET,
+        });
+        let mut marks: Vec<Mark> = marks.collect();
+        let last = (end.next_index - 1, end.last_term);
+        let terms = terms(&self.spans, last).await?.unwrap_or_default();
+        let standing = match &self.damage {
+            _ if state.flags & FLAG_QUARANTINED != 0 => Standing::Forgotten,
+            Some(damage) => Standing::Damaged { cause: describe(damage) },
+            None if state.flags & FLAG_REPAIRING != 0 => {
+                Standing::Damaged { cause: "a repair was interrupted".to_owned() }
+            }
+            None => Standing::Sound,
+        };
+        let committed = tail.committed().min(end.next_index - 1);
+        // Replicas compare their last committed entry first, and must not walk through its whole segment for that.
+        let newest = self.live.iter().rev().find_map(|it| Some((it.file.number, it.end?)));
+        if let (Some((segment, end)), None) = (newest, &self.damage) {
+            let at = marks.partition_point(|mark| mark.index <= committed);
+            marks.insert(at, Mark { index: committed, segment, offset: end.last_frame_offset });
+        }
+        let members = state.members_at(committed).clone();
+        let start = LogStart {
+            replica: state.replica_id,
+            voters: members.voters.clone(),
+            term: state.term.max(end.last_term),
+            vote: state.vote,
+            committed,
+            open: tail
+                .runs()
+                .flat_map(TailRun::read_back)
+                .map(|it| ReplicaEntry::read(&it))
+                .collect(),
+            last,
+            terms,
+            standing,
+        };
+        Ok(Some(RecoveredReplica { tail, marks, start, members, segment }))
+    }
+
+    async fn finish(mut self, state: State) -> Result<Recovered, OpenError> {
+        let replica = self.replica(&state).await?;
+        let Self { settings, bucket_id, io, .. } = self;
+        let manifest = &settings.manifest;
+        let (active, file) = self.active.take().ok_or(OpenError::Interrupted)?;
+        let next_sequences = self.next_sequences();
+        for (partition, next) in self.partitions().zip(&next_sequences) {
+            settings.feed.raise(PartitionId::new(partition), *next);
+        }
+        let start = PlanStart {
+            last_index: active.end().next_index - 1,
+            next_sequences,
+            last_append_time_ns: match mutant!(io, append_time_forgotten) {
+                true => 0,
+                false => self.last_append_time_ns,
+            },
+        };
+        let health = match &self.damage {
+            Some(damage) => Health::ReadOnly { cause: describe(damage) },
+            None => Health::Serving,
+        };
+        let number = active.header().number;
+        let size = manifest.segment_size_bytes;
+        let space = SegmentSpace::open(io, &self.dir, number, size).await?;
+        let mode = settings.preallocate;
+        let wanted = settings.space_wanted.clone();
+        let place = (self.dir.clone(), size);
+        let log_space = LogSpace::new(io.clone(), place, mode, (number, space), wanted);
+        let mut slots = Slots::open(io, &self.dir, state).await?;
+        if slots.current().has_change_behind(active.end().next_index - 1) {
+            io.mark(site!("recovery.change_taken_back"));
+            slots.promise(State::take_change_back).await?;
+        }
+        let term = slots.current().term.max(active.end().last_term);
+        let segments = Segments {
+            live: std::mem::take(&mut self.live),
+            sealed: Arc::new(Sealed::new(std::mem::take(&mut self.sealed))),
+            recent: RecentFrames::default(),
+            damage: self.damage.take(),
+        };
+        let names = (bucket_id, manifest.bucket_count);
+        let mut segment_set =
+            SegmentSet::new(names, manifest.hash_seed, settings.feed.clone(), segments);
+        segment_set.bugs = Bugs::of(io);
+        segment_set.index_bugs = IndexBugs {
+            ignores_check_word: mutant_flag!(io, check_word_ignored),
+            passes_failed_run: mutant_flag!(io, failed_run_passed),
+        };
+        segment_set.sources_changed = Arc::clone(&settings.sources_changed);
+        let log = Log {
+            dir: self.dir,
+            active,
+            file,
+            has_header: self.has_header,
+            space: Arc::new(log_space),
+            slots,
+            cache: settings.cache.clone(),
+            term,
+            hash_seed: manifest.hash_seed,
+        };
+        Ok(Recovered { segment_set: Arc::new(segment_set), start, health, log, replica })
+    }
+
+    pub(super) fn partitions(&self) -> impl Iterator<Item = u16> {
+        let bucket_count = self.settings.manifest.bucket_count;
+        let partitions = self.settings.feed.partitions_of(self.bucket_id, bucket_count);
+        partitions.map(PartitionId::get)
+    }
+
+    /// Next sequence of each partition of the bucket.
+    pub(super) fn next_sequences(&self) -> Vec<u64> {
+        let next_sequence = |partition| {
+            let live = self.live.iter().rev();
+            let live = live.filter_map(|it| it.index.partition_span(partition)).next();
+            let sealed = || {
+                let sealed = self.sealed.iter().rev();
+                sealed.filter_map(|it| it.index.partition(partition)).next()
+            };
+            match live {
+                Some(span) => span.next_sequence,
+                None => sealed().map_or(0, |entry| entry.first_sequence + u64::from(entry.count)),
+            }
+        };
+        self.partitions().map(next_sequence).collect()
+    }
+}

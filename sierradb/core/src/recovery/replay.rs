@@ -1,0 +1,571 @@
+//! Recovery on its way through the segments of one bucket, oldest first; see [`recovery`](super::open).
+
+mod open_end;
+mod sealed;
+mod unproven;
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use sierradb_io::{DiskError, File, Io, mutant, site};
+
+use self::unproven::Unproven;
+use super::found_segments::{Evidence, FoundSegment, recall_without_header};
+use super::open::RecoverySettings;
+use super::verdict::Verdict;
+use crate::base::error::OpenError;
+use crate::base::limits::{MAX_TIME_PROBES, START_READ_ATTEMPTS, START_READ_PAUSE};
+use crate::cache::fetch::{CachedFile, read};
+use crate::checkpoint;
+use crate::checkpoint::delta::{DeltaBuilder, LogPosition};
+use crate::checkpoint::file::Recalled;
+use crate::directory::damaged;
+use crate::directory::data_dir::bucket_dir;
+use crate::directory::state_file::State;
+use crate::index::lookup::{Damage, DataFile, LiveSegment, SealedSegment};
+use crate::index::memory::live::LiveIndex;
+use crate::recovery::tail_scan::{Aftermath, Nature};
+use crate::recovery::terms::Span;
+use crate::replica::tail::{Tail, TailSegment};
+use crate::segment::around::Unreadable;
+use crate::segment::event_codec::append_time_ns;
+use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentHeader};
+use crate::segment::frame::{Bugs, Frame};
+use crate::segment::reader::{BadCause, FrameReader, ScanError, read_frame};
+use crate::segment::space::SegmentSpace;
+
+/// Recovery on its way through the segments of one bucket.
+pub(super) struct Walk<'a> {
+    pub(super) io: &'a Io,
+    pub(super) settings: &'a RecoverySettings,
+    pub(super) bucket_id: u16,
+    pub(super) dir: PathBuf,
+    /// Highest index known to have been durable.
+    pub(super) durable_index: u64,
+    pub(super) sealed: Vec<Arc<SealedSegment>>,
+    pub(super) live: Vec<LiveSegment>,
+    /// The segment that the log ends in.
+    pub(super) active: Option<(ActiveSegment, Arc<dyn File>)>,
+    /// Whether the active segment's header is on disk.
+    pub(super) has_header: bool,
+    pub(super) damage: Option<Damage>,
+    pub(super) last_append_time_ns: u64,
+    /// Index of the last good frame.
+    pub(super) last_index: u64,
+    /// Where the last segment passed ends.
+    end: Option<LogEnd>,
+    /// What of it may not have reached the disk.
+    unproven: Option<Unproven>,
+    /// For a look alone: what checkpoints know of frames that are lost.
+    pub(super) unused: Vec<LiveIndex>,
+    pub(super) mode: Mode,
+    pub(super) unreadable: Unreadable,
+    /// In a cluster: what may be replaced.
+    pub(super) tail: Option<Tail>,
+    /// The segments passed, oldest first.
+    pub(super) spans: Vec<Span>,
+}
+
+/// Whether what a start repairs is repaired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Repair,
+    /// Nothing is written.
+    LookOnly,
+}
+
+impl<'a> Walk<'a> {
+    pub(super) fn new(
+        io: &'a Io,
+        bucket_id: u16,
+        settings: &'a RecoverySettings,
+        state: &State,
+        (mode, unreadable): (Mode, Unreadable),
+    ) -> Self {
+        Self {
+            io,
+            settings,
+            bucket_id,
+            dir: bucket_dir(&settings.dir, bucket_id),
+            durable_index: state.durable_commit,
+            sealed: Vec::new(),
+            live: Vec::new(),
+            active: None,
+            has_header: true,
+            damage: None,
+            last_append_time_ns: 0,
+            last_index: state.base_index,
+            end: None,
+            unproven: None,
+            unused: Vec::new(),
+            mode,
+            unreadable,
+            tail: settings.members.as_ref().map(|_| Tail::new(state.durable_commit)),
+            spans: Vec::new(),
+        }
+    }
+
+    pub(super) async fn run(
+        &mut self,
+        candidates: Vec<FoundSegment>,
+        first_segment: u64,
+    ) -> Result<(), OpenError> {
+        let mut expected: Option<LogEnd> = None;
+        let mut left = candidates.as_slice();
+        let mut next_number = first_segment;
+        while let Some((candidate, later)) = left.split_first() {
+            if candidate.number != next_number {
+                self.damaged(next_number, 0, "the segment file is missing");
+                if self.tail.is_some() && self.mode == Mode::Repair {
+                    let size = self.settings.manifest.segment_size_bytes;
+                    let space = SegmentSpace::create(self.io, &self.dir, next_number, size).await?;
+                    self.write_again(next_number, expected, space.file());
+                }
+                break;
+            }
+            let header = match self.header(candidate, expected, later).await? {
+                Some(header) => header,
+                None => break,
+            };
+            self.unproven = None; // all before a segment is synced before it begins
+            let end = match self.sealed(candidate, header, later).await? {
+                Some(end) => Some(end),
+                None => self.unsealed(candidate, header, later).await?,
+            };
+            let sealed = self.sealed.last().filter(|it| it.file.number == header.number).cloned();
+            self.spans.push(Span { header, file: candidate.file.clone(), sealed });
+            let Some(end) = end else { break };
+            (expected, self.end) = (Some(end), Some(end));
+            next_number += 1;
+            left = later;
+        }
+        Ok(())
+    }
+
+    /// The header of a segment that continues the log; `None` ends the walk.
+    async fn header(
+        &mut self,
+        candidate: &FoundSegment,
+        expected: Option<LogEnd>,
+        later: &[FoundSegment],
+    ) -> Result<Option<SegmentHeader>, OpenError> {
+        let first = SegmentHeader::first(
+            self.bucket_id + 1,
+            self.settings.manifest.segment_size_bytes,
+            u32::from(self.settings.manifest.partition_count),
+        );
+        let end = expected.unwrap_or_else(|| ActiveSegment::new(first).end());
+        if let Ok(header) = &candidate.header {
+            let fits = (header.first_index, header.chain) == (end.next_index, end.chain)
+                && header.number == candidate.number
+                && header.group == first.group;
+            if fits {
+                return Ok(Some(*header));
+            }
+            self.damaged(candidate.number, 0, "the segment does not continue the log");
+            self.write_again(candidate.number, expected, &candidate.file);
+            return Ok(None);
+        }
+        // No header: prepared and never used, or its first batch was torn.
+        let scene_end = LogEnd { end_offset: 0, ..end };
+        let (verdict, nonzero_end) = self.verdict(candidate, scene_end, later).await?;
+        match verdict {
+            Verdict::CleanEnd => {
+                self.io.mark(site!("recovery.prepared_segment_empty"));
+            }
+            Verdict::Torn => self.cut(candidate, 0..nonzero_end).await?,
+            Verdict::CorruptMiddle { .. } | Verdict::CorruptTail => {
+                self.damaged(candidate.number, 0, "the segment header is damaged");
+                self.write_again(candidate.number, expected, &candidate.file);
+                return Ok(None);
+            }
+        }
+        if expected.is_none() {
+            self.active = Some((ActiveSegment::new(first), candidate.file.clone()));
+            self.live.push(LiveSegment::empty(
+                self.data_file(candidate.number, &candidate.file),
+                self.settings.manifest.hash_seed,
+            ));
+            self.has_header = false;
+        }
+        Ok(None)
+    }
+
+    /// Reads an unsealed segment. Returns its end if the log goes on in the next one.
+    async fn unsealed(
+        &mut self,
+        candidate: &FoundSegment,
+        header: SegmentHeader,
+        later: &[FoundSegment],
+    ) -> Result<Option<LogEnd>, OpenError> {
+        let hash_seed = self.settings.manifest.hash_seed;
+        let mut recalled = checkpoint::file::recall(self.io, &self.dir, &header, hash_seed).await;
+        if let Some(witness) = &recalled.witness {
+            self.durable_index = self.durable_index.max(witness.index);
+        }
+        if later.iter().any(|later| later.has_index) {
+            // Only damage brings it here, and before a sealed segment none may be in memory: the log ends at the
+            // damage, which a checkpoint left behind by a seal would pass over.
+            recalled.index = LiveIndex::new(hash_seed);
+            recalled.end = None;
+        }
+        let is_witnessed = recalled.witness.is_some();
+        let checkpointed = recalled.end.map_or(0, |end| end.end_offset);
+        let (mut live, position) = self.resume(candidate, header, recalled).await;
+        self.index_before_checkpoint(&mut live);
+        let scanned = self.scan(candidate, position, &mut live).await?;
+        let mut active = scanned.0;
+        let end = active.end();
+        (self.last_index, self.end) = (end.next_index - 1, Some(end));
+        let is_rolled = if self.damage.is_some() {
+            false
+        } else {
+            let cause = scanned.1.map_or_else(|| "the file ends".to_owned(), |bad| bad.told());
+            if end.end_offset < checkpointed {
+                self.durable_index = self.durable_index.max(end.next_index);
+            }
+            self.is_rolled(candidate, end, later, &cause).await?
+                && !self.is_before_sealed(candidate, end, later)
+        };
+        if self.tail.is_none() {
+            live.used_len = end.end_offset;
+        }
+        live.is_rolled = is_rolled;
+        self.live.push(live);
+        if is_rolled {
+            return Ok(Some(end));
+        }
+        if self.tail.is_some() && !is_witnessed && self.damage.is_none() {
+            // What was taken back last may be zero in memory alone: before a cut all witnesses are forgotten.
+            self.clear(candidate, end.end_offset).await?;
+        }
+        if end.end_offset == FIRST_FRAME_OFFSET {
+            active = ActiveSegment::new(*active.header());
+        }
+        self.active = Some((active, candidate.file.clone()));
+        Ok(None)
+    }
+
+    /// Judges where the frames of a segment end. Whether the log goes on in the next one.
+    async fn is_rolled(
+        &mut self,
+        candidate: &FoundSegment,
+        end: LogEnd,
+        later: &[FoundSegment],
+        cause: &str,
+    ) -> Result<bool, OpenError> {
+        let (verdict, nonzero_end) = self.verdict(candidate, end, later).await?;
+        match verdict {
+            Verdict::CleanEnd if later.first().is_some_and(|next| next.header.is_ok()) => Ok(true),
+            Verdict::CleanEnd => {
+                self.clear_successors(end, later).await?;
+                Ok(false)
+            }
+            Verdict::Torn => {
+                self.cut(candidate, end.end_offset..nonzero_end).await?;
+                self.empty(later).await?;
+                Ok(false)
+            }
+            Verdict::CorruptMiddle { .. } | Verdict::CorruptTail => {
+                let place = (candidate.number, end.end_offset);
+                let noted = self.settings.ends.behind(self.bucket_id, place);
+                let noted = noted.filter(|_| verdict == Verdict::CorruptTail);
+                let told = noted.map(|noted| format!("{cause}, but the log went up to {noted}"));
+                self.damaged(place.0, place.1, told.as_deref().unwrap_or(cause));
+                Ok(false)
+            }
+        }
+    }
+
+    /// Files prepared behind the end of the log must be all zero before they are written: what a torn first batch
+    /// left in them is cut.
+    async fn clear_successors(
+        &mut self,
+        end: LogEnd,
+        later: &[FoundSegment],
+    ) -> Result<(), OpenError> {
+        let (all, mut left) = (later, later);
+        while let Some((candidate, later)) = left.split_first() {
+            left = later;
+            let start = LogEnd { end_offset: 0, ..end };
+            let (verdict, nonzero_end) = self.verdict(candidate, start, later).await?;
+            match verdict {
+                Verdict::CleanEnd => {}
+                Verdict::Torn => self.cut(candidate, 0..nonzero_end).await?,
+                Verdict::CorruptMiddle { .. } | Verdict::CorruptTail => {
+                    self.damaged(candidate.number, 0, "the segment header is damaged");
+                    return Ok(());
+                }
+            }
+        }
+        self.empty(all).await
+    }
+
+    /// A live segment with what its checkpoint taught, and where to read on.
+    async fn resume(
+        &mut self,
+        candidate: &FoundSegment,
+        header: SegmentHeader,
+        recalled: Recalled,
+    ) -> (LiveSegment, ActiveSegment) {
+        let hash_seed = self.settings.manifest.hash_seed;
+        let file = self.data_file(candidate.number, &candidate.file);
+        let fresh = ActiveSegment::new(header);
+        let Some(end) = recalled.end else {
+            return (LiveSegment::empty(file, hash_seed), fresh);
+        };
+        let proven = log_end(candidate.scanned.as_ref(), end).await;
+        let (mut position, last) = proven.map_or((None, None), |(end, last)| (Some(end), last));
+        if mutant!(self.io, stale_checkpoint)
+            && let Some(witness) = recalled.witness.filter(|it| it.end_offset == end.end_offset)
+        {
+            position = position.or(Some(LogEnd {
+                next_index: witness.index + 1,
+                last_term: fresh.end().last_term,
+                chain: end.chain,
+                end_offset: end.end_offset,
+            }));
+        }
+        match position {
+            Some(position) => {
+                self.io.mark(site!("recovery.checkpoint_used"));
+                let scanned = candidate.scanned.as_ref();
+                let time_ns = newest_time_ns(scanned, &recalled.index, last.as_ref()).await;
+                self.last_append_time_ns = self.last_append_time_ns.max(time_ns.unwrap_or(0));
+                if let Some(tail) = &mut self.tail {
+                    tail.commit(position.next_index - 1);
+                }
+                let live = LiveSegment {
+                    delta: DeltaBuilder::new(&recalled.index),
+                    index: recalled.index,
+                    used_len: end.end_offset,
+                    checkpointed_len: end.end_offset,
+                    next_delta_offset: recalled.next_delta_offset,
+                    end: Some(end),
+                    is_rolled: false,
+                    file,
+                };
+                (live, ActiveSegment::resume(header, position))
+            }
+            None => {
+                self.io.mark(site!("recovery.checkpoint_beyond_log"));
+                if self.mode == Mode::LookOnly {
+                    self.unused.push(recalled.index);
+                }
+                (LiveSegment::empty(file, hash_seed), fresh)
+            }
+        }
+    }
+
+    /// Reads frames into the live index up to the end or the first bad position.
+    async fn scan(
+        &mut self,
+        candidate: &FoundSegment,
+        position: ActiveSegment,
+        live: &mut LiveSegment,
+    ) -> Result<(ActiveSegment, Option<crate::segment::reader::BadFrame>), OpenError> {
+        let reader = FrameReader::open(candidate.scanned.clone(), position).await?;
+        let mut reader = reader.with(Bugs::of(self.io)).where_unreadable(self.unreadable);
+        let header = *position.header();
+        let segment = Arc::new(TailSegment { header, file: live.file.clone() });
+        if self.mode == Mode::Repair {
+            self.unproven = Some(Unproven::new(candidate.file.clone(), &position));
+        }
+        loop {
+            let term_before = reader.segment().end().last_term;
+            match reader.next().await {
+                Ok(None) => return Ok((*reader.segment(), None)),
+                Ok(Some(frame)) => {
+                    let offset = frame.offset;
+                    if let Some(unproven) = &mut self.unproven {
+                        let is_alone = self.tail.is_none();
+                        let hint = if is_alone { frame.header.commit_hint } else { 0 };
+                        let bytes = (frame.header.index, reader.bytes_of(&frame));
+                        unproven.pass(bytes, self.durable_index.max(hint)).await?;
+                    }
+                    if let Err(cause) = self.take_frame(frame, (&segment, term_before), live) {
+                        self.damaged(candidate.number, offset, &cause.to_string());
+                        return Ok((*reader.segment(), None));
+                    }
+                }
+                Err(ScanError::Disk(error)) => return Err(error.into()),
+                Err(ScanError::Bad(bad)) => {
+                    if let BadCause::Unread(error) = &bad.cause {
+                        self.confirm(candidate, error).await?;
+                    }
+                    return Ok((*reader.segment(), Some(bad)));
+                }
+            }
+        }
+    }
+
+    /// What a bad position means, and where the last byte behind it that is not zero ends.
+    async fn verdict(
+        &mut self,
+        candidate: &FoundSegment,
+        expected: LogEnd,
+        later: &[FoundSegment],
+    ) -> Result<(Verdict, u64), OpenError> {
+        if expected.end_offset == 0 {
+            self.recall_witness(candidate.number, expected.next_index).await;
+        }
+        let noted = self.settings.ends.of(self.bucket_id);
+        if noted.is_some_and(|noted| noted.place > (candidate.number, expected.end_offset)) {
+            self.durable_index = self.durable_index.max(expected.next_index);
+        }
+        let evidence = Evidence {
+            manifest: &self.settings.manifest,
+            durable_index: self.durable_index,
+            is_replica: self.tail.is_some(),
+            noted,
+            unreadable: self.unreadable,
+        };
+        let (verdict, aftermath) = evidence.judge(self.io, (candidate, expected), later).await?;
+        tracing::debug!(
+            bucket = self.bucket_id, segment = candidate.number, offset = expected.end_offset,
+            ?verdict, nature = ?aftermath.nature, "end of the log judged"
+        );
+        if mutant!(self.io, cut_any_bad_tail)
+            && !matches!(aftermath.nature, Nature::Zeros)
+            && matches!(verdict, Verdict::CorruptTail | Verdict::CorruptMiddle { .. })
+        {
+            return Ok((Verdict::Torn, aftermath.nonzero_end));
+        }
+        if verdict == Verdict::CleanEnd {
+            self.renew(candidate, &aftermath).await?;
+        }
+        Ok((verdict, aftermath.nonzero_end))
+    }
+
+    pub(super) fn data_file(&self, number: u64, file: &Arc<dyn File>) -> Arc<DataFile> {
+        let data = CachedFile::new(file.clone(), self.settings.cache.clone(), 0);
+        Arc::new(DataFile { number, data, raw: file.clone() })
+    }
+}
+
+impl Walk<'_> {
+    /// What the checkpoint of a segment that lost its header knows to have been durable.
+    pub(super) async fn recall_witness(&mut self, number: u64, first_index: u64) {
+        let (place, manifest) = ((self.dir.as_path(), self.bucket_id), &self.settings.manifest);
+        let (recalled, durable_index) =
+            recall_without_header(self.io, place, manifest, (number, first_index)).await;
+        self.durable_index = self.durable_index.max(durable_index);
+        if self.mode == Mode::LookOnly && recalled.end.is_some() {
+            self.unused.push(recalled.index);
+        }
+    }
+
+    /// Puts a copy of a torn end aside and cuts it off. Durable on return.
+    pub(super) async fn cut(
+        &self,
+        candidate: &FoundSegment,
+        torn: Range<u64>,
+    ) -> Result<(), OpenError> {
+        if self.mode == Mode::LookOnly {
+            return Ok(());
+        }
+        self.io.mark(site!("recovery.torn_tail_zeroed"));
+        let offset = torn.start;
+        tracing::info!(bucket = self.bucket_id, segment = candidate.number, offset, "torn end cut");
+        damaged::keep_copy(self.io, &self.dir, (candidate.number, &candidate.file), torn).await?;
+        self.clear(candidate, offset).await
+    }
+
+    /// Ends a segment's file at `offset`; space is made ready there again before it is written to. Durable on return. Zeros
+    /// written over what is there would do as well, but where their sync fails, the next start finds them in memory and what
+    /// they should replace is still on the disk; lengths are in the file system's journal.
+    pub(super) async fn clear(
+        &self,
+        candidate: &FoundSegment,
+        offset: u64,
+    ) -> Result<(), OpenError> {
+        candidate.file.set_len(offset).await?;
+        candidate.file.sync_data().await?;
+        Ok(())
+    }
+
+    /// Before an unreadable place counts as damage: if it can be read by now, the start had better begin anew.
+    pub(super) async fn confirm(
+        &self,
+        candidate: &FoundSegment,
+        error: &DiskError,
+    ) -> Result<(), OpenError> {
+        for _ in 0..START_READ_ATTEMPTS {
+            self.io.sleep(START_READ_PAUSE).await;
+            match read(candidate.scanned.as_ref(), error.offset.unwrap_or(0), 1).await {
+                Ok(_) => return Err(error.clone().into()),
+                Err(again) if again.is_unreadable() => {}
+                Err(again) => return Err(again.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Behind the end of the log nothing was ever written, but the disk cannot read all of it. An append to a part of such
+    /// a page would fail; once the whole page is written, the disk gives it another place.
+    pub(super) async fn renew(
+        &self,
+        candidate: &FoundSegment,
+        found: &Aftermath,
+    ) -> Result<(), OpenError> {
+        let end = found.expected.end_offset;
+        let is_unreadable = found.nature == Nature::Zeros && found.unreadable_end > end;
+        if !is_unreadable || self.mode == Mode::LookOnly {
+            return Ok(());
+        }
+        self.io.mark(site!("recovery.unreadable_space_renewed"));
+        self.clear(candidate, end).await
+    }
+
+    pub(super) fn damaged(&mut self, segment: u64, offset: u64, cause: &str) {
+        tracing::error!(bucket = self.bucket_id, segment, offset, cause, "damage in the log");
+        self.io.mark(site!("recovery.damage"));
+        let damage = Damage { segment, offset, cause: cause.to_owned() };
+        self.damage.get_or_insert(damage);
+    }
+}
+
+/// Where the log stands behind what a checkpoint covers, if the log says so: by the last frame of that, or, since
+/// that may have rotted, by the one behind, which continues it. If neither does, it is damage at the end of the log,
+/// or a checkpoint of another one. The last frame comes with it, if it is good.
+pub(super) async fn log_end(file: &dyn File, end: LogPosition) -> Option<(LogEnd, Option<Frame>)> {
+    let last = read_frame(file, end.last_frame_offset).await.ok().filter(|frame| {
+        frame.header.header_crc == end.chain && frame.end_offset() == end.end_offset
+    });
+    let (next_index, last_term) = match &last {
+        Some(last) => (last.header.index + 1, last.header.term),
+        None => {
+            let next = read_frame(file, end.end_offset).await.ok();
+            let next = next.filter(|next| next.header.prev_crc == end.chain)?;
+            (next.header.index, next.header.term)
+        }
+    };
+    let LogPosition { end_offset, chain, .. } = end;
+    Some((LogEnd { next_index, last_term, chain, end_offset }, last))
+}
+
+/// When the newest readable event was appended of those that a checkpoint covers, if `last` is the last frame. That may hold
+/// no event, or have rotted.
+pub(super) async fn newest_time_ns(
+    file: &dyn File,
+    index: &LiveIndex,
+    last: Option<&Frame>,
+) -> Option<u64> {
+    if let Some(time_ns) = last.and_then(append_time_ns) {
+        return Some(time_ns);
+    }
+    let mut before = u64::MAX;
+    let offsets = (0..index.len()).rev().filter_map(|ordinal| index.frame_offset(ordinal));
+    let offsets = offsets.filter(|offset| std::mem::replace(&mut before, *offset) > *offset);
+    for offset in offsets.take(MAX_TIME_PROBES) {
+        if let Some(time_ns) = read_frame(file, offset).await.ok().as_ref().and_then(append_time_ns)
+        {
+            return Some(time_ns);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,103 @@
+//! In a cluster the end of a log may still be replaced, and what is lost comes back from others.
+
+use std::sync::Arc;
+
+use sierradb_io::File;
+
+use super::Walk;
+use crate::index::lookup::LiveSegment;
+use crate::replica::tail::{TailRun, TailSegment};
+use crate::segment::event_codec::EventError;
+use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
+use crate::segment::frame::Frame;
+
+impl Walk<'_> {
+    /// Takes the next frame: into the index, or, where it may be replaced, into the tail.
+    pub(super) fn take_frame(
+        &mut self,
+        frame: Frame,
+        (segment, term_before): (&Arc<TailSegment>, u64),
+        live: &mut LiveSegment,
+    ) -> Result<(), EventError> {
+        let Some(tail) = &mut self.tail else {
+            self.last_append_time_ns = self.last_append_time_ns.max(live.take(&frame)?);
+            return Ok(());
+        };
+        tail.commit(frame.header.commit_hint);
+        tail.push(TailRun::read(frame, Arc::clone(segment), term_before));
+        self.index_committed(live)
+    }
+
+    /// What the checkpoint of `live` covers is committed, and so is all before it.
+    pub(super) fn index_before_checkpoint(&mut self, live: &mut LiveSegment) {
+        if let Err(cause) = self.index_committed(live) {
+            self.damaged(live.file.number, 0, &cause.to_string());
+        }
+    }
+
+    /// Entries of the tail that turned out to be committed go into the index of their segment, which may be an earlier
+    /// one than `newest`.
+    fn index_committed(&mut self, newest: &mut LiveSegment) -> Result<(), EventError> {
+        let Some(tail) = &mut self.tail else { return Ok(()) };
+        for found in tail.take_committed() {
+            let number = found.segment.header.number;
+            let earlier = self.live.iter_mut().find(|live| live.file.number == number);
+            let live = earlier.unwrap_or(&mut *newest);
+            for it in &found.frames {
+                let time_ns = live.take_body(&it.header, it.offset, &found.body(it))?;
+                self.last_append_time_ns = self.last_append_time_ns.max(time_ns);
+            }
+        }
+        Ok(())
+    }
+
+    /// The index begins a segment with the first entry committed there: those in which none is are for the writer alone.
+    /// And no reader may keep what can be replaced.
+    pub(in crate::recovery) fn settle(&mut self) {
+        if self.tail.is_some() {
+            while self.live.len() > 1 && self.live.last().is_some_and(|last| last.end.is_none()) {
+                self.live.pop();
+            }
+            if let Some(last) = self.live.last_mut() {
+                last.is_rolled = false;
+            }
+        }
+        for live in &self.live {
+            live.file.data.raise_stable_end(live.used_len);
+        }
+    }
+
+    /// In a cluster others know what a lost segment held: it is written again from its header on.
+    pub(super) fn write_again(
+        &mut self,
+        number: u64,
+        expected: Option<LogEnd>,
+        file: &Arc<dyn File>,
+    ) {
+        if self.tail.is_none() {
+            return;
+        }
+        let header = self.header_of(number, expected);
+        self.active = Some((ActiveSegment::new(header), file.clone()));
+        self.has_header = false;
+        if self.live.is_empty() {
+            let data = self.data_file(number, file);
+            self.live.push(LiveSegment::empty(data, self.settings.manifest.hash_seed));
+        }
+    }
+
+    /// The header of segment `number`, whose own is lost, if it is the one behind those passed.
+    pub(in crate::recovery) fn header_after(&self, number: u64) -> SegmentHeader {
+        self.header_of(number, self.end)
+    }
+
+    fn header_of(&self, number: u64, expected: Option<LogEnd>) -> SegmentHeader {
+        let manifest = &self.settings.manifest;
+        let partition_count = u32::from(manifest.partition_count);
+        let first =
+            SegmentHeader::first(self.bucket_id + 1, manifest.segment_size_bytes, partition_count);
+        let end = expected.unwrap_or_else(|| ActiveSegment::new(first).end());
+        let LogEnd { next_index: first_index, last_term: prev_term, chain, .. } = end;
+        SegmentHeader { number, first_index, prev_term, chain, ..first }
+    }
+}

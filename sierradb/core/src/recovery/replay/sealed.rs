@@ -1,0 +1,182 @@
+//! Segments that a start takes over by their index files.
+
+use std::error::Error;
+use std::sync::Arc;
+
+use sierradb_io::{DiskError, mutant, site};
+
+use super::{Mode, Walk};
+use crate::base::error::OpenError;
+use crate::base::limits::MAX_ROLLED_SEGMENTS;
+use crate::bucket::seal::{self, SealError};
+use crate::index::file::pages::IndexError;
+use crate::index::file::sealed::{Expect, SealedIndex};
+use crate::index::lookup::SealedSegment;
+use crate::recovery::found_segments::FoundSegment;
+use crate::segment::around::Unreadable;
+use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader};
+use crate::segment::reader::ScanError;
+
+impl Walk<'_> {
+    /// Takes a segment over by its index file; `None` if it is not sealed.
+    pub(super) async fn sealed(
+        &mut self,
+        candidate: &FoundSegment,
+        header: SegmentHeader,
+        later: &[FoundSegment],
+    ) -> Result<Option<LogEnd>, OpenError> {
+        let next = later.first().and_then(|next| next.header.as_ref().ok());
+        let Some(next) = next.filter(|next| next.first_index > header.first_index) else {
+            return Ok(None); // never the last one
+        };
+        let end = LogEnd {
+            next_index: next.first_index,
+            last_term: next.prev_term,
+            chain: next.chain,
+            end_offset: candidate.len,
+        };
+        let is_behind_live = self.mode == Mode::Repair && !self.live.is_empty();
+        if is_behind_live && !mutant!(self.io, unread_index_passed) {
+            return Ok(None); // what is in memory counts as newer than all that is sealed
+        }
+        if candidate.has_index
+            && let Some(sealed) = self.open_old_index(candidate, &end).await
+        {
+            self.take_sealed(sealed);
+            return Ok(Some(end));
+        }
+        // Rolled and not yet sealed, or its index is gone. A few newest may stay in memory; others get one now.
+        // Never one before a sealed one. And in a cluster, none whose end may yet move: until an entry behind it is
+        // committed, a shorter one may come in its place, and have room here.
+        let is_sealed_later = later.iter().any(|later| later.has_index);
+        let may_stay = later.len() <= MAX_ROLLED_SEGMENTS && !candidate.has_index;
+        let is_open = self.tail.as_ref().is_some_and(|it| it.committed() < end.next_index);
+        if self.mode == Mode::LookOnly || ((may_stay || is_open) && !is_sealed_later) {
+            return Ok(None);
+        }
+        self.rebuilt(candidate, (header, end)).await
+    }
+
+    /// The same for one that is indexed again, first of all.
+    async fn rebuilt(
+        &mut self,
+        candidate: &FoundSegment,
+        (header, mut end): (SegmentHeader, LogEnd),
+    ) -> Result<Option<LogEnd>, OpenError> {
+        self.io.mark(site!("recovery.index_rebuilt"));
+        tracing::info!(bucket = self.bucket_id, segment = candidate.number, "rebuilding the index");
+        let request = seal::Request {
+            dir: &self.dir,
+            file: candidate.file.clone(),
+            header,
+            hash_seed: self.settings.manifest.hash_seed,
+            used_len: None,
+            next: Some((end.next_index, end.chain)),
+            memory: None,
+        };
+        match seal::finish(self.io, request, &end).await {
+            Ok(used_len) => end.end_offset = used_len,
+            Err(
+                SealError::Disk(error)
+                | SealError::Cut(error)
+                | SealError::Unreadable { source: error, .. }
+                | SealError::Scan(ScanError::Disk(error)),
+            ) => {
+                if !self.is_passed(&error) {
+                    return Err(error.into());
+                }
+                self.confirm(candidate, &error).await?;
+                return Ok(None);
+            }
+            Err(error) => {
+                tracing::error!(bucket = self.bucket_id, segment = candidate.number, %error, "no index");
+                return Ok(None); // reading it frame by frame will tell where it is damaged
+            }
+        }
+        match self.open_index(candidate, &end).await {
+            Ok(sealed) => {
+                self.take_sealed(sealed);
+                Ok(Some(end))
+            }
+            Err(_) if mutant!(self.io, unread_index_passed) => Ok(None),
+            // Another start may read it.
+            Err(error) => Err(OpenError::Index {
+                bucket_id: self.bucket_id,
+                segment: candidate.number,
+                source: Box::new(error),
+            }),
+        }
+    }
+
+    /// Whether the disk's error is damage of the place that it cannot read.
+    fn is_passed(&self, error: &DiskError) -> bool {
+        error.is_unreadable() && self.unreadable == Unreadable::IsDamage
+    }
+
+    /// Whether a segment that got no index stands before one that has one. Then the log ends with it: what is in memory
+    /// counts as newer than all that is sealed.
+    pub(super) fn is_before_sealed(
+        &mut self,
+        candidate: &FoundSegment,
+        end: LogEnd,
+        later: &[FoundSegment],
+    ) -> bool {
+        let is_sealed_later = later.iter().any(|later| later.has_index);
+        let is_before = self.mode == Mode::Repair && is_sealed_later;
+        if !is_before || mutant!(self.io, unread_index_passed) {
+            return false;
+        }
+        self.damaged(candidate.number, end.end_offset, "no index can be built of the segment");
+        true
+    }
+
+    /// The index file that a start finds. One more attempt, if it is the disk that fails: where the segment has rotted, a
+    /// new index would be poorer.
+    async fn open_old_index(
+        &self,
+        candidate: &FoundSegment,
+        end: &LogEnd,
+    ) -> Option<SealedSegment> {
+        let mut opened = self.open_index(candidate, end).await;
+        if let Err(IndexError::Disk(_)) = opened {
+            opened = self.open_index(candidate, end).await;
+        }
+        let (bucket, segment) = (self.bucket_id, candidate.number);
+        opened
+            .inspect_err(|error| {
+                tracing::warn!(bucket, segment, error = error as &dyn Error, "index not usable");
+            })
+            .ok()
+    }
+
+    async fn open_index(
+        &self,
+        candidate: &FoundSegment,
+        end: &LogEnd,
+    ) -> Result<SealedSegment, IndexError> {
+        let expect = Expect {
+            segment_number: candidate.number,
+            hash_seed: self.settings.manifest.hash_seed,
+            used_len: end.end_offset,
+            last_index: end.next_index - 1,
+            end_chain: end.chain,
+        };
+        let path = self.dir.join(SegmentFile::Index.name(candidate.number));
+        let cache = self.settings.cache.clone();
+        let index = SealedIndex::open(self.io, &path, Some(expect), cache).await?;
+        let file = self.data_file(candidate.number, &candidate.file);
+        file.data.raise_stable_end(u64::MAX);
+        Ok(SealedSegment { file, index })
+    }
+
+    fn take_sealed(&mut self, sealed: SealedSegment) {
+        let footer = sealed.index.footer();
+        self.last_append_time_ns = self.last_append_time_ns.max(footer.max_append_ns);
+        self.durable_index = self.durable_index.max(footer.last_index);
+        self.last_index = footer.last_index;
+        if let Some(tail) = &mut self.tail {
+            tail.commit(footer.last_index);
+        }
+        self.sealed.push(Arc::new(sealed));
+    }
+}

@@ -1,0 +1,100 @@
+use uuid::Uuid;
+
+use super::*;
+use crate::cache::block_cache::{BlockCache, CacheOptions};
+use crate::checkpoint::delta::LogPosition;
+use crate::segment::event_codec::{EventFlags, NewEventRef, encode_transaction};
+use crate::segment::frame::{Frame, LogEntry};
+use crate::segment::testing::{TestSegment, file, now};
+
+/// Three frames, the position behind the second, and the file with what `change` does to it.
+fn log_end_after(change: impl FnOnce(&mut Vec<u8>, &[Frame; 3])) -> (Option<LogEnd>, [Frame; 3]) {
+    let mut log = TestSegment::first(1 << 20);
+    let frames = [b"one", b"two", b"six"].map(|body| log.push(body, 1));
+    let position = LogPosition {
+        last_frame_offset: frames[1].offset,
+        end_offset: frames[1].end_offset(),
+        chain: frames[1].header.header_crc,
+    };
+    change(&mut log.bytes, &frames);
+    let end = now(log_end(file(log.bytes).as_ref(), position));
+    (end.map(|(end, _)| end), frames)
+}
+
+fn at(offset: u64) -> usize {
+    usize::try_from(offset).unwrap()
+}
+
+#[test]
+fn the_end_of_a_checkpoint_is_proven_by_its_last_frame_or_by_the_one_behind_it() {
+    let (proven, frames) = log_end_after(|_, _| {});
+    let second = &frames[1];
+    let expected = LogEnd {
+        next_index: second.header.index + 1,
+        last_term: second.header.term,
+        chain: second.header.header_crc,
+        end_offset: second.end_offset(),
+    };
+    assert_eq!(proven, Some(expected));
+    let (by_the_next, _) = log_end_after(|bytes, frames| bytes[at(frames[1].offset) + 65] ^= 1);
+    assert_eq!(by_the_next, Some(expected));
+    let (unproven, _) = log_end_after(|bytes, frames| {
+        bytes[at(frames[1].offset) + 65] ^= 1;
+        bytes[at(frames[2].offset) + 65] ^= 1;
+    });
+    assert_eq!(unproven, None);
+}
+
+#[test]
+fn a_frame_of_another_log_proves_nothing() {
+    let (end, _) = log_end_after(|bytes, frames| {
+        bytes[at(frames[1].offset) + 65] ^= 1;
+        // A good frame at the right place, left from a log that went another way.
+        let mut other = TestSegment::first(1 << 20);
+        let others = [b"one", b"TWO", b"six"].map(|body| other.push(body, 1));
+        assert_eq!(others[2].offset, frames[2].offset);
+        let stale = at(frames[2].offset)..at(frames[2].end_offset());
+        bytes[stale.clone()].copy_from_slice(&other.bytes[stale]);
+    });
+    assert_eq!(end, None);
+}
+
+/// A transaction of one event, appended at this time.
+fn event(sequence: u64, append_time_ns: u64) -> LogEntry {
+    let event = NewEventRef {
+        event_id: Uuid::from_u128(sequence.into()),
+        stream_version: sequence,
+        timestamp_ns: 1,
+        flags: EventFlags::NONE,
+        stream_id: b"stream",
+        name: b"Happened",
+        extensions: &[],
+        metadata: &[],
+        payload: &[7; 100],
+    };
+    let body = encode_transaction(Uuid::from_u128(1), append_time_ns, &[event]);
+    LogEntry::transaction(0, 1, sequence, 1, body)
+}
+
+#[test]
+fn the_newest_event_that_can_be_read_tells_the_time_of_a_checkpoint() {
+    let mut log = TestSegment::first(1 << 20);
+    let events = [event(0, 100), event(1, 200), event(2, 300)];
+    let events = events.map(|entry| log.push_entry(&entry));
+    let last = log.push(b"no event", 1);
+    let raw = file(log.bytes.clone());
+    let data = CachedFile::new(raw.clone(), Arc::new(BlockCache::new(CacheOptions::default())), 0);
+    let mut live = LiveSegment::empty(Arc::new(DataFile { number: 1, data, raw }), 7);
+    for frame in events.iter().chain([&last]) {
+        live.take(frame).unwrap();
+    }
+    let found = |bytes: &[u8], last: Option<&Frame>| {
+        now(newest_time_ns(file(bytes.to_vec()).as_ref(), &live.index, last))
+    };
+    assert_eq!(found(&[], Some(&events[2])), Some(300), "nothing else is read");
+    assert_eq!(found(&log.bytes, Some(&last)), Some(300));
+    assert_eq!(found(&log.bytes, None), Some(300));
+    log.bytes[at(events[2].offset) + 70] ^= 1;
+    assert_eq!(found(&log.bytes, Some(&last)), Some(200));
+    assert_eq!(found(&[], Some(&last)), None);
+}

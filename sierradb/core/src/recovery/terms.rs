@@ -1,0 +1,147 @@
+//! Where in a log terms begin. Consensus asks for the term of any entry, so this is found once, at the start.
+//!
+//! Headers of segments tell the terms at their borders. Most segments have one alone; only others are looked into.
+
+use std::sync::Arc;
+
+use sierradb_io::{DiskError, File};
+
+use crate::base::error::ReadError;
+use crate::index::lookup::SealedSegment;
+use crate::replica::LogStart;
+use crate::replica::log::ReplicaLog;
+use crate::segment::around::Unreadable;
+use crate::segment::file::{ActiveSegment, BASE_TERM, SegmentHeader};
+use crate::segment::reader::{BadFrame, FrameReader, ScanError, read_segment_header};
+
+/// The entry before the first one of any log.
+pub(crate) const BASE_INDEX: u64 = 1;
+
+/// A segment whose terms are asked for.
+pub(crate) struct Span {
+    pub(crate) header: SegmentHeader,
+    pub(crate) file: Arc<dyn File>,
+    /// Its index file, if it is sealed.
+    pub(crate) sealed: Option<Arc<SealedSegment>>,
+}
+
+/// A header of a committed entry that cannot be read, and so may hide where a term begins.
+pub(crate) struct Hidden {
+    pub(crate) segment: u64,
+    pub(crate) bad: BadFrame,
+}
+
+/// Where terms begin in a log that ends in `last`: (index, term).
+///
+/// # Errors
+/// The disk's.
+pub(crate) async fn terms(
+    spans: &[Span],
+    (last_index, last_term): (u64, u64),
+) -> Result<Result<Vec<(u64, u64)>, Hidden>, DiskError> {
+    let mut terms = vec![(BASE_INDEX, BASE_TERM)];
+    for (nth, span) in spans.iter().enumerate() {
+        let next = spans.get(nth + 1).map(|next| (next.header.first_index, next.header.prev_term));
+        let (next_index, end_term) = next.unwrap_or((last_index + 1, last_term));
+        if terms.last().is_none_or(|(_, term)| *term == end_term) {
+            continue;
+        }
+        if !by_index(span, next_index, end_term, &mut terms).await {
+            let read = by_frames(span, next_index, &mut terms).await;
+            let is_known = terms.last().is_some_and(|(_, term)| *term == end_term);
+            match read {
+                Err(ScanError::Disk(error)) => return Err(error),
+                Err(ScanError::Bad(bad)) if !is_known => {
+                    return Ok(Err(Hidden { segment: span.header.number, bad }));
+                }
+                Ok(()) | Err(ScanError::Bad(_)) => {}
+            }
+        }
+    }
+    Ok(Ok(terms))
+}
+
+/// Halves the segment until each change is found; `false` if its index file cannot tell.
+async fn by_index(
+    span: &Span,
+    next_index: u64,
+    end_term: u64,
+    terms: &mut Vec<(u64, u64)>,
+) -> bool {
+    let Some(sealed) = &span.sealed else { return false };
+    let known = terms.len();
+    let mut from = span.header.first_index;
+    while let Some((_, term)) = terms.last().copied().filter(|(_, term)| *term < end_term) {
+        let (mut low, mut high) = (from, next_index - 1);
+        let mut found = None;
+        while low <= high {
+            let middle = low + (high - low) / 2;
+            let Ok(Some(at)) = sealed.index.log_position(middle).await else {
+                terms.truncate(known);
+                return false;
+            };
+            if at.term > term {
+                found = Some((middle, at.term));
+                high = middle - 1;
+            } else {
+                low = middle + 1;
+            }
+        }
+        let Some(found) = found else {
+            terms.truncate(known);
+            return false;
+        };
+        terms.push(found);
+        from = found.0 + 1;
+    }
+    true
+}
+
+/// Reads the headers of the segment below entry `next_index`. What bodies hold is not asked: they may be damaged.
+async fn by_frames(
+    span: &Span,
+    next_index: u64,
+    terms: &mut Vec<(u64, u64)>,
+) -> Result<(), ScanError> {
+    let segment = ActiveSegment::new(span.header);
+    let mut reader =
+        FrameReader::open(span.file.clone(), segment).await?.where_unreadable(Unreadable::IsDamage);
+    while reader.segment().end().next_index < next_index {
+        let Some(header) = reader.next_header().await? else { break };
+        if terms.last().is_none_or(|(_, last)| *last < header.term) {
+            terms.push((header.index, header.term));
+        }
+    }
+    Ok(())
+}
+
+impl ReplicaLog {
+    /// Where terms begin, once more: `start` could not tell, since a damaged entry hid it. That entry is noted for
+    /// [`damaged`](Self::damaged), and to be mended first.
+    ///
+    /// # Errors
+    /// [`ReadError`] while it is not.
+    pub async fn terms(&self, start: &LogStart) -> Result<Vec<(u64, u64)>, ReadError> {
+        let segment_set = &self.shared.bucket.segment_set;
+        let disk = |source| ReadError::Disk { bucket_id: self.bucket_id(), source };
+        let files: Vec<_> = {
+            let segments = segment_set.read();
+            let sealed = segments.sealed.iter().map(|it| (it.file.clone(), Some(it.clone())));
+            sealed.chain(segments.live.iter().map(|it| (it.file.clone(), None))).collect()
+        };
+        let mut spans = Vec::new();
+        for (file, sealed) in &files {
+            let header = read_segment_header(file.raw.as_ref()).await;
+            let header = header.map_err(|error| segment_set.frame_error(file, 0, &error))?;
+            spans.push(Span { header, file: file.raw.clone(), sealed: sealed.clone() });
+        }
+        match terms(&spans, start.last).await.map_err(disk)? {
+            Ok(terms) => Ok(terms),
+            Err(Hidden { segment, bad: BadFrame { offset, .. } }) => {
+                let (bucket_id, cause) = (self.bucket_id(), "it hides a term".to_owned());
+                segment_set.note_damage(segment, offset, &cause);
+                Err(ReadError::Damaged { bucket_id, segment, offset, cause })
+            }
+        }
+    }
+}

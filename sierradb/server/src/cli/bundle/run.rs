@@ -1,0 +1,323 @@
+//! Puts a bundle together.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use bytes::BytesMut;
+use serde_json::{Value as Json, json};
+use sierradb::export::{Export, ExportDepth, ExportOptions, Filler};
+use sierradb::{VerifyDepth, VerifyOptions, verify};
+use sierradb_io::{DiskError, Io, OpenOptions};
+
+use super::archive::{Archive, ArchiveError};
+use super::args::{BundleArgs, BundleData, Redaction};
+use super::ask::{Answers, ask};
+use super::contents::Contents;
+use super::machine::describe;
+use crate::cli::flags::ServeFlags;
+use crate::cli::offline::{Progress, as_json};
+use crate::config::{self, Config, Kind, keys};
+use crate::debug::journal::OPS;
+use crate::debug::ring;
+use crate::debug::watch::EVENTS;
+use crate::limits::{ASK_TIMEOUT, DEBUG_GATHER_TIME, MAX_HASHED_BYTES};
+
+/// Exit code where there is no bundle.
+const CANNOT_RUN: u8 = 3;
+
+/// Writes a bundle, prints what it took and what it could not read, and returns the exit code: 0 written, 3 not possible.
+///
+/// # Errors
+/// If stdout takes no more.
+pub async fn run_debug_bundle(io: &Io, args: &BundleArgs) -> std::io::Result<u8> {
+    if args.redact == Redaction::Names {
+        writeln!(
+            std::io::stderr(),
+            "error: --redact names is not there yet: expected payloads (stream ids and event names stay readable) or none"
+        )?;
+        return Ok(CANNOT_RUN);
+    }
+    match write(io, args).await {
+        Ok((list, len)) => {
+            let mut out = std::io::stdout();
+            write!(out, "{list}")?;
+            writeln!(out, "{} has {len} bytes; look into it before you pass it on", args.out)?;
+            Ok(0)
+        }
+        Err(error) => {
+            writeln!(std::io::stderr(), "error: {error}")?;
+            Ok(CANNOT_RUN)
+        }
+    }
+}
+
+async fn write(io: &Io, args: &BundleArgs) -> Result<(String, u64), ArchiveError> {
+    let dir = PathBuf::from(&args.dir);
+    // First of all: what is no directory leaves no archive behind.
+    io.disk().list(&dir).await.map_err(ArchiveError::Directory)?;
+    let archive = Archive::create(io, Path::new(&args.out)).await?;
+    let packed = pack(io, args, dir, archive).await;
+    if packed.is_err() {
+        // Half an archive helps nobody; what stopped it is told, not whether this succeeds.
+        drop(io.disk().remove(Path::new(&args.out)).await);
+    }
+    packed
+}
+
+async fn pack(
+    io: &Io,
+    args: &BundleArgs,
+    dir: PathBuf,
+    archive: Archive,
+) -> Result<(String, u64), ArchiveError> {
+    let filler = (args.redact == Redaction::Payloads).then(|| {
+        let mut key = [0; 8];
+        io.entropy().fill_secret(&mut key);
+        Filler::new(u64::from_le_bytes(key))
+    });
+    let mut bundle = Bundle {
+        io,
+        args,
+        dir,
+        filler,
+        contents: Contents::new(archive),
+        progress: Progress::new(),
+        node_count: 1,
+        node_index: 0,
+    };
+    let is_served = bundle.add_server().await?;
+    bundle.add_rings().await?;
+    bundle.add_log().await?;
+    bundle.add_data().await?;
+    // Behind the data: it takes the lock, and a server that is started meanwhile would fail.
+    bundle.add_check().await?;
+    bundle.progress.clear();
+    let mut about = describe(io, &bundle.dir, config::machine().cores).await;
+    if let Some(about) = about.as_object_mut() {
+        about.extend([
+            ("created_us".to_owned(), Json::from(io.clock().wall_ns() / 1000)),
+            ("data".to_owned(), args.data.name().into()),
+            ("redaction".to_owned(), args.redact.name().into()),
+            ("served".to_owned(), is_served.into()),
+            ("node_count".to_owned(), bundle.node_count.into()),
+            ("node_index".to_owned(), bundle.node_index.into()),
+        ]);
+    }
+    let list = bundle.contents.list.clone();
+    Ok((list, bundle.contents.finish(about).await?))
+}
+
+struct Bundle<'a> {
+    io: &'a Io,
+    args: &'a BundleArgs,
+    dir: PathBuf,
+    filler: Option<Filler>,
+    contents: Contents,
+    progress: Progress,
+    /// Of the cluster that it is a part of, by its settings.
+    node_count: u64,
+    node_index: u64,
+}
+
+impl Bundle<'_> {
+    /// Settings and INFO, of the server itself if it answers. Returns whether it did.
+    async fn add_server(&mut self) -> Result<bool, ArchiveError> {
+        let flags = ServeFlags {
+            dir: Some(self.args.dir.clone()),
+            config: self.args.config.clone(),
+            ..ServeFlags::default()
+        };
+        let own = config::gather(&flags)
+            .and_then(|sources| config::load(&sources))
+            .and_then(|loaded| config::check(loaded, &config::machine()));
+        let answers = match self.ask(own.as_ref().ok()).await {
+            Ok(answers) => Some(answers),
+            Err(cause) => {
+                self.contents.left_out_since("info.txt", &cause);
+                None
+            }
+        };
+        let settings = match (&answers, own) {
+            (Some(answers), _) => Some(answers.config.clone()),
+            (None, Ok(own)) => {
+                Some(own.shown.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
+            }
+            (None, Err(error)) => {
+                self.contents.left_out("config.toml", &error);
+                None
+            }
+        };
+        if let Some(settings) = settings {
+            let number = |name: &str| settings.get(name).and_then(|it| it.parse().ok());
+            self.node_count = number("node.count").unwrap_or(1);
+            self.node_index = number("node.index").unwrap_or(0);
+            self.contents.add("config.toml", as_toml(&settings).as_bytes()).await?;
+        }
+        if let Some(answers) = &answers {
+            self.contents.add("info.txt", answers.info.as_bytes()).await?;
+        }
+        Ok(answers.is_some())
+    }
+
+    /// Asks the server that serves this directory.
+    async fn ask(&self, own: Option<&Config>) -> Result<Answers, String> {
+        let network = own.map(|own| &own.network);
+        let (host, port) = match (&self.args.server, network) {
+            (Some(address), _) => config::split_address(address)
+                .ok_or_else(|| format!("--server {address} is not host:port"))?,
+            (None, Some(network)) => (network.client_host.as_str(), network.client_port),
+            (None, None) => {
+                return Err("the configuration cannot be read; give --server".to_owned());
+            }
+        };
+        let host = if matches!(host, "0.0.0.0" | "::") { "localhost" } else { host };
+        let password = own.and_then(|own| own.password.as_deref());
+        let answers = ask(self.io, (host, port), password).await;
+        let answers = answers.map_err(|error| format!("{error}; if one runs, give --server"))?;
+        let run_id = answers.info.lines().find_map(|line| line.strip_prefix("run_id:"));
+        let until = self.io.clock().now() + ASK_TIMEOUT;
+        while self.io.clock().now() < until {
+            // What the server notes reaches its files a moment later.
+            self.io.sleep(DEBUG_GATHER_TIME * 2).await;
+            let started = self.last_start().await;
+            if started.is_some() && started.as_deref() == run_id {
+                return Ok(answers);
+            }
+        }
+        Err(format!("the server at {host}:{port} serves another directory; give --server"))
+    }
+
+    /// The name that the last server left in the directory when it started.
+    async fn last_start(&self) -> Option<String> {
+        let events = ring::read(self.io, &self.dir, EVENTS).await.ok()?;
+        let is_start = |line: &Json| line.get("event").is_some_and(|event| event == "start");
+        let start = events.lines().filter(is_start).last()?;
+        start.get("run_id").and_then(Json::as_str).map(ToOwned::to_owned)
+    }
+
+    async fn add_rings(&mut self) -> Result<(), ArchiveError> {
+        for name in [EVENTS, OPS] {
+            let member = format!("{name}.jsonl");
+            let recorded = match ring::read(self.io, &self.dir, name).await {
+                Ok(recorded) => recorded,
+                Err(error) => {
+                    self.contents.left_out(&member, &error);
+                    continue;
+                }
+            };
+            let mut text = format!("{}\n", json!({ "format": ring::FORMAT }));
+            for mut line in recorded.lines() {
+                if let Some(filler) = &self.filler {
+                    replace_hashes(&mut line, filler);
+                }
+                // Writing into a String cannot fail.
+                writeln!(text, "{line}").unwrap_or_default();
+            }
+            self.contents.add(&member, text.as_bytes()).await?;
+        }
+        Ok(())
+    }
+
+    async fn add_log(&mut self) -> Result<(), ArchiveError> {
+        let Some(path) = &self.args.log_file else { return Ok(()) };
+        match end_of_file(self.io, Path::new(path), self.args.log.0).await {
+            Ok(text) => self.contents.add("log.txt", &text).await,
+            Err(error) => {
+                self.contents.left_out("log.txt", &error);
+                Ok(())
+            }
+        }
+    }
+
+    async fn add_data(&mut self) -> Result<(), ArchiveError> {
+        let depth = match self.args.data {
+            BundleData::Meta => ExportDepth::Meta,
+            BundleData::Tail => ExportDepth::Tail,
+            BundleData::Full => ExportDepth::Full,
+        };
+        let options = ExportOptions { depth, filler: self.filler };
+        let (mut export, unread) = Export::open(self.io, &self.dir, options).await?;
+        for error in unread {
+            self.contents.left_out("a directory", &error);
+        }
+        loop {
+            match export.next().await {
+                Ok(Some(part)) => {
+                    self.progress.line(&format!("{}: {} MiB", part.file, part.len >> 20));
+                    self.contents.add_part(&part, &mut export).await?;
+                }
+                Ok(None) => return Ok(()),
+                Err(error) => self.contents.left_out(&format!("data/{}", error.file), &error),
+            }
+        }
+    }
+
+    /// What `verify` says of as much as the bundle holds.
+    async fn add_check(&mut self) -> Result<(), ArchiveError> {
+        let depth = match self.args.data {
+            BundleData::Meta | BundleData::Tail => VerifyDepth::Quick,
+            BundleData::Full => VerifyDepth::Full,
+        };
+        let options = VerifyOptions { bucket_id: None, depth };
+        let progress = &mut self.progress;
+        match verify(self.io, &self.dir, options, &mut |at| progress.show(at)).await {
+            Ok(report) => {
+                let text = format!("{:#}\n", as_json(&report));
+                self.contents.add("verify.json", text.as_bytes()).await
+            }
+            Err(error) => {
+                self.contents.left_out("verify.json", &error);
+                Ok(())
+            }
+        }
+    }
+}
+
+/// Makes hashes those of the filler in the data, so that requests and events can still be matched.
+fn replace_hashes(line: &mut Json, filler: &Filler) {
+    let events = line.get_mut("events").and_then(Json::as_array_mut);
+    for event in events.into_iter().flatten().filter_map(Json::as_object_mut) {
+        for (hash, len) in [("payload_xxh3", "payload_len"), ("metadata_xxh3", "metadata_len")] {
+            let len = event.get(len).and_then(Json::as_u64);
+            let len = len
+                .and_then(|len| usize::try_from(len).ok())
+                .filter(|len| *len <= MAX_HASHED_BYTES);
+            let old = event.get(hash).and_then(Json::as_str);
+            let old = old.and_then(|hash| u64::from_str_radix(hash, 16).ok());
+            let new = len.zip(old).map(|(len, old)| format!("{:016x}", filler.hash_of(old, len)));
+            event.insert(hash.to_owned(), new.into());
+        }
+    }
+}
+
+/// Settings as a configuration file. Names that are none of ours, which Redis clients ask for, are left out.
+fn as_toml(settings: &BTreeMap<String, String>) -> String {
+    let mut text = String::new();
+    for (name, value) in settings {
+        let Some(key) = keys::find(name) else { continue };
+        let value = match key.kind {
+            Kind::Secret => continue,
+            Kind::Number { .. } | Kind::Switch => value.clone(),
+            Kind::Text | Kind::Word(_) => Json::from(value.as_str()).to_string(),
+            Kind::List => {
+                let items = value.split(',').filter(|item| !item.is_empty());
+                Json::from(items.collect::<Vec<_>>()).to_string()
+            }
+        };
+        // Writing into a String cannot fail.
+        writeln!(text, "{name} = {value}").unwrap_or_default();
+    }
+    text
+}
+
+async fn end_of_file(io: &Io, path: &Path, max_bytes: u64) -> Result<Vec<u8>, DiskError> {
+    let file = io.disk().open(path, OpenOptions::READ).await?;
+    let len = file.len().await?;
+    let taken = len.min(max_bytes);
+    let buffer = BytesMut::zeroed(usize::try_from(taken).unwrap_or(usize::MAX));
+    let (mut bytes, read) = file.read_at(buffer, len - taken).await;
+    bytes.truncate(read?);
+    Ok(bytes.to_vec())
+}

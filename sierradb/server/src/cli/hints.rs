@@ -1,0 +1,126 @@
+//! What was meant by a command line that is wrong, as far as one can guess.
+
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{CommandFactory, Parser};
+
+use crate::cli::flags::Flags;
+
+/// Port on which clients connect unless told otherwise.
+const PORT: &str = "9090";
+
+/// Reads the command line: `words`, the name of the program first.
+///
+/// # Errors
+///
+/// As clap has them; where one can guess what was meant, it is told.
+pub fn read(words: &[OsString]) -> Result<Flags, clap::Error> {
+    Flags::try_parse_from(words).map_err(|mut error| {
+        if let Some(hint) = hint(&error, words) {
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
+        }
+        error
+    })
+}
+
+fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
+    let wrong = match error.kind() {
+        ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
+        ErrorKind::UnknownArgument => ContextKind::InvalidArg,
+        _ => return None,
+    };
+    let Some(ContextValue::String(wrong)) = error.get(wrong) else { return None };
+    let (flag, value) = (wrong.as_str(), value_of(wrong, words));
+    let value = |otherwise: &str| value.clone().unwrap_or_else(|| otherwise.to_owned());
+    let is_address = matches!(flag, "--address" | "--bind" | "--host" | "--listen" | "--url");
+    if let Some(tool) = tool(words) {
+        let server = match flag {
+            "-p" | "--port" => format!("127.0.0.1:{}", value(PORT)),
+            _ if is_address => with_port(value("127.0.0.1")),
+            _ => return None,
+        };
+        return Some(format!("say 'sierradb {tool} --server {server}'"));
+    }
+    let serve = match flag {
+        "-p" | "--port" => format!("--client-address 0.0.0.0:{}", value(PORT)),
+        _ if is_address => format!("--client-address {}", with_port(value("127.0.0.1"))),
+        "--data" | "--data-dir" | "--datadir" | "--db" | "--path" => {
+            format!("--dir {}", value("./data"))
+        }
+        "--auth" | "--password" | "--requirepass" => {
+            return Some(
+                "the password of the server is SIERRA_AUTH_PASSWORD in its environment, or password in \
+                 the section [auth] of its file: command lines can be read by others"
+                    .to_owned(),
+            );
+        }
+        path if error.kind() == ErrorKind::InvalidSubcommand && path.contains(['/', '.', '~']) => {
+            format!("--dir {path}")
+        }
+        _ => return None,
+    };
+    Some(format!("to serve, say 'sierradb {serve}'"))
+}
+
+/// The subcommand among `words`, if it asks a server.
+fn tool(words: &[OsString]) -> Option<String> {
+    let command = Flags::command();
+    let tool = words.iter().skip(1).find_map(|word| command.find_subcommand(word))?;
+    let asks = tool.get_arguments().any(|flag| flag.get_id() == "server");
+    asks.then(|| tool.get_name().to_owned())
+}
+
+/// The address with the usual port, if it names none.
+fn with_port(address: String) -> String {
+    let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    if has_port { address } else { format!("{address}:{PORT}") }
+}
+
+/// What stands behind a flag, or behind its `=`, if that is no flag itself.
+fn value_of(flag: &str, words: &[OsString]) -> Option<String> {
+    let mut words = words.iter().filter_map(|word| word.to_str());
+    let value = words.find_map(|word| word.strip_prefix(flag))?;
+    let value = if value.is_empty() { words.next()? } else { value.strip_prefix('=')? };
+    (!value.starts_with('-')).then(|| value.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn told(line: &str) -> String {
+        let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+        let error = read(&words).expect_err(line);
+        assert_eq!(error.exit_code(), 2, "{line}");
+        error.to_string()
+    }
+
+    #[test]
+    fn a_guess_names_the_flag_with_the_value() {
+        for (line, meant) in [
+            ("sierradb ./data", "sierradb --dir ./data"),
+            ("sierradb /var/lib/x", "sierradb --dir /var/lib/x"),
+            ("sierradb --port 9091", "sierradb --client-address 0.0.0.0:9091"),
+            ("sierradb --port=9091", "sierradb --client-address 0.0.0.0:9091"),
+            ("sierradb -p 9091", "sierradb --client-address 0.0.0.0:9091"),
+            ("sierradb --bind 127.0.0.1 --dir x", "sierradb --client-address 127.0.0.1:9090"),
+            ("sierradb --bind 127.0.0.1:7 --dir x", "sierradb --client-address 127.0.0.1:7'"),
+            ("sierradb bench --address 10.0.0.5:7", "sierradb bench --server 10.0.0.5:7'"),
+            ("sierradb ping --port 9091", "sierradb ping --server 127.0.0.1:9091"),
+            ("sierradb --data-dir ./x", "sierradb --dir ./x"),
+            ("sierradb --requirepass secret", "SIERRA_AUTH_PASSWORD"),
+        ] {
+            let text = told(line);
+            assert!(text.contains(meant), "{line}: {text}");
+        }
+    }
+
+    #[test]
+    fn other_faults_are_told_as_ever() {
+        assert!(!told("sierradb --nonsense").contains("to serve"));
+        assert!(!told("sierradb nonsense").contains("to serve"));
+        assert!(!told("sierradb verify").contains("to serve"));
+        assert!(read(&["sierradb".into(), "--dir".into(), "./data".into()]).is_ok());
+    }
+}

@@ -1,0 +1,190 @@
+//! The process `sierradb`: reads its command line, makes the runtime, and ends with a code.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the one place that makes the runtime and ends the process"
+)]
+
+use std::io::Write;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use clap::CommandFactory;
+use sd_notify::NotifyState;
+use sierradb_io::os::{self, OsOptions, Syncs};
+use sierradb_io::{Io, Shutdown};
+use tokio::runtime::Builder;
+use tokio::sync::Notify;
+
+use crate::cli::bundle;
+use crate::cli::flags::{Command, Flags, ServeFlags};
+use crate::cli::hints;
+use crate::cli::offline;
+use crate::cli::recover;
+use crate::cli::repair;
+use crate::cli::tool;
+use crate::cli::tool::ServerArgs;
+use crate::config::{self, Config, ConfigError};
+use crate::logging;
+use crate::ops::reload::reload_on_request;
+use crate::run::run_and_tell;
+use crate::shared::Shared;
+use crate::stop::{self, Signals};
+
+/// Turns of tasks after which a thread looks for tasks that other threads have woken: those whose sync is over. The next
+/// one should begin while the connections that are ready are served, not behind them.
+const TURNS_PER_LOOK_OUTSIDE: u32 = 4;
+
+/// Exit code for wrong settings under a service manager that waits for readiness: the unit does not start again after it.
+/// Everybody else gets 1, as for any other refused start.
+const WRONG_SETTINGS: u8 = 78;
+
+/// With a lower memory limit the process does without transparent huge pages. The allocator fills them sparsely, which
+/// costs about 80 MB.
+#[cfg(target_os = "linux")]
+const HUGE_PAGES_MIN_BYTES: u64 = 1 << 30;
+
+/// Why the server did not run.
+struct Failure {
+    text: String,
+    is_of_settings: bool,
+}
+
+impl From<String> for Failure {
+    fn from(text: String) -> Self {
+        Self { text, is_of_settings: false }
+    }
+}
+
+/// What the binary `sierradb` does.
+#[must_use]
+pub fn main() -> ExitCode {
+    let words: Vec<_> = std::env::args_os().collect();
+    let flags = hints::read(&words).unwrap_or_else(|error| error.exit());
+    let is_server = matches!(flags.command, None | Some(Command::Serve(_)));
+    let early = if is_server { stop::outlive_early_signals() } else { Ok(()) };
+    if let Err(error) = early.and_then(|()| stop::outlive_file_size_limit()) {
+        drop(writeln!(std::io::stderr(), "cannot handle signals: {error}"));
+        return ExitCode::FAILURE;
+    }
+    let serve_flags = match &flags.command {
+        None => &flags.serve,
+        Some(Command::Serve(serve)) => serve,
+        Some(command) => return run_other(command),
+    };
+    let wrong = |error| Failure { text: format!("config error: {error}"), is_of_settings: true };
+    let Err(failure) = configure(serve_flags).map_err(wrong).and_then(serve) else {
+        return ExitCode::SUCCESS;
+    };
+    logging::last_words(&failure.text);
+    let is_managed = std::env::var_os("NOTIFY_SOCKET").is_some();
+    ExitCode::from(if failure.is_of_settings && is_managed { WRONG_SETTINGS } else { 1 })
+}
+
+/// What is no server. A closed stdout ends it early, without a word: there is nobody to say it to.
+fn run_other(command: &Command) -> ExitCode {
+    let mut command = command.clone();
+    if let Some(Err(error)) = command.server().map(ServerArgs::take_settings) {
+        // Nobody reads it: the exit code says the same.
+        drop(writeln!(std::io::stderr(), "error: {error}"));
+        return ExitCode::from(3);
+    }
+    let work = async {
+        let io = Io::os();
+        match &command {
+            Command::Verify(args) => offline::run_verify(&io, args).await,
+            Command::Dump(args) => offline::run_dump(&io, args).await,
+            Command::Repair(args) => repair::run_repair(&io, args).await,
+            Command::Recover(args) => recover::run_recover(&io, args).await,
+            Command::Backup(args) => tool::run_backup(&io, args).await,
+            Command::Restore(args) => tool::run_restore(&io, args).await,
+            Command::Cluster(args) => tool::run_cluster(&io, args).await,
+            Command::DebugBundle(args) => bundle::run_debug_bundle(&io, args).await,
+            Command::Import(args) => tool::run_import(&io, args).await,
+            Command::Bench(args) => tool::run_bench(&io, args).await,
+            Command::Ping(args) => tool::run_ping(&io, args).await,
+            Command::Completions { shell } => {
+                // Into memory first: the generator panics where its reader has gone.
+                let mut script = Vec::new();
+                clap_complete::generate(*shell, &mut Flags::command(), "sierradb", &mut script);
+                std::io::stdout().write_all(&script).map(|()| 0)
+            }
+            Command::Serve(_) => Ok(0), // it has been served already
+        }
+    };
+    let code = os::wait(work);
+    code.map_or(ExitCode::FAILURE, ExitCode::from)
+}
+
+fn serve(mut config: Config) -> Result<(), Failure> {
+    end_process_on_panic();
+    #[cfg(target_os = "linux")]
+    if config.memory_limit_bytes.is_some_and(|limit| limit < HUGE_PAGES_MIN_BYTES)
+        && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
+    {
+        tracing::debug!(%error, "failed to switch off transparent huge pages");
+    }
+    config.leave_open_files_to_data(os::raise_open_files_limit());
+    // With one thread a write and its sync run between requests, and no append changes threads.
+    let (mut builder, syncs) = match config.serve_threads {
+        1 => (Builder::new_current_thread(), Syncs::AmongTasks),
+        threads => {
+            let mut builder = Builder::new_multi_thread();
+            builder.worker_threads(threads);
+            (builder, Syncs::OnThreads)
+        }
+    };
+    let runtime = builder
+        .global_queue_interval(TURNS_PER_LOOK_OUTSIDE)
+        .thread_name("worker")
+        .enable_all()
+        .build()
+        .map_err(|error| format!("cannot start threads: {error}"))?;
+    let options = OsOptions { read_threads: config.read_threads, syncs };
+    let io = Io::os_on(runtime.handle().clone(), options);
+    runtime.block_on(async {
+        let signals =
+            Signals::install().map_err(|error| format!("cannot handle signals: {error}"))?;
+        let (stop, reload) = (Shutdown::new(), Arc::new(Notify::new()));
+        tokio::spawn(signals.watch(stop.clone(), Arc::clone(&reload)));
+        let ready = |shared: &Arc<Shared>| {
+            tokio::spawn(reload_on_request(Arc::clone(shared), reload));
+            tell_readiness();
+        };
+        let served = run_and_tell(io, config, stop, ready).await;
+        served.map_err(|error| Failure {
+            text: error.to_string(),
+            is_of_settings: error.is_of_settings(),
+        })
+    })
+}
+
+/// To the service manager, if one waits for it.
+fn tell_readiness() {
+    if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
+        tracing::warn!(target: "sierradb", "the service manager was not told of readiness: {error}");
+    }
+}
+
+/// Merges all sources and starts logging.
+fn configure(flags: &ServeFlags) -> Result<Config, ConfigError> {
+    let started = config::gather(flags)
+        .and_then(|sources| config::load(&sources))
+        .and_then(|loaded| config::check(loaded, &config::machine()))
+        .and_then(|mut config| {
+            config.log_control = Some(logging::start(&config.log, config::log_times())?);
+            Ok(config)
+        });
+    if started.is_err() {
+        logging::start("info", config::log_times())?;
+    }
+    started
+}
+
+/// A part of the server that is missing would make the rest answer wrongly, so any panic ends it all.
+fn end_process_on_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        std::process::exit(101);
+    }));
+}

@@ -1,0 +1,192 @@
+//! `sierradb recover`: shows what is left of a cluster that has lost its majority and, only if told so, makes a server of it.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use indicatif::{HumanBytes, HumanDuration};
+use sierradb_cluster::{Integrity, Recovery, RecoveryProgress, Salvage};
+use sierradb_io::Io;
+
+use crate::cli::flags::RecoverArgs;
+
+/// It is recovered.
+const DONE: u8 = 0;
+/// It was only shown.
+const SHOWN: u8 = 1;
+/// It could not be looked at or recovered.
+const CANNOT_RUN: u8 = 3;
+
+/// A step that takes longer prints its progress this often.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// What the operator was shown, and what follows from it.
+enum Decision {
+    Exit(u8),
+    /// The recovery goes on, and leaves corruption in the buckets of `to_repair`.
+    Recover {
+        integrity: Integrity,
+        to_repair: BTreeSet<u16>,
+    },
+}
+
+/// Shows, and with `--new-quorum` recovers; returns the exit code: 0 done, 1 shown only, 3 not possible.
+///
+/// # Errors
+/// If stdout takes no more; nothing is changed before everything was shown.
+pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
+    let (dir, others): (_, Vec<_>) = (&args.dir, args.with.iter().map(PathBuf::from).collect());
+    let recovery = match Recovery::open(io, Path::new(dir), &others).await {
+        Ok(recovery) => recovery,
+        Err(error) => return refuse(&error.to_string()),
+    };
+    let (integrity, to_repair) = match decide(io, &recovery, args).await {
+        Ok(Decision::Recover { integrity, to_repair }) => (integrity, to_repair),
+        Ok(Decision::Exit(code)) => {
+            recovery.close().await;
+            return Ok(code);
+        }
+        Err(error) => {
+            recovery.close().await;
+            return Err(error);
+        }
+    };
+    let identity = match recovery.carry_out(&integrity, &mut progress(io, "copying")).await {
+        Ok(identity) => identity,
+        Err(error) => return refuse(&format!("{error}; run the same command again")),
+    };
+    let mut out = std::io::stdout().lock();
+    for place in &integrity.repairable {
+        writeln!(out, "repaired {place}")?;
+    }
+    writeln!(
+        out,
+        "{dir} is now the directory of one server, with the new database_id {identity}. Its file `history` has the first \
+         sequence of each partition that clients must read again."
+    )?;
+    for bucket in to_repair {
+        writeln!(
+            out,
+            "Bucket {bucket} is still corrupt. Before you start the server, run: sierradb repair {dir} --bucket {bucket} --accept-hole"
+        )?;
+    }
+    writeln!(
+        out,
+        "Start it with --cluster-address and --allow-join, without --node-count, --node-index or --join; then let empty \
+         directories join it."
+    )?;
+    Ok(DONE)
+}
+
+/// Verifies and shows all that would be kept.
+async fn decide(io: &Io, recovery: &Recovery, args: &RecoverArgs) -> std::io::Result<Decision> {
+    for warning in recovery.warnings() {
+        writeln!(std::io::stderr(), "warning: {warning}")?;
+    }
+    let salvage = recovery.salvage();
+    salvage.iter().try_for_each(|it| writeln!(std::io::stdout(), "{}", describe(it)))?;
+    let integrity = match recovery.verify(&mut progress(io, "verifying")).await {
+        Ok(integrity) => integrity,
+        Err(error) => return refuse(&error.to_string()).map(Decision::Exit),
+    };
+    let mut out = std::io::stdout().lock();
+    for place in &integrity.repairable {
+        writeln!(out, "corruption in {place}: another directory has an intact copy")?;
+    }
+    for place in &integrity.unrepairable {
+        writeln!(out, "CORRUPTION in {place}: no directory has an intact copy")?;
+    }
+    if !args.new_quorum {
+        writeln!(
+            out,
+            "Appends that only the lost nodes had stored are missing from this, even acknowledged ones.\n\
+             Nothing was changed. With --new-quorum, {} leaves its cluster for good and holds this.",
+            args.dir
+        )?;
+        return Ok(Decision::Exit(SHOWN));
+    }
+    let corrupt = integrity.unrepairable.iter().map(|place| place.bucket);
+    let partial = salvage.iter().filter(|it| it.source.is_none() || it.reached.is_some());
+    let lost: BTreeSet<u16> = partial.map(|it| it.bucket).chain(corrupt.clone()).collect();
+    if !lost.is_empty() && !args.accept_lost_buckets {
+        let first = integrity.unrepairable.first().map(|place| format!(" (corruption in {place})"));
+        let cause = format!(
+            "no whole copy of buckets {:?} is here{}: name the directories of other nodes with --with, or give up what is missing with --accept-lost-buckets",
+            Vec::from_iter(lost),
+            first.unwrap_or_default()
+        );
+        return refuse(&cause).map(Decision::Exit);
+    }
+    let cut_short = salvage.iter().filter(|it| it.ends_in_corruption).map(|it| it.bucket);
+    let to_repair = corrupt.chain(cut_short).collect();
+    Ok(Decision::Recover { integrity, to_repair })
+}
+
+fn refuse(cause: &str) -> std::io::Result<u8> {
+    writeln!(std::io::stderr(), "error: {cause}").map(|()| CANNOT_RUN)
+}
+
+/// Returns a callback that prints the progress of a step from time to time.
+fn progress(io: &Io, step: &'static str) -> impl FnMut(RecoveryProgress) + Send {
+    let begun = io.clock().now();
+    let mut due = begun + PROGRESS_INTERVAL;
+    move |progress| {
+        let now = io.clock().now();
+        if now >= due {
+            due = now + PROGRESS_INTERVAL;
+            // A terminal that is gone must not end the recovery.
+            writeln!(
+                std::io::stderr(),
+                "{step}: {}",
+                describe_progress(progress, now.since(begun))
+            )
+            .unwrap_or_default();
+        }
+    }
+}
+
+fn describe_progress(
+    RecoveryProgress { done_bytes, total_bytes }: RecoveryProgress,
+    took: Duration,
+) -> String {
+    let percent = done_bytes.saturating_mul(100) / total_bytes.max(1);
+    let left_ms = took.as_millis() * u128::from(total_bytes.saturating_sub(done_bytes))
+        / u128::from(done_bytes.max(1));
+    let left = HumanDuration(Duration::from_millis(u64::try_from(left_ms).unwrap_or(u64::MAX)));
+    format!(
+        "{} of {} ({percent} %), about {left} left",
+        HumanBytes(done_bytes),
+        HumanBytes(total_bytes)
+    )
+}
+
+fn describe(
+    Salvage { bucket, source, last, committed, reached, is_bystander, .. }: &Salvage,
+) -> String {
+    let Some(source) = source else { return format!("bucket {bucket}: no copy is left") };
+    let mut line = format!("bucket {bucket}: entries up to {last}, from {}", source.display());
+    if committed < last {
+        let first = committed + 1;
+        line +=
+            &format!("; nobody can prove that {first} to {last} were committed, and they are kept");
+    }
+    if let Some(reached) = reached {
+        line += &format!("; NOT WHOLE: it went up to entry {reached} at least");
+    } else if *is_bystander {
+        line += "; this copy did not vote, and may be far behind";
+    }
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_names_bytes_percent_and_time_left() {
+        let progress = RecoveryProgress { done_bytes: 1 << 30, total_bytes: 4 << 30 };
+        let line = describe_progress(progress, Duration::from_secs(10));
+        assert_eq!(line, "1.00 GiB of 4.00 GiB (25 %), about 30 seconds left");
+    }
+}

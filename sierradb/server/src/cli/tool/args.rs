@@ -1,0 +1,276 @@
+//! The command lines of `dump`, `import`, `bench` and `ping`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::cli::flags::ServeFlags;
+use crate::cli::tool::parse_time;
+use crate::config::{self, ConfigError, Loaded, Origin, Value, path};
+
+/// Exit code where the work was not done.
+pub(super) const FAILED: u8 = 3;
+
+/// Where a server answers that nobody has configured.
+const DEFAULT_SERVER: &str = "127.0.0.1:9090";
+
+/// Exit code where something that is stored could not be read.
+pub(super) const DAMAGED: u8 = 2;
+
+/// Which server is asked.
+#[derive(Debug, Clone, Default, Args)]
+pub struct ServerArgs {
+    /// Where the server answers [default: as configured here, else 127.0.0.1:9090]
+    #[arg(short, long, value_name = "HOST:PORT")]
+    pub server: Option<String>,
+    /// Log in as this user [default: default]
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
+    /// Its password [default: as configured here, unless --server is given]
+    #[arg(long, value_name = "PASSWORD", env = "SIERRA_AUTH_PASSWORD", hide_env_values = true)]
+    pub password: Option<String>,
+    /// The server's configuration [default: ./sierra.toml, else ~/.config/sierradb/sierra.toml]
+    #[arg(long, value_name = "FILE", value_parser = path)]
+    pub config: Option<String>,
+    /// Connect by TLS, and trust the authorities in this PEM file
+    #[arg(long, value_name = "FILE")]
+    pub cacert: Option<PathBuf>,
+    /// Certificate to show to a server that wants one
+    #[arg(long, value_name = "FILE", requires = "cacert", requires = "key")]
+    pub cert: Option<PathBuf>,
+    /// Its private key
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub key: Option<PathBuf>,
+    /// Whether the server was found in the settings of this machine, and not named with `--server`.
+    #[arg(skip)]
+    pub is_from_settings: bool,
+    /// The HTTP port that these settings name.
+    #[arg(skip)]
+    pub http_address: Option<String>,
+}
+
+impl ServerArgs {
+    /// Where the server answers.
+    pub(crate) fn address(&self) -> &str {
+        self.server.as_deref().unwrap_or(DEFAULT_SERVER)
+    }
+
+    /// The flags with which another command reaches the same server, each after a space. The password is left out.
+    pub(super) fn flags(&self) -> String {
+        let path = |path: &Option<PathBuf>| path.as_ref().map(|it| it.display().to_string());
+        let flags = [
+            ("server", self.server.clone().filter(|_| !self.is_from_settings)),
+            ("config", self.config.clone()),
+            ("user", self.user.clone()),
+            ("cacert", path(&self.cacert)),
+            ("cert", path(&self.cert)),
+            ("key", path(&self.key)),
+        ];
+        let is_plain = |it: char| it.is_ascii_alphanumeric() || "/.:-_".contains(it);
+        let quoted = |value: String| match value.chars().all(is_plain) {
+            true => value,
+            false => format!("'{}'", value.replace('\'', r"'\''")),
+        };
+        let given = flags.into_iter().filter_map(|(name, value)| Some((name, quoted(value?))));
+        given.map(|(name, value)| format!(" --{name} {value}")).collect()
+    }
+
+    /// Takes address and password from the settings of the server on this machine where none are given. Its password
+    /// goes to no other server.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if the file named cannot be used.
+    pub fn take_settings(&mut self) -> Result<(), ConfigError> {
+        self.password.take_if(|password| password.is_empty()); // of a variable that nobody set
+        if self.server.is_some() {
+            return Ok(());
+        }
+        let flags = ServeFlags { config: self.config.clone(), ..ServeFlags::default() };
+        match config::gather(&flags).and_then(|sources| config::load(&sources)) {
+            Ok(settings) => {
+                check_node(&settings)?;
+                self.fill(&settings);
+                Ok(())
+            }
+            Err(ConfigError(cause)) => {
+                Err(ConfigError(format!("{cause} (or say which server is asked, with --server)")))
+            }
+        }
+    }
+
+    fn fill(&mut self, settings: &Loaded) {
+        let text = |key: &str| settings.settings.get(key).map(|setting| setting.value.to_string());
+        let reachable = |address: String| match config::split_address(&address) {
+            None | Some((_, 0)) => None,
+            Some(("0.0.0.0" | "::", port)) => Some(format!("127.0.0.1:{port}")),
+            Some(_) => Some(address),
+        };
+        self.is_from_settings = true;
+        self.server = text("network.client_address").and_then(reachable);
+        self.http_address = text("http.address").and_then(reachable);
+        self.password = self.password.take().or_else(|| text("auth.password"));
+    }
+}
+
+/// Settings of several servers say nothing until it is known which one is meant.
+fn check_node(settings: &Loaded) -> Result<(), ConfigError> {
+    let address = settings.settings.get("network.client_address").map(|setting| &setting.origin);
+    let is_given = matches!(address, Some(Origin::Environment(_) | Origin::Flag(_)));
+    let index = settings.settings.get("node.index").map(|setting| setting.value.clone());
+    let is_known = match index {
+        Some(Value::Number(index)) => index < settings.node_entries,
+        _ => settings.node_entries == 1,
+    };
+    if settings.node_entries == 0 || is_given || is_known {
+        return Ok(());
+    }
+    let file = settings.config_file.as_deref().unwrap_or("the configuration");
+    let count = settings.node_entries;
+    Err(ConfigError(format!(
+        "{file} has {count} [[nodes]]: say which server is asked, with --server HOST:PORT or SIERRA_NODE_INDEX from 0"
+    )))
+}
+
+/// Arguments of `ping`.
+#[derive(Debug, Clone, Args)]
+pub struct PingArgs {
+    /// Only ask whether the server answers, not whether it takes appends
+    #[arg(long)]
+    pub alive: bool,
+    /// Do not fail for lack of a login: ask /readyz instead if http.address is set, else only check that the server answers
+    #[arg(long, conflicts_with = "alive")]
+    pub login_optional: bool,
+    /// How long it may take
+    #[arg(short, long, value_name = "SECONDS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    pub timeout: u64,
+    /// Which server is asked
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+/// Which events are printed.
+#[derive(Debug, Clone, Args)]
+pub struct DumpFilter {
+    /// Events of this stream only
+    #[arg(long, value_name = "ID")]
+    pub stream: Option<String>,
+    /// The partition key that the stream was appended with, if it was given one
+    #[arg(long, value_name = "UUID", requires = "stream")]
+    pub partition_key: Option<uuid::Uuid>,
+    /// Events of this partition only: its number, or a partition key
+    #[arg(short, long, value_name = "N", conflicts_with = "stream")]
+    pub partition: Option<String>,
+    /// Events from this time on, as 2024-10-18T10:30:00Z or in milliseconds since 1970; without a zone it is UTC
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub since: Option<u64>,
+    /// Events before this time
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub until: Option<u64>,
+    /// Leave out events that cannot be read, name them on stderr, and go on behind them
+    #[arg(long)]
+    pub skip_damaged: bool,
+}
+
+/// Arguments of `import`.
+#[derive(Debug, Clone, Args)]
+pub struct ImportArgs {
+    /// File with JSON objects, one per line or in an array, also packed by gzip or zstd; - is stdin
+    #[arg(value_name = "FILE")]
+    pub file: String,
+    /// Name of what is imported, for events without event_id: the same line at the same place of the same source is
+    /// stored once [default: the first event of the file]
+    #[arg(long, value_name = "NAME")]
+    pub source: Option<String>,
+    /// Give events the next versions of their streams, whatever stream_version says: for a file with a part of its
+    /// streams, or streams that have other events already
+    #[arg(long)]
+    pub renumber: bool,
+    /// Which server takes them
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+/// Arguments of `bench`.
+#[derive(Debug, Clone, Args)]
+pub struct BenchArgs {
+    /// Which server is measured; the events stay in it
+    #[command(flatten)]
+    pub server: ServerArgs,
+    /// Connections at a time
+    #[arg(short, long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub clients: u32,
+    /// Appends that each of them sends before it waits for answers
+    #[arg(short, long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub pipeline: u32,
+    /// How long
+    #[arg(short = 't', long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub seconds: u64,
+    /// Bytes of payload
+    #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    pub payload: u32,
+    /// Streams that are written to
+    #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
+    pub streams: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{ConfigFile, Sources, load};
+
+    fn filled(environment: &[(&str, &str)], given: ServerArgs) -> ServerArgs {
+        let environment = environment.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
+        let mut args = given;
+        args.fill(&load(&Sources { environment, ..Sources::default() }).unwrap());
+        args
+    }
+
+    #[test]
+    fn the_server_on_this_machine_is_found_by_its_settings() {
+        let found = filled(
+            &[
+                ("SIERRA_NETWORK_CLIENT_ADDRESS", "0.0.0.0:9191"),
+                ("SIERRA_AUTH__PASSWORD", "secret"),
+            ],
+            ServerArgs::default(),
+        );
+        assert_eq!(
+            (found.address(), found.password.as_deref()),
+            ("127.0.0.1:9191", Some("secret"))
+        );
+        let own = ServerArgs { password: Some("mine".to_owned()), ..ServerArgs::default() };
+        let found = filled(&[("SIERRA_NETWORK_CLIENT_ADDRESS", "db:1")], own);
+        assert_eq!((found.address(), found.password.as_deref()), ("db:1", Some("mine")));
+        assert_eq!(filled(&[], ServerArgs::default()).address(), "127.0.0.1:9090");
+    }
+
+    #[test]
+    fn settings_of_several_servers_need_the_one_that_is_asked() {
+        let file = ConfigFile {
+            name: "sierra.toml".to_owned(),
+            text: "[[nodes]]\n[nodes.network]\nclient_address = \"127.0.0.1:9191\"\n[[nodes]]"
+                .to_owned(),
+        };
+        let check = |environment: &[(&str, &str)]| {
+            let environment = environment.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
+            let sources = Sources { file: Some(file.clone()), environment, ..Sources::default() };
+            check_node(&load(&sources).unwrap()).map_err(|error| error.to_string())
+        };
+        let refused = check(&[]).unwrap_err();
+        assert!(
+            refused.contains("sierra.toml has 2 [[nodes]]: say which server is asked"),
+            "{refused}"
+        );
+        assert_eq!(check(&[("SIERRA_NODE_INDEX", "2")]), Err(refused));
+        assert_eq!(check(&[("SIERRA_NODE_INDEX", "0")]), Ok(()));
+        assert_eq!(check(&[("SIERRA_NETWORK_CLIENT_ADDRESS", "db:1")]), Ok(()));
+    }
+
+    #[test]
+    fn the_password_found_here_goes_to_no_other_server() {
+        let mut args =
+            ServerArgs { server: Some("elsewhere:9090".to_owned()), ..ServerArgs::default() };
+        args.take_settings().unwrap();
+        assert_eq!((args.address(), args.password.as_deref()), ("elsewhere:9090", None));
+    }
+}

@@ -1,0 +1,220 @@
+//! `sierradb backup` and `sierradb restore`.
+
+mod meter;
+mod remote;
+
+use std::io::Write;
+use std::path::PathBuf;
+
+use clap::Args;
+use indicatif::{HumanBytes, HumanCount};
+use sierradb::DatabaseOptions;
+use sierradb::backup::{
+    self, BackupError, Inspection, Moment, Pace, Report, RestoreOptions, Restored,
+};
+use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, LostPartition};
+use sierradb_io::Io;
+
+use self::meter::Meter;
+use self::remote::Remote;
+use crate::cli::tool::args::{DAMAGED, FAILED};
+use crate::cli::tool::time::format_time;
+use crate::cli::tool::{ServerArgs, parse_time};
+
+/// Arguments of `backup`.
+#[derive(Debug, Clone, Args)]
+pub struct BackupArgs {
+    /// Directory of the backup: empty, missing, or of earlier runs
+    #[arg(value_name = "TARGET")]
+    pub target: PathBuf,
+    /// Copy at most so many MiB per second; 0 for no limit
+    #[arg(long, value_name = "MIB", default_value_t = 32, value_parser = clap::value_parser!(u64).range(..=1 << 20))]
+    pub rate: u64,
+    /// Ask no server: read the whole backup, and list its good and bad snapshots and its corrupt files
+    #[arg(long, conflicts_with_all = ["server", "rate"])]
+    pub check: bool,
+    /// Which server is asked
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+/// Arguments of `restore`.
+#[derive(Debug, Clone, Args)]
+pub struct RestoreArgs {
+    /// Directory of the backup
+    #[arg(value_name = "TARGET")]
+    pub target: PathBuf,
+    /// The new data directory: empty or missing
+    #[arg(value_name = "DIR")]
+    pub dir: PathBuf,
+    /// Take the newest snapshot that is not after this time, as 2024-10-18T10:30:00Z or in milliseconds since 1970; without a
+    /// zone it is UTC [default: the newest]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub until: Option<u64>,
+    /// Go on after corruption in the backup: keep every readable event, and put placeholder events in the place of lost ones
+    #[arg(long)]
+    pub accept_hole: bool,
+}
+
+/// Brings a backup up to date, or checks it; returns the exit code: 0 done, 2 the backup is corrupt, 3 not possible.
+///
+/// # Errors
+/// If stdout or stderr takes no more.
+pub async fn run_backup(io: &Io, args: &BackupArgs) -> std::io::Result<u8> {
+    let mut meter = Meter::new(io);
+    if args.check {
+        let inspected = backup::inspect(io, &args.target, &mut |it| meter.show(it)).await;
+        drop(meter);
+        return inspected.map_or_else(|error| fail(&error, ""), |it| print_inspection(args, &it));
+    }
+    let (warn, pace) = (meter.printer(), Pace { bytes_per_second: args.rate << 20 });
+    let done = async {
+        let mut origin = Remote::connect(io, &args.server, &warn).await?;
+        backup::back_up_with(io, &mut origin, &args.target, pace, &mut |it| meter.show(it)).await
+    };
+    let done = done.await;
+    drop(meter);
+    match done {
+        Ok(done) => {
+            let (events, bytes) = (HumanCount(done.added.events), HumanBytes(done.added.bytes));
+            let (target, snapshot) = (args.target.display(), describe(&done.moment));
+            let mut out = std::io::stdout();
+            writeln!(out, "{target} holds the snapshot {snapshot}; {events} are new, in {bytes}")?;
+            Ok(0)
+        }
+        Err(error @ BackupError::NoFrame { .. }) => fail(
+            &error,
+            "The server's log is corrupt there, or was repaired since the last run. Once it is repaired, back up into a new directory.",
+        ),
+        Err(error) => fail(&error, ""),
+    }
+}
+
+/// Makes a data directory of a backup; returns the exit code, as [`run_backup`].
+///
+/// # Errors
+/// If stdout or stderr takes no more.
+pub async fn run_restore(io: &Io, args: &RestoreArgs) -> std::io::Result<u8> {
+    let mut options = RestoreOptions::default();
+    (options.until_ms, options.accept_holes) = (args.until, args.accept_hole);
+    if let Some(until) = args.until.map(format_time) {
+        writeln!(std::io::stderr(), "taking the newest snapshot that is not after {until} (UTC)")?;
+    }
+    let mut meter = Meter::new(io);
+    let mut has_begun = false;
+    let on_report = &mut |report| {
+        has_begun |= matches!(report, Report::Copying(_));
+        meter.show(report);
+    };
+    let restored = backup::restore_with(io, &args.target, &args.dir, options, on_report).await;
+    drop(meter);
+    match restored {
+        Ok(restored) => print_restored(args, &restored).map(|()| 0),
+        Err(error @ BackupError::TooEarly { first_ms }) => {
+            fail(&error, &format!("Its first snapshot is of {}.", format_time(first_ms)))
+        }
+        // Once the copy has begun, the catalog has been read, and both ways are open.
+        Err(error @ BackupError::Damaged { .. }) if has_begun && !args.accept_hole => {
+            let advice = format!(
+                "`sierradb backup {} --check` lists the snapshots that are still good; restore one of them with --until. Or add \
+                 --accept-hole to keep all readable events.",
+                args.target.display()
+            );
+            fail(&error, &advice)
+        }
+        Err(error) => fail(&error, ""),
+    }
+}
+
+fn print_inspection(args: &BackupArgs, inspection: &Inspection) -> std::io::Result<u8> {
+    let Inspection { good, bad, corrupt, mark_error, .. } = inspection;
+    let mut out = std::io::stdout().lock();
+    good.iter().try_for_each(|it| writeln!(out, "{}, good", describe(it)))?;
+    bad.iter().try_for_each(|it| writeln!(out, "{}, bad", describe(it)))?;
+    if corrupt.is_empty() {
+        return writeln!(out, "sound: each of these snapshots can be restored").map(|()| 0);
+    }
+    corrupt.iter().try_for_each(|fault| writeln!(out, "corrupt: {fault}"))?;
+    let mut err = std::io::stderr().lock();
+    let (target, count) = (args.target.display(), good.len() + bad.len());
+    writeln!(
+        err,
+        "error: the backup in {target} is corrupt; {} of its {count} snapshots can be restored",
+        good.len()
+    )?;
+    match mark_error {
+        None => writeln!(err, "The next backup into this directory repairs it from the server.")?,
+        Some(error) => writeln!(
+            err,
+            "Failed to mark the corrupt files ({error}). Run this check with write permission, so that the next backup repairs them."
+        )?,
+    }
+    if let (Some(newest), false) = (good.last(), bad.is_empty()) {
+        let time = format_time(newest.time_ms);
+        writeln!(err, "`restore --until {time}` takes the newest good snapshot.")?;
+    }
+    if !bad.is_empty() {
+        writeln!(err, "`restore --accept-hole` keeps the readable events of a bad snapshot.")?;
+    }
+    Ok(DAMAGED)
+}
+
+fn print_restored(args: &RestoreArgs, restored: &Restored) -> std::io::Result<()> {
+    let Restored { moment, holes, missing_events, .. } = restored;
+    let mut out = std::io::stdout().lock();
+    let mut lost_events = *missing_events;
+    for HoleLoss { bucket_id, segment, offset, cause, partitions, unknown_streams, .. } in holes {
+        writeln!(
+            out,
+            "passed corruption in bucket {bucket_id}, segment {segment}, offset {offset}: {cause}"
+        )?;
+        for LostPartition { partition_id, first_sequence, last_sequence, events, .. } in partitions
+        {
+            lost_events += events;
+            writeln!(
+                out,
+                "partition {partition_id} has lost {events} events between sequences {first_sequence} and {last_sequence}; \
+                 placeholder events named {LOST_EVENT_NAME} take their place"
+            )?;
+        }
+        if *unknown_streams > 0 {
+            writeln!(
+                out,
+                "the streams of {unknown_streams} of these are not known, so their versions may be given out again"
+            )?;
+        }
+    }
+    if *missing_events > 0 {
+        writeln!(
+            out,
+            "{missing_events} events at the ends of their partitions are lost; their sequences and versions are given out again"
+        )?;
+    }
+    write!(out, "{} holds the snapshot {}", args.dir.display(), describe(moment))?;
+    match lost_events {
+        0 => writeln!(out)?,
+        lost => writeln!(out, ", of which {} are lost", HumanCount(lost))?,
+    }
+    let counts = |it: DatabaseOptions| (it.partition_count, it.bucket_count);
+    let (partitions, buckets) = counts(moment.sizes());
+    if (partitions, buckets) != counts(DatabaseOptions::default()) {
+        writeln!(
+            out,
+            "Its server needs partition.count = {partitions} and bucket.count = {buckets}."
+        )?;
+    }
+    writeln!(
+        out,
+        "Users are not in a backup: without users.acl or auth.password, its server needs no login. Clients that have read later events must go back to this snapshot."
+    )
+}
+
+/// Prints an error, and `advice` unless it is empty. Returns the exit code.
+fn fail(error: &BackupError, advice: &str) -> std::io::Result<u8> {
+    writeln!(std::io::stderr(), "{}", format!("error: {error}\n{advice}").trim_end())?;
+    Ok(if matches!(error, BackupError::Damaged { .. }) { DAMAGED } else { FAILED })
+}
+
+fn describe(moment: &Moment) -> String {
+    format!("{}: {} events", format_time(moment.time_ms), HumanCount(moment.event_count()))
+}

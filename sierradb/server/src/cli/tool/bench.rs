@@ -1,0 +1,147 @@
+//! `sierradb bench`: how many appends a server takes, and how long each of them.
+
+use std::io::Write;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{try_join, try_join_all};
+use indicatif::{HumanCount, ProgressBar, ProgressStyle};
+use sierradb_io::{Io, Mono};
+use sierradb_protocol::command::{AppendEvent, EAppend};
+use sierradb_protocol::{Command, EventName, StreamId, id};
+
+use crate::cli::tool::BenchArgs;
+use crate::cli::tool::args::FAILED;
+use crate::cli::tool::peer::{Peer, PeerError};
+use crate::ids::Ids;
+use crate::metrics::CommandStats;
+
+/// Characters of the longest bar.
+const BAR_WIDTH: u64 = 50;
+
+/// Appends for a while, prints what was measured, and returns the exit code: 0 done, 3 not possible.
+///
+/// # Errors
+/// If stdout or stderr takes no more.
+pub async fn run_bench(io: &Io, args: &BenchArgs) -> std::io::Result<u8> {
+    let stats = CommandStats::new("EAPPEND");
+    match measure(io, args, &stats).await {
+        Ok(took) => {
+            let mut out = std::io::stdout().lock();
+            print(&mut out, args, &stats, took)?;
+            Ok(0)
+        }
+        Err(error) => {
+            writeln!(std::io::stderr(), "error: {error}")?;
+            Ok(FAILED)
+        }
+    }
+}
+
+async fn measure(io: &Io, args: &BenchArgs, stats: &CommandStats) -> Result<Duration, PeerError> {
+    let connecting = (0..args.clients).map(|_| Peer::connect(io, &args.server));
+    let peers = try_join_all(connecting).await?;
+    let (start, whole) = (io.clock().now(), Duration::from_secs(args.seconds));
+    let clients = peers.into_iter().zip(0..).map(|(peer, number)| {
+        let load = Load { io, args, stats, number, start };
+        load.run(peer, whole)
+    });
+    let show = async {
+        let bar = ProgressBar::new(args.seconds);
+        let style = ProgressStyle::with_template("{bar:20} {pos}/{len} s  {msg}");
+        bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+        let mut before = 0;
+        for second in 1..=args.seconds {
+            io.sleep(Duration::from_secs(1)).await;
+            let calls = stats.calls.get();
+            let rate = HumanCount(calls - before);
+            before = calls;
+            bar.set_position(second);
+            bar.set_message(format!("{rate} appends/s, p99 {}", millis(stats.percentile(990))));
+        }
+        bar.finish_and_clear();
+        Ok(())
+    };
+    try_join(try_join_all(clients), show).await?;
+    Ok(io.clock().now().since(start))
+}
+
+/// What one connection does.
+struct Load<'a> {
+    io: &'a Io,
+    args: &'a BenchArgs,
+    stats: &'a CommandStats,
+    number: u64,
+    start: Mono,
+}
+
+impl Load<'_> {
+    async fn run(self, mut peer: Peer, whole: Duration) -> Result<(), PeerError> {
+        let payload = Bytes::from(vec![b'x'; usize::try_from(self.args.payload).unwrap_or(0)]);
+        let name = EventName::new("Measured").expect("a name of eight letters");
+        let mut ids = Ids::new(self.io, self.number);
+        let mut next = self.number;
+        while self.io.clock().now().since(self.start) < whole {
+            let sent = self.io.clock().now();
+            for _ in 0..self.args.pipeline {
+                let stream = StreamId::new(format!("bench-{}", next % self.args.streams));
+                let stream = stream.expect("a name of at most 26 letters");
+                next += u64::from(self.args.clients);
+                let hash = id::uuid_to_partition_hash(id::default_partition_key(stream.as_bytes()));
+                let event = AppendEvent {
+                    event_id: Some(ids.event_id(self.io.clock().wall_ns() / 1_000_000, hash)),
+                    payload: payload.clone(),
+                    ..AppendEvent::new(stream, name.clone())
+                };
+                peer.queue(&Command::EAppend(EAppend { partition_key: None, event }));
+            }
+            for _ in 0..self.args.pipeline {
+                peer.answer().await?;
+                self.stats.note(self.io.clock().now().since(sent));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn print(
+    out: &mut impl Write,
+    args: &BenchArgs,
+    stats: &CommandStats,
+    took: Duration,
+) -> std::io::Result<()> {
+    let calls = stats.calls.get();
+    let rate = u128::from(calls) * 1_000 / took.as_millis().max(1);
+    let rate = u64::try_from(rate).unwrap_or(u64::MAX);
+    writeln!(
+        out,
+        "{} appends in {:.1} s: {} per second, from {} connections with {} under way each",
+        HumanCount(calls),
+        took.as_secs_f64(),
+        HumanCount(rate),
+        args.clients,
+        args.pipeline,
+    )?;
+    let percentiles = [500, 900, 990, 999].map(|permille| millis(stats.percentile(permille)));
+    let [half, most, nearly_all, last] = percentiles;
+    writeln!(out, "latency: p50 {half}, p90 {most}, p99 {nearly_all}, p99.9 {last}")?;
+    let mut before = 0;
+    for (top, sum) in stats.histogram() {
+        let count = sum - before;
+        before = sum;
+        let width = usize::try_from(count * BAR_WIDTH / calls.max(1)).unwrap_or(0);
+        writeln!(
+            out,
+            "  up to {:>9}  {:<50} {}",
+            millis(top),
+            "█".repeat(width),
+            HumanCount(count)
+        )?;
+    }
+    Ok(())
+}
+
+/// Microseconds as milliseconds.
+fn millis(micros: u64) -> String {
+    format!("{}.{:02} ms", micros / 1_000, micros % 1_000 / 10)
+}

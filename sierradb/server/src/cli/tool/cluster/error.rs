@@ -1,0 +1,32 @@
+//! Why `sierradb cluster` exits with a failure.
+
+use crate::cli::tool::peer::PeerError;
+
+/// Why the state that was asked for does not hold. `flags` are those with which advice reaches the same server.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error(transparent)]
+    Output(#[from] std::io::Error),
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    #[error("node {0} stops once it is removed: ask another one, with --server")]
+    RemovesItself(u16),
+    #[error("node {node} does not exist: `sierradb cluster status{flags}` lists the nodes")]
+    NoSuchNode { node: u64, flags: String },
+    #[error("node {node} is now {state}: another command has changed it meanwhile")]
+    Overridden { node: u64, state: String },
+    #[error("moves are paused: `sierradb cluster resume{flags}` resumes them")]
+    Paused { flags: String },
+    #[error("a move cannot go on: {0}")]
+    Blocked(String),
+    #[error("gave up after {seconds} s without progress:\n  {}", obstacles.join("\n  "))]
+    NoProgress { seconds: u64, obstacles: Vec<String> },
+    #[error("{}", .0.join("; "))]
+    Unavailable(Vec<String>),
+    #[error("node {node} cannot be stopped safely: {reason}")]
+    Needed { node: u64, reason: String },
+    #[error(
+        "cannot tell whether node {node} can be stopped safely: an earlier version does not report whether {voters} caught up. Ask a node that has been upgraded, or compare `commit` in ECLUSTER PARTITIONS on each node"
+    )]
+    CannotTell { node: u64, voters: String },
+}

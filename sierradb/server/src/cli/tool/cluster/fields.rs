@@ -1,0 +1,27 @@
+//! Reads the fields of a reply map. A field that an earlier version lacks reads as absent or empty.
+
+use sierradb_protocol::Value;
+
+/// A field of a map.
+pub(in crate::cli::tool) fn field<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
+    let Value::Map(entries) = value else { return None };
+    let is_it = |key: &Value| matches!(key, Value::Simple(key) if key == name);
+    entries.iter().find(|(key, _)| is_it(key)).map(|(_, value)| value)
+}
+
+pub(in crate::cli::tool) fn text(value: &Value, name: &str) -> String {
+    if let Some(Value::Simple(text)) = field(value, name) { text.clone() } else { String::new() }
+}
+
+pub(super) fn number(value: &Value, name: &str) -> Option<u64> {
+    let Some(Value::Integer(number)) = field(value, name) else { return None };
+    u64::try_from(*number).ok()
+}
+
+pub(super) fn boolean(value: &Value, name: &str) -> Option<bool> {
+    if let Some(Value::Boolean(it)) = field(value, name) { Some(*it) } else { None }
+}
+
+pub(super) fn items(value: &Value) -> &[Value] {
+    if let Value::Array(items) = value { items } else { &[] }
+}

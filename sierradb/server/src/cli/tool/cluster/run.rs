@@ -1,0 +1,114 @@
+//! Runs one subcommand of `sierradb cluster`.
+
+use std::io::Write;
+
+use sierradb_io::Io;
+use sierradb_protocol::command::ECluster;
+use sierradb_protocol::{Command, ErrorCode};
+
+use super::args::{ClusterAction, ClusterArgs, NodeArgs};
+use super::error::Failure;
+use super::goal::Goal;
+use super::view::View;
+use super::wait::wait;
+use super::{can_stop, status};
+use crate::cli::tool::args::FAILED;
+use crate::cli::tool::peer::{Peer, PeerError};
+
+/// Returns the exit code: 0 if the state that was asked for holds, 3 if it does not.
+///
+/// # Errors
+/// If stdout or stderr takes no more.
+pub async fn run_cluster(io: &Io, args: &ClusterArgs) -> std::io::Result<u8> {
+    match act(io, args.action.clone()).await {
+        Ok(()) => Ok(0),
+        Err(Failure::Output(error)) => Err(error),
+        Err(error) => writeln!(std::io::stderr(), "error: {error}").map(|()| FAILED),
+    }
+}
+
+async fn act(io: &Io, mut action: ClusterAction) -> Result<(), Failure> {
+    let flags = action.server().flags();
+    let peer = &mut Peer::connect(io, action.server()).await?;
+    let (order, goal, args) = match action {
+        ClusterAction::Status(_) => {
+            let view = View::read(peer, &flags).await?;
+            status::print(&view)?;
+            let outages = view.outages();
+            return if outages.is_empty() { Ok(()) } else { Err(Failure::Unavailable(outages)) };
+        }
+        ClusterAction::CanStop(args) => {
+            let mut view = View::read(peer, &flags).await?;
+            view.check_voters(peer).await?;
+            can_stop::judge(&view, args.node.into())?;
+            return say(&format!("node {} can be stopped safely", args.node));
+        }
+        ClusterAction::Wait(args) => return wait(io, peer, Goal::Settled, &args).await,
+        ClusterAction::Pause(_) => {
+            decide(peer, ECluster::MovesPause, |view| view.is_paused).await?;
+            return say("OK");
+        }
+        ClusterAction::Resume(_) => {
+            decide(peer, ECluster::MovesResume, |view| !view.is_paused).await?;
+            return say("OK");
+        }
+        ClusterAction::Drain(it) => (ECluster::Drain(it.node), Goal::Drained(it.node.into()), it),
+        ClusterAction::Remove(it) => (ECluster::Remove(it.node), Goal::Removed(it.node.into()), it),
+        ClusterAction::Keep(it) => (ECluster::Keep(it.node), Goal::Kept(it.node.into()), it),
+        ClusterAction::Replace(it) => {
+            (ECluster::Replace(it.node), Goal::Replaced(it.node.into()), it)
+        }
+    };
+    change_node(io, peer, order, goal, &args).await
+}
+
+async fn change_node(
+    io: &Io,
+    peer: &mut Peer,
+    order: ECluster,
+    goal: Goal,
+    args: &NodeArgs,
+) -> Result<(), Failure> {
+    let (node, before) = (args.node, View::read(peer, "").await?);
+    if goal == Goal::Removed(before.own) && !args.no_wait && !before.is_single {
+        return Err(Failure::RemovesItself(node));
+    }
+    match (decide(peer, order, |view| goal.is_decided(view)).await?, goal) {
+        (Decision::Needless, Goal::Replaced(_)) => {
+            say(&format!("nothing to replace: node {node} is up"))?
+        }
+        (Decision::Needless, Goal::Removed(id)) if before.node(id).is_none() => {
+            say(&format!("nothing to remove: node {node} is not a member"))?;
+        }
+        _ if args.no_wait => say("OK")?,
+        _ => {}
+    }
+    if args.no_wait { Ok(()) } else { wait(io, peer, goal, &args.wait).await }
+}
+
+/// How the server took an order.
+enum Decision {
+    Made,
+    /// It refused the order, but the cluster is as the order wants it.
+    Needless,
+}
+
+/// Sends an order. A refusal is no failure if `holds` for the cluster anyway.
+async fn decide(
+    peer: &mut Peer,
+    order: ECluster,
+    holds: impl Fn(&View) -> bool,
+) -> Result<Decision, PeerError> {
+    match peer.ask(&Command::ECluster(order)).await {
+        Ok(_) => Ok(Decision::Made),
+        // After any other error, such as CLUSTERDOWN, the node's view may be out of date.
+        Err(refusal @ PeerError::Refused { code: ErrorCode::InvalidArg, .. }) => {
+            if holds(&View::read(peer, "").await?) { Ok(Decision::Needless) } else { Err(refusal) }
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn say(line: &str) -> Result<(), Failure> {
+    Ok(writeln!(std::io::stdout(), "{line}")?)
+}

@@ -1,0 +1,242 @@
+//! The cluster as the node that is asked sees it.
+
+use std::collections::BTreeSet;
+
+use sierradb_protocol::command::ECluster;
+use sierradb_protocol::{Command, PartitionId, PartitionSelector, Value};
+
+use super::fields::{boolean, field, items, number, text};
+use super::moves::Move;
+use crate::cli::tool::peer::{Peer, PeerError};
+use crate::prose;
+
+/// One reading of the cluster.
+#[derive(Debug, Default)]
+pub(super) struct View {
+    /// The flags with which a command that the tool advises reaches the same server.
+    pub(super) flags: String,
+    /// The number of the node that was asked.
+    pub(super) own: u64,
+    /// Whether that is a single server and no member of a cluster.
+    pub(super) is_single: bool,
+    pub(super) is_paused: bool,
+    /// How many copies each event should have.
+    pub(super) factor: u64,
+    pub(super) nodes: Vec<Member>,
+    pub(super) buckets: Vec<Bucket>,
+    pub(super) moves: Vec<Move>,
+}
+
+/// A node, with the fields of `ECLUSTER NODES`.
+#[derive(Debug, Default)]
+pub(super) struct Member {
+    pub(super) id: u64,
+    pub(super) status: String,
+    pub(super) state: String,
+    pub(super) address: String,
+    pub(super) reason: String,
+    pub(super) holds: u64,
+    pub(super) leads: u64,
+    /// Whether an empty directory waits in its place; an earlier version does not say.
+    pub(super) is_waiting: Option<bool>,
+    /// What a client may do there without a login; empty if that is not known.
+    pub(super) anonymous: String,
+    /// Equal on nodes with the same users.
+    pub(super) users_digest: Option<u64>,
+}
+
+/// A bucket, with the fields of `ECLUSTER PARTITIONS`.
+#[derive(Debug, Default)]
+pub(super) struct Bucket {
+    pub(super) id: u64,
+    pub(super) leader: Option<u64>,
+    pub(super) commit: u64,
+    pub(super) voters: Vec<Voter>,
+    pub(super) learners: Vec<u64>,
+}
+
+/// A voting replica.
+#[derive(Debug)]
+pub(super) struct Voter {
+    pub(super) node: u64,
+    /// Whether it has all committed entries; `None` before [`View::check_voters`], and if the server cannot tell.
+    pub(super) is_caught_up: Option<bool>,
+}
+
+fn replicas<'a>(bucket: &'a Value, name: &str) -> impl Iterator<Item = (u64, &'a Value)> {
+    let all = field(bucket, name).map(items).unwrap_or_default();
+    all.iter().filter_map(|replica| Some((number(replica, "node_id")?, replica)))
+}
+
+impl View {
+    pub(super) async fn read(peer: &mut Peer, flags: &str) -> Result<Self, PeerError> {
+        let mut ask = async |query| peer.ask(&Command::ECluster(query)).await;
+        let (status, nodes) = (ask(ECluster::Status).await?, ask(ECluster::Nodes).await?);
+        let (buckets, moves) =
+            (ask(ECluster::Partitions(None)).await?, ask(ECluster::Moves).await?);
+        Ok(Self {
+            flags: flags.to_owned(),
+            own: number(&status, "node_id").unwrap_or(0),
+            is_single: text(&status, "cluster_id").bytes().all(|digit| digit == b'0'),
+            factor: number(&status, "factor").unwrap_or(1),
+            is_paused: boolean(&status, "paused") == Some(true),
+            nodes: items(&nodes).iter().map(Member::read).collect(),
+            buckets: items(&buckets).iter().map(Bucket::read).collect(),
+            moves: items(&moves).iter().map(Move::read).collect(),
+        })
+    }
+
+    /// Has the server ask all voters whether they are caught up.
+    pub(super) async fn check_voters(&mut self, peer: &mut Peer) -> Result<(), PeerError> {
+        // Partition n is the first partition of bucket n.
+        let query = |(number, _)| {
+            let partition = PartitionSelector::Id(PartitionId::new(number));
+            Command::ECluster(ECluster::Partitions(Some(partition)))
+        };
+        let queries: Vec<_> = (0..=u16::MAX).zip(&self.buckets).map(query).collect();
+        for (bucket, reply) in self.buckets.iter_mut().zip(peer.ask_all(&queries).await?) {
+            let checked = items(&reply).iter().flat_map(|it| replicas(it, "replicas"));
+            let voter = |(node, replica)| {
+                // An earlier version only tells how far the followers are in the buckets that it leads.
+                let has_commit = number(replica, "match").map(|matched| matched >= bucket.commit);
+                Voter { node, is_caught_up: boolean(replica, "caught_up").or(has_commit) }
+            };
+            bucket.voters = checked.map(voter).collect();
+        }
+        Ok(())
+    }
+
+    pub(super) fn node(&self, id: u64) -> Option<&Member> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+
+    pub(super) fn is_up(&self, id: u64) -> bool {
+        self.node(id).is_some_and(Member::is_up)
+    }
+
+    /// Whether a node has a replica, voting or not.
+    pub(super) fn has_replica(&self, id: u64) -> bool {
+        self.buckets.iter().any(|it| it.has_voter(id) || it.learners.contains(&id))
+    }
+
+    fn down_voters(&self, bucket: &Bucket) -> Vec<u64> {
+        bucket.voters.iter().map(|voter| voter.node).filter(|node| !self.is_up(*node)).collect()
+    }
+
+    fn has_majority(&self, bucket: &Bucket) -> bool {
+        2 * self.down_voters(bucket).len() < bucket.voters.len()
+    }
+
+    /// Whether a bucket takes appends. An earlier version goes on naming a leader that is down or has no majority.
+    pub(super) fn is_available(&self, bucket: &Bucket) -> bool {
+        self.has_majority(bucket) && bucket.leader.is_some_and(|leader| self.is_up(leader))
+    }
+
+    /// Which nodes have other users than the node that was asked, and which are more open than others.
+    pub(super) fn access_warnings(&self) -> Vec<String> {
+        let ids = |is_it: &dyn Fn(&Member) -> bool| -> Vec<u64> {
+            self.nodes.iter().filter(|node| is_it(node)).map(|node| node.id).collect()
+        };
+        let own = self.node(self.own).and_then(|node| node.users_digest);
+        let differing = ids(&|node| own.zip(node.users_digest).is_some_and(|(own, it)| own != it));
+        let open = ids(&|node| ["unlimited", "limited"].contains(&node.anonymous.as_str()));
+        let closed = ids(&|node| node.anonymous == "refused");
+        let mut warnings = Vec::new();
+        if !differing.is_empty() {
+            warnings.push(format!(
+                "the users of {} differ from those of node {}: compare ACL LIST on each",
+                prose::numbered("node", &differing),
+                self.own
+            ));
+        }
+        if !open.is_empty() && !closed.is_empty() {
+            warnings.push(format!(
+                "clients need a login on {}, but not on {}",
+                prose::numbered("node", &closed),
+                prose::numbered("node", &open)
+            ));
+        }
+        warnings
+    }
+
+    /// Why buckets take no appends; empty if all do.
+    pub(super) fn outages(&self) -> Vec<String> {
+        let unavailable = self.buckets.iter().filter(|it| !self.is_available(it));
+        let (leaderless, lost): (Vec<_>, Vec<_>) =
+            unavailable.partition(|it| self.has_majority(it));
+        let down: BTreeSet<u64> = lost.iter().flat_map(|it| self.down_voters(it)).collect();
+        let causes = [
+            (prose::no_majority(&Vec::from_iter(down)), lost),
+            (format!("no leader: {}", prose::NO_ELECTED_LEADER), leaderless),
+        ];
+        let outage = |(cause, buckets): (String, Vec<&Bucket>)| {
+            let ids: Vec<u64> = buckets.iter().map(|bucket| bucket.id).collect();
+            format!("{cause} (no appends to {})", prose::numbered("bucket", &ids))
+        };
+        causes.into_iter().filter(|(_, buckets)| !buckets.is_empty()).map(outage).collect()
+    }
+}
+
+impl Member {
+    fn read(node: &Value) -> Self {
+        let [id, holds, leads] =
+            ["node_id", "replicas", "leaders"].map(|name| number(node, name).unwrap_or(0));
+        let [status, state, address, reason] =
+            ["status", "state", "client_address", "reason"].map(|name| text(node, name));
+        Self {
+            id,
+            status,
+            state,
+            address,
+            reason,
+            holds,
+            leads,
+            is_waiting: boolean(node, "waiting"),
+            anonymous: text(node, "anonymous"),
+            users_digest: number(node, "users_digest"),
+        }
+    }
+
+    pub(super) fn is_up(&self) -> bool {
+        self.status == "up"
+    }
+
+    /// Why the node is not up, and what to do about it; `None` if it is up.
+    pub(super) fn absence(&self, flags: &str) -> Option<String> {
+        let (id, reason) = (self.id, &self.reason);
+        let replace = format!("run `sierradb cluster replace {id}{flags}`");
+        Some(match self.status.as_str() {
+            "up" => return None,
+            _ if self.is_waiting == Some(true) => format!(
+                "an empty directory waits as node {id}: mount its disk, or if that is lost, {replace}"
+            ),
+            _ if self.is_waiting.is_none() && reason == "INCARNATION_CHANGED" => format!(
+                "node {id} was started on another directory: mount its disk, or if that is lost and the new directory is empty, {replace}"
+            ),
+            "refused" => format!(
+                "node {id} is refused ({reason}): the log of the node that was asked says why"
+            ),
+            _ if self.state == "joining" => format!(
+                "node {id} got a number but has never connected: check its log, cluster.secret and cluster address"
+            ),
+            _ => format!("node {id} is down"),
+        })
+    }
+}
+
+impl Bucket {
+    fn read(bucket: &Value) -> Self {
+        let voter = |(node, _)| Voter { node, is_caught_up: None };
+        Self {
+            id: number(bucket, "bucket").unwrap_or(0),
+            leader: number(bucket, "leader"),
+            commit: number(bucket, "commit").unwrap_or(0),
+            voters: replicas(bucket, "replicas").map(voter).collect(),
+            learners: replicas(bucket, "learners").map(|(node, _)| node).collect(),
+        }
+    }
+
+    pub(super) fn has_voter(&self, node: u64) -> bool {
+        self.voters.iter().any(|voter| voter.node == node)
+    }
+}

@@ -1,0 +1,130 @@
+//! Waits for a [goal](super::goal), shows the progress, and gives up when there is none.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressStyle};
+use sierradb_io::Io;
+
+use super::args::WaitArgs;
+use super::error::Failure;
+use super::goal::{Goal, Obstacles};
+use super::moves::Copying;
+use super::status;
+use super::view::View;
+use crate::cli::tool::peer::Peer;
+
+/// The time between two readings of the cluster.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A goal is reached once it holds for so many readings: leaders hear of a change a moment after the node that was told.
+const QUIET_POLLS: u32 = 6;
+
+/// Where no bar can be drawn, the progress is printed this often.
+const PRINT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Tells progress from standstill. A cluster that goes back and forth between the same obstacles makes none.
+#[derive(Default)]
+pub(super) struct Tracker {
+    /// The problems and the stages of moves that were seen.
+    seen: BTreeSet<String>,
+    /// The number of obstacles at the best reading since the last new one.
+    fewest: usize,
+    /// By bucket: the entries that its learners lacked at the last reading.
+    entries_left: BTreeMap<u64, u64>,
+    /// By bucket: the most bytes that it had to copy. Finished moves stay in here, so that the percentage does not fall.
+    totals: BTreeMap<u64, u64>,
+}
+
+/// What one reading adds to the earlier ones.
+pub(super) struct Change {
+    pub(super) is_progress: bool,
+    /// The obstacles that are seen for the first time.
+    pub(super) news: Vec<String>,
+    /// The sum of all copies since the wait began.
+    pub(super) copy: Option<Copying>,
+}
+
+impl Tracker {
+    pub(super) fn observe(&mut self, obstacles: &Obstacles<'_>) -> Change {
+        let keys =
+            obstacles.problems.iter().cloned().chain(obstacles.moves.iter().map(|it| it.stage()));
+        let lines = keys.zip(obstacles.lines());
+        let news: Vec<_> =
+            lines.filter_map(|(key, line)| self.seen.insert(key).then_some(line)).collect();
+        let mut is_progress = !news.is_empty() || obstacles.len() < self.fewest;
+        if is_progress {
+            self.fewest = obstacles.len();
+        }
+        for it in &obstacles.moves {
+            let before = self.entries_left.insert(it.bucket, it.entries_left);
+            is_progress |= before.is_some_and(|before| it.entries_left < before);
+            let total = self.totals.entry(it.bucket).or_default();
+            *total = it.copy.map_or(0, |copy| copy.total).max(*total);
+        }
+        let total = self.totals.values().fold(0, |sum, it| it.saturating_add(sum));
+        let copy =
+            Copying::sum(obstacles.moves.iter().copied()).map(|sum| Copying { total, ..sum });
+        Change { is_progress, news, copy }
+    }
+}
+
+/// Waits until `goal` holds, and prints the cluster then.
+pub(super) async fn wait(
+    io: &Io,
+    peer: &mut Peer,
+    goal: Goal,
+    args: &WaitArgs,
+) -> Result<(), Failure> {
+    let bar = ProgressBar::new(100);
+    if let Ok(style) = ProgressStyle::with_template("{bar:30} {wide_msg}") {
+        bar.set_style(style);
+    }
+    let reached = poll(io, peer, goal, args, &bar).await;
+    bar.finish_and_clear();
+    Ok(status::print(&reached?)?)
+}
+
+async fn poll(
+    io: &Io,
+    peer: &mut Peer,
+    goal: Goal,
+    args: &WaitArgs,
+    bar: &ProgressBar,
+) -> Result<View, Failure> {
+    let (mut tracker, mut quiet, flags) = (Tracker::default(), 0, args.server.flags());
+    let (mut progressed_at, mut printed_at) = (io.clock().now(), io.clock().now());
+    loop {
+        let mut view = View::read(peer, &flags).await?;
+        if goal.obstacles(&view)?.len() == 0 {
+            view.check_voters(peer).await?;
+        }
+        let (obstacles, now) = (goal.obstacles(&view)?, io.clock().now());
+        quiet = if obstacles.len() == 0 { quiet + 1 } else { 0 };
+        if quiet >= QUIET_POLLS || (quiet > 0 && view.is_single) {
+            return Ok(view);
+        }
+        let Change { is_progress, mut news, copy } = tracker.observe(&obstacles);
+        if is_progress {
+            progressed_at = now;
+        } else if quiet == 0 && now.since(progressed_at).as_secs() >= args.timeout {
+            return Err(Failure::NoProgress {
+                seconds: args.timeout,
+                obstacles: obstacles.lines(),
+            });
+        }
+        if bar.is_hidden() && now.since(printed_at) >= PRINT_INTERVAL {
+            printed_at = now;
+            news = obstacles.lines();
+            news.extend(copy.map(|copy| format!("all moves: {copy}")));
+        }
+        bar.suspend(|| news.iter().try_for_each(|line| writeln!(std::io::stderr(), "{line}")))?;
+        if let Some(copy) = copy {
+            bar.set_position(copy.percent());
+        }
+        let first = || obstacles.lines().into_iter().next().unwrap_or_default();
+        bar.set_message(copy.map_or_else(first, |copy| copy.to_string()));
+        io.sleep(POLL_INTERVAL).await;
+    }
+}

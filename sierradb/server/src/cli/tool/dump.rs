@@ -1,0 +1,280 @@
+//! `sierradb dump`: the events of a running server as lines of JSON.
+
+use std::fmt;
+use std::io::{BufWriter, ErrorKind, Stdout, Write};
+use std::ops::RangeInclusive;
+
+use indicatif::{ProgressBar, ProgressStyle};
+use sierradb_io::Io;
+use sierradb_protocol::command::{EPScan, EPSeek, EPSeq, ESVer, EScan, ESeek};
+use sierradb_protocol::reply::{Event, EventBatch, read_position};
+use sierradb_protocol::{
+    Command, ErrorCode, PartitionId, PartitionSelector, Range, RangeEnd, RangeStart, StreamId,
+};
+
+use uuid::Uuid;
+
+use crate::cli::tool::args::{DAMAGED, FAILED};
+use crate::cli::tool::peer::{Peer, PeerError};
+use crate::cli::tool::{DumpFilter, ServerArgs};
+use crate::pubsub::json;
+
+/// Events asked for at a time.
+const PAGE_EVENTS: u64 = 500;
+
+/// What is read from its beginning to its end.
+enum Source {
+    /// And its partition key, if that is not the one of its id.
+    Stream(StreamId, Option<Uuid>),
+    Partition(PartitionSelector),
+}
+
+/// A source, and its last event when the dump began.
+struct Part {
+    source: Source,
+    last: u64,
+}
+
+/// Why not all events were written.
+#[derive(Debug, thiserror::Error)]
+enum DumpError {
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    #[error("{0}; --skip-damaged goes on behind it")]
+    Damaged(PeerError),
+    #[error("{0}")]
+    Argument(String),
+    #[error("stdout takes no more: {0}")]
+    Out(#[from] std::io::Error),
+}
+
+/// Prints events and returns the exit code: 0 all printed, 2 some could not be read and were left out, 3 not.
+///
+/// # Errors
+/// If stderr takes no more.
+pub async fn run_dump_events(
+    io: &Io,
+    server: &ServerArgs,
+    filter: &DumpFilter,
+) -> std::io::Result<u8> {
+    let mut err = std::io::stderr();
+    match dump(io, server, filter).await {
+        Ok(0) => Ok(0),
+        Ok(left_out) => {
+            writeln!(err, "error: {left_out} events cannot be read and were left out")?;
+            Ok(DAMAGED)
+        }
+        // Who reads the output has seen enough: `head`, for example.
+        Err(DumpError::Out(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(FAILED),
+        Err(error) => {
+            writeln!(err, "error: {error}")?;
+            Ok(FAILED)
+        }
+    }
+}
+
+/// How many events were left out.
+async fn dump(io: &Io, server: &ServerArgs, filter: &DumpFilter) -> Result<u64, DumpError> {
+    let mut peer = Peer::connect(io, server).await?;
+    let parts = parts(&mut peer, filter).await?;
+    let bar = progress(parts.iter().map(|part| part.last + 1).sum(), "events");
+    let mut reader =
+        Reader { peer, filter, bar, out: BufWriter::new(std::io::stdout()), left_out: 0 };
+    for part in &parts {
+        reader.read(part).await?;
+    }
+    reader.out.flush()?;
+    reader.bar.finish_and_clear();
+    Ok(reader.left_out)
+}
+
+/// What has events. All ends are asked for together: what is appended from then on is in no partition's part.
+async fn parts(peer: &mut Peer, filter: &DumpFilter) -> Result<Vec<Part>, DumpError> {
+    let sources = sources(peer, filter)?;
+    let questions: Vec<_> = sources.iter().map(Source::end).collect();
+    let ends = peer.ask_all(&questions).await?;
+    let ends = ends.iter().map(|end| read_position(end).ok().flatten());
+    let mut parts = Vec::new();
+    for (source, last) in sources.into_iter().zip(ends) {
+        match (last, &source) {
+            (Some(last), _) => parts.push(Part { source, last }),
+            (None, Source::Stream(id, None)) => {
+                return Err(DumpError::Argument(format!(
+                    "stream {id} has no events, or lies under a partition key: then name it with --partition-key"
+                )));
+            }
+            (None, _) => {}
+        }
+    }
+    Ok(parts)
+}
+
+/// Writes what it reads.
+struct Reader<'a> {
+    peer: Peer,
+    filter: &'a DumpFilter,
+    bar: ProgressBar,
+    out: BufWriter<Stdout>,
+    left_out: u64,
+}
+
+impl Reader<'_> {
+    async fn read(&mut self, part: &Part) -> Result<(), DumpError> {
+        let Part { source, last } = part;
+        let Some(mut next) = self.start(source).await? else { return Ok(()) };
+        let mut gap: Option<(u64, PeerError)> = None;
+        while next <= *last {
+            let page = match self.page(source, next..=*last).await {
+                Err(DumpError::Damaged(error)) if self.filter.skip_damaged => {
+                    gap.get_or_insert((next, error));
+                    next += 1;
+                    continue;
+                }
+                page => page?,
+            };
+            self.tell(source, gap.take(), next);
+            for event in page.events.iter().filter(|event| self.filter.fits(event)) {
+                writeln!(self.out, "{}", json::event(&event.fields(), None))?;
+            }
+            self.bar.inc(u64::try_from(page.events.len()).unwrap_or(0));
+            let Some(event) = page.events.last().filter(|_| page.has_more) else { break };
+            next = source.position(event) + 1;
+        }
+        self.tell(source, gap.take(), next);
+        Ok(())
+    }
+
+    /// Where to begin; `None` if everything is too old. Where damage hides the times, all is read.
+    async fn start(&mut self, source: &Source) -> Result<Option<u64>, DumpError> {
+        let Some(since) = self.filter.since else { return Ok(Some(0)) };
+        match self.peer.ask(&source.seek(since)).await {
+            Ok(found) => Ok(read_position(&found).ok().flatten()),
+            Err(PeerError::Refused { code: ErrorCode::ReadErr, .. }) => Ok(Some(0)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn page(
+        &mut self,
+        source: &Source,
+        range: RangeInclusive<u64>,
+    ) -> Result<EventBatch, DumpError> {
+        let question = source.page(range);
+        let is_damage = |error: &PeerError| {
+            matches!(error, PeerError::Refused { code: ErrorCode::ReadErr, .. })
+        };
+        let reply = match self.peer.ask(&question).await {
+            // A disk may have failed for a moment.
+            Err(error) if is_damage(&error) => self.peer.ask(&question).await,
+            reply => reply,
+        };
+        let reply = reply.map_err(|error| match is_damage(&error) {
+            true => DumpError::Damaged(error),
+            false => error.into(),
+        })?;
+        EventBatch::read(&reply).map_err(|error| {
+            DumpError::Argument(format!("the server sent what is no page of events: {error}"))
+        })
+    }
+
+    /// Names what was left out before `next`.
+    fn tell(&mut self, source: &Source, gap: Option<(u64, PeerError)>, next: u64) {
+        let Some((first, error)) = gap else { return };
+        self.left_out += next - first;
+        let text = format!("left out: {source} {first} to {}: {error}", next - 1);
+        // If stderr takes no more, the exit code still tells.
+        self.bar.suspend(|| writeln!(std::io::stderr(), "{text}").unwrap_or_default());
+    }
+}
+
+/// All of the database by partition, unless something less is asked for.
+fn sources(peer: &Peer, filter: &DumpFilter) -> Result<Vec<Source>, DumpError> {
+    if let Some(id) = &filter.stream {
+        let id = StreamId::new(id.clone());
+        let id = id.map_err(|error| DumpError::Argument(error.to_string()))?;
+        return Ok(vec![Source::Stream(id, filter.partition_key)]);
+    }
+    if let Some(word) = &filter.partition {
+        let partition = PartitionSelector::from_word(word.as_bytes()).ok_or_else(|| {
+            DumpError::Argument(format!("invalid partition '{word}': expected a number or a UUID"))
+        })?;
+        return Ok(vec![Source::Partition(partition)]);
+    }
+    let all = (0..peer.partitions).map(PartitionId::new);
+    Ok(all.map(|id| Source::Partition(id.into())).collect())
+}
+
+impl DumpFilter {
+    fn fits(&self, event: &Event) -> bool {
+        self.since.is_none_or(|since| event.timestamp_ms >= since)
+            && self.until.is_none_or(|until| event.timestamp_ms < until)
+    }
+}
+
+impl Source {
+    fn end(&self) -> Command {
+        match self {
+            Self::Stream(id, key) => {
+                Command::ESVer(ESVer { stream_id: id.clone(), partition_key: *key })
+            }
+            Self::Partition(partition) => Command::EPSeq(EPSeq { partition: *partition }),
+        }
+    }
+
+    fn seek(&self, timestamp_ms: u64) -> Command {
+        match self {
+            Self::Stream(id, key) => {
+                let (stream_id, partition_key) = (id.clone(), *key);
+                Command::ESeek(ESeek { stream_id, timestamp_ms, partition_key })
+            }
+            Self::Partition(partition) => {
+                Command::EPSeek(EPSeek { partition: *partition, timestamp_ms })
+            }
+        }
+    }
+
+    fn page(&self, range: RangeInclusive<u64>) -> Command {
+        let range =
+            Range { start: RangeStart::At(*range.start()), end: RangeEnd::At(*range.end()) };
+        let (is_reversed, count) = (false, Some(PAGE_EVENTS));
+        match self {
+            Self::Stream(id, key) => {
+                let (stream_id, partition_key) = (id.clone(), *key);
+                Command::EScan(EScan { stream_id, range, is_reversed, partition_key, count })
+            }
+            Self::Partition(partition) => {
+                Command::EPScan(EPScan { partition: *partition, range, is_reversed, count })
+            }
+        }
+    }
+
+    fn position(&self, event: &Event) -> u64 {
+        match self {
+            Self::Stream(..) => event.stream_version,
+            Self::Partition(_) => event.partition_sequence,
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Stream(id, _) => write!(f, "stream {id}, versions"),
+            Self::Partition(PartitionSelector::Id(id)) => write!(f, "partition {id}, sequences"),
+            Self::Partition(PartitionSelector::Key(key)) => {
+                write!(f, "partition of {key}, sequences")
+            }
+        }
+    }
+}
+
+/// A bar on stderr, if that is a terminal.
+pub(super) fn progress(total: u64, what: &str) -> ProgressBar {
+    let bar = ProgressBar::new(total);
+    let template = format!("{{wide_bar}} {{human_pos}} of {{human_len}} {what}, {{eta}} left");
+    // The template is ours: it is right, or a test fails.
+    bar.set_style(
+        ProgressStyle::with_template(&template).unwrap_or_else(|_| ProgressStyle::default_bar()),
+    );
+    bar
+}

@@ -1,0 +1,268 @@
+//! One JSON object becomes one event: as `dump` writes them, or with less in them.
+
+use std::borrow::Cow;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use sierradb_protocol::command::AppendEvent;
+use sierradb_protocol::id::{default_partition_key, parse_uuid};
+use sierradb_protocol::{EventName, StreamId};
+use uuid::Uuid;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::cli::tool::import::fields::Fields;
+use crate::cli::tool::time::{not_seconds, parse_time};
+
+/// One event to be appended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::cli::tool) struct Line {
+    /// Where it stands in the file.
+    pub(in crate::cli::tool) number: u64,
+    pub(in crate::cli::tool) partition_key: Uuid,
+    /// Events of one transaction that stand together are appended together.
+    pub(in crate::cli::tool) transaction_id: Option<Uuid>,
+    /// The version that it has, if the line says so.
+    pub(in crate::cli::tool) version: Option<u64>,
+    /// Its id follows from its place.
+    pub(in crate::cli::tool) has_made_id: bool,
+    pub(in crate::cli::tool) event: AppendEvent,
+}
+
+/// Where an object stands, for the id of an event that has none.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::cli::tool) struct Place<'a> {
+    /// What is imported: the name that was given, or else what its first line says.
+    pub(in crate::cli::tool) source: &'a [u8],
+    pub(in crate::cli::tool) line: u64,
+    /// How many objects begin before it on that line.
+    pub(in crate::cli::tool) nth: u64,
+}
+
+impl Line {
+    /// Reads an object. An event without an id gets one that follows from its text and its place, so that the same file can
+    /// be imported twice, also after lines were added to it.
+    ///
+    /// # Errors
+    /// With a text that says what is wrong.
+    pub(in crate::cli::tool) fn parse(text: &[u8], place: Place<'_>) -> Result<Self, String> {
+        let text = std::str::from_utf8(text).map_err(|error| {
+            let column = error.valid_up_to() + 1;
+            format!("byte {column} of it is no UTF-8: save the file as UTF-8")
+        })?;
+        let fields: Fields<'_> = serde_json::from_str(text).map_err(|error| explain(&error))?;
+        let needed =
+            |name: &str| text_of(&fields, name)?.ok_or_else(|| format!("{name} is missing"));
+        let id = |name: &str| {
+            let found = text_of(&fields, name)?.map(|text| parse_uuid(text.as_bytes()).ok_or(text));
+            found.transpose().map_err(|text| format!("{name} must be a UUID, not '{text}'"))
+        };
+        let stream_id = StreamId::new(needed("stream_id")?).map_err(|error| error.to_string())?;
+        let name = EventName::new(needed("event_name")?).map_err(|error| error.to_string())?;
+        let key = id("partition_key")?;
+        let event_id = id("event_id")?;
+        Ok(Self {
+            number: place.line,
+            partition_key: key.unwrap_or_else(|| default_partition_key(stream_id.as_bytes())),
+            transaction_id: id("transaction_id")?,
+            version: fields
+                .get("stream_version")
+                .map(|it| number("stream_version", it))
+                .transpose()?,
+            has_made_id: event_id.is_none(),
+            event: AppendEvent {
+                event_id: event_id.or_else(|| Some(place.id(text))),
+                timestamp_ms: timestamp(&fields)?,
+                payload: bytes(&fields, ["payload", "payload_base64"])?,
+                metadata: bytes(&fields, ["metadata", "metadata_base64"])?,
+                ..AppendEvent::new(stream_id, name)
+            },
+        })
+    }
+}
+
+impl Place<'_> {
+    fn id(&self, text: &str) -> Uuid {
+        let nth = if self.nth == 0 { &[][..] } else { &self.nth.to_le_bytes() };
+        let line = self.line.to_le_bytes();
+        let hash = xxh3_128(&[text.as_bytes(), b"\n", &line, nth, self.source].concat());
+        uuid::Builder::from_custom_bytes(hash.to_be_bytes()).into_uuid()
+    }
+}
+
+/// What the JSON library says, without its count of lines, which begins at the object.
+fn explain(error: &serde_json::Error) -> String {
+    if error.is_eof() {
+        return "the object that begins here has no end: a brace is missing, or the file was cut"
+            .to_owned();
+    }
+    let place = format!(" at line {} column {}", error.line(), error.column());
+    let text = error.to_string();
+    let text = text.strip_suffix(&place).unwrap_or(&text);
+    if error.is_data() {
+        return text.to_owned();
+    }
+    match error.line() {
+        1 => format!("{text}, at byte {} of the object", error.column()),
+        line => format!("{text}, on line {line} of the object"),
+    }
+}
+
+fn text_of<'a>(fields: &Fields<'a>, name: &str) -> Result<Option<Cow<'a, str>>, String> {
+    fields.get(name).map(|json| text(name, json)).transpose()
+}
+
+/// The text that a JSON string means. Most have no escapes.
+fn text<'a>(name: &str, json: &'a str) -> Result<Cow<'a, str>, String> {
+    let inner = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    let inner = inner.ok_or_else(|| format!("{name} must be a text in quotes, not {json}"))?;
+    if !inner.contains('\\') {
+        return Ok(Cow::Borrowed(inner));
+    }
+    let text = serde_json::from_str(json).map(Cow::Owned);
+    text.map_err(|error| format!("{name}: {}", explain(&error)))
+}
+
+fn number(name: &str, json: &str) -> Result<u64, String> {
+    let digits = json.trim_matches('"');
+    digits.parse().map_err(|_| format!("{name} must be a whole number, not {json}"))
+}
+
+/// Milliseconds, or ISO 8601. What `dump` writes is right however early it is; elsewhere, seconds are noticed.
+fn timestamp(fields: &Fields<'_>) -> Result<Option<u64>, String> {
+    let Some(json) = fields.get("timestamp") else { return Ok(None) };
+    let time = if json.bytes().all(|byte| byte.is_ascii_digit()) {
+        let time = number("timestamp", json)?;
+        if fields.get("partition_sequence").is_some() { Ok(time) } else { not_seconds(time) }
+    } else {
+        text("timestamp", json).and_then(|text| parse_time(&text))
+    };
+    time.map(Some).map_err(|cause| format!("timestamp: {cause}"))
+}
+
+/// Of a text its characters, of other JSON the bytes as they stand.
+fn bytes(fields: &Fields<'_>, [name, in_base64]: [&str; 2]) -> Result<Bytes, String> {
+    match (fields.get(name), fields.get(in_base64)) {
+        (None, None) => Ok(Bytes::new()),
+        (Some(json), None) if json.starts_with('"') => {
+            Ok(Bytes::copy_from_slice(text(name, json)?.as_bytes()))
+        }
+        (Some(json), None) => Ok(Bytes::copy_from_slice(json.as_bytes())),
+        (None, Some(json)) => {
+            let decoded = STANDARD.decode(text(in_base64, json)?.as_bytes());
+            decoded.map(Bytes::from).map_err(|error| format!("{in_base64}: {error}"))
+        }
+        (Some(_), Some(_)) => Err(format!("expected {name} or {in_base64}, not both")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use sierradb_protocol::PartitionId;
+    use sierradb_protocol::reply::EventFields;
+
+    use super::*;
+    use crate::pubsub::json;
+
+    const PLACE: Place<'_> = Place { source: b"a", line: 1, nth: 0 };
+
+    fn parse(text: &str) -> Result<Line, String> {
+        Line::parse(text.as_bytes(), PLACE)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+        #[test]
+        fn what_dump_writes_is_read_again(
+            payload in prop::collection::vec(any::<u8>(), 0..40),
+            metadata in ".{0,20}",
+            (stream_id, event_name) in ("[^\0]{1,40}", ".{1,40}"),
+            (numbers, id) in (any::<[u32; 3]>(), any::<u128>()),
+        ) {
+            let id = Uuid::from_u128(id);
+            let [partition_sequence, stream_version, timestamp_ms] = numbers.map(u64::from);
+            let fields = EventFields {
+                event_id: id,
+                partition_key: id,
+                partition_id: PartitionId::new(3),
+                transaction_id: id,
+                partition_sequence,
+                stream_version,
+                timestamp_ms,
+                stream_id: stream_id.as_bytes(),
+                event_name: event_name.as_bytes(),
+                metadata: metadata.as_bytes(),
+                payload: &payload,
+            };
+            let line = parse(&json::event(&fields, None)).unwrap();
+            prop_assert_eq!((line.partition_key, line.transaction_id), (id, Some(id)));
+            prop_assert_eq!(line.version, Some(stream_version));
+            let event = line.event;
+            prop_assert_eq!((event.event_id, event.timestamp_ms), (Some(id), Some(timestamp_ms)));
+            prop_assert_eq!(event.stream_id.as_str(), stream_id.as_str());
+            prop_assert_eq!(event.event_name.as_str(), event_name.as_str());
+            prop_assert_eq!((&*event.metadata, &*event.payload), (metadata.as_bytes(), &payload[..]));
+        }
+    }
+
+    #[test]
+    fn json_is_kept_as_it_stands() {
+        let payload = r#"{"id":12345678901234567890123,"price":1.10, "a":"\u00e9"}"#;
+        let text = format!(
+            r#"{{"stream_id":"s","event_name":"E","payload": {payload} ,"metadata":0.10}}"#
+        );
+        let event = parse(&text).unwrap().event;
+        assert_eq!((&*event.payload, &*event.metadata), (payload.as_bytes(), &b"0.10"[..]));
+        let text = r#"{"stream_id":"s","event_name":"E","payload":"a\n\u00e9"}"#;
+        assert_eq!(parse(text).unwrap().event.payload, "a\né");
+    }
+
+    #[test]
+    fn a_stream_and_a_name_are_enough() {
+        let text = r#"{"stream_id":"user-123","event_name":"E"}"#;
+        let line = parse(text).unwrap();
+        assert_eq!(line.partition_key, default_partition_key(b"user-123"));
+        assert_eq!(parse(text), Ok(line.clone()), "the same again");
+        for other in
+            [Place { line: 2, ..PLACE }, Place { nth: 1, ..PLACE }, Place { source: b"b", ..PLACE }]
+        {
+            let other = Line::parse(text.as_bytes(), other).unwrap();
+            assert_ne!(other.event.event_id, line.event.event_id);
+        }
+    }
+
+    #[test]
+    fn times_are_milliseconds_or_iso_8601() {
+        let time = |rest: &str| {
+            let line =
+                parse(&format!(r#"{{"stream_id":"s","event_name":"E","timestamp":{rest}}}"#));
+            line.map(|line| line.event.timestamp_ms)
+        };
+        assert_eq!(time("1729247400000"), Ok(Some(1_729_247_400_000)));
+        assert_eq!(time(r#""2024-10-18T10:30:00Z""#), Ok(Some(1_729_247_400_000)));
+        assert_eq!(time("null"), Ok(None));
+        assert!(time("1729247400").unwrap_err().contains("looks like seconds"));
+        assert_eq!(time(r#"1729247400,"partition_sequence":0"#), Ok(Some(1_729_247_400)));
+        assert!(time("1.5").is_err());
+    }
+
+    #[test]
+    fn faults_are_named() {
+        let refused = |text: &str| parse(text).unwrap_err();
+        let with = |rest: &str| parse(&format!(r#"{{"stream_id":"s","event_name":"E",{rest}}}"#));
+        assert_eq!(refused(r#"{"stream_id":"s"}"#), "event_name is missing");
+        assert_eq!(refused(r#"{"stream_id":7}"#), "stream_id must be a text in quotes, not 7");
+        assert_eq!(with(r#""event_id":"x""#).unwrap_err(), "event_id must be a UUID, not 'x'");
+        assert!(with(r#""data":{"n":1}"#).unwrap_err().ends_with("did you mean payload?"));
+        assert!(refused("{").contains("has no end"), "{}", refused("{"));
+        assert_eq!(
+            refused(r#"{"a" 1}"#),
+            "unknown field 'a': what belongs to the event goes into payload or metadata"
+        );
+        assert_eq!(refused(r#"{"payload" 1}"#), "expected `:`, at byte 12 of the object");
+        let both = with(r#""payload":"","payload_base64":"""#).unwrap_err();
+        assert_eq!(both, "expected payload or payload_base64, not both");
+        assert!(Line::parse(b"{\"a\":\"\xE9\"}", PLACE).unwrap_err().contains("no UTF-8"));
+    }
+}

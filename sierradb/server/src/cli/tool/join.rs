@@ -1,0 +1,159 @@
+//! A new node asks any node of a cluster for its place, on the client port: so it needs a login there.
+
+use std::net::SocketAddr;
+
+use sierradb_cluster::Welcome;
+use sierradb_io::Io;
+use sierradb_net::{multiaddr, socket_addr};
+use sierradb_protocol::command::{Acl, ECluster};
+use sierradb_protocol::{Command, ErrorCode, Value};
+use uuid::Uuid;
+
+use crate::cli::tool::ServerArgs;
+use crate::cli::tool::cluster::{field, text};
+use crate::cli::tool::peer::{Peer, PeerError};
+use crate::config::{Config, split_address};
+
+/// A user who may not ask for the host's number tries so many numbers to find one that exists.
+const GUESSED_NUMBERS: u16 = 1_024;
+
+/// The node that a new one asks.
+pub(crate) struct Host<'a> {
+    io: &'a Io,
+    server: ServerArgs,
+}
+
+/// What a host says of its cluster.
+pub(crate) struct Preview {
+    /// That of a stand-in for some member.
+    pub(crate) welcome: Welcome,
+    pub(crate) name: Option<String>,
+    /// False only if all members are known to be up.
+    pub(crate) may_lack_member: bool,
+}
+
+/// Why a node has not joined.
+pub(crate) struct NotJoined {
+    pub(crate) cause: String,
+    /// Whether another attempt may succeed without a change of settings.
+    pub(crate) may_pass: bool,
+}
+
+impl From<PeerError> for NotJoined {
+    fn from(error: PeerError) -> Self {
+        let cause = match &error {
+            PeerError::PasswordMissing { .. } | PeerError::PasswordWrong { .. } => {
+                "it needs a login: set cluster.join_password, and cluster.join_user unless the user is default".to_owned()
+            }
+            PeerError::Unreachable { .. } | PeerError::Broken { .. } => {
+                format!("{error}; cluster.join is the client address of a node")
+            }
+            _ => error.to_string(),
+        };
+        Self { cause, may_pass: error.passes_by_itself() }
+    }
+}
+
+impl<'a> Host<'a> {
+    /// The node with the client address `address`, and the login of `config`.
+    pub(crate) fn new(io: &'a Io, config: &Config, address: &str) -> Self {
+        let (server, user) = (Some(address.to_owned()), config.join_user.clone());
+        let password = config.join_password.clone().or_else(|| config.password.clone());
+        let mut server = ServerArgs { server, user, password, ..ServerArgs::default() };
+        if let Some(authorities) = &config.join_authorities {
+            let own = config.tls.as_ref().map(|tls| tls.files.clone()).unwrap_or_default();
+            (server.cacert, server.cert, server.key) =
+                (Some(authorities.clone()), own.certificate, own.key);
+        }
+        Self { io, server }
+    }
+
+    pub(crate) fn address(&self) -> &str {
+        self.server.address()
+    }
+
+    /// Learns of the host's cluster, and changes nothing there.
+    pub(crate) async fn preview(&self, incarnation: Uuid) -> Result<Preview, NotJoined> {
+        let mut peer = Peer::connect(self.io, &self.server).await?;
+        let status = match peer.ask(&Command::ECluster(ECluster::Status)).await {
+            Err(PeerError::Refused { code: ErrorCode::NoPerm, .. }) => None,
+            status => Some(status?),
+        };
+        let number = |name| match field(status.as_ref()?, name) {
+            Some(Value::Integer(number)) => u16::try_from(*number).ok(),
+            _ => None,
+        };
+        let numbers = number("node_id").map_or(0..=GUESSED_NUMBERS, |own| own..=own);
+        let mut asked = Ok(None);
+        for node in numbers {
+            asked = ask(self, &mut peer, ECluster::Join { incarnation, node: Some(node) }).await;
+            if !matches!(asked, Err(PeerError::Refused { code: ErrorCode::InvalidArg, .. })) {
+                break;
+            }
+        }
+        let welcome = asked?.ok_or_else(not_understood)?;
+        let name = welcome.cluster_name().map(str::to_owned);
+        let name = name.or(status.as_ref().map(|status| text(status, "name")));
+        let may_lack_member = status.is_none() || number("nodes_up") < number("nodes_total");
+        Ok(Preview { welcome, name, may_lack_member })
+    }
+
+    /// Asks to wait for the place of `node`, or without one for a new number.
+    pub(crate) async fn ask(
+        &self,
+        incarnation: Uuid,
+        node: Option<u16>,
+    ) -> Result<Welcome, NotJoined> {
+        let mut peer = Peer::connect(self.io, &self.server).await?;
+        ask(self, &mut peer, ECluster::Join { incarnation, node }).await?.ok_or_else(not_understood)
+    }
+}
+
+/// Whether clients that do not log in may do everything at `address`. `None` if it cannot be reached.
+pub(crate) async fn is_open_to_anybody(io: &Io, address: &str) -> Option<bool> {
+    let server = ServerArgs { server: Some(address.to_owned()), ..ServerArgs::default() };
+    let users = async { Peer::connect(io, &server).await?.ask(&Command::Acl(Acl::List)).await };
+    let is_unlimited = |line: &Value| {
+        let Value::Bulk(line) = line else { return false };
+        let words: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
+        matches!(words.as_slice(), [b"user", b"default", .., b"+@all"])
+            && words.contains(&&b"~*"[..])
+    };
+    match users.await {
+        Ok(Value::Array(lines)) => Some(lines.iter().any(is_unlimited)),
+        Err(error) if error.passes_by_itself() => None,
+        // Version 9d6349f has no users, and does not know the command.
+        Err(PeerError::Refused { code, .. }) => Some(code != ErrorCode::NoPerm),
+        Ok(_) | Err(_) => Some(false),
+    }
+}
+
+fn not_understood() -> NotJoined {
+    NotJoined {
+        cause: "its reply is not understood: is it of another version?".to_owned(),
+        may_pass: false,
+    }
+}
+
+async fn ask(
+    host: &Host<'_>,
+    peer: &mut Peer,
+    join: ECluster,
+) -> Result<Option<Welcome>, PeerError> {
+    let (Host { io, server }, reply) = (host, peer.ask(&Command::ECluster(join)).await?);
+    let Some(Value::Bulk(ticket)) = field(&reply, "ticket") else { return Ok(None) };
+    let (welcome, listens) =
+        (Welcome::decode(ticket), socket_addr(&text(&reply, "cluster_address")));
+    let Some((mut welcome, mut listens)) = welcome.zip(listens) else { return Ok(None) };
+    // It listens on all of its addresses, and so on the one that was asked.
+    if listens.ip().is_unspecified()
+        && let Some((host, port)) = split_address(server.address())
+        && let Ok(found) = io.net().resolve(host, port).await
+    {
+        let is_alike = |it: &&SocketAddr| it.is_ipv4() == listens.is_ipv4();
+        let asked = found.iter().find(is_alike).or(found.first());
+        listens.set_ip(asked.map_or(listens.ip(), SocketAddr::ip));
+    }
+    welcome.address = multiaddr(listens);
+    Ok(Some(welcome))
+}

@@ -1,0 +1,245 @@
+//! A connection to a server, as any client has one: requests out, replies in.
+
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use redis_protocol::resp3::decode::complete::decode_bytes_mut;
+use redis_protocol::resp3::types::BytesFrame;
+use sierradb_io::{Io, Stream};
+use sierradb_net::{TlsConnector, TlsError, TlsFiles};
+use sierradb_protocol::reply::HelloReply;
+use sierradb_protocol::{Command, ErrorCode, Value};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::cli::tool::ServerArgs;
+use crate::config::split_address;
+use crate::users::DEFAULT_USER;
+
+/// Longer than a server takes to reply to anything. A tool that retries gives up after the same time without progress.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The cause that is given when [`REPLY_TIMEOUT`] has passed.
+const NO_REPLY: &str = "no reply within 30 s";
+
+/// Requests that are sent before the first reply is awaited.
+const ASKED_AT_ONCE: usize = 1_000;
+
+/// Why a server did not do what it was asked.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum PeerError {
+    #[error("no server answers at {address}: {cause}")]
+    Unreachable { address: String, cause: String },
+    #[error("the connection to {address} broke: {cause}")]
+    Broken { address: String, cause: String },
+    #[error("{address} wants a password: give it with --password, or as SIERRA_AUTH_PASSWORD")]
+    PasswordMissing { address: String },
+    #[error(
+        "{address} does not take this password: that of the server is in its settings, as auth.password; other users need --user"
+    )]
+    PasswordWrong { address: String },
+    #[error("no TLS with {address}: {cause}")]
+    Tls { address: String, cause: String },
+    #[error("{code} {text}")]
+    Refused { code: ErrorCode, text: String },
+}
+
+impl PeerError {
+    /// The server at `address` has not replied within [`REPLY_TIMEOUT`].
+    pub(super) fn silence_of(address: &str) -> Self {
+        Self::Broken { address: address.to_owned(), cause: NO_REPLY.to_owned() }
+    }
+
+    /// Whether the server has had all of [`REPLY_TIMEOUT`] already, so that a tool should not wait for it again.
+    pub(super) fn is_silence(&self) -> bool {
+        matches!(self, Self::Broken { cause, .. } if cause == NO_REPLY)
+    }
+
+    /// Whether it may be gone in a moment.
+    pub(super) fn passes_by_itself(&self) -> bool {
+        match self {
+            Self::Unreachable { .. } | Self::Broken { .. } => true,
+            Self::PasswordMissing { .. } | Self::PasswordWrong { .. } | Self::Tls { .. } => false,
+            Self::Refused { code, .. } => {
+                matches!(code, ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout)
+            }
+        }
+    }
+}
+
+/// The connection.
+pub(super) struct Peer {
+    io: Io,
+    stream: Box<dyn Stream>,
+    address: String,
+    requests: BytesMut,
+    replies: BytesMut,
+    /// How many partitions the database has.
+    pub(super) partitions: u16,
+}
+
+impl Peer {
+    /// Connects and logs in.
+    pub(super) async fn connect(io: &Io, server: &ServerArgs) -> Result<Self, PeerError> {
+        let address = server.address().to_owned();
+        let unreachable =
+            |cause: String| PeerError::Unreachable { address: address.clone(), cause };
+        let (host, port) =
+            split_address(&address).ok_or_else(|| unreachable("expected host:port".to_owned()))?;
+        let stream = io.timeout(CONNECT_TIMEOUT, io.net().connect(host, port)).await;
+        let stream = stream.ok_or_else(|| unreachable("it takes too long".to_owned()))?;
+        let mut stream = stream.map_err(|error| unreachable(error.kind.to_string()))?;
+        stream.set_nodelay(true);
+        if server.cacert.is_some() {
+            let no_tls = |cause: String| PeerError::Tls { address: address.clone(), cause };
+            let connector = connector(io, server).await.map_err(|it| no_tls(it.to_string()))?;
+            stream = match io.timeout(CONNECT_TIMEOUT, connector.connect(host, stream)).await {
+                Some(Ok(stream)) => stream,
+                Some(Err(error)) if is_of_tls(&error) => return Err(no_tls(error.to_string())),
+                Some(Err(error)) => return Err(unreachable(error.to_string())),
+                None => {
+                    return Err(unreachable(
+                        "it does not answer TLS: has it a certificate?".to_owned(),
+                    ));
+                }
+            };
+        }
+        let (requests, replies) = (BytesMut::new(), BytesMut::new());
+        let mut peer = Self { io: io.clone(), stream, address, requests, replies, partitions: 0 };
+        let mut hello = vec!["HELLO", "3"];
+        let user = server.user.as_deref().filter(|user| *user != DEFAULT_USER);
+        if user.is_some() || server.password.is_some() {
+            let password = server.password.as_deref().unwrap_or_default();
+            hello.extend(["AUTH", user.unwrap_or(DEFAULT_USER), password]);
+        }
+        peer.put(hello.into_iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect());
+        let hello = peer.answer().await.map_err(|error| match error {
+            PeerError::Refused { code: ErrorCode::NoAuth, .. } => {
+                PeerError::PasswordMissing { address: peer.address.clone() }
+            }
+            PeerError::Refused { code: ErrorCode::WrongPass, .. } => {
+                PeerError::PasswordWrong { address: peer.address.clone() }
+            }
+            error => error,
+        })?;
+        peer.partitions = match HelloReply::read(&hello) {
+            Ok(hello) => hello.num_partitions,
+            Err(_) => return Err(peer.broken("it is no SierraDB")),
+        };
+        Ok(peer)
+    }
+
+    /// Adds a request to those that are sent next.
+    pub(super) fn queue(&mut self, command: &Command) {
+        self.put(command.to_args());
+    }
+
+    fn put(&mut self, words: Vec<Bytes>) {
+        self.requests.put_slice(format!("*{}\r\n", words.len()).as_bytes());
+        for word in words {
+            self.requests.put_slice(format!("${}\r\n", word.len()).as_bytes());
+            self.requests.put_slice(&word);
+            self.requests.put_slice(b"\r\n");
+        }
+    }
+
+    /// Sends what is queued, and returns the next reply; a refusal is an error.
+    pub(super) async fn answer(&mut self) -> Result<Value, PeerError> {
+        let io = self.io.clone();
+        match io.timeout(REPLY_TIMEOUT, self.next()).await {
+            Some(Ok(Value::Error { code, text })) => Err(PeerError::Refused { code, text }),
+            Some(answer) => answer,
+            None => Err(PeerError::silence_of(&self.address)),
+        }
+    }
+
+    /// Sends one request, and returns its reply.
+    pub(super) async fn ask(&mut self, command: &Command) -> Result<Value, PeerError> {
+        self.queue(command);
+        self.answer().await
+    }
+
+    /// Sends requests together, and returns their replies in the same order; the first refusal ends it, and with it the use
+    /// of this connection.
+    pub(super) async fn ask_all(&mut self, commands: &[Command]) -> Result<Vec<Value>, PeerError> {
+        let mut replies = Vec::with_capacity(commands.len());
+        for some in commands.chunks(ASKED_AT_ONCE) {
+            some.iter().for_each(|command| self.queue(command));
+            for _ in some {
+                replies.push(self.answer().await?);
+            }
+        }
+        Ok(replies)
+    }
+
+    async fn next(&mut self) -> Result<Value, PeerError> {
+        if !self.requests.is_empty() {
+            let requests = self.requests.split();
+            let sent = self.stream.write_all(&requests).await.and(self.stream.flush().await);
+            sent.map_err(|error| self.broken(&error.to_string()))?;
+        }
+        loop {
+            match decode_bytes_mut(&mut self.replies) {
+                Ok(Some((frame, ..))) => {
+                    return value(frame).ok_or_else(|| self.broken("a reply of an unknown type"));
+                }
+                Ok(None) => {}
+                Err(error) => return Err(self.broken(&error.to_string())),
+            }
+            match self.stream.read_buf(&mut self.replies).await {
+                Ok(0) => return Err(self.broken("the server closed it")),
+                Ok(_) => {}
+                // That a server does not take the certificate comes behind the handshake.
+                Err(error) if is_of_tls(&error) => {
+                    return Err(PeerError::Tls {
+                        address: self.address.clone(),
+                        cause: error.to_string(),
+                    });
+                }
+                Err(error) => return Err(self.broken(&error.to_string())),
+            }
+        }
+    }
+
+    fn broken(&self, cause: &str) -> PeerError {
+        PeerError::Broken { address: self.address.clone(), cause: cause.to_owned() }
+    }
+}
+
+async fn connector(io: &Io, server: &ServerArgs) -> Result<TlsConnector, TlsError> {
+    let ServerArgs { cacert, cert, key, .. } = server.clone();
+    TlsConnector::new(&TlsFiles { certificate: cert, key, authorities: cacert }.read(io).await?)
+}
+
+/// No plain socket gives this kind.
+fn is_of_tls(error: &std::io::Error) -> bool {
+    error.kind() == std::io::ErrorKind::InvalidData
+}
+
+/// A reply as a tree of ours; `None` for what SierraDB never sends.
+fn value(frame: BytesFrame) -> Option<Value> {
+    let values = |frames: Vec<BytesFrame>| frames.into_iter().map(value).collect::<Option<_>>();
+    Some(match frame {
+        BytesFrame::BlobString { data, .. } => Value::Bulk(data),
+        BytesFrame::SimpleString { data, .. } => {
+            Value::Simple(String::from_utf8_lossy(&data).into_owned())
+        }
+        BytesFrame::SimpleError { data, .. } => {
+            let (code, text) = data.split_once(' ')?;
+            Value::Error { code: ErrorCode::from_word(code)?, text: text.to_owned() }
+        }
+        BytesFrame::Boolean { data, .. } => Value::Boolean(data),
+        BytesFrame::Number { data, .. } => Value::Integer(data),
+        BytesFrame::Null => Value::Null,
+        BytesFrame::Array { data, .. } => Value::Array(values(data)?),
+        BytesFrame::Push { data, .. } => Value::Push(values(data)?),
+        BytesFrame::Map { data, .. } => {
+            let entries = data.into_iter().map(|(key, entry)| Some((value(key)?, value(entry)?)));
+            Value::Map(entries.collect::<Option<_>>()?)
+        }
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests;

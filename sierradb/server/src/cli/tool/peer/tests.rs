@@ -1,0 +1,54 @@
+//! Tools against a server that stops replying, in simulated time.
+
+use std::future::Future;
+
+use clap::Parser;
+use sierradb_io::TaskName;
+use sierradb_io::sim::run;
+
+use super::*;
+use crate::cli::flags::{Command as Tool, Flags};
+use crate::cli::tool::args::FAILED;
+use crate::cli::tool::{run_backup, run_bench, run_import};
+
+const HELLO: &[u8] = b"%6\r\n$6\r\nserver\r\n$8\r\nsierradb\r\n$7\r\nversion\r\n$5\r\n0.4.0\r\n$5\r\nproto\r\n:3\r\n\
+    $2\r\nid\r\n:1\r\n$7\r\npeer_id\r\n$1\r\np\r\n$14\r\nnum_partitions\r\n:32\r\n";
+
+/// A server that greets its first client and is then paused: connections are accepted, and nothing is replied.
+async fn paused_server(io: &Io) -> String {
+    let listener = io.net().bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let address = listener.local_addr().to_string();
+    let serve = async move {
+        let mut open = vec![listener.accept().await.unwrap().0];
+        open[0].write_all(HELLO).await.unwrap();
+        while let Ok((stream, _)) = listener.accept().await {
+            open.push(stream);
+        }
+    };
+    io.spawner().spawn(TaskName { role: "paused", key: 0 }, Box::pin(serve));
+    address
+}
+
+async fn seconds_until_failure(io: &Io, tool: impl Future<Output = std::io::Result<u8>>) -> u64 {
+    let began = io.clock().now();
+    assert_eq!(tool.await.unwrap(), FAILED);
+    io.clock().now().since(began).as_secs()
+}
+
+#[test]
+fn tools_give_up_on_a_paused_server_after_30_s() {
+    for line in ["backup /mirror", "import /events", "bench --clients 1 --seconds 600"] {
+        run(1, |host| async move {
+            host.put_file("/events", br#"{"stream_id":"order-1","event_name":"Placed"}"#);
+            let io = &host.boot();
+            let line = format!("sierradb {line} --server {}", paused_server(io).await);
+            let seconds = match Flags::parse_from(line.split(' ')).command {
+                Some(Tool::Backup(args)) => seconds_until_failure(io, run_backup(io, &args)).await,
+                Some(Tool::Import(args)) => seconds_until_failure(io, run_import(io, &args)).await,
+                Some(Tool::Bench(args)) => seconds_until_failure(io, run_bench(io, &args)).await,
+                other => panic!("{other:?}"),
+            };
+            assert_eq!(seconds, 30, "{line}");
+        });
+    }
+}

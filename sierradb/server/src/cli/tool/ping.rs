@@ -1,0 +1,132 @@
+//! `sierradb ping`: whether a server can be worked with, for health checks.
+
+use std::io::Write;
+use std::time::Duration;
+
+use bytes::Bytes;
+use sierradb_io::Io;
+use sierradb_protocol::{Command, ErrorCode, Value};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::cli::tool::PingArgs;
+use crate::cli::tool::args::FAILED;
+use crate::cli::tool::peer::{Peer, PeerError};
+use crate::config::split_address;
+
+/// The rest of a longer reply of the HTTP port is not read.
+const HTTP_REPLY_BYTES: u64 = 16 << 10;
+
+/// The result of the check.
+#[derive(Debug, PartialEq, Eq)]
+enum Health {
+    Good,
+    /// The check passes, with this warning.
+    Limited(String),
+    /// The check fails, for this reason.
+    Bad(String),
+}
+
+/// Asks once, and returns the exit code: 0 the server answers and takes appends, 3 it does not.
+///
+/// # Errors
+/// If stdout or stderr takes no more.
+pub async fn run_ping(io: &Io, args: &PingArgs) -> std::io::Result<u8> {
+    let health = io.timeout(Duration::from_secs(args.timeout), check(io, args)).await;
+    let late = || format!("no answer from {} in {} s", args.server.address(), args.timeout);
+    match health.unwrap_or_else(|| Health::Bad(late())) {
+        Health::Good => {}
+        Health::Limited(warning) => writeln!(std::io::stderr(), "warning: {warning}")?,
+        Health::Bad(cause) => {
+            return writeln!(std::io::stderr(), "error: {cause}").map(|()| FAILED);
+        }
+    }
+    writeln!(std::io::stdout(), "PONG").map(|()| 0)
+}
+
+async fn check(io: &Io, args: &PingArgs) -> Health {
+    let error = match ask(io, args).await {
+        Ok(health) => return health,
+        Err(error) => error,
+    };
+    // A server that denies access has read the request and replied to it. A restart would not fix a password.
+    let is_denied = matches!(
+        error,
+        PeerError::PasswordMissing { .. }
+            | PeerError::PasswordWrong { .. }
+            | PeerError::Refused { code: ErrorCode::NoPerm, .. }
+    );
+    if !is_denied || !(args.alive || args.login_optional) {
+        return Health::Bad(error.to_string());
+    }
+    match &args.server.http_address {
+        _ if args.alive => Health::Good,
+        Some(address) => ask_readyz(io, address).await.unwrap_or_else(|cause| {
+            Health::Bad(format!("failed to get http://{address}/readyz: {cause}"))
+        }),
+        None => Health::Limited(
+            "the server answers, but whether it takes appends was not checked: that needs a login, or http.address in its settings"
+                .to_owned(),
+        ),
+    }
+}
+
+async fn ask(io: &Io, args: &PingArgs) -> Result<Health, PeerError> {
+    let mut peer = Peer::connect(io, &args.server).await?;
+    peer.ask(&Command::Ping(None)).await?;
+    if args.alive {
+        return Ok(Health::Good);
+    }
+    let sections = ["persistence", "partitions"].map(|name| Bytes::from_static(name.as_bytes()));
+    let info = peer.ask(&Command::Info(sections.to_vec())).await?;
+    let info = if let Value::Bulk(info) = &info { info.as_ref() } else { b"" };
+    Ok(judge_info(&String::from_utf8_lossy(info)))
+}
+
+/// What INFO says of appends. A server that serves a part of the database is of use: to take it out of service would
+/// take the rest away too.
+fn judge_info(info: &str) -> Health {
+    let value =
+        |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    let number = |name: &str| value(name).and_then(|text| text.trim().parse::<u64>().ok());
+    let cause = value("append_refusing_cause").unwrap_or("it does not say why");
+    match (number("append_refusing_buckets"), number("buckets")) {
+        // Version 9d6349f lacks the field.
+        (None, _) => Health::Limited(
+            "the server answers, but its version does not say whether it takes appends".to_owned(),
+        ),
+        (Some(0), _) => Health::Good,
+        (Some(refusing), Some(all)) if refusing < all => {
+            Health::Limited(format!("some appends are refused: {cause}"))
+        }
+        _ => Health::Bad(format!("appends are refused: {cause}")),
+    }
+}
+
+/// Asks the HTTP port, which needs no login.
+async fn ask_readyz(io: &Io, address: &str) -> Result<Health, String> {
+    let (host, port) = split_address(address).ok_or("expected host:port")?;
+    let mut stream = io.net().connect(host, port).await.map_err(|error| error.kind.to_string())?;
+    let request = format!("GET /readyz HTTP/1.0\r\nHost: {address}\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.map_err(|error| error.to_string())?;
+    let mut reply = String::new();
+    let read = stream.take(HTTP_REPLY_BYTES).read_to_string(&mut reply).await;
+    read.map_err(|error| error.to_string())?;
+    let (head, body) = reply.split_once("\r\n\r\n").ok_or("the reply is not HTTP")?;
+    match (head.split(' ').nth(1), body.trim()) {
+        (Some("200"), "ready") => Ok(Health::Good),
+        (Some("200"), warning) => Ok(Health::Limited(warning.to_owned())),
+        (Some("503"), cause) => Ok(Health::Bad(cause.to_owned())),
+        _ => Err(head.lines().next().unwrap_or_default().to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_does_not_report_on_appends_gets_a_warning() {
+        assert!(matches!(judge_info("buckets:4\r\n"), Health::Limited(_)));
+        assert_eq!(judge_info("append_refusing_buckets:0\r\nbuckets:4\r\n"), Health::Good);
+    }
+}

@@ -1,0 +1,68 @@
+//! All subscriptions of pub/sub on this node: PUBSUB counts them, and any connection may acknowledge for them, since
+//! one that is subscribed can often do nothing else.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use sierradb_protocol::{Refusal, glob_matches_exactly};
+use uuid::Uuid;
+
+use crate::pubsub::Form;
+use crate::subscription::handle::Subscription;
+
+/// By id.
+#[derive(Debug, Default)]
+pub(crate) struct Bridge {
+    subscriptions: Mutex<BTreeMap<Uuid, Arc<Subscription>>>,
+}
+
+impl Bridge {
+    pub(crate) fn enter(&self, subscription: Arc<Subscription>) {
+        self.lock().insert(subscription.id, subscription);
+    }
+
+    pub(crate) fn leave(&self, id: Uuid) {
+        self.lock().remove(&id);
+    }
+
+    /// EACK of a subscription that is not the caller's own.
+    pub(crate) fn acknowledge(&self, id: Uuid, cursor: u64) -> Result<(), Refusal> {
+        let subscription =
+            self.lock().get(&id).filter(|subscription| !subscription.is_over()).cloned();
+        subscription.ok_or(Refusal::NoSuchSubscription)?.acknowledge(cursor)
+    }
+
+    /// Channels that somebody has subscribed to by name, of those that match.
+    pub(crate) fn channels(&self, glob: Option<&Bytes>) -> BTreeSet<Bytes> {
+        let is_wanted = |name: &Bytes| glob.is_none_or(|glob| glob_matches_exactly(glob, name));
+        self.names(|form| matches!(form, Form::Channel { .. }))
+            .into_iter()
+            .filter(is_wanted)
+            .collect()
+    }
+
+    /// How many connections have subscribed to `channel` by name.
+    pub(crate) fn subscribers(&self, channel: &Bytes) -> usize {
+        let names = self.names(|form| matches!(form, Form::Channel { .. }));
+        names.into_iter().filter(|name| name == channel).count()
+    }
+
+    /// How many different globs there are.
+    pub(crate) fn patterns(&self) -> usize {
+        let names = self.names(|form| matches!(form, Form::Pattern { .. }));
+        names.into_iter().collect::<BTreeSet<_>>().len()
+    }
+
+    fn names(&self, is_meant: impl Fn(&Form) -> bool) -> Vec<Bytes> {
+        let subscriptions = self.lock();
+        let meant = subscriptions
+            .values()
+            .filter(|subscription| !subscription.is_over() && is_meant(&subscription.form));
+        meant.filter_map(|subscription| subscription.form.channel().cloned()).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Uuid, Arc<Subscription>>> {
+        self.subscriptions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
