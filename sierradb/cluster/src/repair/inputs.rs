@@ -89,10 +89,10 @@ impl Input {
             .is_some_and(|it| !it.knows(own, self.record.incarnation))
         {
             warnings.push(format!("{dir} was node {node} until that node was removed or replaced, so it may lack later events"));
-        } else if let Some(witness) = others().find(|other| self.is_older_than_known_to(other)) {
+        } else if let Some(marker) = others().find(|other| self.is_older_than_known_to(other)) {
             warnings.push(format!(
                 "{dir} is an older copy of node {node}: {} knows of a start of that node that this copy lacks. Use that node's own directory if it still exists",
-                witness.dir.display()
+                marker.dir.display()
             ));
         }
         let mut earlier = all.iter().take_while(|other| other.dir != self.dir);

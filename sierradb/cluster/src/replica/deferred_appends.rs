@@ -13,7 +13,7 @@ use crate::replica::Message;
 
 /// The replica that is spared, and what it has not been sent yet.
 #[derive(Debug, Default)]
-pub(crate) struct Owed {
+pub(crate) struct DeferredAppends {
     to: Option<u64>,
     /// Entries one behind the other.
     message: Option<Message>,
@@ -23,14 +23,14 @@ pub(crate) struct Owed {
     due: Option<Mono>,
 }
 
-impl Owed {
+impl DeferredAppends {
     /// Spares this replica from now on, or none. Returns what the one before it is owed.
     pub(crate) fn spare(&mut self, replica: Option<u64>) -> Option<Message> {
         if self.to == replica {
             return None;
         }
         self.to = replica;
-        self.pay()
+        self.flush()
     }
 
     /// What leaves now that `message` is to be sent, in order.
@@ -41,20 +41,20 @@ impl Owed {
         } else if message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty() {
             let bytes = bytes_of(&message);
             if !self.is_continued_by(&message) || self.bytes + bytes > MAX_MESSAGE_BYTES {
-                leaving = [self.pay(), None];
+                leaving = [self.flush(), None];
             }
             self.add(now, message, bytes);
             if self.rounds >= OWED_ROUNDS || self.bytes > MAX_MESSAGE_BYTES / 2 {
-                leaving = [leaving[0].take(), self.pay()];
+                leaving = [leaving[0].take(), self.flush()];
             }
         } else {
-            leaving = [self.pay(), Some(message)];
+            leaving = [self.flush(), Some(message)];
         }
         leaving.into_iter().flatten()
     }
 
     /// All that is owed.
-    pub(crate) fn pay(&mut self) -> Option<Message> {
+    pub(crate) fn flush(&mut self) -> Option<Message> {
         (self.bytes, self.rounds, self.due) = (0, 0, None);
         self.message.take()
     }
@@ -65,9 +65,9 @@ impl Owed {
     }
 
     fn is_continued_by(&self, next: &Message) -> bool {
-        self.message.as_ref().is_none_or(|owed| {
-            let last = owed.entries.last().map_or(0, |last| last.index);
-            (owed.term, last) == (next.term, next.index)
+        self.message.as_ref().is_none_or(|deferred| {
+            let last = deferred.entries.last().map_or(0, |last| last.index);
+            (deferred.term, last) == (next.term, next.index)
         })
     }
 
@@ -75,9 +75,9 @@ impl Owed {
         self.bytes += bytes;
         self.rounds += 1;
         match &mut self.message {
-            Some(owed) => {
-                owed.entries.extend(message.entries);
-                owed.commit = message.commit;
+            Some(deferred) => {
+                deferred.entries.extend(message.entries);
+                deferred.commit = message.commit;
             }
             none => {
                 *none = Some(message);
@@ -117,46 +117,50 @@ mod tests {
         }
     }
 
-    fn pass(owed: &mut Owed, message: Message) -> Vec<(u64, u64, usize, u64)> {
+    fn pass(deferred: &mut DeferredAppends, message: Message) -> Vec<(u64, u64, usize, u64)> {
         let seen = |it: Message| (it.to, it.index, it.entries.len(), it.commit);
-        owed.pass(NOW, message).map(seen).collect()
+        deferred.pass(NOW, message).map(seen).collect()
     }
 
     #[test]
     fn rounds_of_the_spared_one_leave_together() {
-        let mut owed = Owed::default();
-        assert_eq!(pass(&mut owed, round(2, (1, 9), 1)), [(2, 0, 9, 0)], "nobody is spared yet");
-        assert!(owed.spare(Some(2)).is_none());
-        assert_eq!(pass(&mut owed, round(3, (10, 20), 1)), [(3, 9, 11, 9)]);
-        assert_eq!(pass(&mut owed, round(2, (10, 20), 1)), []);
-        assert_eq!(owed.due(), Some(NOW + OWED_TIME));
-        assert_eq!(pass(&mut owed, round(2, (21, 40), 1)), []);
-        assert_eq!(pass(&mut owed, round(2, (41, 45), 1)), []);
-        assert_eq!(pass(&mut owed, round(2, (46, 60), 1)), [(2, 9, 51, 45)]);
-        assert_eq!((owed.due(), owed.pay()), (None, None));
+        let mut deferred = DeferredAppends::default();
+        assert_eq!(
+            pass(&mut deferred, round(2, (1, 9), 1)),
+            [(2, 0, 9, 0)],
+            "nobody is spared yet"
+        );
+        assert!(deferred.spare(Some(2)).is_none());
+        assert_eq!(pass(&mut deferred, round(3, (10, 20), 1)), [(3, 9, 11, 9)]);
+        assert_eq!(pass(&mut deferred, round(2, (10, 20), 1)), []);
+        assert_eq!(deferred.due(), Some(NOW + OWED_TIME));
+        assert_eq!(pass(&mut deferred, round(2, (21, 40), 1)), []);
+        assert_eq!(pass(&mut deferred, round(2, (41, 45), 1)), []);
+        assert_eq!(pass(&mut deferred, round(2, (46, 60), 1)), [(2, 9, 51, 45)]);
+        assert_eq!((deferred.due(), deferred.flush()), (None, None));
     }
 
     #[test]
     fn whatever_else_it_hears_comes_behind_what_it_is_owed() {
-        let mut owed = Owed::default();
-        owed.spare(Some(2));
-        pass(&mut owed, round(2, (10, 20), 1));
+        let mut deferred = DeferredAppends::default();
+        deferred.spare(Some(2));
+        pass(&mut deferred, round(2, (10, 20), 1));
         let word = |msg_type| Message { msg_type, to: 2, ..Message::default() };
-        assert_eq!(pass(&mut owed, word(MessageType::MsgHeartbeat)), [(2, 0, 0, 0)]);
+        assert_eq!(pass(&mut deferred, word(MessageType::MsgHeartbeat)), [(2, 0, 0, 0)]);
         let may_read = word(MessageType::MsgReadIndexResp);
-        assert_eq!(pass(&mut owed, may_read), [(2, 9, 11, 9), (2, 0, 0, 0)]);
+        assert_eq!(pass(&mut deferred, may_read), [(2, 9, 11, 9), (2, 0, 0, 0)]);
     }
 
     #[test]
     fn what_does_not_follow_or_is_large_leaves_at_once() {
-        let mut owed = Owed::default();
-        owed.spare(Some(2));
-        pass(&mut owed, round(2, (10, 20), 1));
-        assert_eq!(pass(&mut owed, round(2, (10, 30), 1)), [(2, 9, 11, 9)], "sent again");
+        let mut deferred = DeferredAppends::default();
+        deferred.spare(Some(2));
+        pass(&mut deferred, round(2, (10, 20), 1));
+        assert_eq!(pass(&mut deferred, round(2, (10, 30), 1)), [(2, 9, 11, 9)], "sent again");
         let half = usize::try_from(MAX_MESSAGE_BYTES / 2).unwrap();
-        assert_eq!(pass(&mut owed, round(2, (31, 32), half)), [(2, 9, 21, 9), (2, 30, 2, 30)]);
-        pass(&mut owed, round(2, (33, 50), 1));
-        let paid = owed.spare(Some(3)).map(|it| it.index);
+        assert_eq!(pass(&mut deferred, round(2, (31, 32), half)), [(2, 9, 21, 9), (2, 30, 2, 30)]);
+        pass(&mut deferred, round(2, (33, 50), 1));
+        let paid = deferred.spare(Some(3)).map(|it| it.index);
         assert_eq!(paid, Some(32), "another one is spared");
     }
 }

@@ -8,7 +8,7 @@ mod library_log;
 mod step;
 
 pub(crate) use change::{Progress, Proposal};
-pub(crate) use deferred_appends::Owed;
+pub(crate) use deferred_appends::DeferredAppends;
 pub(crate) use effect::{Effect, Input, is_heartbeat, is_vote, rests_on_log};
 pub use election::ElectionSlots;
 pub(crate) use raft::eraftpb::Message;

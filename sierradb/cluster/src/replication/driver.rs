@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use crate::limits::{BLOCKED_TICKS, FETCH_BYTES, FEW_ENTRIES, TICK, UNFIT_TICKS};
 use crate::membership::ids::{index_of, node_of};
 use crate::read::committed::Reads;
-use crate::replica::{Bugs, Effect, Input, Leadership, Owed, Replica, is_vote};
+use crate::replica::{Bugs, DeferredAppends, Effect, Input, Leadership, Replica, is_vote};
 use crate::replication::fetches::{Fetched, Fetches};
 use crate::replication::handle::{ReplicaHandle, Status};
 use crate::replication::leader_check::{LeaderCheck, Verification};
@@ -46,7 +46,7 @@ pub(crate) struct Driver {
     /// Entries for learners are not read before then.
     next_copy: Mono,
     pace: Pace,
-    owed: Owed,
+    deferred: DeferredAppends,
     check: LeaderCheck,
     /// Ticks for which the last failed read for another replica still counts, and the entry that it failed at.
     blocked: (u32, u64),
@@ -119,7 +119,7 @@ impl Driver {
             status: Status { applied, takes_part: true, is_voter, ..Status::default() },
             fetches: Fetches::default(),
             next_copy: Mono(0),
-            owed: Owed::default(),
+            deferred: DeferredAppends::default(),
             check: LeaderCheck::default(),
             blocked: (0, 0),
         }
@@ -164,7 +164,9 @@ impl Driver {
                 }
                 Event::Came => self.take_inbox(),
                 Event::Alone => {} // whatever there is leaves now
-                Event::Due => self.owed.pay().iter().for_each(|owed| self.post.add(owed)),
+                Event::Due => {
+                    self.deferred.flush().iter().for_each(|deferred| self.post.add(deferred))
+                }
                 Event::Planned => {
                     let term = self.status.planning.unwrap_or_default();
                     let entries = self.handle.log.take_planned(term);
@@ -207,8 +209,8 @@ impl Driver {
 
     /// Spares this replica from now on. The one before it gets what it is owed.
     fn spare(&mut self, replica: Option<u64>) {
-        if let Some(owed) = self.owed.spare(replica) {
-            self.post.add(&owed);
+        if let Some(deferred) = self.deferred.spare(replica) {
+            self.post.add(&deferred);
         }
     }
 
@@ -278,7 +280,7 @@ impl Driver {
             stored = log.stored(self.stored) => Event::Stored(stored),
             () = self.handle.came.notified() => Event::Came,
             () = log.planned(count.unwrap_or(1)), if is_planning => Event::Planned,
-            () = wait_until(clock, self.owed.due()), if self.owed.due().is_some() => Event::Due,
+            () = wait_until(clock, self.deferred.due()), if self.deferred.due().is_some() => Event::Due,
             () = wait_until(clock, until), if until.is_some() => Event::Alone,
             fetched = self.fetches.next() => Event::Fetched(fetched),
         }
@@ -364,7 +366,7 @@ impl Driver {
             }
             Effect::Send(message) => {
                 self.has_voted |= is_vote(&message);
-                let leaving = self.owed.pass(self.io.clock().now(), message);
+                let leaving = self.deferred.pass(self.io.clock().now(), message);
                 leaving.for_each(|message| self.post.add(&message));
             }
             Effect::Lacking(node) => {

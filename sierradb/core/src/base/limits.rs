@@ -375,10 +375,10 @@ pub const INLINE_FILTERS: usize = 256;
 
 /// Most syncs of a busy writer without a witness. Each costs a system call, and whether it reaches the disk before a
 /// loss of power is up to the kernel, which waits for seconds.
-pub(crate) const SYNCS_PER_WITNESS: u32 = 16;
+pub(crate) const SYNCS_PER_MARKER: u32 = 16;
 
 /// A replica that was given nothing for so long writes one, however few syncs there were.
-pub(crate) const WITNESS_PAUSE: Duration = Duration::from_millis(10);
+pub(crate) const MARKER_PAUSE: Duration = Duration::from_millis(10);
 
 /// A batch of more appends, or bytes, lets other writers on its thread write before it syncs.
 pub(crate) const LONE_BATCH_APPENDS: usize = 1;

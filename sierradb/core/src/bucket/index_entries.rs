@@ -67,7 +67,7 @@ struct Hole {
 }
 
 /// Walks over a segment for its index.
-pub(super) struct Facts<'a> {
+pub(super) struct IndexEntries<'a> {
     request: &'a Request<'a>,
     builder: IndexBuilder,
     position: ActiveSegment,
@@ -86,7 +86,7 @@ pub(super) struct Collected {
     pub(super) digest: Option<u128>,
 }
 
-impl<'a> Facts<'a> {
+impl<'a> IndexEntries<'a> {
     pub(super) fn new(request: &'a Request<'a>, format: Format) -> Self {
         let header = request.header;
         let builder = IndexBuilder::new(BuildOptions {

@@ -16,11 +16,11 @@ use sierradb_io::{DiskError, DiskErrorKind, File, mutant, site};
 use super::running::Bucket;
 use crate::append::health::{Health, stops_bucket};
 use crate::base::limits::{
-    GROUP_COMMIT_MARK, HANDLE_CHECK_INTERVAL, SPACE_CHECK_INTERVAL, SYNCS_PER_WITNESS,
+    GROUP_COMMIT_MARK, HANDLE_CHECK_INTERVAL, SPACE_CHECK_INTERVAL, SYNCS_PER_MARKER,
 };
 use crate::cache::block_cache::BlockCache;
 use crate::cache::fetch::CachedFile;
-use crate::checkpoint::sync_marker::{DurableEnd, Witnesses};
+use crate::checkpoint::sync_marker::{DurableEnd, SyncMarkers};
 use crate::directory::log_space::LogSpace;
 use crate::directory::state_file::Slots;
 use crate::index::lookup::DataFile;
@@ -45,9 +45,9 @@ pub(crate) struct Log {
 pub(crate) struct LogWriter {
     bucket: Arc<Bucket>,
     pub(crate) log: Log,
-    pub(crate) witnesses: Witnesses,
+    pub(crate) markers: SyncMarkers,
     /// Completed syncs since the last witness.
-    unwitnessed: u32,
+    unmarked: u32,
     /// What it waits for when it is missing.
     patience: Patience,
     /// Something is missing, and it was told.
@@ -97,8 +97,8 @@ impl From<DiskError> for Failure {
 impl LogWriter {
     pub(crate) fn new(bucket: Arc<Bucket>, log: Log, patience: Patience) -> Self {
         log.space.set_end(log.active.end().end_offset);
-        let witnesses = Witnesses::new(bucket.io.clone(), log.dir.clone(), log.hash_seed);
-        Self { bucket, log, witnesses, unwitnessed: 0, patience, is_waiting: false }
+        let markers = SyncMarkers::new(bucket.io.clone(), log.dir.clone(), log.hash_seed);
+        Self { bucket, log, markers, unmarked: 0, patience, is_waiting: false }
     }
 
     /// Index of its last entry.
@@ -148,7 +148,7 @@ impl LogWriter {
         if count >= GROUP_COMMIT_MARK {
             self.bucket.io.mark(site!("append.group_commit"));
         }
-        self.unwitnessed += 1;
+        self.unmarked += 1;
         if std::mem::take(&mut self.is_waiting) {
             tracing::info!(bucket = self.bucket.id, "the log goes on");
         }
@@ -215,18 +215,18 @@ impl LogWriter {
     }
 
     /// Whether syncs were made that no witness tells of.
-    pub(crate) fn has_unwitnessed(&self) -> bool {
-        self.unwitnessed > 0
+    pub(crate) fn has_unmarked(&self) -> bool {
+        self.unmarked > 0
     }
 
     /// Notes how far the log is durable, after so many syncs or once nobody waits for this writer. It is no part of any
     /// answer.
-    pub(crate) async fn witness_if_due(&mut self, is_idle: bool) {
-        if self.unwitnessed >= SYNCS_PER_WITNESS || (is_idle && self.unwitnessed > 0) {
-            self.unwitnessed = 0;
+    pub(crate) async fn mark_if_due(&mut self, is_idle: bool) {
+        if self.unmarked >= SYNCS_PER_MARKER || (is_idle && self.unmarked > 0) {
+            self.unmarked = 0;
             let LogEnd { next_index, end_offset, chain, .. } = self.log.active.end();
             let end = DurableEnd { index: next_index - 1, end_offset, chain };
-            self.witnesses.note(self.log.active.header(), end).await;
+            self.markers.note(self.log.active.header(), end).await;
         }
     }
 

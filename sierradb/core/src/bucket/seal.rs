@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sierradb_io::{DiskError, DiskErrorKind, File, Io, mutant, site};
 
-use super::index_entries::{Collected, Facts, Memory};
+use super::index_entries::{Collected, IndexEntries, Memory};
 use super::running::Bucket;
 use crate::cache::block_cache::BlockCache;
 use crate::index::file::build::{BuildError, SegmentEnd};
@@ -143,7 +143,7 @@ pub(crate) async fn build(
 /// # Errors
 /// [`SealError`].
 pub(crate) async fn pages(request: &Request<'_>, format: Format) -> Result<Laid, SealError> {
-    let Collected { builder, end, digest } = Facts::new(request, format).collect().await?;
+    let Collected { builder, end, digest } = IndexEntries::new(request, format).collect().await?;
     if let Some(expected) = request.used_len.filter(|expected| *expected != end.end_offset) {
         return Err(SealError::Length { expected, found: end.end_offset });
     }

@@ -76,7 +76,7 @@ impl Writer {
                 tokio::task::yield_now().await;
             }
             let is_idle = self.bucket.admission().untaken_count() == 0;
-            self.writer.witness_if_due(is_idle).await;
+            self.writer.mark_if_due(is_idle).await;
         }
         self.writer.finish(self.writer.last_index()).await;
     }

@@ -10,7 +10,7 @@ use crate::base::limits::MAX_CHECKPOINT_BYTES;
 use crate::checkpoint::PAGE_LEN;
 use crate::checkpoint::delta::{Delta, DeltaError, FIRST_OFFSET, LogPosition, Recall};
 use crate::checkpoint::header::CheckpointHeader;
-use crate::checkpoint::marker_ring::{RING_OFFSET, Witness};
+use crate::checkpoint::marker_ring::{RING_OFFSET, SyncMarker};
 use crate::index::memory::live::LiveIndex;
 use crate::segment::file::{SegmentFile, SegmentHeader};
 
@@ -24,14 +24,14 @@ pub(crate) struct Recalled {
     /// Where the next delta belongs.
     pub(crate) next_delta_offset: u64,
     /// The log was durable here up to this index and offset.
-    pub(crate) witness: Option<Witness>,
+    pub(crate) marker: Option<SyncMarker>,
 }
 
 impl Recalled {
     /// What a segment without a checkpoint has.
     fn nothing(hash_seed: u64) -> Self {
         let index = LiveIndex::new(hash_seed);
-        Self { index, end: None, next_delta_offset: FIRST_OFFSET, witness: None }
+        Self { index, end: None, next_delta_offset: FIRST_OFFSET, marker: None }
     }
 
     /// What the bytes of a file say about the segment that is `expected`. Whatever is missing or damaged in them is as
@@ -41,12 +41,12 @@ impl Recalled {
         if CheckpointHeader::decode(bytes) != Ok(expected) {
             return nothing;
         }
-        let witness = bytes.get(PAGE_LEN..).and_then(Witness::latest);
+        let marker = bytes.get(PAGE_LEN..).and_then(SyncMarker::latest);
         let recalled = Self::from_deltas(bytes, expected.hash_seed).unwrap_or_else(|_| {
             tracing::warn!(segment = expected.segment, "checkpoint does not fit; scanning instead");
             nothing
         });
-        Self { witness, ..recalled }
+        Self { marker, ..recalled }
     }
 
     /// What the deltas of a file say, up to the first that is damaged.
@@ -56,7 +56,7 @@ impl Recalled {
         loop {
             let at = usize::try_from(next_delta_offset).unwrap_or(usize::MAX);
             let Some(Ok(delta)) = bytes.get(at..).map(Delta::decode) else {
-                return Ok(Self { index: recall.finish()?, end, next_delta_offset, witness: None });
+                return Ok(Self { index: recall.finish()?, end, next_delta_offset, marker: None });
             };
             delta.apply(&mut recall)?;
             end = Some(delta.end);
@@ -97,10 +97,10 @@ async fn read_whole(io: &Io, dir: &Path, number: u64) -> Option<Bytes> {
 }
 
 /// The count for the next witness of a file: above all that are readable.
-pub(crate) async fn next_witness_count(file: &dyn File) -> u32 {
+pub(crate) async fn next_marker_count(file: &dyn File) -> u32 {
     let (ring, read) = file.read_at(BytesMut::zeroed(PAGE_LEN), RING_OFFSET).await;
     match read {
-        Ok(_) => Witness::latest(&ring).map_or(0, |latest| latest.count.wrapping_add(1)),
+        Ok(_) => SyncMarker::latest(&ring).map_or(0, |latest| latest.count.wrapping_add(1)),
         Err(_) => 0,
     }
 }

@@ -19,7 +19,7 @@ const _: () = assert!(SLOT_LEN * SLOTS as usize == super::PAGE_LEN, "the ring is
 
 /// Proof that a sync was completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Witness {
+pub(crate) struct SyncMarker {
     /// Log index of the last frame synced.
     pub(crate) index: u64,
     /// Where that frame ends in the segment.
@@ -30,7 +30,7 @@ pub(crate) struct Witness {
     pub(crate) count: u32,
 }
 
-impl Witness {
+impl SyncMarker {
     /// Where in the file this one belongs.
     pub(crate) fn file_offset(&self) -> u64 {
         RING_OFFSET + u64::from(self.count % SLOTS) * SLOT_LEN as u64
@@ -67,9 +67,9 @@ impl Witness {
     pub(crate) fn latest(ring: &[u8]) -> Option<Self> {
         let (slots, _) = ring.as_chunks::<SLOT_LEN>();
         let in_place = |(nth, slot): (u32, &[u8; SLOT_LEN])| {
-            Self::decode(slot).filter(|witness| witness.count % SLOTS == nth)
+            Self::decode(slot).filter(|marker| marker.count % SLOTS == nth)
         };
-        (0..SLOTS).zip(slots).filter_map(in_place).max_by_key(|witness| witness.count)
+        (0..SLOTS).zip(slots).filter_map(in_place).max_by_key(|marker| marker.count)
     }
 }
 
@@ -79,17 +79,17 @@ mod tests {
 
     use super::*;
 
-    fn witness(count: u32) -> Witness {
+    fn marker(count: u32) -> SyncMarker {
         let index = 100 + u64::from(count);
-        Witness { index, end_offset: index * 800, chain: count ^ 0x5a5a, count }
+        SyncMarker { index, end_offset: index * 800, chain: count ^ 0x5a5a, count }
     }
 
     fn ring(counts: std::ops::Range<u32>) -> Vec<u8> {
         let mut ring = vec![0; 4_096];
         for count in counts {
-            assert_eq!(witness(count).file_offset() - RING_OFFSET, u64::from(count) % 128 * 32);
+            assert_eq!(marker(count).file_offset() - RING_OFFSET, u64::from(count) % 128 * 32);
             let at = count as usize % 128 * SLOT_LEN;
-            ring[at..at + SLOT_LEN].copy_from_slice(&witness(count).encode());
+            ring[at..at + SLOT_LEN].copy_from_slice(&marker(count).encode());
         }
         ring
     }
@@ -97,8 +97,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_slot_is_read_as_it_was_written(index: u64, end_offset: u64, chain: u32, count: u32) {
-            let witness = Witness { index, end_offset, chain, count };
-            prop_assert_eq!(Witness::decode(&witness.encode()), Some(witness));
+            let marker = SyncMarker { index, end_offset, chain, count };
+            prop_assert_eq!(SyncMarker::decode(&marker.encode()), Some(marker));
         }
 
         #[test]
@@ -108,36 +108,36 @@ mod tests {
                 ring[slot * SLOT_LEN + 5] ^= 1;
             }
             let left = (written.saturating_sub(SLOTS)..written).rev().find(|count| !lost.contains(&(*count as usize % 128)));
-            prop_assert_eq!(Witness::latest(&ring), left.map(witness));
+            prop_assert_eq!(SyncMarker::latest(&ring), left.map(marker));
         }
 
         #[test]
         fn any_ring_is_read_without_panic(bytes: Vec<u8>) {
-            prop_assert_eq!(Witness::latest(&bytes), None);
+            prop_assert_eq!(SyncMarker::latest(&bytes), None);
         }
     }
 
     #[test]
     fn every_flipped_bit_is_refused() {
         for bit in 0..SLOT_LEN * 8 {
-            let mut slot = witness(3).encode();
+            let mut slot = marker(3).encode();
             slot[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Witness::decode(&slot), None, "bit {bit}");
+            assert_eq!(SyncMarker::decode(&slot), None, "bit {bit}");
         }
     }
 
     #[test]
     fn an_empty_slot_and_a_slot_in_a_wrong_place_say_nothing() {
-        assert_eq!(Witness::decode(&[0; SLOT_LEN]), None);
+        assert_eq!(SyncMarker::decode(&[0; SLOT_LEN]), None);
         let mut ring = ring(0..1);
         ring.rotate_right(SLOT_LEN);
-        assert_eq!(Witness::latest(&ring), None);
+        assert_eq!(SyncMarker::latest(&ring), None);
     }
 
     #[test]
     fn its_bytes_never_change() {
         let slot =
-            Witness { index: 0x0102, end_offset: 0x0304, chain: 0x0506, count: 0x0708 }.encode();
+            SyncMarker { index: 0x0102, end_offset: 0x0304, chain: 0x0506, count: 0x0708 }.encode();
         let mut expected = vec![
             2, 1, 0, 0, 0, 0, 0, 0, 4, 3, 0, 0, 0, 0, 0, 0, 6, 5, 0, 0, 0, 0, 0, 0, 8, 7, 0, 0,
         ];

@@ -4,7 +4,7 @@
 //! | Offset | Content |
 //! |--:|---|
 //! | 0 | [`header`]: which segment this belongs to |
-//! | 4096 | [`witness`] ring: "everything up to here was synced", written without a sync of its own |
+//! | 4096 | [`marker`] ring: "everything up to here was synced", written without a sync of its own |
 //! | 8192 | [`delta`]s, one after another: what the live index learned since the one before |
 
 pub(crate) mod delta;

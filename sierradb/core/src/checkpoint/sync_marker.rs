@@ -9,11 +9,11 @@ use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions};
 
 use crate::checkpoint::PAGE_LEN;
 use crate::checkpoint::header::CheckpointHeader;
-use crate::checkpoint::marker_ring::{RING_OFFSET, Witness};
+use crate::checkpoint::marker_ring::{RING_OFFSET, SyncMarker};
 use crate::segment::file::{SegmentFile, SegmentHeader};
 
 /// Writes witnesses beside the segment that the log ends in.
-pub(crate) struct Witnesses {
+pub(crate) struct SyncMarkers {
     io: Io,
     dir: PathBuf,
     hash_seed: u64,
@@ -38,7 +38,7 @@ pub(crate) struct DurableEnd {
     pub(crate) chain: u32,
 }
 
-impl Witnesses {
+impl SyncMarkers {
     /// For the log in `dir`.
     pub(crate) fn new(io: Io, dir: PathBuf, hash_seed: u64) -> Self {
         Self { io, dir, hash_seed, ring: None }
@@ -87,10 +87,10 @@ impl Witnesses {
             None => self.open(header).await?,
         };
         let DurableEnd { index, end_offset, chain } = end;
-        let witness = Witness { index, end_offset, chain, count: ring.next_count };
+        let marker = SyncMarker { index, end_offset, chain, count: ring.next_count };
         ring.next_count = ring.next_count.wrapping_add(1);
-        let slot = Bytes::copy_from_slice(&witness.encode());
-        ring.file.write_all_at(vec![slot], witness.file_offset()).await?;
+        let slot = Bytes::copy_from_slice(&marker.encode());
+        ring.file.write_all_at(vec![slot], marker.file_offset()).await?;
         self.ring = Some(ring);
         Ok(())
     }
@@ -106,7 +106,7 @@ impl Witnesses {
         };
         file.write_all_at(vec![Bytes::from(checkpoint.encode())], 0).await?;
         // A count above any earlier one, so that the newest slot is always the one written last.
-        let next_count = super::file::next_witness_count(file.as_ref()).await;
+        let next_count = super::file::next_marker_count(file.as_ref()).await;
         Ok(Ring { segment: header.number, file, next_count })
     }
 }
@@ -123,16 +123,16 @@ mod tests {
         run(1, |host| async move {
             let (io, dir) = (host.boot(), Path::new("/data"));
             io.disk().create_dir(dir).await.unwrap();
-            let mut witnesses = Witnesses::new(io.clone(), dir.to_owned(), 7);
+            let mut markers = SyncMarkers::new(io.clone(), dir.to_owned(), 7);
             let header = SegmentHeader::first(1, 1 << 20, 4);
             let end = DurableEnd { index: 3, end_offset: 8_192, chain: 5 };
-            witnesses.note(&header, end).await;
+            markers.note(&header, end).await;
             let target = Target::Suffix(".ckp".to_owned());
             host.inject(Fault::On { op: DiskOp::Write, target, after: 0, fault: OpFault::Eio });
-            witnesses.note(&header, end).await; // tolerated, and the file is not written to again
-            witnesses.forget(header.number).await.unwrap();
+            markers.note(&header, end).await; // tolerated, and the file is not written to again
+            markers.forget(header.number).await.unwrap();
             assert!(host.files().iter().all(|(path, _)| path.extension().is_none()));
-            witnesses.forget(header.number).await.unwrap();
+            markers.forget(header.number).await.unwrap();
         });
     }
 }

@@ -9,7 +9,7 @@ use super::frames::Links;
 use crate::base::limits::MAX_CHECKPOINT_BYTES;
 use crate::checkpoint::PAGE_LEN;
 use crate::checkpoint::delta::{Delta, FIRST_OFFSET};
-use crate::checkpoint::marker_ring::{RING_OFFSET, SLOT_LEN, Witness};
+use crate::checkpoint::marker_ring::{RING_OFFSET, SLOT_LEN, SyncMarker};
 
 /// A checkpoint file in memory. It is read before its segment: then every frame it names is there.
 pub(super) struct Checkpoint {
@@ -31,9 +31,9 @@ impl Checkpoint {
 
     /// The frame ends whose links it names.
     pub(super) fn wanted(&self) -> Links {
-        let witnesses = self.slots().filter_map(Witness::decode).map(|witness| witness.end_offset);
+        let markers = self.slots().filter_map(SyncMarker::decode).map(|marker| marker.end_offset);
         let deltas = self.deltas().map(|(_, delta)| delta.end.end_offset);
-        witnesses.chain(deltas).map(|end_offset| (end_offset, None)).collect()
+        markers.chain(deltas).map(|end_offset| (end_offset, None)).collect()
     }
 
     /// The file with the links that were found.
@@ -44,9 +44,9 @@ impl Checkpoint {
         };
         let mut changes: Vec<(usize, Vec<u8>)> = Vec::new();
         for (nth, slot) in self.slots().enumerate() {
-            let Some(witness) = Witness::decode(slot) else { continue };
-            if let Some(chain) = new_chain(witness.end_offset, witness.chain) {
-                let slot = Witness { chain, ..witness }.encode();
+            let Some(marker) = SyncMarker::decode(slot) else { continue };
+            if let Some(chain) = new_chain(marker.end_offset, marker.chain) {
+                let slot = SyncMarker { chain, ..marker }.encode();
                 changes.push((ring_start() + nth * SLOT_LEN, slot.to_vec()));
             }
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sierradb_io::Io;
 
 use super::open::{RecoverySettings, alone, list_segments};
-use super::replay::{Mode, Walk};
+use super::replay::{Mode, Replay};
 use crate::base::error::OpenError;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::state_file::{Found, Slots, State};
@@ -120,7 +120,7 @@ async fn look<'a>(
     io: &'a Io,
     bucket_id: u16,
     settings: &'a RecoverySettings,
-) -> Result<(State, Walk<'a>), OpenError> {
+) -> Result<(State, Replay<'a>), OpenError> {
     let dir = bucket_dir(&settings.dir, bucket_id);
     let state = match Slots::read(io, &dir, Unreadable::IsDamage).await? {
         Found::State(state) => state,
@@ -130,7 +130,7 @@ async fn look<'a>(
     };
     let state = if state.is_sole_voter() { state } else { alone(state, bucket_id, settings)? };
     let how = (Mode::LookOnly, Unreadable::IsDamage);
-    let mut walk = Walk::new(io, bucket_id, settings, &state, how);
+    let mut walk = Replay::new(io, bucket_id, settings, &state, how);
     let candidates = list_segments(io, (bucket_id, settings), how.1).await?;
     walk.run(candidates, state.first_segment).await?;
     if walk.sealed.is_empty()

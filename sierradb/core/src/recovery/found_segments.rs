@@ -15,7 +15,7 @@ use crate::checkpoint;
 use crate::checkpoint::file::Recalled;
 use crate::directory::log_ends::End;
 use crate::directory::manifest::Manifest;
-use crate::recovery::tail_scan::{Aftermath, Nature, holds_bytes, inspect};
+use crate::recovery::tail_scan::{Nature, TailScan, holds_bytes, inspect};
 use crate::segment::around::Unreadable;
 use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader};
 use crate::segment::reader::{ReadHeaderError, read_segment_header};
@@ -134,23 +134,23 @@ impl Evidence<'_> {
         io: &Io,
         (segment, expected): (&FoundSegment, LogEnd),
         later: &[FoundSegment],
-    ) -> Result<(Verdict, Aftermath), DiskError> {
-        let mut aftermath = inspect(segment.scanned.clone(), expected, self.unreadable).await?;
-        if aftermath.unreadable_end > expected.end_offset && mutant!(io, unread_as_unwritten) {
-            aftermath.nature = Nature::Zeros;
+    ) -> Result<(Verdict, TailScan), DiskError> {
+        let mut tail_scan = inspect(segment.scanned.clone(), expected, self.unreadable).await?;
+        if tail_scan.unreadable_end > expected.end_offset && mutant!(io, unread_as_unwritten) {
+            tail_scan.nature = Nature::Zeros;
         }
         if self.is_replica {
-            aftermath.commit_hint = 0;
+            tail_scan.commit_hint = 0;
         }
         let place = (segment.number, expected.end_offset);
         let went_on = self.noted.is_some_and(|noted| noted.place > place);
         let scene = Scene {
-            aftermath,
+            tail_scan,
             durable_index: self.durable_index.max(if went_on { expected.next_index } else { 0 }),
             max_frame_len: max_frame_len(self.manifest),
             later: self.later(later).await?,
         };
-        Ok((judge(&scene), aftermath))
+        Ok((judge(&scene), tail_scan))
     }
 
     async fn later(&self, segments: &[FoundSegment]) -> Result<Later, DiskError> {
@@ -178,8 +178,8 @@ pub(crate) async fn recall_without_header(
     let first = SegmentHeader::first(bucket_id + 1, manifest.segment_size_bytes, partition_count);
     let lost = SegmentHeader { number, first_index, ..first };
     let recalled = checkpoint::file::recall(io, dir, &lost, manifest.hash_seed).await;
-    let witnessed = recalled.witness.map_or(0, |witness| witness.index);
+    let marked = recalled.marker.map_or(0, |marker| marker.index);
     // It covers entries of that segment, hence the first one.
     let covered = if recalled.end.is_some() { first_index } else { 0 };
-    (recalled, witnessed.max(covered))
+    (recalled, marked.max(covered))
 }

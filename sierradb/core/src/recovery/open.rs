@@ -17,7 +17,7 @@ use sierradb_protocol::PartitionId;
 use tokio::sync::Notify;
 
 use super::found_segments::{FoundSegment, Purpose, find_segments};
-use super::replay::{Mode, Walk};
+use super::replay::{Mode, Replay};
 use crate::append::health::Health;
 use crate::append::planner::PlanStart;
 use crate::base::error::OpenError;
@@ -136,7 +136,7 @@ async fn recover_once(
 ) -> Result<Recovered, OpenError> {
     let dir = bucket_dir(&settings.dir, bucket_id);
     let state = read_state(io, &dir, (bucket_id, unreadable), settings).await?;
-    let mut walk = Walk::new(io, bucket_id, settings, &state, (Mode::Repair, unreadable));
+    let mut walk = Replay::new(io, bucket_id, settings, &state, (Mode::Repair, unreadable));
     let candidates = list_segments(io, (bucket_id, settings), unreadable).await?;
     walk.run(candidates, state.first_segment).await?;
     if walk.active.is_none() {
@@ -260,7 +260,7 @@ pub(super) async fn list_segments(
     Ok(find_segments(io, (&dir, &entries), Purpose::Serve, unreadable).await?)
 }
 
-impl Walk<'_> {
+impl Replay<'_> {
     /// A bucket without segments gets its first one; one whose log ends in damage gets none to write to.
     async fn begin(&mut self, state: &State) -> Result<(), OpenError> {
         let header = SegmentHeader::first(

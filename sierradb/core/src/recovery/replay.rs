@@ -25,7 +25,7 @@ use crate::directory::data_dir::bucket_dir;
 use crate::directory::state_file::State;
 use crate::index::lookup::{Damage, DataFile, LiveSegment, SealedSegment};
 use crate::index::memory::live::LiveIndex;
-use crate::recovery::tail_scan::{Aftermath, Nature};
+use crate::recovery::tail_scan::{Nature, TailScan};
 use crate::recovery::terms::Span;
 use crate::replica::tail::{Tail, TailSegment};
 use crate::segment::around::Unreadable;
@@ -36,7 +36,7 @@ use crate::segment::reader::{BadCause, FrameReader, ScanError, read_frame};
 use crate::segment::space::SegmentSpace;
 
 /// Recovery on its way through the segments of one bucket.
-pub(super) struct Walk<'a> {
+pub(super) struct Replay<'a> {
     pub(super) io: &'a Io,
     pub(super) settings: &'a RecoverySettings,
     pub(super) bucket_id: u16,
@@ -75,7 +75,7 @@ pub(super) enum Mode {
     LookOnly,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> Replay<'a> {
     pub(super) fn new(
         io: &'a Io,
         bucket_id: u16,
@@ -201,8 +201,8 @@ impl<'a> Walk<'a> {
     ) -> Result<Option<LogEnd>, OpenError> {
         let hash_seed = self.settings.manifest.hash_seed;
         let mut recalled = checkpoint::file::recall(self.io, &self.dir, &header, hash_seed).await;
-        if let Some(witness) = &recalled.witness {
-            self.durable_index = self.durable_index.max(witness.index);
+        if let Some(marker) = &recalled.marker {
+            self.durable_index = self.durable_index.max(marker.index);
         }
         if later.iter().any(|later| later.has_index) {
             // Only damage brings it here, and before a sealed segment none may be in memory: the log ends at the
@@ -210,7 +210,7 @@ impl<'a> Walk<'a> {
             recalled.index = LiveIndex::new(hash_seed);
             recalled.end = None;
         }
-        let is_witnessed = recalled.witness.is_some();
+        let is_marked = recalled.marker.is_some();
         let checkpointed = recalled.end.map_or(0, |end| end.end_offset);
         let (mut live, position) = self.resume(candidate, header, recalled).await;
         self.index_before_checkpoint(&mut live);
@@ -236,7 +236,7 @@ impl<'a> Walk<'a> {
         if is_rolled {
             return Ok(Some(end));
         }
-        if self.tail.is_some() && !is_witnessed && self.damage.is_none() {
+        if self.tail.is_some() && !is_marked && self.damage.is_none() {
             // What was taken back last may be zero in memory alone: before a cut all witnesses are forgotten.
             self.clear(candidate, end.end_offset).await?;
         }
@@ -318,10 +318,10 @@ impl<'a> Walk<'a> {
         let proven = log_end(candidate.scanned.as_ref(), end).await;
         let (mut position, last) = proven.map_or((None, None), |(end, last)| (Some(end), last));
         if mutant!(self.io, stale_checkpoint)
-            && let Some(witness) = recalled.witness.filter(|it| it.end_offset == end.end_offset)
+            && let Some(marker) = recalled.marker.filter(|it| it.end_offset == end.end_offset)
         {
             position = position.or(Some(LogEnd {
-                next_index: witness.index + 1,
+                next_index: marker.index + 1,
                 last_term: fresh.end().last_term,
                 chain: end.chain,
                 end_offset: end.end_offset,
@@ -408,7 +408,7 @@ impl<'a> Walk<'a> {
         later: &[FoundSegment],
     ) -> Result<(Verdict, u64), OpenError> {
         if expected.end_offset == 0 {
-            self.recall_witness(candidate.number, expected.next_index).await;
+            self.recall_marker(candidate.number, expected.next_index).await;
         }
         let noted = self.settings.ends.of(self.bucket_id);
         if noted.is_some_and(|noted| noted.place > (candidate.number, expected.end_offset)) {
@@ -421,21 +421,21 @@ impl<'a> Walk<'a> {
             noted,
             unreadable: self.unreadable,
         };
-        let (verdict, aftermath) = evidence.judge(self.io, (candidate, expected), later).await?;
+        let (verdict, tail_scan) = evidence.judge(self.io, (candidate, expected), later).await?;
         tracing::debug!(
             bucket = self.bucket_id, segment = candidate.number, offset = expected.end_offset,
-            ?verdict, nature = ?aftermath.nature, "end of the log judged"
+            ?verdict, nature = ?tail_scan.nature, "end of the log judged"
         );
         if mutant!(self.io, cut_any_bad_tail)
-            && !matches!(aftermath.nature, Nature::Zeros)
+            && !matches!(tail_scan.nature, Nature::Zeros)
             && matches!(verdict, Verdict::CorruptTail | Verdict::CorruptMiddle { .. })
         {
-            return Ok((Verdict::Torn, aftermath.nonzero_end));
+            return Ok((Verdict::Torn, tail_scan.nonzero_end));
         }
         if verdict == Verdict::CleanEnd {
-            self.renew(candidate, &aftermath).await?;
+            self.renew(candidate, &tail_scan).await?;
         }
-        Ok((verdict, aftermath.nonzero_end))
+        Ok((verdict, tail_scan.nonzero_end))
     }
 
     pub(super) fn data_file(&self, number: u64, file: &Arc<dyn File>) -> Arc<DataFile> {
@@ -444,9 +444,9 @@ impl<'a> Walk<'a> {
     }
 }
 
-impl Walk<'_> {
+impl Replay<'_> {
     /// What the checkpoint of a segment that lost its header knows to have been durable.
-    pub(super) async fn recall_witness(&mut self, number: u64, first_index: u64) {
+    pub(super) async fn recall_marker(&mut self, number: u64, first_index: u64) {
         let (place, manifest) = ((self.dir.as_path(), self.bucket_id), &self.settings.manifest);
         let (recalled, durable_index) =
             recall_without_header(self.io, place, manifest, (number, first_index)).await;
@@ -507,7 +507,7 @@ impl Walk<'_> {
     pub(super) async fn renew(
         &self,
         candidate: &FoundSegment,
-        found: &Aftermath,
+        found: &TailScan,
     ) -> Result<(), OpenError> {
         let end = found.expected.end_offset;
         let is_unreadable = found.nature == Nature::Zeros && found.unreadable_end > end;

@@ -106,7 +106,7 @@ fn end_of(frame: &Frame) -> LogEnd {
 
 /// Facts about a segment file from its first bad position on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Aftermath {
+pub(crate) struct TailScan {
     /// Where the log stood before the bad position, and the position itself.
     pub(crate) expected: LogEnd,
     /// What is there.
@@ -123,7 +123,7 @@ pub(crate) struct Aftermath {
     pub(crate) last_run: Option<Run>,
 }
 
-impl Aftermath {
+impl TailScan {
     /// Whether the bad position is where a frame was expected, not a segment header.
     pub(crate) fn is_in_frames(&self) -> bool {
         self.expected.end_offset > 0
@@ -138,14 +138,14 @@ pub(crate) async fn inspect(
     file: Arc<dyn File>,
     expected: LogEnd,
     unreadable: Unreadable,
-) -> Result<Aftermath, DiskError> {
+) -> Result<TailScan, DiskError> {
     let mut window = Window::open(file).await?.with(unreadable);
     let start = expected.end_offset;
     if start == 0 {
         window = window.at_first();
     }
     let (nature, bad_len) = look(&mut window, start).await?;
-    let mut found = Aftermath {
+    let mut found = TailScan {
         expected,
         nature,
         nonzero_end: start,
@@ -249,7 +249,7 @@ fn is_header_lost(window: &Window) -> bool {
 async fn valid_frame_at(
     window: &mut Window,
     offset: u64,
-    found: &mut Aftermath,
+    found: &mut TailScan,
 ) -> Result<Option<Frame>, DiskError> {
     let bytes = window.at_least(offset, FRAME_HEADER_LEN).await?;
     let Ok(header) = frame::decode_header(&bytes) else {

@@ -20,7 +20,7 @@
 
 use crate::base::limits::{MAX_BATCH_BYTES, MAX_BATCH_FRAMES};
 use crate::directory::manifest::Manifest;
-use crate::recovery::tail_scan::{Aftermath, Nature, Slices};
+use crate::recovery::tail_scan::{Nature, Slices, TailScan};
 use crate::segment::file::SegmentHeader;
 use crate::segment::frame::frame_len;
 
@@ -28,7 +28,7 @@ use crate::segment::frame::frame_len;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Scene {
     /// The bad position and what follows it in its file.
-    pub(crate) aftermath: Aftermath,
+    pub(crate) tail_scan: TailScan,
     /// Highest log index that the state slot (the lower of commit and durable), the witness or a checkpoint delta
     /// says was durable here.
     pub(crate) durable_index: u64,
@@ -95,7 +95,7 @@ pub(crate) enum Verdict {
 
 /// Judges a bad position.
 pub(crate) fn judge(scene: &Scene) -> Verdict {
-    let found = &scene.aftermath;
+    let found = &scene.tail_scan;
     if let Later::Segment(header) = &scene.later
         && found.is_in_frames()
         && (header.first_index, header.chain) == (found.expected.next_index, found.expected.chain)
@@ -125,7 +125,7 @@ pub(crate) fn judge(scene: &Scene) -> Verdict {
 
 /// Whether the missing frame is known to have been durable.
 fn was_durable(scene: &Scene) -> bool {
-    let found = &scene.aftermath;
+    let found = &scene.tail_scan;
     let missing = found.expected.next_index;
     let batch_end = found
         .expected
@@ -139,7 +139,7 @@ fn was_durable(scene: &Scene) -> bool {
 }
 
 fn corrupt(scene: &Scene) -> Verdict {
-    let run = scene.aftermath.last_run;
+    let run = scene.tail_scan.last_run;
     let next = match (&scene.later, run) {
         (Later::Segment(header), Some(run))
             if (run.end.next_index, run.end.chain) == (header.first_index, header.chain) =>

@@ -11,7 +11,7 @@ use sierradb_io::{DiskError, DiskErrorKind, Io, mutant, site};
 use super::entry::{Packed, ReplicaEntry, members_in, stored_len};
 use super::log::{Order, ReplicaLog, Shared};
 use super::tail::{Content, TailFrame, TailRun, TailSegment};
-use crate::base::limits::{MAX_BATCH_BYTES, MAX_BATCH_FRAMES, WITNESS_PAUSE};
+use crate::base::limits::{MARKER_PAUSE, MAX_BATCH_BYTES, MAX_BATCH_FRAMES};
 use crate::base::membership::Membership;
 use crate::bucket::log_writer::{Failure, Log, LogWriter, Patience};
 use crate::directory::damaged::keep_copy;
@@ -88,7 +88,7 @@ impl ReplicaWriter {
                 self.fail(failure);
                 return;
             }
-            self.writer.witness_if_due(false).await;
+            self.writer.mark_if_due(false).await;
         }
         self.finish().await;
     }
@@ -107,10 +107,10 @@ impl ReplicaWriter {
                     return None;
                 }
             }
-            if !self.writer.has_unwitnessed() {
+            if !self.writer.has_unmarked() {
                 woken.await;
-            } else if self.io.timeout(WITNESS_PAUSE, woken).await.is_none() {
-                self.writer.witness_if_due(true).await;
+            } else if self.io.timeout(MARKER_PAUSE, woken).await.is_none() {
+                self.writer.mark_if_due(true).await;
             }
         }
     }
@@ -316,7 +316,7 @@ impl ReplicaWriter {
         self.io.mark(site!("replica.cut"));
         let last = self.segment.header.number;
         for number in segment.header.number..=last {
-            while let Err(error) = self.writer.witnesses.forget(number).await {
+            while let Err(error) = self.writer.markers.forget(number).await {
                 self.writer.wait_out(error).await?;
             }
         }
@@ -390,7 +390,7 @@ impl ReplicaWriter {
     async fn finish(&mut self) {
         let committed = self.shared.lock().tail.committed();
         if !self.shared.bucket.is_read_only() {
-            self.writer.witness_if_due(true).await;
+            self.writer.mark_if_due(true).await;
         }
         self.writer.finish(committed.min(self.writer.last_index())).await;
     }
@@ -415,7 +415,7 @@ impl ReplicaWriter {
             return Ok(());
         }
         self.io.mark(site!("replica.boundary_moved"));
-        while let Err(error) = self.writer.witnesses.forget(active.header().number).await {
+        while let Err(error) = self.writer.markers.forget(active.header().number).await {
             self.writer.wait_out(error).await?;
         }
         let len = self.writer.log.file.len().await?;

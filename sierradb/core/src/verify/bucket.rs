@@ -21,7 +21,7 @@ use crate::directory::state_file::STATE_NAME;
 use crate::recovery::found_segments::{
     Evidence, FoundSegment, Purpose, find_segments, recall_without_header,
 };
-use crate::recovery::tail_scan::Aftermath;
+use crate::recovery::tail_scan::TailScan;
 use crate::recovery::verdict::{NextGood, Verdict};
 use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
@@ -226,12 +226,12 @@ impl<'a> BucketCheck<'a> {
                 recall_without_header(self.io, place, self.manifest, lost).await;
             self.durable_index = self.durable_index.max(durable_index);
         }
-        let (verdict, aftermath) = self.judge((segment, start), later).await?;
+        let (verdict, tail_scan) = self.judge((segment, start), later).await?;
         let place = Place::at(segment.number, 0);
         match verdict {
             Verdict::CleanEnd => {}
             Verdict::Torn => {
-                let bytes = aftermath.nonzero_end;
+                let bytes = tail_scan.nonzero_end;
                 self.findings.repairable(place, Problem::TornEnd { bytes });
                 self.end(LogEnding::Torn);
             }
@@ -285,9 +285,9 @@ impl<'a> BucketCheck<'a> {
             let recalled =
                 checkpoint::file::recall(self.io, &self.dir, &header, self.manifest.hash_seed)
                     .await;
-            let witnessed = recalled.witness.map_or(0, |witness| witness.index);
+            let marked = recalled.marker.map_or(0, |marker| marker.index);
             self.checkpointed = recalled.end.map_or(0, |end| end.end_offset);
-            self.durable_index = self.durable_index.max(witnessed);
+            self.durable_index = self.durable_index.max(marked);
         }
         let (step, is_whole) = self.frames(segment, header, later, on_progress).await?;
         if let (Step::Next(end), true) = (&step, is_whole)
@@ -378,18 +378,18 @@ impl<'a> BucketCheck<'a> {
             if end.end_offset < self.checkpointed {
                 self.durable_index = self.durable_index.max(end.next_index);
             }
-            let (verdict, aftermath) = self.judge((segment, end), later).await?;
+            let (verdict, tail_scan) = self.judge((segment, end), later).await?;
             let place = Place::at(segment.number, end.end_offset);
             match verdict {
                 Verdict::CleanEnd => {
-                    if aftermath.nonzero_end > end.end_offset {
-                        let end_offset = aftermath.nonzero_end;
+                    if tail_scan.nonzero_end > end.end_offset {
+                        let end_offset = tail_scan.nonzero_end;
                         self.findings.repairable(place, Problem::Garbage { end_offset });
                     }
                     return Ok((Step::Next(end), is_whole));
                 }
                 Verdict::Torn => {
-                    let bytes = aftermath.nonzero_end - end.end_offset;
+                    let bytes = tail_scan.nonzero_end - end.end_offset;
                     self.findings.repairable(place, Problem::TornEnd { bytes });
                     return Ok((Step::Last(LogEnding::Torn), is_whole));
                 }
@@ -406,7 +406,7 @@ impl<'a> BucketCheck<'a> {
                     let (first_index, last_index) = (end.next_index, next_index.saturating_sub(1));
                     let problem = Problem::LostFrames { first_index, last_index, cause };
                     self.findings.damage(place, problem);
-                    match (next, aftermath.last_run) {
+                    match (next, tail_scan.last_run) {
                         (NextGood::Frame { .. }, Some(run)) => {
                             from = ActiveSegment::resume(header, run.start());
                         }
@@ -485,7 +485,7 @@ impl<'a> BucketCheck<'a> {
         &self,
         found: (&FoundSegment, LogEnd),
         later: &[FoundSegment],
-    ) -> Result<(Verdict, Aftermath), DiskError> {
+    ) -> Result<(Verdict, TailScan), DiskError> {
         let evidence = Evidence {
             manifest: self.manifest,
             durable_index: self.durable_index,

@@ -8,7 +8,7 @@ use sierradb::Stats;
 use sierradb_io::{Io, Mono};
 
 use crate::limits::{CLOCK_STEP_MIN, OUTAGE_TOLD_AFTER, STALL_MIN, WATCH_INTERVAL};
-use crate::memory::slow_clients::Relief;
+use crate::memory::slow_clients::SlowClients;
 use crate::shared::Shared;
 
 /// Name of the ring.
@@ -18,7 +18,7 @@ pub(crate) const EVENTS: &str = "events";
 pub(crate) async fn watch(shared: Arc<Shared>) {
     let io = &shared.io;
     let (mut seen, mut clocks) = (Seen::default(), Clocks::of(io));
-    let (mut relief, mut outage) = (Relief::default(), Outage::default());
+    let (mut slow_clients, mut outage) = (SlowClients::default(), Outage::default());
     let mut set_aside = 0;
     let tell = |event: &str, fields| shared.debug.note(io, event, fields);
     loop {
@@ -44,7 +44,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
             }
         }
         seen.look_at_clients(shared.counts.rejected(), tell);
-        relief.look(&shared);
+        slow_clients.look(&shared);
         shared.metrics.sample_rate(io.clock().now());
         tokio::select! {
             biased; // the end first: a server that stops says so itself

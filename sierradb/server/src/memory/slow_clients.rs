@@ -13,7 +13,7 @@ use crate::shared::Shared;
 
 /// What is remembered from one look to the next.
 #[derive(Debug, Default)]
-pub(crate) struct Relief {
+pub(crate) struct SlowClients {
     outputs: Moved,
     uploads: Moved,
 }
@@ -43,7 +43,7 @@ impl Moved {
     }
 }
 
-impl Relief {
+impl SlowClients {
     /// Looks whether memory is short, and closes those who hold it in vain.
     pub(crate) fn look(&mut self, shared: &Shared) {
         match shared.output.is_short() {

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use sierradb_io::File;
 
-use super::Walk;
+use super::Replay;
 use crate::index::lookup::LiveSegment;
 use crate::replica::tail::{TailRun, TailSegment};
 use crate::segment::event_codec::EventError;
 use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
 use crate::segment::frame::Frame;
 
-impl Walk<'_> {
+impl Replay<'_> {
     /// Takes the next frame: into the index, or, where it may be replaced, into the tail.
     pub(super) fn take_frame(
         &mut self,

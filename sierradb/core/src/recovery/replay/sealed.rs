@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sierradb_io::{DiskError, mutant, site};
 
-use super::{Mode, Walk};
+use super::{Mode, Replay};
 use crate::base::error::OpenError;
 use crate::base::limits::MAX_ROLLED_SEGMENTS;
 use crate::bucket::seal::{self, SealError};
@@ -17,7 +17,7 @@ use crate::segment::around::Unreadable;
 use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader};
 use crate::segment::reader::ScanError;
 
-impl Walk<'_> {
+impl Replay<'_> {
     /// Takes a segment over by its index file; `None` if it is not sealed.
     pub(super) async fn sealed(
         &mut self,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{DiskError, File, mutant, site};
 
-use super::{Mode, Walk};
+use super::{Mode, Replay};
 use crate::base::error::OpenError;
 use crate::base::limits::UNPROVEN_IN_MEMORY_BYTES;
 use crate::recovery::found_segments::FoundSegment;
@@ -81,7 +81,7 @@ impl Unproven {
     }
 }
 
-impl Walk<'_> {
+impl Replay<'_> {
     /// Makes durable what the start has accepted of the log.
     ///
     /// # Errors

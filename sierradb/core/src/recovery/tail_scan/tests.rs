@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::segment::testing::{TestSegment, file, now};
 
-fn look_at(image: Vec<u8>, expected: LogEnd) -> Aftermath {
+fn look_at(image: Vec<u8>, expected: LogEnd) -> TailScan {
     now(inspect(file(image), expected, Unreadable::IsDamage)).unwrap()
 }
 

@@ -12,7 +12,7 @@ const EXPECTED: LogEnd = LogEnd { next_index: 10, last_term: 1, chain: 77, end_o
 
 /// Frame 10 is missing and only zeros follow; nothing was durable.
 fn scene(nature: Nature) -> Scene {
-    let aftermath = Aftermath {
+    let tail_scan = TailScan {
         expected: EXPECTED,
         nature,
         nonzero_end: 5000,
@@ -21,7 +21,7 @@ fn scene(nature: Nature) -> Scene {
         last_index: 0,
         last_run: None,
     };
-    Scene { aftermath, durable_index: 9, max_frame_len: 4096, later: Later::Nothing }
+    Scene { tail_scan, durable_index: 9, max_frame_len: 4096, later: Later::Nothing }
 }
 
 fn durable(nature: Nature) -> Scene {
@@ -66,23 +66,23 @@ fn without_a_zero_slice_it_is_damage_in_any_case() {
 #[test]
 fn a_later_leader_that_had_committed_the_frame_is_evidence() {
     let mut scene = scene(TORN[0]);
-    scene.aftermath.commit_hint = 9;
+    scene.tail_scan.commit_hint = 9;
     assert_eq!(judge(&scene), Verdict::Torn);
-    scene.aftermath.commit_hint = 10;
+    scene.tail_scan.commit_hint = 10;
     assert_eq!(judge(&scene), Verdict::CorruptTail);
 }
 
 #[test]
 fn more_than_one_batch_behind_it_is_evidence() {
     let mut long = scene(TORN[1]);
-    long.aftermath.nonzero_end = 5000 + MAX_BATCH_BYTES + 4096;
+    long.tail_scan.nonzero_end = 5000 + MAX_BATCH_BYTES + 4096;
     assert_eq!(judge(&long), Verdict::Torn);
-    long.aftermath.nonzero_end += 1;
+    long.tail_scan.nonzero_end += 1;
     assert_eq!(judge(&long), Verdict::CorruptTail);
     let mut many = scene(TORN[1]);
-    many.aftermath.last_index = 10 + MAX_BATCH_FRAMES - 1;
+    many.tail_scan.last_index = 10 + MAX_BATCH_FRAMES - 1;
     assert_eq!(judge(&many), Verdict::Torn);
-    many.aftermath.last_index += 1;
+    many.tail_scan.last_index += 1;
     assert_eq!(judge(&many), Verdict::CorruptTail);
 }
 
@@ -111,7 +111,7 @@ fn an_unreadable_later_segment_spares_only_a_clean_end() {
     }
     // An empty file in front of one with content is no end: first batches come one at a time.
     let mut empty = Scene { later, ..scene(Nature::Zeros) };
-    empty.aftermath.expected.end_offset = 0;
+    empty.tail_scan.expected.end_offset = 0;
     assert_eq!(judge(&empty), Verdict::CorruptTail);
 }
 
@@ -122,7 +122,7 @@ fn frames_that_lead_to_the_last_valid_one_make_it_a_middle() {
     let end = LogEnd { next_index: 14, last_term: 1, chain: 5, end_offset: 7000 };
     let run = Run { offset: 6000, first, end };
     let mut inside = durable(TORN[0]);
-    inside.aftermath.last_run = Some(run);
+    inside.tail_scan.last_run = Some(run);
     let next = NextGood::Frame { offset: 6000, index: first.index };
     assert_eq!(judge(&inside), Verdict::CorruptMiddle { next });
     // The last valid frame of the log is in the next segment: only a run that leads there counts.
@@ -223,9 +223,9 @@ fn start_up(crash: &Crash, durable_index: u64) -> (LogEnd, Verdict) {
         }
     }
     let end = reader.segment().end();
-    let aftermath = now(inspect(disk, end, Unreadable::Fails)).unwrap();
+    let tail_scan = now(inspect(disk, end, Unreadable::Fails)).unwrap();
     let max_frame_len = frame::frame_len(3000);
-    (end, judge(&Scene { aftermath, durable_index, max_frame_len, later: Later::Nothing }))
+    (end, judge(&Scene { tail_scan, durable_index, max_frame_len, later: Later::Nothing }))
 }
 
 // Nightly runs 20 000 images of each by PROPTEST_CASES.
