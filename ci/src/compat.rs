@@ -4,14 +4,10 @@ use crate::error::Failure;
 use crate::{shell, test};
 use std::path::Path;
 
-/// Tests of the server that talk to it over a socket.
-const FILES: [&str; 2] = ["clients", "wire"];
-
-/// Runs them with everything they need, or fails before.
+/// Runs the server's tests that use a socket. Fails first if a client program is missing.
 pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     test::demand_programs(root)?;
-    let files = FILES.iter().flat_map(|file| ["--test", *file]);
-    let arguments: Vec<&str> =
-        ["test", "--package", "sierradb-server"].into_iter().chain(files).collect();
-    shell::step(root, "cargo", &arguments)
+    let tests =
+        ["test", "--package=sierradb-server", "--test=integration", "--", "clients::", "wire::"];
+    shell::step(root, "cargo", &tests)
 }

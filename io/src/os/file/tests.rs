@@ -1,4 +1,4 @@
-//! What only the machine can show; what both worlds share is in `sim/tests/conformance`.
+//! What only the machine can show; what both worlds share is in `sim/tests/integration/conformance`.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,0 +1,114 @@
+//! Appends whose event ids only the disk can answer for.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
+
+use std::path::Path;
+use std::time::Duration;
+
+use sierradb::{AppendError, Database, DatabaseOptions};
+use sierradb_io::sim::{Fault, Latency, OpFault, SimConfig, SimHost, Target, run_with};
+use sierradb_io::{DiskOp, Io};
+use uuid::Uuid;
+
+use crate::support::one_event;
+use crate::support::transaction::events;
+
+const TIMEOUT: Duration = Duration::from_secs(8);
+const KEY: Uuid = Uuid::from_u128(1);
+
+fn options() -> DatabaseOptions {
+    DatabaseOptions {
+        partition_count: 2,
+        bucket_count: 1,
+        segment_size_bytes: 64 << 10,
+        cache_capacity_bytes: 0,
+        append_timeout: TIMEOUT,
+        ..DatabaseOptions::default()
+    }
+}
+
+/// Runs `body` on a disk that takes 2 ms for each read, with memory that keeps nothing of it. Ids 1 to 610 are in the
+/// partition of [`KEY`]; all segments but the last have their index files.
+fn with_sealed_segments<F: Future<Output = ()> + Send + 'static>(
+    body: impl FnOnce(SimHost, Io, Database) -> F + Send + 'static,
+) {
+    let latency = Some(Latency { base_us: 2_000, per_mib_us: 0, tail_us: 0 });
+    let slow = SimConfig { latency, cache_miss_permille: 1_000, ..SimConfig::default() };
+    run_with(1, slow, |host| async move {
+        let io = host.boot();
+        let db = Database::open_with(io.clone(), Path::new("/data"), options()).await.unwrap();
+        for first in (1..611).step_by(10) {
+            db.append_events(events(KEY, first..first + 10, 1_000)).await.unwrap();
+        }
+        io.sleep(Duration::from_secs(10)).await;
+        body(host, io, db).await;
+    });
+}
+
+#[test]
+fn ids_of_appends_are_looked_up_together() {
+    with_sealed_segments(|_, io, db| async move {
+        let begun = io.clock().now();
+        let appends = (1_000..1_320).step_by(10).map(|first| events(KEY, first..first + 10, 10));
+        for append in appends.map(|append| db.begin_append(append)).collect::<Vec<_>>() {
+            append.await.unwrap();
+        }
+        let taken = io.clock().now().since(begun);
+        // One after the other, 320 ids would take 2 ms in each of some ten segments.
+        assert!(taken < Duration::from_millis(500), "{taken:?}");
+        db.close().await;
+    });
+}
+
+#[test]
+fn a_read_that_hangs_holds_up_its_partition_alone_and_no_longer_than_its_append_waits() {
+    with_sealed_segments(|host, io, db| async move {
+        let target = Target::Suffix("0000000001.seg".into());
+        let fault = OpFault::Stall(TIMEOUT * 10);
+        host.inject(Fault::On { op: DiskOp::Read, target, after: 0, fault });
+        let begun = io.clock().now();
+        let hangs = db.begin_append(one_event(KEY, 1, 1_000)); // the first one again
+        io.sleep(TIMEOUT / 2).await;
+        let behind = db.begin_append(one_event(KEY, 2_000, 10));
+        let mut keys = (1..0xffff).map(|hash| Uuid::from_u128(hash * (u128::MAX / 0xffff)));
+        let beside = |key: &Uuid| db.partition_of_key(*key) != db.partition_of_key(KEY);
+        let beside = keys.find(beside).unwrap();
+        db.append_events(one_event(beside, 3_000, 10)).await.unwrap();
+        assert!(io.clock().now().since(begun) < TIMEOUT, "it waited for the hanging read");
+        assert!(matches!(hangs.await, Err(AppendError::Busy { .. })));
+        behind.await.unwrap();
+        assert!(io.clock().now().since(begun) < TIMEOUT + TIMEOUT / 4);
+        drop(db);
+    });
+}
+
+#[test]
+fn a_retry_is_known_by_its_first_id() {
+    with_sealed_segments(|_, _, db| async move {
+        let misses = || db.stats().cache.misses;
+        let before = misses();
+        let refused = db.append_events(one_event(KEY, 1, 1_000)).await;
+        assert!(matches!(refused, Err(AppendError::Duplicate { .. })), "nine others belong to it");
+        let (one, before) = (misses() - before, misses());
+        let again = db.append_events(events(KEY, 1..11, 1_000)).await.unwrap();
+        assert!(again.duplicate);
+        assert_eq!(misses() - before, one, "reads for ten ids as for one: its frame may be large");
+        db.close().await;
+    });
+}
+
+#[test]
+fn readers_of_the_newest_frame_share_its_reads() {
+    with_sealed_segments(|host, _, db| async move {
+        db.append_events(events(KEY, 1_000..1_100, 1)).await.unwrap();
+        db.close().await;
+        let db = Database::open_with(host.boot(), Path::new("/data"), options()).await.unwrap();
+        // Two reads bring the frame; a third would hang.
+        let (target, fault) = (Target::Suffix(".seg".into()), OpFault::Stall(TIMEOUT));
+        host.inject(Fault::On { op: DiskOp::Read, target, after: 2, fault });
+        let begun = host.world_time();
+        let reads = (1_000..1_100).map(|id| db.read_event(Uuid::from_u128(id)));
+        let found = futures_util::future::try_join_all(reads).await.unwrap();
+        assert!(found.iter().all(Option::is_some));
+        assert!(host.world_time() - begun < TIMEOUT);
+    });
+}

@@ -1,0 +1,351 @@
+//! Directories of which a part is missing, and damage that was known before a start.
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "a test fails by panicking, in its helpers too"
+)]
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use sierradb::repair::{accept_hole, accept_tail_loss, find_hole_loss, find_tail_loss};
+use sierradb::replica::{Members, Standing};
+use sierradb::{
+    Database, DatabaseOptions, OpenError, PartitionId, Problem, ReadRange, Soundness, VerifyDepth,
+    VerifyOptions, VerifyReport, verify,
+};
+use sierradb_io::Io;
+use sierradb_io::sim::{SimHost, run};
+use uuid::Uuid;
+
+use crate::support::one_event;
+
+const DIR: &str = "/data";
+
+fn options() -> DatabaseOptions {
+    DatabaseOptions {
+        partition_count: 2,
+        bucket_count: 2,
+        segment_size_bytes: 64 << 10,
+        ..DatabaseOptions::default()
+    }
+}
+
+async fn open(host: &SimHost) -> Result<Database, OpenError> {
+    Database::open_with(host.boot(), Path::new(DIR), options()).await
+}
+
+/// A key of a partition, and so of its bucket.
+fn key(db: &Database, partition: u16) -> Uuid {
+    let mut keys = (1..=u8::MAX).map(|byte| Uuid::from_bytes([byte; 16]));
+    keys.find(|key| db.partition_of_key(*key) == PartitionId(partition)).unwrap()
+}
+
+/// Appends 100 events to each bucket: some two segments.
+async fn fill(db: &Database, from: u64) {
+    for number in from..from + 100 {
+        for partition in 0..2 {
+            let id = 2 * number + u64::from(partition) + 1;
+            db.append_events(one_event(key(db, partition), id, 1_000)).await.unwrap();
+        }
+    }
+}
+
+/// A directory that was closed with 100 events in each bucket.
+async fn filled(host: &SimHost) {
+    let db = open(host).await.unwrap();
+    fill(&db, 0).await;
+    db.close().await;
+    host.kill();
+}
+
+async fn count(db: &Database, partition: u16) -> usize {
+    let range = ReadRange::from(0, 10_000);
+    db.read_partition(PartitionId(partition), range).await.unwrap().events.len()
+}
+
+fn bucket(number: u16) -> PathBuf {
+    Path::new(DIR).join(format!("buckets/{number:05}"))
+}
+
+/// Removes the files of a bucket whose names `is_left_out` says; returns them with what they held.
+fn leave_out(host: &SimHost, is_left_out: impl Fn(&str) -> bool) -> Vec<(PathBuf, Vec<u8>)> {
+    let mut left_out = Vec::new();
+    for (path, _) in host.files() {
+        let name = path.file_name().unwrap().to_str().unwrap();
+        if path.starts_with(bucket(1)) && is_left_out(name) {
+            left_out.push((path.clone(), host.durable_image(&path).unwrap()));
+            assert!(host.remove_file(&path));
+        }
+    }
+    assert!(!left_out.is_empty());
+    left_out
+}
+
+async fn check(io: &Io, depth: VerifyDepth) -> VerifyReport {
+    let options = VerifyOptions { depth, ..VerifyOptions::default() };
+    verify(io, Path::new(DIR), options, &mut |_| {}).await.unwrap()
+}
+
+async fn missing_segments(host: &SimHost) -> Vec<u64> {
+    let io = host.boot();
+    let quick = check(&io, VerifyDepth::Quick).await;
+    let full = check(&io, VerifyDepth::Full).await;
+    host.kill();
+    assert_eq!((quick.soundness, full.soundness), (Soundness::Damaged, Soundness::Damaged));
+    let has_log = host.files().iter().any(|(path, _)| path == &bucket(1).join("0000000001.seg"));
+    assert_eq!(full.findings.iter().any(|it| it.problem == Problem::MissingState), has_log);
+    let is_short = |problem: &Problem| matches!(problem, Problem::Shortened { .. });
+    assert!(full.findings.iter().any(|it| it.bucket_id == 1 && is_short(&it.problem)));
+    let missing = full.findings.iter().filter(|it| it.problem == Problem::MissingSegment);
+    missing.filter_map(|it| it.segment).collect()
+}
+
+/// The start is refused with both positions, changes nothing, and works once the files are back.
+async fn is_refused_until_it_is_whole(host: &SimHost, left_out: Vec<(PathBuf, Vec<u8>)>) {
+    let before = host.files();
+    let refused = open(host).await.unwrap_err();
+    let OpenError::Incomplete { bucket_id: 1, noted, .. } = &refused else {
+        unreachable!("{refused}")
+    };
+    assert!(noted.contains("with 100 events"), "{refused}");
+    assert!(refused.to_string().contains("sierradb repair /data --bucket 1 --accept-tail-loss"));
+    host.kill();
+    assert_eq!(host.files(), before);
+    for (path, bytes) in left_out {
+        host.put_file(path, &bytes);
+    }
+    let db = open(host).await.unwrap();
+    assert_eq!((count(&db, 0).await, count(&db, 1).await), (100, 100));
+    fill(&db, 100).await;
+    db.close().await;
+}
+
+#[test]
+fn a_copy_without_the_newest_segment_of_a_bucket_is_refused() {
+    run(1, |host| async move {
+        filled(&host).await;
+        // The state as well: it would know.
+        let left_out = leave_out(&host, |name| name.starts_with("0000000002") || name == "state");
+        assert_eq!(missing_segments(&host).await, [2]);
+        is_refused_until_it_is_whole(&host, left_out).await;
+    });
+}
+
+#[test]
+fn a_copy_without_the_content_of_a_bucket_is_refused() {
+    run(2, |host| async move {
+        filled(&host).await;
+        let left_out = leave_out(&host, |_| true);
+        assert_eq!(missing_segments(&host).await, [1, 2]);
+        is_refused_until_it_is_whole(&host, left_out).await;
+    });
+}
+
+#[test]
+fn an_emptied_bucket_is_noticed_without_notes() {
+    run(3, |host| async move {
+        filled(&host).await;
+        assert!(host.remove_file(Path::new(DIR).join("ends")));
+        leave_out(&host, |_| true);
+        let refused = open(&host).await.unwrap_err();
+        assert!(matches!(refused, OpenError::Incomplete { bucket_id: 1, .. }), "{refused}");
+    });
+}
+
+#[test]
+fn a_killed_database_has_noted_its_ends_when_it_rested() {
+    run(4, |host| async move {
+        let io = host.boot();
+        let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+        fill(&db, 0).await;
+        io.sleep(Duration::from_secs(11)).await;
+        drop(db);
+        host.kill();
+        leave_out(&host, |name| name.starts_with("0000000002") || name == "state");
+        assert!(matches!(open(&host).await, Err(OpenError::Incomplete { .. })));
+    });
+}
+
+#[test]
+fn a_loss_that_was_accepted_is_not_told_again() {
+    for way in 0..3 {
+        run(5, |host| async move {
+            filled(&host).await;
+            leave_out(&host, |name| way == 0 || name.starts_with("0000000002") || name == "state");
+            let (io, dir) = (host.boot(), Path::new(DIR));
+            if way == 2 {
+                let loss = find_hole_loss(&io, dir, 1).await.unwrap();
+                accept_hole(&io, dir, &loss).await.unwrap();
+            } else {
+                let loss = find_tail_loss(&io, dir, 1).await.unwrap();
+                accept_tail_loss(&io, dir, &loss).await.unwrap();
+            }
+            host.kill();
+            let db = open(&host).await.unwrap();
+            let left = count(&db, 1).await;
+            assert!(if way == 0 { left == 0 } else { (1..100).contains(&left) }, "{way}: {left}");
+            fill(&db, 100).await;
+            assert_eq!((count(&db, 0).await, count(&db, 1).await), (200, left + 100));
+            db.close().await;
+            host.kill();
+            assert_eq!(check(&host.boot(), VerifyDepth::Full).await.soundness, Soundness::Sound);
+        });
+    }
+}
+
+#[test]
+fn a_log_that_is_shorter_than_it_was_is_read_only_and_says_where_it_went() {
+    run(6, |host| async move {
+        filled(&host).await;
+        let copy = host.files().into_iter().filter(|(path, _)| path.starts_with(bucket(1)));
+        let copy: Vec<_> =
+            copy.map(|(path, _)| (path.clone(), host.durable_image(&path).unwrap())).collect();
+        let db = open(&host).await.unwrap();
+        db.append_events(one_event(key(&db, 1), 901, 10)).await.unwrap();
+        db.close().await;
+        host.kill();
+        // One bucket of an older copy, whole in itself.
+        for (path, bytes) in copy {
+            host.put_file(path, &bytes);
+        }
+        let db = open(&host).await.unwrap();
+        let refused = db.append_events(one_event(key(&db, 1), 902, 10)).await.unwrap_err();
+        assert!(refused.to_string().contains("with 101 events"), "{refused}");
+        db.append_events(one_event(key(&db, 0), 903, 10)).await.unwrap();
+        db.close().await;
+    });
+}
+
+#[test]
+fn notes_that_are_missing_damaged_or_older_refuse_nothing() {
+    run(7, |host| async move {
+        filled(&host).await;
+        let ends = Path::new(DIR).join("ends");
+        let older = host.durable_image(&ends).unwrap();
+        for (round, notes) in
+            [None, Some(b"format = 1\n".as_slice()), Some(&older)].into_iter().enumerate()
+        {
+            match notes {
+                Some(notes) => host.put_file(&ends, notes),
+                None => assert!(host.remove_file(&ends)),
+            }
+            let db = open(&host).await.unwrap();
+            assert_eq!(count(&db, 1).await, 100 * (round + 1));
+            fill(&db, 100 * (round as u64 + 1)).await;
+            db.close().await;
+            host.kill();
+            assert_ne!(host.durable_image(&ends).unwrap(), older, "it is renewed");
+        }
+    });
+}
+
+#[test]
+fn a_directory_that_lost_all_but_its_notes_is_not_taken_for_a_new_one() {
+    run(8, |host| async move {
+        filled(&host).await;
+        for (path, _) in host.files() {
+            assert!(path.ends_with("ends") || host.remove_file(&path));
+        }
+        let refused = open(&host).await.unwrap_err();
+        assert!(matches!(refused, OpenError::Emptied { .. }), "{refused}");
+        host.kill();
+        assert!(host.remove_file(Path::new(DIR).join("ends")));
+        open(&host).await.unwrap().close().await;
+    });
+}
+
+#[test]
+fn a_replica_without_its_files_has_forgotten_its_votes() {
+    run(11, |host| async move {
+        let voters = [(0, vec![1, 2, 3]), (1, vec![1, 2, 3])].into_iter().collect();
+        let members = Members { own: 1, voters };
+        let standings = async |host: &SimHost| {
+            let (io, dir) = (host.boot(), Path::new(DIR));
+            let opened = Database::open_replicas(io, dir, options(), members.clone()).await;
+            let (db, replicas) = opened.unwrap();
+            let found = replicas.iter().map(|log| log.take_start().unwrap().standing);
+            let found: Vec<Standing> = found.collect();
+            db.close().await;
+            host.kill();
+            found
+        };
+        assert_eq!(standings(&host).await, [Standing::Sound, Standing::Sound]);
+        let notes = "format = 1\nbucket.1 = 1 5000 3\n";
+        let crc = crc32c::crc32c(notes.as_bytes());
+        let notes = format!("{notes}crc32c = {crc:08x}\n");
+        host.put_file(Path::new(DIR).join("ends"), notes.as_bytes());
+        leave_out(&host, |_| true);
+        // For good: others may count on a vote that it does not know of.
+        for _ in 0..2 {
+            assert_eq!(standings(&host).await, [Standing::Sound, Standing::Forgotten]);
+        }
+    });
+}
+
+fn damaged(db: &Database) -> Vec<(u64, u64)> {
+    let stats = db.stats();
+    let bucket = &stats.buckets[1];
+    assert_eq!(bucket.damaged_ranges, bucket.damaged.len() as u64);
+    bucket.damaged.iter().map(|place| (place.segment, place.offset)).collect()
+}
+
+#[test]
+fn damage_stays_known_until_it_can_be_read_again() {
+    run(9, |host| async move {
+        filled(&host).await;
+        let segment = bucket(1).join("0000000001.seg");
+        assert!(host.flip_bit(&segment, 30_000, 3));
+        let db = open(&host).await.unwrap();
+        assert_eq!(damaged(&db), []);
+        assert!(count(&db, 1).await < 100);
+        let known = damaged(&db);
+        assert_eq!(known.len(), 1);
+        db.close().await;
+        host.kill();
+        let io = host.boot();
+        for _ in 0..2 {
+            let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+            assert_eq!(damaged(&db), known);
+            io.sleep(Duration::from_secs(30)).await;
+            assert_eq!(damaged(&db), known, "it was read again, and is as it was");
+            db.close().await;
+        }
+        host.kill();
+        assert!(host.flip_bit(&segment, 30_000, 3));
+        let io = host.boot();
+        let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+        assert_eq!(damaged(&db), known);
+        io.sleep(Duration::from_secs(30)).await;
+        assert_eq!(damaged(&db), []);
+        assert_eq!(count(&db, 1).await, 100);
+        db.close().await;
+        host.kill();
+        assert!(host.files().iter().all(|(path, _)| !path.ends_with("damage.list")));
+    });
+}
+
+#[test]
+fn damage_is_known_after_a_kill_and_forgotten_with_its_repair() {
+    run(10, |host| async move {
+        filled(&host).await;
+        assert!(host.flip_bit(bucket(1).join("0000000001.seg"), 30_000, 3));
+        let io = host.boot();
+        let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+        assert!(count(&db, 1).await < 100);
+        io.sleep(Duration::from_secs(1)).await;
+        drop(db);
+        host.kill();
+        let db = open(&host).await.unwrap();
+        assert_eq!(damaged(&db).len(), 1);
+        db.close().await;
+        host.kill();
+        let (io, dir) = (host.boot(), Path::new(DIR));
+        let loss = find_hole_loss(&io, dir, 1).await.unwrap();
+        accept_hole(&io, dir, &loss).await.unwrap();
+        host.kill();
+        let db = open(&host).await.unwrap();
+        assert_eq!((damaged(&db), count(&db, 1).await), (vec![], 100));
+        db.close().await;
+    });
+}

@@ -1,0 +1,131 @@
+//! What a failed sync left in memory alone looks like any other byte to the next start.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use sierradb::{Database, DatabaseOptions, OpenError, ReadRange};
+use sierradb_io::sim::{Fault, OpFault, SimConfig, SimHost, Survival, Target, run_with};
+use sierradb_io::{DiskOp, Io};
+use uuid::Uuid;
+
+use crate::support::one_event;
+use crate::support::transaction::events;
+
+const DIR: &str = "/data";
+const KEY: Uuid = Uuid::from_u128(1);
+const SEEDS: u64 = 24;
+
+fn options() -> DatabaseOptions {
+    DatabaseOptions {
+        partition_count: 1,
+        bucket_count: 1,
+        segment_size_bytes: 32 << 20,
+        min_free_bytes: 0,
+        ..DatabaseOptions::default()
+    }
+}
+
+async fn try_open(io: Io) -> Result<Database, OpenError> {
+    Database::open_with(io, Path::new(DIR), options()).await
+}
+
+async fn open(host: &SimHost) -> Database {
+    try_open(host.boot()).await.unwrap()
+}
+
+async fn count(db: &Database) -> usize {
+    let partition = db.partition_of_key(KEY);
+    db.read_partition(partition, ReadRange::from(0, 10_000)).await.unwrap().events.len()
+}
+
+fn log() -> PathBuf {
+    Path::new(DIR).join("buckets/00000/0000000001.seg")
+}
+
+fn fail_next_sync(host: &SimHost) {
+    let target = Target::Suffix(".seg".to_owned());
+    host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault: OpFault::Eio });
+}
+
+/// A machine that loses with its power all that was not synced.
+fn config() -> SimConfig {
+    SimConfig { survival: Survival::Permille(0), ..SimConfig::default() }
+}
+
+/// Stores five events, then four in one transaction whose sync fails. What a start says about them must hold when the
+/// power is gone, too. Whether that start showed them, and wrote them again.
+async fn after_a_failed_sync(host: &SimHost) -> (bool, bool) {
+    let io = host.boot();
+    let db = try_open(io.clone()).await.unwrap();
+    for id in 0..5 {
+        db.append_events(one_event(KEY, 100 + id, 1_000)).await.unwrap();
+    }
+    io.sleep(Duration::from_secs(5)).await; // space is ready, and its syncs are over
+    fail_next_sync(host);
+    assert!(db.append_events(events(KEY, 1..5, 800)).await.is_err());
+    host.kill();
+    let db = open(host).await;
+    let is_shown = count(&db).await == 9;
+    let again = db.append_events(events(KEY, 1..5, 800)).await.unwrap();
+    assert_eq!(again.duplicate, is_shown);
+    host.power_loss();
+    let db = open(host).await;
+    assert_eq!(count(&db).await, 9, "answered, and gone with the power");
+    (is_shown, host.mark_hits("recovery.unproven_written") > 0)
+}
+
+#[test]
+fn what_a_start_accepts_after_a_failed_sync_outlives_a_loss_of_power() {
+    let mut shown = 0;
+    for seed in 0..SEEDS {
+        let (is_shown, is_written) =
+            run_with(seed, config(), |host| async move { after_a_failed_sync(&host).await });
+        assert!(!is_shown || is_written, "seed {seed}");
+        shown += u32::from(is_shown);
+    }
+    assert!(shown >= 4, "only {shown} starts read them from memory");
+}
+
+#[test]
+fn a_start_writes_nothing_again_that_was_surely_synced() {
+    run_with(1, config(), |host| async move {
+        for id in 0..4 {
+            let io = host.boot();
+            let db = try_open(io.clone()).await.unwrap();
+            db.append_events(one_event(KEY, id, 1_000)).await.unwrap();
+            if id % 2 == 0 {
+                db.close().await;
+            } else {
+                io.sleep(Duration::from_millis(100)).await; // the witness comes once nobody waits
+            }
+            host.kill();
+        }
+        open(&host).await;
+        assert_eq!(host.mark_hits("recovery.unproven_written"), 0);
+    });
+}
+
+#[test]
+fn a_torn_end_does_not_come_back_after_a_cut_that_failed() {
+    for seed in 0..SEEDS {
+        run_with(seed, config(), |host| async move {
+            let db = open(&host).await;
+            db.append_events(one_event(KEY, 1, 1_000)).await.unwrap();
+            db.close().await;
+            host.kill();
+            let end = host.current_image(log()).unwrap().iter().rposition(|byte| *byte != 0);
+            let torn = u64::try_from(end.unwrap()).unwrap().next_multiple_of(4_096);
+            assert!(host.overwrite(log(), torn, &[0xab; 60_000]));
+            fail_next_sync(&host);
+            assert!(try_open(host.boot()).await.is_err());
+            host.kill();
+            let db = open(&host).await;
+            db.append_events(one_event(KEY, 2, 1_000)).await.unwrap();
+            host.power_loss();
+            let left = host.durable_image(log()).unwrap();
+            assert_eq!(left.iter().filter(|byte| **byte == 0xab).count() / 100, 0, "seed {seed}");
+            assert_eq!(count(&open(&host).await).await, 2);
+        });
+    }
+}

@@ -1,0 +1,60 @@
+//! The Rust client when another database takes the place of its own, and the requests that were added to it.
+
+use std::time::Duration;
+
+use sierradb_client::{
+    ClientError, ClientOptions, Command, EAppendOptions, SierraAnyCommandExt, SierraAsyncClientExt,
+    SierraClient, blocking,
+};
+
+use crate::clients::server::Server;
+
+fn url(server: &Server) -> String {
+    format!("redis://127.0.0.1:{}", server.port)
+}
+
+#[track_caller]
+fn assert_other_database<T: std::fmt::Debug>(result: Result<T, ClientError>) {
+    assert!(matches!(result, Err(ClientError::OtherDatabase { .. })), "{result:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_stays_with_its_database() {
+    let server = Server::start();
+    let client = SierraClient::connect(&url(&server)).await.unwrap();
+    let stored = client.database_id().unwrap();
+    let mut manager = client.subscription_manager().await.unwrap();
+    let mut events = manager.subscribe_to_stream_from_version("s", 0).await.unwrap();
+    let server = server.kill_and_restart();
+    client.eappend("s", "Old", EAppendOptions::new()).await.unwrap();
+    assert_eq!(events.next_message().await.unwrap().unwrap().event.event_name, "Old");
+
+    let server = server.replace_database();
+    let newcomer = ClientOptions::new(&url(&server)).database_id(None).connect().await.unwrap();
+    for _ in 0..2 {
+        newcomer.eappend("s", "New", EAppendOptions::new()).await.unwrap();
+    }
+    assert_other_database(events.next_message().await);
+    assert_other_database(client.read_stream("s", 1).await);
+    assert_other_database(
+        client.eread_streams(&["s"]).wait(Duration::from_secs(1)).execute().await,
+    );
+    assert_other_database(client.eappend("s", "Stray", EAppendOptions::new()).await);
+    assert_eq!(newcomer.esver("s", None).await.unwrap(), Some(1));
+    assert_other_database(ClientOptions::new(&url(&server)).database_id(stored).connect().await);
+
+    assert_eq!(newcomer.acl_genpass().await.unwrap().len(), 64);
+    assert_eq!(newcomer.acl_dryrun("default", &Command::DbSize.into()).await.unwrap(), None);
+}
+
+#[test]
+fn a_blocking_subscription_ends_at_another_database() {
+    let server = Server::start();
+    let client = blocking::SierraClient::connect(&url(&server)).unwrap();
+    let mut messages = client.follow_stream("s", 0).unwrap();
+    let server = server.replace_database();
+    let newcomer = blocking::SierraClient::connect(&url(&server)).unwrap();
+    newcomer.eappend("s", "New", EAppendOptions::new()).unwrap();
+    assert_ne!(newcomer.database_id(), client.database_id());
+    assert_other_database(messages.next().unwrap());
+}

@@ -1,0 +1,58 @@
+//! The README shows real commands with their real output: each is run again, in order, on one server.
+use crate::clients::examples::{examples, normalised};
+use crate::clients::programs::program;
+use crate::clients::server::Server;
+use std::process::Command;
+
+const README: &str = include_str!("../../../../../README.md");
+const GETTING_STARTED: &str = include_str!("../../../../docs/index.md");
+
+#[test]
+fn every_command_of_the_readme_prints_what_the_readme_shows() {
+    prints_what_it_shows(README, 2);
+}
+
+#[test]
+fn every_command_of_getting_started_prints_what_is_shown() {
+    prints_what_it_shows(GETTING_STARTED, 10);
+}
+
+#[cfg(test)]
+fn prints_what_it_shows(page: &str, at_least: usize) {
+    let Some(_) = program("redis-cli", &["--version"]) else { return };
+    let server = Server::start();
+    let mut ran = 0;
+    for example in examples(page) {
+        let Some(arguments) = example.command.strip_prefix("redis-cli -3 -p 9090 ") else {
+            continue;
+        };
+        // --no-raw: as on a terminal. sh: the README's quotes are those of a shell.
+        let command = format!("redis-cli -3 --no-raw -p {} {arguments}", server.port);
+        let output = Command::new("sh").args(["-c", &command]).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(normalised(&text), normalised(&example.output), "{command}\n{text}");
+        ran += 1;
+    }
+    assert!(ran >= at_least, "the page lost its examples: {ran} left");
+}
+
+#[test]
+fn the_log_of_a_start_is_the_one_in_the_readme() {
+    let shown =
+        examples(README).into_iter().find(|example| example.command.starts_with("sierradb --dir"));
+    let shown = shown.expect("the README shows a start").output;
+    let server = Server::start();
+    let port = format!("127.0.0.1:{}", server.port);
+    let log = server.start_log.join("\n").replace(&port, "127.0.0.1:9090");
+    assert_eq!(normalised(&without_times(&log)), normalised(&without_times(&shown)));
+}
+
+/// Each line begins with its time.
+fn without_times(log: &str) -> String {
+    let line = |line: &str| {
+        let (time, rest) = line.split_once("Z ").unwrap_or_default();
+        assert!(time.starts_with("20"), "no time: {line}");
+        format!("{rest}\n")
+    };
+    log.lines().map(line).collect()
+}

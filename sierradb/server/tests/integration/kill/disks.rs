@@ -1,0 +1,171 @@
+//! Empty, copied and old data directories cost neither data nor a majority, and open no door.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::kill::fleet::{READY, Unit, eventually, grown};
+use crate::kill::raw::Reply;
+use crate::kill::rot::copy;
+
+const ADMIN: &[&str] = &["admin", "secret"];
+
+/// Appends version `version` of the stream `orders` through the first of `units` that takes it.
+fn append(units: &[&Unit], login: &[&str], version: i64) {
+    let expected = if version == 0 { "empty".to_owned() } else { (version - 1).to_string() };
+    let id = format!("00000000-0000-4000-8000-{:012}", version + 1);
+    let request = format!("EAPPEND orders Placed EVENT_ID {id} EXPECTED_VERSION {expected}");
+    let stored = eventually("an acknowledged append", || {
+        units
+            .iter()
+            .find_map(|unit| unit.ask(login, &request).filter(|it| matches!(it, Reply::Map(_))))
+    });
+    assert_eq!(stored.number("stream_version"), version);
+}
+
+#[test]
+fn each_node_in_turn_loses_its_disk_and_returns_with_its_old_command_line() {
+    let join = [("SIERRA_CLUSTER_JOIN_USER", "admin"), ("SIERRA_CLUSTER_JOIN_PASSWORD", "secret")];
+    let mut first = Unit::new(&["--allow-join"], &[]);
+    first.start().logs(READY);
+    for rules in ["admin on >secret ~* +@all", "default off"] {
+        assert_eq!(first.ask(&[], &format!("ACL SETUSER {rules}")), Some(Reply::Text("OK".into())));
+    }
+    let [second, third] = [(); 2].map(|()| {
+        let mut unit = Unit::joining(&first, &join);
+        unit.start().logs(READY);
+        unit
+    });
+    first.orders(ADMIN, "wait");
+    let mut units = [first, second, third];
+    let (addresses, is_over) = (units.each_ref().map(|unit| unit.client), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let stranger = scope.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                for mut connection in addresses
+                    .into_iter()
+                    .filter_map(|it| crate::kill::raw::Connection::open(it).ok())
+                {
+                    let Ok(reply) = connection.call(&[b"ESVER", b"orders"]) else { continue };
+                    assert!(
+                        matches!(&reply, Reply::Error(text) if text.starts_with("NOAUTH")),
+                        "{reply:?}"
+                    );
+                }
+                std::thread::sleep(Duration::from_millis(20));
+            }
+        });
+        let drill = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            for (lost, version) in [(2, 0), (0, 2), (1, 4)] {
+                units[lost].lose_disk().start().logs(&format!("sierradb cluster replace {lost}"));
+                let other = &units[(lost + 1) % 3];
+                append(&[other], ADMIN, version);
+                assert!(!units[lost].log().contains(READY));
+                eventually("the empty directory is seen", || {
+                    (other.nodes(ADMIN)[lost].text("reason") == "INCARNATION_CHANGED").then_some(())
+                });
+                other.orders(ADMIN, &format!("replace {lost}"));
+                units[lost].logs(READY);
+                append(&[&units[lost]], ADMIN, version + 1);
+                assert!(other.nodes(ADMIN).iter().map(|it| it.number("replicas")).eq([2; 3]));
+            }
+        }));
+        is_over.store(true, Ordering::Relaxed);
+        stranger.join().unwrap();
+        drill.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    });
+    let as_default = units[2].ask(&[], "AUTH secret");
+    assert!(matches!(as_default, Some(Reply::Error(_))), "the join password is nobody else's");
+
+    // The node that it would ask is down, and a member that calls tells it who it is.
+    units[0].kill();
+    units[2].lose_disk().start().logs("sierradb cluster replace 2");
+    units[0].start().logs(READY);
+    for unit in &units[..2] {
+        let is_whole = || (unit.ask(ADMIN, "ESVER orders") == Some(Reply::Number(5))).then_some(());
+        eventually("all acknowledged events", is_whole);
+    }
+}
+
+#[test]
+fn founders_on_empty_directories_begin_no_second_cluster() {
+    let mut founders =
+        ["0", "1", "2"].map(|index| Unit::new(&["--node-count", "3", "--node-index", index], &[]));
+    let seed = founders[0].multiaddr();
+    for unit in &mut founders {
+        unit.flags.extend(["--seed".to_owned(), seed.clone()]);
+        unit.start();
+    }
+    founders.iter().for_each(|unit| unit.logs(READY));
+    let mut fourth = Unit::joining(&founders[0], &[]);
+    fourth.start().logs(READY);
+    fourth.orders(&[], "wait");
+    append(&[&fourth], &[], 0);
+    for step in [Unit::lose_disk, Unit::start] {
+        for unit in &mut founders {
+            step(unit);
+        }
+    }
+    founders.iter().for_each(|unit| unit.logs("INCARNATION_CHANGED"));
+    // They remember it when the last member is down too.
+    fourth.kill();
+    for unit in &mut founders {
+        unit.kill().start();
+    }
+    founders.iter().for_each(|unit| unit.logs("waits for a member of that cluster"));
+    // That line comes later than they would have begun.
+    assert!(founders.iter().all(|unit| !unit.log().contains(READY)));
+}
+
+#[test]
+fn a_node_that_is_rolled_back_to_a_snapshot_catches_up() {
+    let [first, second, mut third] = grown(&[("SIERRA_BUCKET_COUNT", "1")]);
+    let snapshot = tempfile::tempdir().unwrap();
+    third.signal("-STOP");
+    copy(&third.dir(), snapshot.path());
+    third.signal("-CONT");
+    for version in 0..3 {
+        append(&[&first], &[], version);
+    }
+    first.orders(&[], "wait");
+    copy(snapshot.path(), &third.lose_disk().dir());
+    third.start().logs(READY);
+    first.orders(&[], "wait");
+    drop(second);
+    append(&[&third], &[], 3);
+}
+
+#[test]
+fn a_copy_of_a_node_neither_takes_its_place_nor_cuts_its_links() {
+    let [mut first, second, mut third] = grown(&[]);
+    let disconnects = |unit: &Unit| unit.log().matches("node 2 disconnected").count();
+    let copy_of = |unit: &Unit| {
+        let twin = Unit::new(&[], &[]);
+        copy(&unit.dir(), &twin.dir());
+        twin
+    };
+    third.signal("-STOP");
+    let mut of_running = copy_of(&third);
+    third.signal("-CONT");
+    append(&[&third], &[], 0);
+    of_running.start().fails_with("two processes claimed to be node 2");
+    eventually("a warning", || {
+        [&first, &second]
+            .iter()
+            .any(|it| it.log().contains("two processes claim to be node 2"))
+            .then_some(())
+    });
+
+    // It stays out when the original is down, and the original gets back in.
+    let mut of_stopped = copy_of(third.kill());
+    of_running.start().fails_with("out of date");
+    third.start().logs(READY);
+    eventually("the original is up", || {
+        let is_up = |unit: &&Unit| unit.nodes(&[])[2].text("status") == "up";
+        [&first, &second].iter().all(is_up).then_some(())
+    });
+    let before = disconnects(&first);
+    of_stopped.start().fails_with("two processes claimed to be node 2");
+    assert_eq!(disconnects(&first), before);
+    first.kill();
+    append(&[&second, &third], &[], 1);
+}

@@ -1,0 +1,115 @@
+//! A subscriber of all partitions that goes on where it stopped: it gets every event once and in order, whatever befalls
+//! the nodes, and whoever leads.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, ErrorKind};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use crate::kill::raw::{Connection, PATIENCE, Reply};
+
+/// How often it looks whether it knows the end by now.
+const LOOK: Duration = Duration::from_millis(50);
+/// The longest wait for an event that is there.
+const LATE: Duration = Duration::from_secs(30);
+
+/// Event ids by partition and sequence.
+pub(crate) type Events = BTreeMap<(i64, i64), String>;
+
+/// What there is to be seen, as soon as it is known.
+pub(crate) type Goal = Arc<Mutex<Option<Events>>>;
+
+#[derive(Default)]
+pub(crate) struct Follower {
+    seen: Events,
+}
+
+impl Follower {
+    /// Follows the node at `addr` on a thread, until it has reached the goal or lost its connection.
+    pub(crate) fn start(mut self, addr: SocketAddr, goal: &Goal) -> JoinHandle<Self> {
+        let goal = Arc::clone(goal);
+        std::thread::spawn(move || {
+            if let Err(error) = self.follow(addr, &goal) {
+                assert!(error.kind() != ErrorKind::TimedOut, "node at {addr}: {error}");
+            }
+            self
+        })
+    }
+
+    /// Whether it has seen all there is. Whatever it saw is what was stored.
+    pub(crate) fn has_all(&self, goal: &Events) -> bool {
+        let is_right = |(place, id): (&(i64, i64), &String)| goal.get(place) == Some(id);
+        assert!(self.seen.iter().all(is_right), "a subscriber saw what is not stored");
+        self.seen.len() == goal.len()
+    }
+
+    /// How often each partition has brought something: the next sequence.
+    fn positions(&self) -> BTreeMap<i64, i64> {
+        self.seen.keys().map(|(partition, sequence)| (*partition, sequence + 1)).collect()
+    }
+
+    fn follow(&mut self, addr: SocketAddr, goal: &Goal) -> std::io::Result<()> {
+        let mut next = self.positions();
+        let mut words = vec!["EPSUB".to_owned(), "*".to_owned(), "FROM".to_owned()];
+        if next.is_empty() {
+            words.push("0".to_owned());
+        } else {
+            words.push("MAP".to_owned());
+            words.extend(next.iter().map(|(partition, next)| format!("{partition}={next}")));
+            words.extend(["DEFAULT".to_owned(), "0".to_owned()]);
+        }
+        words.extend(["PUSH".to_owned(), "event".to_owned()]);
+        let mut connection = Connection::open(addr)?;
+        let reply = connection.call(&words.iter().map(String::as_bytes).collect::<Vec<_>>())?;
+        assert!(matches!(reply, Reply::Text(_)), "{reply:?}");
+        let mut late_at = None;
+        while !self.is_done(goal) {
+            if !has_more(&mut connection)? {
+                if goal.lock().unwrap().is_some() {
+                    let late_at = *late_at.get_or_insert_with(|| Instant::now() + LATE);
+                    if Instant::now() > late_at {
+                        let text = format!("hangs at {:?}", self.positions());
+                        return Err(std::io::Error::new(ErrorKind::TimedOut, text));
+                    }
+                }
+                continue;
+            }
+            late_at = None;
+            let Reply::List(frame) = connection.read()? else { panic!("no frame") };
+            let [Reply::Text(kind), _, _, event] = frame.as_slice() else { panic!("{frame:?}") };
+            if kind != b"event" {
+                return Err(ErrorKind::ConnectionAborted.into()); // the server stops
+            }
+            let place = (event.number("partition_id"), event.number("partition_sequence"));
+            let expected = next.entry(place.0).or_insert(0);
+            assert_eq!(place.1, *expected, "partition {} of the node at {addr}", place.0);
+            *expected += 1;
+            self.seen.insert(place, event.text("event_id"));
+        }
+        Ok(())
+    }
+
+    fn is_done(&self, goal: &Goal) -> bool {
+        goal.lock().unwrap().as_ref().is_some_and(|goal| self.has_all(goal))
+    }
+}
+
+/// Whether something has come, within a moment.
+fn has_more(connection: &mut Connection) -> std::io::Result<bool> {
+    if !connection.0.buffer().is_empty() {
+        return Ok(true);
+    }
+    connection.0.get_mut().set_read_timeout(Some(LOOK))?;
+    let has_more = match connection.0.fill_buf() {
+        Ok([]) => Err(ErrorKind::UnexpectedEof.into()),
+        Ok(_) => Ok(true),
+        Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
+            Ok(false)
+        }
+        Err(error) => Err(error),
+    };
+    connection.0.get_mut().set_read_timeout(Some(PATIENCE))?;
+    has_more
+}

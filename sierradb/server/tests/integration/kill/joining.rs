@@ -1,0 +1,84 @@
+//! A node gets a number only after everything that can fail was tried, and secrets change one node at a time.
+
+use std::net::TcpListener;
+
+use crate::kill::fleet::{READY, Unit, eventually, grown};
+use crate::kill::raw::Reply;
+
+const SECRET: (&str, &str) = ("SIERRA_CLUSTER_SECRET", "sixteen letters!");
+
+#[test]
+fn a_join_that_fails_leaves_no_member_behind() {
+    let mut first = Unit::new(&["--allow-join"], &[SECRET, ("SIERRA_CLUSTER_NAME", "billing")]);
+    first.start().logs(READY);
+
+    for settings in [&[][..], &[("SIERRA_CLUSTER_SECRET", "sixteen others!!")]] {
+        Unit::joining(&first, settings).start().fails_with("the same cluster.secret?");
+    }
+    let orders = [SECRET, ("SIERRA_CLUSTER_NAME", "orders")];
+    Unit::joining(&first, &orders).start().fails_with("its cluster is named \"billing\"");
+
+    let mut second = Unit::joining(&first, &[SECRET]);
+    for address in [second.client, second.cluster] {
+        let _taken = TcpListener::bind(address).unwrap();
+        second.start().fails_with("Address already in use");
+    }
+    let own_port = std::mem::replace(&mut second.cluster, first.cluster);
+    second.start().fails_with("Address already in use");
+    second.cluster = second.client;
+    second.start().fails_with("Address already in use");
+    second.cluster = own_port;
+    std::fs::write(second.dir(), "a file in place of the directory").unwrap();
+    second.start().fails_with("ot a directory");
+    std::fs::remove_file(second.dir()).unwrap();
+    assert_eq!(first.nodes(&[]).len(), 1);
+    let waited = first.tool(&[], "wait --timeout 1");
+    assert!(
+        !waited.status.success() && format!("{waited:?}").contains("only one copy"),
+        "{waited:?}"
+    );
+
+    // Of two that want the same client port, only one gets a number.
+    let mut rival = Unit::joining(&first, &[SECRET]);
+    rival.client = second.client;
+    assert_eq!(first.ask(&[], "ACL SETUSER default -@write"), Some(Reply::Text("OK".into())));
+    second.start();
+    rival.start();
+    let lost = |unit: &Unit| unit.log().contains("Address already in use");
+    eventually("one has given up", || (lost(&second) || lost(&rival)).then_some(()));
+    let mut second = if lost(&second) { rival } else { second };
+    second.logs(READY);
+    assert_eq!(first.nodes(&[]).len(), 2);
+    // Clients without a login may do there what they may do on the first node.
+    let appended = format!("{:?}", second.ask(&[], "EAPPEND orders Placed"));
+    assert!(appended.contains("NOPERM"), "{appended}");
+
+    // A node without a name takes the cluster's, keeps it, and holds newcomers to it.
+    second.kill().start().logs(READY);
+    assert_eq!(second.ask(&[], "ECLUSTER STATUS").unwrap().text("name"), "billing");
+    Unit::joining(&second, &orders).start().fails_with("WRONG_CLUSTER");
+}
+
+#[test]
+fn a_secret_is_set_one_node_at_a_time_and_an_open_node_is_reported() {
+    let mut units = grown(&[]);
+    for settings in [&[SECRET, ("SIERRA_CLUSTER_PREVIOUS_SECRET", "none")][..], &[SECRET]] {
+        for unit in &mut units {
+            unit.settings = settings.to_vec();
+            unit.kill().start().logs(READY);
+            eventually("all nodes are linked", || {
+                unit.nodes(&[]).iter().all(|it| it.text("status") == "up").then_some(())
+            });
+        }
+    }
+    Unit::joining(&units[0], &[]).start().fails_with("the same cluster.secret?");
+
+    for rules in ["admin on >secret ~* +@all", "default off"] {
+        let reply = units[0].ask(&[], &format!("ACL SETUSER {rules}"));
+        assert_eq!(reply, Some(Reply::Text("OK".into())));
+    }
+    units[1].logs("serves clients without a login, but node 0 needs one");
+    let status = format!("{:?}", units[1].tool(&[], "status"));
+    assert!(status.contains("the users of node 0 differ from those of node 1"), "{status}");
+    assert!(status.contains("a login on node 0, but not on nodes 1 and 2"), "{status}");
+}

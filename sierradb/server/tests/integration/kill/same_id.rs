@@ -1,0 +1,32 @@
+//! EGET of a limited user in a cluster whose nodes each hold only some buckets.
+
+use crate::kill::cluster::Cluster;
+use crate::kill::raw::{Connection, Reply};
+
+const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
+
+fn call(connection: &mut Connection, line: &str) -> Reply {
+    connection.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()).unwrap()
+}
+
+#[test]
+fn every_node_finds_the_event_that_a_user_may_read_among_those_with_its_id() {
+    let mut cluster = Cluster::with(&[("SIERRA_REPLICATION_FACTOR", "1")]);
+    // These keys belong to eight partitions in a row, so buckets hold several of the events.
+    let keys =
+        (0..8).map(|nth| format!("550e8400-e29b-41d4-a71{}-{:x}46655440000", nth / 4, nth % 4 * 4));
+    for (nth, key) in keys.enumerate() {
+        let append = format!("EAPPEND s{nth} Own EVENT_ID {ID} PARTITION_KEY {key}");
+        let words: Vec<_> = append.split(' ').collect();
+        cluster.wait_until(0, &words, |reply| !matches!(reply, Reply::Error(_)));
+    }
+    for addr in cluster.addrs() {
+        let mut connection = Connection::open(addr).unwrap();
+        for nth in 0..8 {
+            call(&mut connection, &format!("ACL SETUSER u{nth} on nopass ~s{nth} +@all"));
+            call(&mut connection, &format!("AUTH u{nth} any"));
+            let event = call(&mut connection, &format!("EGET {ID}"));
+            assert_eq!(event.text("stream_id"), format!("s{nth}"));
+        }
+    }
+}

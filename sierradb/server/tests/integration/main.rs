@@ -1,0 +1,10 @@
+//! Integration tests of the server: over sockets, as real processes, and with real clients.
+//!
+//! They are modules of one binary, because each further binary must be compiled and linked.
+
+mod clients;
+mod fair;
+mod full;
+mod kill;
+mod references;
+mod wire;

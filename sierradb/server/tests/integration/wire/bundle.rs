@@ -1,0 +1,169 @@
+//! `sierradb debug-bundle` beside a running server and without one.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::path::Path;
+
+use clap::Parser;
+use serde_json::Value as Json;
+use sierradb_io::{Io, os};
+use sierradb_server::bundle::run_debug_bundle;
+use sierradb_server::flags::{Command, Flags};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::wire::harness::{TestServer, ok};
+
+const PASSWORD: &str = "the password of this server";
+const PAYLOAD: &str = "what a customer told nobody else";
+const SETTINGS: &str =
+    "[auth]\npassword = 'the password of this server'\n[debug]\nop_log_bytes = 1048576\n";
+
+/// Makes a bundle with these further flags; returns the exit code and the members.
+fn bundle(server: &TestServer, flags: &str) -> (u8, BTreeMap<String, Vec<u8>>) {
+    let dir = server.dir();
+    let beside = dir.parent().unwrap();
+    let (out, config) = (beside.join("b.tar.zst"), beside.join("sierra.toml"));
+    std::fs::write(&config, format!("{SETTINGS}[network]\nclient_address = '127.0.0.1:1'"))
+        .unwrap();
+    let words = ["sierradb", "debug-bundle", "--dir", dir.to_str().unwrap()].into_iter();
+    let words = words.chain(["--out", out.to_str().unwrap(), "--config", config.to_str().unwrap()]);
+    let flags = Flags::try_parse_from(words.chain(flags.split_whitespace())).unwrap();
+    let Some(Command::DebugBundle(args)) = flags.command else { panic!("{flags:?}") };
+    let code = os::wait(run_debug_bundle(&Io::os(), &args)).unwrap();
+    let members = if code == 0 { unpack(&out) } else { BTreeMap::new() };
+    if out.exists() {
+        std::fs::remove_file(out).unwrap();
+    }
+    (code, members)
+}
+
+fn unpack(path: &Path) -> BTreeMap<String, Vec<u8>> {
+    let mut archive =
+        tar::Archive::new(zstd::Decoder::new(std::fs::File::open(path).unwrap()).unwrap());
+    let members = archive.entries().unwrap().map(|entry| {
+        let mut entry = entry.unwrap();
+        let mut content = Vec::new();
+        entry.read_to_end(&mut content).unwrap();
+        (entry.path().unwrap().to_str().unwrap().to_owned(), content)
+    });
+    members.collect()
+}
+
+fn holds(content: &[u8], secret: &[u8]) -> bool {
+    content.windows(secret.len()).any(|window| window == secret)
+}
+
+/// Checks that nothing is in it that must not be, and that it says itself what is in it.
+fn check(server: &TestServer, members: &BTreeMap<String, Vec<u8>>) -> Json {
+    let node_key = std::fs::read(server.dir().join("node.key")).unwrap();
+    for (name, content) in members {
+        for secret in [PASSWORD.as_bytes(), PAYLOAD.as_bytes(), &node_key] {
+            assert!(!holds(content, secret), "{name}");
+        }
+    }
+    let about: Json = serde_json::from_slice(&members["bundle.json"]).unwrap();
+    let parts = about["parts"].as_array().unwrap();
+    assert_eq!(parts.len() + 1, members.len());
+    for part in parts {
+        let content = &members[part["path"].as_str().unwrap()];
+        assert_eq!(part["len"], content.len());
+        assert_eq!(part["xxh3"], format!("{:016x}", xxh3_64(content)));
+    }
+    about
+}
+
+fn lines(members: &BTreeMap<String, Vec<u8>>, name: &str) -> Vec<Json> {
+    let lines = members[name].split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+    lines.map(|line| serde_json::from_slice(line).unwrap()).collect()
+}
+
+fn server_with_events() -> TestServer {
+    let server = TestServer::with(SETTINGS);
+    let mut client = server.connect();
+    assert_eq!(client.call(&format!("AUTH '{PASSWORD}'")), ok());
+    client.call(&format!("EAPPEND customer Told PAYLOAD '{PAYLOAD}' METADATA '{PAYLOAD}'"));
+    client.call(&format!("EAPPEND customer Told PAYLOAD '{PAYLOAD}' EXPECTED_VERSION 0"));
+    assert!(client.refused("EAPPEND customer Told EXPECTED_VERSION 7").starts_with("WRONGVER"));
+    client.call("ESCAN customer - + COUNT 5");
+    written_down(&server, "ESCAN");
+    server
+}
+
+/// Waits until a request stands in the server's ring: it is written a moment after its answer.
+fn written_down(server: &TestServer, request: &str) {
+    let ring = server.dir().join("debug/ops.0.jsonl");
+    for _ in 0..1_000 {
+        if std::fs::read(&ring).is_ok_and(|lines| holds(&lines, request.as_bytes())) {
+            return;
+        }
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+    panic!("{request} is not in {}", ring.display());
+}
+
+#[test]
+fn a_running_server_tells_everything_but_secrets() {
+    let server = server_with_events();
+    let (code, members) = bundle(&server, &format!("--server {}", server.addr()));
+    assert_eq!(code, 0);
+    let about = check(&server, &members);
+    assert_eq!(
+        (&about["served"], &about["data"]),
+        (&Json::Bool(true), &Json::from("tail")),
+        "{}",
+        about["unread"]
+    );
+    assert_eq!(about["unread"].as_array().unwrap().len(), 1, "{}", about["unread"]);
+    assert_eq!(about["unread"][0]["what"], "verify.json");
+    assert!(holds(&members["info.txt"], b"run_id:"));
+    assert!(holds(&members["config.toml"], b"debug.op_log_bytes = 1048576\n"));
+    assert_eq!(lines(&members, "events.jsonl")[1]["event"], "start");
+
+    let ops = lines(&members, "ops.jsonl");
+    assert_eq!(ops[0]["format"], 1);
+    let outcomes = ops[1..].iter().map(|op| format!("{} {}", op["cmd"], op["outcome"]));
+    assert_eq!(
+        outcomes.take(5).collect::<Vec<_>>(),
+        [
+            r#""AUTH" "ok""#,
+            r#""EAPPEND" "ok""#,
+            r#""EAPPEND" "ok""#,
+            r#""EAPPEND" "WRONGVER""#,
+            r#""ESCAN" "ok""#
+        ]
+    );
+    let (first, second) = (&ops[2], &ops[3]);
+    assert_eq!(first["events"][0]["payload_xxh3"], second["events"][0]["payload_xxh3"]);
+    assert_eq!((&first["versions"][0], &second["versions"][0]), (&0.into(), &1.into()));
+    // The filler that stands for the payload is found by its hash.
+    let filler =
+        members.iter().filter(|(name, _)| name.ends_with(".seg")).find_map(|(_, content)| {
+            let hashes = |window: &[u8]| format!("{:016x}", xxh3_64(window));
+            content
+                .windows(PAYLOAD.len())
+                .find(|part| first["events"][0]["payload_xxh3"] == hashes(part))
+        });
+    assert!(filler.is_some());
+}
+
+#[test]
+fn a_stopped_directory_is_checked() {
+    let mut server = server_with_events();
+    server.stop();
+    let (code, members) = bundle(&server, "");
+    assert_eq!(code, 0);
+    let about = check(&server, &members);
+    assert_eq!(
+        (&about["served"], &about["unread"][0]["what"]),
+        (&false.into(), &"info.txt".into())
+    );
+    let report: Json = serde_json::from_slice(&members["verify.json"]).unwrap();
+    assert_eq!(report["soundness"], "sound");
+    assert_eq!(lines(&members, "events.jsonl").last().unwrap()["event"], "stop");
+    let (_, meta) = bundle(&server, "--data meta");
+    check(&server, &meta);
+    assert!(meta.keys().filter(|name| name.contains(".seg")).all(|name| name.ends_with(".head")));
+    let (_, open) = bundle(&server, "--redact none");
+    assert!(open.values().any(|content| holds(content, PAYLOAD.as_bytes())));
+    assert_eq!(bundle(&server, "--redact names").0, 3, "planned");
+}

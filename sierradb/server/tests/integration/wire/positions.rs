@@ -1,0 +1,173 @@
+//! Positions of another life, and times that do not rise.
+
+use std::time::Duration;
+
+use sierradb_protocol::{Cursor, Value};
+
+use crate::wire::harness::{Client, TestServer, get, integer, items, request, text, timed};
+
+const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
+const QUIET: Duration = Duration::from_millis(150);
+
+fn append(client: &mut Client, stream: &str, count: usize) {
+    for _ in 0..count {
+        let reply = client.call(&format!("EAPPEND {stream} E"));
+        assert!(matches!(reply, Value::Map(_)), "{reply:?}");
+    }
+}
+
+/// What a reply says of positions beyond the end.
+fn ahead(reply: &Value) -> Option<Value> {
+    let Value::Map(entries) = reply else { panic!("{reply:?}") };
+    entries.iter().find(|(key, _)| text(key) == "ahead").map(|(_, value)| value.clone())
+}
+
+#[test]
+fn a_read_from_beyond_the_next_event_says_what_that_will_be() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    append(&mut client, "s", 3);
+    let partition = integer(&get(&client.call("ESINFO s"), "partition_id"));
+    let end = |name: &str| {
+        Some(Value::Map(vec![(Value::Bulk(name.to_owned().into()), Value::Integer(3))]))
+    };
+    for (line, expected) in [
+        ("EREAD STREAMS s FROM 3".to_owned(), None),
+        ("EREAD STREAMS s FROM LATEST".to_owned(), None),
+        ("EREAD STREAMS s FROM 4".to_owned(), end("s")),
+        ("EREAD STREAMS s new FROM MAP s=9 new=0".to_owned(), end("s")),
+        (format!("EREAD PARTITIONS {partition} FROM 3"), None),
+        (format!("EREAD PARTITIONS {partition} FROM 8228"), end(&partition.to_string())),
+        ("ESCAN s 3 +".to_owned(), None),
+        ("ESCAN s 4 +".to_owned(), Some(Value::Integer(3))),
+        ("ESCAN s 5 4".to_owned(), None),
+        (format!("EPSCAN {partition} 3"), None),
+        (format!("EPSCAN {partition} 4 8 REV"), Some(Value::Integer(3))),
+    ] {
+        let reply = client.call(&line);
+        assert!(items(&get(&reply, "events")).is_empty(), "{line}");
+        assert_eq!(ahead(&reply), expected, "{line}");
+    }
+    let (reply, took) = timed(|| client.call("EREAD STREAMS s FROM 4 BLOCK 0"));
+    assert_eq!(ahead(&reply), end("s"), "who waits is told, too");
+    assert!(took < Duration::from_secs(5), "{took:?}");
+    client.send("EREAD STREAMS s FROM 3 BLOCK 0");
+    append(&mut server.resp3(), "s", 1);
+    let reply = client.reply();
+    assert_eq!((items(&get(&reply, "events")).len(), ahead(&reply)), (1, None));
+}
+
+#[test]
+fn a_subscription_from_beyond_the_next_event_is_told_and_goes_on() {
+    let server = TestServer::start();
+    let mut writer = server.resp3();
+    append(&mut writer, "s", 2);
+    let mut client = server.resp3();
+    let id = text(&client.call("ESUB s t FROM MAP s=4 t=0"));
+    assert_eq!(text(&items(&client.reply())[0]), "subscribe");
+    let frame = items(&client.reply());
+    assert_eq!((text(&frame[0]), text(&frame[1]), integer(&frame[2])), ("ahead".into(), id, 0));
+    assert_eq!(get(&frame[3], "s"), Value::Integer(2));
+    append(&mut writer, "s", 4);
+    let versions = [(); 2].map(|()| integer(&get(&client.frame().event, "stream_version")));
+    assert_eq!(versions, [4, 5]);
+    let mut next = server.resp3();
+    next.call("ESUB s FROM 6");
+    assert_eq!(text(&items(&next.reply())[0]), "subscribe");
+    assert!(next.is_silent(QUIET), "the very next event is waited for as ever");
+    append(&mut writer, "s", 1);
+    assert_eq!(integer(&get(&next.frame().event, "stream_version")), 6);
+}
+
+#[test]
+fn a_channel_that_would_pass_over_events_is_refused() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    assert_eq!(
+        client.refused("SUBSCRIBE es:stream:s?from=100"),
+        "INVALIDARG channel 'es:stream:s?from=100' begins with event 100, but the next one will be 0: it would pass over \
+         those in between; say from=0 or less"
+    );
+    append(&mut client, "s", 1);
+    assert_eq!(text(&items(&client.call("SUBSCRIBE es:stream:s?from=1"))[0]), "subscribe");
+    append(&mut server.resp3(), "s", 1);
+    assert_eq!(text(&items(&client.reply())[0]), "message");
+}
+
+#[test]
+fn a_cursor_is_good_in_its_own_database_alone() {
+    let (server, other) = (TestServer::start(), TestServer::start());
+    let mut client = server.resp3();
+    append(&mut client, "s", 3);
+    append(&mut other.resp3(), "s", 9);
+    let cursor = text(&get(&client.call("EALL 0"), "cursor"));
+    for command in ["EALL", "ESTREAMS"] {
+        assert_eq!(ahead(&client.call(&format!("{command} {cursor}"))), None);
+        let refused = other.resp3().refused(&format!("{command} {cursor}"));
+        assert_eq!(refused, "INVALIDARG the cursor belongs to another database: 0 begins anew");
+        let (start, rest) = cursor.split_at(20);
+        let letter = if rest.starts_with('A') { 'C' } else { 'A' };
+        let refused = client.refused(&format!("{command} {start}{letter}{}", &rest[1..]));
+        assert!(
+            refused.starts_with("INVALIDARG the cursor is not as it was given out"),
+            "{refused}"
+        );
+    }
+    // As the releases before gave them out.
+    let partition =
+        usize::try_from(integer(&get(&client.call("ESINFO s"), "partition_id"))).unwrap();
+    let former = |next| {
+        let mut all = vec![0; 32];
+        all[partition] = next;
+        Cursor { turn: 0, next: all }
+    };
+    let reply = client.call(&format!("EALL {}", former(1)));
+    assert_eq!(items(&get(&reply, "events")).len(), 2);
+    let refused = client.refused(&format!("EALL {}", former(4)));
+    let start = format!(
+        "INVALIDARG the cursor goes on from sequence 4 of partition {partition}, which ends before 3"
+    );
+    assert!(refused.starts_with(&start), "{refused}");
+}
+
+/// Appends an event for each timestamp to stream `s` of partition 25, in one transaction.
+fn append_at(client: &mut Client, timestamps: &[u64]) {
+    let times: Vec<String> = timestamps.iter().map(u64::to_string).collect();
+    let mut words: Vec<&[u8]> = vec![b"EMAPPEND", KEY.as_bytes()];
+    for time in &times {
+        words.extend([&b"s"[..], b"E", b"TIMESTAMP", time.as_bytes()]);
+    }
+    client.raw(&request(&words));
+    let reply = client.reply();
+    assert!(matches!(reply, Value::Map(_)), "{reply:?}");
+}
+
+fn seeks_the_first(client: &mut Client, timestamps: &[u64], asked: &[u64]) {
+    for time in asked {
+        let first = timestamps.iter().position(|it| it >= time);
+        let first = first.map_or(Value::Null, |at| Value::Integer(i64::try_from(at).unwrap()));
+        let line = format!("ESEEK s TIME {time} PARTITION_KEY {KEY}");
+        assert_eq!(client.call(&line), first, "{line}");
+        assert_eq!(client.call(&format!("EPSEEK {KEY} TIME {time}")), first, "partition, {time}");
+    }
+}
+
+#[test]
+fn the_first_event_at_or_after_a_time_is_found_whatever_the_times() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    let mut times = vec![0, 1000, 2000, 3000, 500, 900];
+    append_at(&mut client, &times);
+    seeks_the_first(&mut client, &times, &[0, 1, 900, 1500, 3000, 3001]);
+    // More than is remembered as one, in an order that nothing can be guessed from.
+    for round in 0..3 {
+        let more: Vec<u64> = (0..5_000).map(|at| at * 7_919 % 10_007 * (1 + round)).collect();
+        append_at(&mut client, &more);
+        times.extend(more);
+        seeks_the_first(
+            &mut client,
+            &times,
+            &[1500, 9_999, 10_006, 10_007, 20_000, 30_018, 30_019],
+        );
+    }
+}

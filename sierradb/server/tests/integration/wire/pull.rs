@@ -1,0 +1,263 @@
+//! EREAD, EALL, ESTREAMS, ESINFO, ESEEK and scans that go backwards.
+
+use std::time::Duration;
+
+use sierradb_protocol::Value;
+
+use crate::wire::harness::{Client, TestServer, get, integer, items, text, timed};
+
+const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
+
+fn append(client: &mut Client, stream: &str, timestamps: &[u64]) {
+    for at in timestamps {
+        let reply = client.call(&format!("EAPPEND {stream} E TIMESTAMP {at} PAYLOAD {at}"));
+        assert!(matches!(reply, Value::Map(_)), "{reply:?}");
+    }
+}
+
+fn versions(reply: &Value) -> Vec<i64> {
+    let events = items(&get(reply, "events"));
+    events.iter().map(|event| integer(&get(event, "stream_version"))).collect()
+}
+
+#[test]
+fn scans_go_backwards_and_has_more_stays_exact() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    append(&mut client, "s", &[1, 2, 3, 4, 5]);
+    let partition = integer(&get(&client.call("ESINFO s"), "partition_id"));
+    for (line, expected, has_more) in [
+        ("ESCAN s + -".to_owned(), vec![4, 3, 2, 1, 0], false),
+        ("ESCAN s - + REV COUNT 2".to_owned(), vec![4, 3], true),
+        ("ESCAN s - 2 REV COUNT 3".to_owned(), vec![2, 1, 0], false),
+        ("ESCAN s 1 3 REV".to_owned(), vec![3, 2, 1], false),
+        (format!("EPSCAN {partition} + - COUNT 1"), vec![4], true),
+        (format!("EPSCAN {partition} 3 + REV"), vec![4, 3], false),
+    ] {
+        let reply = client.call(&line);
+        assert_eq!(versions(&reply), expected, "{line}");
+        assert_eq!(get(&reply, "has_more"), Value::Boolean(has_more), "{line}");
+    }
+    assert_eq!(
+        client.refused("ESCAN s + +"),
+        "INVALIDARG start version cannot be '+': - + reads from the beginning to the end, + - backwards"
+    );
+}
+
+#[test]
+fn a_read_says_where_to_go_on_and_goes_on_there() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    append(&mut client, "a", &[1, 2, 3]);
+    append(&mut client, "b", &[4, 5]);
+    let reply = client.call("EREAD STREAMS a b COUNT 4");
+    assert_eq!(items(&get(&reply, "events")).len(), 4);
+    let next = get(&reply, "next");
+    let (a, b) = (integer(&get(&next, "a")), integer(&get(&next, "b")));
+    assert_eq!(a + b, 4);
+    let rest = client.call(&format!("EREAD STREAMS a b FROM MAP a={a} b={b}"));
+    assert_eq!(items(&get(&rest, "events")).len(), 1);
+    let latest = client.call("EREAD STREAMS a b FROM LATEST");
+    assert_eq!(get(&rest, "next"), get(&latest, "next"));
+    for small in ["EREAD STREAMS a BYTES 1", "EREAD STREAMS a BYTES 0 BLOCK 0"] {
+        assert_eq!(versions(&client.call(small)), [0], "at least one event");
+    }
+    let all = client.call("EREAD PARTITIONS * COUNT 100");
+    assert_eq!(items(&get(&all, "events")).len(), 5);
+    let Value::Map(positions) = get(&all, "next") else { panic!("positions") };
+    assert_eq!(positions.len(), 32);
+}
+
+#[test]
+fn a_blocked_read_wakes_for_its_own_events_and_gives_up_in_time() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    let mut writer = server.resp3();
+    let (reply, took) = timed(|| client.call("EREAD STREAMS s FROM LATEST BLOCK 60"));
+    assert!(versions(&reply).is_empty() && took >= Duration::from_millis(60), "{took:?}");
+    client.send("EREAD STREAMS s FROM 0 BLOCK 0");
+    while !text(&writer.call("INFO clients")).contains("blocked_clients:1") {}
+    let key = text(&get(&writer.call("EAPPEND other E"), "partition_key"));
+    writer.call(&format!("EAPPEND beside E PARTITION_KEY {key}"));
+    append(&mut writer, "s", &[7]);
+    assert_eq!(versions(&client.reply()), [0]);
+    assert!(text(&writer.call("INFO clients")).contains("blocked_clients:0"));
+}
+
+#[test]
+fn a_blocked_read_with_a_request_behind_it_ends_with_its_client() {
+    let server = TestServer::start();
+    let mut other = server.resp3();
+    let mut client = server.resp3();
+    client.send("EREAD PARTITIONS * FROM LATEST BLOCK 0");
+    client.send("EAPPEND s E"); // must wait: the read may want to see what was there before it
+    while !text(&other.call("INFO clients")).contains("blocked_clients:1") {}
+    drop(client);
+    let mut is_gone = || text(&other.call("INFO clients")).contains("connected_clients:1\r\n");
+    for _ in 0..100 {
+        if is_gone() {
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    panic!("it is still counted after ten seconds");
+}
+
+#[test]
+fn a_blocked_read_ends_with_the_server() {
+    let mut server = TestServer::start();
+    let mut client = server.resp3();
+    client.send("EREAD PARTITIONS * FROM LATEST BLOCK 0");
+    let mut other = server.resp3();
+    while !text(&other.call("INFO clients")).contains("blocked_clients:1") {}
+    let ((), took) = timed(|| server.stop());
+    assert!(versions(&client.reply()).is_empty());
+    assert!(took < Duration::from_secs(3), "{took:?}");
+}
+
+#[test]
+fn all_events_come_once_through_cursors() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    for stream in 0..20 {
+        append(&mut client, &format!("s{stream}"), &[1, 2, 3, 4, 5]);
+    }
+    let (mut cursor, mut ids) = ("0".to_owned(), Vec::new());
+    loop {
+        let reply = client.call(&format!("EALL {cursor} COUNT 7"));
+        let events = items(&get(&reply, "events"));
+        assert!(events.len() <= 7);
+        ids.extend(events.iter().map(|event| text(&get(event, "event_id"))));
+        cursor = text(&get(&reply, "cursor"));
+        if get(&reply, "has_more") == Value::Boolean(false) {
+            break;
+        }
+    }
+    assert_eq!(ids.len(), 100);
+    ids.sort();
+    ids.dedup();
+    assert_eq!(ids.len(), 100);
+    append(&mut client, "late", &[9]);
+    let reply = client.call(&format!("EALL {cursor}"));
+    assert_eq!(versions(&reply), [0], "the cursor of the end finds what comes later");
+    let other = TestServer::with("[partition]\ncount = 16");
+    let refused = other.resp3().refused(&format!("EALL {cursor}"));
+    assert!(refused.starts_with("INVALIDARG the cursor belongs to a database of 32"), "{refused}");
+}
+
+#[test]
+fn streams_are_listed_once_by_prefix_too() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    for at in 0..30 {
+        append(&mut client, &format!("user-{at}"), &[1, 2]);
+        append(&mut client, &format!("order-{at}"), &[1]);
+    }
+    client.call(&format!("EAPPEND user-own E PARTITION_KEY {KEY}"));
+    let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
+    loop {
+        let reply = client.call(&format!("ESTREAMS {cursor} PREFIX user- COUNT 4"));
+        let streams = items(&get(&reply, "streams"));
+        assert!(streams.len() <= 4);
+        found.extend(streams.iter().map(|stream| text(&get(stream, "stream_id"))));
+        cursor = text(&get(&reply, "cursor"));
+        if get(&reply, "has_more") == Value::Boolean(false) {
+            break;
+        }
+    }
+    found.sort();
+    let mut expected: Vec<_> = (0..30).map(|at| format!("user-{at}")).collect();
+    expected.push("user-own".to_owned());
+    expected.sort();
+    assert_eq!(found, expected);
+    append(&mut client, "user-new", &[1]);
+    let reply = client.call(&format!("ESTREAMS {cursor}"));
+    let streams = items(&get(&reply, "streams"));
+    assert_eq!(streams.len(), 1);
+    assert_eq!(text(&get(&streams[0], "stream_id")), "user-new");
+}
+
+#[test]
+fn a_stream_is_described_and_searched_by_time() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    assert_eq!(client.call("ESINFO s"), Value::Null);
+    assert_eq!(client.call("ESEEK s TIME 1"), Value::Null);
+    append(&mut client, "s", &[10, 20, 20, 30, 40]);
+    let about = client.call("ESINFO s");
+    for (name, expected) in [("stream_version", 4), ("first_timestamp", 10), ("last_timestamp", 40)]
+    {
+        assert_eq!(integer(&get(&about, name)), expected, "{name}");
+    }
+    let partition = integer(&get(&about, "partition_id"));
+    for (time, expected) in [(0, 0), (10, 0), (11, 1), (20, 1), (21, 3), (40, 4)] {
+        assert_eq!(client.call(&format!("ESEEK s TIME {time}")), Value::Integer(expected));
+        let line = format!("EPSEEK {partition} TIME {time}");
+        assert_eq!(client.call(&line), Value::Integer(expected));
+    }
+    assert_eq!(client.call("ESEEK s TIME 41"), Value::Null);
+    assert_eq!(client.call(&format!("ESINFO s PARTITION_KEY {KEY}")), Value::Null);
+}
+
+/// Calls again and again with the last cursor. The names of what came, until a call is refused, and why it was.
+fn until_refused(client: &mut Client, command: &str, (list, name): (&str, &str)) -> Vec<String> {
+    let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
+    loop {
+        let reply = client.call(&format!("{command} {cursor} COUNT 7"));
+        if let Value::Error { code, text } = reply {
+            assert_eq!(code.to_string(), "READERR", "{text}");
+            return found;
+        }
+        assert_eq!(get(&reply, "has_more"), Value::Boolean(true), "there is the damage to tell");
+        found.extend(items(&get(&reply, list)).iter().map(|it| text(&get(it, name))));
+        cursor = text(&get(&reply, "cursor"));
+    }
+}
+
+#[test]
+fn what_is_sound_comes_before_the_damage_is_told() {
+    let mut server = TestServer::with("[segment]\nsize_bytes = 131072\npreallocate = 'reserve'");
+    let mut client = server.resp3();
+    let sound: Vec<String> = (10..40).map(|at| format!("sound-{at}")).collect();
+    for stream in &sound {
+        append(&mut client, stream, &[1]);
+    }
+    let payload = vec![b'x'; 20_000];
+    for _ in 0..40 {
+        client.call_words(&[b"EAPPEND", b"s", b"E", b"PAYLOAD", &payload]);
+    }
+    server.restart_after(|dir| {
+        let buckets = std::fs::read_dir(dir.join("buckets")).unwrap();
+        let segments = buckets.map(|bucket| bucket.unwrap().path().join("0000000002.seg"));
+        let damaged = segments.filter(|segment| segment.exists()).collect::<Vec<_>>();
+        let mut bytes = std::fs::read(&damaged[0]).unwrap();
+        bytes[70_000] ^= 1;
+        std::fs::write(&damaged[0], bytes).unwrap();
+    });
+    let mut client = server.resp3();
+    client.call("EPSUB * FROM 0");
+    let mut pushed = Vec::new();
+    loop {
+        let frame = items(&client.reply());
+        match &*text(&frame[0]) {
+            "message" => pushed.push(text(&get(&frame[3], "stream_id"))),
+            "error" => break,
+            _ => {}
+        }
+    }
+    pushed.retain(|stream| stream != "s");
+    pushed.sort();
+    assert_eq!(pushed, sound, "by a subscription, too");
+    let mut found = until_refused(&mut client, "EALL", ("events", "stream_id"));
+    let of_s = found.extract_if(.., |it| *it == "s").count();
+    assert!((1..39).contains(&of_s), "{of_s} events came before the damage");
+    found.sort();
+    assert_eq!(found, sound);
+    let mut streams = until_refused(&mut client, "ESTREAMS", ("streams", "stream_id"));
+    streams.sort();
+    assert_eq!(streams, ["s".to_owned()].into_iter().chain(sound).collect::<Vec<_>>());
+    let refused = client.refused(&format!("EREAD STREAMS sound-10 s FROM MAP sound-10=1 s={of_s}"));
+    assert!(refused.starts_with("READERR"), "{refused}");
+    let rest = client.call(&format!("EREAD STREAMS s sound-10 FROM MAP sound-10=0 s={of_s}"));
+    assert_eq!(versions(&rest), [0]);
+}

@@ -1,0 +1,48 @@
+//! A server with several threads: what the simulator, which has one, cannot see.
+
+use sierradb_protocol::Value;
+
+use crate::wire::harness::{Client, TestServer, integer};
+
+const WRITERS: usize = 6;
+const APPENDS: usize = 420;
+const PIPELINE: usize = 7;
+
+fn write(mut client: Client, number: usize) {
+    for round in 0..APPENDS / PIPELINE {
+        for nth in 0..PIPELINE {
+            client.send(&format!("EAPPEND s{number}-{nth} E PAYLOAD {round}"));
+        }
+        for _ in 0..PIPELINE {
+            let reply = client.reply();
+            assert!(matches!(reply, Value::Map(_)), "{reply:?}");
+        }
+    }
+}
+
+#[test]
+fn whoever_waits_is_woken_whichever_thread_does_the_work() {
+    let server = TestServer::with("[threads]\nserve = 4\nwrite = 2");
+    std::thread::scope(|scope| {
+        for window in ["", "", " WINDOW 5"] {
+            let mut follower = server.resp3();
+            follower.send(&format!("EPSUB * FROM 0{window}"));
+            let id = crate::wire::harness::text(&follower.reply());
+            follower.reply();
+            scope.spawn(move || {
+                for cursor in 0..i64::try_from(WRITERS * APPENDS).unwrap() {
+                    assert_eq!(follower.frame().cursor, cursor);
+                    if !window.is_empty() && cursor % 5 == 4 {
+                        follower.send(&format!("EACK {id} {cursor}"));
+                        assert_eq!(follower.reply(), crate::wire::harness::ok());
+                    }
+                }
+            });
+        }
+        for number in 0..WRITERS {
+            let client = server.resp3();
+            scope.spawn(move || write(client, number));
+        }
+    });
+    assert_eq!(integer(&server.resp3().call("DBSIZE")), i64::try_from(WRITERS * PIPELINE).unwrap());
+}

@@ -1,0 +1,250 @@
+//! MULTI … EXEC: one transaction, all or nothing.
+
+use std::time::{Duration, Instant};
+
+use sierradb_protocol::Value;
+
+use crate::wire::harness::{Client, TestServer, get, integer, items, ok, request, text};
+
+const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
+const OTHER: &str = "550e8400-e29b-41d4-a716-446655440001";
+const RULE: &str = "MULTI takes appends of one partition key: give EAPPENDs of different streams the \
+                    same PARTITION_KEY or use EMAPPEND, and send everything else without MULTI \
+                    (redis-py: pipeline(transaction=False))";
+
+fn queued() -> Value {
+    Value::Simple("QUEUED".to_owned())
+}
+
+/// Sends all lines at once; the replies of all but EXEC, and that of EXEC.
+fn execute(client: &mut Client, lines: &[&str]) -> (Vec<Value>, Value) {
+    client.send("MULTI");
+    lines.iter().for_each(|line| client.send(line));
+    client.send("EXEC");
+    assert_eq!(client.reply(), ok());
+    let replies = lines.iter().map(|_| client.reply()).collect();
+    (replies, client.reply())
+}
+
+fn error(value: &Value) -> String {
+    match value {
+        Value::Error { code, text } => format!("{code} {text}"),
+        other => panic!("{other:?} is no error"),
+    }
+}
+
+#[test]
+fn appends_between_multi_and_exec_are_one_transaction_with_a_reply_each() {
+    let server = TestServer::start();
+    for mut client in [server.connect(), server.resp3()] {
+        let stream = format!("s{}", client.local_addr().port());
+        let single = format!("EAPPEND {stream} A PARTITION_KEY {KEY} EXPECTED_VERSION empty");
+        let several = format!("EMAPPEND {KEY} {stream} B EXPECTED_VERSION 0 x{stream} C");
+        let last = format!("EAPPEND {stream} D PARTITION_KEY {KEY} EXPECTED_VERSION 1");
+        let (replies, done) = execute(&mut client, &[&single, &several, &last]);
+        assert_eq!(replies, [queued(), queued(), queued()]);
+        let [first, second, third] = &items(&done)[..] else { panic!("{done:?}") };
+        let start = integer(&get(first, "partition_sequence"));
+        assert_eq!(integer(&get(first, "stream_version")), 0);
+        assert_eq!(integer(&get(second, "first_partition_sequence")), start + 1);
+        assert_eq!(integer(&get(second, "last_partition_sequence")), start + 2);
+        let events = items(&get(second, "events"));
+        let versions: Vec<_> =
+            events.iter().map(|it| integer(&get(it, "stream_version"))).collect();
+        assert_eq!(versions, [1, 0]);
+        assert_eq!(text(&get(&events[1], "stream_id")), format!("x{stream}"));
+        assert_eq!(integer(&get(third, "partition_sequence")), start + 3);
+        assert_eq!(integer(&get(third, "stream_version")), 2);
+        let read = client.call(&format!("EPSCAN {KEY} {start} +"));
+        let ids: Vec<_> = items(&get(&read, "events"))
+            .iter()
+            .map(|it| text(&get(it, "transaction_id")))
+            .collect();
+        assert_eq!(ids.len(), 4);
+        assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
+    }
+}
+
+#[test]
+fn events_of_one_stream_need_no_key() {
+    let server = TestServer::start();
+    let (_, done) = execute(&mut server.resp3(), &["EAPPEND a A", "EAPPEND a B PAYLOAD x"]);
+    let versions: Vec<_> =
+        items(&done).iter().map(|it| integer(&get(it, "stream_version"))).collect();
+    assert_eq!(versions, [0, 1]);
+    assert_eq!(server.resp3().call("ESVER a"), Value::Integer(1));
+}
+
+#[test]
+fn a_transaction_that_is_refused_leaves_no_trace() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    let (replies, done) = execute(&mut client, &["EAPPEND a A", "EAPPEND a B EXPECTED_VERSION 7"]);
+    assert_eq!(replies, [queued(), queued()]);
+    assert!(error(&done).starts_with("WRONGVER current stream version is 0 but expected 7"));
+    let foreign = format!("EAPPEND a A PARTITION_KEY {OTHER}");
+    let several = format!("EMAPPEND {KEY} a A");
+    for stray in ["EAPPEND b B", "ESCAN a - +", "ESUB a", "HELLO 3", &foreign, &several] {
+        let (replies, done) = execute(&mut client, &["EAPPEND a A", stray, "EAPPEND a B"]);
+        assert_eq!(replies[0], queued());
+        assert_eq!(error(&replies[1]), format!("INVALIDARG {RULE}"), "{stray}");
+        assert_eq!(replies[2], queued());
+        assert_eq!(error(&done), format!("EXECABORT Transaction discarded because of: {RULE}"));
+    }
+    for (broken, text) in [
+        ("GET a", "ERR unknown command"),
+        ("EAPPEND a", "ERR wrong number"),
+        ("EAPPEND a A EVENT_ID x", "INVALIDARG invalid event id"),
+    ] {
+        let (replies, done) = execute(&mut client, &["EAPPEND a A", broken]);
+        assert!(error(&replies[1]).starts_with(text), "{broken}");
+        assert_eq!(error(&done), "EXECABORT Transaction discarded because of previous errors.");
+    }
+    assert_eq!(client.call("ESVER a"), Value::Null);
+    assert_eq!(client.call("DBSIZE"), Value::Integer(0));
+}
+
+#[test]
+fn the_same_ids_get_the_same_reply_again() {
+    let server = TestServer::start();
+    let (one, two) =
+        (format!("EAPPEND a A EVENT_ID {KEY}"), format!("EAPPEND a B EVENT_ID {OTHER}"));
+    let (_, first) = execute(&mut server.resp3(), &[&one, &two]);
+    assert_eq!(items(&first).len(), 2);
+    let (_, again) = execute(&mut server.resp3(), &[&one, &two]);
+    assert_eq!(again, first);
+    let (_, other) = execute(&mut server.resp3(), &[&one, "EAPPEND a C"]);
+    assert!(error(&other).starts_with("DUPEVENT "), "{other:?}");
+    assert_eq!(server.resp3().call("ESVER a"), Value::Integer(1));
+}
+
+#[test]
+fn the_rest_is_as_with_redis() {
+    let server = TestServer::start();
+    let mut client = server.connect();
+    assert_eq!(client.refused("EXEC"), "ERR EXEC without MULTI");
+    assert_eq!(client.refused("DISCARD"), "ERR DISCARD without MULTI");
+    assert_eq!(client.call("UNWATCH"), ok());
+    let no_watch = "ERR WATCH is not supported: give the append an EXPECTED_VERSION instead";
+    assert_eq!(client.refused("WATCH a"), no_watch);
+    assert_eq!(execute(&mut client, &[]).1, Value::Array(vec![]));
+
+    client.call("MULTI");
+    assert_eq!(client.refused("MULTI"), "ERR MULTI calls can not be nested");
+    assert_eq!(client.refused("WATCH a"), no_watch);
+    for line in ["EAPPEND a A", "PING", "UNWATCH", "ECHO x"] {
+        assert_eq!(client.call(line), queued(), "{line}");
+    }
+    let listed = text(&server.connect().call("CLIENT LIST"));
+    assert!(listed.contains(" flags=x ") && listed.contains(" multi=4 "), "{listed}");
+    let done = items(&client.call("EXEC"));
+    assert_eq!(integer(&get(&done[0], "stream_version")), 0);
+    assert_eq!(done[1..], [Value::Simple("PONG".into()), ok(), Value::Bulk("x".into())]);
+    assert!(text(&client.call("CLIENT INFO")).contains(" flags=N "));
+
+    client.call("MULTI");
+    assert_eq!(client.call("EAPPEND a B"), queued());
+    assert_eq!(client.call("DISCARD"), ok());
+    client.call("MULTI");
+    assert_eq!(client.call("EAPPEND a B"), queued());
+    assert_eq!(client.call("RESET"), Value::Simple("RESET".into()));
+    assert_eq!(client.refused("EXEC"), "ERR EXEC without MULTI");
+    client.call("MULTI");
+    assert_eq!(
+        client.refused("EXEC x"),
+        "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command"
+    );
+    assert_eq!(client.refused("DISCARD"), "ERR DISCARD without MULTI");
+    client.call("MULTI");
+    assert_eq!(client.call("EAPPEND a B"), queued());
+    assert_eq!(client.call("QUIT"), ok());
+    assert!(client.rest().is_empty());
+    assert_eq!(server.resp3().call("ESVER a"), Value::Integer(0));
+}
+
+#[test]
+fn a_connection_lost_before_exec_leaves_no_trace() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    client.call("MULTI");
+    assert_eq!(client.call("EAPPEND a A"), queued());
+    drop(client);
+    let mut other = server.resp3();
+    let deadline = Instant::now() + Duration::from_secs(10);
+    while text(&other.call("CLIENT LIST")).contains(" flags=x ") {
+        assert!(Instant::now() < deadline, "the connection is still there");
+    }
+    assert_eq!(other.call("ESVER a"), Value::Null);
+    assert_eq!(integer(&get(&other.call("EAPPEND a B"), "partition_sequence")), 0);
+}
+
+#[test]
+fn a_queue_holds_one_transaction_and_no_more() {
+    let server = TestServer::with("[append]\nmax_transaction_bytes = 65536");
+    let mut client = server.resp3();
+    let payload = vec![b'x'; 30_000];
+    let append: &[&[u8]] = &[b"EAPPEND", b"s", b"A", b"PAYLOAD", &payload];
+    client.call("MULTI");
+    assert_eq!([client.call_words(append), client.call_words(append)], [queued(), queued()]);
+    let refused = error(&client.call_words(append));
+    let text = refused.strip_prefix("INVALIDARG ").unwrap();
+    assert!(
+        text.starts_with("transaction of 90390 bytes exceeds the limit of 65536 bytes"),
+        "{text}"
+    );
+    let aborted = format!("EXECABORT Transaction discarded because of: {text}");
+    assert_eq!(client.refused("EXEC"), aborted);
+    client.call("MULTI");
+    client.call_words(append);
+    client.call_words(append);
+    assert_eq!(items(&client.call("EXEC")).len(), 2);
+}
+
+#[test]
+fn transactions_of_a_pipeline_share_syncs_and_are_counted_as_with_redis() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    let mut bytes = Vec::new();
+    for _ in 0..500 {
+        for words in [&[&b"MULTI"[..]][..], &[b"EAPPEND", b"s", b"A"], &[b"EXEC"]] {
+            bytes.extend_from_slice(&request(words));
+        }
+    }
+    let before = Instant::now();
+    client.raw(&bytes);
+    for version in 0..500 {
+        assert_eq!([client.reply(), client.reply()], [ok(), queued()]);
+        assert_eq!(integer(&get(&items(&client.reply())[0], "stream_version")), version);
+    }
+    assert!(before.elapsed() < Duration::from_secs(2), "{:?}", before.elapsed());
+    execute(&mut client, &["EAPPEND s A", "DISCARD"]);
+    let info = text(&client.call("INFO commandstats"));
+    for counted in
+        ["cmdstat_eappend:calls=500,", "cmdstat_exec:calls=501,", "cmdstat_multi:calls=501,"]
+    {
+        assert!(info.contains(counted), "{counted}\n{info}");
+    }
+}
+
+#[test]
+fn a_refused_exec_or_discard_ends_the_transaction() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    client.call("ACL SETUSER ann on nopass ~* +@all -exec -discard");
+    client.call("AUTH ann any");
+    let endings = [
+        (
+            "EXEC",
+            "EXECABORT Transaction discarded because of: NOPERM User ann has no permissions to run the 'exec' command",
+        ),
+        ("DISCARD", "NOPERM User ann has no permissions to run the 'discard' command"),
+        ("DISCARD now", "ERR wrong number of arguments for 'discard' command"),
+    ];
+    for ((ending, error), version) in endings.into_iter().zip(0..) {
+        assert_eq!(client.call("MULTI"), ok());
+        client.call("EAPPEND s Queued");
+        assert_eq!(client.refused(ending), error);
+        assert_eq!(integer(&get(&client.call("EAPPEND s Plain"), "stream_version")), version);
+    }
+    assert!(client.refused("EXEC").starts_with("NOPERM "), "no transaction was discarded");
+}

@@ -1,0 +1,367 @@
+//! `sierradb dump` and `sierradb import`, as people use them.
+
+use std::io::Write;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use serde_json::{Value as Json, json};
+use sierradb_protocol::Value;
+
+use crate::wire::harness::{Client, TestServer, get, integer, items, text};
+use crate::wire::process::{Process, command};
+
+/// The binary as a client of that server.
+fn tool(server: &TestServer, dir: &Path, words: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_sierradb"));
+    let address = server.addr().to_string();
+    command.env_clear().current_dir(dir).args(words).args(["--server", &address]);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+fn run(mut command: Command, input: &str) -> Output {
+    let mut child = command.spawn().unwrap();
+    let mut stdin = child.stdin.take().unwrap();
+    let input = input.to_owned();
+    // It may end without reading everything.
+    let writer = std::thread::spawn(move || drop(stdin.write_all(input.as_bytes())));
+    let output = child.wait_with_output().unwrap();
+    writer.join().unwrap();
+    output
+}
+
+/// Exit code and stderr of an import of stdin.
+fn import(server: &TestServer, input: &str, more: &[&str]) -> (i32, String) {
+    let words = [&["import", "-"], more].concat();
+    ended(&run(tool(server, Path::new("/"), &words), input))
+}
+
+/// Without the lines that come only if it takes long.
+fn ended(output: &Output) -> (i32, String) {
+    let said = String::from_utf8_lossy(&output.stderr);
+    let lines = said.split_inclusive('\n').filter(|line| !line.starts_with("so far, "));
+    (output.status.code().unwrap(), lines.collect())
+}
+
+fn dump(server: &TestServer, more: &[&str]) -> String {
+    let output = run(tool(server, Path::new("/"), &[&["dump"], more].concat()), "");
+    assert_eq!(ended(&output), (0, String::new()));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// What a dump says, with the transactions named by their order: a new database gives them other ids.
+fn history(dump: &str) -> Vec<Json> {
+    let mut transactions = Vec::new();
+    let lines = dump.lines().map(|line| {
+        let mut event: Json = serde_json::from_str(line).unwrap();
+        let id = event["transaction_id"].take();
+        let place = transactions.iter().position(|it| *it == id).unwrap_or_else(|| {
+            transactions.push(id);
+            transactions.len() - 1
+        });
+        event["transaction_id"] = json!(place);
+        event
+    });
+    lines.collect()
+}
+
+fn payloads(client: &mut Client, stream: &str) -> Vec<String> {
+    let reply = client.call(&format!("ESCAN {stream} - + COUNT 100000"));
+    items(&get(&reply, "events")).iter().map(|event| text(&get(event, "payload"))).collect()
+}
+
+/// Lines without versions and ids, whose payloads count up in each stream.
+fn counted(events: u64, streams: u64, place: impl Fn(u64) -> (u64, u64)) -> String {
+    let line = |nth| {
+        let (stream, number) = place(nth);
+        assert!(stream < streams);
+        format!("{{\"stream_id\":\"s{stream}\",\"event_name\":\"E\",\"payload\":{number}}}\n")
+    };
+    (0..events).map(line).collect()
+}
+
+#[test]
+fn a_dump_becomes_an_equal_history() {
+    let (old, new) = (TestServer::start(), TestServer::start());
+    let mut client = old.resp3();
+    for nth in 0..300 {
+        client.call(&format!(
+            "EAPPEND user-{} E PAYLOAD '{{\"n\": {nth}.0}}' TIMESTAMP {nth}",
+            nth % 7
+        ));
+        let key = "550e8400-e29b-41d4-a716-446655440000";
+        client.call(&format!("EMAPPEND {key} order A METADATA é stock B PAYLOAD {nth} order C"));
+    }
+    client.call_words(&[b"EAPPEND", b"odd \"\n", b"E", b"PAYLOAD", &[0xFF, 0, 1]]);
+    let dumped = dump(&old, &[]);
+    assert_eq!(dumped.lines().count(), 1_201);
+
+    let (code, said) = import(&new, &dumped, &[]);
+    assert_eq!((code, said.as_str()), (0, "1,201 events are stored: 1,201 new, 0 from before\n"));
+    assert_eq!(history(&dump(&new, &[])), history(&dumped));
+    // However often, and also if lines are sorted so that transactions are torn.
+    let (code, said) = import(&new, &dumped, &[]);
+    assert_eq!((code, said.as_str()), (0, "1,201 events are stored: 0 new, 1,201 from before\n"));
+    let mut sorted: Vec<_> = dumped.lines().collect();
+    sorted.sort_by_key(|line| line.find("\"stream_id\":\"order").is_some());
+    let (code, said) = import(&new, &sorted.join("\n"), &[]);
+    assert_eq!((code, said.as_str()), (0, "1,201 events are stored: 0 new, 1,201 from before\n"));
+    assert_eq!(history(&dump(&new, &[])), history(&dumped));
+}
+
+#[test]
+fn a_later_dump_over_an_earlier_one_keeps_the_order_of_partitions() {
+    let (old, new) = (TestServer::start(), TestServer::start());
+    let mut client = old.resp3();
+    let mut add = |streams: &[u8]| {
+        for stream in streams {
+            let key = "550e8400-e29b-41d4-a716-446655440000";
+            client.call(&format!("EAPPEND s{stream} E PARTITION_KEY {key} PAYLOAD x"));
+        }
+        dump(&old, &[])
+    };
+    let earlier = add(&[0, 1]);
+    let later = add(&[0, 2, 1, 3, 2, 0]);
+    assert_eq!(import(&new, &earlier, &[]).0, 0);
+    let (code, said) = import(&new, &later, &[]);
+    assert_eq!((code, said.as_str()), (0, "8 events are stored: 6 new, 2 from before\n"));
+    assert_eq!(history(&dump(&new, &[])), history(&later));
+}
+
+#[test]
+fn neighbours_with_versions_may_stand_in_any_order() {
+    let (old, new) = (TestServer::start(), TestServer::start());
+    let mut client = old.resp3();
+    (0..300).for_each(|nth| drop(client.call(&format!("EAPPEND s{} E PAYLOAD {nth}", nth % 2))));
+    let dumped = dump(&old, &[]);
+    let reversed: Vec<_> = dumped.lines().rev().collect();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), reversed.join("\n")).unwrap();
+    let words = ["import", file.path().to_str().unwrap()];
+    let (code, said) = ended(&run(tool(&new, Path::new("/"), &words), ""));
+    assert_eq!((code, said.as_str()), (0, "300 events are stored: 300 new, 0 from before\n"));
+    assert_eq!(payloads(&mut new.resp3(), "s1"), payloads(&mut client, "s1"));
+}
+
+#[test]
+fn versions_are_held_against_the_stream() {
+    let (old, new) = (TestServer::start(), TestServer::start());
+    let mut client = old.resp3();
+    (0..3).for_each(|nth| drop(client.call(&format!("EAPPEND s E PAYLOAD {nth}"))));
+    let dumped = dump(&old, &[]);
+    let last = dumped.lines().last().unwrap();
+
+    let (code, said) = import(&new, last, &[]);
+    assert_eq!(code, 3);
+    assert!(
+        said.contains("line 1: WRONGVER current stream version is empty but expected 1"),
+        "{said}"
+    );
+    assert!(said.contains("--renumber") && said.contains("0 events are stored"), "{said}");
+    assert_eq!(new.resp3().call("ESVER s"), Value::Null);
+
+    assert_eq!(import(&new, last, &["--renumber"]).0, 0);
+    assert_eq!(payloads(&mut new.resp3(), "s"), ["2"]);
+    let (code, said) = import(&new, &dumped, &[]);
+    assert_eq!(code, 3);
+    assert!(
+        said.contains("line 1: WRONGVER current stream version is 0 but expected empty"),
+        "{said}"
+    );
+    assert_eq!(import(&new, &dumped, &["--renumber"]).0, 0);
+    assert_eq!(payloads(&mut new.resp3(), "s"), ["2", "0", "1"]);
+}
+
+#[test]
+fn events_without_ids_are_known_by_content_and_place() {
+    let server = TestServer::start();
+    let dir = tempfile::tempdir().unwrap();
+    let line = |stream: &str| format!("{{\"stream_id\":\"{stream}\",\"event_name\":\"E\"}}\n");
+    let write = |name: &str, text: &str| {
+        let path = dir.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+    };
+    write("x/a.jsonl", &[line("x"), line("both"), line("both")].concat());
+    write("y/a.jsonl", &[line("y"), line("both"), line("both")].concat());
+    let import = |file: &str, more: &[&str]| {
+        ended(&run(tool(&server, dir.path(), &[&["import", file], more].concat()), ""))
+    };
+    let stored = |new, before| {
+        format!("{} events are stored: {new} new, {before} from before\n", new + before)
+    };
+    let mut versions = {
+        let mut client = server.resp3();
+        move || ["x", "y", "both"].map(|stream| client.call(&format!("ESVER {stream}")))
+    };
+    assert_eq!(import("x/a.jsonl", &[]), (0, stored(3, 0)));
+    for again in ["./x/a.jsonl", "x/../x/a.jsonl", dir.path().join("x/a.jsonl").to_str().unwrap()] {
+        let (code, said) = import(again, &[]);
+        assert!(
+            code == 0 && said.starts_with(&stored(0, 3)) && said.contains("--source"),
+            "{said}"
+        );
+    }
+    assert_eq!(import("y/a.jsonl", &[]), (0, stored(3, 0)), "another file with equal lines");
+    write("x/a.jsonl", &[line("x"), line("both"), line("both"), line("x")].concat());
+    assert!(import("x/a.jsonl", &[]).1.starts_with(&stored(1, 3)), "a file that has grown");
+    let integers = [1, 0, 3].map(Value::Integer);
+    assert_eq!(versions(), integers);
+    assert_eq!(import("x/a.jsonl", &["--source", "other"]), (0, stored(4, 0)));
+}
+
+#[test]
+fn streams_keep_their_order_whatever_the_order_of_lines() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    for (source, streams, lines) in [
+        ("one stream", 1, counted(5_000, 1, |nth| (0, nth))),
+        ("in turns", 50, counted(5_000, 50, |nth| (nth % 50, nth / 50))),
+        ("one by one", 50, counted(5_000, 50, |nth| (nth / 100, nth % 100))),
+    ] {
+        // A part of it is there already, as after an import that was interrupted.
+        let part: String = lines.split_inclusive('\n').take(2_345).collect();
+        let before = integer_or(&client.call("ESVER s0"));
+        assert_eq!(import(&server, &part, &["--source", source]).0, 0);
+        let (code, said) = import(&server, &lines, &["--source", source]);
+        assert!(
+            code == 0 && said.starts_with("5,000 events are stored: 2,655 new, 2,345"),
+            "{said}"
+        );
+        let found = payloads(&mut client, "s0").split_off(before);
+        let expected = (0..5_000 / streams).map(|number| number.to_string());
+        assert_eq!(found, expected.collect::<Vec<_>>());
+    }
+}
+
+fn integer_or(value: &Value) -> usize {
+    if *value == Value::Null { 0 } else { usize::try_from(integer(value) + 1).unwrap() }
+}
+
+#[test]
+fn a_fault_is_told_with_its_line_and_the_import_goes_on_from_there() {
+    let server = TestServer::start();
+    let lines = counted(100, 1, |nth| (0, nth));
+    let broken = lines.replacen("\"payload\":57", "\"data\":57", 1);
+    let (code, said) = import(&server, &broken, &[]);
+    assert_eq!(code, 3);
+    assert!(said.contains("line 58: unknown field 'data': did you mean payload?"), "{said}");
+    assert!(said.contains("57 events are stored: 57 new"), "{said}");
+    assert!(import(&server, &lines, &[]).1.starts_with("100 events are stored: 43 new, 57 from"));
+    let expected: Vec<_> = (0..100).map(|number: u64| number.to_string()).collect();
+    assert_eq!(payloads(&mut server.resp3(), "s0"), expected);
+}
+
+#[test]
+fn what_cannot_begin_says_so_at_once() {
+    let mut server = TestServer::start();
+    let begin = Instant::now();
+    let folder = ended(&run(tool(&server, Path::new("/"), &["import", "/tmp"]), ""));
+    assert!(folder.0 == 3 && folder.1.contains("Is a directory"), "{folder:?}");
+    let absent = tool(&server, Path::new("/"), &["import", "-"]);
+    server.stop();
+    let absent = ended(&run(absent, "{}"));
+    assert!(absent.0 == 3 && absent.1.contains("no server answers at 127.0.0.1"), "{absent:?}");
+    assert!(begin.elapsed().as_secs() < 5, "{:?}", begin.elapsed());
+}
+
+#[test]
+fn a_dump_takes_times_and_goes_on_behind_damage() {
+    let mut server = TestServer::start();
+    let mut client = server.resp3();
+    for nth in 0..20_u64 {
+        client.call(&format!(
+            "EAPPEND user-123 E PAYLOAD {nth} TIMESTAMP {}",
+            1_729_247_400_000 + nth
+        ));
+    }
+    let some = dump(&server, &["--since", "2024-10-18T10:30:00.015Z", "--until", "1729247400018"]);
+    let versions: Vec<_> =
+        history(&some).iter().map(|event| event["stream_version"].clone()).collect();
+    assert_eq!(versions, [15, 16, 17]);
+    let asked = text(&client.call("INFO commandstats"));
+    assert!(asked.contains("cmdstat_epseek:"), "what is older is not read: {asked}");
+    let seconds = run(tool(&server, Path::new("/"), &["dump", "--until", "1729247400"]), "");
+    let (code, said) = ended(&seconds);
+    assert!(code == 2 && said.contains("looks like seconds"), "{said}");
+
+    // The first frame, which the checkpoint covers.
+    server.restart_after(|dir| {
+        let path = dir.join("buckets/00001/0000000001.seg");
+        let mut bytes = std::fs::read(&path).unwrap();
+        bytes[4096 + 100] ^= 1;
+        std::fs::write(&path, bytes).unwrap();
+    });
+    server.resp3().call("EAPPEND user-1 E");
+    let (code, said) = ended(&run(tool(&server, Path::new("/"), &["dump"]), ""));
+    assert!(code == 3 && said.contains("READERR") && said.contains("--skip-damaged"), "{said}");
+    let rest = run(tool(&server, Path::new("/"), &["dump", "--skip-damaged"]), "");
+    let (code, said) = ended(&rest);
+    assert!(
+        code == 2 && said.contains("left out: partition 21, sequences 0 to 0: READERR"),
+        "{said}"
+    );
+    assert_eq!(String::from_utf8(rest.stdout).unwrap().lines().count(), 20);
+}
+
+#[test]
+fn an_import_outlives_the_death_of_either_end() {
+    let dir = tempfile::tempdir().unwrap();
+    let lines = counted(8_000, 1, |nth| (0, nth));
+    std::fs::write(dir.path().join("a.jsonl"), &lines).unwrap();
+    let server = Process::start(dir.path(), &[]);
+    let address = server.addr.to_string();
+    let import = || {
+        let mut command = command(dir.path(), &["import", "a.jsonl", "--server", &address]);
+        command.spawn().unwrap()
+    };
+    let wait_for = |server: &Process, events| {
+        let mut client = server.resp3();
+        while integer_or(&client.call("ESVER s0")) < events {}
+    };
+    let mut killed = import();
+    wait_for(&server, 100);
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+    let child = import();
+    wait_for(&server, 3_000);
+    server.signal("KILL");
+    server.end();
+    let again = ["--dir", "./data", "--client-address", &address];
+    let server = Process::launch(command(dir.path(), &again));
+    let (code, said) = ended(&child.wait_with_output().unwrap());
+    assert!(code == 0 && said.contains("8,000 events are stored"), "{said}");
+    let expected: Vec<_> = (0..8_000).map(|number: u64| number.to_string()).collect();
+    assert!(payloads(&mut server.resp3(), "s0") == expected);
+}
+
+#[test]
+fn all_parts_of_a_dump_end_at_one_moment() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    // What lies between the partitions of the two streams, 6 and 31, takes a while to dump.
+    let payload = "x".repeat(1_000);
+    (0..10_000).for_each(|_| client.send(&format!("EAPPEND s1 E PAYLOAD {payload}")));
+    (0..10_000).for_each(|_| drop(client.reply()));
+    let is_over = AtomicBool::new(false);
+    let dumped = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                client.call("EAPPEND my-stream E");
+                client.call("EAPPEND orders E");
+            }
+        });
+        while server.resp3().call("ESVER orders") == Value::Null {}
+        let dumped = dump(&server, &[]);
+        is_over.store(true, Ordering::Relaxed);
+        dumped
+    });
+    let count = |stream: &str| dumped.matches(&format!("\"stream_id\":\"{stream}\"")).count();
+    let [first, last] = ["my-stream", "orders"].map(count);
+    assert!(first.abs_diff(last) <= 2, "{first} and {last}");
+    let more =
+        ["my-stream", "orders"].map(|stream| integer(&client.call(&format!("ESVER {stream}"))));
+    assert!(more[1] > i64::try_from(last + 5).unwrap(), "{last}, then {more:?}: nothing happened");
+}

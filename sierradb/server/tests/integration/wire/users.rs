@@ -1,0 +1,391 @@
+//! Users: their logins, their file, and what they are told. Who may do what is the simulator's lane 6.
+
+use std::os::unix::fs::PermissionsExt;
+
+use sierradb_protocol::Value;
+
+use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
+use crate::wire::process::{Process, command, refused};
+
+const FLAGS: [&str; 4] = ["--dir", "./data", "--client-address", "127.0.0.1:0"];
+
+const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
+
+fn logged_in(server: &TestServer, login: &str) -> Client {
+    let mut client = server.resp3();
+    assert_eq!(client.call(&format!("AUTH {login}")), ok());
+    client
+}
+
+fn lines(value: &Value) -> Vec<String> {
+    items(value).iter().map(text).collect()
+}
+
+#[test]
+fn a_user_outlives_a_restart_and_its_password_is_stored_nowhere() {
+    let mut server = TestServer::start();
+    assert_eq!(
+        server.resp3().call("ACL SETUSER board on >hush %R~order-* +@read +@connection"),
+        ok()
+    );
+    let file = std::fs::read_to_string(server.dir().join("users.acl")).unwrap();
+    assert!(!file.contains("hush"), "{file}");
+    assert_eq!(file.contains(" #$argon2id$"), cfg!(feature = "argon2"), "{file}");
+    server.restart();
+    let mut board = server.connect();
+    // In one piece: what follows a login waits for it, however long its hash takes.
+    board.raw(b"AUTH board wrong\r\nACL WHOAMI\r\nAUTH board hush\r\nACL WHOAMI\r\nESVER order-1\r\nESVER salary-1\r\n");
+    board.expect_bytes(
+        b"-WRONGPASS invalid username-password pair or user is disabled.\r\n$7\r\ndefault\r\n+OK\r\n$5\r\nboard\r\n$-1\r\n\
+          -NOPERM User board has no permissions to read the stream 'salary-1'\r\n",
+    );
+    assert_eq!(
+        board.refused("EAPPEND order-1 A"),
+        "NOPERM User board has no permissions to run the 'eappend' command"
+    );
+    assert!(board.refused("CLIENT KILL ID 1").contains("'client|kill'"));
+    assert!(board.refused("ESVER salary-1").starts_with("NOPERM "));
+
+    let mut owner = server.resp3();
+    let told = |entry: &Value| {
+        let [reason, object, user] =
+            ["reason", "object", "username"].map(|key| text(&get(entry, key)));
+        format!("{} {reason} {object} {user}", integer(&get(entry, "count")))
+    };
+    let log: Vec<_> = items(&owner.call("ACL LOG")).iter().map(told).collect();
+    assert_eq!(
+        log,
+        [
+            "2 key salary-1 board",
+            "1 command client|kill board",
+            "1 command eappend board",
+            "1 auth AUTH board"
+        ]
+    );
+    assert_eq!(text(&get(&owner.call("ACL GETUSER board"), "keys")), "%R~order-*");
+    assert!(text(&owner.call("CLIENT LIST")).contains(" user=board "));
+    assert_eq!(owner.call("ACL DELUSER board nobody"), Value::Integer(1));
+    assert_eq!(board.rest(), b"");
+    assert_eq!(lines(&owner.call("ACL LIST")), ["user default on nopass ~* +@all"]);
+}
+
+#[test]
+fn a_change_is_carried_out_whole_or_not_at_all() {
+    let server =
+        TestServer::with("[auth]\npassword = 'one'\nusers = 'user fixed on >two allkeys +ping'");
+    let mut owner = server.connect();
+    assert!(owner.refused("ACL LIST").starts_with("NOAUTH "));
+    assert_eq!(owner.call("AUTH one"), ok());
+    let wrong = [
+        ("ACL SETUSER ann on hunter2", "rule 2: it is no rule"),
+        ("ACL SETUSER 'a b' on", "the name of a user"),
+        ("ACL SETUSER fixed +@all", "stands in auth.users"),
+        ("ACL DELUSER fixed", "stands in auth.users"),
+        ("ACL SETUSER default nopass", "is auth.password"),
+        ("ACL DELUSER default", "cannot be removed"),
+    ];
+    for (line, cause) in wrong {
+        let error = owner.refused(line);
+        assert!(error.contains(cause) && !error.contains("hunter2"), "{line}: {error}");
+    }
+    assert_eq!(lines(&owner.call("ACL USERS")), ["default", "fixed"]);
+    assert!(!server.dir().join("users.acl").exists());
+    assert!(!format!("{:?}", owner.call("CONFIG GET auth*")).contains("two"));
+    assert_eq!(server.connect().call("AUTH fixed two"), ok());
+}
+
+#[test]
+fn nobody_learns_of_a_stream_by_a_way_around() {
+    let server = TestServer::start();
+    let mut owner = server.resp3();
+    owner.call(&format!("EAPPEND salary-1 Paid EVENT_ID {ID} PARTITION_KEY {ID}"));
+    owner.call("ACL SETUSER shop on nopass ~order-* +@all -@admin");
+    let mut shop = logged_in(&server, "shop any");
+    let taken = shop.refused(&format!("EAPPEND order-1 Placed EVENT_ID {ID} PARTITION_KEY {ID}"));
+    assert!(taken.starts_with("DUPEVENT ") && !taken.contains("salary"), "{taken}");
+    for line in [
+        "PSUBSCRIBE es:*",
+        "PSUBSCRIBE es:stream:*order-1",
+        "SUBSCRIBE es:all",
+        "EPSUB *",
+        "PUBSUB CHANNELS",
+    ] {
+        assert!(shop.refused(line).starts_with("NOPERM "), "{line}");
+    }
+    shop.call("MULTI");
+    shop.call(&format!("EAPPEND order-1 Placed PARTITION_KEY {ID}"));
+    assert!(
+        shop.refused(&format!("EAPPEND salary-1 Paid PARTITION_KEY {ID}")).starts_with("NOPERM ")
+    );
+    assert!(shop.refused("EXEC").starts_with("EXECABORT "));
+
+    shop.call("SUBSCRIBE es:stream:order-1");
+    assert_eq!(owner.call("ACL SETUSER shop ~stock-*"), ok());
+    assert_eq!(shop.call("AUTH default any"), ok(), "who gains a right stays connected");
+    assert_eq!(owner.call("ACL SETUSER shop resetkeys"), ok());
+    assert_eq!(shop.rest(), b"", "another login does not save what was begun as shop");
+}
+
+#[test]
+fn a_file_works_as_people_save_it_or_says_why_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let (dir, file) = (dir.path(), dir.path().join("my.acl"));
+    let named = [("SIERRA_AUTH_USERS_FILE", "my.acl")];
+    assert!(refused(dir, &FLAGS, &named).1.contains("my.acl: not found"));
+    let wrong: [(&[u8], &str); 5] = [
+        (b"", "is empty"),
+        (b"# no comment goes on behind CR\ruser", "line 2"),
+        (b"\xff\xfeu\0s\0e\0r\0", "UTF-16"),
+        (b"user a on\n\nuser b on >my secret", "my.acl, line 3: rule 3"),
+        (b"user a\nuser a", "earlier line"),
+    ];
+    for (bytes, cause) in wrong {
+        std::fs::write(&file, bytes).unwrap();
+        let (_, log) = refused(dir, &FLAGS, &named);
+        assert!(log.contains(cause) && !log.contains("secret"), "{log}");
+    }
+    assert!(!dir.join("data").exists());
+    std::fs::write(
+        &file,
+        "\u{feff}# ours\r\nuser default off\r\n\r\n USER\troot ON >pw AllKeys +@ALL\r\n",
+    )
+    .unwrap();
+    let mut server = command(dir, &FLAGS);
+    server.envs(named);
+    let server = Process::launch(server);
+    let mut root = server.connect();
+    assert!(root.refused("PING").starts_with("NOAUTH "));
+    assert_eq!(root.call("AUTH root pw"), ok());
+    std::fs::write(&file, "user root on >pw +nothing").unwrap();
+    assert!(root.refused("ACL LOAD").contains("line 1"));
+    std::fs::write(&file, "user root on >pw +acl").unwrap();
+    assert_eq!(root.call("ACL LOAD"), ok());
+    assert!(root.refused("PING").starts_with("NOPERM "));
+}
+
+#[test]
+fn a_request_that_waits_is_judged_when_it_starts() {
+    let server = TestServer::start();
+    let mut owner = server.resp3();
+    owner.call("ACL SETUSER ann on nopass ~* +@all");
+    let mut ann = logged_in(&server, "ann any");
+    ann.raw(b"EREAD STREAMS s FROM 0 BLOCK 0\r\nACL SETUSER ann +@all\r\n");
+    while !text(&owner.call("INFO clients")).contains("blocked_clients:1") {}
+    owner.call("ACL SETUSER ann -@admin");
+    owner.call("EAPPEND s A");
+    ann.rest();
+    assert_eq!(text(&get(&owner.call("ACL GETUSER ann"), "commands")), "+@all -@admin");
+
+    // Behind a login that is answered late, on a connection that has never waited for events.
+    owner.call("ACL SETUSER ann +@all");
+    let mut ann = logged_in(&server, "ann any");
+    (0..4).for_each(|_| drop(owner.refused("AUTH nobody wrong")));
+    ann.raw(b"AUTH nobody wrong\r\nACL SETUSER ann +@all\r\n");
+    while !text(&owner.call("INFO stats")).contains("acl_access_denied_auth:5") {}
+    owner.call("ACL SETUSER ann -@admin");
+    drop((ann.reply(), ann.reply()));
+    assert_eq!(text(&get(&owner.call("ACL GETUSER ann"), "commands")), "+@all -@admin");
+}
+
+#[test]
+fn servers_that_share_a_file_keep_each_others_changes_and_edits_by_hand() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, link) = (dir.path().join("real.acl"), dir.path().join("link.acl"));
+    std::fs::write(&file, "# Ask Ann first.\nuser bob on nopass\nuser cy on >hush\n").unwrap();
+    std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o640)).unwrap();
+    std::os::unix::fs::symlink("real.acl", &link).unwrap();
+    let servers = [&file, &link].map(|it| TestServer::with(&format!("auth.users_file = {it:?}")));
+    let [mut a, mut b] = servers.each_ref().map(TestServer::resp3);
+    assert_eq!(a.call("ACL DELUSER bob"), Value::Integer(1));
+    let by_hand = "USER  dee ON nopass +PING\n";
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + by_hand).unwrap();
+    assert_eq!(b.call("ACL DELUSER nobody"), Value::Integer(0));
+    assert_eq!(lines(&b.call("ACL USERS")), ["cy", "dee", "default"]);
+
+    for nth in 0..10 {
+        a.send(&format!("ACL SETUSER a{nth} on"));
+        b.send(&format!("ACL SETUSER b{nth} on"));
+    }
+    (0..10).for_each(|_| assert_eq!((a.reply(), b.reply()), (ok(), ok())));
+    let stored = std::fs::read_to_string(&file).unwrap();
+    assert!(stored.starts_with("# Ask Ann first.\n") && stored.contains(by_hand), "{stored}");
+    assert!(!stored.contains("bob") && !stored.contains("hush"), "{stored}");
+    assert_eq!(stored.lines().count(), 23, "{stored}");
+    assert!(link.is_symlink());
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o640);
+
+    std::fs::write(&file, "user half +ed").unwrap();
+    assert!(b.refused("ACL SETUSER eve on").contains("line 1"));
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "user half +ed");
+    std::fs::remove_file(&file).unwrap();
+    assert!(b.refused("ACL SETUSER eve on").contains("send ACL SAVE"));
+    assert_eq!((b.call("ACL SAVE"), b.call("ACL SETUSER eve on")), (ok(), ok()));
+    assert!(link.is_symlink() && file.exists());
+}
+
+#[test]
+fn a_server_whose_users_have_vanished_does_not_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let (dir, file) = (dir.path(), dir.path().join("data/users.acl"));
+    let server = Process::start(dir, &[]);
+    let mut owner = server.resp3();
+    assert_eq!(owner.call("ACL SETUSER default off"), ok());
+    std::fs::write(&file, "# cut short\n").unwrap();
+    for line in ["ACL LOAD", "ACL SAVE", "ACL SETUSER ann on"] {
+        assert!(owner.refused(line).contains("anybody would get in"), "{line}");
+    }
+    std::fs::remove_file(&file).unwrap();
+    assert_eq!(owner.call("ACL SAVE"), ok());
+    drop(server);
+
+    // As an upgrade finds the directory.
+    std::fs::remove_file(dir.join("data/users.required")).unwrap();
+    assert!(Process::start(dir, &[]).connect().refused("PING").starts_with("NOAUTH "));
+    std::fs::remove_file(&file).unwrap();
+    let (_, log) = refused(dir, &FLAGS, &[]);
+    let (_, advised) = log.split_once("put this line into that file: ").expect(&log);
+    std::fs::write(&file, advised).unwrap();
+    let server = Process::start(dir, &[]);
+    assert_eq!(text(&server.connect().call("PING")), "PONG");
+
+    // A user default without a password, but with few permissions, is protected too.
+    assert_eq!(server.resp3().call("ACL SETUSER default resetkeys ~public-*"), ok());
+    drop(server);
+    std::fs::remove_file(&file).unwrap();
+    assert!(refused(dir, &FLAGS, &[]).1.contains("anybody would get in"));
+}
+
+#[test]
+fn without_read_no_event_is_delivered_and_stored_users_gain_nothing() {
+    let server = TestServer::with(
+        "auth.users = \"user reader on nopass ~* ~old-* +@read\\nuser follower on nopass ~* +@pubsub\"",
+    );
+    let mut owner = server.resp3();
+    assert_eq!(owner.call("ACL SETUSER blind on nopass ~* +@all -@read resetchannels"), ok());
+    for line in ["ESUB s FROM 0", "EPSUB * FROM 0", "SUBSCRIBE es:all?from=0", "PSUBSCRIBE es:*"] {
+        for user in ["blind any", "reader any"] {
+            assert!(logged_in(&server, user).refused(line).starts_with("NOPERM "), "{line}");
+        }
+        let reply = logged_in(&server, "follower any").call(line);
+        assert!(!matches!(reply, Value::Error { .. }), "{line}: {reply:?}");
+    }
+    let backup = logged_in(&server, "blind any").refused("EBACKUP READ 0 1 4096 1");
+    assert!(backup.starts_with("NOPERM "), "{backup}");
+    assert!(lines(&owner.call("ACL CAT read")).contains(&"esub".to_owned()));
+    assert_eq!(lines(&owner.call("ACL CAT blocking")), ["eread"]);
+    assert!(owner.refused("ACL SETUSER blind ~order-*").contains("does not have any effect"));
+}
+
+#[test]
+fn of_several_events_with_an_id_each_user_gets_its_own_and_learns_of_no_other() {
+    let mut server = TestServer::start();
+    let mut owner = server.resp3();
+    let mut partitions = std::collections::BTreeSet::new();
+    for name in ["ann", "bob", "cy", "dee"] {
+        owner.call(&format!("ACL SETUSER {name} on nopass ~{name}-* +@all"));
+    }
+    for (name, digit) in [("ann", 0), ("bob", 4), ("cy", 8)] {
+        let key = format!("PARTITION_KEY 550e8400-e29b-41d4-a716-{digit}46655440000");
+        owner.call(&format!("EAPPEND {name}-1 First {key}"));
+        let appended =
+            owner.call(&format!("EAPPEND {name}-1 Own EVENT_ID {ID} PAYLOAD {name} {key}"));
+        assert!(partitions.insert(integer(&get(&appended, "partition_id"))));
+    }
+    server.restart();
+    for name in ["ann", "bob", "cy"] {
+        let event = logged_in(&server, &format!("{name} any")).call(&format!("EGET {ID}"));
+        assert_eq!(text(&get(&event, "payload")), name);
+    }
+    let mut dee = logged_in(&server, "dee any");
+    assert_eq!(dee.call(&format!("EGET {ID}")), Value::Null);
+
+    assert_eq!(dee.call("CONFIG SET slowlog-log-slower-than 0"), ok());
+    let mut ann = logged_in(&server, "ann any");
+    drop((ann.call("ESVER ann-1"), ann.refused("ESVER bob-1"), dee.call("ESVER dee-1")));
+    let logs =
+        |client: &mut Client| format!("{:?}", ["SLOWLOG GET", "ACL LOG"].map(|it| client.call(it)));
+    let (limited, all) = (logs(&mut dee), logs(&mut server.resp3()));
+    assert!(all.contains("ann-1") && all.contains("bob-1") && all.contains("EGET"), "{all}");
+    assert!(!limited.contains("ann-1") && !limited.contains("bob-1"), "{limited}");
+    assert!(limited.contains("dee-1"), "{limited}");
+}
+
+#[test]
+fn dryrun_genpass_and_the_log_reply_as_in_redis() {
+    let server = TestServer::start();
+    let mut owner = server.resp3();
+    owner.call("ACL SETUSER ann on nopass ~order-* +@write +@transaction");
+    let verdicts = [
+        ("EAPPEND order-1 A", "OK"),
+        ("AUTH x", "OK"),
+        ("EAPPEND pay-1 A", "User ann has no permissions to append to the stream 'pay-1'"),
+        ("client kill a b c", "User ann has no permissions to run the 'client|kill' command"),
+    ];
+    for (line, verdict) in verdicts {
+        assert_eq!(text(&owner.call(&format!("ACL DRYRUN ann {line}"))), verdict);
+    }
+    let errors = [
+        ("DRYRUN bob PING", "ERR User 'bob' not found"),
+        ("DRYRUN ann GET k", "ERR Command 'GET' not found"),
+        ("DRYRUN ann ECHO", "ERR wrong number of arguments for 'echo' command"),
+        ("DRYRUN ann EAPPEND order-1 A PAYLOAD", "INVALIDARG missing value for PAYLOAD"),
+        ("GENPASS x", "ERR value is not an integer or out of range"),
+    ];
+    for (line, error) in errors {
+        assert_eq!(owner.refused(&format!("ACL {line}")), error);
+    }
+    assert_eq!(
+        (owner.call("DBSIZE"), owner.call("ACL LOG")),
+        (Value::Integer(0), Value::Array(vec![]))
+    );
+
+    let [one, two, short] =
+        ["", "256", "5"].map(|it| text(&owner.call(&format!("ACL GENPASS {it}"))));
+    assert!(one != two && one.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    assert_eq!([one.len(), two.len(), short.len()], [64, 64, 2]);
+    for bits in ["0", "-1", "4097"] {
+        assert!(owner.refused(&format!("ACL GENPASS {bits}")).ends_with("up to 4096"));
+    }
+
+    let mut ann = logged_in(&server, "ann any");
+    for line in ["MULTI", "PING", "DISCARD", "PING", "HELLO 3 AUTH bob wrong"] {
+        ann.call(line);
+    }
+    let log = items(&owner.call("ACL LOG"));
+    let told = |entry| ["context", "object"].map(|key| text(&get(entry, key))).join(" ");
+    assert_eq!(
+        log.iter().map(told).collect::<Vec<_>>(),
+        ["toplevel HELLO", "toplevel ping", "multi ping"]
+    );
+    assert!(text(&get(&log[1], "client-info")).contains(" cmd=ping "));
+    assert_eq!(owner.call("ACL LOG -1"), Value::Array(vec![]));
+}
+
+#[test]
+#[cfg(feature = "argon2")]
+fn a_right_login_passes_the_wrong_ones_that_wait_for_their_hashes() {
+    use std::time::Duration;
+
+    use crate::wire::harness::timed;
+
+    let mut server = TestServer::start();
+    assert_eq!(server.resp3().call("ACL SETUSER ann on >right +info"), ok());
+    server.restart();
+    let guess = |nth| {
+        let mut client = server.connect();
+        client.send(&format!("AUTH ann wrong-{nth}"));
+        client
+    };
+    let mut owner = server.resp3();
+    let mut refused_so_far = || {
+        let info = text(&owner.call("INFO stats"));
+        let count = info.lines().find_map(|line| line.strip_prefix("acl_access_denied_auth:"));
+        count.unwrap().parse::<u64>().unwrap()
+    };
+    let _waiting: Vec<_> = (0..200).map(guess).collect();
+    // Hashes are the clock of this test. The right login waits for about 3 of them, and not for 200.
+    let before = refused_so_far();
+    let ((), five_hashes) = timed(|| while refused_so_far() < (before + 6).min(200) {});
+    let (_, login) = timed(|| logged_in(&server, "ann right"));
+    assert!(login < five_hashes * 6 + Duration::from_secs(1), "{login:?}, {five_hashes:?}");
+}

@@ -1,0 +1,14 @@
+//! Integration tests of the simulator, and scenarios that run in it.
+//!
+//! They are modules of one binary, because each further binary must be compiled and linked.
+
+mod balance;
+mod bundle;
+mod cluster;
+mod conformance;
+mod full;
+mod mutants;
+mod recover;
+mod replica;
+mod seeds;
+mod start;
