@@ -22,6 +22,7 @@ mod net;
 pub mod os;
 mod prng;
 mod probe;
+mod replace;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod task;

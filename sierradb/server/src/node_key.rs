@@ -11,7 +11,6 @@ use ed25519_compact::{KeyPair, Seed};
 use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 
 const FILE: &str = "node.key";
-const TEMPORARY: &str = "node.key.tmp";
 const SECRET_LEN: usize = 32;
 
 /// Multihash "identity" of 36 bytes, then protobuf: key type 1 (ed25519), 32 bytes.
@@ -68,16 +67,7 @@ async fn read(io: &Io, dir: &Path) -> Result<Option<[u8; SECRET_LEN]>, IdentityE
 async fn create(io: &Io, dir: &Path) -> Result<[u8; SECRET_LEN], IdentityError> {
     let mut secret = [0; SECRET_LEN];
     io.entropy().fill_secret(&mut secret);
-    let temporary = dir.join(TEMPORARY);
-    match io.disk().remove(&temporary).await {
-        Err(err) if err.kind != DiskErrorKind::NotFound => return Err(err.into()),
-        _ => {}
-    }
-    let file = io.disk().open(&temporary, OpenOptions::CREATE_NEW).await?;
-    file.write_all_at(vec![Bytes::copy_from_slice(&secret)], 0).await?;
-    file.sync_data().await?;
-    io.disk().rename(&temporary, &dir.join(FILE)).await?;
-    io.disk().sync_dir(dir).await?;
+    io.replace_file(dir, FILE, Bytes::copy_from_slice(&secret)).await?;
     Ok(secret)
 }
 

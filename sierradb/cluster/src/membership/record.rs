@@ -17,7 +17,6 @@ use crate::limits::REMEMBERED_LIVES;
 
 /// File name inside the data directory.
 const NAME: &str = "cluster";
-const TEMPORARY_NAME: &str = "cluster.tmp";
 
 /// Longest file that is read.
 const MAX_BYTES: usize = 32 << 20;
@@ -199,24 +198,10 @@ impl Record {
 
     /// Replaces the record in `dir`. Durable on return.
     pub(crate) async fn store(&self, io: &Io, dir: &Path) -> Result<(), RecordError> {
-        let (world, dir, record) = (io.clone(), dir.to_owned(), self.clone());
-        let stored = on_own_thread(io, async move { record.replace(&world, &dir).await });
+        let (world, dir, bytes) = (io.clone(), dir.to_owned(), self.encode());
+        let stored = on_own_thread(io, async move { world.replace_file(&dir, NAME, bytes).await });
         let interrupted = || RecordError::Damaged { cause: "interrupted".into() };
         Ok(stored.await.ok_or_else(interrupted)??)
-    }
-
-    async fn replace(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
-        let temporary = dir.join(TEMPORARY_NAME);
-        // One that could not be written is not written to again.
-        match io.disk().remove(&temporary).await {
-            Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
-        let file = io.disk().open(&temporary, OpenOptions::CREATE_NEW).await?;
-        file.write_all_at(vec![self.encode()], 0).await?;
-        file.sync_data().await?;
-        io.disk().rename(&temporary, &dir.join(NAME)).await?;
-        io.disk().sync_dir(dir).await
     }
 
     /// Whether all nodes have found each other.
@@ -280,7 +265,7 @@ mod tests {
             io.disk().create_dir(dir).await.unwrap();
             let record = Record::fresh(NodeId(1), Uuid::from_u128(1));
             for op in [DiskOp::Write, DiskOp::Sync] {
-                let target = Target::Suffix(TEMPORARY_NAME.to_owned());
+                let target = Target::Suffix(format!("{NAME}.tmp"));
                 host.inject(Fault::On { op, target, after: 0, fault: OpFault::Eio });
                 assert!(record.store(&io, dir).await.is_err());
                 record.store(&io, dir).await.unwrap();

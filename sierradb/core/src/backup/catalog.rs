@@ -147,12 +147,12 @@ impl Catalog {
 
     /// Replaces the file. Durable on return.
     pub(super) async fn store(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
-        lines::replace(io, (dir, CATALOG_NAME), lines::encode(&self.text())).await
+        io.replace_file(dir, CATALOG_NAME, lines::encode(&self.text())).await
     }
 
     /// Replaces the spare copy. Durable on return.
     pub(super) async fn store_spare(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
-        lines::replace(io, (dir, SPARE_NAME), lines::encode(&self.text())).await
+        io.replace_file(dir, SPARE_NAME, lines::encode(&self.text())).await
     }
 
     /// Reads the file, or its spare copy if it is missing or corrupt; `None` if there is neither.

@@ -18,7 +18,6 @@ use super::error::BackupError;
 use super::origin::{Frames, LogPlace};
 use super::report::Corruption;
 use super::source::{len_of, read_frames};
-use super::target;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::log_ends::files_of;
 use crate::segment::file::{ActiveSegment, SegmentFile, SegmentHeader};
@@ -103,7 +102,7 @@ impl<'a> LogFiles<'a> {
     }
 
     pub(super) async fn unmark(&self, number: u64) -> Result<(), DiskError> {
-        target::remove(self.io, &self.mark_path(number)).await
+        self.io.remove_if_present(&self.mark_path(number)).await
     }
 
     fn mark_path(&self, number: u64) -> PathBuf {

@@ -52,6 +52,6 @@ impl Fork {
             self.parent,
             joined(&self.next_sequences)
         );
-        lines::replace(io, (dir, HISTORY_NAME), lines::encode(&body)).await
+        io.replace_file(dir, HISTORY_NAME, lines::encode(&body)).await
     }
 }

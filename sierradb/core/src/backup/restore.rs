@@ -14,7 +14,7 @@ use super::origin::Moment;
 use super::report::{OnProgress, OnReport, Progress, Report, only_copying};
 use super::salvage;
 use super::staging::{self, Staging};
-use super::target::{self, TargetDisk};
+use super::target::TargetDisk;
 use crate::base::error::OpenError;
 use crate::base::limits::{RESTORE_REPORT_INTERVAL, RESTORE_SEALS};
 use crate::base::options::{DatabaseOptions, Preallocate};
@@ -263,7 +263,7 @@ async fn store_state(
         members: Membership { index: last_index, ..Membership::first(vec![1]) },
         ..State::solo(group, manifest.incarnation)
     };
-    target::remove(io, &dir.join(STATE_NAME)).await?;
+    io.remove_if_present(&dir.join(STATE_NAME)).await?;
     Slots::open(io, &dir, state).await?.promise(|_| {}).await?;
     Ok(io.disk().sync_dir(&dir).await?)
 }

@@ -59,7 +59,7 @@ pub(super) async fn copy_rest(
     let dir = bucket_dir(dir, good.place().bucket_id);
     for number in good.place().segment..=last {
         let path = dir.join(SegmentFile::Log.name(number));
-        target::remove(io, &path).await?;
+        io.remove_if_present(&path).await?;
         let Some(mut window) = open(source, number).await? else { continue };
         let len = window.len().min(if number == last { end.end().end_offset } else { u64::MAX });
         let (mut file, mut offset) = (FileWriter::create(io, &path).await?, 0);
@@ -101,7 +101,7 @@ pub(super) async fn fill_holes(
     let bucket = bucket_dir(dir, bucket_id);
     // The repair has kept the corrupt segments, but the backup has them too.
     target::clear(io, &bucket.join(DAMAGED_NAME)).await?;
-    target::remove(io, &bucket.join(DAMAGED_NAME)).await?;
+    io.remove_if_present(&bucket.join(DAMAGED_NAME)).await?;
     let is_log = |name: &String| matches!(SegmentFile::parse(name), Some((SegmentFile::Log, _)));
     let last = files_of(io, &bucket).await?.into_iter().map(|entry| entry.name).rfind(is_log);
     let last = last.ok_or_else(|| failed(&"it has no segment"))?;

@@ -18,7 +18,6 @@ use super::origin::{Frames, LogPlace, Origin};
 use super::report::{Corruption, Report};
 use super::run::Run;
 use super::source::{len_of, sound};
-use super::target;
 use crate::base::limits::{BACKUP_REREAD_MIN_BYTES, BACKUP_REREAD_PERIOD};
 use crate::segment::file::ActiveSegment;
 use crate::store::folders::create_dirs;
@@ -176,12 +175,12 @@ impl<O: Origin> Run<'_, O> {
         create_dirs(io, &files.dir).await?;
         files.mark(number).await?;
         let temporary = files.path(number).with_extension("tmp");
-        target::remove(io, &temporary).await?;
+        io.remove_if_present(&temporary).await?;
         let mut file = FileWriter::create(io, &temporary).await?;
         let end = match self.fetch_segment(files, (start, goal), &mut file).await {
             Ok(end) => end,
             Err(error) => {
-                target::remove(io, &temporary).await?;
+                io.remove_if_present(&temporary).await?;
                 let BackupError::NoFrame { cause, .. } = error else { return Err(error) };
                 let cause = format!(
                     "{fault}. The server cannot supply this data either ({cause}): keep this backup, and back up into a new directory"

@@ -55,8 +55,8 @@ impl<'a> Staging<'a> {
             false => Manifest::begin_restore(io, target).await?,
         }
         target::clear(io, &target.join(BUCKETS_NAME)).await?;
-        target::remove(io, &target.join(BUCKETS_NAME)).await?;
-        target::remove(io, &target.join(ENDS_NAME)).await?;
+        io.remove_if_present(&target.join(BUCKETS_NAME)).await?;
+        io.remove_if_present(&target.join(ENDS_NAME)).await?;
         target::clear(io, &dir).await?;
         manifest.store(io, &dir).await?;
         Ok(Self { io, target, dir, _lock: lock })
@@ -89,7 +89,7 @@ pub(super) async fn is_committed(io: &Io, target: &Path) -> Result<bool, BackupE
 pub(super) async fn finish(io: &Io, target: &Path) {
     let dir = target.join(STAGING_NAME);
     let removed = match target::clear(io, &dir).await {
-        Ok(()) => target::remove(io, &dir).await,
+        Ok(()) => io.remove_if_present(&dir).await,
         failed => failed,
     };
     // The database is complete, and a server ignores this directory once there is a manifest.

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use sierradb_io::{
-    DirLock, Disk, DiskError, DiskErrorKind, DiskFut, Entry, EntryKind, File, Io, OpenOptions,
-    Space,
+    DirLock, Disk, DiskError, DiskFut, Entry, EntryKind, File, Io, OpenOptions, Space,
 };
 
 use super::error::BackupError;
@@ -108,14 +107,6 @@ pub(super) async fn require_empty(
     }
 }
 
-/// Removes a file or an empty directory, if there is one.
-pub(super) async fn remove(io: &Io, path: &Path) -> Result<(), DiskError> {
-    match io.disk().remove(path).await {
-        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
-}
-
 /// Removes everything in `dir`. Directories of the file system itself, such as `.snapshot`, are left alone.
 pub(super) async fn clear(io: &Io, dir: &Path) -> Result<(), DiskError> {
     let (mut unlisted, mut emptied) = (vec![dir.to_owned()], Vec::new());
@@ -128,12 +119,12 @@ pub(super) async fn clear(io: &Io, dir: &Path) -> Result<(), DiskError> {
                     unlisted.push(path.clone());
                     emptied.push(path);
                 }
-                EntryKind::File => remove(io, &path).await?,
+                EntryKind::File => io.remove_if_present(&path).await?,
             }
         }
     }
     while let Some(path) = emptied.pop() {
-        remove(io, &path).await?;
+        io.remove_if_present(&path).await?;
     }
     Ok(())
 }

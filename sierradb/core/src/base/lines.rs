@@ -72,28 +72,6 @@ pub(crate) async fn read(
     Ok(Some(bytes.freeze()))
 }
 
-/// Puts `bytes` into file `name` of `dir`, in the place of what it held. Durable on return.
-///
-/// # Errors
-/// The disk's; the file is the old one then, or the new one.
-pub(crate) async fn replace(
-    io: &Io,
-    (dir, name): (&Path, &str),
-    bytes: Bytes,
-) -> Result<(), DiskError> {
-    let temporary = dir.join(format!("{name}.tmp"));
-    // One that could not be written is not written to again.
-    match io.disk().remove(&temporary).await {
-        Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
-    let file = io.disk().open(&temporary, OpenOptions::CREATE_NEW).await?;
-    file.write_all_at(vec![bytes], 0).await?;
-    file.sync_data().await?;
-    io.disk().rename(&temporary, &dir.join(name)).await?;
-    io.disk().sync_dir(dir).await
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -155,7 +155,7 @@ impl Ends {
     /// # Errors
     /// The disk's.
     pub(crate) async fn store(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
-        lines::replace(io, (dir, ENDS_NAME), self.encode()).await
+        io.replace_file(dir, ENDS_NAME, self.encode()).await
     }
 
     fn encode(&self) -> Bytes {

@@ -146,7 +146,7 @@ impl Manifest {
     /// # Errors
     /// The disk's.
     pub(crate) async fn store(&self, io: &Io, dir: &Path) -> Result<(), OpenError> {
-        Ok(lines::replace(io, (dir, MANIFEST_NAME), self.encode()).await?)
+        Ok(io.replace_file(dir, MANIFEST_NAME, self.encode()).await?)
     }
 
     /// Keeps everybody from opening `dir` until a manifest is stored there. Durable on return.
@@ -155,7 +155,7 @@ impl Manifest {
     /// The disk's.
     pub(crate) async fn begin_restore(io: &Io, dir: &Path) -> Result<(), OpenError> {
         let body = format!("format = {FORMAT_MAJOR}.{FORMAT_MINOR}\nrequires = {RESTORING}\n");
-        Ok(lines::replace(io, (dir, MANIFEST_NAME), lines::encode(&body)).await?)
+        Ok(io.replace_file(dir, MANIFEST_NAME, lines::encode(&body)).await?)
     }
 
     /// Reads the file; `None` if the directory has none.

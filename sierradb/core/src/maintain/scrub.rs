@@ -315,7 +315,7 @@ impl Scrub {
     async fn note(&self) {
         let Position { bucket, segment } = self.state().next;
         let text = format!("format = {FORMAT}\nbucket = {bucket}\nsegment = {segment}\n");
-        let stored = lines::replace(&self.io, (&self.dir, SCRUB_NAME), lines::encode(&text)).await;
+        let stored = self.io.replace_file(&self.dir, SCRUB_NAME, lines::encode(&text)).await;
         if let Err(error) = stored {
             tracing::warn!(%error, "how far the scrub has come is not noted");
         }

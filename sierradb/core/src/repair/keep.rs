@@ -94,14 +94,3 @@ pub(super) async fn put_aside(io: &Io, dir: &Path, name: &str) -> Result<(), Dis
     io.disk().sync_dir(&dir.join(DAMAGED_NAME)).await?;
     io.disk().sync_dir(dir).await
 }
-
-/// Removes a file that may be missing.
-///
-/// # Errors
-/// The disk's.
-pub(super) async fn drop_file(io: &Io, path: &Path) -> Result<(), DiskError> {
-    match io.disk().remove(path).await {
-        Err(error) if error.kind != DiskErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
-}

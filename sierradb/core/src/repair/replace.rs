@@ -103,7 +103,7 @@ impl Replacement {
                 Some((SegmentFile::Checkpoint | SegmentFile::Index, number))
                     if number >= self.first =>
                 {
-                    keep::drop_file(io, &dir.join(&entry.name)).await?;
+                    io.remove_if_present(&dir.join(&entry.name)).await?;
                 }
                 Some(_) | None => {}
             }
@@ -122,7 +122,7 @@ impl Replacement {
             }
         }
         io.disk().sync_dir(dir).await?;
-        keep::drop_file(io, &dir.join(REPLACING_NAME)).await?;
+        io.remove_if_present(&dir.join(REPLACING_NAME)).await?;
         io.disk().sync_dir(dir).await?;
         Ok(())
     }
@@ -154,7 +154,7 @@ pub(super) async fn finish(io: &Io, dir: &Path) -> Result<bool, RepairError> {
 pub(super) async fn clear_new(io: &Io, dir: &Path) -> Result<(), DiskError> {
     for entry in files_of(io, dir).await? {
         if entry.name.ends_with(NEW_SUFFIX) {
-            keep::drop_file(io, &dir.join(&entry.name)).await?;
+            io.remove_if_present(&dir.join(&entry.name)).await?;
         }
     }
     Ok(())
@@ -165,7 +165,7 @@ async fn remove(io: &Io, dir: &Path, name: &str) -> Result<(), DiskError> {
     let path = dir.join(name);
     let file = io.disk().open(&path, OpenOptions::READ).await?;
     match holds_bytes(file, Unreadable::IsDamage).await {
-        Ok(false) => keep::drop_file(io, &path).await,
+        Ok(false) => io.remove_if_present(&path).await,
         Err(error) if !error.is_unreadable() => Err(error),
         Ok(true) | Err(_) => keep::put_aside(io, dir, name).await,
     }

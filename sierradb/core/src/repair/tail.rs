@@ -239,12 +239,12 @@ async fn cut(io: &Io, case: &Case) -> Result<(), RepairError> {
     }
     for segment in loss.later_segments.iter().rev() {
         keep::put_aside(io, dir, &SegmentFile::Log.name(*segment)).await?;
-        keep::drop_file(io, &dir.join(SegmentFile::Index.name(*segment))).await?;
+        io.remove_if_present(&dir.join(SegmentFile::Index.name(*segment))).await?;
     }
-    keep::drop_file(io, &dir.join(SegmentFile::Index.name(loss.segment))).await?;
+    io.remove_if_present(&dir.join(SegmentFile::Index.name(loss.segment))).await?;
     for entry in io.disk().list(dir).await? {
         if let Some((SegmentFile::Checkpoint, _)) = SegmentFile::parse(&entry.name) {
-            keep::drop_file(io, &dir.join(&entry.name)).await?;
+            io.remove_if_present(&dir.join(&entry.name)).await?;
         }
     }
     io.disk().sync_dir(dir).await?;

@@ -199,10 +199,7 @@ async fn renew_state(io: &Io, dir: &Path, mut state: State) -> Result<(), DiskEr
     if let Found::State(old) = Slots::read(io, dir, Unreadable::IsDamage).await? {
         (state.term, state.durable_commit) = (old.term, old.durable_commit);
     }
-    match io.disk().remove(&dir.join(STATE_NAME)).await {
-        Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
+    io.remove_if_present(&dir.join(STATE_NAME)).await?;
     Slots::open(io, dir, state).await?.promise(|_| {}).await?;
     io.disk().sync_dir(dir).await
 }

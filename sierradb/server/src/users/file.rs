@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
-use sierradb_io::{DirLock, DiskError, DiskErrorKind, Io, OpenOptions};
+use sierradb_io::{DirLock, DiskErrorKind, Io, OpenOptions};
 
 use super::error::UsersError;
 use crate::limits::{MAX_LINKS, MAX_USERS_FILE_BYTES, USERS_LOCK_PAUSE, USERS_LOCK_TIMEOUT};
@@ -61,14 +61,8 @@ pub(super) async fn replace(
     old: Option<&str>,
     text: String,
 ) -> Result<(), UsersError> {
-    let (disk, temporary) = (io.disk(), path.with_added_extension("tmp"));
-    remove_if_present(io, &temporary).await?;
-    let file = disk.open(&temporary, OpenOptions::CREATE_NEW).await?;
-    if old.is_some() {
-        disk.copy_permissions(path, &temporary).await?;
-    }
-    file.write_all_at(vec![text.into()], 0).await?;
-    file.sync_data().await?;
+    let disk = io.disk();
+    let temporary = io.write_temporary(path, text.into(), old.map(|_| path)).await?;
     if read_if_present(io, path).await?.as_deref() != old {
         disk.remove(&temporary).await?;
         return Err(UsersError::Busy { path: path.to_owned() });
@@ -78,13 +72,6 @@ pub(super) async fn replace(
         return Ok(());
     }
     Ok(disk.sync_dir(parent(path)).await?)
-}
-
-async fn remove_if_present(io: &Io, path: &Path) -> Result<(), DiskError> {
-    match io.disk().remove(path).await {
-        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
 }
 
 fn parent(path: &Path) -> &Path {

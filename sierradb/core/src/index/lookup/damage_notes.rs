@@ -36,7 +36,7 @@ pub(crate) async fn load(io: &Io, dir: &Path) -> Vec<DamagedPlace> {
 /// The disk's.
 pub(crate) async fn store(io: &Io, dir: &Path, places: &[DamagedPlace]) -> Result<(), DiskError> {
     if !places.is_empty() {
-        return lines::replace(io, (dir, DAMAGE_LIST_NAME), encode(places)).await;
+        return io.replace_file(dir, DAMAGE_LIST_NAME, encode(places)).await;
     }
     match io.disk().remove(&dir.join(DAMAGE_LIST_NAME)).await {
         Ok(()) => io.disk().sync_dir(dir).await,
