@@ -1,24 +1,22 @@
-//! The documents as a site, with every link looked at.
+//! Builds the manual as a web site and checks its links and anchors.
 
 use crate::error::Failure;
 use crate::shell;
 use std::path::Path;
 
-/// The site generator, in a folder of its own.
+/// The site generator. It is installed into a virtual environment under `target/book`.
 const GENERATOR: &str = "mkdocs-material>=9.6,<10";
 
-/// Builds `target/book/site`; a broken link fails.
+/// Do not add `--quiet`: it hides the warnings, and strict mode then has none to fail on.
+const BUILD: &str = "target/book/python/bin/mkdocs build --config-file";
+
+/// Builds `target/book/site`, and fails on a broken link. A page with a broken link is built first, to prove that it does.
 pub(crate) fn run(root: &Path) -> Result<(), Failure> {
-    let folder = root.join("target/book");
-    std::fs::create_dir_all(&folder).map_err(Failure::file(&folder))?;
-    if !folder.join("python/bin/mkdocs").exists() {
-        shell::step(&folder, "python3", &["-m", "venv", "python"])?;
-        shell::step(&folder, "python/bin/python", &["-m", "pip", "install", "--quiet", GENERATOR])?;
+    if !root.join("target/book/python/bin/mkdocs").exists() {
+        shell::step(root, "python3", &["-m", "venv", "target/book/python"])?;
+        shell::step(root, "target/book/python/bin/pip", &["install", "--quiet", GENERATOR])?;
     }
-    let mkdocs = folder.join("python/bin/mkdocs");
-    shell::step(
-        root,
-        &mkdocs.display().to_string(),
-        &["build", "--quiet", "--config-file", "ci/book/mkdocs.yml"],
-    )
+    let proof = format!("{BUILD} ci/book/broken.yml 2>&1 | grep 'Aborted with 1 warning'");
+    shell::step(root, "sh", &["-c", &proof])?;
+    shell::step(root, "sh", &["-c", &format!("{BUILD} ci/book/mkdocs.yml")])
 }
