@@ -9,7 +9,7 @@ pub(crate) const CLIPPY: [&str; 7] = [
     "clippy",
     "--workspace",
     "--all-targets",
-    "--features=sierradb-client/tls",
+    "--features=sierradb-client/tls,sqlite-example,bench",
     "--",
     "-D",
     "warnings",

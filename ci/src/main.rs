@@ -13,7 +13,6 @@ mod bench;
 mod binary;
 mod book;
 mod clients;
-mod compat;
 mod deny;
 mod error;
 mod fuzz;
@@ -21,11 +20,11 @@ mod lint;
 mod nightly;
 mod shell;
 mod sim;
-mod test;
 mod tidy;
 
 use clap::{Parser, Subcommand};
 use error::Failure;
+use std::path::Path;
 use std::process::ExitCode;
 
 /// Checks, tests and measures SierraDB.
@@ -44,8 +43,6 @@ enum Stage {
     Api(api::Options),
     /// The rules that neither rustc nor clippy knows: sizes, layout, dependencies, words, documents
     Tidy,
-    /// `cargo test --workspace`, with every outside client that the tests talk to
-    Test,
     /// The simulator over many seeds
     Sim(sim::Seeds),
     /// That the simulator catches every deliberate bug
@@ -54,8 +51,6 @@ enum Stage {
     Fuzz(fuzz::Options),
     /// A night of searching: all of that with new seeds within a time, and one report
     Nightly(nightly::Options),
-    /// Foreign clients and documented examples on a real server
-    Compat,
     /// The documents as a site, with every link looked at
     Book,
     /// Clients of many languages on a real server, as a table
@@ -85,16 +80,24 @@ fn run(stage: Stage) -> Result<(), Failure> {
         Stage::Lint => lint::run(&root),
         Stage::Api(options) => api::run(&root, &options),
         Stage::Tidy => tidy::run(&root),
-        Stage::Test => test::run(&root),
         Stage::Sim(seeds) => sim::run(&root, &seeds),
         Stage::Mutants(mutants) => sim::mutants(&root, &mutants),
         Stage::Fuzz(options) => fuzz::run(&root, &options),
         Stage::Nightly(options) => nightly::run(&root, &options),
-        Stage::Compat => compat::run(&root),
         Stage::Book => book::run(&root),
         Stage::Clients(options) => clients::try_all(&root, &options),
+        Stage::Bench(_) if cfg!(debug_assertions) => run_optimised(&root),
         Stage::Bench(options) => bench::run(&root, &options),
         Stage::Deny => deny::run(&root),
         Stage::Binary => binary::run(&root),
     }
+}
+
+/// Runs the same command line again in a release build. The load generator shares the cores with the servers that it
+/// measures, so an unoptimised one would distort the figures.
+fn run_optimised(root: &Path) -> Result<(), Failure> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let mut command = vec!["run", "--quiet", "--release", "--package=ci", "--"];
+    command.extend(arguments.iter().map(String::as_str));
+    shell::step(root, "cargo", &command)
 }

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use sierradb_fuzz::{Mutator, TARGETS};
+use sierradb_io::sim::search_size;
 
-/// Inputs derived from each corpus.
+/// Inputs that the long search derives from each corpus. The short search takes a tenth.
 const DERIVED_INPUTS: usize = 2000;
 /// The same of targets whose inputs are runs of the simulator.
 const DERIVED_RUNS: usize = 300;
@@ -34,7 +35,7 @@ fn inputs_derived_from_a_corpus_keep_the_promises() {
     for (name, run) in TARGETS {
         let files = corpus(name);
         let count = if RUNS.contains(&name) { DERIVED_RUNS } else { DERIVED_INPUTS };
-        for seed in (0..).take(count) {
+        for seed in (0..).take(search_size(count / 10, count)) {
             let bytes = Mutator::new(seed).input(&files);
             // The seed is enough to see it again.
             let outcome = std::panic::catch_unwind(|| run(&bytes));

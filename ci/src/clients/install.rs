@@ -39,8 +39,8 @@ pub(super) fn install(root: &Path, work: &Path, kit: Kit) -> Result<PathBuf, Str
         Kit::Examples => {
             let programs = PROGRAMS.iter().chain(EXAMPLES).filter(|it| it.kit == Kit::Examples);
             let names = programs.flat_map(|it| ["--example", it.file.trim_end_matches(".rs")]);
-            let build = ["build", "--quiet", "--workspace"].into_iter().chain(names);
-            run(root, "cargo", &build.collect::<Vec<_>>())?;
+            let build = ["build", "--quiet", "--workspace", "--features=sqlite-example"];
+            run(root, "cargo", &build.into_iter().chain(names).collect::<Vec<_>>())?;
             Ok(target(root).join("debug/examples"))
         }
         Kit::Rust => install_rust(root, &folder("rust")?, "rust"),

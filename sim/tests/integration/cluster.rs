@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::path::Path;
 
+use sierradb_io::sim::search_size;
 use sim::campaign::{Campaign, Lane};
 use sim::files;
 use sim::lane::cluster::{self, Options};
@@ -26,7 +27,7 @@ const EVIDENCE: [(&str, &str, usize); 9] = [
     ("slow-disk", "fault.stall", 5),
 ];
 
-/// Seeds that each recipe runs alone.
+/// Seeds that each recipe runs alone in the long search. The single seed of the short search need not show the fault.
 const SEEDS: u64 = 8;
 
 fn loud() -> Options {
@@ -38,7 +39,8 @@ fn every_recipe_strikes_and_breaks_nothing() {
     for (recipe, (name, kind, least)) in ALWAYS.iter().zip(EVIDENCE) {
         assert_eq!(recipe.name, name);
         let mut found = 0;
-        for seed in 0..SEEDS {
+        let seeds = search_size(1, SEEDS);
+        for seed in 0..seeds {
             let mut spec = RunSpec::draw(seed);
             spec.settings.trouble = sim::config::Trouble::Crashes;
             let clients = u8::try_from(spec.clients.len()).unwrap();
@@ -48,15 +50,19 @@ fn every_recipe_strikes_and_breaks_nothing() {
             assert_eq!(outcome.violation, None, "{name}, seed {seed}");
             found += outcome.events.iter().filter(|event| event.kind == kind).count();
         }
-        assert!(found >= least, "{name}: {kind} only {found} times in {SEEDS} runs");
+        assert!(
+            found >= search_size(0, least),
+            "{name}: {kind} only {found} times in {seeds} runs"
+        );
     }
 }
 
 #[test]
 fn a_seed_gives_the_same_run_fresh_and_after_others() {
-    let campaign = Campaign::of(Lane::Cluster, 0, 10);
-    let fresh: Vec<_> = (0..10).map(|seed| (seed, campaign.run_seed(seed))).collect();
-    (100..103).for_each(|seed| drop(campaign.run_seed(seed)));
+    let seeds = search_size(2, 10);
+    let campaign = Campaign::of(Lane::Cluster, 0, seeds);
+    let fresh: Vec<_> = (0..seeds).map(|seed| (seed, campaign.run_seed(seed))).collect();
+    (100..search_size(101, 103)).for_each(|seed| drop(campaign.run_seed(seed)));
     for (seed, first) in fresh.iter().rev() {
         assert_eq!(campaign.run_seed(*seed), *first, "seed {seed}");
     }

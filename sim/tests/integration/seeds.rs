@@ -4,10 +4,11 @@
 //! them is an error.
 #![expect(clippy::disallowed_methods, reason = "the two variables choose seeds, nothing else")]
 
+use sierradb_io::sim::search_size;
 use sim::campaign::{Campaign, Lane, Summary, repro_line, run};
 use sim::cli::parse_seed;
 
-/// Seeds of every test run; `cargo ci sim` runs more, in release.
+/// Seeds of the long search; the short one runs a fiftieth, and at least one. `cargo ci sim` runs more, in release.
 const SEEDS: u64 = 100;
 const CLUSTER_SEEDS: u64 = 200;
 /// Groups of replicas take longer, and so do clusters of three servers.
@@ -42,7 +43,7 @@ const FIXED_REPLICAS: [(u64, &str); 3] = [
     ),
 ];
 
-fn seeds(usual: u64) -> (u64, u64) {
+fn seeds(long: u64) -> (u64, u64) {
     if let Ok(seed) = std::env::var("SIM_SEED") {
         let seed = if seed == "random" {
             random_seed()
@@ -53,7 +54,7 @@ fn seeds(usual: u64) -> (u64, u64) {
     }
     let count =
         std::env::var("SIM_SEEDS").map(|count| parse_seed(&count).expect("SIM_SEEDS is a number"));
-    (0, count.unwrap_or(usual))
+    (0, count.unwrap_or(search_size(long.div_ceil(50), long)))
 }
 
 /// The one number here that is not determined by anything.

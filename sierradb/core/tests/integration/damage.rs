@@ -16,9 +16,10 @@ use sierradb::{
     ExpectedVersion, NewEvent, OpenError, PartitionId, ReadError, ReadRange, StreamId, Transaction,
 };
 use sierradb_io::Prng;
+use sierradb_io::sim::search_size;
 use uuid::Uuid;
 
-/// What one `cargo test` does. 1,000 flips and 200 side files were run by hand when this was written.
+/// The size of the long search.
 const FLIPS: u64 = 150;
 const SIDE_FILES: u64 = 60;
 
@@ -459,8 +460,8 @@ fn refused(error: AppendError, tally: &mut Tally) -> Check {
 #[test]
 fn no_damage_is_silent() {
     let origin = build();
-    let tally = campaign(&origin, FLIPS, SIDE_FILES);
+    let tally = campaign(&origin, search_size(40, FLIPS), search_size(15, SIDE_FILES));
     println!("{tally:?}");
     assert!(tally.refused_manifest > 0 && tally.read_only > 0 && tally.appended > 0, "{tally:?}");
-    assert!(tally.rounds_with_damage > 10, "{tally:?}");
+    assert!(tally.rounds_with_damage > search_size(2, 10), "{tally:?}");
 }

@@ -13,6 +13,7 @@ use sierradb::{
     Database, DatabaseOptions, Direction, ExpectedVersion, NewEvent, PartitionId, ReadRange,
     StreamId, Transaction, VerifyOptions, VerifyReport, verify,
 };
+use sierradb_io::sim::search_size;
 use sierradb_io::{Io, OpenOptions, Prng, sim};
 use sierradb_protocol::id::default_partition_key;
 use uuid::Uuid;
@@ -181,7 +182,7 @@ async fn copy_file(io: &Io, name: &str) {
 
 #[test]
 fn damage_stays_where_and_what_it_was() {
-    for seed in 0..40 {
+    for seed in 0..search_size(8, 40) {
         sim::run(seed, async |host| {
             let io = host.boot();
             fill(&io).await.close().await;

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use sierradb::{Database, DatabaseOptions, OpenError, ReadRange};
-use sierradb_io::sim::{Fault, OpFault, SimConfig, SimHost, Survival, Target, run_with};
+use sierradb_io::sim::{
+    Fault, OpFault, SimConfig, SimHost, Survival, Target, run_with, search_size,
+};
 use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
 
@@ -78,7 +80,7 @@ async fn after_a_failed_sync(host: &SimHost) -> (bool, bool) {
 #[test]
 fn what_a_start_accepts_after_a_failed_sync_outlives_a_loss_of_power() {
     let mut shown = 0;
-    for seed in 0..SEEDS {
+    for seed in 0..search_size(6, SEEDS) {
         let (is_shown, is_written) =
             run_with(seed, config(), |host| async move { after_a_failed_sync(&host).await });
         assert!(!is_shown || is_written, "seed {seed}");
@@ -108,7 +110,7 @@ fn a_start_writes_nothing_again_that_was_surely_synced() {
 
 #[test]
 fn a_torn_end_does_not_come_back_after_a_cut_that_failed() {
-    for seed in 0..SEEDS {
+    for seed in 0..search_size(6, SEEDS) {
         run_with(seed, config(), |host| async move {
             let db = open(&host).await;
             db.append_events(one_event(KEY, 1, 1_000)).await.unwrap();

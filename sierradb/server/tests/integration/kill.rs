@@ -35,11 +35,12 @@ use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 use sierradb_io::Prng;
+use sierradb_io::sim::search_size;
 
 use raw::Connection;
 use writers::{Writer, check, read_all, settle};
 
-/// Deaths in one `cargo test`; five times as many were run by hand when this was written.
+/// Kills in the long search.
 const ROUNDS: u64 = 10;
 const WRITERS: u64 = 12;
 /// A start takes far less than 2 s on a quiet machine; test machines are not quiet.
@@ -168,5 +169,5 @@ fn campaign(rounds: u64) -> String {
 
 #[test]
 fn a_server_killed_at_any_moment_keeps_what_it_acknowledged() {
-    println!("{}", campaign(ROUNDS));
+    println!("{}", campaign(search_size(3, ROUNDS)));
 }

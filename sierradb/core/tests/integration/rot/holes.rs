@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, accept_hole, find_hole_loss, finish_repair};
 use sierradb::{EventRecord, OpenError};
-use sierradb_io::sim::{CrashKind, CrashPoint, Metadata, SimConfig, run_with};
+use sierradb_io::sim::{CrashKind, CrashPoint, Metadata, SimConfig, run_with, search_size};
 
 use super::*;
 
@@ -372,7 +372,7 @@ fn loose() -> SimConfig {
 
 #[test]
 fn power_may_go_at_any_moment_of_a_repair() {
-    for seed in 0..4 {
+    for seed in 0..search_size(1, 4) {
         let is_done = |operation: &u64| {
             let (seed, point) = (seed * 1_000 + operation, CrashPoint::Completion(*operation));
             run_with(seed, loose(), move |host| repaired_until_power_is_lost(host, point, 1))
@@ -384,7 +384,7 @@ fn power_may_go_at_any_moment_of_a_repair() {
 
 #[test]
 fn all_new_segments_have_their_names_before_one_replaces_an_old_one() {
-    for seed in 0..40 {
+    for seed in 0..search_size(10, 40) {
         let point = CrashPoint::Mark("repair.begun", 1);
         let repaired = move |host| repaired_until_power_is_lost(host, point, 2);
         assert!(!run_with(seed, loose(), repaired), "seed {seed}: the power stayed");
@@ -393,7 +393,7 @@ fn all_new_segments_have_their_names_before_one_replaces_an_old_one() {
 
 #[test]
 fn all_that_is_readable_stays_whatever_is_damaged() {
-    for seed in 0..60 {
+    for seed in 0..search_size(10, 60) {
         let metadata = [Metadata::Journal, Metadata::Loose][usize::try_from(seed % 2).unwrap()];
         run_with(seed, SimConfig { metadata, ..SimConfig::default() }, move |host| async move {
             let mut dice = Dice(seed);

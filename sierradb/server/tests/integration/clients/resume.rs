@@ -2,11 +2,12 @@
 
 use crate::clients::server::Server;
 use sierradb_client::{EAppendOptions, SierraAsyncClientExt, SierraClient, Subscription};
+use sierradb_io::sim::search_size;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// How often the server is killed.
+/// How often the long search kills the server.
 const KILLS: usize = 100;
 
 /// Name of the event that tells how many there are beside it.
@@ -39,7 +40,7 @@ async fn a_hundred_kills_lose_and_double_nothing_for_writer_and_subscriber() {
             }
         }
     });
-    for _ in 0..KILLS {
+    for _ in 0..search_size(20, KILLS) {
         let before = appended.load(Ordering::Relaxed);
         while appended.load(Ordering::Relaxed) < before + 5 {
             tokio::task::yield_now().await;

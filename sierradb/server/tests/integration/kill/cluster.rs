@@ -11,6 +11,7 @@ use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 use sierradb_io::Prng;
+use sierradb_io::sim::search_size;
 
 use crate::kill::cables::Cables;
 use crate::kill::follower::{Events, Follower, Goal};
@@ -20,7 +21,7 @@ use crate::kill::writers::{Seen, Writer, check, places, read_all, settle};
 use crate::kill::{Process, Starting};
 
 const NODES: usize = 3;
-/// Troubles in one `cargo test`; five times as many were run by hand when this was written.
+/// Faults in the long search: each kind twice.
 const ROUNDS: usize = 12;
 const WRITERS: u64 = 9;
 /// A leader is missed after a second, and the next one elected in one more; test machines are busy.
@@ -369,7 +370,7 @@ fn campaign(rounds: usize) -> String {
 
 #[test]
 fn a_cluster_keeps_what_it_acknowledged_whoever_dies() {
-    println!("{}", campaign(ROUNDS));
+    println!("{}", campaign(search_size(3, ROUNDS)));
 }
 
 #[test]

@@ -1,0 +1,15 @@
+//! The size of the searches in tests.
+//!
+//! A plain `cargo test` tries few seeds, inputs and kills, so that it ends quickly. With `SIERRADB_TEST_SEARCH=long`, which
+//! `.ci/run` sets, the same tests search for longer.
+
+/// Returns `long` if the environment asks for long searches, and `short` otherwise.
+///
+/// # Panics
+/// If the variable is set to anything but `short` or `long`, so that a typing mistake cannot shorten the gate.
+#[expect(clippy::disallowed_methods, reason = "only tests call this, to choose how much they try")]
+pub fn search_size<T>(short: T, long: T) -> T {
+    let size = std::env::var_os("SIERRADB_TEST_SEARCH").unwrap_or_else(|| "short".into());
+    assert!(size == "short" || size == "long", "SIERRADB_TEST_SEARCH must be short or long");
+    if size == "long" { long } else { short }
+}
