@@ -1,10 +1,23 @@
-//! The only door outside: disk, network, clock, randomness and tasks, each behind a trait, together one [`Io`].
+//! Traits for everything outside the process: disk, network, clock, randomness and tasks. An [`Io`] bundles them.
 //!
-//! Two worlds stand behind the traits: the machine ([`mod@os`]) and, with feature `sim`, a seeded simulation.
-//! Both live in one binary, so one test body can compare them. Everything above takes an [`Io`] as the first
-//! argument of its constructors and asks nobody else for time, bytes or chance.
+//! There are two implementations: the operating system ([`mod@os`]) and, with the feature `sim`, a deterministic
+//! simulation. Both can be linked into one binary, so one test can compare them.
 //!
-//! Nothing in here knows events, partitions or RESP.
+//! # Contents
+//! - `handle` defines [`Io`], which other crates take as the first argument of their constructors.
+//! - `disk`, `net`, `clock`, `prng` and `task` define the traits. Their module comments state the contracts that every
+//!   implementation must meet. `link` does the same for messages between cluster nodes.
+//! - `probe` provides the hooks through which the simulator observes the code and enables deliberate bugs.
+//! - `replace` replaces a small file atomically, `fill` completes short reads, and `map` is a hash map with a deterministic
+//!   iteration order. `limits` names the bounds of this crate.
+//!
+//! # Invariants
+//! - The store, the cluster and the server get time, I/O, randomness and tasks through an [`Io`], so a simulated run
+//!   depends only on its seed. Clippy rejects direct calls unless they are marked as exceptions.
+//! - File contents and names are durable only after the corresponding sync. A failed sync is never retried.
+//! - Timeouts use monotonic time. Wall-clock time can jump, and is meant for timestamps.
+//!
+//! This crate knows nothing about events, partitions or RESP.
 
 #![expect(
     clippy::disallowed_macros,

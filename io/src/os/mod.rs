@@ -1,16 +1,29 @@
-//! The machine: real files, sockets, clocks, threads and randomness. The only code that touches the outside.
+//! The production implementation of `Io`: real files, sockets, clocks, threads and randomness.
 //!
-//! [`Io::os`](crate::Io::os) serves an embedded store: it brings its own threads and needs no runtime of its
-//! caller. [`Io::os_on`](crate::Io::os_on) serves a process that owns a runtime.
+//! [`Io::os`](crate::Io::os) is for an embedded store. It starts its own threads and needs no runtime from its caller.
+//! [`Io::os_on`](crate::Io::os_on) is for a process that has its own runtime.
 //!
-//! # Who may block
-//! File futures make their system call inside their first poll and return `Ready`, so whoever may block runs
-//! straight through. Three kinds of threads may: those of [`Spawner::dedicated`](crate::Spawner::dedicated), the
-//! threads of `helpers`, and the helper thread of [`wait`]. With [`Syncs::AmongTasks`] so may a runtime's thread, for one
-//! turn of a task begun by [`Spawner::syncing`](crate::Spawner::syncing). Elsewhere inside a runtime, reads, lists
-//! and read-only opens go to the reader threads,
-//! [`File::begin_durable_write`](crate::File::begin_durable_write) goes to the sync threads, and everything else that
-//! changes the disk panics: it would stall unrelated tasks. Threads without any runtime may block as they like.
+//! # Contents
+//! - `world` assembles the `Io` from `disk` and `file`, `net`, `ambient` (clocks and randomness) and `task`.
+//! - `helpers` has the thread pools for reads and syncs. For a runtime with one worker, `inline_tasks` runs log writers on
+//!   that worker while the disk is fast, and `compute_thread` offloads CPU-heavy work.
+//! - `errno` classifies errors, `poison` tracks files whose write or sync failed, and `held_dirs` locks directories and
+//!   detects when one is replaced.
+//! - `log` writes log lines without stalling the process, and `limit` raises the limit on open files.
+//!
+//! # Threads that may block
+//! On a thread that may block, a file future makes its system call in the first poll and returns `Ready`. These are the
+//! threads of [`Spawner::dedicated`](crate::Spawner::dedicated), the threads of `helpers`, the helper thread of [`wait`],
+//! and any thread outside a runtime. With [`Syncs::AmongTasks`], a runtime's thread may also block while it polls a task
+//! started by [`Spawner::syncing`](crate::Spawner::syncing).
+//!
+//! # Invariants
+//! - No other runtime task blocks on the disk. Its reads, listings and read-only opens go to the reader threads, and
+//!   [`File::begin_durable_write`](crate::File::begin_durable_write) goes to the sync threads. Any other operation that
+//!   changes the disk panics, because it would stall unrelated tasks.
+//! - After a failed sync, or an I/O error in a write, the file rejects writes and syncs until the process exits.
+//!
+//! Callers decide when to sync and how to recover from an error.
 
 #![expect(
     clippy::disallowed_methods,

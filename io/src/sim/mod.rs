@@ -1,17 +1,26 @@
-//! The simulated world: one host's disk, clock, chance and tasks, computed from one 64-bit seed.
+//! The simulated implementation of `Io`: one host's disk, clock, randomness and tasks, all derived from a 64-bit seed.
 //!
-//! A [`SimHost`] is a machine that can lose power, be killed and boot again; its disk is what stays. Each
-//! [`SimHost::boot`] gives an [`Io`](crate::Io) for one life. Handles and tasks of an earlier life never come
-//! back: their operations stay pending for ever. [`run`] drives a body on a paused single-threaded runtime.
+//! A [`SimHost`] is a machine that can lose power, be killed and boot again, and only its disk persists. Each
+//! [`SimHost::boot`] returns an [`Io`](crate::Io) for that boot. [`run`] drives a test on a single-threaded runtime with
+//! paused time.
 //!
-//! What a crash leaves is what the contract of [`Disk`](crate::Disk) allows and no more: everything synced is
-//! there; of everything else, each sector has its old content or one of its later versions, each name and each
-//! length its old or a later state. Draws are keyed by host, file and ordinal, so that removing one operation
-//! re-rolls no other file.
+//! # Contents
+//! - `host` is the machine, `config` its settings, and `run` the runtime.
+//! - `disk` and `file` implement the traits, and `op` gives each operation its latency and faults. `state` holds the disk:
+//!   `names` models directories, and `inode` the cached and the durable contents (`image`) of a file.
+//! - `crash` decides what survives a crash, `fault` defines the faults that can be injected, and `untrue` has deliberate
+//!   durability bugs that the checkers must detect.
+//! - `clock`, `entropy`, `task` and `probe` implement the other traits.
+//! - `net` and `pieces` provide in-memory connections, and `converse` tests the contract of a cluster link.
 //!
-//! Same seed, same configuration, same body: same trace hash.
+//! # Invariants
+//! - The same seed, configuration and test produce the same trace hash.
+//! - Unless a fault is injected, a crash leaves only states that the contract of [`Disk`](crate::Disk) allows. Synced data
+//!   survives. Each unsynced sector, name and file length has its old value or one of its later values.
+//! - Handles and tasks from an earlier boot never resume: their operations stay pending forever.
+//! - Random choices are keyed by host, file and ordinal, so removing one operation does not affect other files.
 //!
-//! What it does not do: several hosts, packets, histories, checkers; those live in package `sim`.
+//! Multiple hosts, network faults, histories and checkers belong to the `sim` package.
 
 mod clock;
 mod config;

@@ -1,4 +1,19 @@
-//! The types that all other layers share: events, transactions, errors, options, limits and statistics.
+//! The types and helpers that all other layers of the store share.
+//!
+//! # Contents
+//! - `transaction` holds what an application appends, and `event` what it gets back from appends and reads. `extension`
+//!   encodes the optional fields of an event, and `id` generates identifiers.
+//! - `error`, `options` and `stats` are the errors, settings and statistics of the public API.
+//! - `limits` names the bounds of this crate, including those that are part of the file format.
+//! - `feed` holds the watermark of each partition and wakes the tasks that wait for it.
+//! - `membership` encodes the voters and learners of a bucket.
+//! - `hash` computes the seeded hashes that indexes use, `lines` is the checksummed text format of small files, and
+//!   `sorted` compares many items in less than quadratic time.
+//!
+//! # Invariants
+//! - This is the lowest layer, so it uses no other module of the crate.
+//! - A `Transaction` is validated when it is built. Checks that depend on the database belong to `append`.
+//! - A watermark never falls. It rises only after its events are durable and indexed.
 
 pub(crate) mod error;
 pub(crate) mod event;

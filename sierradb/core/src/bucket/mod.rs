@@ -1,4 +1,22 @@
-//! One bucket: a log, what it holds, and who may append to it.
+//! A running bucket: one log, its indexes, and the path from a planned append to its commit.
+//!
+//! # How it works
+//! - `running` defines `Bucket`, which connects admission, the indexes and the watermarks. `open_buckets` lists the buckets
+//!   of a store.
+//! - `writer` is the write loop of a single node. It takes everything that was planned during the previous sync as one batch.
+//! - `log_writer` obtains space, writes, syncs and rolls segments, both for `writer` and for a replica's writer.
+//! - `apply` commits a durable batch: it updates the index, raises the watermarks and wakes the waiting appends.
+//! - `seal` finalises a rolled segment and builds its index file, using `index_entries` and `digest`.
+//! - `find_event` looks up an event by its id.
+//!
+//! # Invariants
+//! - Each log has one writer. At most one batch is unsynced, and it lies in one file. Recovery depends on this.
+//! - An append is acknowledged only after it is synced and indexed.
+//! - The index and the watermarks change under one lock, so a reader sees both changes or neither.
+//! - A failed write or sync is never retried. It poisons the bucket until the next restart.
+//!
+//! `append` validates and numbers appends, `maintain` decides when to seal, and `recovery` opens the log. In a cluster,
+//! `replica` takes the place of `writer`, and consensus decides what is committed.
 
 pub(crate) mod apply;
 mod digest;

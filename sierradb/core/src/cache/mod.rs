@@ -1,4 +1,21 @@
-//! The caches between the files and their readers.
+//! The caches between the store's files and their readers.
+//!
+//! # How it works
+//! - `block_cache` holds blocks of segments, single frames and index pages within a memory budget. It is sharded, evicts
+//!   with the CLOCK algorithm, and lets concurrent misses on one block share a read.
+//! - `fetch` reads a byte range of a file. It tries the block cache, then the kernel's page cache without blocking, and
+//!   then the disk. Very long ranges bypass the block cache.
+//! - `opened` keeps recently used large frames together with the position of each event, so that paging through a large
+//!   transaction does not decode it again for every page.
+//!
+//! # Invariants
+//! - Only bytes below a file's stable end are cached, because later bytes may still be written.
+//! - Bytes that were being loaded while their file was invalidated are never stored.
+//! - No shard's lock is held across I/O or an await.
+//! - Eviction never invalidates bytes that a reader already holds.
+//!
+//! `fetch` does not verify checksums: `index` verifies its pages and `read` its frames. The newest frames of a log, the
+//! filters and the stream heads are cached in `index`.
 
 pub(crate) mod block_cache;
 pub(crate) mod fetch;

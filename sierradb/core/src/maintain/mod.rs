@@ -1,5 +1,22 @@
-//! Work in the background: sealing, checkpoints and notes on one thread, free space and space ahead on another,
-//! merges and filters on a third, the scrub on a fourth.
+//! The background work of a store. Four tasks serve all buckets, each on its own thread.
+//!
+//! # How it works
+//! - `run` ([`Maintenance`]) seals rolled segments and rebuilds corrupt index files. It also extends checkpoints
+//!   (`checkpoint`), and saves the ends of the logs and the lists of corrupt positions (`notes`).
+//! - `space` ([`SpaceWatch`]) checks the free disk space, and preallocates space ahead of each log.
+//! - `indexes` ([`Indexes`]) merges index files into runs (`merge`) and keeps filters in memory (`filters`). `retries`
+//!   provides the backoff after failures.
+//! - `scrub` ([`Scrub`]) slowly reads all stored data to find bit rot.
+//!
+//! # Invariants
+//! - No task here changes a frame, and a crash at any point loses no event.
+//! - Appends and reads never wait for a checkpoint, a merge or the scrub. A log does wait if sealing falls too far behind,
+//!   and a read waits for the rebuild of an index file that it needs.
+//! - Failed work is retried, except that a failed sync or truncation of a segment poisons its bucket. A bucket whose segment
+//!   cannot be sealed stops accepting appends.
+//!
+//! This module decides when work happens. The formats and most of the mechanics are in `bucket::seal`, `checkpoint`,
+//! `index` and `directory`. `store` starts and stops the tasks.
 
 mod checkpoint;
 mod filters;

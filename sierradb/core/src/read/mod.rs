@@ -1,4 +1,20 @@
-//! Reading what is stored: blocks of files in a bounded cache, byte ranges of files, and scans above them.
+//! Scans of a stream or a partition, forwards or backwards, in bounded batches.
+//!
+//! # How it works
+//! 1. `scan` fixes the range to read, and drives the other steps until the batch is full or the range ends.
+//! 2. `locate` asks the indexes for the frames that hold the next events.
+//! 3. `ahead` prefetches those frames, and combines neighbouring ones into one read.
+//! 4. `pick` finds the requested events within each frame.
+//!
+//! # Invariants
+//! - The end of the range is fixed when the scan starts, and never exceeds what is committed at that time.
+//! - Every frame is verified before its events are returned.
+//! - Events are returned in order and without gaps. A scan that reaches a corrupt frame returns the events before it, and
+//!   a scan that starts there fails.
+//! - `has_more` is exact, because versions and sequences have no gaps.
+//!
+//! `cache` does the caching and file I/O, `bucket::find_event` looks up events by id, and `follow` waits for new events.
+//! In a cluster, the caller makes sure that this replica is up to date before it reads.
 
 pub(crate) mod ahead;
 mod locate;

@@ -1,9 +1,24 @@
-//! The log of a bucket for whoever agrees with other nodes about what belongs into it.
+//! A bucket's log as one replica in a cluster: the storage interface that the consensus layer uses.
 //!
-//! A [`Database`](crate::Database) alone decides by itself: what it has synced is committed. In a cluster, consensus
-//! decides. It gets a [`ReplicaLog`] per bucket, stores entries there in the order it wants them, learns when they are
-//! durable, and says up to where they are committed. Only then are they in the index, below the watermark, and visible
-//! to anybody; until then they can be replaced.
+//! On a single node, a [`Database`](crate::Database) commits an entry as soon as it is synced. In a cluster, the consensus
+//! layer gets a [`ReplicaLog`] for each bucket. It submits entries, learns when they are durable, and reports how far they
+//! are committed.
+//!
+//! # How it works
+//! - `log` is that interface. `start` describes what recovery found, and `members` lists the replicas of each bucket.
+//! - `entry` is a log entry as it travels between nodes, which is the frame as it is stored.
+//! - `writer` stores state changes, rollbacks and entries in the order of submission, and batches their syncs.
+//! - `tail` holds the entries that are durable but not yet committed, and `commit` moves them into the index.
+//! - `fetch` reads committed entries from disk for a replica that lags.
+//! - `fingerprint` lets two replicas compare their logs, and `repair` restores corrupt entries from another node's copy.
+//!
+//! # Invariants
+//! - An entry is indexed and visible only once it is committed. Until then it can be replaced.
+//! - A committed entry is never rolled back.
+//! - All replicas store the same bytes at the same positions, so a repair changes no index.
+//! - A crash during a rollback leaves a shorter log, and never an incorrect one.
+//!
+//! Elections, quorums and networking belong to the `sierradb-cluster` crate.
 
 mod commit;
 mod entry;

@@ -1,8 +1,23 @@
-//! The bytes of the log: segment files, frames, transactions, events, extensions.
+//! The on-disk format of the log: segment files, frames and events.
 //!
-//! A bucket's log is a row of segment files. A segment is a header and frames; a frame is one log entry, and a
-//! log entry of kind [`frame::FrameKind::Transaction`] holds events. Nothing in here decides anything about
-//! streams, versions or commits: it turns values into bytes and checked bytes into values.
+//! A bucket's log is a sequence of segment files. A segment has a header followed by frames, and each frame is one log
+//! entry. An entry of kind [`frame::FrameKind::Transaction`] holds events.
+//!
+//! # How it works
+//! - `file` defines file names, the segment header, and the rule for rolling to the next segment.
+//! - `frame` encodes and verifies frames, and `event_codec` the transactions in them. `mask` keeps every written sector
+//!   from being all zero, so that recovery can recognise a torn write.
+//! - `reader` reads verified frames, in order or at an offset. `window` is its read buffer.
+//! - `space` creates segment files and preallocates them ahead of the writer.
+//! - `around` lets recovery, verification and repair skip unreadable pages. `flipped` corrects a single flipped bit.
+//!
+//! # Invariants
+//! - Nothing in a segment is specific to a node, so the same entries produce the same files on all replicas.
+//! - Each frame contains the header checksum of the previous frame, so a stale frame never continues the log.
+//! - Frames are written only into space that is durably zero.
+//!
+//! This layer only converts between values and bytes. `append` assigns versions and sequences, `bucket` and `replica`
+//! write and commit, and `recovery` decides what an invalid frame means.
 
 pub(crate) mod around;
 pub(crate) mod event_codec;
