@@ -1,4 +1,4 @@
-//! The clock and the chance of the application's machine: the only place of this crate that asks for them.
+//! Event id generation and retry backoff. No other module of this crate uses the system clock or randomness.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,

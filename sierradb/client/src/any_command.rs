@@ -1,4 +1,4 @@
-//! The requests that [`Command`](crate::Command) cannot express, typed.
+//! Typed methods for requests that [`Command`](crate::Command) cannot express.
 
 use sierradb_protocol::command::{AclDryRun, AclGenPass};
 use sierradb_protocol::{AnyCommand, Value};
@@ -6,10 +6,10 @@ use sierradb_protocol::{AnyCommand, Value};
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
 
-/// Sends any request, including those that were added after [`Command`](crate::Command) was fixed.
+/// Sends any request, including those that [`Command`](crate::Command) has no variant for.
 ///
-/// Later versions add methods, all with default implementations. Each method fails if the server refuses, or the
-/// connection fails. A server that is older than a request refuses it.
+/// Later versions may add methods, always with default implementations. Each method fails if the server rejects the
+/// request or the connection fails. A server rejects requests that were introduced after its release.
 pub trait SierraAnyCommandExt: SierraAsyncClientExt {
     /// Sends one request and returns its reply.
     fn run_any(
@@ -17,7 +17,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         command: AnyCommand,
     ) -> impl Future<Output = Result<Value, ClientError>> + Send;
 
-    /// A random password of 256 bits, in hex digits.
+    /// Returns a random 256-bit password in hexadecimal (`ACL GENPASS`).
     fn acl_genpass(&self) -> impl Future<Output = Result<String, ClientError>> + Send {
         async move {
             let reply = self.run_any(AnyCommand::AclGenPass(AclGenPass::default())).await?;
@@ -25,7 +25,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         }
     }
 
-    /// Why `user` may not send `request`; `None` if it may. The request is not run.
+    /// Checks whether `user` may send `request`, without running it (`ACL DRYRUN`). Returns `None` if so, and otherwise
+    /// the reason for the denial.
     fn acl_dryrun(
         &self,
         user: &str,

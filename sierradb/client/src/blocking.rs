@@ -1,4 +1,4 @@
-//! The client without `async`: each call waits for its answer.
+//! The synchronous client. Each call blocks until its reply arrives.
 //!
 //! ```no_run
 //! use sierradb_client::EAppendOptions;
@@ -37,20 +37,21 @@ use crate::options::{EAppendOptions, EMAppendEvent};
 use crate::request::ScanStart;
 use crate::subscription::{SierraMessage, Subscription};
 
-/// As [`crate::SierraClient`]. Clones share its connection, and threads may call it at the same time.
+/// A blocking wrapper around [`crate::SierraClient`], with the same retries and guarantees.
+///
+/// Clones share one connection, and several threads may use the client at once.
 ///
 /// # Panics
 ///
-/// Tokio allows no thread of a runtime to wait: called by a task, every method panics. Tasks use
-/// [`crate::SierraClient`].
+/// Methods that block panic if they are called from async code on a Tokio runtime. Use [`crate::SierraClient`] there.
 #[derive(Debug, Clone)]
 pub struct SierraClient {
     client: crate::SierraClient,
     runtime: Arc<OwnRuntime>,
 }
 
-/// Events of some streams or partitions, from a point of the past into the present; waits for each. Ends only behind an
-/// error.
+/// A blocking iterator over the events of a subscription. It waits for new events, and ends only after it has returned
+/// an error.
 #[derive(Debug)]
 pub struct Messages {
     subscription: Subscription,
@@ -77,20 +78,20 @@ impl Drop for OwnRuntime {
 }
 
 impl SierraClient {
-    /// Connects to one node.
+    /// Connects to the node at `url` with the default settings.
     ///
     /// # Errors
     ///
-    /// As [`ClientOptions::connect`].
+    /// Fails in the same cases as [`SierraClient::connect_with`].
     pub fn connect(url: &str) -> Result<Self, ClientError> {
         Self::connect_with(ClientOptions::new(url))
     }
 
-    /// Connects with options.
+    /// Connects with the given options, and starts a background thread that drives the connection.
     ///
     /// # Errors
     ///
-    /// As [`ClientOptions::connect`]; or if the system gives no thread.
+    /// Fails in the same cases as [`ClientOptions::connect`], or if the runtime cannot be started.
     pub fn connect_with(options: ClientOptions) -> Result<Self, ClientError> {
         // One thread of its own serves the connection also while nobody waits here.
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
@@ -107,30 +108,31 @@ impl SierraClient {
     ///
     /// # Errors
     ///
-    /// If the server refuses, or the connection fails.
+    /// Fails if the server rejects the request or the connection fails.
     pub fn run(&self, command: Command) -> Result<Value, ClientError> {
         self.wait(self.client.run(command))
     }
 
-    /// As [`SierraAnyCommandExt::run_any`].
+    /// Sends any request and returns its reply. See [`SierraAnyCommandExt::run_any`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if the server rejects the request or the connection fails.
     pub fn run_any(&self, command: AnyCommand) -> Result<Value, ClientError> {
         self.wait(self.client.run_any(command))
     }
 
-    /// As [`crate::SierraClient::database_id`].
+    /// Returns the id of the database that this client is bound to. See [`crate::SierraClient::database_id`].
     pub fn database_id(&self) -> Option<Uuid> {
         self.client.database_id()
     }
 
-    /// As [`SierraAsyncClientExt::eappend`].
+    /// Appends an event to a stream. See [`SierraAsyncClientExt::eappend`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails. Check
+    /// [`ClientError::is_outcome_unknown`] before you assume that nothing was stored.
     pub fn eappend(
         &self,
         stream_id: &str,
@@ -140,11 +142,12 @@ impl SierraClient {
         self.wait(self.client.eappend(stream_id, event_name, options))
     }
 
-    /// As [`SierraAsyncClientExt::emappend`].
+    /// Appends events to one or more streams atomically. See [`SierraAsyncClientExt::emappend`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails. Check
+    /// [`ClientError::is_outcome_unknown`] before you assume that nothing was stored.
     pub fn emappend(
         &self,
         partition_key: Uuid,
@@ -153,20 +156,20 @@ impl SierraClient {
         self.wait(self.client.emappend(partition_key, events))
     }
 
-    /// As [`SierraAsyncClientExt::eget`].
+    /// Returns the event with this id. See [`SierraAsyncClientExt::eget`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if the server rejects the request or the connection fails.
     pub fn eget(&self, event_id: Uuid) -> Result<Option<Event>, ClientError> {
         self.wait(self.client.eget(event_id))
     }
 
-    /// As [`SierraAsyncClientExt::escan`], executed.
+    /// Reads one page of a stream. See [`SierraAsyncClientExt::escan`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
     pub fn escan(
         &self,
         stream_id: &str,
@@ -177,11 +180,11 @@ impl SierraClient {
         self.wait(self.client.escan(stream_id, start, end, count).execute())
     }
 
-    /// As [`SierraAsyncClientExt::epscan`], executed.
+    /// Reads one page of a partition. See [`SierraAsyncClientExt::epscan`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
     pub fn epscan(
         &self,
         partition: impl Into<PartitionSelector>,
@@ -192,20 +195,21 @@ impl SierraClient {
         self.wait(self.client.epscan(partition, start, end, count).execute())
     }
 
-    /// As [`SierraAsyncClientExt::read_stream`].
+    /// Reads all events of a stream from version `start`. See [`SierraAsyncClientExt::read_stream`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
     pub fn read_stream(&self, stream_id: &str, start: u64) -> Result<Vec<Event>, ClientError> {
         self.wait(self.client.read_stream(stream_id, start))
     }
 
-    /// Events of streams, on from an earlier read if there was one.
+    /// Reads events of several streams without waiting for new ones. It continues after `earlier`, or starts at version
+    /// 0.
     ///
     /// # Errors
     ///
-    /// As [`EReadRequest::execute`](crate::EReadRequest::execute).
+    /// Fails in the same cases as [`EReadRequest::execute`](crate::EReadRequest::execute).
     pub fn eread_streams(
         &self,
         stream_ids: &[&str],
@@ -219,20 +223,20 @@ impl SierraClient {
         self.wait(request.execute())
     }
 
-    /// As [`SierraAsyncClientExt::eall`].
+    /// Returns a page of events from all partitions. See [`SierraAsyncClientExt::eall`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if the server rejects the request or the connection fails.
     pub fn eall(&self, cursor: Cursor, count: Option<u64>) -> Result<EventPage, ClientError> {
         self.wait(self.client.eall(cursor, count))
     }
 
-    /// As [`SierraAsyncClientExt::estreams`].
+    /// Returns a page of streams. See [`SierraAsyncClientExt::estreams`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if the server rejects the request or the connection fails.
     pub fn estreams(
         &self,
         cursor: Cursor,
@@ -242,11 +246,11 @@ impl SierraClient {
         self.wait(self.client.estreams(cursor, prefix, count))
     }
 
-    /// As [`SierraAsyncClientExt::esinfo`].
+    /// Returns a summary of a stream. See [`SierraAsyncClientExt::esinfo`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
     pub fn esinfo(
         &self,
         stream_id: &str,
@@ -255,11 +259,11 @@ impl SierraClient {
         self.wait(self.client.esinfo(stream_id, partition_key))
     }
 
-    /// As [`SierraAsyncClientExt::esver`].
+    /// Returns the last version of a stream. See [`SierraAsyncClientExt::esver`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
     pub fn esver(
         &self,
         stream_id: &str,
@@ -268,11 +272,11 @@ impl SierraClient {
         self.wait(self.client.esver(stream_id, partition_key))
     }
 
-    /// As [`SierraAsyncClientExt::epseq`].
+    /// Returns the last sequence of a partition. See [`SierraAsyncClientExt::epseq`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if the server rejects the request or the connection fails.
     pub fn epseq(
         &self,
         partition: impl Into<PartitionSelector> + Send,
@@ -280,11 +284,11 @@ impl SierraClient {
         self.wait(self.client.epseq(partition))
     }
 
-    /// As [`SierraAsyncClientExt::eseek`].
+    /// Finds the first event of a stream at or after a time. See [`SierraAsyncClientExt::eseek`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
     pub fn eseek(
         &self,
         stream_id: &str,
@@ -294,11 +298,11 @@ impl SierraClient {
         self.wait(self.client.eseek(stream_id, timestamp_ms, partition_key))
     }
 
-    /// As [`SierraAsyncClientExt::epseek`].
+    /// Finds the first event of a partition at or after a time. See [`SierraAsyncClientExt::epseek`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if the server rejects the request or the connection fails.
     pub fn epseek(
         &self,
         partition: impl Into<PartitionSelector> + Send,
@@ -307,7 +311,8 @@ impl SierraClient {
         self.wait(self.client.epseek(partition, timestamp_ms))
     }
 
-    /// Waits for anything that [`crate::SierraClient`] can do and this one has no method for:
+    /// Runs an async closure with the underlying [`crate::SierraClient`] and blocks until it finishes. Use it for
+    /// methods that have no blocking version:
     ///
     /// ```no_run
     /// use sierradb_client::{SierraOperatorExt, blocking::SierraClient};
@@ -321,20 +326,20 @@ impl SierraClient {
         self.wait(call(&self.client))
     }
 
-    /// As [`SierraAsyncClientExt::ping`].
+    /// Checks that the server responds. See [`SierraAsyncClientExt::ping`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails if the server rejects the request or the connection fails.
     pub fn ping(&self) -> Result<(), ClientError> {
         self.wait(self.client.ping())
     }
 
-    /// Events of a stream from `version` on, inclusive, then each as it comes.
+    /// Subscribes to a stream that has the default partition key, starting at `version` (inclusive).
     ///
     /// # Errors
     ///
-    /// If the name is none, the server refuses, or the connection fails.
+    /// Fails if the stream id is invalid, the server rejects the request, or the connection fails.
     pub fn follow_stream(&self, stream_id: &str, version: u64) -> Result<Messages, ClientError> {
         self.follow(async {
             let mut manager = self.client.subscription_manager().await?;
@@ -342,12 +347,12 @@ impl SierraClient {
         })
     }
 
-    /// Events of all partitions from `sequence` of each on, inclusive, then each as it comes; without it, only those that
-    /// come.
+    /// Subscribes to all partitions, starting at `sequence` (inclusive) in each. `Some(0)` delivers all events, and
+    /// `None` only new ones.
     ///
     /// # Errors
     ///
-    /// If the server refuses, or the connection fails.
+    /// Fails if the server rejects the request or the connection fails.
     pub fn follow_all(&self, sequence: Option<u64>) -> Result<Messages, ClientError> {
         self.follow(async {
             let mut manager = self.client.subscription_manager().await?;

@@ -1,4 +1,16 @@
-//! The client: a connection to one of the nodes, made again when it is lost.
+//! The async client: connection management, failover and retries.
+//!
+//! All clones of a [`SierraClient`] pipeline their requests over one RESP3 connection. After a connection error or
+//! `CLUSTERDOWN`, the client drops that connection, and the next attempt tries the configured nodes in turn. Transient
+//! errors are retried with exponential backoff and jitter. A blocking `EREAD` uses a separate connection, because it
+//! would delay every request sent after it.
+//!
+//! Invariants:
+//!
+//! - Events get their ids before the first attempt, so every retry of an append sends the same ids.
+//! - Every new connection passes the database id check ([`Identity`]) before it carries an application's request.
+//! - Once an attempt leaves the outcome of an append unknown, the call reports that error, unless a later attempt
+//!   succeeds or is rejected with `WRONGVER`, `DUPEVENT` or `INVALIDARG`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +34,17 @@ use crate::limits::{CONNECT_TIMEOUT, KEEPALIVE, RESPONSE_TIMEOUT, RETRY_FOR};
 use crate::repeat::{blocks_for, with_event_ids};
 use crate::subscription::SubscriptionManager;
 
-/// A client of one server, or of a cluster. Clones share its connection, and so may any number of tasks: requests are
-/// pipelined.
+/// An async client for a single server or a cluster.
 ///
-/// If the connection breaks, or the server cannot answer just now, the request is sent again: to the same node or the
-/// next one, for up to [`ClientOptions::retry_for`]. That is safe for appends too, since each event gets an id of its own
-/// before it is sent: an append that was stored already gets its first answer again.
+/// Cloning is cheap. All clones share one connection and pipeline their requests, so any number of tasks can use the
+/// client at once. Import [`SierraAsyncClientExt`] for the commands.
 ///
-/// A client stays with the database that it first connected to. If a new connection leads to another one, as after a
-/// restore, calls and subscriptions fail with [`ClientError::OtherDatabase`].
+/// If the connection breaks or the server is temporarily unavailable, the client retries the request on the same or the
+/// next node, for up to [`ClientOptions::retry_for`]. This is safe for appends: the client gives every event an id
+/// before it sends it, and the server returns the original reply if it has stored the append already.
+///
+/// A client is bound to the database that it first connects to. If it reconnects and finds a different one, for example
+/// after a restore, calls and subscriptions fail with [`ClientError::OtherDatabase`].
 #[derive(Clone)]
 pub struct SierraClient {
     shared: Arc<Shared>,
@@ -55,7 +69,7 @@ struct Link {
     node: usize,
 }
 
-/// How to reach a database, and how long to try.
+/// Connection settings for a [`SierraClient`]: the nodes, the retry period and the expected database.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), sierradb_client::ClientError> {
@@ -80,7 +94,7 @@ pub struct ClientOptions {
 }
 
 impl ClientOptions {
-    /// The node at a URL like `redis://localhost:9090` or `redis://default:password@host:9090`.
+    /// Creates options for the node at `url`, such as `redis://localhost:9090` or `redis://default:password@host:9090`.
     pub fn new(url: &str) -> Self {
         Self {
             urls: vec![url.to_owned()],
@@ -91,35 +105,40 @@ impl ClientOptions {
         }
     }
 
-    /// A further node of the same cluster, for when others cannot be reached.
+    /// Adds another node of the same cluster. The client fails over to it if the others are unreachable.
     #[must_use]
     pub fn node(mut self, url: &str) -> Self {
         self.urls.push(url.to_owned());
         self
     }
 
-    /// How long a request is tried again after the first attempt; 30 s unless said otherwise. Zero: never.
+    /// Sets how long to keep retrying a request after its first attempt has failed. The default is 30 seconds, and zero
+    /// disables retries.
     #[must_use]
     pub fn retry_for(mut self, retry_for: Duration) -> Self {
         self.retry_for = retry_for;
         self
     }
 
-    /// Accepts only the database with this id. An application that stores positions also stores
-    /// [`SierraClient::database_id`], and passes it here. With `None` the client accepts the first database that it finds.
+    /// Accepts only the database with this id.
+    ///
+    /// If your application saves positions, save [`SierraClient::database_id`] with them and pass it here. With `None`,
+    /// the client accepts the first database that it connects to.
     #[must_use]
     pub fn database_id(mut self, database_id: impl Into<Option<Uuid>>) -> Self {
         self.database_id = database_id.into();
         self
     }
 
-    /// Connects by RESP3 to the first node that can be reached. A server that is starting again has 5 s for it, unless
-    /// [`ClientOptions::retry_for`] is shorter.
+    /// Connects to the first reachable node.
+    ///
+    /// If none is reachable, for example during a restart, it retries for 5 seconds, or for
+    /// [`ClientOptions::retry_for`] if that is shorter.
     ///
     /// # Errors
     ///
-    /// If a URL is none, no node can be reached within 5 s each, it refuses the login, or it has another database than
-    /// [`ClientOptions::database_id`].
+    /// Fails if a URL is invalid, no node accepts a connection within 5 seconds each, the login is rejected, or the
+    /// database does not match [`ClientOptions::database_id`].
     pub async fn connect(self) -> Result<SierraClient, ClientError> {
         let nodes = self.urls.iter().map(|url| node(url));
         #[cfg(feature = "tls")]
@@ -160,25 +179,28 @@ fn node(url: &str) -> Result<redis::Client, ClientError> {
 }
 
 impl SierraClient {
-    /// Connects to one node; [`ClientOptions`] has more to say.
+    /// Connects to the node at `url` with the default settings. Use [`ClientOptions`] to change them.
     ///
     /// # Errors
     ///
-    /// If the URL is none, the server cannot be reached within 5 s, or it refuses the login.
+    /// Fails if the URL is invalid, the server is unreachable for 5 seconds, or the login is rejected.
     pub async fn connect(url: &str) -> Result<Self, ClientError> {
         ClientOptions::new(url).connect().await
     }
 
-    /// A manager of subscriptions, with a connection of its own.
+    /// Creates a [`SubscriptionManager`], which opens its own connection.
     ///
     /// # Errors
     ///
-    /// If no node can be reached within 5 s each, or it refuses the login.
+    /// Fails if no node accepts a connection within 5 seconds each, the login is rejected, or the database has changed.
     pub async fn subscription_manager(&self) -> Result<SubscriptionManager, ClientError> {
         SubscriptionManager::open(self.clone()).await
     }
 
-    /// The id of the database that this client stays with. It is `None` only while the server is too old to tell it.
+    /// Returns the id of the database that this client is bound to.
+    ///
+    /// It is `None` if the server does not report one: 0.4.0 has no id, and 0.5.0 shows it only to users who may run
+    /// `INFO`.
     pub fn database_id(&self) -> Option<Uuid> {
         self.shared.identity.get()
     }

@@ -1,4 +1,4 @@
-//! The commands, typed.
+//! Typed methods for the event commands.
 
 use sierradb_protocol::command::{
     EAll, EGet, EMAppend, EPSeek, EPSeq, ESInfo, ESVer, ESeek, EStreams,
@@ -15,15 +15,16 @@ use crate::options::{EAppendOptions, EMAppendEvent};
 use crate::read::EReadRequest;
 use crate::request::{EPScanRequest, EScanRequest, ScanStart};
 
-/// Everything a connection to SierraDB can be asked, on whatever carries out a [`Command`].
+/// Typed methods to append and read events. An implementation provides only [`run`](Self::run).
 ///
-/// Each method fails if an argument is out of its limits, the server refuses, or the connection fails; for appends
-/// see [`ClientError::is_outcome_unknown`].
+/// Each method fails if an argument is invalid, the server rejects the request, or the connection fails. A failed
+/// append may have been stored anyway; see [`ClientError::is_outcome_unknown`].
 pub trait SierraAsyncClientExt: Sync {
     /// Sends one command and returns its reply.
     fn run(&self, command: Command) -> impl Future<Output = Result<Value, ClientError>> + Send;
 
-    /// Appends an event to a stream. Once this returns `Ok`, a majority of the replicas has it on disk.
+    /// Appends an event to a stream (`EAPPEND`). When this returns `Ok`, the event is on disk; in a cluster, on a
+    /// quorum of the replicas.
     fn eappend(
         &self,
         stream_id: &str,
@@ -36,7 +37,7 @@ pub trait SierraAsyncClientExt: Sync {
         }
     }
 
-    /// Appends events to streams of one partition, all or none.
+    /// Appends events to one or more streams atomically (`EMAPPEND`). All the streams must use `partition_key`.
     fn emappend(
         &self,
         partition_key: Uuid,
@@ -50,7 +51,7 @@ pub trait SierraAsyncClientExt: Sync {
         }
     }
 
-    /// The event of an id, if there is one.
+    /// Returns the event with this id, or `None` if there is none (`EGET`).
     fn eget(
         &self,
         event_id: Uuid,
@@ -58,8 +59,10 @@ pub trait SierraAsyncClientExt: Sync {
         async move { Ok(read_event(&self.run(Command::EGet(EGet { event_id })).await?)?) }
     }
 
-    /// Events of a stream from version `start` (`-` or a number) to `end` inclusive (`None`: the last), at most
-    /// `count` (`None`: 100). Returns a request to be executed.
+    /// Builds a scan of a stream (`ESCAN`). Call [`EScanRequest::execute`] to send it.
+    ///
+    /// `start` is a version, or `"-"` for the first event. `end` is inclusive, and `None` means the last event. The
+    /// reply has at most `count` events, 100 by default.
     fn escan(
         &self,
         stream_id: &str,
@@ -70,8 +73,10 @@ pub trait SierraAsyncClientExt: Sync {
         EScanRequest::new(self, stream_id, start.into()).end(end).count(count)
     }
 
-    /// Events of a partition from sequence `start` (`-` or a number) to `end` inclusive (`None`: the last), at most
-    /// `count` (`None`: 100). Returns a request to be executed.
+    /// Builds a scan of a partition (`EPSCAN`). Call [`EPScanRequest::execute`] to send it.
+    ///
+    /// `start` is a sequence, or `"-"` for the first event. `end` is inclusive, and `None` means the last event. The
+    /// reply has at most `count` events, 100 by default.
     fn epscan(
         &self,
         partition: impl Into<PartitionSelector>,
@@ -82,7 +87,7 @@ pub trait SierraAsyncClientExt: Sync {
         EPScanRequest::new(self, partition.into(), start.into()).end(end).count(count)
     }
 
-    /// Version of the last event of a stream; `None` if it has none.
+    /// Returns the version of the last event of a stream, or `None` if it has no events (`ESVER`).
     fn esver(
         &self,
         stream_id: &str,
@@ -95,7 +100,7 @@ pub trait SierraAsyncClientExt: Sync {
         }
     }
 
-    /// Sequence of the last event of a partition; `None` if it has none.
+    /// Returns the sequence of the last event of a partition, or `None` if it has no events (`EPSEQ`).
     fn epseq(
         &self,
         partition: impl Into<PartitionSelector> + Send,
@@ -106,18 +111,22 @@ pub trait SierraAsyncClientExt: Sync {
         }
     }
 
-    /// Events of streams from their beginning, or on from an earlier read. Returns a request to be executed.
+    /// Builds a read of several streams that have their default partition keys (`EREAD STREAMS`). It starts at version
+    /// 0 unless you set positions. Call [`EReadRequest::execute`] to send it.
     fn eread_streams(&self, stream_ids: &[&str]) -> EReadRequest<'_, Self> {
         EReadRequest::of_streams(self, stream_ids)
     }
 
-    /// Events of partitions from their beginning, or on from an earlier read. Returns a request to be executed.
+    /// Builds a read of several partitions (`EREAD PARTITIONS`). It starts at sequence 0 unless you set positions. Call
+    /// [`EReadRequest::execute`] to send it.
     fn eread_partitions(&self, partitions: PartitionSet) -> EReadRequest<'_, Self> {
         EReadRequest::of_partitions(self, partitions)
     }
 
-    /// Events of the whole database from `cursor` on, at most `count` (`None`: 100). [`Cursor::default`] begins; go on
-    /// with the cursor of the page, also later.
+    /// Returns a page of up to `count` events from all partitions, 100 by default (`EALL`).
+    ///
+    /// Start with [`Cursor::default`], and pass the cursor of each page to the next call. The last cursor stays valid,
+    /// and later returns the events that were appended since.
     fn eall(
         &self,
         cursor: Cursor,
@@ -126,8 +135,10 @@ pub trait SierraAsyncClientExt: Sync {
         async move { Ok(EventPage::read(&self.run(Command::EAll(EAll { cursor, count })).await?)?) }
     }
 
-    /// Streams whose ids begin with `prefix`, at most `count` (`None`: 100). [`Cursor::default`] begins; go on with the
-    /// cursor of the page, also after an empty one, while `has_more`.
+    /// Returns a page of up to `count` streams whose ids start with `prefix`, 100 by default (`ESTREAMS`).
+    ///
+    /// Start with [`Cursor::default`], and pass the cursor of each page to the next call. Continue while `has_more` is
+    /// true, even if a page is empty.
     fn estreams(
         &self,
         cursor: Cursor,
@@ -141,7 +152,7 @@ pub trait SierraAsyncClientExt: Sync {
         }
     }
 
-    /// What is known of a stream; `None` if it has no events.
+    /// Returns a summary of a stream, or `None` if it has no events (`ESINFO`).
     fn esinfo(
         &self,
         stream_id: &str,
@@ -154,7 +165,8 @@ pub trait SierraAsyncClientExt: Sync {
         }
     }
 
-    /// The first version of a stream at or after a time in milliseconds since 1970; `None` if there is none.
+    /// Returns the version of the first event in a stream whose timestamp is at or after `timestamp_ms`, or `None` if
+    /// there is none (`ESEEK`). The time is in milliseconds since the Unix epoch.
     fn eseek(
         &self,
         stream_id: &str,
@@ -168,7 +180,8 @@ pub trait SierraAsyncClientExt: Sync {
         }
     }
 
-    /// The first sequence of a partition at or after a time in milliseconds since 1970; `None` if there is none.
+    /// Returns the sequence of the first event in a partition whose timestamp is at or after `timestamp_ms`, or `None`
+    /// if there is none (`EPSEEK`). The time is in milliseconds since the Unix epoch.
     fn epseek(
         &self,
         partition: impl Into<PartitionSelector> + Send,
@@ -181,7 +194,7 @@ pub trait SierraAsyncClientExt: Sync {
         }
     }
 
-    /// Verifies that the server answers.
+    /// Checks that the server responds (`PING`).
     fn ping(&self) -> impl Future<Output = Result<(), ClientError>> + Send {
         async move {
             let reply = self.run(Command::Ping(None)).await?;
@@ -192,7 +205,10 @@ pub trait SierraAsyncClientExt: Sync {
         }
     }
 
-    /// All events of a stream from version `start` on, page by page.
+    /// Reads all events of a stream from version `start` (inclusive) into memory, with as many scans as it takes.
+    ///
+    /// The stream must have the default partition key. For another key, use [`escan`](Self::escan) with
+    /// [`EScanRequest::partition_key`].
     fn read_stream(
         &self,
         stream_id: &str,

@@ -1,4 +1,4 @@
-//! Between the redis crate's values and ours.
+//! Sends requests through the `redis` crate, and converts its values to those of the protocol crate.
 
 use redis::aio::MultiplexedConnection;
 use sierradb_protocol::reply::ReplyError;
@@ -65,7 +65,7 @@ pub(crate) fn value(reply: redis::Value) -> Result<Value, ClientError> {
         }
         other => {
             let found = format!("{other:?}");
-            return Err(ReplyError::Unexpected { expected: "a type SierraDB sends", found }.into());
+            return Err(ReplyError::Unexpected { expected: "a supported RESP type", found }.into());
         }
     })
 }

@@ -1,61 +1,75 @@
 #![deny(clippy::wildcard_enum_match_arm)]
-//! What can go wrong, and what the caller can do about it.
+//! The error type of the client, and how to classify an error.
 
 use redis::RedisError;
 use sierradb_protocol::reply::ReplyError;
 use sierradb_protocol::{ErrorCode, EventNameError, Quoted, StreamId, StreamIdError};
 use uuid::Uuid;
 
-/// Why a call did not succeed.
+/// An error from a client call.
+///
+/// Use [`code`](Self::code), [`is_retryable`](Self::is_retryable) and [`is_outcome_unknown`](Self::is_outcome_unknown)
+/// to decide how to handle it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum ClientError {
-    /// The server refused the request.
+    /// The server replied with an error.
     #[error("{code} {text}")]
     Refused { code: ErrorCode, text: String },
-    /// The server refused the request with a code this version does not know.
+    /// The server replied with an error code that this version of the client does not know.
     #[error("{code} {text}")]
     UnknownCode { code: String, text: String },
-    /// Connection, time-out or protocol, below the level of commands.
-    #[error("the connection failed")]
+    /// The URL is invalid, or the connection failed, timed out or violated the protocol. The source has the cause.
+    #[error("the connection to the server failed")]
     Connection(#[source] RedisError),
-    #[error("the server sent a reply that does not belong to the command")]
+    /// The reply does not have the form that the command should return.
+    #[error("the server sent an unexpected reply")]
     Reply(#[source] ReplyError),
+    /// A stream id is invalid.
     #[error(transparent)]
     StreamId(#[from] StreamIdError),
+    /// An event name is invalid.
     #[error(transparent)]
     EventName(#[from] EventNameError),
-    #[error("a scan cannot start at {word}: expected - or a number")]
+    /// The start of a scan is neither `-` nor a number.
+    #[error("invalid scan start {word}: expected - or a number")]
     ScanStart { word: Quoted },
-    #[error("a position belongs to {word}, which is no partition")]
+    /// A position passed to a read of partitions does not name a partition.
+    #[error("invalid partition {word} in read positions: expected a number or a partition key")]
     PartitionName { word: Quoted },
-    /// Positions are kept by stream id: one subscription cannot tell these two apart.
-    #[error("stream {stream_id} is followed under two partition keys: make two subscriptions")]
+    /// A subscription names the same stream id with two partition keys. It tracks positions by stream id, so it cannot
+    /// tell the two streams apart.
+    #[error("stream {stream_id} is listed with two partition keys; use one subscription per key")]
     TwoKeys { stream_id: StreamId },
-    /// Of a stream or partition. The position comes from another database, or from a time before a backup was restored:
-    /// whoever goes on from there misses what comes in between.
+    /// The requested position `next` is past the end of the stream or partition `name`, whose next event will have the
+    /// position `end`.
+    ///
+    /// The position probably comes from another database, or from before a restore. Continuing from it would skip the
+    /// events in between.
     #[error(
-        "{name} goes on from {next}, but ends before {end}: is this the database that the position is from?"
+        "position {next} is past the end of stream or partition {name}, whose next position is {end}; check whether the database was restored or replaced"
     )]
     Ahead { name: String, next: u64, end: u64 },
-    /// The request was not sent to it. Rebuild or set back what was derived from events, and then make a new client.
+    /// The server has a different database than the client is bound to, so the client did not send it the request.
+    /// Rebuild or roll back any state derived from events, and then create a new client.
     #[error(
-        "the server has database {found}, not {expected}: it was restored, recovered or replaced, so stored versions and sequences may now mean other events"
+        "the server has database {found}, not {expected}; if it was restored, recovered or replaced, saved positions may refer to other events, so rebuild derived state"
     )]
     OtherDatabase { expected: Uuid, found: Uuid },
-    /// Only with [`ClientOptions::database_id`](crate::ClientOptions::database_id).
+    /// The server does not report its database id. This is an error only if
+    /// [`ClientOptions::database_id`](crate::ClientOptions::database_id) is set.
     #[error(
-        "the server does not tell its database id, so the expected one cannot be checked: upgrade the server, or allow this user INFO"
+        "cannot check the database id because the server does not report it; upgrade the server, or allow this user to run INFO"
     )]
     NoDatabaseId,
 }
 
 impl ClientError {
-    /// True if the very same call can succeed later: see [`ErrorCode::is_retryable`].
+    /// Returns true if the same call may succeed later. See [`ErrorCode::is_retryable`].
     ///
-    /// For an append that is safe only if each event has an id of the caller's; see
-    /// [`ClientError::is_outcome_unknown`].
+    /// Repeating an append is safe only if you have set the id of every event, because each call generates new ids for
+    /// the others. See [`ClientError::is_outcome_unknown`].
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Refused { code, .. } => code.is_retryable(),
@@ -73,7 +87,7 @@ impl ClientError {
         }
     }
 
-    /// True if an append may or may not have been stored.
+    /// Returns true if an append that failed with this error may have been stored anyway.
     pub fn is_outcome_unknown(&self) -> bool {
         match self {
             Self::Refused { code, .. } => code.is_outcome_unknown(),
@@ -97,7 +111,7 @@ impl ClientError {
         self.code() == Some(ErrorCode::NotFound)
     }
 
-    /// The code the server gave.
+    /// Returns the error code of the server's reply, or `None` if the error is not a reply with a known code.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Refused { code, .. } => Some(*code),

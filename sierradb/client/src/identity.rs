@@ -1,7 +1,7 @@
-//! Makes sure that all connections of a client lead to the same database.
+//! Checks that all connections of a client lead to the same database.
 //!
-//! A database that was restored or recovered gives versions and sequences out again, to other events. A client that
-//! reconnected to it would go on without noticing. So every new connection is asked for its `database_id` before use.
+//! A restored or recovered database reuses versions and sequences for different events, which a client would not notice
+//! when it reconnects. So the client checks the `database_id` of every new connection before it uses it.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,20 +1,30 @@
-//! Rust client of SierraDB on the [`redis`] crate.
+//! The Rust client for SierraDB, built on the [`redis`] crate and Tokio.
 //!
-//! [`SierraClient::connect`] opens a connection that speaks RESP3; [`SierraAsyncClientExt`] has the commands, typed, and
-//! [`SierraOperatorExt`] those about the servers. [`SierraAnyCommandExt`] has the requests that were added later.
-//! [`SubscriptionManager`] follows streams and partitions on a connection of its own. [`blocking`] has the same without
-//! `async`.
+//! [`SierraClient::connect`] connects to a server, and [`ClientOptions`] adds further cluster nodes and other settings.
+//! The commands are methods of extension traits, which you must import:
 //!
-//! Lost connections, restarted servers and leaders that change are this crate's business: requests are sent again,
-//! subscriptions go on where they were. What comes back as a [`ClientError`] needs a decision of the program:
+//! - [`SierraAsyncClientExt`] appends and reads events.
+//! - [`SierraOperatorExt`] inspects the server and the cluster.
+//! - [`SierraAnyCommandExt`] sends requests that [`Command`] has no variant for.
 //!
-//! | error | what to do |
+//! [`SubscriptionManager`] subscribes to streams and partitions, and [`blocking`] is the synchronous API. The Cargo
+//! feature `tls` enables `rediss://` URLs.
+//!
+//! # Retries and errors
+//!
+//! The client handles lost connections, server restarts and leader changes. It retries requests for up to
+//! [`ClientOptions::retry_for`] without storing an event twice, and it resumes subscriptions without gaps or
+//! duplicates. The application must handle any [`ClientError`] that remains:
+//!
+//! | Error | What to do |
 //! |---|---|
-//! | [`ErrorCode::WrongVer`] | read the stream again, decide again |
-//! | [`ClientError::is_outcome_unknown`] | the append may be stored: send it again with the same event ids, or look |
-//! | [`ClientError::is_retryable`] | later, the very same call may succeed |
-//! | [`ClientError::OtherDatabase`] | the database was restored or replaced: rebuild what was derived from its events |
-//! | anything else | a bug of the program, or a case for an operator |
+//! | [`ErrorCode::WrongVer`] | Another writer changed the stream. Read it again and repeat the decision. |
+//! | [`ClientError::is_outcome_unknown`] | The append may be stored. Retry with the same event ids, or read to find out. |
+//! | [`ClientError::is_retryable`] | The same call may succeed later. |
+//! | [`ClientError::OtherDatabase`] | The database was restored or replaced. Rebuild any state derived from its events. |
+//! | Any other | Fix the request, or ask an operator to check the server. |
+//!
+//! # Example
 //!
 //! ```no_run
 //! use sierradb_client::{ClientError, EAppendOptions, SierraAsyncClientExt, SierraClient};

@@ -1,20 +1,23 @@
-//! Named bounds of this crate.
+//! Timeouts and limits of the client.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-/// Longest wait for a connection.
+/// The timeout for one attempt to connect to a node.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest wait for a reply. A server waits up to 8 s for a leader and 8 s for the commit; who gives up earlier than
-/// it never learns the outcome.
+/// The timeout for a reply. A blocking read adds its own wait to this.
+///
+/// By default a server waits up to 8 seconds for a leader and 8 seconds for the commit. This timeout is longer than
+/// both together, so that the client receives the outcome.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a request is tried again, unless [`ClientOptions`](crate::ClientOptions) say otherwise: longer than a cluster
-/// needs for a new leader, or a service manager to start a server again.
+/// The default for [`ClientOptions::retry_for`](crate::ClientOptions::retry_for). It is long enough for a cluster to
+/// elect a new leader, or for a service manager to restart a server.
 pub const RETRY_FOR: Duration = Duration::from_secs(30);
 
-/// Events a subscription may have under way unless it says otherwise; the server waits for acknowledgements then.
+/// The default and maximum window of a subscription: the number of events that the server sends before it waits for an
+/// acknowledgement.
 pub const SUBSCRIPTION_WINDOW: NonZeroU32 = NonZeroU32::new(1024).expect("1024 is not zero");
 
 /// How long a connection may be silent before the other machine is asked whether it is still there, and between the three

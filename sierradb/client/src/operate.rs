@@ -1,4 +1,4 @@
-//! The commands for whoever runs the servers, typed.
+//! Typed methods for monitoring and administration.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +11,17 @@ use sierradb_protocol::{Command, PartitionSelector};
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
 
-/// What a server tells of itself and its cluster. The node that answers is the one that the client is connected to.
+/// Typed methods to inspect a server and its cluster. Replies show the view of the node that the client is connected
+/// to.
 ///
-/// Each method fails if the server refuses, or the connection fails.
+/// Each method fails if the server rejects the request or the connection fails.
 pub trait SierraOperatorExt: SierraAsyncClientExt {
-    /// The server's version, and how many partitions there are.
+    /// Returns the server's version and the number of partitions (`HELLO`).
     fn hello(&self) -> impl Future<Output = Result<HelloReply, ClientError>> + Send {
         async move { Ok(HelloReply::read(&self.run(Command::Hello(Hello::default())).await?)?) }
     }
 
-    /// Lines of INFO by name: of one section, or of all but the longest.
+    /// Returns the fields of one `INFO` section by name. `None` selects all sections except the per-command statistics.
     fn info(
         &self,
         section: Option<&str>,
@@ -33,17 +34,17 @@ pub trait SierraOperatorExt: SierraAsyncClientExt {
         }
     }
 
-    /// Number of streams.
+    /// Returns the number of streams in the buckets that this node holds (`DBSIZE`).
     fn dbsize(&self) -> impl Future<Output = Result<u64, ClientError>> + Send {
         async move { Ok(self.run(Command::DbSize).await?.number()?) }
     }
 
-    /// The cluster as the node sees it.
+    /// Returns the health of the cluster (`ECLUSTER STATUS`).
     fn ecluster_status(&self) -> impl Future<Output = Result<ClusterStatus, ClientError>> + Send {
         async move { Ok(ClusterStatus::read(&self.run(Command::ECluster(ECluster::Status)).await?)?) }
     }
 
-    /// All nodes.
+    /// Returns all nodes of the cluster (`ECLUSTER NODES`).
     fn ecluster_nodes(&self) -> impl Future<Output = Result<Vec<ClusterNode>, ClientError>> + Send {
         async move {
             let reply = self.run(Command::ECluster(ECluster::Nodes)).await?;
@@ -51,7 +52,7 @@ pub trait SierraOperatorExt: SierraAsyncClientExt {
         }
     }
 
-    /// Who leads each bucket.
+    /// Returns the leader of each bucket (`ECLUSTER LEADERS`).
     fn ecluster_leaders(
         &self,
     ) -> impl Future<Output = Result<Vec<BucketLeader>, ClientError>> + Send {
@@ -61,7 +62,7 @@ pub trait SierraOperatorExt: SierraAsyncClientExt {
         }
     }
 
-    /// All buckets, or that of one partition, with their replicas.
+    /// Returns the replicas of every bucket, or only of the bucket that holds `partition` (`ECLUSTER PARTITIONS`).
     fn ecluster_partitions(
         &self,
         partition: Option<PartitionSelector>,
@@ -72,7 +73,7 @@ pub trait SierraOperatorExt: SierraAsyncClientExt {
         }
     }
 
-    /// Which nodes hold a partition.
+    /// Returns the bucket, leader and replicas of a partition (`ECLUSTER WHERE`).
     fn ecluster_where(
         &self,
         partition: PartitionSelector,
@@ -83,7 +84,7 @@ pub trait SierraOperatorExt: SierraAsyncClientExt {
         }
     }
 
-    /// Lets another node lead a bucket; returns once it does.
+    /// Transfers the leadership of `bucket` to `node`, and waits until that node leads (`ECLUSTER TRANSFER`).
     fn ecluster_transfer(
         &self,
         bucket: u16,

@@ -30,14 +30,14 @@ impl EventParts {
     }
 }
 
-/// Options of `eappend`.
+/// The optional arguments of [`eappend`](crate::SierraAsyncClientExt::eappend).
 #[derive(Debug, Clone, Default)]
 pub struct EAppendOptions {
     partition_key: Option<Uuid>,
     parts: EventParts,
 }
 
-/// One event of `emappend`.
+/// One event of a transaction for [`emappend`](crate::SierraAsyncClientExt::emappend).
 #[derive(Debug, Clone)]
 pub struct EMAppendEvent {
     stream_id: String,
@@ -46,12 +46,14 @@ pub struct EMAppendEvent {
 }
 
 impl EAppendOptions {
-    /// Nothing but defaults: an id and the time from the server, any version, no data.
+    /// Creates the default options: a generated event id, the server's time, no version check, and an empty payload and
+    /// metadata.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The key that decides the partition; by default it is derived from the stream id.
+    /// Sets the partition key. By default it is derived from the stream id. All events of a stream must use the same
+    /// key.
     #[must_use]
     pub fn partition_key(mut self, key: Uuid) -> Self {
         self.partition_key = Some(key);
@@ -71,7 +73,7 @@ impl EAppendOptions {
 }
 
 impl EMAppendEvent {
-    /// An event of this type for this stream. The names are checked when it is sent.
+    /// Creates an event named `event_name` for the stream `stream_id`. Both are validated when the transaction is sent.
     pub fn new(stream_id: impl Into<String>, event_name: impl Into<String>) -> Self {
         let parts = EventParts::default();
         Self { stream_id: stream_id.into(), event_name: event_name.into(), parts }
@@ -85,35 +87,39 @@ impl EMAppendEvent {
 macro_rules! event_options {
     ($name:ident) => {
         impl $name {
-            /// An id of the caller's: only with one can the append be repeated safely.
+            /// Sets the event id, which makes it safe for the application to repeat the append.
+            ///
+            /// Without one, the client generates an id that covers only its own retries within one call.
             #[must_use]
             pub fn event_id(mut self, id: Uuid) -> Self {
                 self.parts.event_id = Some(id);
                 self
             }
 
-            /// What the stream must look like.
+            /// Sets the version that the stream must have. Otherwise the append fails with
+            /// [`ErrorCode::WrongVer`](crate::ErrorCode::WrongVer).
             #[must_use]
             pub fn expected_version(mut self, expected: ExpectedVersion) -> Self {
                 self.parts.expected_version = expected;
                 self
             }
 
-            /// Milliseconds since 1970, at most 9223372036854.
+            /// Sets the timestamp in milliseconds since the Unix epoch, at most 9223372036854. The default is the
+            /// server's time.
             #[must_use]
             pub fn timestamp_ms(mut self, timestamp_ms: u64) -> Self {
                 self.parts.timestamp_ms = Some(timestamp_ms);
                 self
             }
 
-            /// The data.
+            /// Sets the payload, which can be any bytes.
             #[must_use]
             pub fn payload(mut self, payload: impl Into<Vec<u8>>) -> Self {
                 self.parts.payload = payload.into().into();
                 self
             }
 
-            /// Data about the data.
+            /// Sets the metadata, which can be any bytes, such as a correlation id.
             #[must_use]
             pub fn metadata(mut self, metadata: impl Into<Vec<u8>>) -> Self {
                 self.parts.metadata = metadata.into().into();

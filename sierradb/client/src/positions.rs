@@ -1,4 +1,4 @@
-//! How far a subscription is: what it asks for when it begins again on another connection.
+//! Tracks the positions of a subscription, so that it can resume on a new connection.
 
 use std::collections::BTreeMap;
 
@@ -215,10 +215,8 @@ mod tests {
             ("EPSUB * FROM MAP 1=7 DEFAULT 0", "1"),
         ] {
             let text = told(line, name).expect(line);
-            assert!(
-                text.starts_with(&format!("{name} goes on from 7, but ends before 3")),
-                "{text}"
-            );
+            let source = format!("stream or partition {name}, whose next position is 3");
+            assert!(text.starts_with(&format!("position 7 is past the end of {source}")), "{text}");
         }
         for (line, name) in [
             ("ESUB a b FROM 7", "a"),

@@ -1,4 +1,4 @@
-//! EREAD, put together before it is sent.
+//! The builder for `EREAD` requests.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use sierradb_protocol::{Command, PartitionSelector, PartitionSet, Quoted, Stream
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
 
-/// A read of several streams or partitions that says where to go on. Nothing happens before [`EReadRequest::execute`].
+/// A read of several streams or partitions, whose reply includes the positions to continue from. Nothing is sent until
+/// you call [`EReadRequest::execute`].
 #[derive(Debug)]
 pub struct EReadRequest<'c, C: ?Sized> {
     client: &'c C,
@@ -41,14 +42,14 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
         Self { client, sources, count: None, max_bytes: None, wait: Duration::ZERO }
     }
 
-    /// Goes on from where an earlier read ended. Sources that it does not name begin at 0.
+    /// Continues after the events of an earlier read. Sources that it does not list start at 0.
     #[must_use]
     pub fn behind(self, earlier: &PulledEvents) -> Self {
         self.at(earlier.next.iter().map(|(name, position)| (name, *position)))
     }
 
-    /// Begins at positions that the program has kept: by stream id or partition, what [`PulledEvents::next`] said. Sources
-    /// without one begin at 0.
+    /// Starts at saved positions. Each is a stream id or partition with the next version or sequence to read, as in
+    /// [`PulledEvents::next`]. Sources that are not listed start at 0.
     #[must_use]
     pub fn at(mut self, positions: impl IntoIterator<Item = (impl AsRef<[u8]>, u64)>) -> Self {
         let positions = positions.into_iter();
@@ -72,33 +73,33 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
         self
     }
 
-    /// At most so many events; without it, 100.
+    /// Sets the maximum number of events in the reply. The default is 100.
     #[must_use]
     pub fn count(mut self, count: Option<u64>) -> Self {
         self.count = count;
         self
     }
 
-    /// Ends before so many bytes of event data, but with at least one event.
+    /// Limits the event data in the reply to this many bytes. The first event is returned even if it is larger.
     #[must_use]
     pub fn max_bytes(mut self, max_bytes: Option<u64>) -> Self {
         self.max_bytes = max_bytes;
         self
     }
 
-    /// Waits so long for the first event if there is none; by default not at all.
+    /// Waits up to this long for an event if none is available. By default the read returns immediately.
     #[must_use]
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
         self
     }
 
-    /// Asks for the events.
+    /// Sends the request, and returns the events and the next positions.
     ///
     /// # Errors
     ///
-    /// If a name is none, the server refuses, or the connection fails. [`ClientError::Ahead`] if the positions are not of
-    /// this database.
+    /// Returns [`ClientError::Ahead`] if a position is past the end of its stream or partition. Also fails if a stream
+    /// id or partition is invalid, the server rejects the request, or the connection fails.
     pub async fn execute(self) -> Result<PulledEvents, ClientError> {
         let wait = u64::try_from(self.wait.as_millis()).unwrap_or(u64::MAX);
         let read = ERead {

@@ -1,4 +1,4 @@
-//! What the client sees to before it sends a request, which may have to be sent twice.
+//! Prepares a request for retries: assigns missing event ids, and determines how long a read may block.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Scans, put together before they are sent.
+//! Builders for `ESCAN` and `EPSCAN` requests.
 
 use sierradb_protocol::command::{EPScan, EScan};
 use sierradb_protocol::reply::EventBatch;
@@ -10,11 +10,11 @@ use uuid::Uuid;
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
 
-/// Where a scan starts: a number, or the words of the wire, `-` or digits.
+/// The start of a scan. Convert it from a `u64`, or from a string that holds a number or `-` for the first event.
 #[derive(Debug, Clone)]
 pub struct ScanStart(Result<RangeStart, Quoted>);
 
-/// A scan of a stream. Nothing happens before [`EScanRequest::execute`].
+/// A scan of a stream. Nothing is sent until you call [`EScanRequest::execute`].
 #[derive(Debug)]
 pub struct EScanRequest<'c, C: ?Sized> {
     client: &'c C,
@@ -26,7 +26,7 @@ pub struct EScanRequest<'c, C: ?Sized> {
     count: Option<u64>,
 }
 
-/// A scan of a partition. Nothing happens before [`EPScanRequest::execute`].
+/// A scan of a partition. Nothing is sent until you call [`EPScanRequest::execute`].
 #[derive(Debug)]
 pub struct EPScanRequest<'c, C: ?Sized> {
     client: &'c C,
@@ -44,39 +44,39 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EScanRequest<'c, C> {
         Self { client, stream_id, start, end, is_reversed: false, partition_key: None, count: None }
     }
 
-    /// From the last version to the first. Page on with [`end`](Self::end) = the last one received − 1.
+    /// Reads the range backwards. For the next page, set [`end`](Self::end) to the last version received minus 1.
     #[must_use]
     pub fn reversed(mut self) -> Self {
         self.is_reversed = true;
         self
     }
 
-    /// The last version wanted; without it, the last there is.
+    /// Sets the highest version to read (inclusive). `None` means the end of the stream.
     #[must_use]
     pub fn end(mut self, end: Option<u64>) -> Self {
         self.end = end.map_or(RangeEnd::Last, RangeEnd::At);
         self
     }
 
-    /// At most so many events; without it, 100.
+    /// Sets the maximum number of events in the reply. The default is 100.
     #[must_use]
     pub fn count(mut self, count: Option<u64>) -> Self {
         self.count = count;
         self
     }
 
-    /// The key the stream was made with, if it is not the default one.
+    /// Sets the partition key. This is required if the stream was created with an explicit key.
     #[must_use]
     pub fn partition_key(mut self, key: Uuid) -> Self {
         self.partition_key = Some(key);
         self
     }
 
-    /// Asks for the events. Page on from the last version + 1 while `has_more`.
+    /// Sends the request and returns one page. While `has_more` is true, continue from the last version plus 1.
     ///
     /// # Errors
     ///
-    /// If an argument is out of its limits, the server refuses, or the connection fails.
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
     pub async fn execute(self) -> Result<EventBatch, ClientError> {
         let scan = EScan {
             stream_id: StreamId::new(self.stream_id)?,
@@ -95,32 +95,33 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EPScanRequest<'c, C> {
         Self { client, partition, start, end: RangeEnd::Last, is_reversed: false, count: None }
     }
 
-    /// From the last sequence to the first. Page on with [`end`](Self::end) = the last one received − 1.
+    /// Reads the range backwards. For the next page, set [`end`](Self::end) to the last sequence received minus 1.
     #[must_use]
     pub fn reversed(mut self) -> Self {
         self.is_reversed = true;
         self
     }
 
-    /// The last sequence wanted; without it, the last there is.
+    /// Sets the highest sequence to read (inclusive). `None` means the end of the partition.
     #[must_use]
     pub fn end(mut self, end: Option<u64>) -> Self {
         self.end = end.map_or(RangeEnd::Last, RangeEnd::At);
         self
     }
 
-    /// At most so many events; without it, 100.
+    /// Sets the maximum number of events in the reply. The default is 100.
     #[must_use]
     pub fn count(mut self, count: Option<u64>) -> Self {
         self.count = count;
         self
     }
 
-    /// Asks for the events. Page on from the last sequence + 1 while `has_more`.
+    /// Sends the request and returns one page. While `has_more` is true, continue from the last sequence plus 1.
     ///
     /// # Errors
     ///
-    /// If the partition does not exist, the server refuses, or the connection fails.
+    /// Fails if the start is invalid, the partition does not exist, the server rejects the request, or the connection
+    /// fails.
     pub async fn execute(self) -> Result<EventBatch, ClientError> {
         let range = Range { start: self.start.get()?, end: self.end };
         let (partition, is_reversed, count) = (self.partition, self.is_reversed, self.count);

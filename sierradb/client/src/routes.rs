@@ -1,8 +1,8 @@
-//! Frames of one connection, sorted by subscription.
+//! Routes the pushes of one connection to one queue per subscription.
 //!
-//! The redis crate hands frames over one by one from the task that reads the socket, so nothing in here may wait. It
-//! does not have to: each subscription has a window, the server sends no more than that, and its queue has room for it.
-//! A frame may come before the reply with the id of its subscription has been looked at; it waits in a queue then.
+//! The `redis` crate delivers pushes from the task that reads the socket, so this code must never wait. It does not
+//! need to, because each queue has room for a full window. A push can arrive before the reply with its subscription id
+//! has been processed; it then waits in an unclaimed queue.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

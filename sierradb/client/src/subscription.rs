@@ -1,11 +1,18 @@
-//! Following streams and partitions.
+//! Subscriptions to streams and partitions that survive reconnects.
 //!
-//! A manager has a connection of its own. Subscriptions always have a window: the server sends that many events
-//! beyond the last acknowledged one and then waits, so a slow program costs no memory. Events are acknowledged when
-//! the next one is asked for, in bundles of half a window.
+//! The subscriptions of a [`SubscriptionManager`] share one connection, and [`Routes`] sorts its pushes into one queue
+//! per subscription. Each subscription has a window: the server sends at most that many unacknowledged events, which
+//! bounds the memory that a slow application needs. When the application asks for the next event, the earlier ones are
+//! acknowledged, in batches of half a window.
 //!
-//! When the connection is lost or the server ends the subscription, the next event is asked for on a new connection,
-//! from behind the last one handed out: nothing is skipped, and nothing comes twice.
+//! A [`Subscription`] tracks the next position of each source in [`Positions`]. If the connection breaks, or the server
+//! ends the subscription with a transient error, it subscribes again from those positions.
+//!
+//! Invariants:
+//!
+//! - The events of each source reach the application in order, without gaps or duplicates.
+//! - "Latest" is resolved to fixed positions before the first subscribe, so a reconnect cannot move the start.
+//! - [`Subscription::next_message`] is cancel safe, because pending work is stored in the subscription.
 
 use std::num::NonZeroU32;
 use std::pin::Pin;
@@ -28,7 +35,7 @@ use crate::limits::{CONNECT_TIMEOUT, SUBSCRIPTION_WINDOW};
 use crate::positions::Positions;
 use crate::routes::{Routes, Sink};
 
-/// Makes subscriptions on one connection.
+/// Creates subscriptions that share one connection. Get one from [`SierraClient::subscription_manager`].
 #[derive(Debug, Clone)]
 pub struct SubscriptionManager {
     hub: Arc<Hub>,
@@ -48,10 +55,12 @@ struct Lane {
     routes: Routes,
 }
 
-/// Events of some streams or partitions, from a point of the past into the present.
+/// A subscription to streams or partitions. It delivers the stored events from its start position, and then new ones.
 ///
-/// Each source comes without gaps and in order, each event once, whatever happens to servers and connections meanwhile.
-/// Dropped, it ends a moment later; [`Subscription::unsubscribe`] waits for that.
+/// The events of each stream or partition arrive in order, without gaps or duplicates, also across reconnects and
+/// server restarts. There is no order between different sources.
+///
+/// Dropping a subscription ends it in the background. Use [`Subscription::unsubscribe`] to wait for that.
 pub struct Subscription {
     hub: Arc<Hub>,
     window: NonZeroU32,
@@ -79,10 +88,11 @@ struct Feed {
 
 type Acking = Pin<Box<dyn Future<Output = Result<Value, ClientError>> + Send>>;
 
-/// One event of a subscription.
+/// An event delivered by a [`Subscription`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SierraMessage {
-    /// 0, 1, 2 … in the order of delivery, over all connections.
+    /// The number of this message in its subscription, from 0. It keeps counting across reconnects. To resume after a
+    /// restart of the application, save the event's version or sequence instead.
     pub cursor: u64,
     /// The event.
     pub event: Event,
@@ -101,20 +111,20 @@ impl SubscriptionManager {
         }
     }
 
-    /// Follows one stream from now on.
+    /// Subscribes to the new events of a stream that has the default partition key.
     ///
     /// # Errors
     ///
-    /// If the name is none, the server refuses, or the connection fails.
+    /// Fails if the stream id is invalid, the server rejects the request, or the connection fails.
     pub async fn subscribe_to_stream(&mut self, id: &str) -> Result<Subscription, ClientError> {
         self.subscribe_to_streams(&[id], FollowFrom::Latest).await
     }
 
-    /// Follows one stream from `version` on, inclusive.
+    /// Subscribes to a stream that has the default partition key, starting at `version` (inclusive).
     ///
     /// # Errors
     ///
-    /// If the name is none, the server refuses, or the connection fails.
+    /// Fails if the stream id is invalid, the server rejects the request, or the connection fails.
     pub async fn subscribe_to_stream_from_version(
         &mut self,
         id: &str,
@@ -123,11 +133,12 @@ impl SubscriptionManager {
         self.subscribe_to_streams(&[id], FollowFrom::At(version)).await
     }
 
-    /// Follows streams that have their default partition keys.
+    /// Subscribes to several streams that have their default partition keys. For other keys, use
+    /// [`SubscriptionManager::esub`].
     ///
     /// # Errors
     ///
-    /// If a name is none, the server refuses, or the connection fails.
+    /// Fails if a stream id is invalid, the server rejects the request, or the connection fails.
     pub async fn subscribe_to_streams(
         &mut self,
         ids: &[&str],
@@ -139,11 +150,12 @@ impl SubscriptionManager {
         self.esub(ESub { sources, from, window: None, push: PushKind::Event }).await
     }
 
-    /// Follows all partitions from `sequence` of each on, inclusive; without it, from now on.
+    /// Subscribes to all partitions, starting at `sequence` (inclusive) in each. `Some(0)` delivers all events, and
+    /// `None` only new ones.
     ///
     /// # Errors
     ///
-    /// If the server refuses, or the connection fails.
+    /// Fails if the server rejects the request or the connection fails.
     pub async fn subscribe_to_all_partitions(
         &mut self,
         sequence: Option<u64>,
@@ -153,12 +165,14 @@ impl SubscriptionManager {
         self.epsub(EPSub { partitions, from, window: None, push: PushKind::Event }).await
     }
 
-    /// Follows all partitions, each from the sequence given, inclusive; those without one from their beginning. What a
-    /// projection needs that keeps, per partition, the sequence behind the last event it has dealt with.
+    /// Subscribes to all partitions, each starting at its sequence in `positions` (inclusive). Partitions that are not
+    /// listed start at 0.
+    ///
+    /// Use this to resume a projection that saves, for each partition, the last processed sequence plus one.
     ///
     /// # Errors
     ///
-    /// If the server refuses, or the connection fails.
+    /// Fails if the server rejects the request or the connection fails.
     pub async fn subscribe_to_all_partitions_from(
         &mut self,
         positions: impl IntoIterator<Item = (PartitionId, u64)>,
@@ -173,23 +187,26 @@ impl SubscriptionManager {
         self.epsub(EPSub { partitions, from, window: None, push: PushKind::Event }).await
     }
 
-    /// Follows streams. The frames are this crate's business, so `push` is set; the window is at most
-    /// [`SUBSCRIPTION_WINDOW`], which is also taken if there is none.
+    /// Subscribes to streams with a full `ESUB` request.
+    ///
+    /// The client ignores `request.push`. The window defaults to [`SUBSCRIPTION_WINDOW`] and is capped at that value.
     ///
     /// # Errors
     ///
-    /// [`ClientError::TwoKeys`]; or if the server refuses, or the connection fails.
+    /// Returns [`ClientError::TwoKeys`] if a stream id is listed with two partition keys. Also fails if the server
+    /// rejects the request or the connection fails.
     pub async fn esub(&mut self, request: ESub) -> Result<Subscription, ClientError> {
         let window = bounded(request.window);
         let request = ESub { window: Some(window), ..request };
         self.subscribe(Positions::of_streams(request)?, window).await
     }
 
-    /// Follows partitions; as [`SubscriptionManager::esub`].
+    /// Subscribes to partitions with a full `EPSUB` request. `push` and `window` are treated as in
+    /// [`SubscriptionManager::esub`].
     ///
     /// # Errors
     ///
-    /// If the server refuses, or the connection fails.
+    /// Fails if the server rejects the request or the connection fails.
     pub async fn epsub(&mut self, request: EPSub) -> Result<Subscription, ClientError> {
         let window = bounded(request.window);
         let request = EPSub { window: Some(window), ..request };
@@ -254,24 +271,29 @@ impl Hub {
         };
         let id = reply.uuid()?;
         let frames = lane.routes.claim(id);
-        let frames = frames.ok_or_else(|| reply.unexpected("a subscription id of its own"))?;
+        let frames = frames.ok_or_else(|| reply.unexpected("an unused subscription id"))?;
         Ok(Feed { id, frames, lane, last: None, unacknowledged: 0, acking: None })
     }
 }
 
 impl Subscription {
-    /// Waits until the next event is there, on whatever connection it takes. Asking for it acknowledges those before it.
-    /// May be dropped at any time, as in `tokio::select!`: no event is lost by it.
+    /// Waits for the next event, reconnecting if necessary.
     ///
-    /// `Ok(None)` never comes; it leaves room for subscriptions that end.
+    /// Calling it marks the earlier events as processed, and the client acknowledges them in batches. It currently
+    /// never returns `Ok(None)`, which is reserved for subscriptions that end.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. No event is lost if its future is dropped, for example in `tokio::select!`.
     ///
     /// # Errors
     ///
-    /// If no server can be reached for [`ClientOptions::retry_for`](crate::ClientOptions::retry_for), or the subscription
-    /// cannot go on, as with [`ErrorCode::ReadErr`](crate::ErrorCode::ReadErr). Asked again, it tries again from the same
-    /// place. [`ClientError::Ahead`] if a stream or partition ends before the position that was asked for: asked again, the
-    /// subscription waits until it gets there. [`ClientError::OtherDatabase`] if a new connection leads to a database that
-    /// was restored or replaced.
+    /// - Fails if no node is reachable for [`ClientOptions::retry_for`](crate::ClientOptions::retry_for), or the server
+    ///   ends the subscription with an error such as [`ErrorCode::ReadErr`](crate::ErrorCode::ReadErr). The next call
+    ///   retries from the same position.
+    /// - Returns [`ClientError::Ahead`] if the start position is past the end of a stream or partition. If you call it
+    ///   again, the subscription waits until the source reaches that position.
+    /// - Returns [`ClientError::OtherDatabase`] if it reconnects and finds that the database was restored or replaced.
     pub async fn next_message(&mut self) -> Result<Option<SierraMessage>, ClientError> {
         loop {
             self.acknowledge_half().await?;
@@ -325,11 +347,13 @@ impl Subscription {
         Ok(())
     }
 
-    /// Acknowledges all events handed out so far, without waiting for half a window of them.
+    /// Acknowledges all events delivered so far, without waiting for a full batch. Call this when the application is
+    /// idle, so that the server does not count processed events as consumer lag.
     ///
     /// # Errors
     ///
-    /// If the server refuses. With a lost connection nothing is left to acknowledge.
+    /// Fails if the server rejects the acknowledgement. A lost connection is not an error, because the subscription
+    /// resumes after the last delivered event.
     pub async fn acknowledge(&mut self) -> Result<(), ClientError> {
         while let Some(feed) = &mut self.feed
             && let Some(last) = feed.last
@@ -358,11 +382,12 @@ impl Subscription {
         Ok(())
     }
 
-    /// Ends it. Events not handed out yet are dropped.
+    /// Ends the subscription and waits for the server to confirm. Buffered events that were not delivered are
+    /// discarded.
     ///
     /// # Errors
     ///
-    /// If the server refuses, or the connection fails.
+    /// Fails if the server rejects the request or the connection fails.
     pub async fn unsubscribe(mut self) -> Result<(), ClientError> {
         let Some(feed) = &mut self.feed else { return Ok(()) };
         let end = Command::EUnsub(EUnsub { subscription_id: feed.id });

@@ -1,4 +1,4 @@
-//! `rediss://`: whom the client trusts, and what it shows.
+//! TLS settings for `rediss://` URLs: trusted CAs and the client certificate.
 
 use redis::{ClientTlsConfig, ConnectionAddr, TlsCertificates};
 use rustls::crypto::{CryptoProvider, ring};
@@ -14,17 +14,18 @@ pub(crate) struct Certificates {
 }
 
 impl ClientOptions {
-    /// Trusts the authorities in this PEM text for `rediss://`, in place of those of the system.
+    /// Trusts the CA certificates in this PEM data for `rediss://` URLs, instead of the system's CAs.
     ///
-    /// The rules of rustls apply. The server's certificate needs a `subjectAltName`, and must not be marked as a CA
-    /// (`CaUsedAsEndEntity`): add `-addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:<host>` to `openssl req`.
+    /// The rules of rustls apply: the server's certificate needs a `subjectAltName` and must not be marked as a CA (the
+    /// error is `CaUsedAsEndEntity`). To create such a certificate with `openssl req`, add `-addext
+    /// basicConstraints=CA:FALSE` and `-addext subjectAltName=DNS:<host>`.
     #[must_use]
     pub fn trust(mut self, authorities: impl Into<Vec<u8>>) -> Self {
         self.tls.authorities = Some(authorities.into());
         self
     }
 
-    /// Shows this certificate to a server that wants one. Both are PEM texts.
+    /// Sets the client certificate chain and its private key, both in PEM format, for servers that require one.
     #[must_use]
     pub fn certificate(mut self, chain: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         self.tls.own = Some(ClientTlsConfig { client_cert: chain.into(), client_key: key.into() });
