@@ -1,4 +1,4 @@
-//! Keeps the balance of every account in a file. The page of clients shows it.
+//! Maintains the balance of every account in a file. The clients guide shows this code.
 //!
 //! ```text
 //! sierradb --dir ./data &
@@ -43,6 +43,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let database_id = client.database_id().map(|id| id.to_string());
         serde_json::to_writer(&file, &(&balances, &next, database_id))?;
         file.sync_all()?;
-        fs::rename("balances.new", "balances.json")?; // all of it, or nothing
+        fs::rename("balances.new", "balances.json")?; // replace the file atomically
     }
 }

@@ -1,7 +1,7 @@
-//! An aggregate: a bank account that is never overdrawn, however many programs withdraw from it at the same time.
+//! An aggregate: a bank account that is never overdrawn, even by concurrent withdrawals.
 //!
-//! Its state is what its events say. A decision rests on the events up to a version, and is stored only if that is still
-//! the last one; if not, somebody else was faster, and the decision is made again.
+//! Each withdrawal computes the balance from the events, and appends with the version that it read as the expected
+//! version. If another writer got there first, the append fails with `WRONGVER` and the withdrawal starts over.
 //!
 //! ```text
 //! sierradb --dir ./data &
@@ -18,11 +18,11 @@ use uuid::Uuid;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// What the events of an account add up to.
+/// The state of an account, computed from its events.
 #[derive(Debug, Default)]
 struct Account {
     balance: i64,
-    /// The version it was read at.
+    /// The version of the last event that was applied.
     version: Option<u64>,
 }
 
@@ -33,7 +33,7 @@ impl Account {
         match &*event.event_name {
             b"Deposited" => self.balance += amount,
             b"Withdrawn" => self.balance -= amount,
-            _ => {} // a later version of this program may know it
+            _ => {} // ignore unknown events
         }
         self.version = Some(event.stream_version);
         Ok(())
@@ -47,7 +47,7 @@ impl Account {
         Ok(account)
     }
 
-    /// What the stream must look like for a decision to hold.
+    /// The expected version for an append that is based on this state.
     fn expected(&self) -> ExpectedVersion {
         self.version.map_or(ExpectedVersion::Empty, ExpectedVersion::Exact)
     }
@@ -63,9 +63,9 @@ async fn record(
     client.eappend(id, name, options.payload(payload)).await.map(drop)
 }
 
-/// False if there is not enough.
+/// Withdraws `amount`. Returns false if the balance is too low.
 async fn withdraw(client: &SierraClient, id: &str, amount: i64) -> Result<bool, Failure> {
-    let options = EAppendOptions::new().event_id(Uuid::new_v4()); // one withdrawal, one id
+    let options = EAppendOptions::new().event_id(Uuid::new_v4()); // the same id for all attempts
     loop {
         let account = Account::load(client, id).await?;
         if account.balance < amount {
@@ -74,7 +74,7 @@ async fn withdraw(client: &SierraClient, id: &str, amount: i64) -> Result<bool, 
         let options = options.clone().expected_version(account.expected());
         match record(client, id, ("Withdrawn", amount), options).await {
             Ok(()) => return Ok(true),
-            Err(error) if error.code() == Some(ErrorCode::WrongVer) => {} // look again
+            Err(error) if error.code() == Some(ErrorCode::WrongVer) => {} // reload and retry
             Err(error) => return Err(error.into()),
         }
     }
@@ -89,7 +89,7 @@ async fn main() -> Result<(), Failure> {
     record(&client, id, ("Deposited", 100), options).await?;
     let before = Account::load(&client, id).await?.balance;
 
-    // Ten at once want 30 each.
+    // Run ten concurrent withdrawals of 30 each.
     let withdrawals = (0..10).map(|_| {
         let client = client.clone();
         async move { withdraw(&client, id, 30).await }
@@ -99,9 +99,9 @@ async fn main() -> Result<(), Failure> {
         taken += i64::from(outcome?);
     }
     let after = Account::load(&client, id).await?.balance;
-    println!("{before} were there, {taken} of 10 got 30, {after} are left");
+    println!("balance before: {before}, withdrawals accepted: {taken} of 10, after: {after}");
     if after < 0 || after != before - 30 * taken {
-        return Err("the account does not add up".into());
+        return Err("the balance does not match the accepted withdrawals".into());
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Takes payments from its input, one a line: `<UUID> <account> <amount>`. The page of clients shows it.
+//! Reads payments from stdin, one `<UUID> <account> <amount>` per line, and appends them. The clients guide shows this
+//! code.
 //!
 //! ```text
 //! sierradb --dir ./data &
@@ -15,10 +16,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     for line in std::io::stdin().lines() {
         let line = line?;
         let mut words = line.split(' ');
-        let mut word = || words.next().ok_or("a line is: <UUID> <account> <amount>");
+        let mut word = || words.next().ok_or("invalid line, expected <UUID> <account> <amount>");
         let (payment, account, amount) = (word()?.parse()?, word()?, word()?);
         let options = EAppendOptions::new().event_id(payment).payload(amount);
-        client.eappend(account, "Paid", options)?; // asks again by itself
+        client.eappend(account, "Paid", options)?; // retries automatically
     }
     Ok(())
 }

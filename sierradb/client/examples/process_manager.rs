@@ -1,8 +1,8 @@
-//! A process manager: whenever an order is placed, its payment is asked for, once.
+//! A process manager that requests exactly one payment for each order.
 //!
-//! It follows all events and appends others. The id of what it appends follows from the event it answers: after a crash it
-//! may answer an event again, and the server tells it what it had stored then. So it needs no position of its own here; one
-//! with a long history would keep it as the projection does.
+//! It derives the id of each new event from the id of the order event. If it processes an order again after a restart,
+//! the server recognizes the id and stores nothing. So this example saves no position and always starts from the
+//! beginning. With a long history, save positions as the `projection` example does.
 //!
 //! ```text
 //! sierradb --dir ./data &
@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Any UUID that no other process uses.
+/// The namespace of the derived event ids. Each process manager needs its own.
 const PROCESS: Uuid = Uuid::from_u128(0x6a0f_41a3_0c1e_4b57_9b0e_5b0f_6c7d_8e9f);
 
 async fn request_payment(client: &SierraClient, order: &Event) -> Result<(), ClientError> {
@@ -34,7 +34,7 @@ async fn request_payment(client: &SierraClient, order: &Event) -> Result<(), Cli
 async fn main() -> Result<(), Failure> {
     let mut arguments = std::env::args().skip(1);
     let url = arguments.next().unwrap_or_else(|| "redis://localhost:9090".to_owned());
-    // For a try: ends after so many orders.
+    // The optional second argument makes the program exit after that many orders.
     let mut left = arguments.next().map(|word| word.parse::<u64>()).transpose()?;
     let client = SierraClient::connect(&url).await?;
     let mut manager = client.subscription_manager().await?;

@@ -1,7 +1,7 @@
-//! A projection: a table in SQLite that counts events by name, for ever up to date.
+//! A projection that counts events by name in an SQLite table.
 //!
-//! Beside the counts it keeps how far it has come, and changes both in one transaction of SQLite. So each event counts
-//! exactly once, wherever the program or the server is killed. It also keeps the id of the database, and refuses any other.
+//! It updates a count and its position in one SQLite transaction, so each event is counted exactly once, even if the
+//! program or the server crashes. It also saves the database id, and refuses to continue with a different database.
 //!
 //! ```text
 //! sierradb --dir ./data &
@@ -19,7 +19,7 @@ const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS positions (partition INTEGER PRIMARY KEY, next INTEGER NOT NULL) STRICT;
     CREATE TABLE IF NOT EXISTS source (database_id TEXT PRIMARY KEY) STRICT;";
 
-/// Connects to the database that the positions belong to. After a restore the server has another one, and this fails.
+/// Connects to the database that the saved positions belong to. Fails if that database was restored or replaced.
 async fn connect(table: &mut Connection, url: &str) -> Result<SierraClient, Failure> {
     let stored: Option<String> =
         table.query_row("SELECT database_id FROM source", [], |row| row.get(0)).optional()?;
@@ -31,15 +31,14 @@ async fn connect(table: &mut Connection, url: &str) -> Result<SierraClient, Fail
     Ok(client)
 }
 
-/// Where each partition goes on.
+/// Loads the next sequence to process for each partition.
 fn positions(table: &Connection) -> rusqlite::Result<Vec<(PartitionId, u64)>> {
     let mut query = table.prepare("SELECT partition, next FROM positions")?;
     let rows = query.query_map([], |row| Ok((PartitionId::new(row.get(0)?), row.get(1)?)))?;
     rows.collect()
 }
 
-/// The count and the position move together or not at all. Printed is what will be stored: killed in between, the program
-/// prints it again.
+/// Updates the count and the position atomically. It prints before the commit, so a crash may repeat a line.
 fn project(table: &mut Connection, event: &Event) -> Result<(), Failure> {
     let name = std::str::from_utf8(&event.event_name)?;
     let change = table.transaction()?;
@@ -64,7 +63,7 @@ async fn main() -> Result<(), Failure> {
     let url = arguments.next().unwrap_or_else(|| "redis://localhost:9090".to_owned());
     let mut table =
         Connection::open(arguments.next().unwrap_or_else(|| "counts.sqlite".to_owned()))?;
-    // For a try: ends after so many events.
+    // The optional third argument makes the program exit after that many events.
     let limit = arguments.next().map(|word| word.parse()).transpose()?.unwrap_or(u64::MAX);
     table.execute_batch(TABLES)?;
 
