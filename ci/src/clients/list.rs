@@ -42,21 +42,21 @@ pub(super) const FIRST: &str = "connect";
 pub(super) const STEPS: &[(&str, &str)] = &[
     (FIRST, "connect"),
     ("login", "password"),
-    ("rights", "TLS, a user, NOPERM"),
+    ("rights", "TLS and users"),
     ("append", "append, scan"),
     ("conflict", "conflict"),
-    ("pipeline", "1,000 in a pipeline"),
+    ("pipeline", "pipeline of 1,000"),
     ("subscribe", "live events"),
-    ("resume", "connects again, goes on"),
-    ("stop", "server stops, starts"),
-    ("kill", "server is killed, starts"),
-    ("damage", "channel ends for damage"),
+    ("resume", "reconnect and resume"),
+    ("stop", "server restart"),
+    ("kill", "server crash"),
+    ("damage", "corrupt data"),
 ];
 
 /// Clients that could not be tried, and why.
 pub(super) const NOT_TRIED: [(&str, &str); 2] = [
-    ("Jedis, Lettuce", "their packages come from Maven Central alone"),
-    ("go-redis 9", "its package comes from the Go proxy alone"),
+    ("Jedis, Lettuce", "only available from Maven Central"),
+    ("go-redis 9", "only available from the Go module proxy"),
 ];
 
 const fn client(

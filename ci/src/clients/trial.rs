@@ -23,12 +23,12 @@ const ORDERS_PLACED: usize = 10;
 
 /// What happens, by its column.
 pub(super) const ROUNDS: &[(&str, &str)] = &[
-    ("work", "appends, follows"),
-    ("cut", "connections are cut"),
-    ("stop", "server stops, starts"),
-    ("kill", "server is killed, starts"),
+    ("work", "append and follow"),
+    ("cut", "dropped connections"),
+    ("stop", "server restart"),
+    ("kill", "server crash"),
     ("pause", "server pauses for 6 s"),
-    ("again", "program is killed, starts, gets all payments again"),
+    ("again", "program crash, payments resent"),
 ];
 /// Payments of each program in a round: enough that it is not through when something happens.
 const PAYMENTS: usize = 100;
