@@ -80,7 +80,7 @@ async fn after_a_failed_sync(host: &SimHost) -> (bool, bool) {
 #[test]
 fn what_a_start_accepts_after_a_failed_sync_outlives_a_loss_of_power() {
     let mut shown = 0;
-    for seed in 0..search_size(6, SEEDS) {
+    for seed in 0..SEEDS {
         let (is_shown, is_written) =
             run_with(seed, config(), |host| async move { after_a_failed_sync(&host).await });
         assert!(!is_shown || is_written, "seed {seed}");
@@ -99,7 +99,7 @@ fn a_start_writes_nothing_again_that_was_surely_synced() {
             if id % 2 == 0 {
                 db.close().await;
             } else {
-                io.sleep(Duration::from_millis(100)).await; // the witness comes once nobody waits
+                io.sleep(Duration::from_millis(100)).await; // the sync marker is written once no append waits
             }
             host.kill();
         }

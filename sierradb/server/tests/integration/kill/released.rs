@@ -116,7 +116,7 @@ fn the_directories_of_a_cluster_of_format_1_0_open_whole() {
 }
 
 #[test]
-fn a_server_of_3d42a3d_opens_whole_and_its_user_logs_in() {
+fn a_server_of_0_5_0_opens_whole_and_its_user_logs_in() {
     let dir = tempfile::tempdir().unwrap();
     unpack_of(SECOND_RELEASE, "single.tar.zst", dir.path());
     let data = dir.path().join("single");
@@ -136,7 +136,7 @@ fn a_server_of_3d42a3d_opens_whole_and_its_user_logs_in() {
 }
 
 #[test]
-fn a_backup_of_3d42a3d_is_checked_restored_and_continued() {
+fn a_backup_of_0_5_0_is_checked_restored_and_continued() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     unpack_of(SECOND_RELEASE, "backup.tar.zst", dir);
@@ -177,7 +177,7 @@ fn replace_old_ports(dir: &Path, listeners: &[TcpListener]) {
 }
 
 #[test]
-fn a_grown_cluster_of_3d42a3d_starts_on_other_ports_and_serves_all_events() {
+fn a_grown_cluster_of_0_5_0_starts_on_other_ports_and_serves_all_events() {
     let dir = tempfile::tempdir().unwrap();
     unpack_of(SECOND_RELEASE, "cluster.tar.zst", dir.path());
     // The nodes remember their old ports, which may belong to anybody on this machine.
