@@ -1,4 +1,4 @@
-//! Memory for output: one budget for what all connections have yet to send, and for what is read for them.
+//! The output memory budget, shared by the unsent output of all connections and the data being read for them.
 //!
 //! A connection holds up to [`limits::OWN_OUTPUT_BYTES`] without asking, so one that reads goes on whatever the others do.
 //! More is leased. Half of the budget is free for whoever comes ([`OutputBudget::try_take`]). The other half is given

@@ -1,8 +1,13 @@
-//! One client socket: bytes in, bytes out, back-pressure between the two.
+//! One client connection: moves bytes between the socket, the [`Decoder`] and the [`Outgoing`] buffer.
 //!
-//! One [`turn`](Connection::turn) writes everything that is ready in as few system calls as the socket allows, then
-//! reads. It is cancel-safe, so the task of a connection waits for its socket and for finished requests side by
-//! side. Nothing here decides what a request means.
+//! A [`turn`](Connection::turn) writes pending output in as few system calls as the socket allows, and then reads. The
+//! size of a read adapts to the traffic. This module does not interpret requests.
+//!
+//! # Invariants
+//!
+//! - A turn is cancel-safe, so the connection's task can wait for the socket and for finished requests at the same time.
+//! - Backpressure: nothing is read while unsent replies exceed their budget.
+//! - A connection yields to other tasks after it has written [`WRITE_TURN_BYTES`](limits::WRITE_TURN_BYTES).
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};

@@ -1,13 +1,16 @@
-//! Bytes between processes: the RESP connections of SierraDB, and the links between its nodes.
+//! Networking for SierraDB: RESP connections from clients, and links between nodes.
 //!
-//! [`Decoder`] turns bytes of a client into requests, within limits; [`Encoder`] turns replies into bytes of RESP2 or
-//! RESP3. Both are free of sockets. [`Outgoing`] keeps the order and the byte budgets of what waits to be written,
-//! [`Connection`] moves bytes between all these and a socket, and [`Acceptor`] lets clients in. [`TlsAcceptor`] encrypts
-//! for them.
+//! [`Acceptor`] accepts clients up to a limit, and [`TlsAcceptor`] adds TLS. A [`Connection`] moves bytes between a socket
+//! and two buffers: the [`Decoder`], which parses requests, and [`Outgoing`], which holds replies and pushes that an
+//! [`Encoder`] has written as RESP2 or RESP3. An [`OutputBudget`] limits the output memory of all connections together.
 //!
-//! [`Links`] keeps nodes connected.
+//! [`Links`] keeps one connection to each other node of a cluster.
 //!
-//! Nothing in here knows the store; which commands exist is the business of `sierradb-protocol`.
+//! # Invariants
+//!
+//! - The decoder and the encoder perform no I/O.
+//! - The size of a request or frame is checked against a [limit](limits) before it is buffered.
+//! - This crate knows neither the store nor any command; `sierradb-protocol` defines the commands.
 
 mod budget;
 mod connection;

@@ -1,4 +1,4 @@
-//! Named bounds of this crate.
+//! Limits and timeouts of this crate.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Accepts clients, up to a number, and knows when the last has gone.
+//! Accepts clients up to a limit, and reports when all have disconnected.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -93,7 +93,7 @@ impl Acceptor {
         if !self.is_told.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 target: "sierradb",
-                "clients are refused ({error}): raise the limit of open files (ulimit -n), or lower network.max_clients"
+                "failed to accept a client connection ({error}); raise the open file limit (ulimit -n) or lower network.max_clients. This warning is logged only once"
             );
         }
         if error.kind == NetErrorKind::Exhausted && self.listener.turn_away(REFUSAL).await {

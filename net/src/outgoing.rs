@@ -1,4 +1,4 @@
-//! What waits to be written to one connection: replies, and behind them pushes.
+//! The output buffer of one connection: replies first, then pushes.
 //!
 //! Replies go ahead of waiting pushes, but never into the middle of one. Each kind has its own budget of bytes: with
 //! too many unsent replies the connection reads no requests; with too many waiting pushes the subscriptions wait, in
@@ -303,7 +303,7 @@ impl Shared {
 
 /// The connection is gone, or the subscription closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("nobody reads these pushes any more")]
+#[error("the subscription or its connection is closed")]
 pub struct PushClosed;
 
 /// The way of one subscription's frames into its connection.

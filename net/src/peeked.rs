@@ -1,4 +1,4 @@
-//! A socket whose first byte is known, and still there to be read.
+//! A socket whose first byte has been inspected and can still be read.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;

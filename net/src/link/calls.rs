@@ -1,4 +1,4 @@
-//! Contacts that make no link: a probe of another node, and calls from members of another cluster.
+//! Connections that do not become links: probes of another node, and calls from members of another cluster.
 //!
 //! A member that finds another cluster at the address of one of its peers says whom it expected there. That is how an empty
 //! directory learns that it stands in for a lost or unmounted one.
@@ -43,7 +43,7 @@ pub enum ProbeError {
     #[error("{0}")]
     Handshake(String),
     /// A node of another cluster answered, or this very process.
-    #[error("no node of that cluster listens there")]
+    #[error("no node of the expected cluster listens at this address")]
     OtherCluster,
 }
 
@@ -108,7 +108,7 @@ impl Shared {
             Ok((peer, wire.stream.local_addr().ip()))
         };
         let looked = self.io.timeout(LINK_DIAL_TIMEOUT, look).await;
-        looked.unwrap_or_else(|| Err(ProbeError::Unreachable("no answer".to_owned())))
+        looked.unwrap_or_else(|| Err(ProbeError::Unreachable("timed out".to_owned())))
     }
 
     /// Records the call of `peer`, a node of another cluster at `ip`.
@@ -121,7 +121,7 @@ impl Shared {
             && self.call_warning.is_due(&self.io)
         {
             tracing::error!(
-                "WRONG_CLUSTER: the node at {from} expects node {} of another cluster at this address. If this server should be that node, its disk may not be mounted: stop it, mount the disk or empty the data directory, and start it again",
+                "WRONG_CLUSTER: the node at {from} belongs to a different cluster and expects its node {} at this address. If this server is meant to be that node, its disk may not be mounted: stop the server, mount the disk (or empty the data directory if the disk is lost), and start it again",
                 node.0 - 1
             );
         }

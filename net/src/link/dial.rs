@@ -1,4 +1,4 @@
-//! Whom a node connects to: addresses that were named, that showed themselves, and that other nodes tell of.
+//! Dials other nodes: seeds, members, and addresses learned from mDNS or from peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -84,7 +84,7 @@ impl Shared {
                 Ok(found) => found.into_iter().for_each(|it| self.keep(it, None, Patience::Short)),
                 Err(cause) if cause == told => {}
                 Err(cause) => {
-                    tracing::info!("no link to {name}: {cause}");
+                    tracing::info!("failed to resolve seed {name}, retrying: {cause}");
                     told = cause;
                 }
             }
@@ -184,12 +184,12 @@ impl Shared {
                     peer = Some(self.own.node);
                     Ok(())
                 }
-                None => Err("no answer".to_owned()),
+                None => Err("timed out".to_owned()),
             };
             let ended = match (patience, peer) {
                 (Patience::Introduced, met) if met != wanted => {
                     peer = wanted;
-                    Err("another node is there".to_owned())
+                    Err("wrong node at this address".to_owned())
                 }
                 (_, Some(met)) if met == self.own.node => return GivenUp::Own,
                 (Patience::Short | Patience::Again, Some(met)) if ended.is_ok() => {
@@ -203,7 +203,7 @@ impl Shared {
                 Err(cause) => {
                     if cause != told && !matches!(patience, Patience::Again | Patience::Introduced)
                     {
-                        tracing::info!("no link to {address}: {cause}");
+                        tracing::info!("failed to connect to the node at {address}: {cause}");
                         told = cause;
                     }
                     pause = (pause * 2).min(LINK_RETRY_MAX);

@@ -72,7 +72,7 @@ impl Finder {
             })
         });
         let warn = |error: &std::io::Error| {
-            tracing::warn!(%error, "failed to start mDNS; name the other nodes with --seed");
+            tracing::warn!(%error, "failed to start mDNS, so this node cannot discover other nodes; list them with --seed");
         };
         started.inspect_err(warn).ok()
     }

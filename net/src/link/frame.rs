@@ -37,11 +37,11 @@ const KINDS: [(u8, Kind); 6] = [
 /// Why bytes are no frame.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FrameError {
-    #[error("a frame of {len} bytes is longer than {MAX_LINK_FRAME_BYTES}")]
+    #[error("frame of {len} bytes exceeds the limit of {MAX_LINK_FRAME_BYTES} bytes")]
     TooLong { len: usize },
-    #[error("a frame's checksum is {stored:08x}, its bytes give {actual:08x}")]
+    #[error("frame checksum mismatch: expected {stored:08x}, computed {actual:08x}")]
     Checksum { stored: u32, actual: u32 },
-    #[error("there is no kind {code} of frame")]
+    #[error("unknown frame kind {code}")]
     Kind { code: u8 },
 }
 

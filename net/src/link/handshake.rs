@@ -1,4 +1,4 @@
-//! The first frame of each side: who is there, and of which cluster.
+//! The greeting, the first frame from each side: it identifies the node and its cluster.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -38,17 +38,17 @@ pub(super) struct Hello {
 /// Why a peer is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refused {
-    #[error("it does not speak as a node of SierraDB")]
+    #[error("the peer does not speak the SierraDB cluster protocol")]
     Magic,
-    #[error("VERSION: it speaks version {found} of links, this node {VERSION}")]
+    #[error("VERSION: the peer uses link protocol {found}, this node uses {VERSION}")]
     Version { found: u16 },
     #[error(
-        "WRONG_CLUSTER: its cluster has another name, or other numbers of nodes, buckets or partitions, or another segment size or replication factor"
+        "WRONG_CLUSTER: the peer belongs to a different cluster. If it should belong to this one, check that cluster.name, node.count, replication.factor, bucket.count, partition.count and segment.size_bytes are the same on both nodes"
     )]
     Cluster,
-    #[error("it has an empty data directory, and no place in a cluster yet")]
+    #[error("the peer has an empty data directory and has not joined a cluster yet")]
     Unassigned,
-    #[error("NODE_ID_TAKEN: it is node {index} as well", index = node.0.saturating_sub(1))]
+    #[error("NODE_ID_TAKEN: the peer also claims to be node {index}; give each node its own --node-index", index = node.0.saturating_sub(1))]
     Same { node: NodeId },
 }
 
@@ -123,7 +123,7 @@ mod tests {
         let check = |bytes: &[u8]| Hello::decode(bytes).and_then(|peer| own.check(peer));
         let peer = Hello { node: NodeId(2), ..own };
         assert_eq!(check(&peer.encode()), Ok(peer));
-        assert_eq!(check(&peer.encode()[..LEN]), Ok(peer), "as 9d6349f greets");
+        assert_eq!(check(&peer.encode()[..LEN]), Ok(peer), "as 0.4.0 greets");
         let waiting = Hello { is_waiting: true, expects: Some(NodeId(1)), ..peer };
         assert_eq!(check(&waiting.encode()), Ok(waiting));
         let stranger = Hello { cluster: 8, ..peer };

@@ -1,5 +1,4 @@
-//! Whoever has links with two nodes tells each of them where the other one is: knowing any node of a cluster is enough to
-//! find all.
+//! A node with links to two peers tells each the address of the other, so one seed is enough to find all nodes.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,4 +1,4 @@
-//! The links of a node: everybody connects to all peers it knows, and one connection per pair stays.
+//! The links of a node. Every node dials all peers that it knows, and one connection per pair is kept.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -234,14 +234,14 @@ impl Shared {
                                 shared.serve(wire, Maker::Other(from, place)).await.err()
                             }
                             Some(Err(cause)) => Some(cause),
-                            None => Some("it does not prove who it is".to_owned()),
+                            None => Some("handshake timed out".to_owned()),
                         };
-                        tracing::debug!(?ended, "link ended");
+                        tracing::debug!(?ended, "incoming node connection ended");
                     };
                     self.spawn("link", number, Box::pin(body));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "no link accepted");
+                    tracing::warn!(%error, "failed to accept a connection from another node; retrying");
                     self.io.sleep(LINK_RETRY_MAX).await;
                 }
             }
@@ -299,7 +299,7 @@ impl Shared {
         maker: Maker<'_>,
     ) -> Result<(), session::Ended> {
         let greeted = self.io.timeout(LINK_DIAL_TIMEOUT, self.greet(&mut wire, maker)).await;
-        let greeted = greeted.ok_or_else(|| "it does not say who it is".to_owned())??;
+        let greeted = greeted.ok_or_else(|| "the peer sent no greeting in time".to_owned())??;
         let Some((peer, way)) = greeted else { return Ok(()) };
         let Some(ticket) = self.admit(&mut wire.stream, (peer, way)).await? else {
             self.io.mark(site!("link.second_connection"));
@@ -308,10 +308,10 @@ impl Shared {
         self.came.notify_waiters();
         let ended = tokio::select! {
             biased; // another one has taken its place
-            () = ticket.end.cancelled() => "another connection is used".to_owned(),
+            () = ticket.end.cancelled() => "replaced by another connection".to_owned(),
             ended = session::run(self, wire.stream, (peer.node, &ticket)) => ended,
         };
-        tracing::debug!(peer = peer.node.0, %ended, "link down");
+        tracing::debug!(node = peer.node.0.saturating_sub(1), %ended, "link down");
         self.lock().leave(peer.node, ticket.epoch);
         self.came.notify_waiters();
         self.room.notify_waiters();

@@ -1,4 +1,15 @@
-//! Links between nodes: one connection per pair, frames in order, whoever connected first.
+//! Links between the nodes of a cluster: the production implementation of `ClusterLink`.
+//!
+//! A node [dials](dial) its seeds, the last known address of each member, and addresses that it learns from mDNS or from
+//! another node's [introduction]. A connection is plain TCP ([`wires`]), or is secured by the Noise handshake of libp2p.
+//! Both sides then send a greeting ([`handshake`]), after which the [`session`] carries checksummed [frames](frame).
+//!
+//! # Invariants
+//!
+//! - One connection per pair of nodes is in use, whichever side dialed.
+//! - Frames of one class reach a peer in order. Frames may be lost when a connection ends.
+//! - A node of another cluster gets no link, and a second process cannot take over the link of a live, trusted peer
+//!   ([`rivals`]).
 
 mod address;
 mod calls;

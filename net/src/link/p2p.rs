@@ -1,4 +1,4 @@
-//! Connections between nodes that prove who they are by their keys, with the noise handshake of libp2p.
+//! Connections that authenticate nodes by their keys, using the Noise handshake of libp2p.
 //!
 //! libp2p has threads, timers and randomness of its own, so it stays below everything that can be simulated: this module has
 //! streams of bytes and addresses, and makes no decisions. A pair of nodes has one stream, so a connection is that stream: with
@@ -53,7 +53,7 @@ impl P2p {
     pub(super) fn new(io: Io, port: LinkPort, options: P2pOptions) -> Result<Self, String> {
         let P2pOptions { mut secret, password, previous_password, finding } = options;
         let key = identity::Keypair::ed25519_from_bytes(&mut secret);
-        let key = key.map_err(|error| format!("the node's key is of no use: {error}"))?;
+        let key = key.map_err(|error| format!("invalid node key: {error}"))?;
         let own = key.public().to_peer_id();
         let noise = noise::Config::new(&key).map_err(|error| error.to_string())?;
         // All keys of a connection follow from the prologue as well.
@@ -88,7 +88,7 @@ impl Wires for P2p {
                 Some(found) => found.await.map_err(NoWire::Failed)?,
                 None => vec![address.to_owned()],
             };
-            let mut last = NoWire::Failed("the name has no such address".to_owned());
+            let mut last = NoWire::Failed("DNS returned no usable address".to_owned());
             for address in addresses {
                 match self.dial(&address).await {
                     Ok(wire) => return Ok(wire),

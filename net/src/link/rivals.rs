@@ -25,7 +25,7 @@ impl Shared {
         stream: &mut Box<dyn Stream>,
         (peer, way): (Hello, Way),
     ) -> Result<Option<Ticket>, Ended> {
-        let taken = || format!("another process is node {}", peer.node.0.saturating_sub(1));
+        let taken = || format!("node {} is already running", peer.node.0.saturating_sub(1));
         let place = self.rivals.try_acquire();
         let is_at_home = place.is_ok() && self.is_other_process_at_home(&peer, &way).await;
         let (began, mut activity) = (self.io.clock().now(), None);
@@ -93,7 +93,7 @@ impl Shared {
             let [linked, other] =
                 [&holder.address, &way.address].map(|it| it.as_deref().unwrap_or(unknown));
             tracing::warn!(
-                "NODE_ID_TAKEN: two processes claim to be node {node}. The one at {linked} is linked and alive, and keeps its place. Stop the one at {other}"
+                "NODE_ID_TAKEN: two processes claim to be node {node}. The one at {linked} is connected and stays in the cluster. Stop the one at {other}"
             );
         }
         let mut out = Frames::new(usize::MAX);

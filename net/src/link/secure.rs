@@ -1,4 +1,4 @@
-//! Two nodes prove to each other who they are. What they say then is encrypted, unless both are on one machine.
+//! Mutual authentication of two nodes. Later traffic is encrypted, unless both are on the same machine.
 //!
 //! There nobody can listen or meddle who could not as well read their memory, and encryption takes a fifth of what three
 //! nodes need for an append. Both must find that the two ends have one address: something in between may pass bytes on.
@@ -43,7 +43,7 @@ pub(super) async fn secure(
     };
     let (peer, mut secured) = proven.map_err(|error| {
         io::Error::other(format!(
-            "no handshake ({error}): do both nodes have the same cluster.secret?"
+            "handshake failed ({error}): do both nodes have the same cluster.secret?"
         ))
     })?;
     let mut word = [u8::from(is_same)];

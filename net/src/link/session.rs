@@ -1,4 +1,4 @@
-//! One connection between two nodes, from the first byte to the last.
+//! Runs one connection between two nodes: greetings, frames and keepalive pings.
 
 use bytes::{Buf, Bytes, BytesMut};
 use sierradb_io::{NodeId, Stream};
@@ -33,7 +33,7 @@ pub(super) async fn meet(stream: &mut Box<dyn Stream>) -> Result<Hello, Ended> {
         bytes.extend_from_slice(&[byte]);
         match frame::take(&mut bytes).map_err(|error| error.to_string())? {
             Some((Kind::Hello, body)) => return Hello::decode(&body).map_err(|it| it.to_string()),
-            Some(_) => return Err("it does not say who it is".to_owned()),
+            Some(_) => return Err("the peer sent no greeting".to_owned()),
             None => {}
         }
     }
@@ -84,10 +84,10 @@ async fn read(
             piece_len = bytes.capacity();
         }
         match shared.io.timeout(LINK_SILENCE, incoming.read_buf(&mut bytes)).await {
-            Some(Ok(0)) => return "it closed the connection".to_owned(),
+            Some(Ok(0)) => return "the peer closed the connection".to_owned(),
             Some(Ok(_)) => ticket.count_read(),
             Some(Err(error)) => return error.to_string(),
-            None => return "nothing was heard of it".to_owned(),
+            None => return "the peer stopped responding".to_owned(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Which peers are connected, what waits for them, and what came from them.
+//! The connected peers, with their send queues and the frames received from them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Links keep their contract on real sockets, whatever carries them.
+//! Tests the link contract on real sockets, for each transport.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,4 @@
-//! Where connections to other nodes come from. What travels on them is the same everywhere.
+//! The transport under the links. The frames are the same on every transport.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -81,7 +81,7 @@ impl Wires for LinkPort {
         Box::pin(async move {
             let failed = |cause: String| NoWire::Failed(cause);
             let Some((host, port)) = host_and_port(address) else {
-                return Err(failed("it is no address of TCP".to_owned()));
+                return Err(failed("not a TCP multiaddr".to_owned()));
             };
             let connected = self.io.net().connect(&host, port).await;
             let stream = connected.map_err(|error| failed(error.to_string()))?;

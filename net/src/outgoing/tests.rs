@@ -1,4 +1,4 @@
-//! Order, budgets and ends.
+//! Tests of output order, budgets and closing.
 
 use std::task::Poll;
 

@@ -1,4 +1,4 @@
-//! From the bytes of a connection to requests.
+//! Decodes the bytes of a connection into requests.
 //!
 //! Arguments are slices of one buffer, which long requests are received in. What a small read brings is copied there
 //! once, and so is the beginning of a request that arrived with the end of another. Only words of inline requests are

@@ -1,4 +1,4 @@
-//! From replies to bytes, in RESP2 or RESP3.
+//! Encodes replies as RESP2 or RESP3.
 //!
 //! The one place where text becomes part of a line: bytes below 0x20 and 0x7F become blanks there, and what is not
 //! UTF-8 becomes U+FFFD, so nobody's data can end a reply and begin another.

@@ -1,4 +1,4 @@
-//! Requests as a person types them: words on a line, with quotes.
+//! Inline requests: space-separated arguments on one line, with quoting.
 //!
 //! Words are split at white space. `"…"` knows `\n \r \t \b \a \xHH`, and takes any other character behind a
 //! backslash as it is; `'…'` knows `\'`. Quotes may begin inside a word, but must end it.

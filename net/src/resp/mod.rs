@@ -1,4 +1,12 @@
-//! The Redis serialization protocol, versions 2 and 3.
+//! The Redis serialization protocol, RESP2 and RESP3.
+//!
+//! [`Decoder`] splits a client's bytes into requests: [`guard`] finds the bounds of a request and its arguments, and
+//! [`inline`](mod@inline) parses requests typed as a line of text. [`Encoder`] writes replies in the [`Dialect`] of the connection.
+//!
+//! # Invariants
+//!
+//! - Nothing here performs I/O, and the result does not depend on how the input is split into reads.
+//! - Malformed or oversized input gives a [`ProtocolError`], never a panic.
 
 mod decimal;
 mod decode;

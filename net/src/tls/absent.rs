@@ -1,4 +1,4 @@
-//! A build without TLS: the same names, of types that have no values.
+//! Stubs for builds without TLS: the same type names, but no value can be constructed.
 
 use std::io;
 

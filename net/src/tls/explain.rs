@@ -20,7 +20,7 @@ pub(super) fn how_to_make(host: &str) -> String {
         Err(_) => format!("DNS:{host}"),
     };
     format!(
-        "This makes a usable key and certificate for {host}: `openssl req -x509 -newkey ec -pkeyopt \
+        "To create a supported key and certificate for {host}, run `openssl req -x509 -newkey ec -pkeyopt \
          ec_paramgen_curve:P-256 -nodes -days 365 -subj /CN={host} -addext subjectAltName={names} -keyout new.key \
          -out new.crt` (to sign it with your CA, add `-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE`)"
     )
@@ -38,7 +38,7 @@ fn explain(error: &Error) -> Option<String> {
     Some(match error {
         Error::InvalidCertificate(error) => explain_certificate(error)?,
         Error::NoCertificatesPresented => format!(
-            "it sent no certificate, which tls.client_ca_file requires. A client also sends none if its key is not \
+            "the client sent no certificate, which tls.client_ca_file requires. A client also sends none if its key is not \
              supported. {SUPPORTED_KEYS}"
         ),
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
@@ -84,7 +84,7 @@ fn explain_certificate(error: &CertificateError) -> Option<String> {
                 ),
             };
             format!(
-                "its certificate is not for {host}: it {names}. Connect by a name that it has, or replace it. {}",
+                "its certificate is not for {host}: it {names}. Connect using a name in the certificate, or replace it. {}",
                 how_to_make(&host)
             )
         }

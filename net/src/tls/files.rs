@@ -1,4 +1,4 @@
-//! The files that TLS needs, and what can be wrong with them.
+//! The files that TLS needs, and the errors from loading them.
 
 use std::path::{Path, PathBuf};
 
@@ -38,20 +38,20 @@ pub(super) struct Pem {
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum TlsError {
-    #[error("this build has no TLS: build it with the feature tls")]
+    #[error("this build does not support TLS; rebuild with the `tls` feature")]
     NotBuilt,
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("{path} has more than {MAX_FILE_BYTES} bytes: it is no PEM file", path = path.display())]
+    #[error("{path} is too large for a PEM file (over {MAX_FILE_BYTES} bytes)", path = path.display())]
     TooLarge { path: PathBuf },
-    #[error("{path} has no {wanted} that can be used: {cause}", path = path.display())]
+    #[error("{path} has no usable {wanted}: {cause}", path = path.display())]
     Unusable { path: PathBuf, wanted: &'static str, cause: String },
     #[error(
         "the key in {key} does not belong to any certificate in {certificate}",
         key = key.display(), certificate = certificate.display()
     )]
     OtherKey { certificate: PathBuf, key: PathBuf },
-    #[error("the file with the {wanted} is not named")]
+    #[error("no {wanted} file is configured")]
     Missing { wanted: &'static str },
 }
 

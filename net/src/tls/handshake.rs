@@ -1,4 +1,4 @@
-//! Both sides of a handshake, by rustls: TLS 1.2 and 1.3 with its choice of ciphers.
+//! The server and client sides of the handshake, using rustls with TLS 1.2 and 1.3 and its default ciphers.
 
 use std::io;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ impl TlsConnector {
     pub fn new(pems: &Pems) -> Result<Self, TlsError> {
         let (provider, mut warnings) = (provider(), Vec::new());
         let own = Identity::load(pems, &provider, &mut warnings)?;
-        let file = pems.authorities.as_ref().ok_or(TlsError::Missing { wanted: "authorities" })?;
+        let file = pems.authorities.as_ref().ok_or(TlsError::Missing { wanted: "CA" })?;
         let trust = Trust::load(file, &provider, &mut warnings)?;
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

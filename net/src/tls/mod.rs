@@ -1,7 +1,9 @@
-//! TLS on the client port, for the server and for the tools that call it.
+//! TLS on the client port, for the server and for the command-line tools.
 //!
-//! [`TlsFiles`] names the PEM files. Without the feature `tls` nothing can be loaded from them, and so neither a
-//! [`TlsAcceptor`] nor a [`TlsConnector`] exists.
+//! [`TlsFiles`] names the PEM files and reads them. A [`TlsAcceptor`] or a [`TlsConnector`] is built from their contents,
+//! and performs the handshake with rustls. Common certificate problems are reported with their cause and a remedy.
+//!
+//! Without the `tls` feature the same types exist, but their constructors always fail with [`TlsError::NotBuilt`].
 
 #[cfg(not(feature = "tls"))]
 mod absent;

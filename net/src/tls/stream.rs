@@ -1,4 +1,4 @@
-//! A socket behind its handshake. Unlike a plain one it may keep what it has taken: flush it.
+//! A socket after its TLS handshake. Unlike a plain socket it buffers writes, so it must be flushed.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! A cluster as the origin of a backup, through any of its nodes.
+//! Serves a backup of the whole cluster through any one node.
 //!
 //! The events of all buckets are counted twice, each time with all that is committed by then. If both counts agree, they are
 //! a moment: an event of the first count was sent before the second began, so whatever was answered before it is in the

@@ -1,4 +1,4 @@
-//! Doors to the codecs for fuzzers. No part of the interface that programs may rely on.
+//! Entry points to the codecs for fuzzers. Not part of the stable API.
 
 use bytes::Bytes;
 use sierradb::codecs::replica_entry;

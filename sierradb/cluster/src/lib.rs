@@ -1,7 +1,24 @@
-//! Replication of SierraDB: nodes that keep one history of every bucket.
+//! Replication for SierraDB: several nodes keep one history of every bucket.
 //!
-//! Each bucket is a group of replicas that agree on its log. The pure parts ([`ElectionSlots`], [`place`], the replica
-//! itself) know neither clock nor chance nor sockets, so a simulated run is repeated by its seed.
+//! Each bucket is a Raft group whose log is the bucket's segment log. A [`Node`] runs the local replicas, and accepts
+//! appends and reads for every bucket, whichever node leads it.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `start`, `node` | open a data directory, and run the tasks of a node |
+//! | `replica` | the Raft state machine of one replica, without I/O |
+//! | `replication` | drives each replica: its disk, its timers and its messages |
+//! | `append`, `read` | forward appends to the leader, and make reads linearizable |
+//! | `membership` | the node table, trust, placement and moves |
+//! | `repair` | repairs corrupt replicas, detects diverged ones, and recovers from a lost quorum |
+//! | `message`, `rpc` | the wire format, and requests between nodes |
+//! | `backup` | takes a consistent snapshot of all buckets through any node |
+//!
+//! # Invariants
+//!
+//! - An append is acknowledged only after a quorum of its bucket has synced it.
+//! - Uncommitted entries are never visible in replies, pushes or errors.
+//! - Time, randomness, disks and sockets are reached only through `sierradb_io`, so a seed reproduces a simulated run.
 
 #![deny(clippy::float_arithmetic)]
 

@@ -1,4 +1,17 @@
-//! One node of a cluster: its database, its replicas, and the way to the other nodes.
+//! A running cluster node: its database, its replicas, and its links to the other nodes.
+//!
+//! [`Node`] is the public handle, and [`Shared`] is the state that its tasks share. Other modules add their methods to
+//! these two types. `Node::run` starts one task that receives from the links, a driver and a repair task for each local
+//! replica, and the background tasks that balance leaders, move replicas and maintain the node table. A replica that was
+//! corrupt at startup is repaired here before its driver starts.
+//!
+//! # Invariants
+//!
+//! - A replica gets a driver only when its log is intact and its votes are known. Until then it neither votes nor
+//!   acknowledges entries.
+//! - The node uses a new table only after [`Trust`] has saved it.
+//! - Shutdown runs in order: `closing` (request no more leadership, and transfer what is led here), `dismissed` (stop
+//!   all replicas), `stop` (end the other tasks). `dismissed` also fires alone, when the cluster refuses this node.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -228,7 +241,7 @@ impl Shared {
         lock(&self.greetings)
     }
 
-    /// Says which messages a peer understands: 0 for version 3d42a3d and older, and for a peer that is not trusted now.
+    /// Says which messages a peer understands: 0 for release 0.5.0 and older, and for a peer that is not trusted now.
     pub(crate) fn protocol_of(&self, peer: NodeId) -> u32 {
         self.greetings().get(&peer).map_or(0, Greeting::protocol)
     }
@@ -341,7 +354,7 @@ impl Shared {
                 Ok(terms) => start.terms = terms,
                 Err(error) => {
                     self.io.mark(site!("replica.terms_hidden"));
-                    tracing::warn!(bucket, %error, "the replica takes no part until its log is readable");
+                    tracing::warn!(bucket, %error, "failed to read the log; the replica is suspended until the corrupt entry is repaired from another node");
                     self.io.sleep(MEND_AGAIN).await;
                 }
             }
@@ -349,18 +362,17 @@ impl Shared {
         match &start.standing {
             Standing::Sound => Some(start),
             Standing::Damaged { cause } => {
-                tracing::warn!(bucket, %cause, "the replica takes no part until others have mended it");
+                tracing::warn!(bucket, %cause, "the end of the log is corrupt or missing; the replica is suspended while it is repaired from the leader");
                 let refilled = self.refill(handle, start).await;
-                refilled
-                    .inspect_err(
-                        |cause| tracing::error!(bucket, %cause, "the replica cannot be mended"),
-                    )
-                    .ok()
+                if let Err(cause) = &refilled {
+                    tracing::error!(bucket, %cause, "failed to repair the replica; it stays suspended. Check the disk, then restart this node");
+                }
+                refilled.ok()
             }
             Standing::Forgotten => {
                 tracing::error!(
                     bucket,
-                    "the replica has forgotten its votes: it takes no part until a leader gives it a new id. If the other voters are no majority, see `sierradb recover`"
+                    "the replica's `state` file (its Raft votes) is missing or unusable; the replica is suspended until the leader adds it again. This is automatic if the other voters form a quorum; otherwise see `sierradb recover`"
                 );
                 None
             }

@@ -1,4 +1,4 @@
-//! From a directory to a running node: which replicas it opens, and how it gets a table if it has none.
+//! Starts a node: opens the replicas in its data directory, and obtains a node table if it has none.
 //!
 //! Ids of replicas come from the first start of a cluster or from a leader, never from the configuration of a later start: a
 //! bucket whose state is lost is not made anew under the id that it had.
@@ -81,7 +81,7 @@ pub struct Belonging {
     pub is_stand_in: bool,
     /// The name that its cluster had when it joined.
     pub cluster_name: Option<String>,
-    /// What is fixed there; `None` before it is a member, and after a start by version 9d6349f.
+    /// What is fixed there; `None` before it is a member, or if release 0.4.0 wrote the record.
     pub charter: Option<Charter>,
 }
 
@@ -249,7 +249,7 @@ impl OpenNode {
     /// # Errors
     /// [`StartError`]; the directory is free again.
     pub async fn join(mut self, link: Arc<dyn ClusterLink>) -> Result<Node, StartError> {
-        // As version 9d6349f has left it. Its settings may be wrong in this start, and right in the next.
+        // Release 0.4.0 stores no table. Derive one, but do not save it yet: the settings of this startup may be wrong.
         let is_table_derived = self.record.is_formed() && self.record.table.is_none();
         if is_table_derived {
             self.record.set_table(first_table(&self.charter, &self.record.directories()));

@@ -1,4 +1,4 @@
-//! Appends that travel together: all that begin on this node for one bucket until its tasks had their turn.
+//! A batch: the appends that start on this node for one bucket before its forwarding task next runs.
 //!
 //! Nobody waits for a batch to fill up. It leaves as soon as its forwarded is run, and that is behind the tasks that were
 //! ready before it: the fuller a node's hands, the larger the batches.

@@ -1,16 +1,19 @@
-//! Appends on their way to whoever leads their bucket.
+//! Sends a batch of appends to the leader of its bucket, and retries until each has a definite result or times out.
 //!
-//! What begins on this node for one bucket travels together, in [batches](crate::append::batch), and an forwarded sees each batch
-//! through. An attempt may end without a certain outcome: its leader was deposed, or its node cannot be reached. Then the
-//! same event ids are tried again until the deadline. Whoever leads by then has either all that was stored in its log,
-//! and answers as it would have, or it was never stored and never will be.
+//! One task handles each [batch](crate::append::batch). If this node is the leader, an attempt plans the appends
+//! locally; otherwise it is a request to the leader, which [`answer`] handles. An attempt can end with an unknown
+//! outcome, because the leader was deposed or cannot be reached. The task then [asks the current
+//! leader](crate::append::look_back) what is stored, and retries with the same event ids. That leader either has the
+//! append in its log and returns the original result, or the earlier attempt can never be stored.
 //!
-//! Each attempt is for one term. A leader in another refuses it, so an attempt that comes late is appended by nobody, and
-//! a later refusal is the last word. A refusal that rests on what is stored is told only after others have confirmed
-//! that its node still leads: a deposed leader knows of no newer events.
+//! # Invariants
 //!
-//! Appends of a bucket take effect in the order in which they were begun here, attempts or not: see [`line`](crate::append::queue)
-//! and [`look_back`](crate::append::look_back).
+//! - An attempt is valid for one term. A leader in another term refuses it, so a delayed attempt cannot store an append
+//!   that has since been refused.
+//! - A refusal that depends on stored events, such as a wrong version, is returned only after a quorum has confirmed
+//!   the leader. A deposed leader may not know the newest events.
+//! - While an earlier attempt may still be stored, the deadline yields "outcome unknown", never a refusal.
+//! - Appends of a bucket take effect in the order of its [queue](crate::append::queue), with or without retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -376,14 +379,14 @@ impl Shared {
                     Ok(appended) => Outcome::Final(Ok(appended.into())),
                     Err(refused) => match refused.into_error() {
                         Some(error) => Outcome::of(Err(error)),
-                        None => unknown("the leader's answer makes no sense"),
+                        None => unknown("the leader sent an invalid reply"),
                     },
                 };
                 return answers.into_iter().map(outcome).collect();
             }
-            Some(Ok(_)) => "the leader's answer is not about these appends",
-            Some(Err(_)) => "the link to the leader went down",
-            None => "the leader has not answered",
+            Some(Ok(_)) => "the leader's reply does not match the request",
+            Some(Err(_)) => "the connection to the leader was lost",
+            None => "the leader did not reply in time",
         };
         (0..count).map(|_| unknown(cause)).collect()
     }
@@ -452,7 +455,7 @@ pub(crate) fn answer(
     let transactions = match transactions::take_all(transactions) {
         Ok(transactions) => transactions,
         Err(error) => {
-            tracing::warn!(peer = peer.0, %error, "a transaction that cannot be");
+            tracing::warn!(node = peer.0.saturating_sub(1), %error, "failed to decode an append forwarded by another node; it was not stored. Check that the nodes run compatible versions");
             return;
         }
     };

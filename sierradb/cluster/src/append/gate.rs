@@ -1,4 +1,4 @@
-//! Holds new appends of a node for a moment, so that all logs stand still for a [backup](crate::backup).
+//! Holds new appends briefly, so that a [backup](crate::backup) can take a consistent snapshot of all logs.
 //!
 //! Nothing rests on it but that the backup finds its moment soon. It opens by itself.
 

@@ -1,4 +1,4 @@
-//! Before appends are tried again: a look at what became of them, and of what stood behind them.
+//! Before a retry, asks the leader which of the appends, and of those queued after them, are already stored.
 //!
 //! Two appends went to a leader, which refused the first for good reasons and stored the second. Then it was deposed, and
 //! its answer was lost. Tried again, the first might be welcome: the second has changed what it is judged by. It would be

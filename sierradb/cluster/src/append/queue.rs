@@ -1,5 +1,5 @@
-//! Appends of one bucket take effect in the order in which they were begun on this node, whoever leads meanwhile. They
-//! stand in line by the batch.
+//! The queue of batches for one bucket. It makes appends take effect in the order in which they started on this node,
+//! even if the leader changes.
 //!
 //! All that were sent to one leader in one term are planned there in that order, and if it refuses one because it does
 //! not lead any more, it refuses all behind it. So an append may begin while those before it are on their way to the same

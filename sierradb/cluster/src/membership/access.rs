@@ -1,4 +1,4 @@
-//! What nodes tell each other about their logins, so that a new node is never more open than the rest of its cluster.
+//! Exchanges login settings between nodes, so that a new node is never more open than the rest of its cluster.
 //!
 //! Each node has its own users, and this crate does not look into them. The server publishes a summary, which travels in
 //! greetings. A trusted peer can ask for the users themselves.

@@ -1,4 +1,4 @@
-//! A node that leads too little asks for more.
+//! Balances leadership: a node that leads too few buckets requests more.
 //!
 //! Nobody stands for election while somebody leads. So whoever was away would lead nothing from then on, and the others
 //! would do its work. Instead, a node that finds another one leading at least two buckets more for a while asks it for one,
@@ -94,7 +94,7 @@ impl Shared {
         }
         let bucket = handle.log.bucket_id();
         self.io.mark(site!("balance.asked"));
-        tracing::info!(bucket, from = leader.0.saturating_sub(1), "this node asks to lead");
+        tracing::info!(bucket, from = leader.0.saturating_sub(1), "requesting leadership");
         self.ask_to_hand_over(bucket, leader, self.id());
         let led = handle.until(|status| status.leadership.leader == handle.id);
         Some(self.io.timeout(CALL_TIMEOUT, led).await.is_some())

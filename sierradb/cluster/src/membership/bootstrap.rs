@@ -1,4 +1,4 @@
-//! How a directory that is of no cluster yet gets its place in one.
+//! How a data directory that belongs to no cluster becomes a member of one.
 //!
 //! Nodes that begin together do so once all have met, each with a new directory, and no member of an earlier cluster has
 //! called for a while. A directory that meets a cluster which has begun without it is a *stand-in*. It waits until an operator
@@ -25,32 +25,32 @@ use crate::start::{Beginning, NodeOptions};
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum JoinError {
-    #[error("data directory {dir} belongs to node {found}, this is node {expected}", dir = dir.display())]
+    #[error("data directory {dir} belongs to node {found}, but this server was started as node {expected}; check --dir and --node-index", dir = dir.display())]
     OtherNode { dir: PathBuf, found: u32, expected: u32 },
     #[error(
-        "INCARNATION_CHANGED: the cluster knows node {node} by another data directory than {dir}, which is not empty either. Only an empty one can take its place", dir = dir.display()
+        "INCARNATION_CHANGED: data directory {dir} is not the one that the cluster has recorded for node {node}, and it is not empty. Start the node on its own directory, or on an empty one to replace it", dir = dir.display()
     )]
     Stranger { dir: PathBuf, node: u32 },
     #[error("{cause}")]
     Record { cause: String },
-    #[error("data directory {dir} holds events: only an empty one can join a cluster", dir = dir.display())]
+    #[error("data directory {dir} holds events; only an empty directory can join a cluster", dir = dir.display())]
     NotEmpty { dir: PathBuf },
     #[error(
-        "data directory {dir} was node {node}, which was removed or replaced: empty it to join again", dir = dir.display()
+        "data directory {dir} belonged to node {node}, which was removed or replaced; empty it to join the cluster again", dir = dir.display()
     )]
     Removed { dir: PathBuf, node: u32 },
     #[error(
-        "data directory {dir} is of a cluster that began with another cluster.name, node.count, replication.factor or size: keep those settings, also when nodes have come or gone", dir = dir.display()
+        "data directory {dir} belongs to a cluster that was created with a different cluster.name, node.count, replication.factor, bucket.count, partition.count or segment.size_bytes. Keep the original settings, even after adding or removing nodes", dir = dir.display()
     )]
     OtherSettings { dir: PathBuf },
-    #[error("`sierradb recover` has not finished with data directory {dir}: run it again", dir = dir.display())]
+    #[error("`sierradb recover` was interrupted in data directory {dir}; run it again", dir = dir.display())]
     Recovering { dir: PathBuf },
     #[error(
-        "NODE_ID_TAKEN: two processes claimed to be node {node}, with copies of one data directory. The other one has gone on, so {dir} is out of date and cannot be started. To move a node, stop it before you copy its directory. If the other directory is lost, empty {dir}, start the node and run `sierradb cluster replace {node}`", dir = dir.display()
+        "NODE_ID_TAKEN: two processes claimed to be node {node}, using copies of the same data directory. The other one stayed in the cluster, so {dir} is out of date and cannot be started. To move a node, stop it before you copy its directory. If the other directory is lost, empty {dir}, start the node and run `sierradb cluster replace {node}`", dir = dir.display()
     )]
     Outrun { dir: PathBuf, node: u32 },
     #[error(
-        "node {node} was removed from its cluster, so the empty data directory {dir} cannot take its place. To add this server again, start it with --join and the client address of a member, without --node-index", dir = dir.display()
+        "node {node} was removed from its cluster, so the empty data directory {dir} cannot replace it. To add this server again, start it with `--join <client address of a member>` and without --node-index", dir = dir.display()
     )]
     NoPlace { dir: PathBuf, node: u32 },
 }
@@ -196,7 +196,7 @@ impl Applicant<'_> {
         if !std::mem::replace(&mut self.record.is_stand_in, true) {
             self.peers.iter().for_each(|peer| self.greet(*peer));
             if let Err(error) = self.record.store(self.io, dir).await {
-                tracing::warn!(%error, "failed to record that the cluster has begun without this directory");
+                tracing::warn!(%error, "failed to record that this directory is waiting to replace a node; check the disk");
             }
         }
         Ok(None)
@@ -208,19 +208,19 @@ impl Applicant<'_> {
         let missing: Vec<u32> = missing.copied().map(index_of).collect();
         if heard.taken_at.is_some_and(|at| now.since(at) < WAITING_TOLD) {
             tracing::warn!(
-                "NODE_ID_TAKEN: two processes claim to be node {node}. The other one is up with its data, so this one waits. Stop it, or start it without --node-index to add a node"
+                "NODE_ID_TAKEN: two processes claim to be node {node}. The other one is running with its data, so this one waits and serves no clients. Stop this one, or restart it without --node-index to add it as a new node"
             );
         } else if let Some(member) = &heard.member {
             tracing::warn!(
-                "INCARNATION_CHANGED: data directory {dir} is empty, but the cluster knows node {node} with data. Its disk may not be mounted: then stop this server and mount it. If the disk is lost for good, run `sierradb cluster replace {node} --server {member}`"
+                "INCARNATION_CHANGED: data directory {dir} is empty, but the cluster expects node {node} to have data, so this server waits and serves no clients. If the disk is not mounted, stop the server and mount it. If the data is permanently lost, run `sierradb cluster replace {node} --server {member}`"
             );
         } else if self.record.is_stand_in {
             tracing::warn!(
-                "INCARNATION_CHANGED: data directory {dir} is empty, but a cluster knows node {node} with data. Its disk may not be mounted. This server waits for a member of that cluster. To begin a new cluster instead, stop all nodes and empty their directories"
+                "INCARNATION_CHANGED: data directory {dir} is empty, but an existing cluster expects node {node} to have data. Check that the disk is mounted. This server waits for a member of that cluster and serves no clients. To create a new cluster instead, stop all nodes and empty their data directories"
             );
         } else if !heard.stand_ins.is_empty() {
             tracing::warn!(
-                "the cluster does not begin, because an existing cluster knows nodes {:?} with other data directories; see their logs",
+                "cannot create the cluster: an existing cluster expects nodes {:?} to have other data directories; see the logs of those nodes",
                 heard.stand_ins
             );
         } else if !missing.is_empty() {

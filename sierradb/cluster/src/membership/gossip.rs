@@ -1,4 +1,4 @@
-//! The last [`Report`] of each node. They are hints: a stale one wastes work, never data.
+//! The latest [`Report`] from each node. Reports are hints: a stale one can waste work but cannot lose data.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! The lead of a bucket goes to another node on purpose: an operator wants it, or this one stops.
+//! Transfers the leadership of a bucket, on an operator's request or at shutdown.
 
 use sierradb_io::{NodeId, site};
 
@@ -41,7 +41,7 @@ impl Shared {
         } else if let Err(error) =
             self.calls.ask(leader, Content::HandOver { bucket_id, to: to.0.into() })
         {
-            tracing::debug!(%error, "the leader was not asked to hand over");
+            tracing::debug!(%error, "failed to request a leadership transfer");
         }
     }
 

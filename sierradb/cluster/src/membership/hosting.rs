@@ -1,4 +1,4 @@
-//! The task that opens the replicas to which leaders invite this node, and deletes those that nobody needs any more.
+//! The task that creates the replicas that leaders assign to this node, and deletes those that are no longer needed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -97,12 +97,12 @@ impl Shared {
         match self.database.add_replica(bucket, id, members).await {
             Ok(log) => {
                 self.io.mark(site!("replica.added"));
-                tracing::info!(bucket, "this node gets a replica");
+                tracing::info!(bucket, "added a replica on this node");
                 self.run_replica(log);
                 true
             }
             Err(error) => {
-                tracing::error!(bucket, %error, "a new replica cannot be opened");
+                tracing::error!(bucket, %error, "failed to create a replica on this node; retrying. Check the disk if this persists");
                 false
             }
         }
@@ -114,10 +114,10 @@ impl Shared {
         match &removed {
             Ok(()) => {
                 self.io.mark(site!("replica.deleted"));
-                tracing::info!(bucket, "other nodes hold this bucket now: its files are deleted");
+                tracing::info!(bucket, "deleted the local replica; other nodes hold this bucket");
             }
             Err(error) => {
-                tracing::error!(bucket, %error, "a replica that has left is not deleted yet")
+                tracing::error!(bucket, %error, "failed to delete a replica that is no longer needed; retrying")
             }
         }
         removed.is_ok()

@@ -1,4 +1,19 @@
-//! Which nodes there are, whom they trust, what each holds and who leads.
+//! Cluster membership: which nodes exist, which are trusted, which buckets each one holds, and which one leads.
+//!
+//! The node [`table`] is stored in the log of bucket 0 and changed through the [`registry`]. Each node keeps a copy in
+//! its [`record`], and checks the greetings of its peers against it ([`trust`]). A new directory becomes a member through
+//! [`bootstrap`] or a [`welcome`].
+//!
+//! The table determines the target placement of each bucket ([`placement`], [`rebalance`]). The leader of a bucket moves
+//! its replicas toward that target one step at a time ([`plan`], [`reconcile`]), and each node creates and deletes its
+//! own replicas accordingly ([`hosting`]). [`balance`] and [`handover`] spread leadership.
+//!
+//! # Invariants
+//!
+//! - Only the log of a bucket defines its members. The table is a target and [`gossip`] is a hint, so stale copies of
+//!   either can waste work but cannot lose data.
+//! - Node numbers and replica [`ids`] are never reused.
+//! - A node whose directory was emptied, or is detectably an older copy, is refused.
 
 pub(crate) mod access;
 pub(crate) mod balance;

@@ -1,4 +1,4 @@
-//! What a node knows of its cluster, for operators.
+//! A node's view of its cluster, as shown to operators.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

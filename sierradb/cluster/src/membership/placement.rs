@@ -1,4 +1,5 @@
-//! Which nodes hold a bucket when a cluster begins: highest random weight, zones apart, load capped.
+//! The initial placement of buckets: rendezvous hashing, with replicas in different zones and a cap on each node's
+//! load.
 //!
 //! Every node scores every bucket by a hash of its identity and the bucket; the best nodes hold it, in different
 //! zones as long as there are such, and none holds more than 110 % of its even share (rounded up). Scores do not

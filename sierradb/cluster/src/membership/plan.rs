@@ -1,4 +1,4 @@
-//! The next step that brings the members of a bucket nearer to its placement. A pure function of what its leader sees.
+//! Chooses the next step that moves the members of a bucket toward its placement. A pure function of the leader's view.
 //!
 //! Nothing is stored of a plan, so there is nothing to resume or to cancel: whoever leads next looks again. Each step changes
 //! one replica, and is taken only if a majority of the voters *after* it is level. The first rule that applies:

@@ -1,4 +1,4 @@
-//! Where buckets should be once nodes have come or gone: where they were, but for what must move.
+//! Computes the placement after nodes join or leave, moving as few replicas as possible.
 //!
 //! The replicas of a node that has gone go to those that hold least. A node that holds nothing takes its even share, rounded
 //! down, from those that hold most. Nothing else moves. Scores decide among equals, so that the buckets of one node are

@@ -1,5 +1,5 @@
-//! The task that lets each bucket which is led here take its [next step](super::plan), and tells all nodes how the replicas
-//! here stand. In a cluster that never changed and lacks nothing it sends nothing.
+//! The task that takes the [next step](super::plan) for each bucket that this node leads, and reports the state of the
+//! local replicas to all nodes. It sends nothing in a cluster that has never changed and lacks no replica.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -255,9 +255,9 @@ impl Leading {
             Some((stage, node)) => {
                 let ((step, reason), node) =
                     (stage.told(), (node > 0).then(|| index_of(NodeId(node))));
-                tracing::info!(bucket, step, node, "the bucket moves: {reason}");
+                tracing::info!(bucket, step, node, "moving bucket: {reason}");
             }
-            None => tracing::info!(bucket, "the bucket is where it should be"),
+            None => tracing::info!(bucket, "finished moving bucket"),
         }
     }
 

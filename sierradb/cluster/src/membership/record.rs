@@ -1,4 +1,4 @@
-//! What a data directory knows of its cluster, in the file `cluster`: who it is, and whom it trusts.
+//! The file `cluster` of a data directory: the node's identity, and the members that it trusts.
 //!
 //! Text, whose last line is the CRC-32C of what is before it. Replaced whole: temporary file, sync, rename, directory
 //! sync.
@@ -51,7 +51,7 @@ pub(crate) struct Record {
     pub(crate) cluster_name: Option<String>,
     /// All nodes, by number, once they have found each other; none before.
     pub(crate) members: BTreeMap<String, Member>,
-    /// The latest one that was heard of. Version 9d6349f wrote none.
+    /// The latest table that this node knows. Release 0.4.0 does not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) table: Option<Table>,
 }
@@ -78,7 +78,7 @@ pub(crate) struct Member {
 pub(crate) enum RecordError {
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("file `{NAME}` of the data directory is damaged: {cause}")]
+    #[error("the file `{NAME}` in the data directory is unusable: {cause}")]
     Damaged { cause: String },
 }
 
@@ -178,10 +178,10 @@ impl Record {
 
     fn decode(bytes: &[u8]) -> Result<Self, String> {
         let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
-        let (content, last) = text.trim_end().rsplit_once('\n').ok_or("it is too short")?;
+        let (content, last) = text.trim_end().rsplit_once('\n').ok_or("the file is truncated")?;
         let actual = format!("# crc32c {:08x}", crc32c::crc32c(content.as_bytes()));
         if last != actual {
-            return Err(format!("its last line is {last:?}, expected {actual:?}"));
+            return Err(format!("bad checksum: last line is {last:?}, expected {actual:?}"));
         }
         let record: Self = toml::from_str(content).map_err(|error| error.to_string())?;
         if !(1..=2).contains(&record.format) {

@@ -1,5 +1,6 @@
-//! How the [table](super::table) changes: any node passes a wish on to the leader of bucket 0, which makes it an entry of its
-//! log. That leader also decides what needs no operator: a newcomer has come, a node is gone or back, one has left.
+//! Changes the node [table](super::table). Any node forwards a change to the leader of bucket 0, which appends it to
+//! its log. That leader also makes the automatic changes: it activates new and returning nodes, marks absent ones as
+//! gone, and forgets removed ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -221,7 +222,7 @@ impl Shared {
                 let table = change.and_then(|(_, table)| Table::decode(index, &table));
                 table.into_iter().for_each(|table| self.offer(table));
             }
-            Err(error) => tracing::warn!(%error, "the table of nodes cannot be read yet"),
+            Err(error) => tracing::warn!(%error, "failed to read the node table; retrying"),
         }
     }
 

@@ -1,4 +1,5 @@
-//! What the [rules](super::plan) would do to get from one placement to another if nothing failed, for figures.
+//! Counts the steps that the [rules](super::plan) would take between two placements if nothing failed, for the
+//! documentation.
 
 use std::collections::BTreeSet;
 

@@ -109,29 +109,27 @@ pub(crate) enum Amendment {
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum AmendError {
-    #[error("node {node} does not exist: ECLUSTER NODES lists those that do")]
+    #[error("node {node} does not exist; ECLUSTER NODES lists the nodes")]
     NoSuchNode { node: u32 },
-    #[error(
-        "without node {node} there would be {left} nodes for {copies} copies: let another one join first"
-    )]
+    #[error("without node {node}, {left} nodes would remain for {copies} replicas; add one first")]
     TooFew { node: u32, left: usize, copies: usize },
-    #[error("all numbers of nodes have been given")]
+    #[error("no node ids are left in this cluster; ids are never reused")]
     NoNumber,
-    #[error("the table of nodes would take {len} bytes, and a quarter of a segment has {most}")]
+    #[error("too many nodes: the node table needs {len} bytes, but the limit is {most}")]
     TooLarge { len: u64, most: u64 },
-    #[error("node {node} runs an earlier version, which cannot follow changes: upgrade it first")]
+    #[error("node {node} runs a version that cannot change members; upgrade it first")]
     Outdated { node: u32 },
-    #[error("nothing to replace: node {node} is up, and its directory belongs to the cluster")]
+    #[error("nothing to replace: node {node} is up with a valid data directory")]
     IsUp { node: u32 },
     #[error(
-        "nothing to replace: no empty directory waits as node {node}. Start that node again, on a new directory only if its disk is lost"
+        "nothing to replace: no empty directory is waiting to become node {node}. Restart that node; use an empty directory only if its disk is lost"
     )]
     NobodyWaits { node: u32 },
     #[error(
-        "without node {node} buckets {buckets:?} have no majority: start their other nodes, or see `sierradb recover`"
+        "without node {node}, buckets {buckets:?} have no quorum; start their other nodes, or see `sierradb recover`"
     )]
     NoMajority { node: u32, buckets: Vec<u16> },
-    #[error("bucket 0, which keeps the table of nodes, has no leader: the change may be made yet")]
+    #[error("bucket 0, which stores the node table, has no leader; outcome unknown, retry")]
     NoLeader,
 }
 

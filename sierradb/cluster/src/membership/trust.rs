@@ -1,5 +1,5 @@
-//! Whom a node trusts: the directories of its [table](super::table), each by the key that it was first met with, and as
-//! far as it has not gone back in time.
+//! Decides which peers to trust: a peer must have the directory that the [table](super::table) lists, the key that it
+//! first presented, and no sign of a rollback.
 //!
 //! A node whose directory is another, or an older copy of its own, has forgotten what it promised: it is refused by name, and
 //! the others go on without it. Greetings carry the table, so whoever was away learns of newcomers from themselves.
@@ -48,10 +48,10 @@ pub(crate) struct Greeting {
     pub(crate) client_address: String,
     /// It has not heard who this is.
     pub(crate) asks_back: bool,
-    /// Version 9d6349f ends before this, and does not read it.
+    /// Release 0.4.0 neither sends nor reads this field.
     #[serde(deserialize_with = "if_there")]
     pub(super) sequel: Option<Sequel>,
-    /// Version 3d42a3d ends before this field, and does not read it.
+    /// Release 0.5.0 neither sends nor reads this field.
     #[serde(deserialize_with = "if_there")]
     pub(super) extras: Option<Extras>,
 }
@@ -326,7 +326,7 @@ impl Trust {
         }
         if let Err(error) = next.store(&self.io, &self.dir).await {
             self.note_again = now + NOTE_AGAIN;
-            tracing::error!(%error, "news of other nodes was not noted: they have to wait");
+            tracing::error!(%error, "failed to save the file `cluster`; nodes that have joined or restarted cannot work with this node until a retry succeeds. Check the disk");
             return Err(NOT_NOTED);
         }
         (self.record, self.is_table_noted) = (next, true);
@@ -352,17 +352,17 @@ impl Trust {
 fn tell_refusal(index: u32, reason: &str, greeting: &Greeting) {
     match reason {
         BOOT_WENT_BACK => tracing::error!(
-            "BOOT_WENT_BACK: node {index} is refused: its data directory is an older copy. Start it on its current directory. If that is lost, empty this one, start the node again and run `sierradb cluster replace {index}`"
+            "BOOT_WENT_BACK: refused node {index}: its data directory is an older copy. Start that node on its current directory. If that directory is lost, empty the copy, restart the node and run `sierradb cluster replace {index}`"
         ),
         KEY_CHANGED => tracing::error!(
-            "KEY_CHANGED: node {index} is refused: it has another key than before. If its node.key is lost, empty its data directory, start it again and run `sierradb cluster replace {index}`"
+            "KEY_CHANGED: refused node {index}: its key differs from the recorded one. If its node.key is lost, empty its data directory, restart it and run `sierradb cluster replace {index}`"
         ),
-        "NO_MEMBER" => tracing::warn!("node {index} is refused: it is no member of this cluster"),
+        "NO_MEMBER" => tracing::warn!("refused node {index}: not a member of this cluster"),
         _ if greeting.newcomer().is_some() => tracing::error!(
-            "{reason}: node {index} is refused: its data directory was emptied or replaced. If the old one is lost for good, run `sierradb cluster replace {index}`"
+            "{reason}: refused node {index}: its data directory was emptied or replaced. Check that its disk is mounted. If the data is permanently lost, run `sierradb cluster replace {index}`"
         ),
         _ => tracing::error!(
-            "{reason}: node {index} is refused: its data directory was emptied or replaced"
+            "{reason}: refused node {index}: its data directory was emptied or replaced. Start that node on its original directory, or see its log"
         ),
     }
 }
@@ -399,7 +399,7 @@ mod tests {
         }
     }
 
-    /// Of the directory of node 2, as version 9d6349f greets.
+    /// The greeting of node 2, in the format of release 0.4.0.
     fn greeting(boot: u64, lives: &[u64]) -> Greeting {
         Greeting {
             incarnation: Uuid::from_u128(2),

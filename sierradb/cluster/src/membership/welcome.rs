@@ -1,4 +1,4 @@
-//! What an empty directory is told about a cluster, before it has a place there.
+//! The information that an empty directory receives about a cluster before it becomes a member.
 //!
 //! It learns this from the node that it asks to join, or from a member that calls its address.
 
@@ -21,7 +21,7 @@ pub struct Welcome {
     pub(crate) from: u32,
     /// That node's cluster address, as a multiaddr. The joining node fills it in.
     pub address: String,
-    /// Version 3d42a3d ends before this field, and does not read it.
+    /// Release 0.5.0 neither sends nor reads this field.
     #[serde(deserialize_with = "if_there")]
     details: Option<Details>,
 }

@@ -50,9 +50,9 @@ const KINDS: [(u8, MessageType); 12] = [
 /// Why bytes are no message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MessageError {
-    #[error("a message ends after {len} bytes")]
+    #[error("message is truncated after {len} bytes")]
     Short { len: usize },
-    #[error("there is no kind {kind} of message")]
+    #[error("unknown message kind {kind}")]
     Kind { kind: u8 },
     #[error(transparent)]
     Entry(#[from] EntryError),

@@ -1,4 +1,4 @@
-//! Reads on their way to a node that can make them.
+//! Read requests that are forwarded to another node.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! What each node tells all others of its replicas, once a cluster has changed or needs to.
+//! The report on its replicas that each node sends to all others, once a cluster has changed or needs to.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,8 @@ pub(crate) struct Report {
     pub(crate) table_version: u64,
     /// By bucket.
     pub(crate) replicas: Vec<Held>,
-    /// The size of its log in bytes, by bucket, for replicas that learn or have learners. Version 3d42a3d ends before
-    /// this field and does not read it.
+    /// The size of its log in bytes, by bucket, for replicas that learn or have learners. Release 0.5.0 neither sends
+    /// nor reads this field.
     #[serde(deserialize_with = "if_there")]
     pub(crate) log_bytes: BTreeMap<u16, u64>,
 }
@@ -109,21 +109,22 @@ impl Report {
 }
 
 impl Stage {
-    /// A word for programs, and the reason for people.
+    /// Returns the step name for applications, and a reason for operators. The `cluster` tool of every release replaces
+    /// the words "the node" in a reason with the number of the node.
     pub fn told(self) -> (&'static str, &'static str) {
         match self {
-            Self::Adding => ("adding", "the node gets a new replica"),
-            Self::Copying => ("copying", "the node gets the log"),
-            Self::Promoting => ("promoting", "the node begins to vote"),
-            Self::HandingOver => ("handing_over", "the leader shall leave: the node takes over"),
-            Self::Removing => ("removing", "the replica of the node leaves"),
-            Self::Learning => ("learning", "the node has a copy, and votes once another one joins"),
-            Self::Queued => ("waiting", "the node has not begun: it copies one bucket at a time"),
+            Self::Adding => ("adding", "the node is getting a new replica"),
+            Self::Copying => ("copying", "the node is receiving the log"),
+            Self::Promoting => ("promoting", "the node is becoming a voter"),
+            Self::HandingOver => ("handing_over", "the node is taking over as leader"),
+            Self::Removing => ("removing", "the replica on the node is being removed"),
+            Self::Learning => ("learning", "the node has a copy; it votes once another node joins"),
+            Self::Queued => ("waiting", "the node is queued; it copies one bucket at a time"),
             Self::AwaitsNode => ("waiting", "the node is down"),
-            Self::AwaitsMajority => ("waiting", "too few of the voters are up and level"),
-            Self::AwaitsUpgrade => ("waiting", "the node runs an earlier version"),
-            Self::AwaitsLeader => ("waiting", "its leader has not reported yet"),
-            Self::Paused => ("paused", "ECLUSTER MOVES RESUME goes on"),
+            Self::AwaitsMajority => ("waiting", "too few voters are up and caught up"),
+            Self::AwaitsUpgrade => ("waiting", "the node must be upgraded first"),
+            Self::AwaitsLeader => ("waiting", "the leader has not reported yet"),
+            Self::Paused => ("paused", "run `sierradb cluster resume` to continue"),
         }
     }
 }
@@ -138,7 +139,7 @@ fn put_members<S: Serializer>(members: &Membership, serializer: S) -> Result<S::
 
 fn take_members<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Membership, D::Error> {
     let members = Membership::decode(&mut <&[u8]>::deserialize(deserializer)?);
-    members.ok_or_else(|| D::Error::custom("no members of a bucket"))
+    members.ok_or_else(|| D::Error::custom("invalid bucket membership"))
 }
 
 #[cfg(test)]

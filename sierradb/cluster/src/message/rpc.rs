@@ -1,4 +1,4 @@
-//! Requests of nodes and their answers.
+//! Requests between nodes, and their replies.
 //!
 //! Encoded by a library in a compact form: fields in order, variants by number. New variants come last, and go
 //! only to nodes whose greeting shows that they know them.

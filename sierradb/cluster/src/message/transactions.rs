@@ -1,4 +1,4 @@
-//! Transactions on their way to a leader, one behind the other. Little endian, except for ids:
+//! The encoding of a sequence of transactions that is forwarded to a leader. Little endian, except for ids:
 //!
 //! | Size | Field | | Size | Field |
 //! |--:|---|---|--:|---|
@@ -33,11 +33,11 @@ const HAS_TIME: u8 = 2;
 /// Why bytes are no transaction.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DraftError {
-    #[error("a transaction ends too early")]
+    #[error("transaction is truncated")]
     Short,
-    #[error("there is no kind {kind} of expected version")]
+    #[error("unknown kind {kind} of expected version")]
     Expected { kind: u8 },
-    #[error("a stream id or an event name cannot be one")]
+    #[error("invalid stream id or event name")]
     Name,
     #[error(transparent)]
     Transaction(#[from] InvalidTransaction),

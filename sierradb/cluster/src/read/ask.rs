@@ -1,5 +1,4 @@
-//! Reads that see all that was committed when they began: here, if this node has what is asked for in good health, else
-//! by another one that has it.
+//! Runs a linearizable read: locally if this node has a healthy replica, otherwise on another node that has one.
 
 use std::sync::Arc;
 

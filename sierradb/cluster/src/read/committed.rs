@@ -1,4 +1,5 @@
-//! Readers that want to see what is committed by now. One question to the leader serves all who came before it was asked.
+//! Readers that wait for the current commit index. One request to the leader serves all readers that arrived before it
+//! was sent.
 
 use sierradb_io::MutantFlag;
 use tokio::sync::oneshot;

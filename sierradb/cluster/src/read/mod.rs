@@ -1,4 +1,12 @@
-//! Reads that see all that was committed when they began, wherever the events lie.
+//! Linearizable reads on any node.
+//!
+//! A read first asks the leader for the commit index ([`committed`]), and runs locally once the replica has applied
+//! that entry. If the local replica is missing, suspended or lagging, [`ask`] sends the read to another node, which
+//! replies in [`pieces`]. For such buckets, [`watermarks`] polls other nodes so that local subscribers wake up.
+//!
+//! # Invariant
+//!
+//! A read that goes through this module sees everything that was committed before it began, and nothing uncommitted.
 
 pub(crate) mod ask;
 pub(crate) mod committed;

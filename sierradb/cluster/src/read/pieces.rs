@@ -1,5 +1,5 @@
-//! Reads for other nodes. They wait only so long for an answer, and a disk may need longer for all that was asked for: so
-//! it gets what there is by then, and asks for the rest.
+//! Runs reads for other nodes in pieces. A slow disk may not finish before the caller's timeout, so the caller receives
+//! a partial result and requests the rest.
 
 use sierradb::{Direction, EventBatch, EventRecord, ReadError, ReadRange};
 use sierradb_io::{Io, site};

@@ -1,4 +1,4 @@
-//! How far partitions go whose events come from other nodes: told by one of those, so that followers here are woken.
+//! Polls other nodes for the watermarks of partitions that are not served locally, to wake local subscribers.
 
 use std::sync::Arc;
 
@@ -95,7 +95,7 @@ pub(crate) fn answer(
         let is_above = || shared.watermarks(bucket_id).iter().zip(&known).any(|(now, it)| now > it);
         let above = feed.until(|_| is_above());
         if shared.io.timeout(WATCH_TIMEOUT, above).await.is_none() {
-            tracing::trace!(bucket_id, "nothing new to tell");
+            tracing::trace!(bucket_id, "no new events for a watching node");
         }
         let marks = shared.watermarks(bucket_id);
         shared.calls.answer(peer, number, Content::Watermarks(marks));

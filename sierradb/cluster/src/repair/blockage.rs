@@ -50,9 +50,9 @@ impl Shared {
             let place = handle.unreadable().filter(|_| handle.status().is_blocked);
             let remedy = match handle.members().voters.len() {
                 1 => format!(
-                    "If this lasts, no other node has that entry: stop node {node}, and run `sierradb repair <its data directory> --bucket {bucket_id}`"
+                    "If this persists, no other node has that entry: stop node {node} and run `sierradb repair <its data directory> --bucket {bucket_id}`"
                 ),
-                _ => "The entry is repaired once a node that has it intact is up".to_owned(),
+                _ => "It will be repaired once a node with an intact copy is up".to_owned(),
             };
             self.announce(
                 bucket_id,

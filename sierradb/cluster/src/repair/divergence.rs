@@ -208,9 +208,9 @@ impl Shared {
             let (bucket, node) = (handle.log.bucket_id(), index_of(node_of(leader.leader)));
             self.io.mark(site!("replica.diverged"));
             tracing::error!(
-                "DIVERGED: the log of bucket {bucket} differs from that of its leader, node {node}, from entry {index} on. \
-                 One of the two data directories has run in a copy of this cluster. This node does not serve its own copy of \
-                 the bucket until a majority has decided which history counts"
+                "DIVERGED: the log of bucket {bucket} differs from that of its leader, node {node}, starting at entry {index}. \
+                 One of the two data directories was used in a copy of this cluster. This node stops serving its replica, and \
+                 replaces it automatically if a majority of the voters has the leader's history"
             );
         }
         handle.put(|inbox| inbox.checked.push((leader, checked)));
@@ -307,13 +307,13 @@ impl Shared {
             self.repairs.verified.set_aside.fetch_add(1, Ordering::AcqRel);
             match moved {
                 Ok(folder) => tracing::error!(
-                    "DIVERGED: a majority holds another history of bucket {bucket}. This node has moved its own copy to {}, \
-                     and copies the bucket again. Events that only that folder holds may have been acknowledged: \
-                     `sierradb dump` prints its segment files",
+                    "DIVERGED: a majority has a different history of bucket {bucket}. This node has moved its own copy to {} \
+                     and is copying the bucket again. That folder may hold acknowledged events that exist nowhere else; \
+                     inspect its segment files with `sierradb dump`",
                     folder.display()
                 ),
                 Err(error) => {
-                    tracing::error!(bucket, %error, "failed to move a diverged replica aside")
+                    tracing::error!(bucket, %error, "failed to move a diverged replica aside; it is not served. Check the disk, then restart this node")
                 }
             }
         }

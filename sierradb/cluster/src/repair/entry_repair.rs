@@ -1,4 +1,4 @@
-//! Committed entries that this node can no longer read come back from others, while all goes on.
+//! Repairs corrupt committed entries from other nodes while the replica keeps serving.
 
 use std::sync::Arc;
 
@@ -42,9 +42,9 @@ impl Shared {
         while !retired.is_cancelled() && failures < MEND_ATTEMPTS {
             let index = match mender.next().await {
                 Ok(Some(index)) => index,
-                Ok(None) => return tracing::info!(bucket, segment, "the segment is whole"),
+                Ok(None) => return tracing::info!(bucket, segment, "segment is intact"),
                 Err(error) => {
-                    tracing::error!(%error, bucket, segment, "a damaged segment is not mended yet");
+                    tracing::error!(%error, bucket, segment, "failed to scan a corrupt segment for repair; check the disk if this repeats");
                     failures += 1;
                     self.io.sleep(MEND_AGAIN).await;
                     continue;
@@ -55,9 +55,9 @@ impl Shared {
                 continue;
             };
             if let Err(error) = mender.write(&entry).await {
-                return tracing::error!(bucket, %error, "a damaged segment cannot be mended");
+                return tracing::error!(bucket, segment, index, %error, "failed to repair a corrupt entry; the segment is still corrupt on this node. Check the disk");
             }
-            tracing::warn!(bucket, segment, index, "a damaged entry was written again");
+            tracing::warn!(bucket, segment, index, "repaired a corrupt entry from another node");
         }
     }
 

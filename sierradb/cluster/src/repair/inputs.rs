@@ -88,16 +88,16 @@ impl Input {
             .max_by_key(|it| it.version)
             .is_some_and(|it| !it.knows(own, self.record.incarnation))
         {
-            warnings.push(format!("{dir} was node {node} until that node was removed or replaced, so it may lack later events"));
+            warnings.push(format!("{dir} belonged to node {node}, which was removed or replaced, so it may lack later events"));
         } else if let Some(marker) = others().find(|other| self.is_older_than_known_to(other)) {
             warnings.push(format!(
-                "{dir} is an older copy of node {node}: {} knows of a start of that node that this copy lacks. Use that node's own directory if it still exists",
+                "{dir} is an older copy of node {node}: {} has recorded a startup of that node that this copy lacks. Use that node's current directory if it still exists",
                 marker.dir.display()
             ));
         }
         let mut earlier = all.iter().take_while(|other| other.dir != self.dir);
         if let Some(twin) = earlier.find(|it| it.record.incarnation == self.record.incarnation) {
-            warnings.push(format!("{dir} and {} are both copies of node {node}, so they count as one node of a majority", twin.dir.display()));
+            warnings.push(format!("{dir} and {} are both copies of node {node}, so they count only once toward a majority", twin.dir.display()));
         }
         let is_known_by_key = |other: &Self| {
             other.record.members.get(&own.0.to_string()).is_some_and(|it| !it.key.is_empty())
@@ -106,7 +106,7 @@ impl Input {
             warnings.push(format!("{dir} has no node.key, so it may be an incomplete copy"));
         }
         if self.record.is_outrun {
-            warnings.push(format!("{dir} is a copy of node {node} that was refused because the original had gone on, so it may lack later events"));
+            warnings.push(format!("{dir} is a copy of node {node} that was refused because the original was still running, so it may lack later events"));
         }
         if self.record.is_recovering {
             warnings.push(format!("an earlier recovery of {dir} was interrupted"));
@@ -115,9 +115,9 @@ impl Input {
             let bucket = log.bucket_id();
             match &start.standing {
                 Standing::Damaged { cause } => {
+                    let last = start.last.0;
                     warnings.push(format!(
-                        "{dir} can read bucket {bucket} only up to entry {}: {cause}",
-                        start.last.0
+                        "bucket {bucket} in {dir} is unreadable after entry {last}: {cause}"
                     ));
                 }
                 Standing::Forgotten => {

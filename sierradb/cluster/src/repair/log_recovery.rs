@@ -1,5 +1,5 @@
-//! A replica whose log is damaged takes no part: it must neither vote nor acknowledge before it holds again whatever it
-//! may have promised to hold.
+//! Refills a log whose end is corrupt. The replica must neither vote nor acknowledge until it again holds every entry
+//! that it may have acknowledged.
 //!
 //! It asks whoever leads for all entries behind those that it knows to be committed, to the end of the leader's log; its
 //! own ones there may have been replaced meanwhile. The leader first makes sure that it still leads, by a majority that
@@ -55,7 +55,7 @@ impl Shared {
             let Ok(entries) = made.collect::<Result<Vec<_>, _>>() else { continue };
             let is_next = entries.iter().zip(from..).all(|(entry, index)| entry.index == index);
             if !is_next {
-                tracing::warn!(bucket_id, from, "another node sent other entries than asked for");
+                tracing::warn!(bucket = bucket_id, from, "got wrong entries for repair; retrying");
                 self.io.sleep(REFILL_AGAIN).await;
                 continue;
             }
@@ -87,7 +87,7 @@ impl Shared {
             }
             if refill.is_last {
                 self.io.mark(site!("replica.refilled"));
-                tracing::info!(bucket_id, last = from - 1, "the replica is whole again");
+                tracing::info!(bucket = bucket_id, last = from - 1, "repaired the replica");
                 handle.log.reset_tickets();
                 return Ok(whole);
             }
@@ -122,7 +122,7 @@ impl Shared {
                 Ok(entries) => entries,
                 Err(error) => {
                     if handle.set_unreadable(&error.to_string()) {
-                        tracing::warn!(%error, "failed to read entries for another replica");
+                        tracing::warn!(bucket = handle.log.bucket_id(), %error, "failed to read entries for another replica, which cannot catch up from this node until they are readable; see `sierradb cluster status`");
                     }
                     handle.put(|inbox| inbox.is_unreadable = true);
                     return None;

@@ -1,4 +1,5 @@
-//! The last resort once a majority is lost for good: the data directories that are left become the directory of one server.
+//! The last resort after a quorum is permanently lost: builds the directory of a single server from the surviving
+//! directories.
 //!
 //! For each bucket, the most advanced log is taken whole: its last entries may have been acknowledged although no copy here
 //! knows it. Every entry that is kept is [verified](super::integrity) first. The result is a new database, as after a restore:
@@ -33,21 +34,21 @@ pub enum RecoveryError {
     Disk(#[from] DiskError),
     #[error("{cause}")]
     Failed { cause: String },
-    #[error("{dir} is no data directory of a cluster's node", dir = dir.display())]
+    #[error("{dir} is not the data directory of a cluster node", dir = dir.display())]
     NoMember { dir: PathBuf },
-    #[error("{} belongs to another cluster than {}: leave it out", dir.display(), first.display())]
+    #[error("{} belongs to a different cluster than {}; omit it", dir.display(), first.display())]
     OtherCluster { dir: PathBuf, first: PathBuf },
-    #[error("{} and {} are the same directory: name it once", first.display(), dir.display())]
+    #[error("{} and {} are the same directory; pass it once", first.display(), dir.display())]
     SameDirectory { dir: PathBuf, first: PathBuf },
     #[error("{} is in use by another process: stop all nodes of the cluster first", dir.display())]
     Running { dir: PathBuf },
     #[error(
-        "{} and {} hold different histories of bucket {bucket}, from entry {index} on: leave out the one whose events you give up",
+        "{} and {} hold different histories of bucket {bucket}, starting at entry {index}; omit the one whose events you want to discard",
         first.display(), dir.display()
     )]
     Diverged { dir: PathBuf, first: PathBuf, bucket: u16, index: u64 },
     #[error(
-        "{dir} has the longest log of a bucket, but it is corrupt: {cause}. Recover {dir} instead and name the others with --with, or leave it out",
+        "{dir} has the longest log of a bucket, but that log is corrupt: {cause}. Either recover {dir} instead and pass the others with --with, or omit it",
         dir = dir.display()
     )]
     CorruptSource { dir: PathBuf, cause: String },

@@ -1,4 +1,4 @@
-//! How a replica changes its members: one at a time, and each change counts once it is applied.
+//! Membership changes of a replica. They happen one at a time, and each takes effect when it is applied.
 //!
 //! That is safe under three rules:
 //! 1. A leader appends a change only when it has applied its whole log, the first entry of its term included. It plans

@@ -1,9 +1,15 @@
-//! What a leader owes the replica that it spares.
+//! Batches a leader's append messages to one follower that the quorum does not need.
 //!
-//! A majority commits, and a round costs every node that takes part in it a sync and several changes of threads. So while
-//! there is much to do, one replica gets several rounds in one message, a little later; [`pace`](crate::replication::pace) knows which
-//! one. It is a message that might have been sent only now, so raft does not notice. Whatever else that replica is to hear,
-//! say that it may read or shall lead, comes behind all that it is owed.
+//! Each replication round costs every participating node an fsync and several thread switches, but only a quorum is
+//! needed to commit. Under load, [`pace`](crate::replication::pace) therefore picks one follower to *spare*. This module
+//! merges consecutive appends to that follower, and flushes them after [`OWED_ROUNDS`] rounds, after [`OWED_TIME`], or when
+//! the message grows large.
+//!
+//! # Invariants
+//!
+//! - The merged message is one that Raft could have sent itself, so Raft sees only a delay.
+//! - Heartbeats are never delayed. Any other message to that follower, such as a read confirmation or a leadership
+//!   transfer, is sent after the deferred entries.
 
 use raft::eraftpb::MessageType;
 use sierradb_io::Mono;

@@ -1,4 +1,4 @@
-//! All that can happen to a replica, and all that it can want done.
+//! The inputs of a replica, and the effects that it can request.
 
 use raft::eraftpb::{Message, MessageType};
 use sierradb::replica::{Membership, Order, ReplicaEntry};

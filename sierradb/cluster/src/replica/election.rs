@@ -1,4 +1,4 @@
-//! When a voter that hears no leader stands for election.
+//! Deterministic election timeouts.
 //!
 //! Each term gives the voters distinct slots and turns them by one, so two voters rarely stand at once, and a voter whose
 //! node is slow does not hold the first slot for ever. So does each group: those on the same nodes are led by all of them

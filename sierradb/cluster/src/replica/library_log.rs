@@ -1,4 +1,4 @@
-//! What the consensus library logs, as ours does.
+//! Forwards the log output of the `raft` crate to `tracing`.
 
 /// A logger for the library, for one group.
 pub(super) fn library_log(group: u64) -> slog::Logger {

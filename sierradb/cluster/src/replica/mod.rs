@@ -1,4 +1,13 @@
-//! One replica of one bucket: consensus without clock, chance, disk or network.
+//! The Raft state machine of one replica of one bucket, built on the `raft` crate.
+//!
+//! [`Replica`] takes an [`Input`] and returns [`Effect`]s, which the [driver](crate::replication::driver) carries out.
+//! [`step`] has the core and its rules, [`change`] changes members, [`election`] assigns election timeouts, and
+//! [`deferred_appends`] batches messages to one follower.
+//!
+//! # Invariant
+//!
+//! Nothing here reads a clock, draws a random number, or touches a disk or a socket. The same inputs always give the
+//! same effects.
 
 mod change;
 mod deferred_appends;

@@ -1,14 +1,19 @@
-//! One replica of a bucket's log: what happened goes in, what is to be done comes out. No clock, chance or waiting.
+//! The core of a replica: [`Replica::step`] takes one input and lists the effects that the driver must carry out.
 //!
-//! The rules that keep promises:
-//! 1. After each call of the library everything that it has ready is taken, in order.
-//! 2. Of what is ready, a new term or vote is stored first, then entries.
-//! 3. Messages of a replica that does not lead leave when all that was to be stored before them is durable. Answers to
-//!    heartbeats may leave at once while term and vote on disk are those in memory: they promise nothing else, and a slow
-//!    sync causes no election.
-//! 4. Appends are planned by a leader alone that has applied all entries of its log, the first one of its term included.
-//!    What others may have left is decided by then.
-//! 5. Who ceases to lead says so before anything is applied that others planned.
+//! It wraps the `RawNode` of the `raft` crate, and performs no I/O. Each write to the log is an order with a ticket.
+//! Messages that depend on a write are held until the driver reports that ticket as durable, so the replica keeps running
+//! while the disk syncs.
+//!
+//! # Invariants
+//!
+//! 1. After each call into the library, every `Ready` is drained, in order.
+//! 2. Within a `Ready`, a new term or vote is stored before the entries.
+//! 3. A replica that is not the leader sends a message only when all earlier writes are durable. There are two
+//!    exceptions, so that a slow fsync neither stops reads nor causes an election: read requests promise nothing, and
+//!    heartbeat replies may leave at once while the term and vote on disk match those in memory.
+//! 4. A leader starts to plan appends only after it has applied its whole log, including the first entry of its own
+//!    term. By then, every entry of an earlier leader is either committed or gone.
+//! 5. A leader that steps down emits [`Effect::Follow`] before it applies any entry that another leader planned.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -203,12 +208,12 @@ impl Replica {
             }
             Input::Peer(message) if self.is_too_much(&message) => {}
             Input::Peer(message) => {
-                tracing::trace!(?message, "from another replica");
+                tracing::trace!(?message, "received a Raft message");
                 self.silent_ticks.remove(&message.from);
                 let (is_notice, answers) = (is_notice(&message), self.node.raft.msgs.len());
                 // Late or strange messages change nothing.
                 if let Err(error) = self.node.step(message) {
-                    tracing::debug!(%error, "message ignored");
+                    tracing::debug!(%error, "ignored a Raft message");
                 }
                 if is_notice {
                     self.node.raft.msgs.truncate(answers);

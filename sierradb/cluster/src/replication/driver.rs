@@ -1,5 +1,15 @@
-//! The task of one bucket's replica: lets it know what happened, and carries out what it wants. It never waits for the
-//! disk, so a slow one stops no heartbeats.
+//! The task that runs one replica: it feeds events to the [`Replica`] and carries out the resulting effects.
+//!
+//! The loop waits for the next tick, completed write, message, planned append or disk read, and passes it to the replica.
+//! It then hands writes to the log's writer, sends messages, wakes readers and publishes the replica's [`Status`]. The
+//! driver also throttles copies to learners, and transfers leadership when the local disk is slow, full or unreadable.
+//!
+//! # Invariants
+//!
+//! - The driver never waits for the disk, and ticks take priority over all other work, so neither a slow disk nor a
+//!   flood of messages stops heartbeats.
+//! - Effects are carried out in the order in which the replica produced them.
+//! - After a failed write or fsync, the driver stops, and the replica stays suspended until the node restarts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -159,7 +169,7 @@ impl Driver {
                 Event::Stored(Err(cause)) => {
                     self.io.mark(site!("replica.disk_failed"));
                     let bucket = self.handle.log.bucket_id();
-                    tracing::error!(bucket, %cause, "the replica takes no part until a restart");
+                    tracing::error!(bucket, %cause, "failed to write or sync the log; the replica is suspended, and the bucket stays available only if its other replicas form a quorum. Check the disk, then restart this node");
                     break;
                 }
                 Event::Came => self.take_inbox(),
@@ -232,7 +242,7 @@ impl Driver {
         self.fitness.stuck_ticks = if is_stuck { self.fitness.stuck_ticks + 1 } else { 0 };
         if self.fitness.stuck_ticks == UNFIT_TICKS {
             let bucket = self.handle.log.bucket_id();
-            tracing::warn!(bucket, "the disk has finished nothing for a second");
+            tracing::warn!(bucket, "disk is slow or full: no write has completed for 1 s");
         }
         self.status.is_behind = self.fitness.stuck_ticks >= UNFIT_TICKS
             || self.reads.longest_ticks() >= UNFIT_TICKS
@@ -257,7 +267,7 @@ impl Driver {
             tracing::warn!(
                 bucket,
                 next = index_of(node_of(next)),
-                "the disk of this node holds appends up: another node shall lead"
+                "transferring leadership, because the disk of this node is slow, full or unreadable; check the disk"
             );
             self.step(Input::Transfer(next));
         }
@@ -376,7 +386,7 @@ impl Driver {
                 tracing::error!(
                     bucket,
                     node = index_of(node_of(node)),
-                    "this node lacks entries that it has acknowledged: its data directory is an older copy, or its disk has lost writes. It fetches them again from the other nodes"
+                    "this node is missing entries that it has acknowledged: its data directory is an older copy, or its disk has lost writes. It fetches them from the other nodes automatically"
                 );
             }
             Effect::Commit(index) => {
@@ -387,7 +397,7 @@ impl Driver {
             Effect::Lead(term) => {
                 let bucket = log.bucket_id();
                 if self.replica.leadership() != self.announced {
-                    tracing::info!(bucket, term, "this node leads");
+                    tracing::info!(bucket, term, "became leader");
                     self.io.event("raft.lead", &[("b", u64::from(bucket)), ("term", term)]);
                 }
                 self.announced = self.replica.leadership();
@@ -397,7 +407,7 @@ impl Driver {
             }
             Effect::Follow => {
                 if !self.replica.is_changing() {
-                    tracing::info!(bucket = log.bucket_id(), "this node no longer leads");
+                    tracing::info!(bucket = log.bucket_id(), "stepped down as leader");
                     self.announced = Leadership::default();
                 }
                 self.status.planning = None;
@@ -436,7 +446,7 @@ impl Driver {
                 io.spawner().apart(Box::pin(read)).await;
                 told.await.unwrap_or(Ok(Vec::new())).unwrap_or_else(|error| {
                     if handle.set_unreadable(&error.to_string()) {
-                        tracing::warn!(%error, "failed to read entries for another replica");
+                        tracing::warn!(bucket = handle.log.bucket_id(), %error, "failed to read entries for another replica, which cannot catch up from this node until they are readable; see `sierradb cluster status`");
                     }
                     Vec::new()
                 })

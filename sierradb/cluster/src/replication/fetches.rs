@@ -1,4 +1,4 @@
-//! Entries from disk for replicas that are far behind: one read after the other.
+//! Reads entries from disk for replicas that lag far behind, one read at a time.
 
 use std::collections::VecDeque;
 

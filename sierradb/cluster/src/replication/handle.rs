@@ -1,4 +1,4 @@
-//! What the driver of a bucket's replica shares with the rest of its node.
+//! The state that the driver of a replica shares with the rest of its node.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};

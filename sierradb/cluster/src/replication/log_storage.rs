@@ -1,4 +1,4 @@
-//! The log as the library sees it: newest entries in memory, older ones on disk, read on request.
+//! The log as the `raft` crate sees it: the newest entries are in memory, and older ones are read from disk on request.
 //!
 //! In memory is all that is not applied, and some more for replicas that are a little behind. What a replica far behind
 //! needs is read by the owner of the log: the library asks, is told to wait, and asks again once it is there.
@@ -261,7 +261,7 @@ impl Storage for LogStorage {
 
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<Snapshot> {
         // A log never loses its beginning, so every replica can be fed with entries.
-        tracing::error!("raft wants a snapshot, and there are none");
+        tracing::error!("internal error: Raft requested a snapshot; please report this bug");
         Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
     }
 }

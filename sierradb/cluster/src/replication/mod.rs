@@ -1,4 +1,13 @@
-//! Drives the replica of each bucket: its disk, its clock, and the way to the others.
+//! Connects each local [replica](crate::replica) to its disk, its timers and the network.
+//!
+//! One [`driver`] task runs each replica, and the rest of the node reaches it through a [`handle`]; [`replicas`] holds
+//! the handles of all buckets. [`log_storage`] presents the log to the `raft` crate, and [`fetches`] reads older entries
+//! from disk. [`pace`] decides when a leader sends the next round. [`leader_check`] holds back a new leader's entries
+//! until the two logs have been compared.
+//!
+//! # Invariant
+//!
+//! Only the driver touches the state of a replica. Other tasks write to its inbox and read its published status.
 
 pub(crate) mod driver;
 pub(crate) mod fetches;

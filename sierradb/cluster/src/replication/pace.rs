@@ -1,15 +1,19 @@
-//! When a leader sends the next entries while there are many.
+//! Decides when a leader under load sends its next replication round.
 //!
-//! A round costs each node a sync and several changes of threads, whatever it carries. So the next one leaves once all
-//! replicas but one have the last one, not only a majority: it carries more, and no replica falls behind. The one that is
-//! left is [spared](crate::replica::Owed): a slow one, or else another one for each bucket.
+//! A round costs each node an fsync and several thread switches, however many entries it carries, so fewer and larger
+//! rounds give more throughput. After a round of more than a few entries, the next one waits for two things:
 //!
-//! Those who were answered ask for more at once, and a round that leaves before that is there carries half of what it
-//! could. So the next one also waits until it carries nearly as much as the last one, but not for long: with less to do
-//! there is less to wait for from then on.
+//! - All followers but one have stored the last round, which keeps them from falling behind. The remaining follower is
+//!   [spared](crate::replica::DeferredAppends). It is the slow one if there is one; otherwise it depends on the bucket.
+//! - Almost as many entries are waiting as the last round carried. Clients that have just received a reply send their
+//!   next append at once, and a round that left before those arrive would be half empty. This wait lasts at most
+//!   [`GATHER_TIME`], and its target shrinks when the load drops.
 //!
-//! Nobody waits for a slow one. Whoever took more than twice as long for a round as its commit is not waited for until it
-//! was quick again, and no wait outlasts a tick.
+//! # Invariants
+//!
+//! - Under light load, nothing waits.
+//! - A follower that took more than twice as long as the commit is not waited for until it has been fast again.
+//! - The next tick ends both waits.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Who holds which bucket, which replicas are here, and who leads as far as this node knows.
+//! The local replicas, and the members and leader of each bucket as far as this node knows.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! Questions to other nodes, and who waits for the answers.
+//! Sends requests to other nodes, and matches replies to their callers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -103,7 +103,7 @@ impl Calls {
     pub(crate) fn answer(&self, peer: NodeId, number: u64, content: Content) {
         let envelope = Envelope { number, content };
         if let Err(error) = self.link.try_send(peer, Class::Rpc, envelope.encode()) {
-            tracing::debug!(peer = peer.0, %error, "answer not sent");
+            tracing::debug!(node = peer.0.saturating_sub(1), %error, "failed to send a reply");
         }
     }
 

@@ -1,4 +1,4 @@
-//! What comes from other nodes, and who is told of it.
+//! Receives everything that other nodes send, and dispatches it.
 
 use std::sync::Arc;
 
@@ -74,7 +74,9 @@ impl Shared {
                         self.take_call((peer, epoch), envelope);
                     }
                     Ok(_) => self.greet(peer), // its greeting was lost, or it has none yet
-                    Err(error) => tracing::warn!(peer = peer.0, %error, "request not understood"),
+                    Err(error) => {
+                        tracing::warn!(node = index_of(peer), %error, "failed to decode a request from another node; ignoring it. Check that the nodes run compatible versions");
+                    }
                 },
             }
         }
@@ -166,7 +168,7 @@ impl Shared {
         if !self.dismissed.is_cancelled() && !is_told_by_table && !is_of_other {
             self.io.mark(site!("node.dismissed"));
             tracing::error!(
-                "{reason}: node {} knows this node by newer promises than its data directory holds: it takes no part",
+                "{reason}: node {} has refused this node, because this data directory does not match its records. All replicas on this node are suspended. Stop this node; the log of the other node gives the remedy",
                 index_of(peer)
             );
             self.dismissed.cancel();
@@ -180,7 +182,7 @@ impl Shared {
                 Ok(Some(next)) => next,
                 Ok(None) => return,
                 Err(error) => {
-                    tracing::warn!(peer = peer.0, %error, "message not understood");
+                    tracing::warn!(node = index_of(peer), %error, "failed to decode a Raft message; ignoring it. Check that the nodes run compatible versions");
                     return;
                 }
             };

@@ -1,4 +1,4 @@
-//! Messages of one turn of a driver: those for the same node travel together.
+//! Collects the messages of one driver iteration, so that those for the same node share a frame.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
