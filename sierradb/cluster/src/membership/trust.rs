@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn version_3d42a3d_reads_a_greeting_with_extras_and_its_own_has_none() {
+    fn release_0_5_reads_a_greeting_with_extras_and_its_own_has_none() {
         let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
         record.set_table(table(3, 3));
         let beginning = crate::Beginning::Alone { factor: 3 };

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn version_3d42a3d_reads_a_welcome_with_details_and_its_own_has_none() {
+    fn release_0_5_reads_a_welcome_with_details_and_its_own_has_none() {
         let new = welcome(table(3, 3), 99);
         let old = (1_u32, new.incarnation, new.table.clone(), 1_u32, String::new());
         let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
