@@ -1,4 +1,4 @@
-//! What an empty directory is told about a cluster, before it has a place there.
+//! The information that an empty directory receives about a cluster before it becomes a member.
 //!
 //! It learns this from the node that it asks to join, or from a member that calls its address.
 
@@ -21,7 +21,7 @@ pub struct Welcome {
     pub(crate) from: u32,
     /// That node's cluster address, as a multiaddr. The joining node fills it in.
     pub address: String,
-    /// Version 3d42a3d ends before this field, and does not read it.
+    /// Release 0.5.0 neither sends nor reads this field.
     #[serde(deserialize_with = "if_there")]
     details: Option<Details>,
 }
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn version_3d42a3d_reads_a_welcome_with_details_and_its_own_has_none() {
+    fn release_0_5_reads_a_welcome_with_details_and_its_own_has_none() {
         let new = welcome(table(3, 3), 99);
         let old = (1_u32, new.incarnation, new.table.clone(), 1_u32, String::new());
         let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
