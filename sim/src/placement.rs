@@ -22,25 +22,25 @@ const UNIT: usize = 2;
 const INTRODUCTION: &str = "\
 # Placement
 
-What moves when the nodes of a cluster change, for 100 nodes, 1,000 buckets and three copies. \
-`cargo run --package sim -- placement` writes this page and its picture with the functions that servers use.
+This page shows how many replicas move when nodes join or leave a cluster with 100 nodes, 1,000 buckets and a replication factor of 3. \
+`cargo run --package sim -- placement` generates the page and its chart, using the same functions as the server.
 
-A cluster begins with the nodes that score highest for each bucket, none more than a tenth above its share \
-(`membership/placement`). From then on each placement follows from the one before (`membership/rebalance`): the replicas \
-of a node that leaves go to those that hold least, and a newcomer takes its share from those that hold most.
+A new cluster puts each bucket on the nodes with the highest hash score for that bucket, but loads no node more than 10 % above an even share \
+(`membership/placement`). Every later placement is derived from the previous one (`membership/rebalance`). The replicas \
+of a node that leaves go to the nodes that hold the fewest, and a new node takes its share from the nodes that hold the most.
 
-![Replicas per node after each change: those that stayed, and those that came](placement.svg)
+![Replicas per node after each change, split into kept and copied replicas](placement.svg)
 
-| Change | Nodes | Copied | Share of all | Least possible | Scored anew | Replicas per node | Steps | Rounds |
+| Change | Nodes | Replicas copied | Share of all replicas | Minimum | If recomputed | Replicas per node | Steps | Rounds |
 |---|--:|--:|--:|--:|--:|--:|--:|--:|
 ";
 
 const LEGEND: &str = "
-- *Least possible*: the replicas of the nodes that leave, or the even share of those that join, rounded down.
-- *Scored anew*: what would be copied if the first placement were computed again for the new number of nodes. That is why it is not.
-- *Steps* until all rests: changes of members and of leaders by the [rules](replication.md#changes-of-members), in all buckets \
-together. A bucket takes one every 200 ms, and buckets do not wait for each other.
-- *Rounds*: copies one after the other, since a node takes one at a time. A round lasts as long as one bucket's log takes at \
+- *Minimum* is the fewest copies that any algorithm needs: the replicas of the nodes that leave, or an even share for the nodes that join, rounded down.
+- *If recomputed* is the number of copies if the initial placement were computed again for the new set of nodes. It is higher, which is why placement is incremental.
+- *Steps* counts the [membership changes and leadership transfers](replication.md#steps-of-a-move) in all buckets until the cluster \
+has settled. Each bucket takes at most one step every 200 ms, independently of the others.
+- *Rounds* counts the copies that must run in sequence, because a node copies one bucket at a time. A round lasts as long as it takes to copy one bucket's log at \
 `replication.copy_bytes_per_second`.
 ";
 

@@ -247,7 +247,7 @@ fn follow_cursors_across_a_recovery(site: &Site, (before, common, undone): (&str
     eventually("the history is saved", || site.dir(4).join("history").exists().then_some(()));
     joined.stop();
     check(&Node::start(site, 4, &[]));
-    assert_has(&run(3, &["recover", &dirs[2], "--with", &dirs[4]]), "another cluster");
+    assert_has(&run(3, &["recover", &dirs[2], "--with", &dirs[4]]), "different cluster");
 }
 
 #[test]

@@ -148,7 +148,11 @@ fn a_server_grows_to_a_cluster_that_heals_shrinks_and_is_recovered() {
         let third = site.join(2, at);
         cluster(at, &["wait"]).unwrap();
         assert_eq!(loads(at), [(0, 4), (1, 4), (2, 4)]);
-        assert!(cluster(at, &["drain", "0"]).unwrap_err().contains("2 nodes for 3 copies"));
+        assert!(
+            cluster(at, &["drain", "0"])
+                .unwrap_err()
+                .contains("2 nodes would remain for 3 replicas")
+        );
         let (mut fourth, fifth) = (site.join(3, first.addr), site.join(4, third.addr));
         cluster(at, &["wait"]).unwrap();
         assert!(loads(at).iter().all(|(_, load)| (2..=3).contains(load)), "{:?}", loads(at));

@@ -179,7 +179,7 @@ fn changes_show_their_progress_and_can_be_repeated() {
     expect(waited, 0, " MiB, ");
 
     third.kill();
-    expect_soon(at, "cluster replace 2", 3, "nothing to replace: no empty directory waits");
+    expect_soon(at, "cluster replace 2", 3, "nothing to replace: no empty directory is waiting");
     std::fs::remove_dir_all(site.dir(2)).unwrap();
     let empty =
         site.begin(2, &[("SIERRA_CLUSTER_JOIN", &at.to_string()), ("SIERRA_NODE_INDEX", "2")]);
