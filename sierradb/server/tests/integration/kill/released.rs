@@ -1,9 +1,9 @@
 //! Directories and backups that released versions have written open whole, on a single server and as a cluster.
 //!
-//! `fixtures/released-1.0` was written by commit 9d6349f: small segments, some sealed and some not, with events of one to
+//! `fixtures/released-1.0` was written by release 0.4.0: small segments, some sealed and some not, with events of one to
 //! several thousand bytes in text, bytes and other alphabets.
 //!
-//! `fixtures/released-3d42a3d` was written by commit 3d42a3d: a single server with index files of version 2, a merged run and
+//! `fixtures/released-0.5.0` was written by release 0.5.0: a single server with index files of version 2, a merged run and
 //! the user `reader`; its backup with two snapshots; and the same server after two nodes have joined it.
 //!
 //! In both, `events.jsonl` is what that version dumped.
@@ -22,12 +22,12 @@ use crate::kill::raw::{Connection, Reply};
 /// As the directories were made.
 const SETTINGS: [(&str, &str); 1] = [("SIERRA_SEGMENT_SIZE_BYTES", "131072")];
 
-/// The settings of the directories of 3d42a3d.
+/// The settings of the directories of release 0.5.0.
 const GROWN_SETTINGS: [(&str, &str); 3] =
     [SETTINGS[0], ("SIERRA_BUCKET_COUNT", "2"), ("SIERRA_PARTITION_COUNT", "8")];
 
 const FIRST_RELEASE: &str = "released-1.0";
-const SECOND_RELEASE: &str = "released-3d42a3d";
+const SECOND_RELEASE: &str = "released-0.5.0";
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {
     let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(release);
@@ -163,7 +163,7 @@ fn a_backup_of_0_5_0_is_checked_restored_and_continued() {
     assert_eq!(tool(dir, "backup backup --check").matches(", good\n").count(), 3);
 }
 
-/// Makes a node of 3d42a3d remember the ports of these listeners, which never accept, as those of its peers.
+/// Makes a node of release 0.5.0 remember the ports of these listeners, which never accept, as those of its peers.
 fn replace_old_ports(dir: &Path, listeners: &[TcpListener]) {
     let record = std::fs::read_to_string(dir.join("cluster")).unwrap();
     let mut content = record.trim_end().rsplit_once('\n').unwrap().0.to_owned();
