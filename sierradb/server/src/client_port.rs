@@ -1,4 +1,4 @@
-//! The port where clients connect, before the server serves on it.
+//! The client port during startup.
 //!
 //! It stays closed while a server recovers or waits, so that clients go to another node. But a node that cannot have the port
 //! must not get a number in a cluster, so a joining node holds it from just before it asks for one.

@@ -1,4 +1,4 @@
-//! The connections there are: what `CLIENT LIST` shows and `CLIENT KILL` ends.
+//! The registry of client connections, for `CLIENT LIST` and `CLIENT KILL`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

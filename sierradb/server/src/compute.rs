@@ -1,4 +1,4 @@
-//! Work on another thread, and what comes of it.
+//! Runs work on another thread and returns its result.
 
 use std::future::Future;
 

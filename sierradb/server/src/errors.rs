@@ -1,5 +1,4 @@
-//! Any error of the store as what a client is told. The texts and codes are those of [`Refusal`]; nothing else in
-//! this crate chooses one.
+//! Maps errors of the store to error replies. The texts and codes are those of [`Refusal`].
 
 use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
 use sierradb::{AppendError, InvalidTransaction, ReadError};
@@ -77,6 +76,6 @@ pub(crate) fn internal(text: &str) -> Refusal {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
     let id = format!("{hash:016x}");
-    tracing::error!(target: "sierradb", "internal error {id}: {text}");
+    tracing::error!(target: "sierradb", "internal error {id}: {text}; this is a bug, please report it with a debug bundle");
     Refusal::Internal { id }
 }

@@ -1,4 +1,4 @@
-//! What the machine says about this process; zeros where it says nothing, as in the simulation.
+//! Memory, CPU and open-file usage of this process, from `/proc`. Values are zero where that is missing, as in the simulator.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Random identifiers of one connection, from its own stream of randomness.
+//! Generates event and subscription ids from a random stream per connection.
 
 use sierradb_io::{Io, Prng};
 use sierradb_protocol::id;

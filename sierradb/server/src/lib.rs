@@ -1,4 +1,18 @@
-//! The SierraDB server: Redis protocol on a durable event log.
+//! The SierraDB server: serves a durable event log over the Redis protocol.
+//!
+//! [`run()`] starts a [`Server`] from a [`config::Config`] and an `Io`, and serves until it is stopped. A request passes
+//! through four layers:
+//!
+//! 1. `conn` accepts connections and moves bytes between each socket and its session.
+//! 2. `session` parses requests, checks permissions (`users`) and keeps the replies in request order.
+//! 3. `handler` executes each command; `subscription` and `pubsub` push events.
+//! 4. `store` forwards appends and reads to the local database, or to the cluster node that `member` started.
+//!
+//! `memory` bounds what all connections buffer. `http`, `ops` and `debug` serve operators, and `cli` holds the entry point
+//! and the subcommands of the `sierradb` binary.
+//!
+//! Invariant: the serving path reaches the disk, the network, clocks and randomness only through `Io`, so the simulator runs
+//! this same code deterministically.
 
 mod cli;
 mod client_port;

@@ -1,4 +1,4 @@
-//! The SierraDB server. All of it is in the library: what stands here would be compiled behind it, not beside it.
+//! The `sierradb` binary. The code is in the library, because code here could only compile after it, not in parallel.
 
 use std::process::ExitCode;
 

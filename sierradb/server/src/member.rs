@@ -1,4 +1,13 @@
-//! A server that is one of several: its links, and its part of the cluster.
+//! Starts a server as a cluster node.
+//!
+//! [`start`] compares the settings with the membership that the data directory records, and decides whether the server is
+//! single-node, founds a cluster, joins one or resumes as a member. `place` makes that decision for a directory that is not a
+//! member yet, `links` owns the cluster port, and `access` keeps a new node from being more open than its peers.
+//!
+//! Invariants:
+//! - A directory that has peers never starts as a single-node server, because its history would diverge from theirs.
+//! - A joining node adopts the partition count, bucket count and segment size of its cluster, whatever its own settings say.
+//! - A joining node asks for a node index only after it has bound its ports and written to its directory.
 
 mod access;
 mod links;
@@ -41,7 +50,7 @@ pub(crate) async fn start(
     let is_node = cluster.is_wanted || has_peers;
     if !is_node && !cluster.seeds.is_empty() {
         return Err(StartError::Config {
-            text: "cluster.seeds need node.count above 1".to_owned(),
+            text: "cluster.seeds requires node.count above 1".to_owned(),
         });
     }
     let port = match Port::bind(io, (config, &cluster)).await {

@@ -1,4 +1,4 @@
-//! Who this data directory is: an ed25519 key in `node.key` and the peer id that follows from it.
+//! The identity of a data directory: an ed25519 key in `node.key`, and the peer id derived from it.
 //!
 //! `node.key` holds the 32 secret bytes (the seed of RFC 8032) and nothing else. The peer id is the multihash of the
 //! public key as libp2p writes it, base58: 52 characters that begin with `12D3KooW`. The file is written under
@@ -23,9 +23,9 @@ const BASE58: &[u8; 58] = b"123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrst
 pub(crate) enum IdentityError {
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("{file} in the data directory has {found} bytes, expected 32")]
+    #[error("{file} is corrupt: it has {found} bytes, expected 32")]
     Length { file: &'static str, found: u64 },
-    #[error("{file} in the data directory holds only zeros, which is no key")]
+    #[error("{file} is corrupt: it contains only zeros")]
     Zeros { file: &'static str },
 }
 

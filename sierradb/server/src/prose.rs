@@ -1,7 +1,7 @@
 //! Phrases that the server and its tools both print, so that an operator reads the same words everywhere.
 
 /// Why a bucket has no leader although a majority of its voters is up.
-pub(crate) const NO_ELECTED_LEADER: &str = "an election is in progress, replicas are suspended, or the other nodes refuse this one; their logs say why";
+pub(crate) const NO_ELECTED_LEADER: &str = "an election is in progress, replicas are suspended, or the other nodes refuse this one; check their logs";
 
 /// Longer lists end with the count of the rest.
 const LISTED: usize = 8;

@@ -1,4 +1,14 @@
-//! A server from a world and a configuration.
+//! Starts and stops a server.
+//!
+//! [`Server::start`] first loads what can fail cheaply: users, TLS files and the HTTP port. It then opens the store, which
+//! recovers the data directory or joins a cluster, opens the client port, and spawns the accept loop and the background tasks.
+//! [`Server::stop`] stops accepting requests, waits a bounded time for those in flight, and closes the store. [`run()`] does
+//! both, and also stops when the node is removed from its cluster.
+//!
+//! Invariants:
+//! - No client is served before recovery has finished, so clients never see a loading state.
+//! - The HTTP port is open from before recovery until the store is closed, so `/livez` also answers during a long startup.
+//! - The log lines and startup errors that section 9.3 of `wire.md` shows keep their exact text.
 
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -55,7 +65,7 @@ pub enum StartError {
     Open(#[from] OpenError),
     #[error(transparent)]
     Join(#[from] JoinError),
-    #[error("node key of data directory {dir}: {cause}", dir = dir.display())]
+    #[error("failed to load the node key of data directory {dir}: {cause}", dir = dir.display())]
     Identity { dir: PathBuf, cause: String },
     #[error("cannot listen on {address}: {kind}", kind = source.kind)]
     Listen {
@@ -67,19 +77,19 @@ pub enum StartError {
         "too few open files: the data needs about {needed}, and this process may have {limit}; raise that (ulimit -n)"
     )]
     OpenFiles { needed: u64, limit: u64 },
-    #[error("no links to other nodes: {cause}")]
+    #[error("failed to set up links to other nodes: {cause}")]
     Links { cause: String },
-    #[error("{address} does not let this node join: {cause}")]
+    #[error("failed to join the cluster through {address}: {cause}")]
     NotAdmitted { address: String, cause: String },
     #[error(
-        "data directory {dir} belongs to a cluster, as its node {node}: start it with the settings that it had there", dir = dir.display()
+        "data directory {dir} belongs to a cluster as node {node} and cannot run as a single-node server; start it with its cluster settings", dir = dir.display()
     )]
     Member { dir: PathBuf, node: u32 },
     #[error(
-        "data directory {dir} has begun a cluster of its own, and cannot join another: leave out --join, or take an empty directory", dir = dir.display()
+        "data directory {dir} has founded its own cluster and cannot join another; remove --join, or use an empty directory", dir = dir.display()
     )]
     Founder { dir: PathBuf },
-    #[error("the start was interrupted")]
+    #[error("startup was interrupted")]
     Interrupted,
 }
 
@@ -279,7 +289,7 @@ impl Server {
         let shared = &self.shared;
         if shared.io.timeout(DRAIN_TIMEOUT, shared.counts.drained()).await.is_none() {
             shared.io.mark(site!("server.drain_timed_out"));
-            tracing::warn!(target: "sierradb", "closing {} connections", shared.counts.open());
+            tracing::warn!(target: "sierradb", "shutdown timed out; closing {} connections, whose appends in flight may or may not be stored", shared.counts.open());
             shared.clients.kill_all();
         }
         shared.debug.note(&shared.io, "stop", json!({}));
@@ -290,6 +300,7 @@ impl Server {
             expect(clippy::drop_non_drop, reason = "there is no port")
         )]
         drop(self.http);
+        // Section 9.3 of `wire.md` promises this line: it tells scripts that the shutdown was clean.
         tracing::info!(target: "sierradb", "goodbye :)");
     }
 }
@@ -324,7 +335,7 @@ pub(crate) async fn run_and_tell(
                 Err(JoinError::Outrun { dir, node: node.id().0 - 1 }.into())
             }
             () = node.removed() => {
-                tracing::warn!(target: "sierradb", "this node is no member of its cluster any more: it stops");
+                tracing::warn!(target: "sierradb", "this node was removed from its cluster; shutting down");
                 Ok(())
             }
         }
@@ -402,6 +413,10 @@ impl From<sierradb_cluster::StartError> for StartError {
     }
 }
 
+/// Logs the startup lines that section 9.3 of `wire.md` promises word for word.
+///
+/// The lines about partition assignments and the peer id repeat the startup log of SierraDB 0.3.1, because scripts may wait
+/// for them. A single-node server has all partitions and recalculates nothing. Do not reword these lines.
 fn announce(database: &Store, peer_id: &str) {
     if database.node().is_some() {
         tracing::info!(target: "sierradb_net", "local_peer_id={peer_id}");

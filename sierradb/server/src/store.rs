@@ -1,5 +1,12 @@
-//! The store as handlers see it: a database of its own, or a member of a cluster, where appends go to whoever leads and
-//! reads see all that was committed when they began.
+//! One interface to the data for handlers, whether the server is single-node or a cluster member.
+//!
+//! A [`Store`] wraps the local [`Database`] and, in a cluster, the [`Node`]. Without a node, every call goes to the database.
+//! With one, appends go to the leader of their bucket, and reads go through the node, so they see everything that was
+//! committed when they began. Reads for subscriptions use the local replica if it is caught up and may be served, and
+//! otherwise fall back to the node.
+//!
+//! `Store` dereferences to the local database for sizes and statistics. A method that is reached this way never consults
+//! another node, so it must not be used for a read that has to be linearizable.
 
 use std::ops::Deref;
 

@@ -1,4 +1,4 @@
-//! Where times lie in streams and partitions, as far as ESEEK and EPSEEK have looked.
+//! Caches the timestamp ranges of the streams and partitions that ESEEK and EPSEEK have searched.
 //!
 //! Times that clients give need not rise, so only who knows the latest time of all events before a place can say that none
 //! of them is as late as the one asked for. That is kept for every [`RUN`](TIME_RUN_EVENTS) of events, a number each: a

@@ -1,4 +1,4 @@
-//! The one file of the server that looks at the process around it: environment, home directory, configuration file.
+//! Reads the process environment, the home directory and the configuration file.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -56,10 +56,12 @@ pub fn log_times() -> Times {
 fn read_file(given: Option<&str>) -> Result<Option<ConfigFile>, ConfigError> {
     let unreadable = |name: &str, error: std::io::Error| {
         let cause = match error.kind() {
-            std::io::ErrorKind::InvalidData => "it is no UTF-8: save it as UTF-8".to_owned(),
+            std::io::ErrorKind::InvalidData => {
+                "the file is not valid UTF-8; save it as UTF-8".to_owned()
+            }
             _ => error.to_string(),
         };
-        ConfigError(format!("cannot read config file {name}: {cause}"))
+        ConfigError(format!("failed to read config file {name}: {cause}"))
     };
     if let Some(name) = given {
         FileFormat::of(name)?;

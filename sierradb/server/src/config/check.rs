@@ -1,4 +1,4 @@
-//! Validates values and their relations, and makes the plain structs each part of the server takes.
+//! Validates the settings against each other, and builds the structs that the parts of the server use.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -167,7 +167,7 @@ pub struct NetworkConfig {
 }
 
 impl Config {
-    /// What to warn of if anybody who reaches `address` can read and append.
+    /// The warning for a server that other machines can use without a password. Section 9.3 of `wire.md` promises its text.
     pub fn openness(password: Option<&str>, address: SocketAddr) -> Option<String> {
         let is_open = password.is_none() && !address.ip().is_loopback();
         is_open.then(|| {
@@ -190,8 +190,8 @@ impl Config {
             return Ok(());
         }
         fail(format!(
-            "config file {} is empty, so anybody who reaches {address} could read and append without a login. Restore the \
-             file, set SIERRA_AUTH_PASSWORD, or pass --client-address 127.0.0.1:{}. If you want an open server, {}",
+            "config file {} is empty, so anyone who can reach {address} could read and append without a login. Restore the file, \
+             set SIERRA_AUTH_PASSWORD, or pass --client-address 127.0.0.1:{}. If you want an open server, {}",
             self.config_file,
             address.port(),
             how_to_fill(&self.config_file),
@@ -212,8 +212,7 @@ impl Config {
         let max_clients = self.network.max_clients;
         if max_clients > for_clients {
             self.warnings.push(format!(
-                "network.max_clients is lowered from {max_clients} to {for_clients}: this process may have {limit} \
-                 files and connections open; raise that (ulimit -n) for more"
+                "network.max_clients is lowered from {max_clients} to {for_clients} because the open file limit is {limit}; raise the limit (ulimit -n) to allow more clients"
             ));
             self.network.max_clients = for_clients;
         }
@@ -231,8 +230,8 @@ impl Config {
         }
         self.network.max_clients = left;
         Some(format!(
-            "network.max_clients is lowered from {max_clients} to {left}: this process may have {} files and connections \
-             open, the data takes {in_use}, and {kept} are kept for it; raise that (ulimit -n) for more",
+            "network.max_clients is lowered from {max_clients} to {left} because the open file limit is {}, of which {in_use} are in use \
+             and {kept} are reserved for new data files; raise the limit (ulimit -n) to allow more clients",
             self.open_files
         ))
     }
@@ -285,20 +284,24 @@ pub fn check(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigErro
     let dir = match (settings.text("dir"), &machine.default_dir) {
         (Some(dir), _) => PathBuf::from(below_home(&dir, machine.home.as_deref())),
         (None, Some(dir)) => dir.clone(),
-        (None, None) => return fail("dir is not set and there is no home directory".to_owned()),
+        (None, None) => {
+            return fail("dir is not set and there is no home directory; pass --dir".to_owned());
+        }
     };
     settings.default("dir", Value::Text(dir.display().to_string()));
     let network = check_network(&settings)?;
     let http_address = settings.text("http.address");
     if let Some(address) = http_address.as_ref().filter(|it| split_address(it).is_none()) {
-        return fail(format!("http.address is host and port, as 127.0.0.1:9190; found {address}"));
+        return fail(format!(
+            "http.address must be host:port, such as 127.0.0.1:9190; found {address}"
+        ));
     }
     let traces_address = settings.text("traces.address");
     if let Some(address) =
         traces_address.as_ref().filter(|it| it.contains('/') || split_address(it).is_none())
     {
         return fail(format!(
-            "traces.address is host and port, as 127.0.0.1:4318; found {address}"
+            "traces.address must be host:port, such as 127.0.0.1:4318; found {address}"
         ));
     }
     check_secrets(&settings, &mut warnings)?;
@@ -348,7 +351,7 @@ fn check_secrets(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), 
     let is_short = |secret: &String| secret.len() < CLUSTER_SECRET_MIN_BYTES;
     if settings.text("cluster.secret").as_ref().is_some_and(is_short) {
         return fail(format!(
-            "cluster.secret needs {CLUSTER_SECRET_MIN_BYTES} bytes or more: take what `openssl rand -hex 32` prints"
+            "cluster.secret must be at least {CLUSTER_SECRET_MIN_BYTES} bytes long; generate one with `openssl rand -hex 32`"
         ));
     }
     if let Some(previous) = settings.text("cluster.previous_secret") {
@@ -405,7 +408,7 @@ fn check_nodes(
     settings
         .default("network.mdns", Value::Switch(count > 1 && seeds.is_empty() && join.is_none()));
     if let Some(seed) = seeds.iter().find(|seed| host_and_port(seed).is_none()) {
-        return fail(format!("invalid seed address: {seed}"));
+        return fail(format!("invalid seed address: {seed}; expected /ip4/<ip>/tcp/<port>"));
     }
     let looks_around = match settings.switch("network.mdns") {
         false => LooksAround::No,
@@ -419,15 +422,15 @@ fn check_nodes(
         .ok_or_else(|| ConfigError(format!("invalid cluster address: {cluster_address}")))?;
     let name = settings.text("cluster.name").unwrap_or_default();
     if name.is_empty() || name.len() > 255 {
-        return fail("cluster.name must have 1 to 255 bytes".to_owned());
+        return fail("cluster.name must be 1 to 255 bytes long".to_owned());
     }
     if count > 1 && !settings.switch("network.cluster_enabled") {
-        return fail("network.cluster_enabled = false needs node.count 1".to_owned());
+        return fail("network.cluster_enabled = false requires node.count = 1".to_owned());
     }
     let may_grow = count == 1 && listen.port() != 0 && settings.switch("network.cluster_enabled");
     if let Some(join) = join.as_ref().filter(|it| !is_client_address(it)) {
         return fail(format!(
-            "cluster.join is the client address of a node, as 10.0.0.1:9090; found {join}"
+            "cluster.join must be the client address of a node, such as 10.0.0.1:9090; found {join}"
         ));
     }
     let is_first = count == 1 && settings.switch("cluster.allow_join");
@@ -439,7 +442,7 @@ fn check_nodes(
         )?;
     }
     if count == 1 && !may_grow && !seeds.is_empty() {
-        return fail("cluster.seeds need node.count above 1".to_owned());
+        return fail("cluster.seeds requires node.count above 1".to_owned());
     }
     // The most copies that there can be.
     let nodes = if is_first || join.is_some() { u64::from(u16::MAX) } else { count };
@@ -447,7 +450,7 @@ fn check_nodes(
     let factor = settings.number("replication.factor");
     if factor > nodes {
         warnings.push(format!(
-            "replication.factor {factor} is more than node.count {count}; {count} is used"
+            "replication.factor {factor} is more than node.count {count}; using {count}"
         ));
     }
     let small = |number: u64| u16::try_from(number).expect("numbers of nodes are below 65536");
@@ -475,11 +478,11 @@ fn is_client_address(address: &str) -> bool {
 /// Nodes that are not in each other's settings remember where they have met.
 fn check_reachable(key: &str, listen: SocketAddr, settings: &Settings) -> Result<(), ConfigError> {
     if !settings.switch("network.cluster_enabled") {
-        return fail(format!("{key} needs network.cluster_enabled = true"));
+        return fail(format!("{key} requires network.cluster_enabled = true"));
     }
     if listen.port() == 0 {
         return fail(format!(
-            "{key} needs a port where others find this node again: add --cluster-address /ip4/0.0.0.0/tcp/9191"
+            "{key} requires a fixed cluster port, so that other nodes can reconnect after a restart; add --cluster-address /ip4/0.0.0.0/tcp/9191"
         ));
     }
     Ok(())
@@ -518,7 +521,7 @@ fn check_sizes(
     }
     if cluster.is_some() && transaction > MOST_BETWEEN_NODES {
         return fail(format!(
-            "append.max_transaction_bytes {transaction} is more than the {MOST_BETWEEN_NODES} that fit between nodes"
+            "append.max_transaction_bytes {transaction} is too large for a cluster (maximum: {MOST_BETWEEN_NODES} bytes)"
         ));
     }
     let request = settings.number("network.max_request_bytes");
@@ -530,7 +533,7 @@ fn check_sizes(
     let op_log = settings.number("debug.op_log_bytes");
     if (1..OP_LOG_MIN_BYTES).contains(&op_log) {
         return fail(format!(
-            "debug.op_log_bytes {op_log} is neither 0 nor {OP_LOG_MIN_BYTES} or more"
+            "debug.op_log_bytes must be 0 or at least {OP_LOG_MIN_BYTES}; found {op_log}"
         ));
     }
     settings.default("threads.write", Value::Number(buckets));
@@ -568,7 +571,7 @@ fn check_tls(settings: &Settings, machine: &Machine) -> Result<Option<TlsConfig>
         return Ok(None);
     }
     if files.certificate.is_none() || files.key.is_none() {
-        return fail("TLS needs both tls.certificate_file and tls.key_file".to_owned());
+        return fail("TLS requires both tls.certificate_file and tls.key_file".to_owned());
     }
     Ok(Some(TlsConfig { files, plain }))
 }

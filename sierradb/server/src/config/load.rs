@@ -1,4 +1,4 @@
-//! Merges the sources of settings, strongest last, and remembers origins.
+//! Merges the sources of settings by precedence, and records the origin of each value.
 //!
 //! Order of strength: command line, environment, `[[nodes]]` entry of `node.index`, file, defaults. The
 //! environment knows three spellings of `network.client_address`: `SIERRA_NETWORK__CLIENT_ADDRESS`,
@@ -143,7 +143,7 @@ fn trim_texts(loaded: &mut Loaded) {
             *text = text.trim().to_owned();
         } else if text.trim() != text && *name != "auth.users" {
             loaded.warnings.push(format!(
-                "{name} in {origin} begins or ends with whitespace, which counts as a part of the value"
+                "{name} in {origin} begins or ends with whitespace, which counts as part of the value"
             ));
         }
     }
@@ -258,7 +258,7 @@ fn load_environment(
             if keys::is_section(section) && section != "memory" && !is_service_link(&rest) {
                 return Err(unknown(&name, &format!("the environment ({variable})")));
             }
-            warnings.push(format!("environment variable {variable} is no setting and is ignored"));
+            warnings.push(format!("ignoring environment variable {variable}: it is not a setting"));
             continue;
         };
         let value = value::parse_text(key, text).map_err(|why| bad(key, &why, variable))?;

@@ -1,9 +1,14 @@
-//! Settings: declared once, merged from five sources, checked as a whole.
+//! Declares, loads and validates the settings.
 //!
-//! [`keys`] declares every key with its type, default, range and help. [`load`](mod@load) merges command line,
-//! environment, `[[nodes]]` entry, file and defaults, in this order of strength, and remembers where each
-//! value came from. [`check`](mod@check) validates single values and relations and makes the plain [`Config`]
-//! the rest of the server works with. All of this is pure; only [`gather`] and [`machine`] look at the process.
+//! [`keys`] declares every key with its type, default, range and description. [`load`](mod@load) merges five sources, from the
+//! highest precedence to the lowest: command line, environment, `[[nodes]]` entry, file and defaults. It records the origin of
+//! each value for error messages. [`check`](mod@check) computes the remaining defaults, validates the settings against each
+//! other, and builds the [`Config`] that the rest of the server uses.
+//!
+//! Invariants:
+//! - Loading and checking are pure. Only the functions in `ambient`, such as [`gather`] and [`machine`], look at the process.
+//! - An unknown key in a file and an empty string are errors, so that a typo cannot silently drop a password.
+//! - Secrets never appear in [`Config::shown`], which is the source of `CONFIG GET`.
 
 mod ambient;
 pub mod check;

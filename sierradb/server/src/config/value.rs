@@ -105,13 +105,13 @@ pub(crate) fn parse_json(key: &Key, value: &serde_json::Value) -> Result<Value, 
         (Kind::List, Json::Array(items)) => {
             let texts = items.iter().map(|item| item.as_str().map(|it| it.trim().to_owned()));
             let list: Option<Vec<String>> = texts.collect();
-            list.map(Value::List).ok_or_else(|| "expected a list of texts".to_owned())
+            list.map(Value::List).ok_or_else(|| "expected a list of strings".to_owned())
         }
         (Kind::List, Json::String(text)) => parse_text(key, text),
-        (Kind::Text | Kind::Secret | Kind::Word(_), _) => Err("expected a text".to_owned()),
+        (Kind::Text | Kind::Secret | Kind::Word(_), _) => Err("expected a string".to_owned()),
         (Kind::Number { .. }, _) => Err("expected a number".to_owned()),
         (Kind::Switch, _) => Err("expected true or false".to_owned()),
-        (Kind::List, _) => Err("expected a list of texts".to_owned()),
+        (Kind::List, _) => Err("expected a list of strings".to_owned()),
     }
 }
 
@@ -119,7 +119,7 @@ pub(crate) fn parse_json(key: &Key, value: &serde_json::Value) -> Result<Value, 
 /// file, or end the log without a word.
 fn filled(text: &str) -> Result<Value, String> {
     if text.trim().is_empty() {
-        Err("it is empty; give a value, or leave it out".to_owned())
+        Err("the value is empty; give a value or remove the setting".to_owned())
     } else {
         Ok(Value::Text(text.to_owned()))
     }

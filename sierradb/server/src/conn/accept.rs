@@ -1,4 +1,4 @@
-//! Takes connections in until the server stops, and gives each its task.
+//! Accepts connections until the server stops, and spawns a task for each.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Lets the replies of one pipeline gather into one write.
+//! Coalesces the replies of a pipeline into one write.
 //!
 //! The appends of a pipeline go to several buckets, which sync beside each other and end a moment apart. A write for
 //! the replies of each costs more than everything else that is done for them. So replies that are few wait some

@@ -1,4 +1,4 @@
-//! A signal that costs nothing until it comes.
+//! A future for a rare signal, polled only after its own waker has fired.
 //!
 //! A connection's task wakes for every request, and its signals come once in its life, if at all. Polling them each
 //! time would take locks for nothing. So a signal has a waker of its own: it is polled again only when that was woken.

@@ -1,4 +1,4 @@
-//! TLS on the client port: tells it from plain text by the first byte, and takes new certificates while it serves.
+//! TLS on the client port: detects a handshake by the first byte, and reloads certificates at runtime.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::metrics::Counter;
 const HANDSHAKE_RECORD: u8 = 0x16;
 
 const REFUSAL: &[u8] =
-    b"-ERR this server takes TLS only: use rediss://, redis-cli --tls, sierradb --cacert or cluster.join_ca_file\r\n";
+    b"-ERR this server accepts only TLS; use rediss://, redis-cli --tls, sierradb --cacert or cluster.join_ca_file\r\n";
 
 /// The log names one refused connection in so long.
 const REFUSALS_TOLD: Duration = Duration::from_secs(60);
@@ -83,7 +83,7 @@ impl Tls {
             return Some(stream);
         }
         if first != HANDSHAKE_RECORD {
-            self.count_refusal(peer, "it speaks plain text (tls.allow_plain)");
+            self.count_refusal(peer, "the client did not use TLS (see tls.allow_plain)");
             self.io.timeout(LINGER_TIMEOUT, turn_away(stream)).await;
             return None;
         }
@@ -93,7 +93,7 @@ impl Tls {
         match self.io.timeout(left, acceptor.accept(stream)).await {
             Some(Ok(stream)) => return Some(stream),
             Some(Err(error)) => self.count_refusal(peer, &error.to_string()),
-            None => self.count_refusal(peer, "its handshake takes too long"),
+            None => self.count_refusal(peer, "the TLS handshake timed out"),
         }
         None
     }
@@ -184,7 +184,7 @@ impl Tls {
             state.next_told = now + REFUSALS_TOLD;
             drop(state);
             let count = self.refused.get();
-            tracing::warn!(target: "sierradb", count, "TLS: {peer} is refused: {cause}");
+            tracing::warn!(target: "sierradb", count, "refused a connection from {peer}: {cause}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Every request of a connection, written down once it is answered: the ring `ops`, if `debug.op_log_bytes` says so.
+//! Records each request and its outcome in the ring `ops`, if `debug.op_log_bytes` is set.
 //!
 //! What a replay needs is there: when it came, what it asked, how it ended and which positions it got. Payloads and metadata
 //! are told by length and hash only, and of commands that touch no events nothing but the name: no password gets here.

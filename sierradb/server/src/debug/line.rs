@@ -1,4 +1,4 @@
-//! A line of JSON, written field by field: with requests by the thousand a tree of values would cost as much as they do.
+//! Writes a line of JSON field by field, which is cheaper than building a tree of values for each request.
 
 use std::fmt::{Display, Write};
 

@@ -1,5 +1,13 @@
-//! What a server writes down for the case that something goes wrong: [`watch`] its own state, and if asked for
-//! ([`journal`]) every request. Both are [`ring`]s of lines in `<dir>/debug/`; `sierradb debug-bundle` takes them along.
+//! Records recent activity for `sierradb debug-bundle`.
+//!
+//! [`watch`] samples the server once a second and records changes of state. If `debug.op_log_bytes` is set, [`journal`] also
+//! records every request. Each writes JSON lines to a [`ring`] of two files in `<dir>/debug/`. The log calls these rings the
+//! debug journal.
+//!
+//! Invariants:
+//! - Recording never waits for the disk. Lines that do not fit into the buffer are dropped and counted.
+//! - A disk error stops the ring and nothing else.
+//! - Payloads and metadata are recorded only by length and hash, and passwords not at all.
 
 pub(crate) mod journal;
 pub(crate) mod line;

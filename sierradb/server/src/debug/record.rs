@@ -1,4 +1,4 @@
-//! The rings of one server.
+//! The debug rings of one server.
 
 use std::sync::Arc;
 

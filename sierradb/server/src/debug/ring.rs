@@ -1,4 +1,4 @@
-//! A bounded file of JSON lines, of which the newest stay.
+//! A size-bounded log of JSON lines that keeps the newest ones.
 //!
 //! It is kept in two halves, `<name>.0.jsonl` and `<name>.1.jsonl`: when one is full the other is begun anew. The first
 //! line of a half says how many there were before it. Lines are collected in memory and written by a thread of their own,
@@ -95,7 +95,7 @@ impl Ring {
         self.lines.is_due.notify_one();
         if io.timeout(DEBUG_CLOSE_TIMEOUT, self.writer.finished()).await.is_none() {
             tracing::warn!(
-                "the last lines for debug bundles may be missing: the disk takes too long"
+                "timed out flushing the debug journal; debug bundles may lack its last lines, but events are not affected"
             );
         }
     }
@@ -118,7 +118,7 @@ async fn write(io: Io, mut halves: Halves, lines: Arc<Lines>) {
             text.extend_from_slice(format!("{{\"dropped\":{dropped}}}\n").as_bytes());
         }
         if let Err(error) = halves.append(text.into()).await {
-            tracing::warn!(%error, "no more lines are kept for debug bundles");
+            tracing::warn!(%error, "failed to write the debug journal; it stays off until the next restart, but events are not affected");
             lines.pending().is_closed = true;
             return;
         }

@@ -1,4 +1,4 @@
-//! Looks at the server once a second and writes down what changed: the ring `events`, always on.
+//! Samples the server once a second, and records changes in the ring `events`, which is always on.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,10 +35,10 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
             match (outage.look(refusing.len()), refusing.first()) {
                 (Some(News::Begun), Some(cause)) => {
                     let count = refusing.len();
-                    tracing::warn!(target: "sierradb", "{count} of {all} buckets take no appends: {cause}");
+                    tracing::warn!(target: "sierradb", "{count} of {all} buckets are refusing appends: {cause}; see `sierradb cluster status`");
                 }
                 (Some(News::Over), _) => {
-                    tracing::info!(target: "sierradb", "all buckets take appends again");
+                    tracing::info!(target: "sierradb", "all buckets accept appends again");
                 }
                 _ => {}
             }

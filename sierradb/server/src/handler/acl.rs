@@ -1,4 +1,4 @@
-//! ACL: users are shown and changed.
+//! ACL: shows and changes users.
 
 use bytes::Bytes;
 use sierradb_protocol::command::{

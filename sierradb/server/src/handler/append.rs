@@ -1,4 +1,4 @@
-//! EAPPEND and EMAPPEND: fills in what the client left open, and queues the transaction.
+//! EAPPEND and EMAPPEND: fills in the defaults of each event, and queues the transaction.
 
 use bytes::Bytes;
 use sierradb::{Arrival, DefaultKey, EventDraft, IdOrigin, InvalidTransaction, Transaction};

@@ -1,4 +1,4 @@
-//! Who asks: what a handler may use and change.
+//! The server and connection state that a handler may use.
 
 use std::sync::Arc;
 

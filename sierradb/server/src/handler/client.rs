@@ -1,4 +1,4 @@
-//! CLIENT: this connection and the others.
+//! CLIENT: inspects, configures and closes connections.
 
 use bytes::Bytes;
 use sierradb_protocol::command::{

@@ -155,7 +155,7 @@ fn set_log(caller: &Caller<'_>, filter: &str) -> Result<(), Unchangeable> {
     let refused = |why: String| Unchangeable::Refused { name: "log".to_owned(), why };
     match &caller.shared.config.log_control {
         Some(control) => control.set(filter).map_err(|error| refused(error.to_string())),
-        None => Err(refused("this process does not log".to_owned())),
+        None => Err(refused("logging is not enabled in this process".to_owned())),
     }
 }
 

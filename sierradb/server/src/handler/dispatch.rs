@@ -1,4 +1,4 @@
-//! From a command to its handler, and to what it reads or writes.
+//! Finds the partitions that a command touches, and calls its handler.
 
 use sierradb::{Database, DefaultKey};
 use sierradb_protocol::command::{AnyCommand, Command, ConfigQuery, Memory, ModuleQuery};
@@ -214,13 +214,13 @@ fn at_one(
 ) -> Work {
     match target {
         Target::Append(_, at) | Target::Read(at) => run(caller, *at),
-        _ => misled("a command about one partition"),
+        _ => misled("a single-partition command"),
     }
 }
 
 /// [`target`] said something that does not fit the command: a fault of ours, which must not end the process.
 fn misled(command: &'static str) -> Work {
-    Work::Done(errors::internal(&format!("{command} was not told where to go")).into())
+    Work::Done(errors::internal(&format!("{command} was dispatched with the wrong target")).into())
 }
 
 fn configure(caller: &mut Caller<'_>, query: ConfigQuery) -> Reply {

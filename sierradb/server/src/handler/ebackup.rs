@@ -1,4 +1,4 @@
-//! EBACKUP: the moment and the frames that `sierradb backup` asks for.
+//! EBACKUP: serves the snapshot and the log frames that `sierradb backup` requests.
 
 use bytes::Bytes;
 use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
@@ -24,7 +24,7 @@ pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
         }
         EBackup::Read { bucket, .. } if bucket >= store.bucket_count() => {
             let rule =
-                format!("there is no bucket {bucket}: the database has {}", store.bucket_count());
+                format!("bucket {bucket} does not exist: bucket.count is {}", store.bucket_count());
             return Work::Done(Refusal::Invalid { rule }.into());
         }
         EBackup::Read { bucket: bucket_id, segment, offset, index } => {

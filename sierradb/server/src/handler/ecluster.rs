@@ -1,4 +1,4 @@
-//! ECLUSTER: the cluster as this node sees it. A node that is alone is a cluster of one.
+//! ECLUSTER: the cluster as this node sees it. A single-node server appears as a cluster of one.
 
 use std::collections::BTreeMap;
 
@@ -70,12 +70,15 @@ fn transfer(shared: &Shared, bucket: u16, node: u16) -> Work {
     let count = shared.database.bucket_count();
     let refused = |rule: String| Work::Done(Refusal::Invalid { rule }.into());
     if bucket >= count {
-        return refused(format!("bucket {bucket} does not exist: there are 0 to {}", count - 1));
+        return refused(format!(
+            "bucket {bucket} does not exist: valid buckets are 0 to {}",
+            count - 1
+        ));
     }
     let Some(member) = shared.database.node().cloned() else {
         return match node {
             0 => Work::Done(Reply::OK),
-            _ => refused(format!("node {node} does not exist: this one is alone")),
+            _ => refused(format!("node {node} does not exist: this is a single-node server")),
         };
     };
     if !member.holders(bucket).contains(&node_of(node)) {
@@ -93,7 +96,7 @@ fn transfer(shared: &Shared, bucket: u16, node: u16) -> Work {
 /// Changes the table of nodes.
 fn change(shared: &Shared, query: ECluster) -> Work {
     let Some(member) = shared.database.node().cloned() else {
-        let rule = "this server is alone: start it with --allow-join and --cluster-address, and others can join it";
+        let rule = "this is a single-node server; restart it with --allow-join and --cluster-address to let other nodes join";
         return Work::Done(Refusal::Invalid { rule: rule.to_owned() }.into());
     };
     let future = Box::pin(async move {

@@ -1,4 +1,4 @@
-//! What is told of an event id that is taken: by which event, and what is different.
+//! Explains a duplicate event id: which stored event has it, and which fields differ.
 
 use std::sync::Arc;
 

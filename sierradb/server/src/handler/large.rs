@@ -1,4 +1,4 @@
-//! Large appends: another thread makes, judges and answers them, so that nobody else waits meanwhile.
+//! Builds, validates and encodes large appends on another thread, so that they do not block other connections.
 
 use std::sync::Arc;
 

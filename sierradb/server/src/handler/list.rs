@@ -1,4 +1,4 @@
-//! Which streams there are: each is told where its first event is found.
+//! Collects the streams for ESTREAMS by scanning partitions for events of version 0.
 
 use bytes::Bytes;
 use sierradb::{EventRef, EventVisitor};

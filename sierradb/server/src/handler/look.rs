@@ -1,4 +1,4 @@
-//! ESINFO and MEMORY USAGE: questions answered by a few events.
+//! ESINFO and MEMORY USAGE, which read only a few events of a stream.
 
 use sierradb::{Direction, EventRecord, EventRef, EventVisitor, ReadError, ReadRange};
 use sierradb_protocol::command::{ESInfo, MEMORY_SAMPLES};

@@ -1,4 +1,4 @@
-//! How much memory a reply takes while it is made.
+//! Accounts for the memory of a reply while it is built.
 //!
 //! A long reply leases it from the budget of all output, step by step. If there is none, what was read is let go of, and the
 //! rest is only counted. The read is then begun again when it is the oldest of its connection and its turn has come, with

@@ -1,4 +1,4 @@
-//! A long reply, written while it is read: nothing is kept of what it tells, and no step takes long.
+//! Encodes a long reply incrementally, without keeping the events in memory.
 //!
 //! How many items there are, and where to go on behind them, stands before them and is known last. So room is left for it
 //! in front.

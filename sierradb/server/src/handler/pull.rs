@@ -1,4 +1,4 @@
-//! EREAD, EALL and ESTREAMS: reads over several sources that tell where to go on.
+//! EREAD, EALL and ESTREAMS: reads over several streams or partitions that return positions to resume from.
 //!
 //! They read as subscriptions do, from positions that the client keeps. What was committed when the request came is seen:
 //! the ends of the partitions are asked for first.

@@ -1,4 +1,4 @@
-//! A scan becomes its reply while it is read: each event is written from where it lies in the log.
+//! Encodes the reply to a scan directly from the log, event by event.
 
 use bytes::{Buf, BytesMut};
 use sierradb::{EventRef, EventVisitor, ReadRange, Subject, Visited};

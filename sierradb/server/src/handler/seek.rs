@@ -1,4 +1,4 @@
-//! ESEEK and EPSEEK: the first event whose time is not before the one asked for.
+//! ESEEK and EPSEEK: find the first event at or after a timestamp.
 //!
 //! Times that clients give need not rise. So what lies before the answer is read once, run by run on the second thread, and
 //! [remembered](crate::times): the next search reads one run, and what came since.

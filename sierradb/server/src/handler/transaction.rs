@@ -59,7 +59,7 @@ pub(crate) fn execute(
             What::Other(command) => {
                 let reply = match run(caller, *command, Target::Nothing) {
                     Work::Done(reply) => reply,
-                    _ => internal("a queued command takes time").into(),
+                    _ => internal("a queued command did not complete synchronously").into(),
                 };
                 Answer::Ready(Box::new(reply))
             }

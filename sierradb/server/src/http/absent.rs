@@ -1,4 +1,4 @@
-//! A build without the HTTP port: the same name, of a type that has no values.
+//! Stubs for a build without the feature `http`.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ pub(crate) enum HttpPort {}
 
 impl HttpPort {
     pub(crate) async fn open(_: &Io, _: &str) -> Result<Self, StartError> {
-        let text = "http.address is set, and this build lacks the feature http".to_owned();
+        let text = "http.address is set, but this build lacks the http feature".to_owned();
         Err(StartError::Config { text })
     }
 
@@ -22,6 +22,6 @@ impl HttpPort {
 
 pub(crate) fn send_traces(shared: &Arc<Shared>) {
     if shared.config.traces_address.is_some() {
-        tracing::warn!(target: "sierradb", "no traces are sent: this build lacks the feature http");
+        tracing::warn!(target: "sierradb", "ignoring traces.address: this build lacks the http feature");
     }
 }

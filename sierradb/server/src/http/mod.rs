@@ -1,7 +1,13 @@
-//! The HTTP port: `/metrics` for Prometheus, `/livez` and `/readyz`; and traces, which are sent by HTTP.
+//! The HTTP port (`/metrics`, `/livez`, `/readyz`), and the export of traces over HTTP.
 //!
-//! It opens before the data does, so that a long start is not taken for a dead server. Nothing is counted for it alone:
-//! a request takes a snapshot of what `INFO` goes by, and the table of metrics says what is shown of that.
+//! `port` serves one request per connection, and `slots` limits the connections. For a scrape, `table` takes a snapshot of the
+//! counters that `INFO` also uses and defines each metric, and `encode` formats the result. `traces` sends the slow log to an
+//! OpenTelemetry collector. Without the feature `http`, `absent` provides stubs.
+//!
+//! Invariants:
+//! - The port opens before recovery, so that a long startup is not mistaken for a dead server.
+//! - A health check never waits for idle connections, and only one snapshot is taken at a time.
+//! - The port has no authentication, so it never shows events.
 
 #[cfg(not(feature = "http"))]
 mod absent;

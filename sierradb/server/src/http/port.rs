@@ -1,4 +1,4 @@
-//! Takes connections, and answers one request on each.
+//! Accepts HTTP connections, and serves one request on each.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -114,13 +114,13 @@ impl Site {
         builder.auto_date_header(false).header_read_timeout(None);
         builder.keep_alive(false).half_close(true).max_buf_size(HEAD_BYTES);
         if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
-            tracing::debug!(%error, "an HTTP request was not answered");
+            tracing::debug!(%error, "failed to serve an HTTP request");
         }
     }
 
     async fn answer(&self, method: &Method, uri: &Uri, format: Format) -> Response<Full<Bytes>> {
         if method != Method::GET && method != Method::HEAD {
-            let mut response = line(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD");
+            let mut response = line(StatusCode::METHOD_NOT_ALLOWED, "use GET or HEAD");
             response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
             return response;
         }
@@ -136,7 +136,7 @@ impl Site {
                 response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
                 response
             }
-            _ => line(StatusCode::NOT_FOUND, "there are /metrics, /livez and /readyz"),
+            _ => line(StatusCode::NOT_FOUND, "not found; try /metrics, /livez or /readyz"),
         }
     }
 }

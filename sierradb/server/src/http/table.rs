@@ -1,4 +1,4 @@
-//! Every metric: its name, its labels, a line of help, and where its value comes from. The only home of these facts.
+//! The single definition of every metric: its name, labels, description and source.
 //!
 //! Labels are numbers, ids, addresses and words of ours, never text of a user.
 
@@ -83,106 +83,121 @@ const CONSUMER: &[&str] = &["subscription", "client_id", "client_address"];
 pub const METRICS: &[Metric] = &[
     gauge("sierradb_build_info", "Always 1.", |_| vec![labelled(env!("CARGO_PKG_VERSION"), 1_u64)])
         .by(&["version"]),
-    gauge("sierradb_uptime_seconds", "Since the server began to serve.", |it| {
+    gauge("sierradb_uptime_seconds", "Seconds since the server became ready.", |it| {
         one(it.server.io.clock().now().since(it.server.metrics.started))
     }),
-    counter("process_cpu_seconds_total", "Processor time, of user and system.", |it| {
+    counter("process_cpu_seconds_total", "User and system CPU time in seconds.", |it| {
         one(it.usage.user_time + it.usage.system_time)
     }),
-    gauge("process_resident_memory_bytes", "Memory present.", |it| one(it.usage.resident_bytes)),
+    gauge("process_resident_memory_bytes", "Resident memory.", |it| one(it.usage.resident_bytes)),
     Metric {
         name: "sierradb_command_duration_seconds",
         kind: Kind::Histogram,
         labels: &["command"],
-        help: "From a request to its reply, with syncs, other nodes and the wait of a read that blocks.",
+        help: "Time from the start of a request to its reply, including fsync, replication and \
+               the wait of a blocking read.",
         read: |it| it.server.metrics.commands().map(latencies).collect(),
     },
-    counter("sierradb_errors_total", "Error replies.", |it| {
+    counter("sierradb_errors_total", "Error replies, by error code.", |it| {
         let sent: Vec<_> = it.server.metrics.errors().collect();
         let count = |code| sent.iter().find(|it| it.0 == code).map_or(0, |it| it.1);
         ErrorCode::ALL.into_iter().map(|code| labelled(code, count(code))).collect()
     })
     .by(&["code"]),
-    gauge("sierradb_connections", "Clients that are connected.", |it| one(it.server.counts.open())),
-    gauge("sierradb_connections_limit", "Clients that may be.", |it| {
+    gauge("sierradb_connections", "Open client connections.", |it| one(it.server.counts.open())),
+    gauge("sierradb_connections_limit", "Maximum number of client connections.", |it| {
         one(it.server.config.network.max_clients)
     }),
-    counter("sierradb_connections_refused_total", "Clients beyond that limit.", |it| {
+    counter("sierradb_connections_refused_total", "Connections refused at the limit.", |it| {
         one(it.server.counts.rejected())
     }),
-    counter("sierradb_logins_refused_total", "Wrong passwords.", |it| {
+    counter("sierradb_logins_refused_total", "Failed logins.", |it| {
         one(it.server.logins.refused.get())
     }),
-    counter("sierradb_tls_refused_total", "Failed handshakes, and plain text turned away.", |it| {
-        one(it.server.tls.as_ref().map_or(0, |tls| tls.refused.get()))
-    }),
+    counter(
+        "sierradb_tls_refused_total",
+        "Connections refused because the TLS handshake failed or the client did not use TLS.",
+        |it| one(it.server.tls.as_ref().map_or(0, |tls| tls.refused.get())),
+    ),
     gauge(
         "sierradb_tls_certificate_expiry_timestamp_seconds",
         "Unix time at which the certificate in use, or one of its intermediate CAs, expires. Absent without TLS.",
         |it| it.server.tls.iter().flat_map(|tls| one(tls.validity().not_after_secs)).collect(),
     ),
-    counter("sierradb_received_bytes_total", "From clients.", |it| {
+    counter("sierradb_received_bytes_total", "Bytes received from clients.", |it| {
         one(it.server.metrics.input_bytes.get())
     }),
-    counter("sierradb_sent_bytes_total", "To clients.", |it| {
+    counter("sierradb_sent_bytes_total", "Bytes sent to clients.", |it| {
         one(it.server.metrics.output_bytes.get())
     }),
-    gauge("sierradb_output_buffer_bytes", "What clients have yet to read.", |it| {
+    gauge("sierradb_output_buffer_bytes", "Memory for output not yet read by clients.", |it| {
         one(it.server.output.used_bytes())
     }),
-    counter("sierradb_slow_clients_closed_total", "Closed because they did not read.", |it| {
+    counter("sierradb_slow_clients_closed_total", "Slow clients that were disconnected.", |it| {
         one(it.server.metrics.closed_slow.get())
     }),
-    gauge("sierradb_append_buffer_bytes", "Size of the appends in work.", |it| {
+    gauge("sierradb_append_buffer_bytes", "Bytes of in-flight and MULTI-queued appends.", |it| {
         one(it.server.budget.used_bytes())
     }),
-    gauge("sierradb_appends_in_flight", "Appends that wait for the disk or a quorum.", |it| {
+    gauge("sierradb_appends_in_flight", "Appends waiting for fsync or a quorum.", |it| {
         one(it.sum(|bucket| bucket.append_in_flight))
     }),
-    gauge("sierradb_buckets_refusing", "Buckets that take no appends through this server.", |it| {
-        one(it.server.database.refusing(&it.stats).len())
+    gauge(
+        "sierradb_buckets_refusing",
+        "Buckets that refuse appends through this server, because of a disk problem or a missing leader.",
+        |it| one(it.server.database.refusing(&it.stats).len()),
+    ),
+    gauge(
+        "sierradb_disk_refusing",
+        "1 if the local disk refuses appends because it is full, has reached a file size limit or has failed; otherwise 0.",
+        |it| one(u64::from(it.stats.buckets.iter().any(|bucket| bucket.refusing.is_some()))),
+    ),
+    counter("sierradb_syncs_total", "Fsyncs of bucket logs.", |it| {
+        one(it.sum(|bucket| bucket.syncs))
     }),
-    gauge("sierradb_disk_refusing", "1 if this disk is full, at a limit or has failed.", |it| {
-        one(u64::from(it.stats.buckets.iter().any(|bucket| bucket.refusing.is_some())))
-    }),
-    counter("sierradb_syncs_total", "Syncs of logs.", |it| one(it.sum(|bucket| bucket.syncs))),
     gauge("sierradb_events", "Events stored on this server.", |it| one(it.stats.events())),
-    gauge("sierradb_log_bytes", "What its logs take.", |it| one(it.sum(|bucket| bucket.log_bytes))),
-    gauge("sierradb_disk_free_bytes", "Free space for its data.", |it| {
+    gauge("sierradb_log_bytes", "Size of the bucket logs.", |it| {
+        one(it.sum(|bucket| bucket.log_bytes))
+    }),
+    gauge("sierradb_disk_free_bytes", "Free space on the data file system.", |it| {
         one(it.stats.disk_free_bytes)
     }),
-    gauge("sierradb_disk_min_free_bytes", "Below so much, appends are refused.", |it| {
+    gauge("sierradb_disk_min_free_bytes", "Free space below which appends are refused.", |it| {
         one(it.server.config.database.min_free_bytes)
     }),
-    gauge("sierradb_damaged_places", "Damage that a start, a read or the scrub has met.", |it| {
-        one(it.sum(|bucket| bucket.damaged_ranges))
+    gauge(
+        "sierradb_damaged_places",
+        "Known corrupt ranges, found at startup, by a read or by the scrub. INFO segments lists them.",
+        |it| one(it.sum(|bucket| bucket.damaged_ranges)),
+    ),
+    counter("sierradb_scrub_read_bytes_total", "Bytes read by the scrub.", |it| {
+        one(it.scrub.read_bytes)
     }),
-    counter("sierradb_scrub_read_bytes_total", "Read by the scrub.", |it| one(it.scrub.read_bytes)),
-    counter("sierradb_cache_hits_total", "Blocks found in memory.", |it| one(it.stats.cache.hits)),
-    counter("sierradb_cache_misses_total", "Blocks read from files.", |it| {
+    counter("sierradb_cache_hits_total", "Block cache hits.", |it| one(it.stats.cache.hits)),
+    counter("sierradb_cache_misses_total", "Block cache misses.", |it| {
         one(it.stats.cache.misses)
     }),
-    gauge("sierradb_index_merges_due", "Merges of index files that wait.", |it| {
+    gauge("sierradb_index_merges_due", "Pending merges of index files.", |it| {
         one(it.index.merges_due)
     }),
-    gauge("sierradb_subscriptions", "Subscriptions and channels.", |it| {
+    gauge("sierradb_subscriptions", "Active subscriptions, including pub/sub.", |it| {
         one(it.server.clients.subscriptions())
     }),
-    counter("sierradb_subscription_events_total", "Events sent to them.", |it| {
+    counter("sierradb_subscription_events_total", "Events sent to subscribers.", |it| {
         one(it.server.metrics.events_sent.get())
     }),
     counter(
         "sierradb_subscription_throttled_total",
-        "How often one waited because its client did not read; waits for EACK do not count.",
+        "Times that a subscription waited for its client to read. Waits for EACK are not counted.",
         |it| one(it.server.metrics.throttled.get()),
     ),
-    gauge("sierradb_subscription_lag_events", "Events that it has yet to be sent.", |it| {
+    gauge("sierradb_subscription_lag_events", "Events not yet queued for the client.", |it| {
         it.lags.iter().map(|lag| labelled(lag.subscription, lag.unsent_events)).collect()
     })
     .by(&["subscription"]),
     gauge(
         "sierradb_subscription_lag_seconds",
-        "Age of the next of them by its timestamp, in the stream or partition that is most behind.",
+        "Age, by its timestamp, of a subscription's next unsent event in the stream or partition with the largest lag.",
         |it| it.lags.iter().map(|lag| labelled(lag.subscription, lag.unsent_age)).collect(),
     )
     .by(&["subscription"]),
@@ -198,19 +213,19 @@ pub const METRICS: &[Metric] = &[
         |it| it.lags.iter().map(|lag| of_consumer(lag, lag.unconfirmed_age)).collect(),
     )
     .by(CONSUMER),
-    gauge("sierradb_node_up", "1 if this node reaches that one, and it takes part.", |it| {
+    gauge("sierradb_node_up", "1 if that node is reachable and not refused, otherwise 0.", |it| {
         it.nodes.iter().map(|node| labelled(index(node.node), u64::from(node.is_up))).collect()
     })
     .by(&["node"]),
-    gauge("sierradb_buckets_led", "Buckets of a cluster that this node leads.", |it| {
+    gauge("sierradb_buckets_led", "Buckets that this node leads. 0 on a single-node server.", |it| {
         one(it.led().count())
     }),
-    gauge("sierradb_buckets_moving", "Buckets that are on their way to other nodes.", |it| {
+    gauge("sierradb_buckets_moving", "Buckets whose replicas are moving.", |it| {
         one(it.server.database.node().map_or(0, |node| node.moves().len()))
     }),
     gauge(
         "sierradb_replication_lag_entries",
-        "Entries that a replica lacks of the longest log; shown by the leader.",
+        "Log entries by which a replica lags the most advanced replica. Only the bucket's leader reports it.",
         |it| it.led().flat_map(replication_lags).collect(),
     )
     .by(&["bucket", "node"]),

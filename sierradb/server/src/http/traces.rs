@@ -59,9 +59,9 @@ async fn follow(shared: &Shared, address: &str) {
         let scope = json!({"scope": {"name": "sierradb.slowlog"}, "spans": spans});
         let body = json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [scope]}]});
         let sent = io.timeout(EXPORT_TIMEOUT, post(io, address, body.to_string())).await;
-        let cause = sent.unwrap_or_else(|| Err("no answer".into())).err();
+        let cause = sent.unwrap_or_else(|| Err("timed out".into())).err();
         if let Some(cause) = cause.as_ref().filter(|_| !is_told) {
-            tracing::warn!(target: "sierradb", "traces are dropped until {address} takes them: {cause}");
+            tracing::warn!(target: "sierradb", "failed to send traces to {address}: {cause}; dropping spans until the collector accepts them");
         }
         is_told = cause.is_some();
     }
@@ -98,7 +98,7 @@ async fn post(
     address: &str,
     body: String,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let (host, port) = split_address(address).ok_or("it is no address")?;
+    let (host, port) = split_address(address).ok_or("invalid address")?;
     let stream = io.net().connect(host, port).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let request =
@@ -113,5 +113,5 @@ async fn post(
         response = response => response?.status(),
         never = driven => never,
     };
-    if status.is_success() { Ok(()) } else { Err(format!("it answers {status}").into()) }
+    if status.is_success() { Ok(()) } else { Err(format!("HTTP status {status}").into()) }
 }

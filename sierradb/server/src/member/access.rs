@@ -100,7 +100,7 @@ async fn closed_peer(io: &Io, node: &Node, own: Anonymous) -> Option<(NodeId, St
         }
         if waited >= PATIENCE && !std::mem::replace(&mut is_told, true) {
             tracing::warn!(
-                "this node is new and has no login: it serves clients once another node has said whether the cluster needs one"
+                "this new node requires no login, so it will not serve clients until another node reports whether the cluster requires one; check that the other nodes are up"
             );
         }
         io.sleep(LOOK).await;
@@ -124,7 +124,7 @@ async fn close(
 ) -> Result<(), StartError> {
     let refused = |cause: String| StartError::Config {
         text: format!(
-            "node {peer} restricts clients without a login, and this new node would not: {cause}"
+            "node {peer} restricts clients without a login, but this new node would not: {cause}"
         ),
     };
     // Other nodes may share that file.
@@ -136,9 +136,9 @@ async fn close(
     }
     let copied = match lines.is_empty() {
         true => {
-            "That node runs an earlier version, which cannot hand over its users: copy its users.acl into this data directory and restart this node"
+            "That node runs an older version and cannot send its users; copy its users.acl into this data directory and restart this node"
         }
-        false => "It has copied the users of that node",
+        false => "The users were copied from that node",
     };
     let stored = match wanted {
         Anonymous::Limited => Arc::clone(users).limit_like(lines).await,
@@ -167,7 +167,7 @@ pub(crate) async fn follow_access(shared: &Shared, node: &Node) {
         let stricter = node.peer_access().into_iter().find(|(_, access)| is_stricter(access));
         if let Some((peer, _)) = stricter.as_ref().filter(|_| !was_exposed) {
             tracing::warn!(
-                "this node serves clients without a login, but node {} needs one: anybody who reaches this node can read the cluster's events. Set auth.password here, or create the same users and run ACL SETUSER default off",
+                "this node serves clients without a login, but node {} requires one: anyone who can reach this node can read the cluster's events. Set auth.password here, or create the same users and run ACL SETUSER default off",
                 peer.0 - 1
             );
         }

@@ -1,4 +1,4 @@
-//! The port where other nodes connect, and the links over it.
+//! The cluster port, and the links to other nodes.
 
 use std::time::Duration;
 
@@ -87,7 +87,7 @@ impl Port {
                 .map_err(|cause| StartError::Links { cause });
         }
         if self.secret.is_some() || self.previous_secret.is_some() {
-            let text = "plain sockets cannot prove cluster.secret: links must be those of libp2p"
+            let text = "cluster.secret requires libp2p links, but this server uses plain TCP links; use a build with the libp2p feature"
                 .to_owned();
             return Err(StartError::Config { text });
         }

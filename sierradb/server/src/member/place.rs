@@ -1,4 +1,4 @@
-//! How a directory that is no member finds out what it is: a new node, a stand-in for a member, or the start of a cluster.
+//! Decides the role of a directory that is not a member: a new node, a replacement for a member, or the founder of a cluster.
 //!
 //! An empty directory may be a lost disk, or one that is not mounted, and its command line does not tell. So the cluster
 //! decides: the node that is asked to join knows the addresses of all members, and members keep calling those addresses.
@@ -72,7 +72,7 @@ impl<'a> Seeker<'a> {
         let (dir, wait) = (self.config.dir.display(), self.port.call_wait());
         let mut is_expected = self.known.is_some_and(|known| known.is_stand_in);
         tracing::info!(
-            "data directory {dir} is empty: listening for {} s whether a cluster expects a member at this address",
+            "data directory {dir} is empty; waiting {} s in case an existing cluster expects a member at this address",
             wait.as_secs()
         );
         // A member that has this address only as a seed expects the first node, if this is one.
@@ -91,7 +91,7 @@ impl<'a> Seeker<'a> {
             }
             is_expected = true;
             tracing::warn!(
-                "INCARNATION_CHANGED: data directory {dir} is empty, but a node of an existing cluster has called this address. Its disk may not be mounted: then stop this server and mount it. If the disk is lost and the other nodes run an earlier version, start this one with --join, the client address of a member, and --node-index 0. To begin a new cluster instead, stop the old nodes and empty {dir}"
+                "INCARNATION_CHANGED: data directory {dir} is empty, but a node of an existing cluster expects a member at this address; not serving clients. If the disk is not mounted, stop this server and mount it. If the disk is lost and the other nodes run an older version, restart with --node-index 0 and --join <client address of a member>. To create a new cluster instead, stop the old nodes and empty {dir}"
             );
         }
     }
@@ -131,7 +131,7 @@ impl<'a> Seeker<'a> {
                 return Err(not_admitted(address, cause));
             }
             if may_pass && cause != told {
-                tracing::warn!("not joined yet: {cause}");
+                tracing::warn!("failed to join the cluster, retrying: {cause}");
                 told.clone_from(&cause);
             }
             let is_wanted = |call: &Call| may_be_called && self.is_for_own_number(call);
@@ -206,7 +206,7 @@ impl<'a> Seeker<'a> {
             match self.io.timeout(self.port.call_wait(), links.call(is_wanted)).await {
                 Some(Call::ForMember { node, .. }) => return Ok(node.and_then(index_of)),
                 Some(Call::Unidentified) => {
-                    let cause = "a member is down, and the others call this address, so this may be its empty disk. That node runs an earlier version, which cannot tell: add --node-index with the number that `sierradb cluster status` shows as down";
+                    let cause = "a member is down and the other nodes expect it at this address, so this may be its empty disk. The contacted node runs an older version and cannot tell which member it is; add --node-index with the node that `sierradb cluster status` shows as down";
                     return Err(NotJoined { cause: cause.to_owned(), may_pass: false });
                 }
                 None => {}
@@ -234,6 +234,6 @@ fn not_admitted(address: &str, cause: String) -> StartError {
 }
 
 fn not_reached(address: &str, error: &ProbeError) -> NotJoined {
-    let cause = format!("failed to link with its cluster address {address}: {error}");
+    let cause = format!("failed to connect to its cluster address {address}: {error}");
     NotJoined { cause, may_pass: matches!(error, ProbeError::Unreachable(_)) }
 }

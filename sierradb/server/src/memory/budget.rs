@@ -1,4 +1,4 @@
-//! How many bytes of appends are in work on the whole node; beyond the limit no connection is read until some ended.
+//! Counts the bytes of in-flight appends on this node. Above the limit, no connection is read until some appends finish.
 //!
 //! Connections settle what they hold once per wake-up, not once per append, so the limit is passed by at most what
 //! their receive buffers held at that moment.

@@ -1,5 +1,5 @@
-//! Hangs up on clients that hold memory which others need, and do nothing with it: those that do not read what waits for them,
-//! and those that stopped in the middle of a long request.
+//! Disconnects clients that hold scarce memory without making progress: those that do not read their output, and those that
+//! stall in the middle of a large request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,8 +74,7 @@ impl SlowClients {
             let secs = OUTPUT_PATIENCE.as_secs();
             tracing::warn!(
                 target: "sierradb",
-                "client id={} addr={} is closed: it has read nothing for {secs} s, {waiting} bytes wait for it, and others \
-                 need the memory (network.output_max_bytes)",
+                "disconnected slow client id={} addr={}: it has read nothing for {secs} s with {waiting} bytes pending, and output memory is full (network.output_max_bytes)",
                 client.id, client.addr
             );
             client.kill.cancel();
@@ -90,8 +89,7 @@ impl SlowClients {
             let secs = UPLOAD_PATIENCE.as_secs();
             tracing::warn!(
                 target: "sierradb",
-                "client id={} addr={} is closed: it has sent nothing for {secs} s in the middle of a long request, and others \
-                 wait to send theirs",
+                "disconnected stalled client id={} addr={}: it has sent nothing for {secs} s in the middle of a large request, and other clients are waiting to send theirs",
                 client.id, client.addr
             );
             client.kill.cancel();

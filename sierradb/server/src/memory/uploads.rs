@@ -1,4 +1,4 @@
-//! Memory for requests that are on their way in, for all connections together.
+//! Limits the memory of partially received requests across all connections.
 //!
 //! A connection may hold [`OWN_REQUEST_BYTES`] of a request that is not complete. A longer one needs a place: one of many for
 //! requests up to [`MEDIUM_REQUEST_BYTES`], or one of few for those of any length. Until it has that, its connection is not

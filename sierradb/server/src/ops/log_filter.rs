@@ -48,7 +48,7 @@ fn directive(part: &str) -> Result<String, String> {
     match part.split_once('=').map(|(target, level)| (target.trim(), level.trim())) {
         Some((target, level)) if is_level(level) => Ok(format!("{target}={level}")),
         Some((_, level)) => Err(format!("'{level}' is not a level ({LEVELS})")),
-        None => Err(format!("'{part}' is neither a level ({LEVELS}) nor a part of sierradb")),
+        None => Err(format!("'{part}' is neither a level ({LEVELS}) nor a SierraDB module")),
     }
 }
 

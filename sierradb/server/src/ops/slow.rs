@@ -1,4 +1,4 @@
-//! Requests that took long: SLOWLOG keeps the newest of them, LATENCY the worst of each second.
+//! Slow requests: SLOWLOG keeps the newest ones, and LATENCY the slowest of each second.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

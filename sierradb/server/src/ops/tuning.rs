@@ -1,4 +1,4 @@
-//! Settings that CONFIG SET changes at once, until the next start.
+//! Settings that CONFIG SET changes immediately, until the next restart.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};

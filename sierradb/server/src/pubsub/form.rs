@@ -1,4 +1,4 @@
-//! How the events of a subscription are shown: as frames of ESUB and EPSUB, or as messages of pub/sub.
+//! The output format of a subscription: ESUB and EPSUB frames, or pub/sub messages.
 
 use bytes::Bytes;
 use sierradb_net::Dialect;

@@ -1,5 +1,5 @@
-//! All subscriptions of pub/sub on this node: PUBSUB counts them, and any connection may acknowledge for them, since
-//! one that is subscribed can often do nothing else.
+//! The pub/sub subscriptions of this node. PUBSUB counts them, and any connection may send EACK for them, because a
+//! subscribed connection often cannot send other commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

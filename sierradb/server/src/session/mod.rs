@@ -1,4 +1,13 @@
-//! One connection without its socket: requests in, replies in order out.
+//! The protocol state of one connection, independent of its socket.
+//!
+//! A [`Session`] ([`step`]) parses each request, checks the login and permissions, and passes it to a handler. The handler
+//! returns a [`Work`], which takes a slot in the reply queue ([`order`]). The connection task polls the session, which encodes
+//! finished replies into the output buffer. [`state`] holds the protocol version and the user, and [`multi`] the commands
+//! queued between `MULTI` and `EXEC`.
+//!
+//! Invariants:
+//! - Replies are written in request order, whatever the order in which the work finishes.
+//! - Pipelined requests run concurrently only if the replies are the same as if they had run one after another.
 
 pub(crate) mod multi;
 pub(crate) mod order;

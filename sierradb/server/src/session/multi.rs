@@ -1,4 +1,4 @@
-//! What waits between MULTI and EXEC: the events of one transaction, and how each command will be answered.
+//! The commands queued between MULTI and EXEC: the events of one transaction, and the form of each reply.
 //!
 //! Nothing of it reaches the store before EXEC, so a connection that ends first leaves no trace. Events are kept in
 //! memory of their own, since a request shares its memory with all that was received beside it. Three bounds hold: the

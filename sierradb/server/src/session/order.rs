@@ -1,4 +1,4 @@
-//! Replies in the order of requests, whatever the order in which work ends.
+//! Keeps replies in request order, whatever the order in which their work finishes.
 //!
 //! Each request takes a slot. Appends and reads of one connection are in work at the same time; a slot that ended
 //! waits until all before it are written. Only the first append is polled: those behind it end with it or later, so

@@ -1,4 +1,4 @@
-//! A reply that waits for its turn: kept as what it says, written when it is due.
+//! A pending reply, kept as a value and encoded when it is next in order.
 
 use bytes::{Bytes, BytesMut};
 use sierradb::{AppendResult, EventRecord, EventRef, Sources};

@@ -1,4 +1,4 @@
-//! What a connection has agreed on: protocol version, login, what is not answered, what is queued.
+//! The state of a connection: protocol version, user, reply mode and open transaction.
 
 use std::sync::Arc;
 

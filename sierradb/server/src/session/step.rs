@@ -1,4 +1,4 @@
-//! One connection without its socket: requests in, replies in order out.
+//! Drives the requests of one connection from parsing to their replies.
 //!
 //! A request is understood, checked against login and mode, and started as soon as [`Order`] admits it; one that must
 //! wait is kept, and no further request is taken until it has started. Whoever owns the session polls it: replies

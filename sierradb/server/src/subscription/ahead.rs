@@ -1,5 +1,5 @@
-//! Positions beyond the next event that will be: of another database, or of a later state of this one. Whoever reads on
-//! from there would miss what comes in between, so he is told. Waiting for the very next event is no such position.
+//! Detects positions beyond the next event, which come from another database or from a later state of this one. A client
+//! that resumed there would miss events, so the server reports them. Waiting for the very next event is not such a position.
 
 use bytes::Bytes;
 use futures_util::future::join_all;

@@ -1,4 +1,4 @@
-//! One subscription as its connection and its task share it.
+//! The state of one subscription that its connection and its task share.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

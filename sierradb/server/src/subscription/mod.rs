@@ -1,4 +1,14 @@
-//! Subscriptions: one catch-up-and-live loop each, and the frames that wait for their connection.
+//! Delivers events to subscribers: `ESUB`, `EPSUB` and the pub/sub channels.
+//!
+//! Each subscription is one [`task`] with a position for each of its streams or partitions ([`starts`]). The task waits until
+//! a partition's watermark passes a position, reads a batch from the store, and queues its frames on the connection. History
+//! and live events take this same path, so there is no handover between them. The [`window`] limits unacknowledged events,
+//! `share` limits memory, and [`turns`] keeps many subscriptions from starving requests.
+//!
+//! Invariants:
+//! - The events of a stream or partition are delivered in order, once each, and only after they are committed.
+//! - A position advances only after the frames of its batch are queued.
+//! - A slow subscriber falls behind and later reads from the log. It never delays appends.
 
 pub(crate) mod ahead;
 pub(crate) mod handle;

@@ -1,4 +1,4 @@
-//! Reading on from where a source stands: what subscriptions and EREAD have in common.
+//! Reads the next events of a stream or partition, for subscriptions and EREAD.
 
 use sierradb::{Direction, EventBatch, ReadError, ReadRange, Source, Sources, Subject, WatchAll};
 

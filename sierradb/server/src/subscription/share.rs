@@ -1,4 +1,4 @@
-//! How much memory a subscription may take for what it reads next.
+//! Decides how much memory a subscription may use for its next batch.
 //!
 //! Usually a whole batch. Where the memory for output is short, or its connection has much waiting already, what was read is let
 //! go of. The subscription then waits until its client has read everything, and goes on with what every connection may have;

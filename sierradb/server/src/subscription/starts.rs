@@ -1,5 +1,5 @@
-//! Which events a subscription is about, and from where: one position per source, fixed when it is made. Clients may name
-//! positions beyond the last one that there can be: they stand for that one.
+//! Resolves the streams or partitions of a subscription and their start positions. A position above the largest possible
+//! one is clamped to it.
 
 use sierradb::{Source, Sources, Subject};
 use sierradb_io::{Io, mutant};

@@ -1,4 +1,4 @@
-//! Lets others have their turn between the reads of subscriptions.
+//! Schedules the reads of subscriptions so that they do not starve requests.
 //!
 //! Where everything shares one thread, a thousand subscriptions that all have much to catch up with would each read once
 //! before a request is looked at. So only a few of them read per round; between two rounds the thread looks for requests.

@@ -1,4 +1,4 @@
-//! What `ACL LOG` shows: refused logins and requests, those of one kind counted together.
+//! The entries of `ACL LOG`: denied logins and requests, with similar ones grouped.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

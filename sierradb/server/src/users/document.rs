@@ -65,7 +65,7 @@ impl Document {
             if let Some(user) = &line.user
                 && table.insert(user.name.clone(), Arc::clone(user)).is_some()
             {
-                return Err(wrong(format!("user {} stands on an earlier line too", user.name)));
+                return Err(wrong(format!("user {} is defined more than once", user.name)));
             }
             if table.len() > MAX_USERS {
                 return Err(UsersError::TooMany);
@@ -149,7 +149,7 @@ impl Line {
             return Ok(Self::comment(text));
         };
         let Some(name) = words.next().filter(|_| first.eq_ignore_ascii_case("user")) else {
-            return Err("a line is `user <name> <rule> …`, or begins with #".to_owned());
+            return Err("expected `user <name> <rule> …` or a # comment".to_owned());
         };
         let has_clear_text = words.clone().any(|rule| rule.starts_with(['>', '<']));
         let mut user = User::new(name.as_bytes()).map_err(|error| error.to_string())?;

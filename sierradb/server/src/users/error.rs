@@ -15,21 +15,21 @@ pub enum UsersError {
     Disk(#[from] DiskError),
     #[error("{origin}, line {line}: {cause}")]
     Line { origin: String, line: usize, cause: String },
-    #[error("{path} is not UTF-8: save it as that, not as UTF-16 or Latin-1", path = path.display())]
+    #[error("{path} is not UTF-8; save it as UTF-8, not as UTF-16 or Latin-1", path = path.display())]
     NotText { path: PathBuf },
-    #[error("{path} is empty, as a failed copy leaves it: if there are no users yet, put a line with # into it", path = path.display())]
+    #[error("{path} is empty, possibly after a failed copy; restore it, or add a comment line (#) if there are no users yet", path = path.display())]
     Empty { path: PathBuf },
-    #[error("there are at most {MAX_USERS} users, in at most {MAX_USERS_FILE_BYTES} bytes")]
+    #[error("too many users: the limit is {MAX_USERS} users and {MAX_USERS_FILE_BYTES} bytes")]
     TooMany,
     #[error("{cause}")]
     Refused { cause: String },
     #[error(
-        "this server has restricted clients without a login, but neither {path} nor auth.users defines the user default any more, so anybody would get in. Restore the users, or set auth.password. To open the server on purpose, put this line into that file: user default on nopass ~* +@all", path = path.display()
+        "this server used to restrict clients without a login, but neither {path} nor auth.users defines the user default any more, so anyone would get full access. Restore the users, or set auth.password. To open the server on purpose, add this line to that file: user default on nopass ~* +@all", path = path.display()
     )]
     Vanished { path: PathBuf },
     #[error("{path} is missing: restore it, or send ACL SAVE to write the users of this server into it", path = path.display())]
     Missing { path: PathBuf },
-    #[error("another process is changing {path}: try again", path = path.display())]
+    #[error("another process is changing {path}; retry", path = path.display())]
     Busy { path: PathBuf },
 }
 

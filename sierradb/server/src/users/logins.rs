@@ -1,4 +1,4 @@
-//! Wrong passwords: their answers come later and later, and the log tells of them in few lines.
+//! Throttles failed logins with a growing delay, and rate-limits their log lines.
 //!
 //! They are counted for all connections together, so that a new connection brings no new patience. A right password
 //! never waits for that. After a minute without a wrong one the count begins anew.

@@ -1,8 +1,15 @@
-//! Users as Redis has them: who may log in, and which commands and streams each may use.
+//! Redis-style ACL users: logins, and the commands and streams that each user may use.
 //!
-//! They come from the settings and from one file, which every change reads and rewrites before it is acknowledged. Each
-//! node of a cluster has its own. A request is checked against the users as they are when it starts. A connection with a
-//! subscription, a blocking read or a transaction is closed when its user loses a permission.
+//! Users come from the settings (`auth.users`, `auth.password`) and from the users file; `sources` merges them. [`Users`] holds
+//! the current table and a generation number, by which sessions notice a change. [`rights`] checks a request against a
+//! [`User`]. Argon2id hashes are verified on a separate thread (`hasher`), and [`logins`] delays the replies to wrong
+//! passwords. Each node of a cluster has its own users.
+//!
+//! Invariants:
+//! - A change re-reads the file, rewrites it atomically and is durable before it is acknowledged.
+//! - A request is checked against the users as they are when it starts.
+//! - A connection with a subscription, a blocking read or a transaction is closed when its user loses a permission.
+//! - A server that has restricted the user `default` does not start open because its users were lost (`marker`).
 
 mod apply;
 pub(crate) mod denials;

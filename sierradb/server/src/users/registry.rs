@@ -150,7 +150,7 @@ impl Users {
             self.sources.mark(&known).await;
             Ok(removed)
         };
-        let stopped = || Err(UsersError::refused("the server stops"));
+        let stopped = || Err(UsersError::refused("the server is shutting down"));
         on_own_thread(&io, "users", work).await.unwrap_or_else(stopped)
     }
 }

@@ -1,4 +1,4 @@
-//! What a request needs of its user.
+//! The permissions that each request requires.
 //!
 //! What shows events of whole partitions needs all streams: leaving some out would make gaps in sequences. What only counts
 //! needs none. `EGET` itself looks only for events that its user may read.

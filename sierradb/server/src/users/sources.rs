@@ -179,7 +179,7 @@ impl Sources {
         stored.remove_copies_of(&self.fixed);
         if let Some(user) = stored.users().find(|user| self.fixed.contains_key(&user.name)) {
             let name = &user.name;
-            let cause = format!("user {name} stands in auth.users and in {path}: take one out");
+            let cause = format!("user {name} is defined in both auth.users and {path}; remove one");
             return Err(UsersError::refused(cause));
         }
         Ok(stored)
@@ -221,7 +221,7 @@ impl Sources {
         let new = User::new(name).map_err(|error| UsersError::refused(error.to_string()))?;
         self.require_stored(&new.name)?;
         if rules.len() > MAX_RULES {
-            return Err(UsersError::refused(format!("one request has at most {MAX_RULES} rules")));
+            return Err(UsersError::refused(format!("too many rules: the limit is {MAX_RULES}")));
         }
         let is_default = new.name == DEFAULT_USER;
         let has_fixed_password = is_default && self.password.is_some();
@@ -230,7 +230,7 @@ impl Sources {
         if has_fixed_password
             && (rules.iter().any(names_password) || has(b"nopass") || has(b"resetpass"))
         {
-            let cause = "the password of default is auth.password: change it in the settings";
+            let cause = "the password of default is set by auth.password; change it there";
             return Err(UsersError::refused(cause));
         }
         let mut user = match stored.get(&new.name) {
@@ -252,7 +252,8 @@ impl Sources {
         for name in names.iter().filter_map(|name| std::str::from_utf8(name).ok()) {
             self.require_stored(name)?;
             if name == DEFAULT_USER {
-                let cause = "the user default cannot be removed: switch it off";
+                let cause =
+                    "the user default cannot be removed; disable it with ACL SETUSER default off";
                 return Err(UsersError::refused(cause));
             }
             removed += usize::from(stored.remove(name));
@@ -281,7 +282,7 @@ impl Sources {
         }
         if self.fixed.contains_key(DEFAULT_USER) {
             return Err(UsersError::refused(
-                "auth.users lets the user default in without a password: give it one there, or switch it off",
+                "auth.users lets the user default log in without a password; give it a password there, or set it to off",
             ));
         }
         let rules = [Bytes::from_static(b"resetpass")];
@@ -293,7 +294,7 @@ impl Sources {
         if !self.fixed.contains_key(name) {
             return Ok(());
         }
-        let cause = format!("user {name} stands in auth.users: change it in the settings");
+        let cause = format!("user {name} is defined in auth.users; change it in the settings");
         Err(UsersError::refused(cause))
     }
 }

@@ -1,4 +1,4 @@
-//! One user, and the rules that make and describe one.
+//! One user, and the ACL rules that define it.
 
 use std::collections::BTreeSet;
 
@@ -36,39 +36,41 @@ pub(crate) enum Access {
 /// Why a rule cannot be applied. No text repeats what may be a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RuleError {
-    #[error("the name of a user has 1 to {MAX_USER_NAME_BYTES} bytes of UTF-8, without blanks")]
+    #[error("a user name must be 1 to {MAX_USER_NAME_BYTES} bytes of UTF-8 without whitespace")]
     Name,
     #[error(
-        "it is no rule; those are on, off, >password, ~pattern, %R~pattern, +command, -@category and the like"
+        "unknown rule; expected on, off, >password, ~pattern, %R~pattern, +command, -@category or similar"
     )]
     Unknown,
-    #[error("it has more than {MAX_RULE_BYTES} bytes")]
+    #[error("the rule is longer than {MAX_RULE_BYTES} bytes")]
     TooLong,
-    #[error("a pattern is UTF-8 without blanks, and not empty; ? stands for any byte")]
+    #[error("a pattern must be non-empty UTF-8 without whitespace; use ? to match any byte")]
     Pattern,
-    #[error("there is no command or category {0}: ACL CAT lists them")]
+    #[error("unknown command or category {0}; see ACL CAT")]
     Command(Quoted),
-    #[error("a hash is 64 hex digits of SHA-256, or $argon2id$… as ACL LIST shows it")]
+    #[error("a hash must be 64 hex digits of SHA-256, or $argon2id$… as shown by ACL LIST")]
     Hash,
-    #[error("a password cannot be empty: nopass lets in without one")]
+    #[error("a password cannot be empty; use nopass to allow logins without one")]
     EmptyPassword,
     #[error("the user has no such password")]
     NoSuchPassword,
-    #[error("a user has at most {MAX_PASSWORDS} passwords and {MAX_STREAM_RULES} patterns")]
+    #[error("a user can have at most {MAX_PASSWORDS} passwords and {MAX_STREAM_RULES} patterns")]
     TooMany,
-    #[error("channels need no rule: who may read a stream may subscribe to it")]
+    #[error(
+        "channel rules are not supported; a user who may read a stream may also subscribe to it"
+    )]
     Channel,
-    #[error("there are no selectors: make a second user")]
+    #[error("selectors are not supported; create a second user")]
     Selector,
     #[error(
         "adding a pattern after {0} does not have any effect, because patterns only add streams. Put resetkeys first to start with an empty list of patterns"
     )]
     Included(String),
-    #[error("AUTH, HELLO, QUIT and RESET are always allowed: use off to keep a user out")]
+    #[error("AUTH, HELLO, QUIT and RESET are always allowed; use off to disable a user")]
     AlwaysAllowed,
-    #[error("this category of Redis has no commands here: ACL CAT lists those that have")]
+    #[error("this Redis category has no commands in SierraDB; see ACL CAT")]
     EmptyCategory,
-    #[error("payloads are never sanitized, so this rule has no effect: leave it out")]
+    #[error("payloads are never sanitized, so this rule has no effect; remove it")]
     Sanitize,
 }
 

@@ -33,7 +33,7 @@ fn error(text: &str) -> String {
 #[test]
 fn the_sample_of_the_readme_starts_on_one_node() {
     let config = checked(README_SAMPLE).unwrap();
-    assert_eq!(config.warnings, ["replication.factor 3 is more than node.count 1; 1 is used"]);
+    assert_eq!(config.warnings, ["replication.factor 3 is more than node.count 1; using 1"]);
     assert_eq!(config.network.client_port, 9090);
     assert_eq!(config.database.partition_count, 32);
     assert_eq!(config.read_threads, 8);
@@ -58,7 +58,7 @@ fn relations_that_do_not_hold_have_their_exact_texts() {
         ),
         (
             "node.count = 3\nnode.index = 0\nsegment.size_bytes = 1073741824\nappend.max_transaction_bytes = 80000000\nnetwork.max_request_bytes = 200000000",
-            "append.max_transaction_bytes 80000000 is more than the 67108864 that fit between nodes",
+            "append.max_transaction_bytes 80000000 is too large for a cluster (maximum: 67108864 bytes)",
         ),
         (
             "append.max_transaction_bytes = 67108865",

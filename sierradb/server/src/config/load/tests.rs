@@ -93,7 +93,7 @@ fn an_unknown_key_is_refused_with_its_nearest_neighbour() {
 fn foreign_variables_of_an_unknown_section_are_only_warned_about() {
     let loaded =
         load(&environment(&[("SIERRA_PORT", "tcp://10.0.0.1:9090"), ("PATH", "/bin")])).unwrap();
-    assert_eq!(loaded.warnings, ["environment variable SIERRA_PORT is no setting and is ignored"]);
+    assert_eq!(loaded.warnings, ["ignoring environment variable SIERRA_PORT: it is not a setting"]);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn what_kubernetes_says_of_a_service_named_like_a_section_is_no_setting() {
         "SIERRA_NETWORK_BLUE_PORT_53_UDP_PROTO",
     ] {
         let loaded = load(&environment(&[(name, "tcp://10.0.0.1:9090")])).unwrap();
-        let expected = format!("environment variable {name} is no setting and is ignored");
+        let expected = format!("ignoring environment variable {name}: it is not a setting");
         assert_eq!(loaded.warnings, [expected]);
     }
     assert!(load(&environment(&[("SIERRA_CLUSTER_PORT_NAME", "x")])).is_err());
@@ -124,15 +124,18 @@ fn an_empty_text_is_refused_wherever_it_stands() {
     ] {
         for blank in ["", " "] {
             let expected = format!(
-                "invalid value for {key} in {name}: it is empty; give a value, or leave it out"
+                "invalid value for {key} in {name}: the value is empty; give a value or remove the setting"
             );
             assert_eq!(error(&environment(&[(name, blank)])), expected);
         }
     }
     let in_file = error(&file("a.toml", "[auth]\npassword = ''"));
-    assert!(in_file.starts_with("invalid value for auth.password in a.toml: it is empty"));
+    assert!(in_file.starts_with("invalid value for auth.password in a.toml: the value is empty"));
     let flags = vec![("--log", "log", String::new())];
-    assert!(error(&Sources { flags, ..Sources::default() }).contains("log in --log: it is empty"));
+    assert!(
+        error(&Sources { flags, ..Sources::default() })
+            .contains("log in --log: the value is empty")
+    );
     assert!(load(&environment(&[("SIERRA_CLUSTER_SEEDS", "")])).is_ok(), "a list may be empty");
 }
 
@@ -185,7 +188,7 @@ fn stray_whitespace_is_trimmed_where_it_cannot_mean_anything_and_reported_elsewh
     let values = ["http.address", "tls.allow_plain", "auth.password", "dir"]
         .map(|name| loaded.settings[name].value.to_string());
     assert_eq!(values, ["127.0.0.1:9190", "nobody", "hush\n", "data "]);
-    let cause = "begins or ends with whitespace, which counts as a part of the value";
+    let cause = "begins or ends with whitespace, which counts as part of the value";
     let places = ["auth.password in SIERRA_AUTH_PASSWORD", "dir in SIERRA_DIR"];
     assert_eq!(loaded.warnings, places.map(|place| format!("{place} {cause}")));
 }
