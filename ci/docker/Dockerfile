@@ -13,10 +13,10 @@ COPY --chmod=755 ci/docker/entrypoint.sh /usr/local/bin/
 WORKDIR /app
 VOLUME /app/data
 EXPOSE 9090
-# The server becomes process 1: it starts no others, and ends in order on SIGTERM.
+# The server runs as PID 1. It starts no child processes, and shuts down gracefully on SIGTERM.
 STOPSIGNAL SIGTERM
-# With the user `default` switched off, the check has no login. It then asks /readyz if http.address is set, and
-# otherwise checks that the server answers requests.
+# If the user `default` is disabled, the health check cannot log in. It then uses /readyz if http.address is set, and
+# otherwise only checks that the server replies.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["sierradb", "ping", "--login-optional"]
 ENTRYPOINT ["entrypoint.sh"]
 CMD ["--dir", "/app/data", "--client-address", "0.0.0.0:9090"]

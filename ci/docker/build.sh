@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the server as it is released, and puts it into the folder given. The Dockerfile calls nothing else.
+# Builds the release binary and copies it into the given folder. This is the only build step of the Dockerfile.
 set -euo pipefail
 out=$(realpath --canonicalize-missing "${1:?usage: build.sh <folder>}")
 cd "$(dirname "$0")/../.."

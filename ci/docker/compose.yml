@@ -1,4 +1,4 @@
-# Three nodes that keep one history: docker compose --file ci/docker/compose.yml up --build
+# A three-node cluster: docker compose --file ci/docker/compose.yml up --build
 # Clients may connect to any of the ports 9090, 9091 and 9092.
 x-node: &node
   build: { context: ../.., dockerfile: ci/docker/Dockerfile }

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs sierradb as its own user. Docker makes the folder of `-v ./data:/app/data` as root: it is handed over first.
+# Runs sierradb as its own user. Docker creates the folder of `-v ./data:/app/data` as root, so change its owner first.
 set -eu
 if [ "$(id -u)" = 0 ]; then
     dir=${SIERRA_DIR:-/app/data}

@@ -7,37 +7,37 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} does not answer, or is still starting. Its log says why."
+          summary: "{{ $labels.instance }} is down, unreachable or still starting. Check its log."
       - alert: SierraDBNodeLost
         expr: sierradb_node_up == 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} does not reach node {{ $labels.node }}. See ECLUSTER NODES."
+          summary: "{{ $labels.instance }} cannot reach node {{ $labels.node }}. Run sierradb cluster status."
       - alert: SierraDBAppendsRefused
         expr: sierradb_buckets_refusing > 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} refuses appends. /readyz says why."
+          summary: "{{ $labels.instance }} is refusing appends. /readyz and INFO persistence show the cause."
       - alert: SierraDBDiskRefusing
         expr: sierradb_disk_refusing > 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full or has failed."
+          summary: "The disk of {{ $labels.instance }} is full, has reached a file size limit or has failed. Check the log and the free space."
       - alert: SierraDBDamage
         expr: sierradb_damaged_places > 0
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has damage that was not mended. See INFO segments."
+          summary: "{{ $labels.instance }} has corrupt data that has not been repaired. INFO segments lists the ranges."
       - alert: SierraDBDiskFillsUp
         expr: predict_linear(sierradb_disk_free_bytes[6h], 24 * 3600) < sierradb_disk_min_free_bytes
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} will be full within a day."
+          summary: "The disk of {{ $labels.instance }} will be full within a day at the current rate. Enlarge it, or appends will be refused."
       - alert: SierraDBAppendsSlow
         expr: >
           histogram_quantile(0.99, sum by (instance, le) (
@@ -46,27 +46,27 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "One append in a hundred takes over half a second on {{ $labels.instance }}."
+          summary: "The p99 append latency on {{ $labels.instance }} is above 500 ms. Check the disk and SLOWLOG GET."
       - alert: SierraDBReplicaBehind
         expr: sierradb_replication_lag_entries > 10000
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.node }} is far behind in bucket {{ $labels.bucket }}."
+          summary: "Node {{ $labels.node }} lags by more than 10,000 log entries in bucket {{ $labels.bucket }}. Check its disk, network and log."
       - alert: SierraDBSubscriptionBehind
         expr: sierradb_consumer_lag_seconds > 300
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "Subscription {{ $labels.subscription }} on {{ $labels.instance }} is over five minutes behind. Its client is {{ $labels.client_address }}; see CLIENT LIST ID {{ $labels.client_id }}."
+          summary: "Subscription {{ $labels.subscription }} on {{ $labels.instance }} lags by more than five minutes. Its client is {{ $labels.client_address }}; see CLIENT LIST ID {{ $labels.client_id }}."
       - alert: SierraDBCertificateExpiresSoon
         expr: sierradb_tls_certificate_expiry_timestamp_seconds - time() > 0 < 14 * 24 * 3600
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. If you have renewed it, the log says why the new one is not in use."
+          summary: "The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. If you have renewed it, check the log for why the new one was not loaded."
       - alert: SierraDBCertificateExpired
         expr: sierradb_tls_certificate_expiry_timestamp_seconds <= time()
         labels: { severity: critical }
         annotations:
-          summary: "The TLS certificate of {{ $labels.instance }} has expired, so TLS clients cannot connect."
+          summary: "The TLS certificate of {{ $labels.instance }} has expired, so TLS clients cannot connect. Replace the certificate file; no restart is needed."

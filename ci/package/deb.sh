@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Makes a Debian package of the server, with its service: ci/package/deb.sh [binary]
-# Without a binary, one is built.
+# Builds a Debian package of the server and its systemd unit: ci/package/deb.sh [binary]
+# Without an argument, the script builds the binary first.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -30,8 +30,8 @@ Section: database
 Priority: optional
 Installed-Size: $(du --summarize --block-size 1K "$root/usr" | cut -f 1)
 Description: event store that speaks the Redis protocol
- Keeps events in streams, durable and in order, and tells everybody who follows
- them. Any Redis client can use it.
+ Stores events durably and in order in streams, and delivers them to
+ subscribers. Any Redis client can use it.
 CONTROL
 install -m 755 ci/package/postinst ci/package/prerm ci/package/postrm "$root/DEBIAN/"
 dpkg-deb --root-owner-group --build "$root" "$work/sierradb_${version}_$architecture.deb"
