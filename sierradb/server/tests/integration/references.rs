@@ -79,12 +79,13 @@ fn put_command(text: &mut String, spec: &Spec) {
 #[test]
 fn the_reference_of_the_configuration_is_current() {
     let mut text = String::from(
-        "# Configuration\n\nNothing has to be set. What is set may stand in `sierra.toml` (or a `.json` file), in the \
-         environment, or on the command line; the command line is strongest, then the environment, then a `[[nodes]]` entry, \
-         then the file. `network.client_address` is `client_address` in the section `[network]` of the file, \
-         `SIERRA_NETWORK__CLIENT_ADDRESS` in the environment and `--client-address` on the command line. A key that does not \
-         exist is an error, with the nearest one that does, and so is an empty text.\n\n\
-         `CONFIG GET *` shows what is in force.\n\n| key | default | |\n|---|---|---|\n",
+        "# Configuration\n\nAll settings are optional. You can set them on the command line, in the environment, or in \
+         `sierra.toml` (or a `.json` file). The command line has the highest precedence, followed by the environment, the node's \
+         `[[nodes]]` entry and the rest of the file.\n\n\
+         For example, `network.client_address` is `client_address` in the section `[network]` of the file, \
+         `SIERRA_NETWORK__CLIENT_ADDRESS` in the environment and `--client-address` on the command line. An unknown key is an \
+         error, and the message suggests the closest known key. An empty string is an error too.\n\n\
+         `CONFIG GET *` shows the effective values, except secrets.\n\n| Key | Default | Description |\n|---|---|---|\n",
     );
     for Key { name, kind, default, help } in KEYS {
         let default = default.filter(|default| !default.is_empty());
@@ -92,19 +93,19 @@ fn the_reference_of_the_configuration_is_current() {
         let range = match kind {
             Kind::Number { min, max } if *max >= i64::MAX.unsigned_abs() => match min {
                 0 => String::new(),
-                min => format!("; at least {min}"),
+                min => format!(" Minimum: {min}."),
             },
-            Kind::Number { min, max } => format!("; {min} to {max}"),
-            Kind::Word(words) => format!("; {}", words.join(" or ")),
-            Kind::Switch => "; true or false".to_owned(),
+            Kind::Number { min, max } => format!(" Range: {min} to {max}."),
+            Kind::Word(words) => format!(" Values: `{}`.", words.join("`, `")),
+            Kind::Switch => " Values: `true`, `false`.".to_owned(),
             Kind::Text | Kind::Secret | Kind::List => String::new(),
         };
-        writeln!(text, "| `{name}` | {default} | {}{range} |", help.replace('|', "\\|")).unwrap();
+        writeln!(text, "| `{name}` | {default} | {}.{range} |", help.replace('|', "\\|")).unwrap();
     }
     let former: Vec<_> = COMPATIBILITY_KEYS.iter().map(|key| format!("`{key}`")).collect();
     writeln!(
         text,
-        "\nAccepted for files of older versions, without effect: {}.",
+        "\nThese keys of older versions are accepted with a warning and have no effect: {}.",
         former.join(", ")
     )
     .unwrap();
@@ -118,9 +119,9 @@ fn the_reference_of_metrics_is_current() {
     use sierradb_server::limits::LAG_SUBSCRIPTIONS;
 
     let mut text = format!(
-        "# Metrics\n\nWhat `/metrics` shows once [`http.address` is set](../operate/operations.md#prometheus). Counters \
-         begin at 0 with each start and after `CONFIG RESETSTAT`. Lags are shown for up to {LAG_SUBSCRIPTIONS} \
-         subscriptions, by their ids.\n\n| name | kind | labels | |\n|---|---|---|---|\n",
+        "# Metrics\n\nThe server exports these metrics at `/metrics` if [`http.address` is set](../operate/operations.md#prometheus). Counters \
+         start at 0 after a restart, and `CONFIG RESETSTAT` resets those of requests and traffic. Lag is reported for up to {LAG_SUBSCRIPTIONS} \
+         subscriptions.\n\n| Name | Type | Labels | Description |\n|---|---|---|---|\n",
     );
     for Metric { name, kind, labels, help, .. } in METRICS {
         writeln!(text, "| `{name}` | {kind} | {} | {help} |", labels.join(", ")).unwrap();

@@ -137,7 +137,7 @@ fn a_server_grows_to_a_cluster_that_heals_shrinks_and_is_recovered() {
 
     site.begin(0, &[FIRST, ("SIERRA_REPLICATION_FACTOR", "1")]).ready().kill();
     assert!(
-        refusal(site.begin(0, &[("SIERRA_CLUSTER_JOIN", "127.0.0.1:1")])).contains("of its own")
+        refusal(site.begin(0, &[("SIERRA_CLUSTER_JOIN", "127.0.0.1:1")])).contains("own cluster")
     );
     let mut first = site.begin(0, &[FIRST]).ready();
     let second = site.join(1, first.addr);

@@ -76,7 +76,7 @@ fn a_limit_of_file_sizes_refuses_appends_and_nothing_else() {
 fn clients_beyond_the_open_files_are_told_so_and_hang_nowhere() {
     let dir = tempfile::tempdir().unwrap();
     let process = Process::launch(limited(dir.path(), "ulimit -n 64"));
-    let is_told = |line: &String| line.contains("this process may have 64 files and connections");
+    let is_told = |line: &String| line.contains("because the open file limit is 64");
     assert!(process.log.iter().any(is_told), "{:?}", process.log);
     let mut served = Vec::new();
     let mut refused = 0;

@@ -100,7 +100,7 @@ fn settings_that_say_nothing_are_refused_aloud() {
     for name in ["SIERRA_AUTH_PASSWORD", "SIERRA_LOG"] {
         let (code, log, _) = run(dir.path(), &["--dir", "./data"], &[(name, "")]);
         assert_eq!(code, 1);
-        assert!(log.contains(&format!("in {name}: it is empty")), "{log}");
+        assert!(log.contains(&format!("in {name}: the value is empty")), "{log}");
     }
     let silent = ["--dir", "./data", "--log", "off", "--client-address", "127.0.0.1:0"];
     let fixed = [("SIERRA_BUCKET_COUNT", "2")];

@@ -258,7 +258,7 @@ fn configurations_that_cannot_work_exit_with_1_and_say_why() {
             &["-n", "3"],
             "node.index is required when node.count > 1 (use --node-index or set it in the config file)",
         ),
-        (&["--seed", "/ip4/127.0.0.1/tcp/9191"], "cluster.seeds need node.count above 1"),
+        (&["--seed", "/ip4/127.0.0.1/tcp/9191"], "cluster.seeds requires node.count above 1"),
     ] {
         let flags = [&["--dir", "./data"], flags].concat();
         let line = format!("ERROR sierradb: config error: {expected}");

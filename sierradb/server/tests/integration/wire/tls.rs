@@ -116,7 +116,7 @@ fn with_an_authority_for_clients_nobody_gets_in_without_its_certificate() {
     let server = start(dir, "client_ca_file = 'ca.crt'\nallow_plain = 'nobody'\n");
     assert_eq!(ping(dir, &server, "--cacert ca.crt --cert client.crt --key client.key"), Ok(()));
     for (flags, cause) in [
-        ("", "this server takes TLS only"),
+        ("", "this server accepts only TLS"),
         ("--cacert ca.crt", ""),
         ("--cacert ca.crt --cert stranger.crt --key stranger.key", ""),
         (

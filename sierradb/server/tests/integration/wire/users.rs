@@ -77,11 +77,11 @@ fn a_change_is_carried_out_whole_or_not_at_all() {
     assert!(owner.refused("ACL LIST").starts_with("NOAUTH "));
     assert_eq!(owner.call("AUTH one"), ok());
     let wrong = [
-        ("ACL SETUSER ann on hunter2", "rule 2: it is no rule"),
-        ("ACL SETUSER 'a b' on", "the name of a user"),
-        ("ACL SETUSER fixed +@all", "stands in auth.users"),
-        ("ACL DELUSER fixed", "stands in auth.users"),
-        ("ACL SETUSER default nopass", "is auth.password"),
+        ("ACL SETUSER ann on hunter2", "rule 2: unknown rule"),
+        ("ACL SETUSER 'a b' on", "a user name must be"),
+        ("ACL SETUSER fixed +@all", "is defined in auth.users"),
+        ("ACL DELUSER fixed", "is defined in auth.users"),
+        ("ACL SETUSER default nopass", "is set by auth.password"),
         ("ACL DELUSER default", "cannot be removed"),
     ];
     for (line, cause) in wrong {
@@ -137,7 +137,7 @@ fn a_file_works_as_people_save_it_or_says_why_not() {
         (b"# no comment goes on behind CR\ruser", "line 2"),
         (b"\xff\xfeu\0s\0e\0r\0", "UTF-16"),
         (b"user a on\n\nuser b on >my secret", "my.acl, line 3: rule 3"),
-        (b"user a\nuser a", "earlier line"),
+        (b"user a\nuser a", "defined more than once"),
     ];
     for (bytes, cause) in wrong {
         std::fs::write(&file, bytes).unwrap();
@@ -232,7 +232,7 @@ fn a_server_whose_users_have_vanished_does_not_open() {
     assert_eq!(owner.call("ACL SETUSER default off"), ok());
     std::fs::write(&file, "# cut short\n").unwrap();
     for line in ["ACL LOAD", "ACL SAVE", "ACL SETUSER ann on"] {
-        assert!(owner.refused(line).contains("anybody would get in"), "{line}");
+        assert!(owner.refused(line).contains("anyone would get full access"), "{line}");
     }
     std::fs::remove_file(&file).unwrap();
     assert_eq!(owner.call("ACL SAVE"), ok());
@@ -243,7 +243,7 @@ fn a_server_whose_users_have_vanished_does_not_open() {
     assert!(Process::start(dir, &[]).connect().refused("PING").starts_with("NOAUTH "));
     std::fs::remove_file(&file).unwrap();
     let (_, log) = refused(dir, &FLAGS, &[]);
-    let (_, advised) = log.split_once("put this line into that file: ").expect(&log);
+    let (_, advised) = log.split_once("add this line to that file: ").expect(&log);
     std::fs::write(&file, advised).unwrap();
     let server = Process::start(dir, &[]);
     assert_eq!(text(&server.connect().call("PING")), "PONG");
@@ -252,7 +252,7 @@ fn a_server_whose_users_have_vanished_does_not_open() {
     assert_eq!(server.resp3().call("ACL SETUSER default resetkeys ~public-*"), ok());
     drop(server);
     std::fs::remove_file(&file).unwrap();
-    assert!(refused(dir, &FLAGS, &[]).1.contains("anybody would get in"));
+    assert!(refused(dir, &FLAGS, &[]).1.contains("anyone would get full access"));
 }
 
 #[test]
