@@ -1,7 +1,7 @@
 //! A batch: the appends that start on this node for one bucket before its forwarding task next runs.
 //!
-//! Nobody waits for a batch to fill up. It leaves as soon as its forwarded is run, and that is behind the tasks that were
-//! ready before it: the fuller a node's hands, the larger the batches.
+//! There is no timer. A batch is sent when its forwarding task runs, which is after the tasks that were ready earlier. So
+//! the busier a node is, the larger its batches are.
 
 use std::future::Future;
 use std::pin::Pin;
