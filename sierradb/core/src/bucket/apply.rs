@@ -22,7 +22,7 @@ use crate::checkpoint::delta::{DeltaBuilder, LogPosition};
 use crate::index::lookup::{DataFile, LiveSegment, live_hash};
 use crate::index::memory::live::{LiveEvent, LiveFrame, LiveIndex, LiveStream};
 use crate::segment::event_codec::{EventError, timed_event_keys};
-use crate::segment::frame::{Frame, FrameHeader, FrameKind};
+use crate::segment::frame::{Frame, FrameHeader};
 
 /// Entries that are visible and not yet answered for.
 pub(crate) struct Applied {
@@ -247,7 +247,7 @@ impl LiveSegment {
         let (mut time_ns, hash_seed) = (0, self.index.hash_seed());
         for (header, offset, body) in frames {
             let mut taken = None;
-            if header.kind == FrameKind::Transaction {
+            if header.kind.has_events() {
                 let (partition_key, append_time_ns, events) = timed_event_keys(header, body)?;
                 time_ns = append_time_ns.max(time_ns);
                 let (partition, first_sequence) = (header.partition, header.first_sequence);

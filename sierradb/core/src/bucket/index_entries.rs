@@ -22,7 +22,7 @@ use crate::index::lookup::{LiveSegment, SegmentSet};
 use crate::index::memory::recall::KnownFrame;
 use crate::segment::event_codec::{EventError, append_time_ns, timed_event_keys};
 use crate::segment::file::{ActiveSegment, LogEnd};
-use crate::segment::frame::{Frame, FrameHeader, FrameKind};
+use crate::segment::frame::{Frame, FrameHeader};
 use crate::segment::reader::{FrameReader, ReadFrameError, ScanError, read_frame};
 
 /// The live index of a rolled segment, which never changes again.
@@ -180,7 +180,7 @@ impl<'a> IndexEntries<'a> {
             append_time_ns: 0,
             header_crc: header.header_crc,
         };
-        if header.kind != FrameKind::Transaction {
+        if !header.kind.has_events() {
             self.builder.frame(fact);
             return Ok(());
         }

@@ -58,7 +58,7 @@ impl Shared {
                 .take_bodies(frames.iter().map(|(it, body)| (&it.header, it.offset, &**body)));
             last_append_time_ns = taken.expect("an entry is checked before it is stored");
             for (TailFrame { header, .. }, _) in &frames {
-                if header.event_count > 0 {
+                if header.kind.has_events() {
                     let partition = PartitionId::new(header.partition);
                     note_end(&mut ends, partition, header.next_sequence());
                 }

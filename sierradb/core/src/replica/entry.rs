@@ -71,7 +71,10 @@ impl ReplicaEntry {
 
     /// Whether a [frame](Self::frame) that was checked names members.
     pub fn is_change(frame: &[u8]) -> bool {
-        frame::is_of_kind(frame, FrameKind::Membership)
+        match frame::kind_of(frame) {
+            Some(FrameKind::Membership) => true,
+            Some(FrameKind::NoOp | FrameKind::Transaction | FrameKind::Control) | None => false,
+        }
     }
 
     /// The members that it names, if it does, with the table that it carries; that is empty if it has none.
@@ -88,9 +91,12 @@ impl ReplicaEntry {
             return Ok(Self::no_op(index, term));
         }
         let header = frame::decode_header(&frame)?;
-        if !matches!(header.kind, FrameKind::Transaction | FrameKind::Membership) {
-            return Err(EntryError::Kind);
-        }
+        let check_body: fn(&FrameHeader, &[u8]) -> Result<(), EntryError> = match header.kind {
+            FrameKind::Transaction => |header, body| Ok(check_events(header, body)?),
+            FrameKind::Membership => check_membership,
+            // A no-op is sent without a frame, and nothing writes control entries.
+            FrameKind::NoOp | FrameKind::Control => return Err(EntryError::Kind),
+        };
         if (header.index, header.term) != (index, term) {
             let (expected, FrameHeader { index, term, .. }) = (index, header);
             return Err(EntryError::Place { expected, index, term });
@@ -100,14 +106,7 @@ impl ReplicaEntry {
             let cause = format!("{} bytes for a frame of {}", frame.len(), header.frame_len());
             return Err(EntryError::Damaged { cause });
         }
-        if header.kind == FrameKind::Transaction {
-            check_events(&header, &body)?;
-        } else {
-            let fits =
-                |it: &Membership| it.index == index && it.replicas().count() <= MAX_CHANGED_MEMBERS;
-            let damaged = || EntryError::Damaged { cause: "it names no members".to_owned() };
-            Membership::decode(&mut &*body).filter(fits).ok_or_else(damaged)?;
-        }
+        check_body(&header, &body)?;
         drop(body);
         Ok(Self { index, term, frame })
     }
@@ -120,8 +119,9 @@ impl ReplicaEntry {
     /// The entry in a frame that was read back.
     pub(crate) fn read(frame: &Frame) -> Self {
         let FrameHeader { index, term, prev_crc, kind, .. } = frame.header;
-        if kind == FrameKind::NoOp {
-            return Self::no_op(index, term);
+        match kind {
+            FrameKind::NoOp => return Self::no_op(index, term),
+            FrameKind::Transaction | FrameKind::Membership | FrameKind::Control => {}
         }
         let mut bytes = Vec::new();
         let place = FramePlace { index, term, prev_crc, offset: frame.offset };
@@ -161,6 +161,15 @@ impl ReplicaEntry {
         let frame = frame::decode(self.frame.clone(), 0);
         frame.expect("an entry is checked when it comes").entry()
     }
+}
+
+/// Checks that the body of a membership entry lists a valid set of members for the entry's index.
+fn check_membership(header: &FrameHeader, mut body: &[u8]) -> Result<(), EntryError> {
+    let members = Membership::decode(&mut body).filter(|it| it.index == header.index);
+    if members.is_some_and(|it| it.replicas().count() <= MAX_CHANGED_MEMBERS) {
+        return Ok(());
+    }
+    Err(EntryError::Damaged { cause: "it names no members".to_owned() })
 }
 
 /// As [`ReplicaEntry::members`], of a frame that was checked.

@@ -26,9 +26,14 @@ pub struct Fingerprint {
 
 impl Fingerprint {
     fn of(header: &FrameHeader) -> Self {
+        // Nodes of different releases compare these hashes, so the value of an existing kind must not change.
+        let kind = match header.kind {
+            FrameKind::NoOp | FrameKind::Transaction | FrameKind::Control => 0,
+            FrameKind::Membership => 1,
+        };
         let fields = [
             header.term,
-            u64::from(header.kind == FrameKind::Membership),
+            kind,
             header.partition.into(),
             header.first_sequence,
             header.event_count.into(),

@@ -257,8 +257,11 @@ fn split_header<'a>(
     header: &FrameHeader,
     body: &'a [u8],
 ) -> Result<(Uuid, u64, Events<'a>), EventError> {
-    if header.kind != FrameKind::Transaction {
-        return Err(EventError::Kind { kind: header.kind });
+    match header.kind {
+        FrameKind::Transaction => {}
+        kind @ (FrameKind::NoOp | FrameKind::Membership | FrameKind::Control) => {
+            return Err(EventError::Kind { kind });
+        }
     }
     let Some((mut fields, rest)) = body.split_at_checked(TRANSACTION_HEADER_LEN) else {
         return Err(EventError::Header { available: body.len() });

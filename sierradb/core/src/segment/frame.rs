@@ -72,10 +72,10 @@ pub(crate) fn unverified_frame_len(bytes: &[u8]) -> Option<usize> {
     usize::try_from(frame_len(body_len)).ok()
 }
 
-/// Whether a frame that was checked before is of this kind.
-pub(crate) fn is_of_kind(frame: &[u8], kind: FrameKind) -> bool {
+/// Returns the kind of a frame that has already been verified, without decoding its header.
+pub(crate) fn kind_of(frame: &[u8]) -> Option<FrameKind> {
     const KIND_AT: usize = 62;
-    frame.get(KIND_AT) == Some(&kind.code())
+    FrameKind::from_code(*frame.get(KIND_AT)?).ok()
 }
 
 /// Pad behind a body of `body_len` bytes.
@@ -341,12 +341,7 @@ fn decode_header_with(bytes: &[u8], bugs: Bugs) -> Result<FrameHeader, FrameErro
     if term == 0 {
         return Err(FrameError::Term { index });
     }
-    let has_events = event_count > 0;
-    if has_events != (kind == FrameKind::Transaction)
-        || (!has_events && (partition > 0 || first_sequence > 0))
-    {
-        return Err(FrameError::Events { kind, partition, event_count, first_sequence });
-    }
+    EntryFields { kind, partition, event_count, first_sequence, commit_hint }.check()?;
     Ok(FrameHeader {
         header_crc,
         body_crc,
@@ -460,7 +455,10 @@ fn unmasked<'a>(header: &FrameHeader, stored: &'a [u8]) -> Cow<'a, [u8]> {
     }
 }
 
-/// What a log entry is.
+/// The kind of a log entry.
+///
+/// Always match on it exhaustively, without `_`, `==` or `matches!`. A new kind then fails to compile wherever it needs a
+/// decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum FrameKind {
@@ -475,6 +473,15 @@ pub(crate) enum FrameKind {
 }
 
 impl FrameKind {
+    /// Whether entries of this kind hold events, and with them a partition and a sequence.
+    pub(crate) fn has_events(self) -> bool {
+        match self {
+            Self::Transaction => true,
+            Self::NoOp | Self::Membership | Self::Control => false,
+        }
+    }
+
+    /// Returns the stored code. The compiler does not check that [`Self::from_code`] accepts a new one.
     pub(super) fn code(self) -> u8 {
         match self {
             Self::NoOp => 1,
@@ -588,17 +595,13 @@ impl EntryFields {
     }
 
     fn check(&self) -> Result<(), FrameError> {
-        let has_events = self.event_count > 0;
-        let has_place = self.partition > 0 || self.first_sequence > 0;
-        if has_events == (self.kind == FrameKind::Transaction) && (has_events || !has_place) {
+        let Self { kind, partition, event_count, first_sequence, .. } = *self;
+        let has_events = event_count > 0;
+        let has_place = partition > 0 || first_sequence > 0;
+        if has_events == kind.has_events() && (has_events || !has_place) {
             return Ok(());
         }
-        Err(FrameError::Events {
-            kind: self.kind,
-            partition: self.partition,
-            event_count: self.event_count,
-            first_sequence: self.first_sequence,
-        })
+        Err(FrameError::Events { kind, partition, event_count, first_sequence })
     }
 }
 
