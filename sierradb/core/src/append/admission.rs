@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use sierradb_io::{Mono, MutantFlag};
+use sierradb_io::{Io, Mono, MutantFlag, mutant_flag};
 use sierradb_protocol::PartitionId;
 
 use self::waiting::Waiting;
@@ -82,16 +82,35 @@ pub(crate) struct Admission {
     begun_index: u64,
     waiting: VecDeque<Waiting>,
     held: BTreeMap<u64, Vec<Held>>,
-    /// A refusal does not wait for what it rests on.
-    pub(crate) tells_early: MutantFlag,
-    /// What nobody knows is called refused.
-    pub(crate) hides_doubt: MutantFlag,
-    /// A retry of what is in flight is taken for something else.
-    pub(crate) is_forgetful: MutantFlag,
-    /// Who no longer leads answers as if its entries were committed.
-    pub(crate) denies_defeat: MutantFlag,
+    pub(crate) bugs: Bugs,
+}
+
+/// Deliberate bugs of the admission.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Bugs {
+    /// A rejection is sent before the entry that it depends on is committed.
+    tells_early: MutantFlag,
+    /// An append with an unknown outcome is reported as rejected.
+    hides_doubt: MutantFlag,
+    /// A retry of an in-flight append is not recognized.
+    is_forgetful: MutantFlag,
+    /// A deposed leader acknowledges its uncommitted entries.
+    denies_defeat: MutantFlag,
     /// Appends meant for another term are planned.
-    pub(crate) ignores_term: MutantFlag,
+    ignores_term: MutantFlag,
+}
+
+impl Bugs {
+    /// Returns the bugs that are switched on in `io`.
+    pub(crate) fn of(io: &Io) -> Self {
+        Self {
+            tells_early: mutant_flag!(io, wrongver_from_tail),
+            hides_doubt: mutant_flag!(io, unknown_as_refused),
+            is_forgetful: mutant_flag!(io, retry_in_flight_refused),
+            denies_defeat: mutant_flag!(io, deposed_leader_acks),
+            ignores_term: mutant_flag!(io, old_term_accepted),
+        }
+    }
 }
 
 /// Whether appends are planned here.
@@ -140,11 +159,7 @@ impl Admission {
             begun_index: 0,
             waiting: VecDeque::new(),
             held: BTreeMap::new(),
-            tells_early: MutantFlag::default(),
-            hides_doubt: MutantFlag::default(),
-            is_forgetful: MutantFlag::default(),
-            denies_defeat: MutantFlag::default(),
-            ignores_term: MutantFlag::default(),
+            bugs: Bugs::default(),
         }
     }
 
@@ -212,7 +227,7 @@ impl Admission {
                 Ok(answer) => (self.hold_new(index, answer, job.begun), Wakes::default()),
                 Err(Applied) => self.wait(job, None, view),
             },
-            Err(Verdict::Held { error, .. }) if self.tells_early.is_on() => {
+            Err(Verdict::Held { error, .. }) if self.bugs.tells_early.is_on() => {
                 (PendingAppend::ready(Err(error)), Wakes::default())
             }
             Err(Verdict::Held { index, error }) => {
@@ -259,7 +274,7 @@ impl Admission {
             self.planner.bugs.identity,
         );
         if let Ok(Identity::Same(result)) = same
-            && !self.is_forgetful.is_on()
+            && !self.bugs.is_forgetful.is_on()
         {
             return Ok(Ok(result));
         }

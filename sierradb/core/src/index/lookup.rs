@@ -19,7 +19,7 @@ pub(crate) mod sources;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use sierradb_io::{DiskErrorKind, MutantFlag};
+use sierradb_io::{DiskErrorKind, Io, MutantFlag, mutant_flag};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{PartitionId, StreamId};
 use tokio::sync::Notify;
@@ -46,7 +46,7 @@ use crate::base::limits::INLINE_FILTERS;
 use crate::base::stats::DamagedPlace;
 use crate::cache::fetch;
 use crate::cache::opened::{OpenedFrame, ReadFrame, is_large};
-use crate::segment::frame::{Bugs, FRAME_HEADER_LEN, FrameError};
+use crate::segment::frame::{self, FRAME_HEADER_LEN, FrameError};
 
 /// The segments of one bucket and how to find things in them.
 #[derive(Debug)]
@@ -64,16 +64,27 @@ pub(crate) struct SegmentSet {
     /// Damaged frames met while serving.
     pub(crate) damages: DamageList,
     pub(crate) bugs: Bugs,
-    pub(crate) index_bugs: IndexBugs,
 }
 
 /// Deliberate bugs of look-ups.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct IndexBugs {
+pub(crate) struct Bugs {
+    frame: frame::Bugs,
     /// The hash of a stream is taken for proof of stream and key.
-    pub(crate) ignores_check_word: MutantFlag,
+    ignores_check_word: MutantFlag,
     /// The segments of a run that failed are not asked.
-    pub(crate) passes_failed_run: MutantFlag,
+    passes_failed_run: MutantFlag,
+}
+
+impl Bugs {
+    /// Returns the bugs that are switched on in `io`.
+    pub(crate) fn of(io: &Io) -> Self {
+        Self {
+            frame: frame::Bugs::of(io),
+            ignores_check_word: mutant_flag!(io, check_word_ignored),
+            passes_failed_run: mutant_flag!(io, failed_run_passed),
+        }
+    }
 }
 
 /// How far a stream goes, for a reader.
@@ -104,7 +115,6 @@ impl SegmentSet {
             repairs: IndexRepairs::default(),
             damages: DamageList::default(),
             bugs: Bugs::default(),
-            index_bugs: IndexBugs::default(),
         }
     }
 
@@ -375,7 +385,7 @@ impl SegmentSet {
             }
         }
         let header = self.bytes(file, offset, FRAME_HEADER_LEN).await?;
-        let header = self.bugs.decode_header(&header);
+        let header = self.bugs.frame.decode_header(&header);
         let header = header.map_err(|error| self.frame_error(file, offset, &error))?;
         if let Some(opened) = is_large(&header).then(|| file.data.opened(offset, &header)).flatten()
         {
@@ -394,14 +404,14 @@ impl SegmentSet {
 
     /// The frame that `bytes` of a file begin with, opened if it is a large one.
     fn decode(&self, file: &DataFile, bytes: Bytes, offset: u64) -> Result<ReadFrame, FrameError> {
-        let header = self.bugs.decode_header(&bytes)?;
+        let header = self.bugs.frame.decode_header(&bytes)?;
         if !is_large(&header) {
-            return self.bugs.decode_body(header, bytes, offset).map(ReadFrame::Plain);
+            return self.bugs.frame.decode_body(header, bytes, offset).map(ReadFrame::Plain);
         }
         if let Some(opened) = file.data.opened(offset, &header) {
             return Ok(ReadFrame::Opened(opened));
         }
-        let frame = self.bugs.decode_body(header, bytes, offset)?;
+        let frame = self.bugs.frame.decode_body(header, bytes, offset)?;
         // What cannot be opened shows why to whoever looks for an event in it.
         let Ok(opened) = OpenedFrame::new(frame.clone(), self.hash_seed) else {
             return Ok(ReadFrame::Plain(frame));

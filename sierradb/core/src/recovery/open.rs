@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, DiskErrorKind, Io, mutant, mutant_flag, site};
+use sierradb_io::{DiskError, DiskErrorKind, Io, mutant, site};
 use sierradb_protocol::PartitionId;
 use tokio::sync::Notify;
 
@@ -32,7 +32,7 @@ use crate::directory::log_space::LogSpace;
 use crate::directory::manifest::Manifest;
 use crate::directory::state_file::{FLAG_QUARANTINED, FLAG_REPAIRING, Found, Slots, State};
 use crate::index::lookup::sources::Sealed;
-use crate::index::lookup::{Damage, IndexBugs, LiveSegment, SegmentSet, Segments};
+use crate::index::lookup::{Bugs, Damage, LiveSegment, SegmentSet, Segments};
 use crate::index::memory::recent::RecentFrames;
 use crate::recovery::terms::terms;
 use crate::replica::log::Mark;
@@ -40,7 +40,6 @@ use crate::replica::tail::{Tail, TailRun, TailSegment};
 use crate::replica::{LogStart, Members, Membership, ReplicaEntry, Standing};
 use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentFile, SegmentHeader};
-use crate::segment::frame::Bugs;
 use crate::segment::space::SegmentSpace;
 
 /// What all buckets of a start share.
@@ -399,10 +398,6 @@ impl Replay<'_> {
         let mut segment_set =
             SegmentSet::new(names, manifest.hash_seed, settings.feed.clone(), segments);
         segment_set.bugs = Bugs::of(io);
-        segment_set.index_bugs = IndexBugs {
-            ignores_check_word: mutant_flag!(io, check_word_ignored),
-            passes_failed_run: mutant_flag!(io, failed_run_passed),
-        };
         segment_set.sources_changed = Arc::clone(&settings.sources_changed);
         let log = Log {
             dir: self.dir,

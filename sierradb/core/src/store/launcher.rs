@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use sierradb_io::{DirLock, Io, Shutdown, Task, TaskName, mutant_flag, site};
 use tokio::sync::Notify;
 
-use crate::append::admission::{Admission, AdmissionLimits};
+use crate::append::admission::{self, Admission, AdmissionLimits};
 use crate::append::planner::{PlanStart, Planner};
 use crate::base::feed::Feed;
 use crate::base::limits::KEPT_HEADS;
@@ -53,11 +53,7 @@ impl Launcher {
         let (io, id) = (&self.io, segment_set.bucket_id());
         let last_append_time_ns = start.last_append_time_ns;
         let mut admission = Admission::new(id, self.limits, self.planner(id, start), health);
-        admission.tells_early = mutant_flag!(io, wrongver_from_tail);
-        admission.hides_doubt = mutant_flag!(io, unknown_as_refused);
-        admission.is_forgetful = mutant_flag!(io, retry_in_flight_refused);
-        admission.denies_defeat = mutant_flag!(io, deposed_leader_acks);
-        admission.ignores_term = mutant_flag!(io, old_term_accepted);
+        admission.bugs = admission::Bugs::of(io);
         let (feed, wake) = (self.feed.clone(), self.maintain_wake.clone());
         let bucket = Arc::new(Bucket::new(io.clone(), segment_set, feed, admission, wake));
         let open = Arc::new(OpenBucket {

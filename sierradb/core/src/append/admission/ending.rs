@@ -28,7 +28,7 @@ impl Admission {
         // What is before the first one was synced, and is being answered.
         let after = self.in_flight.front().map_or(u64::MAX, |first| first.index - 1);
         if !self.in_flight.is_empty() {
-            let begun_index = if self.hides_doubt.is_on() { 0 } else { self.begun_index };
+            let begun_index = if self.bugs.hides_doubt.is_on() { 0 } else { self.begun_index };
             let ending = Ending::Poisoned { begun_index, cause: cause.to_owned(), at: now };
             self.commits.end(after, ending, &mut answers.wakers);
         }

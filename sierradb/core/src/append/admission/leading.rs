@@ -15,7 +15,7 @@ impl Admission {
     pub(crate) fn refuse_elsewhere(&self, term: Option<u64>) -> Result<(), AppendError> {
         let is_here = match (self.leading, term) {
             (Leading::Alone, _) => true,
-            (Leading::In(leading), Some(term)) => leading == term || self.ignores_term.is_on(),
+            (Leading::In(leading), Some(term)) => leading == term || self.bugs.ignores_term.is_on(),
             (Leading::In(_), None) | (Leading::Elsewhere, _) => false,
         };
         is_here.then_some(()).ok_or(AppendError::NotLeader { bucket_id: self.bucket_id })
@@ -48,7 +48,7 @@ impl Admission {
             waited: Duration::ZERO,
             cause: "this node no longer leads the bucket".to_owned(),
         };
-        if self.denies_defeat.is_on() {
+        if self.bugs.denies_defeat.is_on() {
             let last = self.in_flight.back().map_or(0, |last| last.index);
             self.commits.commit(last, &mut answers.wakers);
         }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use sierradb_io::{DiskError, File, MutantFlag};
+use sierradb_io::{DiskError, File, Io, MutantFlag, mutant_flag};
 
 use super::footer::FooterFault;
 use super::page::{BODY_LEN, Extent, HEADER_LEN, PAGE_LEN, PageFault, PagePlace, Section, entries};
@@ -57,8 +57,29 @@ pub(crate) struct Pages {
     id: FileId,
     segment_number: u64,
     count: u32,
-    /// Deliberate bug: pages are not verified.
-    pub(crate) trusts: MutantFlag,
+    pub(super) bugs: Bugs,
+}
+
+/// Deliberate bugs in reading an index file.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Bugs {
+    /// Pages are not verified.
+    trusts: MutantFlag,
+    /// Some keys are not found.
+    pub(super) misses: MutantFlag,
+    /// The search for an event ends after the first page.
+    pub(super) ends_early: MutantFlag,
+}
+
+impl Bugs {
+    /// Returns the bugs that are switched on in `io`.
+    pub(super) fn of(io: &Io) -> Self {
+        Self {
+            trusts: mutant_flag!(io, no_index_crc),
+            misses: mutant_flag!(io, filter_miss),
+            ends_early: mutant_flag!(io, later_pages_missed),
+        }
+    }
 }
 
 impl Pages {
@@ -70,7 +91,7 @@ impl Pages {
         count: u32,
     ) -> Self {
         let id = cache.next_file_id();
-        Self { file, cache, id, segment_number, count, trusts: MutantFlag::default() }
+        Self { file, cache, id, segment_number, count, bugs: Bugs::default() }
     }
 
     pub(crate) fn file(&self) -> &dyn File {
@@ -136,7 +157,7 @@ impl Pages {
 
     pub(crate) fn reader(&self, section: Section, extent: Extent) -> SectionReader {
         let reader = SectionReader::new(self.segment_number, section, extent);
-        SectionReader { trusts: self.trusts, ..reader }
+        SectionReader { bugs: self.bugs, ..reader }
     }
 
     async fn load(&self, section: Section, page: u32) -> Result<Bytes, IndexError> {
@@ -151,7 +172,7 @@ impl Pages {
 
     fn verify(&self, page: u32, bytes: &[u8]) -> Result<(), PageFault> {
         let place = PagePlace { segment_number: self.segment_number, page };
-        if self.trusts.is_on() { Ok(()) } else { place.verify(bytes) }
+        if self.bugs.trusts.is_on() { Ok(()) } else { place.verify(bytes) }
     }
 }
 
@@ -175,13 +196,13 @@ pub(crate) struct SectionReader {
     left: Range<u32>,
     /// Pages of one read.
     step: usize,
-    trusts: MutantFlag,
+    bugs: Bugs,
 }
 
 impl SectionReader {
     pub(crate) fn new(segment_number: u64, section: Section, extent: Extent) -> Self {
         let left = extent.first_page..extent.first_page.saturating_add(extent.pages);
-        Self { segment_number, section, left, step: READ_PAGES, trusts: MutantFlag::default() }
+        Self { segment_number, section, left, step: READ_PAGES, bugs: Bugs::default() }
     }
 
     /// The same with reads of at most so many pages.
@@ -211,7 +232,7 @@ impl SectionReader {
         for page in self.left.by_ref().take(count) {
             let bytes = pages.next().unwrap_or_default(); // what the file lacks is short, hence bad
             let place = PagePlace { segment_number: self.segment_number, page };
-            let verified = if self.trusts.is_on() { Ok(()) } else { place.verify(bytes) };
+            let verified = if self.bugs.trusts.is_on() { Ok(()) } else { place.verify(bytes) };
             let found = verified.and_then(|()| entries(bytes, section));
             out.extend_from_slice(found.map_err(|fault| IndexError::Damaged {
                 section,

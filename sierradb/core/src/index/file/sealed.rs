@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{Disk, Io, MutantFlag, OpenOptions, mutant, mutant_flag};
+use sierradb_io::{Disk, Io, OpenOptions, mutant};
 use smallvec::SmallVec;
 
 pub(crate) use super::entries::{LogPosition, PartitionEntry, StreamEntry};
@@ -19,7 +19,7 @@ use super::entries::{event_keys, log_position, partition_entry, stream_entry};
 use super::filter::Filter;
 use super::footer::{Footer, FooterFault};
 use super::page::{Keys, PageFault, Section, take};
-use super::pages::{IndexError, Pages};
+use super::pages::{Bugs, IndexError, Pages};
 use super::postings::{Decoder, SKIP_EVERY, SKIP_LEN, skip_entries};
 use super::sorted_pages::{SortedPages, key_of};
 use super::tail::Tail;
@@ -54,10 +54,6 @@ pub(crate) struct SealedIndex {
     pub(crate) log_fences: Box<[u32]>,
     pub(crate) partitions: Box<[PartitionEntry]>,
     pub(crate) new_streams: NewStreams,
-    /// Deliberate bug: some keys are not found.
-    misses: MutantFlag,
-    /// Deliberate bug: an event is looked for on the first page that may have it.
-    ends_early: MutantFlag,
 }
 
 /// A list of frame offsets in one of the two sections of lists.
@@ -82,9 +78,7 @@ impl SealedIndex {
         cache: Arc<BlockCache>,
     ) -> Result<Self, IndexError> {
         let mut index = Self::open_on(io.disk(), path, expect, cache).await?;
-        index.pages.trusts = mutant_flag!(io, no_index_crc);
-        index.misses = mutant_flag!(io, filter_miss);
-        index.ends_early = mutant_flag!(io, later_pages_missed);
+        index.pages.bugs = Bugs::of(io);
         if mutant!(io, id_time_too_narrow) {
             index.footer.id_times.forget_latest();
         }
@@ -120,7 +114,6 @@ impl SealedIndex {
         let stream_fences = take(Section::Streams)?;
         let log_fences = take(Section::Log)?;
         let pages = Pages::new(file, cache, footer.segment_number, footer.pages);
-        let (misses, ends_early) = (MutantFlag::default(), MutantFlag::default());
         Ok(Self {
             pages,
             footer,
@@ -129,8 +122,6 @@ impl SealedIndex {
             log_fences,
             partitions,
             new_streams: NewStreams::default(),
-            misses,
-            ends_early,
         })
     }
 
@@ -179,10 +170,10 @@ impl SealedIndex {
     /// A page is bad or the disk failed.
     pub(crate) async fn event_offsets(&self, hash: u64) -> Result<Vec<u64>, IndexError> {
         let (mut sorted, mut found) = (self.sorted(Keys::Events), Vec::new());
-        if self.misses.is_on() && hash.is_multiple_of(1_000) {
+        if self.pages.bugs.misses.is_on() && hash.is_multiple_of(1_000) {
             return Ok(found);
         }
-        if self.ends_early.is_on() {
+        if self.pages.bugs.ends_early.is_on() {
             sorted.fences = sorted.fences.get(..1).unwrap_or_default();
         }
         let keys = event_keys(hash, self.footer.offset_bits);
@@ -199,7 +190,7 @@ impl SealedIndex {
     /// A page is bad or the disk failed.
     pub(crate) async fn stream(&self, hash: u64) -> Result<SmallVec<[StreamEntry; 1]>, IndexError> {
         let mut found = SmallVec::new();
-        if self.misses.is_on() && hash.is_multiple_of(1_000) {
+        if self.pages.bugs.misses.is_on() && hash.is_multiple_of(1_000) {
             return Ok(found);
         }
         let keep = |entry: &[u8]| {

@@ -38,7 +38,7 @@ impl SegmentSet {
 
     /// Whether an entry with the hash of `wanted` is of that stream and key by its check word.
     pub(crate) fn is_proven(&self, entry: &StreamEntry, wanted: &Wanted<'_>) -> bool {
-        entry.check == wanted.check || self.index_bugs.ignores_check_word.is_on()
+        entry.check == wanted.check || self.bugs.ignores_check_word.is_on()
     }
 
     /// The key of the stream if `part` is of it. Who needs `version` of it is told why that one cannot be read.

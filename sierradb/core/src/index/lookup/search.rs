@@ -174,7 +174,7 @@ impl<'a> Search<'a> {
     }
 
     fn fall_back(&mut self, segments: &'a [Arc<SealedSegment>]) {
-        if !self.segment_set.index_bugs.passes_failed_run.is_on() {
+        if !self.segment_set.bugs.passes_failed_run.is_on() {
             self.segments = segments.iter();
         }
     }
