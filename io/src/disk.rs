@@ -318,14 +318,14 @@ impl fmt::Display for DiskOp {
             Self::SyncDir => "sync directory",
             Self::Rename => "rename",
             Self::Remove => "remove",
-            Self::Space => "free space of",
+            Self::Space => "get free space of",
             Self::Lock => "lock",
             Self::Read => "read",
             Self::Write => "write",
             Self::Sync => "sync",
             Self::Allocate => "allocate",
             Self::Zero => "zero",
-            Self::Len => "length of",
+            Self::Len => "get length of",
             Self::SetLen => "set length of",
         })
     }

@@ -77,7 +77,7 @@ pub enum SendError {
     #[error("no connection to the peer")]
     Down,
     /// The class' queue is full.
-    #[error("the queue to the peer is full")]
+    #[error("the send queue for the peer is full")]
     Full,
     /// Larger than a frame may be.
     #[error("the frame is too large")]

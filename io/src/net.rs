@@ -108,7 +108,7 @@ impl fmt::Display for NetErrorKind {
             Self::Reset => "Connection reset",
             Self::TimedOut => "Timed out",
             Self::UnknownHost => "Unknown host",
-            Self::Exhausted => "Out of descriptors",
+            Self::Exhausted => "Out of file descriptors",
             Self::Other(text) => text,
         })
     }

@@ -68,10 +68,10 @@ impl Pace {
         if is_slow {
             tracing::warn!(
                 turn_us = u64::try_from(turn.as_micros()).unwrap_or(u64::MAX),
-                "the disk is slow: each writer gets a thread of its own"
+                "disk syncs are slow; each log writer now runs on its own thread. No data is affected, but append latency may be high"
             );
         } else {
-            tracing::info!("the disk is fast again: writers share a thread");
+            tracing::info!("disk syncs are fast again; log writers share a thread");
         }
         is_slow
     }

@@ -284,7 +284,7 @@ impl Future for Guarded {
 
 fn end_process(name: TaskName) -> ! {
     // The panic hook has already said what went wrong; a closed stderr must not keep us from ending.
-    drop(writeln!(std::io::stderr(), "fatal: task {name} panicked, the process ends"));
+    drop(writeln!(std::io::stderr(), "fatal: task {name} panicked (this is a bug); aborting"));
     std::process::abort()
 }
 

@@ -148,7 +148,7 @@ impl<'a> Talk<'a> {
                 return Ok(());
             }
             if !self.hear_next(full, PATIENCE).await? {
-                return Err(format!("round {round}: nothing comes any more"));
+                return Err(format!("round {round}: no further event arrived"));
             }
         }
     }
@@ -205,7 +205,7 @@ impl<'a> Talk<'a> {
         let (LinkEvent::Up { peer: node, epoch }
         | LinkEvent::Down { peer: node, epoch }
         | LinkEvent::Frame { peer: node, epoch, .. }) = event;
-        let Some(peer) = self.peers.get_mut(&node) else { return broken("a stranger") };
+        let Some(peer) = self.peers.get_mut(&node) else { return broken("unknown node") };
         match &event {
             LinkEvent::Up { .. } => {
                 if peer.epoch.is_some() {
@@ -215,11 +215,13 @@ impl<'a> Talk<'a> {
                 peer.lanes.values_mut().for_each(|lane| (lane.next, lane.last) = (0, None));
                 peer.begin();
             }
-            _ if peer.epoch != Some(epoch) => return broken("of a link that is not up"),
+            _ if peer.epoch != Some(epoch) => return broken("event on a link that is not up"),
             LinkEvent::Down { .. } => peer.epoch = None,
             LinkEvent::Frame { class, body, .. } => {
                 let Some(word) = Word::decode(body) else { return broken("bytes were changed") };
-                let Some(lane) = peer.lanes.get_mut(class) else { return broken("of no class") };
+                let Some(lane) = peer.lanes.get_mut(class) else {
+                    return broken("bad class");
+                };
                 let follows = |last: Word| {
                     (word.epoch, word.number) == (last.epoch, last.number + 1)
                         || (word.epoch > last.epoch && word.number == 0)
@@ -246,13 +248,13 @@ impl<'a> Talk<'a> {
                 && let Some(peer) = self.peers.get_mut(&node)
             {
                 let said = say(&*self.link, (node, Class::Rpc), peer, self.round);
-                said.map_err(|error| format!("a link that was not used up: {error}"))?;
+                said.map_err(|error| format!("send on an idle link failed: {error}"))?;
             }
             let next = clock.now() + CHAT_INTERVAL;
             while let Some(event) = self.io.timeout(next.since(clock.now()), self.link.recv()).await
             {
                 if !matches!(event, LinkEvent::Frame { .. }) {
-                    return Err(format!("a link ended for silence: {event:?}"));
+                    return Err(format!("an idle link was closed: {event:?}"));
                 }
                 self.hear(event)?;
             }
@@ -264,7 +266,7 @@ impl<'a> Talk<'a> {
     async fn lose(&mut self, node: NodeId) -> Result<(), String> {
         while self.peers.get(&node).is_some_and(|peer| peer.epoch.is_some()) {
             let event = self.io.timeout(PATIENCE, self.link.recv()).await;
-            self.hear(event.ok_or_else(|| format!("nobody notices that {node:?} is gone"))?)?;
+            self.hear(event.ok_or_else(|| format!("the loss of {node:?} was not detected"))?)?;
         }
         Ok(())
     }

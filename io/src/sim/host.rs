@@ -123,7 +123,7 @@ impl HostShared {
             .downcast_ref::<&str>()
             .map(|text| (*text).to_owned())
             .or_else(|| payload.downcast_ref::<String>().cloned())
-            .unwrap_or_else(|| "a panic without words".to_owned());
+            .unwrap_or_else(|| "panic without a message".to_owned());
         lock(&self.power).panics.push(format!("task {name}: {text}"));
         self.died.notify_waiters();
     }

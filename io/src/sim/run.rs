@@ -41,7 +41,7 @@ where
             biased; // a panic explains why the body waits
             () = host.panicked() => Err(host.panics().join("; ")),
             done = body(host.clone()) => Ok(done),
-            () = world_sleep(SIM_RUN_LIMIT) => Err("the body waits for something that never comes".to_owned()),
+            () = world_sleep(SIM_RUN_LIMIT) => Err("the test body is blocked forever".to_owned()),
         }
     });
     drop(runtime);

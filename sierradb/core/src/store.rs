@@ -296,7 +296,9 @@ impl Store {
             }
         };
         if self.io.timeout(CLOSE_DEADLINE, all_written).await.is_none() {
-            tracing::warn!("appends in work were not finished in time; their outcome is unknown");
+            tracing::warn!(
+                "timed out waiting for in-flight appends at shutdown; they were not acknowledged and may or may not be stored"
+            );
             writers.into_iter().for_each(Task::cancel);
         }
         self.stop.cancel();

@@ -294,7 +294,7 @@ fn a_panicking_task_fails_its_run() {
 }
 
 #[test]
-#[should_panic(expected = "never comes")]
+#[should_panic(expected = "blocked forever")]
 fn a_body_that_waits_for_nothing_fails_its_run() {
     run(1, |_| std::future::pending::<()>());
 }

@@ -126,7 +126,7 @@ impl Commits {
             None => {
                 let waited = state.looked_at?.since(begun);
                 let is_late = waited >= self.timeout;
-                is_late.then(|| self.unknown(waited, "the disk has not answered"))
+                is_late.then(|| self.unknown(waited, "timed out waiting for the commit"))
             }
         }
     }

@@ -43,7 +43,7 @@ impl Health {
     pub(crate) fn cause(&self) -> String {
         match self {
             Self::ReadOnly { cause } | Self::Poisoned { cause } => cause.clone(),
-            Self::FileLimit => "its files may not grow further (ulimit -f)".to_owned(),
+            Self::FileLimit => "the file size limit was reached (ulimit -f)".to_owned(),
             Self::Serving | Self::Full { .. } | Self::Closing => "it was stopped".to_owned(),
         }
     }

@@ -24,7 +24,7 @@ pub enum InvalidTransaction {
         #[source]
         source: EventNameError,
     },
-    #[error("timestamp {timestamp_ns} ns lies beyond the year 2262")]
+    #[error("timestamp {timestamp_ns} ns is after the year 2262")]
     Timestamp { timestamp_ns: u64 },
     #[error("{field} of {len} bytes is too large to encode")]
     FieldTooLarge { field: &'static str, len: usize },
@@ -34,9 +34,9 @@ pub enum InvalidTransaction {
     SelectorMismatch { partition_key: Uuid, selector: Uuid },
     #[error("partition key {partition_key} belongs to partition {expected}, not to {found}")]
     WrongPartition { partition_key: Uuid, expected: u16, found: u16 },
-    #[error("there is no event {event} among {count}")]
+    #[error("event {event} does not exist: the transaction has {count} events")]
     NoSuchEvent { event: usize, count: usize },
-    #[error("event {event} has an {what}, which this version cannot honour yet; use event ids")]
+    #[error("event {event} has an {what}, which this version does not support; use event ids")]
     Reserved { event: usize, what: &'static str },
     #[error("the extension of event {event} is not valid")]
     Extension {
@@ -85,19 +85,21 @@ pub enum AppendError {
     FileLimit,
     #[error("bucket {bucket_id} is read-only after a disk error: {cause}")]
     ReadOnly { bucket_id: u16, cause: String },
-    #[error("what this append depends on could not be read")]
+    #[error("failed to read the stored events needed to validate the append")]
     Read(#[source] ReadError),
     /// In a cluster: whether it was stored, a retry with the same event ids tells, wherever the bucket is led now.
-    #[error("bucket {bucket_id} is not led by this node")]
+    #[error("this node is not the leader of bucket {bucket_id}")]
     NotLeader { bucket_id: u16 },
     /// In a cluster: its leader was replaced, or had to get back from another node what it depends on. Appends that came
     /// after this one are stored, so it is not tried again.
-    #[error("a later append to partition {partition_id} came first")]
+    #[error("not stored: a later append to partition {partition_id} overtook this one; retry")]
     Outrun { partition_id: u16 },
-    #[error("no node leads bucket {bucket_id}: nothing was tried within {waited:?}")]
+    #[error("bucket {bucket_id} had no leader for {waited:?}; nothing was stored, retry later")]
     NoLeader { bucket_id: u16, waited: Duration },
     /// Stored or not, nobody knows yet; a retry with the same event ids tells.
-    #[error("no certainty from bucket {bucket_id} within {waited:?}: {cause}")]
+    #[error(
+        "the outcome of the append to bucket {bucket_id} is unknown after {waited:?}: {cause}; retry with the same event ids"
+    )]
     OutcomeUnknown { bucket_id: u16, waited: Duration, cause: String },
 }
 
@@ -138,11 +140,11 @@ pub enum ReadError {
         #[source]
         source: DiskError,
     },
-    #[error("no node leads bucket {bucket_id}: what is committed is not known")]
+    #[error("bucket {bucket_id} has no leader to confirm which events are committed; retry later")]
     NoLeader { bucket_id: u16 },
     #[error("partition {partition_id} does not exist: this database has partitions 0 to {last}")]
     NoSuchPartition { partition_id: u16, last: u16 },
-    #[error("the database was closed: there will be no more events")]
+    #[error("the database was closed; no more events will be delivered")]
     Closed,
 }
 
@@ -161,26 +163,26 @@ pub enum OpenError {
     Fixed { name: &'static str, configured: u64, stored: u64 },
     #[error("data directory {dir} needs format {needs}, this version reads 1.x", dir = dir.display())]
     Format { dir: PathBuf, needs: String },
-    #[error("manifest of {dir} is damaged: {cause}; `sierradb repair {dir} --manifest --accept` rebuilds it", dir = dir.display())]
+    #[error("manifest of {dir} is corrupt or missing: {cause}; rebuild it from the segment files with `sierradb repair {dir} --manifest --accept`", dir = dir.display())]
     Manifest { dir: PathBuf, cause: String },
     #[error(
-        "data directory {dir} belongs to a cluster: bucket {bucket_id} has {voters} voters", dir = dir.display()
+        "data directory {dir} belongs to a cluster: bucket {bucket_id} has {voters} voters; it can only be opened by a node of that cluster", dir = dir.display()
     )]
     Clustered { dir: PathBuf, bucket_id: u16, voters: usize },
     #[error(
-        "data directory {dir} holds replica {found} of bucket {bucket_id} with voters {voters:?}, which is not what this node is configured for", dir = dir.display()
+        "data directory {dir} holds replica {found} of bucket {bucket_id} with voters {voters:?}, which does not match this node's configuration; check `dir` and the cluster settings", dir = dir.display()
     )]
     OtherMembers { dir: PathBuf, bucket_id: u16, found: u64, voters: Vec<u64> },
     #[error(
-        "the index of segment {segment} of bucket {bucket_id} was built again and cannot be read back: is the disk sound?"
+        "failed to read back the rebuilt index of segment {segment} of bucket {bucket_id}; check the disk, then restart"
     )]
     Index { bucket_id: u16, segment: u64, source: Box<dyn std::error::Error + Send + Sync> },
     #[error(
-        "a repair of bucket {bucket_id} was interrupted: `sierradb repair {dir} --bucket {bucket_id}` finishes it", dir = dir.display()
+        "a repair of bucket {bucket_id} was interrupted; finish it with `sierradb repair {dir} --bucket {bucket_id}`", dir = dir.display()
     )]
     Repairing { dir: PathBuf, bucket_id: u16 },
     #[error(
-        "data directory {dir} is incomplete: the log of bucket {bucket_id} went up to {noted}, and {found}; put {file} and all behind it back into {path}, or accept the loss: `sierradb repair {dir} --bucket {bucket_id} --accept-tail-loss`", dir = dir.display(), path = path.display()
+        "data directory {dir} is incomplete: the log of bucket {bucket_id} went up to {noted}, but {found}; restore {file} and all later files to {path}, or accept the loss of their events: `sierradb repair {dir} --bucket {bucket_id} --accept-tail-loss`", dir = dir.display(), path = path.display()
     )]
     Incomplete {
         dir: PathBuf,
@@ -191,15 +193,15 @@ pub enum OpenError {
         file: Box<str>,
     },
     #[error(
-        "data directory {dir} has lost its manifest and all buckets, which held events: put them back, or remove {notes} to begin anew", dir = dir.display(), notes = notes.display()
+        "data directory {dir} has lost its manifest and all buckets, which held events; restore them, or remove {notes} to start with an empty database", dir = dir.display(), notes = notes.display()
     )]
     Emptied { dir: PathBuf, notes: PathBuf },
     #[error("a restore into {dir} was interrupted: run the same `sierradb restore` again", dir = dir.display())]
     Restoring { dir: PathBuf },
-    #[error("{dir} is a backup: `sierradb restore {dir} <new directory>` makes a data directory of it", dir = dir.display())]
+    #[error("{dir} is a backup, not a data directory; restore it with `sierradb restore {dir} <new directory>`", dir = dir.display())]
     Backup { dir: PathBuf },
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("a task of the start ended early")]
+    #[error("startup was interrupted: a recovery task ended unexpectedly")]
     Interrupted,
 }

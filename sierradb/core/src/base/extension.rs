@@ -365,27 +365,27 @@ impl<'a> Iterator for Entries<'a> {
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum ExtensionError {
-    #[error("extension type {kind:#06x} has {len} bytes, allowed are {min} to {max}")]
+    #[error("extension type {kind:#06x} has {len} bytes, but must have {min} to {max}")]
     Length { kind: u16, len: usize, min: usize, max: usize },
     #[error("a tag is not UTF-8")]
     TagText,
-    #[error("an event has at most {limit} tags")]
+    #[error("an event can have at most {limit} tags")]
     TooManyTags { limit: usize },
-    #[error("extension type {kind:#06x} is there already")]
+    #[error("extension type {kind:#06x} is already set")]
     Repeated { kind: u16 },
-    #[error("extension type {kind:#06x} belongs to the first event of a transaction")]
+    #[error("extension type {kind:#06x} is only allowed on the first event of a transaction")]
     FirstEventOnly { kind: u16 },
     #[error("extension type {kind:#06x} is not known to this release and cannot be written")]
     NotWritable { kind: u16 },
     #[error(
-        "extension type {kind:#06x} is not known to this release; without it the event cannot be shown"
+        "extension type {kind:#06x} is not known to this release and is required to read the event; upgrade SierraDB"
     )]
     MustKnow { kind: u16 },
-    #[error("the extensions of an event have {len} bytes, allowed are {MAX_EXTENSIONS_LEN}")]
+    #[error("the extensions of an event have {len} bytes, but the limit is {MAX_EXTENSIONS_LEN}")]
     TooLong { len: usize },
-    #[error("extension type {kind:#06x} behind {previous:#06x}: not in order")]
+    #[error("extension type {kind:#06x} is out of order after {previous:#06x}")]
     Order { previous: u16, kind: u16 },
-    #[error("an extension leads out of its area, {available} bytes left")]
+    #[error("an extension is truncated: only {available} bytes are left")]
     Short { available: usize },
 }
 

@@ -14,7 +14,7 @@ const CHECKSUM: &str = "crc32c = ";
 /// Why bytes are not such a file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinesError {
-    #[error("it is not UTF-8")]
+    #[error("the file is not valid UTF-8")]
     NotText,
     #[error("line {line} is not `key = value`")]
     Line { line: usize },
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn what_is_no_such_file_says_why() {
         let told = |bytes: &[u8]| decode(bytes).unwrap_err().to_string();
-        assert_eq!(told(&[0xff]), "it is not UTF-8");
+        assert_eq!(told(&[0xff]), "the file is not valid UTF-8");
         assert_eq!(told(b"format = 1\n"), "the checksum line is missing");
         assert_eq!(told(&encode("format\n")), "line 1 is not `key = value`");
         assert_eq!(told(&encode("a = 1\na = 2\n")), "key a appears twice");

@@ -149,7 +149,11 @@ impl Bucket {
 
     /// A write or sync failed, by whichever task: the bucket takes no more appends until the process restarts.
     pub(crate) fn poison(&self, cause: &str) {
-        tracing::error!(bucket = self.id, cause, "the bucket is read-only after a disk error");
+        tracing::error!(
+            bucket = self.id,
+            cause,
+            "the bucket is read-only after a disk error; acknowledged events were synced before it. Check the disk, then restart"
+        );
         let now = self.io.clock().now();
         self.with_admission(|admission, _, answers: &mut Answers| {
             admission.poison(cause, now, answers);
@@ -176,7 +180,7 @@ impl Bucket {
 
     /// There is no room for what was planned and not written, or it must not be written any more.
     pub(crate) fn refuse_unwritten(&self, start: PlanStart, health: Health) {
-        tracing::warn!(bucket = self.id, ?health, "appends are refused");
+        tracing::warn!(bucket = self.id, ?health, "refusing new and unwritten appends");
         self.with_admission(|admission, _, answers| {
             admission.refuse_unwritten(start, health, answers);
             Wakes::default()

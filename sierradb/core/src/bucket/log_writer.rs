@@ -150,7 +150,7 @@ impl LogWriter {
         }
         self.unmarked += 1;
         if std::mem::take(&mut self.is_waiting) {
-            tracing::info!(bucket = self.bucket.id, "the log goes on");
+            tracing::info!(bucket = self.bucket.id, "log writes resumed");
         }
     }
 
@@ -183,7 +183,7 @@ impl LogWriter {
             return Err(if is_full { Failure::NoSpace(error) } else { Failure::Disk(error) });
         };
         if !std::mem::replace(&mut self.is_waiting, true) {
-            tracing::warn!(bucket = self.bucket.id, %error, "the log waits: give it disk space, or raise the limit of open files");
+            tracing::warn!(bucket = self.bucket.id, %error, "log writes are paused and resume automatically; free disk space or raise the open file limit (ulimit -n)");
         }
         if self.bucket.io.timeout(pause, self.bucket.closing.cancelled()).await.is_some() {
             return Err(Failure::Closed { cause: error.to_string() });
@@ -247,7 +247,7 @@ impl LogWriter {
         });
         if let Err(error) = saved.await {
             let bucket = self.bucket.id;
-            tracing::warn!(bucket, %error, "state not noted; the next start takes longer");
+            tracing::warn!(bucket, %error, "failed to save the bucket state at shutdown; no events are lost, but the next startup may take longer");
         }
     }
 }

@@ -50,14 +50,14 @@ pub(crate) struct Laid {
 pub(crate) enum SealError {
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("the segment was not cut to its length: {0}")]
+    #[error("failed to truncate the segment to its used length: {0}")]
     Cut(#[source] DiskError),
     #[error(transparent)]
     Scan(ScanError),
     /// The disk may read them later, or once they are written again.
-    #[error("frames from offset {offset} on: {source}")]
+    #[error("failed to read the frames from offset {offset}: {source}")]
     Unreadable { offset: u64, source: DiskError },
-    #[error("events of the frame at offset {offset}: {cause}")]
+    #[error("failed to decode the events of the frame at offset {offset}: {cause}")]
     Events { offset: u64, cause: String },
     #[error(transparent)]
     Build(#[from] BuildError),
@@ -228,7 +228,7 @@ pub(crate) async fn seal_next(
     io.mark(site!("segment.sealed"));
     let checkpoint = dir.join(SegmentFile::Checkpoint.name(file.number));
     if let Err(error) = io.disk().remove(&checkpoint).await {
-        tracing::debug!(bucket = bucket.id, segment = file.number, %error, "checkpoint left");
+        tracing::debug!(bucket = bucket.id, segment = file.number, %error, "failed to remove the checkpoint of a sealed segment");
     }
     Ok(true)
 }

@@ -165,7 +165,7 @@ impl Writer {
 
     /// Nothing could be written for lack of space: takes the planned entries back.
     async fn refuse(&mut self, error: &DiskError) {
-        tracing::warn!(bucket = self.bucket.id, %error, "no space for the log");
+        tracing::warn!(bucket = self.bucket.id, %error, "failed to extend the log; free disk space, or raise the file size limit (ulimit -f) and restart");
         self.io.mark(site!("append.refused_full"));
         let health = if error.exceeds_file_size() {
             Health::FileLimit

@@ -168,13 +168,13 @@ pub(crate) struct Delta<'a> {
 /// Why bytes are not the next delta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DeltaError {
-    #[error("delta needs {needed} bytes, {available} are there")]
+    #[error("truncated delta: {needed} bytes needed, {available} available")]
     Short { needed: usize, available: usize },
-    #[error("delta: checksum {actual:#010x}, stored {stored:#010x}")]
+    #[error("delta checksum mismatch (stored {stored:#010x}, actual {actual:#010x})")]
     Checksum { stored: u32, actual: u32 },
     #[error("delta starts at event {found} of the segment, expected {expected}")]
     Order { found: u32, expected: u32 },
-    #[error("delta contradicts itself or those before it: {what}, {left} bytes before its end")]
+    #[error("inconsistent delta: {what}, {left} bytes before its end")]
     Content { what: &'static str, left: usize },
 }
 
@@ -248,15 +248,14 @@ impl<'a> Delta<'a> {
         let mut events = Vec::new();
         while !reader.left.is_empty() {
             let frame = reader.frame(&mut events)?;
-            reader
-                .require(frame.offset <= self.end.last_frame_offset, "a frame behind the last")?;
+            reader.require(frame.offset <= self.end.last_frame_offset, "a frame past the end")?;
             reader.index.push_recalled(frame, &events);
         }
         let read = reader.index.len() - self.first_ordinal;
-        reader.require(read == self.events, "another number of events than it says")?;
+        reader.require(read == self.events, "wrong event count")?;
         reader.require(
             self.end.last_frame_offset < self.end.end_offset,
-            "an end before its last frame",
+            "end offset before the last frame",
         )
     }
 }
@@ -276,7 +275,7 @@ impl Recall {
     /// # Errors
     /// If the deltas contradict each other: scan the segment.
     pub(crate) fn finish(mut self) -> Result<LiveIndex, DeltaError> {
-        let twice = DeltaError::Content { what: "a new stream that is known", left: 0 };
+        let twice = DeltaError::Content { what: "a known stream marked as new", left: 0 };
         self.0.end_recall().then_some(self.0).ok_or(twice)
     }
 }
@@ -311,7 +310,7 @@ impl<'a> Reader<'a, '_> {
         let partition = partition.ok_or_else(|| self.error("no partition"))?;
         let span = self.index.partition_span(partition);
         let expected_sequence = span.map(|span| span.next_sequence);
-        self.require(span.is_none() == is_new_partition, "a partition both new and known")?;
+        self.require(span.is_none() == is_new_partition, "a known partition marked as new")?;
         let first_sequence =
             given_sequence.or(expected_sequence).ok_or_else(|| self.error("no sequence"))?;
         self.require(first_sequence <= MAX_FIRST || !is_new_partition, "a sequence out of range")?;
@@ -384,7 +383,7 @@ impl<'a> Reader<'a, '_> {
                 return Ok(value);
             }
         }
-        Err(self.error("a number without end"))
+        Err(self.error("an unterminated number"))
     }
 
     fn u32(&mut self) -> Result<u32, DeltaError> {
@@ -392,14 +391,14 @@ impl<'a> Reader<'a, '_> {
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], DeltaError> {
-        let (array, left) = self.left.split_first_chunk().ok_or_else(|| self.error("cut short"))?;
+        let (array, left) = self.left.split_first_chunk().ok_or_else(|| self.error("truncated"))?;
         self.left = left;
         Ok(*array)
     }
 
     fn bytes(&mut self, len: usize) -> Result<&'a [u8], DeltaError> {
         let (bytes, left) =
-            self.left.split_at_checked(len).ok_or_else(|| self.error("cut short"))?;
+            self.left.split_at_checked(len).ok_or_else(|| self.error("truncated"))?;
         self.left = left;
         Ok(bytes)
     }

@@ -43,7 +43,7 @@ impl Recalled {
         }
         let marker = bytes.get(PAGE_LEN..).and_then(SyncMarker::latest);
         let recalled = Self::from_deltas(bytes, expected.hash_seed).unwrap_or_else(|_| {
-            tracing::warn!(segment = expected.segment, "checkpoint does not fit; scanning instead");
+            tracing::warn!(segment = expected.segment, "ignoring an inconsistent checkpoint and replaying the whole segment; no events are affected");
             nothing
         });
         Self { marker, ..recalled }

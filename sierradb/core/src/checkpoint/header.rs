@@ -41,11 +41,11 @@ pub(crate) struct CheckpointHeader {
 pub(crate) enum CheckpointHeaderError {
     #[error("checkpoint header has {available} bytes instead of 4096")]
     Short { available: usize },
-    #[error("checkpoint header: checksum {actual:#010x}, stored {stored:#010x}")]
+    #[error("checkpoint header checksum mismatch (stored {stored:#010x}, actual {actual:#010x})")]
     Checksum { stored: u32, actual: u32 },
     #[error("not a checkpoint file: it begins with {found:#018x}")]
     Magic { found: u64 },
-    #[error("checkpoint format {major}.x is newer than this version, which knows 1.x")]
+    #[error("unsupported checkpoint format {major}.x; this version reads 1.x")]
     Version { major: u16 },
     #[error("checkpoint header: a reserved byte is not zero")]
     Reserved,

@@ -47,7 +47,7 @@ impl SyncMarkers {
     /// Notes that the segment with this header was durable up to `end`.
     pub(crate) async fn note(&mut self, header: &SegmentHeader, end: DurableEnd) {
         if let Err(error) = self.write(header, end).await {
-            tracing::debug!(dir = %self.dir.display(), %error, "witness not written");
+            tracing::debug!(dir = %self.dir.display(), %error, "failed to write a sync marker");
             self.ring = None;
         }
     }
@@ -67,7 +67,7 @@ impl SyncMarkers {
             }
             Err(error) if !error.lacks_handles() => {
                 // It could not be written, now or before, and is not written to again. A start does without it.
-                tracing::warn!(%error, "a checkpoint is removed");
+                tracing::warn!(%error, "failed to clear sync markers; removing the checkpoint file instead. No events are affected; check the disk");
                 self.io.disk().remove(&path).await?;
                 self.io.disk().sync_dir(&self.dir).await
             }

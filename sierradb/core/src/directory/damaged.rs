@@ -38,7 +38,7 @@ pub(crate) async fn keep_copy(
     }
     if let Err(error) = store(io, dir, &format!("{segment:010}-{offset}.bin"), bytes).await {
         io.mark(site!("recovery.copy_left_out"));
-        tracing::warn!(segment, offset, %error, "no copy of the torn range was kept");
+        tracing::warn!(segment, offset, %error, "failed to save a copy of discarded log bytes in damaged/; continuing without it");
     }
     Ok(())
 }
@@ -52,7 +52,7 @@ async fn store(io: &Io, dir: &Path, name: &str, bytes: BytesMut) -> Result<(), D
     }
     let total: u64 = io.disk().list(&kept).await?.iter().map(|entry| entry.len).sum();
     if total.saturating_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX)) > MAX_DAMAGED_BYTES {
-        tracing::warn!(%name, total, "damaged/ is full: no copy was kept");
+        tracing::warn!(%name, total, "damaged/ has reached its size limit, so discarded log bytes were not copied; delete old files there to make room");
         return Ok(());
     }
     let file = io.disk().open(&kept.join(name), OpenOptions::OPEN_OR_CREATE).await?;

@@ -49,7 +49,7 @@ pub(crate) struct Ends {
 enum EndsError {
     #[error(transparent)]
     Lines(#[from] LinesError),
-    #[error("its format is not known")]
+    #[error("unknown file format")]
     Format,
     #[error("value '{value}' of {key} is not valid")]
     Value { key: String, value: String },
@@ -80,7 +80,7 @@ impl Ends {
             Err(error) => Err(error.to_string()),
         };
         let mut ends = decoded.unwrap_or_else(|cause| {
-            tracing::warn!(cause, "file `{ENDS_NAME}` is not readable; it is made anew");
+            tracing::warn!(cause, "failed to read file `{ENDS_NAME}`; it will be rebuilt. No events are affected, but this startup may not detect missing segment files");
             Self::default()
         });
         ends.infer(io, dir, held).await?;
@@ -231,8 +231,8 @@ pub(crate) async fn check(
         if last < end.place.0 && !mutant!(io, missing_log_passed) {
             io.mark(site!("recovery.segments_missing"));
             let found = match last {
-                0 => "none of it is there".to_owned(),
-                last => format!("it is there up to segment {last}"),
+                0 => "no segments were found".to_owned(),
+                last => format!("the last segment found is {last}"),
             };
             return Err(OpenError::Incomplete {
                 path: bucket_dir(dir, bucket_id),

@@ -51,11 +51,11 @@ pub(crate) enum ManifestError {
     Missing { key: &'static str },
     #[error("value '{value}' of {key} is not valid")]
     Value { key: &'static str, value: String },
-    #[error("it needs format {needs}")]
+    #[error("format {needs} is required")]
     Format { needs: String },
-    #[error("no database has such sizes: {rule}")]
+    #[error("invalid sizes: {rule}")]
     Sizes { rule: String },
-    #[error("a restore has not ended")]
+    #[error("a restore has not finished")]
     Restoring,
 }
 
@@ -201,7 +201,7 @@ impl Manifest {
             tracing::warn!(
                 configured = options.segment_size_bytes,
                 stored = self.segment_size_bytes,
-                "segment.size_bytes is fixed when a directory is created; its own value is used"
+                "segment.size_bytes is fixed when a data directory is created; ignoring the configured value and using the stored one"
             );
         }
         Ok(())
@@ -228,7 +228,7 @@ pub(crate) async fn raise_transaction_limit(
     match raised.store(io, dir).await {
         Ok(()) => *manifest = raised,
         Err(OpenError::Disk(error)) if error.kind == DiskErrorKind::NoSpace => {
-            tracing::warn!(%error, "append.max_transaction_bytes is raised once the disk has room, at a later start");
+            tracing::warn!(%error, "failed to raise append.max_transaction_bytes; the previous limit applies. Free disk space, then restart");
         }
         Err(error) => return Err(error),
     }

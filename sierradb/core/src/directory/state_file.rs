@@ -76,7 +76,7 @@ pub(crate) enum SlotError {
     Checksum { stored: u32, actual: u32 },
     #[error("not a state slot")]
     Magic,
-    #[error("state format {major}.x is not known, this version reads 1.x")]
+    #[error("unsupported state format {major}.x; this version reads 1.x")]
     Format { major: u16 },
     #[error("{count} member ids exceed the limit of 64")]
     Members { count: usize },

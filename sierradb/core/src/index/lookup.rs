@@ -159,7 +159,14 @@ impl SegmentSet {
     /// Notes damage of the log at a place, for operators.
     pub(crate) fn note_damage(&self, segment: u64, offset: u64, cause: &str) {
         if self.damages.note(segment, offset, cause) {
-            tracing::error!(bucket = self.bucket_id, segment, offset, cause, "damage in the log");
+            tracing::error!(
+                bucket = self.bucket_id,
+                segment,
+                offset,
+                cause,
+                "corruption in the log: acknowledged events at this offset cannot be read. A cluster repairs them from another \
+                 replica; on a single node, restore a backup, or stop the server and run `sierradb repair`"
+            );
         }
     }
 
@@ -167,7 +174,15 @@ impl SegmentSet {
     pub(crate) fn recall_damages(&self, places: Vec<DamagedPlace>) {
         if let Some(DamagedPlace { segment, offset, cause }) = places.first() {
             let (bucket, count) = (self.bucket_id, places.len());
-            tracing::warn!(bucket, count, segment, offset, cause, "places are known to be damaged");
+            tracing::warn!(
+                bucket,
+                count,
+                segment,
+                offset,
+                cause,
+                "the log has known corruption (first location shown); a cluster repairs it from another replica. On a single \
+                 node, restore a backup, or stop the server and run `sierradb repair`"
+            );
         }
         self.damages.recall(places);
     }
@@ -467,7 +482,7 @@ impl SegmentSet {
     pub(crate) fn run_failed(&self, run: &Run, error: &IndexError) {
         if run.fail_for(error) {
             let error = error as &dyn std::error::Error;
-            tracing::warn!(bucket = self.bucket_id, segments = %run.span, error, "merged index not usable");
+            tracing::warn!(bucket = self.bucket_id, segments = %run.span, error, "failed to read a merged index; using the segment indexes until it is rebuilt. No events are affected");
             self.sources_changed.notify_waiters();
         }
     }

@@ -41,7 +41,7 @@ pub(crate) async fn extend_checkpoint(bucket: &Bucket, dir: &Path, is_idle: bool
         Ok(()) => bucket.io.mark(site!("checkpoint.extended")),
         // Later deltas stay unread behind the hole: the next start reads more of the log, that is all.
         Err(error) => {
-            tracing::warn!(bucket = bucket.id, segment = file.number, %error, "no checkpoint");
+            tracing::warn!(bucket = bucket.id, segment = file.number, %error, "failed to write a checkpoint; no events are affected, but the next startup may take longer");
         }
     }
 }

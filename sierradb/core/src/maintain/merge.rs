@@ -61,7 +61,7 @@ pub(super) async fn adopt_runs(indexes: &Indexes, open: &OpenBucket) {
             Err(error) => {
                 bucket.io.mark(site!("index.run_refused"));
                 let error = &error as &dyn Error;
-                tracing::info!(bucket = bucket.id, segments = %span, error, "merging an index again");
+                tracing::info!(bucket = bucket.id, segments = %span, error, "failed to open a merged index; it will be rebuilt");
             }
         }
     }
@@ -152,7 +152,7 @@ impl Merger<'_> {
         let is_first = self.indexes.merge_retries().failed(*id, span, io.clock().now());
         if is_first && !self.stop.is_cancelled() {
             let error = error as &dyn Error;
-            tracing::warn!(bucket = id, segments = %span, error, "indexes not merged; trying again");
+            tracing::warn!(bucket = id, segments = %span, error, "failed to merge indexes; retrying. No events are affected, but lookups may be slower");
         }
     }
 
@@ -180,7 +180,7 @@ impl Merger<'_> {
             }
         }
         let is_added = self.bucket.segment_set.change_sealed(|sealed| sealed.add(source));
-        is_added.then_some(()).ok_or(MergeError::GivenUp { why: "an input was built again" })
+        is_added.then_some(()).ok_or(MergeError::GivenUp { why: "an input index was rebuilt" })
     }
 
     /// A run of `bytes`, of which some are `written`, must leave as much to appends as all runs take.
@@ -192,7 +192,7 @@ impl Merger<'_> {
         let others: u64 = self.indexes.buckets.each().map(|open| of_bucket(&open.bucket)).sum();
         let needed = bytes.saturating_sub(written) + bytes + others;
         let has_room = free.saturating_sub(self.indexes.min_free_bytes) >= needed;
-        has_room.then_some(()).ok_or(MergeError::GivenUp { why: "the disk has too little space" })
+        has_room.then_some(()).ok_or(MergeError::GivenUp { why: "not enough free disk space" })
     }
 }
 
@@ -217,7 +217,7 @@ impl Output for Paced<'_> {
             self.merger.check_space(self.expected_bytes, self.draft.len).await?;
         }
         let paused = stop.run_until_cancelled(clock.sleep_until(due)).await;
-        paused.ok_or(MergeError::GivenUp { why: "the store closes" })
+        paused.ok_or(MergeError::GivenUp { why: "the database is shutting down" })
     }
 
     fn file(&self) -> &dyn File {
@@ -250,7 +250,7 @@ async fn remove_unused(bucket: &Bucket, dir: &Path, names: Vec<String>) {
         if Span::parse(&name).is_none_or(|span| !used.contains(&span))
             && let Err(error) = bucket.io.disk().remove(&dir.join(name)).await
         {
-            tracing::debug!(bucket = bucket.id, %error, "merged index left");
+            tracing::debug!(bucket = bucket.id, %error, "failed to remove an unused merged index");
         }
     }
 }

@@ -43,7 +43,7 @@ impl Notes {
         }
         match ends.store(&self.io, &self.dir).await {
             Ok(()) => *noted = ends,
-            Err(error) => tracing::warn!(%error, "where the logs end is not noted"),
+            Err(error) => tracing::warn!(%error, "failed to save log end positions; will retry"),
         }
     }
 
@@ -66,7 +66,7 @@ impl Notes {
         let damages = &bucket.segment_set.damages;
         let Some(places) = damages.take_changed() else { return };
         if let Err(error) = damage_notes::store(&self.io, dir, &places).await {
-            tracing::warn!(bucket = bucket.id, %error, "damaged places are not noted");
+            tracing::warn!(bucket = bucket.id, %error, "failed to save the list of corrupt locations; will retry");
             damages.not_kept();
         }
     }
@@ -91,7 +91,7 @@ pub(super) async fn look_again(bucket: &Bucket) {
     let Some((segment, offset)) = damages.next_to_read() else { return };
     if is_sound(&bucket.segment_set, (segment, offset)).await {
         bucket.io.mark(site!("damage.sound_again"));
-        tracing::info!(bucket = bucket.id, segment, offset, "a damaged place is sound again");
+        tracing::info!(bucket = bucket.id, segment, offset, "a corrupt location is intact again");
         damages.forget((segment, offset));
     }
 }

@@ -138,13 +138,13 @@ impl Maintenance {
                 let outcome = match mend(bucket, dir, &self.cache, segment).await {
                     Ok(()) => Outcome::Rebuilt,
                     Err(error) if error.may_pass() => {
-                        tracing::warn!(bucket = bucket.id, segment, %error, "index not rebuilt yet");
+                        tracing::warn!(bucket = bucket.id, segment, %error, "failed to rebuild a corrupt index; reads that need it may fail until a retry succeeds. Check the disk");
                         note(bucket, segment, &error);
                         self.io.sleep(INDEX_REBUILD_PAUSE).await;
                         if error.is_shortage() { Outcome::Shortage } else { Outcome::Failed }
                     }
                     Err(error) => {
-                        tracing::error!(bucket = bucket.id, segment, %error, "index not rebuilt");
+                        tracing::error!(bucket = bucket.id, segment, %error, "failed to rebuild a corrupt index; reads that need it will fail. Stop the server and run `sierradb verify`");
                         note(bucket, segment, &error);
                         Outcome::Hopeless
                     }
@@ -254,14 +254,15 @@ impl Kept {
         let may_pass = error.may_pass() || is_mended;
         if !may_pass || (attempts >= SEAL_ATTEMPTS && !error.is_shortage()) {
             io.mark(site!("segment.seal_hopeless"));
-            tracing::error!(bucket, segment, attempts, %error, "segment not sealed: appends refused");
+            tracing::error!(bucket, segment, attempts, %error, "failed to seal a segment; the bucket refuses appends but serves reads. Check the disk, run `sierradb verify` on \
+                 the stopped server, then restart");
             self.open.bucket.stop_appends(&format!("segment {segment} cannot be sealed: {error}"));
             return;
         }
         if attempts == 1 {
-            tracing::warn!(bucket, segment, %error, "segment not sealed; trying again");
+            tracing::warn!(bucket, segment, %error, "failed to seal a segment; retrying. Appends to the bucket will stall if this persists");
         } else {
-            tracing::debug!(bucket, segment, attempts, %error, "segment not sealed; trying again");
+            tracing::debug!(bucket, segment, attempts, %error, "failed to seal a segment; retrying");
         }
         let doubled = SEAL_RETRY_INTERVAL.saturating_mul(1 << (attempts - 1).min(16));
         let not_before = io.clock().now() + doubled.min(SEAL_RETRY_MAX);

@@ -202,7 +202,7 @@ impl Scrub {
             (state.passes, state.last_in_bucket) = (state.passes + 1, None);
             state.haste = if state.haste == Haste::Begun { Haste::No } else { state.haste };
             drop(state);
-            tracing::info!("the scrub has read all segments");
+            tracing::info!("scrub pass finished");
         }
     }
 
@@ -287,7 +287,7 @@ impl Scrub {
             }
             match reader.next().await {
                 Ok(Some(_)) => {}
-                Ok(None) => return Err(Finding::at(offset, "the file ends")),
+                Ok(None) => return Err(Finding::at(offset, "unexpected end of file")),
                 Err(ScanError::Bad(bad)) => return Err(Finding::at(offset, bad.told())),
                 Err(ScanError::Disk(error)) => return Err(Finding::at(offset, error)),
             }
@@ -317,7 +317,7 @@ impl Scrub {
         let text = format!("format = {FORMAT}\nbucket = {bucket}\nsegment = {segment}\n");
         let stored = self.io.replace_file(&self.dir, SCRUB_NAME, lines::encode(&text)).await;
         if let Err(error) = stored {
-            tracing::warn!(%error, "how far the scrub has come is not noted");
+            tracing::warn!(%error, "failed to save scrub progress; after a restart the scrub may repeat some segments");
         }
     }
 

@@ -130,7 +130,7 @@ impl SpaceWatch {
             return;
         }
         // The writer meets the same error when it needs the space, and answers for it.
-        tracing::debug!(bucket = bucket.id, %error, "no space made ready");
+        tracing::debug!(bucket = bucket.id, %error, "failed to preallocate log space");
         if error.kind != DiskErrorKind::NoSpace {
             self.io.mark(site!("space.prepare_failed"));
         }
@@ -140,7 +140,7 @@ impl SpaceWatch {
     fn stop_all(&self) {
         for open in self.buckets.each().filter(|open| !open.bucket.is_read_only()) {
             open.bucket.poison(&format!(
-                "{dir} was moved, removed or replaced while the server ran",
+                "{dir} was moved, removed or replaced while the server was running",
                 dir = self.dir.display()
             ));
             open.space.stop();
@@ -170,18 +170,19 @@ impl SpaceWatch {
             admission.set_space(health);
             let is_full = matches!(admission.health(), Health::Full { .. });
             drop(admission);
+            let bucket = bucket.id;
             match (was_full, is_full) {
                 (false, true) => {
                     self.io.mark(site!("space.low"));
                     tracing::warn!(
-                        bucket = bucket.id,
+                        bucket,
                         free_bytes,
-                        "disk nearly full: appends refused"
+                        "disk nearly full; refusing appends until space is freed (see storage.min_free_bytes). Reads continue"
                     );
                 }
                 (true, false) => {
                     self.io.mark(site!("space.returned"));
-                    tracing::info!(bucket = bucket.id, free_bytes, "space returned: appends again");
+                    tracing::info!(bucket, free_bytes, "disk space available; accepting appends");
                 }
                 (true, true) | (false, false) => {}
             }

@@ -208,7 +208,7 @@ async fn places_of(
         bucket_id: segment_set.bucket_id(),
         segment: segment_set.read().last_sealed(),
         offset: 0,
-        cause: format!("no index knows position {anchor} of {}", describe(source)),
+        cause: format!("no index has an entry for position {anchor} of {}", describe(source)),
     })
 }
 

@@ -118,7 +118,7 @@ pub(crate) async fn recover(
     for _ in 1..START_READ_ATTEMPTS {
         match recover_once(io, bucket_id, settings, Unreadable::Fails).await {
             Err(OpenError::Disk(error)) if error.is_unreadable() => {
-                tracing::warn!(bucket = bucket_id, %error, "reading the log once more");
+                tracing::warn!(bucket = bucket_id, %error, "failed to read the log during recovery; retrying");
                 io.sleep(START_READ_PAUSE).await;
             }
             outcome => return outcome,
@@ -182,14 +182,17 @@ async fn read_state(
             state
         }
         Found::Nothing if is_shared && has_begun().await? => {
-            tracing::error!(bucket = bucket_id, "the state file is gone");
+            tracing::error!(
+                bucket = bucket_id,
+                "the state file with this replica's votes is missing; the replica keeps its log and is suspended until the leader adds it back"
+            );
             State { flags: FLAG_QUARANTINED, ..fresh }
         }
         Found::Nothing => {
             if has_segments(io, dir).await? {
                 tracing::warn!(
                     bucket = bucket_id,
-                    "the state file is gone: made anew from the log"
+                    "the state file is missing; rebuilding it from the log. No action is needed"
                 );
             }
             let mut slots = Slots::open(io, dir, fresh).await?;
@@ -202,7 +205,7 @@ async fn read_state(
         Found::BothDamaged | Found::Unreadable(_) => {
             tracing::warn!(
                 bucket = bucket_id,
-                "both state slots are damaged: made anew from the log"
+                "both copies in the state file are corrupt; rebuilding it from the log. In a cluster, the replica is suspended until the leader adds it back"
             );
             io.mark(site!("recovery.both_slots_bad"));
             fresh.flags |= if is_shared { FLAG_QUARANTINED } else { 0 };

@@ -176,7 +176,7 @@ impl<'a> Replay<'a> {
             }
             Verdict::Torn => self.cut(candidate, 0..nonzero_end).await?,
             Verdict::CorruptMiddle { .. } | Verdict::CorruptTail => {
-                self.damaged(candidate.number, 0, "the segment header is damaged");
+                self.damaged(candidate.number, 0, "the segment header is corrupt");
                 self.write_again(candidate.number, expected, &candidate.file);
                 return Ok(None);
             }
@@ -221,7 +221,8 @@ impl<'a> Replay<'a> {
         let is_rolled = if self.damage.is_some() {
             false
         } else {
-            let cause = scanned.1.map_or_else(|| "the file ends".to_owned(), |bad| bad.told());
+            let cause =
+                scanned.1.map_or_else(|| "unexpected end of file".to_owned(), |bad| bad.told());
             if end.end_offset < checkpointed {
                 self.durable_index = self.durable_index.max(end.next_index);
             }
@@ -294,7 +295,7 @@ impl<'a> Replay<'a> {
                 Verdict::CleanEnd => {}
                 Verdict::Torn => self.cut(candidate, 0..nonzero_end).await?,
                 Verdict::CorruptMiddle { .. } | Verdict::CorruptTail => {
-                    self.damaged(candidate.number, 0, "the segment header is damaged");
+                    self.damaged(candidate.number, 0, "the segment header is corrupt");
                     return Ok(());
                 }
             }
@@ -424,7 +425,7 @@ impl<'a> Replay<'a> {
         let (verdict, tail_scan) = evidence.judge(self.io, (candidate, expected), later).await?;
         tracing::debug!(
             bucket = self.bucket_id, segment = candidate.number, offset = expected.end_offset,
-            ?verdict, nature = ?tail_scan.nature, "end of the log judged"
+            ?verdict, nature = ?tail_scan.nature, "classified the end of the log"
         );
         if mutant!(self.io, cut_any_bad_tail)
             && !matches!(tail_scan.nature, Nature::Zeros)
@@ -467,7 +468,12 @@ impl Replay<'_> {
         }
         self.io.mark(site!("recovery.torn_tail_zeroed"));
         let offset = torn.start;
-        tracing::info!(bucket = self.bucket_id, segment = candidate.number, offset, "torn end cut");
+        tracing::info!(
+            bucket = self.bucket_id,
+            segment = candidate.number,
+            offset,
+            "discarding an incomplete write at the end of the log; this node never acknowledged it"
+        );
         damaged::keep_copy(self.io, &self.dir, (candidate.number, &candidate.file), torn).await?;
         self.clear(candidate, offset).await
     }
@@ -519,7 +525,14 @@ impl Replay<'_> {
     }
 
     pub(super) fn damaged(&mut self, segment: u64, offset: u64, cause: &str) {
-        tracing::error!(bucket = self.bucket_id, segment, offset, cause, "damage in the log");
+        tracing::error!(
+            bucket = self.bucket_id,
+            segment,
+            offset,
+            cause,
+            "corruption in the log: acknowledged events from this offset on may be unavailable. A cluster restores them from the \
+             leader; on a single node the bucket is read-only until you restore a backup or run `sierradb repair`"
+        );
         self.io.mark(site!("recovery.damage"));
         let damage = Damage { segment, offset, cause: cause.to_owned() };
         self.damage.get_or_insert(damage);

@@ -138,7 +138,7 @@ impl ReplicaLog {
         match terms(&spans, start.last).await.map_err(disk)? {
             Ok(terms) => Ok(terms),
             Err(Hidden { segment, bad: BadFrame { offset, .. } }) => {
-                let (bucket_id, cause) = (self.bucket_id(), "it hides a term".to_owned());
+                let (bucket_id, cause) = (self.bucket_id(), "unreadable log entry term".to_owned());
                 segment_set.note_damage(segment, offset, &cause);
                 Err(ReadError::Damaged { bucket_id, segment, offset, cause })
             }

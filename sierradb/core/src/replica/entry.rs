@@ -28,11 +28,11 @@ pub struct ReplicaEntry {
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum EntryError {
-    #[error("the entry is damaged: {cause}")]
+    #[error("the log entry is corrupt: {cause}")]
     Damaged { cause: String },
-    #[error("the entry is of a kind that buckets do not have")]
+    #[error("the log entry is of a kind that cannot be replicated")]
     Kind,
-    #[error("entry {index} of term {term} came as entry {expected}")]
+    #[error("log entry {index} of term {term} was sent for another position (index {expected})")]
     Place { expected: u64, index: u64, term: u64 },
 }
 
@@ -103,7 +103,7 @@ impl ReplicaEntry {
         }
         let body = Bugs::default().body(&header, &frame)?;
         if usize::try_from(header.frame_len()) != Ok(frame.len()) {
-            let cause = format!("{} bytes for a frame of {}", frame.len(), header.frame_len());
+            let cause = format!("got {} bytes for a frame of {}", frame.len(), header.frame_len());
             return Err(EntryError::Damaged { cause });
         }
         check_body(&header, &body)?;
@@ -169,7 +169,7 @@ fn check_membership(header: &FrameHeader, mut body: &[u8]) -> Result<(), EntryEr
     if members.is_some_and(|it| it.replicas().count() <= MAX_CHANGED_MEMBERS) {
         return Ok(());
     }
-    Err(EntryError::Damaged { cause: "it names no members".to_owned() })
+    Err(EntryError::Damaged { cause: "invalid member list".to_owned() })
 }
 
 /// As [`ReplicaEntry::members`], of a frame that was checked.

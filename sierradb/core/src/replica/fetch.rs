@@ -147,7 +147,7 @@ impl ReplicaLog {
                 bucket_id: self.bucket_id(),
                 segment: 0,
                 offset: 0,
-                cause: format!("entry {index} of the log is not at hand"),
+                cause: format!("log entry {index} is not available"),
             }),
         }
     }

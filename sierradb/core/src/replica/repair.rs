@@ -44,10 +44,10 @@ pub struct Mender {
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum MendError {
     #[error(
-        "entry {index} of another node does not fit between its neighbours in segment {segment}"
+        "another node's copy of entry {index} does not match the adjacent entries in segment {segment}"
     )]
     Misfit { segment: u64, index: u64 },
-    #[error("the disk failed: {0}")]
+    #[error("disk error: {0}")]
     Disk(#[from] DiskError),
 }
 

@@ -55,7 +55,7 @@ impl Around {
         let len = buffer.len();
         match file.read_at(buffer, offset).await {
             (buffer, Err(error)) if error.is_unreadable() => {
-                tracing::warn!(%error, "reading around it");
+                tracing::warn!(%error, "failed to read part of a file; retrying page by page and skipping unreadable pages. Check the disk");
                 let (found, read) = self.by_pages(file, (buffer, len), offset).await;
                 let read = if self.has_read { read } else { Err(error) };
                 (found, read)

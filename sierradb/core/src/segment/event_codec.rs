@@ -423,10 +423,10 @@ pub(crate) enum EventError {
     #[error("event {position} has an empty stream id")]
     StreamId { position: u16 },
     /// Bytes behind the last event.
-    #[error("{trailing} bytes behind the last event")]
+    #[error("{trailing} unexpected bytes after the last event")]
     Trailing { trailing: usize },
     /// It cannot be shown.
-    #[error("extensions of event {position}")]
+    #[error("event {position} has invalid extensions")]
     Extensions {
         position: u16,
         #[source]

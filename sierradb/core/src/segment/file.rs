@@ -195,14 +195,14 @@ pub(crate) enum SegmentHeaderError {
     #[error("segment header needs {SEGMENT_HEADER_LEN} bytes, {available} available")]
     Short { available: usize },
     /// Not a segment; zeros if the header was never written.
-    #[error("segment magic {found:02x?}, expected {SEGMENT_MAGIC:02x?}")]
+    #[error("wrong segment magic {found:02x?}, expected {SEGMENT_MAGIC:02x?}")]
     Magic { found: [u8; 8] },
     /// The header changed since it was written.
-    #[error("segment header checksum {stored:08x}, bytes give {actual:08x}")]
+    #[error("segment header checksum mismatch (stored {stored:08x}, actual {actual:08x})")]
     Checksum { stored: u32, actual: u32 },
     /// Written by a later release.
     #[error(
-        "segment format {major}.{minor} (reserved field {reserved}), this release reads {MAJOR}.{MINOR}"
+        "unsupported segment format {major}.{minor} (reserved field {reserved}); this version reads {MAJOR}.{MINOR}"
     )]
     Version { major: u16, minor: u16, reserved: u16 },
     /// Written by a later release.
@@ -352,16 +352,16 @@ impl RolledSegment {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinkError {
     /// Not the next entry.
-    #[error("index {found}, expected {expected}")]
+    #[error("log index {found}, expected {expected}")]
     Index { expected: u64, found: u64 },
     /// Written after another frame.
-    #[error("chained to {found:08x}, expected {expected:08x}")]
+    #[error("broken checksum chain: the frame follows {found:08x}, expected {expected:08x}")]
     Chain { expected: u32, found: u32 },
     /// Terms never decrease.
-    #[error("term {found} after {last}")]
+    #[error("term {found} is lower than the previous term {last}")]
     Term { last: u64, found: u64 },
     /// Lies where the roll rule does not allow it.
-    #[error("{len} bytes at offset {offset} in a segment limited to {limit}")]
+    #[error("a frame of {len} bytes at offset {offset} exceeds the segment size of {limit}")]
     Place { offset: u64, len: u64, limit: u64 },
 }
 

@@ -218,7 +218,7 @@ pub(crate) enum ScanError {
 
 /// The first position of a segment at which the log does not go on.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("no frame of index {index} at offset {offset}")]
+#[error("no valid frame for log entry {index} at offset {offset}")]
 pub(crate) struct BadFrame {
     /// File offset.
     pub(crate) offset: u64,
@@ -260,7 +260,7 @@ pub(crate) enum ReadFrameError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// No valid frame there.
-    #[error("no frame at offset {offset}")]
+    #[error("no valid frame at offset {offset}")]
     Frame {
         offset: u64,
         #[source]

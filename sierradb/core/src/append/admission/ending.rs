@@ -124,7 +124,7 @@ impl Admission {
         let unknown = |begun: Mono| AppendError::OutcomeUnknown {
             bucket_id,
             waited: now.since(begun),
-            cause: "the disk has not answered".to_owned(),
+            cause: "timed out waiting for the commit".to_owned(),
         };
         self.commits.expire(now, &mut answers.wakers);
         for held in self.held.values_mut() {

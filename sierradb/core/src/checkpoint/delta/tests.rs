@@ -174,7 +174,7 @@ fn a_stream_that_is_new_twice_in_a_frame_is_refused() {
     body.splice(second..second + 3, [1, b'a']);
     let decoded = Delta::decode(&deltas[0]).unwrap();
     let error = applied(Delta { body: &body, ..decoded }).unwrap_err();
-    assert!(error.to_string().contains("a new stream that is known"), "{error}");
+    assert!(error.to_string().contains("a known stream marked as new"), "{error}");
 }
 
 #[test]

@@ -519,11 +519,11 @@ pub(crate) struct SegmentEnd {
 /// Facts that contradict each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BuildError {
-    #[error("frame at offset {offset} after one at {before}")]
+    #[error("frame at offset {offset} is out of order after offset {before}")]
     FrameOffset { before: u64, offset: u64 },
     #[error("frame with index {found} where {expected} was expected")]
     FrameIndex { expected: u64, found: u64 },
-    #[error("no hash is known of the id of an event of version {version}")]
+    #[error("the id hash of the event with version {version} is unknown")]
     UnknownId { version: u64 },
     #[error("event before the first frame")]
     EventWithoutFrame,
@@ -533,9 +533,9 @@ pub(crate) enum BuildError {
         "stream of partition {partition}: version {found} where {expected} was expected, at offset {offset}"
     )]
     Version { partition: u16, offset: u64, expected: u64, found: u64 },
-    #[error("stream id of {len} bytes at offset {offset}")]
+    #[error("invalid stream id of {len} bytes at offset {offset}")]
     StreamId { offset: u64, len: usize },
-    #[error("the segment ends with {field} {found}, its last frame says {expected}")]
+    #[error("mismatch at the end of the segment: {field} is {found}, expected {expected}")]
     End { field: &'static str, expected: u64, found: u64 },
     #[error("too many {what} for one index")]
     TooMany { what: &'static str },

@@ -49,7 +49,7 @@ impl SealedIndex {
                 return Err(IndexError::content(
                     section,
                     extent.first_page,
-                    "not as many entries as noted",
+                    "entry count differs from the footer",
                 ));
             }
         }
@@ -96,7 +96,7 @@ impl SealedIndex {
                 }
                 last = hash;
                 if filter.lacks(hash) {
-                    return Err(wrong("a stream its filter does not know"));
+                    return Err(wrong("a stream is missing from the filter"));
                 }
                 events += u64::from(entry.count);
                 self.check_list(List {
@@ -114,7 +114,7 @@ impl SealedIndex {
         Err(IndexError::content(
             Section::Streams,
             extent.first_page,
-            "streams do not add up to all events",
+            "stream event counts do not add up to the total",
         ))
     }
 
@@ -138,7 +138,7 @@ impl SealedIndex {
         if events == self.footer.events {
             return Ok(());
         }
-        Err(wrong("partitions do not add up to all events"))
+        Err(wrong("partition event counts do not add up to the total"))
     }
 
     /// Reads a list from its beginning, and from every entry of its skip table.
@@ -150,7 +150,7 @@ impl SealedIndex {
             for offset in &offsets {
                 if last.is_some_and(|last| *offset < last) {
                     let page = self.footer.extent(list.section).first_page;
-                    return Err(IndexError::content(list.section, page, "a list that falls"));
+                    return Err(IndexError::content(list.section, page, "unsorted offsets"));
                 }
                 last = Some(*offset);
             }
@@ -169,7 +169,7 @@ impl SealedIndex {
                 return Err(IndexError::content(
                     list.section,
                     page,
-                    "a skip entry that leads elsewhere",
+                    "a skip entry points to the wrong position",
                 ));
             }
             nth = nth.saturating_add(super::postings::SKIP_EVERY);

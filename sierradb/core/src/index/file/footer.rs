@@ -204,7 +204,7 @@ impl Footer {
             let sound =
                 filter.is_none_or(|shape| shape.is_sound() && u64::from(shape.len) == stored);
             if !sound {
-                return Err(FooterFault::Content { what: "a filter of impossible shape" });
+                return Err(FooterFault::Content { what: "invalid filter parameters" });
             }
         }
         Ok(())
@@ -216,11 +216,11 @@ impl Footer {
 pub(crate) enum FooterFault {
     #[error(transparent)]
     Page(#[from] PageFault),
-    #[error("begins with {found:02x?}")]
+    #[error("wrong magic number {found:02x?}")]
     Magic { found: [u8; 8] },
-    #[error("format {major}.{minor}, this program reads up to {MAJOR}.x")]
+    #[error("unsupported format {major}.{minor}; this version reads up to {MAJOR}.x")]
     Version { major: u16, minor: u16 },
-    #[error("{found} pages, the footer says {expected}")]
+    #[error("the file has {found} pages, but the footer says {expected}")]
     Length { expected: u32, found: u32 },
     #[error("{what}")]
     Content { what: &'static str },
@@ -327,10 +327,7 @@ mod tests {
         let large = content("a section larger than the file");
         assert_eq!(refused(|f| f.sections[0].pages = 9), large);
         assert_eq!(refused(|f| f.sections[4].entries = 1), large);
-        assert_eq!(
-            refused(|f| f.sections[5].entries = 11),
-            content("a filter of impossible shape")
-        );
+        assert_eq!(refused(|f| f.sections[5].entries = 11), content("invalid filter parameters"));
         let page = page_of(&sample());
         assert!(matches!(Footer::decode(&page, 5), Err(FooterFault::Page(_))));
     }

@@ -173,15 +173,15 @@ impl std::fmt::Display for Section {
 /// Why a page is not what was asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PageFault {
-    #[error("only {available} of {PAGE_LEN} bytes")]
+    #[error("truncated page: only {available} of {PAGE_LEN} bytes")]
     Short { available: usize },
-    #[error("checksum {stored:#010x}, computed {computed:#010x}")]
+    #[error("checksum mismatch (stored {stored:#010x}, actual {computed:#010x})")]
     Checksum { stored: u32, computed: u32 },
-    #[error("page version {found}, this program knows {PAGE_VERSION}")]
+    #[error("unsupported page version {found}, expected {PAGE_VERSION}")]
     Version { found: u8 },
     #[error("section {found}, expected {expected}")]
     OtherSection { expected: u8, found: u8 },
-    #[error("{found} entries where {capacity} fit")]
+    #[error("{found} entries exceed the page capacity of {capacity}")]
     Entries { found: usize, capacity: usize },
     #[error("{what}")]
     Content { what: &'static str },

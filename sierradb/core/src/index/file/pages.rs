@@ -26,12 +26,12 @@ const _: () = assert!(PAGE_LEN == 4096);
 /// Why an index does not answer. Answer from the segment then, and build the index again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum IndexError {
-    #[error("reading the index failed")]
+    #[error("failed to read the index")]
     Disk(#[from] DiskError),
     /// The last page: the file cannot be opened.
-    #[error("footer of the index")]
+    #[error("invalid index footer")]
     Footer(#[source] FooterFault),
-    #[error("page {page} of the index, section {section}")]
+    #[error("corrupt index page {page} (section {section})")]
     Damaged {
         section: Section,
         page: u32,
@@ -39,7 +39,7 @@ pub(crate) enum IndexError {
         fault: PageFault,
     },
     /// A sound file that belongs to another segment, or to another state of this one.
-    #[error("index with {field} {found}, the segment has {expected}")]
+    #[error("the index does not match its segment: {field} is {found}, expected {expected}")]
     Mismatch { field: &'static str, expected: u64, found: u64 },
 }
 

@@ -147,7 +147,7 @@ impl SealedIndex {
         };
         let extent = self.footer.extent(keys.filter());
         let fingerprints = self.pages.section(keys.filter(), extent).await?;
-        let what = "not as many fingerprints as the footer says";
+        let what = "fingerprint count differs from the footer";
         Filter::new([shape], fingerprints, 0).ok_or(IndexError::content(
             keys.filter(),
             extent.first_page,
@@ -298,11 +298,11 @@ impl SealedIndex {
             let bytes = body.get(skip..).unwrap_or_default();
             let damaged = |what| IndexError::content(list.section, page, what);
             if bytes.is_empty() {
-                return Err(damaged("a list beyond the end"));
+                return Err(damaged("list out of bounds"));
             }
             for byte in bytes {
                 let pushed = decoder.push(*byte);
-                let Some(unit) = pushed.map_err(|_| damaged("a delta too large"))? else {
+                let Some(unit) = pushed.map_err(|_| damaged("delta too large"))? else {
                     continue;
                 };
                 nth += 1;
@@ -314,7 +314,7 @@ impl SealedIndex {
                 }
             }
             let read = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-            position = position.checked_add(read).ok_or_else(|| damaged("a list too long"))?;
+            position = position.checked_add(read).ok_or_else(|| damaged("list too long"))?;
         }
         Ok(found)
     }
@@ -324,7 +324,7 @@ impl SealedIndex {
     async fn entry_point(&self, list: List, nth: u32) -> Result<(u32, u32, u32), IndexError> {
         let extent = self.footer.extent(list.section);
         let (page, _) = extent.place(list.start);
-        let damaged = || IndexError::content(list.section, page, "a list too long");
+        let damaged = || IndexError::content(list.section, page, "list too long");
         let deltas = list.start.checked_add(skip_entries(list.count) * SKIP_LEN);
         let deltas = deltas.ok_or_else(damaged)?;
         let Some(entry) = (nth / SKIP_EVERY).checked_sub(1) else {
@@ -339,7 +339,7 @@ impl SealedIndex {
             let body = self.list_page(list.section, page).await?;
             let more = body.get(skip..).unwrap_or_default();
             if more.is_empty() {
-                return Err(IndexError::content(list.section, page, "a skip table beyond the end"));
+                return Err(IndexError::content(list.section, page, "skip table out of bounds"));
             }
             bytes.extend(more.iter().take(8 - bytes.len()));
         }
@@ -354,7 +354,7 @@ impl SealedIndex {
     async fn list_page(&self, section: Section, page: u32) -> Result<Bytes, IndexError> {
         let extent = self.footer.extent(section);
         if page >= extent.first_page.saturating_add(extent.pages) {
-            return Err(IndexError::content(section, page, "a list beyond the end"));
+            return Err(IndexError::content(section, page, "list out of bounds"));
         }
         self.pages.entries(section, page).await
     }
@@ -362,7 +362,7 @@ impl SealedIndex {
     /// A stored offset in bytes, if the segment reaches beyond it.
     pub(crate) fn in_bytes(&self, unit: u64) -> Result<u64, &'static str> {
         let offset = unit.checked_mul(8).filter(|offset| *offset < self.footer.used_len);
-        offset.ok_or("an offset beyond the segment")
+        offset.ok_or("offset outside the segment")
     }
 
     /// The same for one that stands on this page.

@@ -30,7 +30,7 @@ impl Tail {
         let pages = u32::try_from(len / page_len).ok().filter(|_| len.is_multiple_of(page_len));
         let pages =
             pages.filter(|pages| *pages > 0).ok_or(IndexError::Footer(FooterFault::Content {
-                what: "not a whole number of pages, at least one",
+                what: "the file is empty or not a whole number of pages",
             }))?;
         let first = len.saturating_sub(TAIL_LEN);
         let first_page = u32::try_from(first / page_len).unwrap_or(0);

@@ -22,11 +22,11 @@ pub(crate) async fn load(io: &Io, dir: &Path) -> Vec<DamagedPlace> {
         Ok(None) => return Vec::new(),
         Ok(Some(bytes)) => match decode(&bytes) {
             Some(places) => return places,
-            None => "its bytes are damaged".to_owned(),
+            None => "the file is corrupt".to_owned(),
         },
         Err(error) => error.to_string(),
     };
-    tracing::warn!(dir = %dir.display(), cause, "file `{DAMAGE_LIST_NAME}` is not readable");
+    tracing::warn!(dir = %dir.display(), cause, "failed to read file `{DAMAGE_LIST_NAME}`; corruption found earlier is reported again when a read or the scrub reaches it");
     Vec::new()
 }
 

@@ -186,5 +186,5 @@ fn segment_of<'a>(
     entry: &[u8],
 ) -> Result<&'a SealedSegment, &'static str> {
     let segment = segments.get(usize::from(segment_in_run(entry)));
-    segment.map(Arc::as_ref).ok_or("a segment beyond the run")
+    segment.map(Arc::as_ref).ok_or("a segment outside the range of the merged index")
 }

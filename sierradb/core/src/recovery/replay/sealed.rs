@@ -89,7 +89,7 @@ impl Replay<'_> {
                 return Ok(None);
             }
             Err(error) => {
-                tracing::error!(bucket = self.bucket_id, segment = candidate.number, %error, "no index");
+                tracing::error!(bucket = self.bucket_id, segment = candidate.number, %error, "failed to rebuild the index; replaying the segment to locate the corruption");
                 return Ok(None); // reading it frame by frame will tell where it is damaged
             }
         }
@@ -126,7 +126,7 @@ impl Replay<'_> {
         if !is_before || mutant!(self.io, unread_index_passed) {
             return false;
         }
-        self.damaged(candidate.number, end.end_offset, "no index can be built of the segment");
+        self.damaged(candidate.number, end.end_offset, "the segment's index cannot be rebuilt");
         true
     }
 
@@ -142,11 +142,11 @@ impl Replay<'_> {
             opened = self.open_index(candidate, end).await;
         }
         let (bucket, segment) = (self.bucket_id, candidate.number);
-        opened
-            .inspect_err(|error| {
-                tracing::warn!(bucket, segment, error = error as &dyn Error, "index not usable");
-            })
-            .ok()
+        if let Err(error) = &opened {
+            let error = error as &dyn Error;
+            tracing::warn!(bucket, segment, error, "failed to open the index; using the segment");
+        }
+        opened.ok()
     }
 
     async fn open_index(

@@ -93,7 +93,7 @@ impl Replay<'_> {
             return Ok(());
         }
         let (bucket, offset, len) = (self.bucket_id, unproven.start, unproven.len);
-        tracing::info!(bucket, offset, len, "the end of the log is written again");
+        tracing::info!(bucket, offset, len, "rewriting the end of the log to make it durable");
         self.io.mark(site!("recovery.unproven_written"));
         unproven.write().await?;
         unproven.file.sync_data().await?;

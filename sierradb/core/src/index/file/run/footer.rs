@@ -56,10 +56,10 @@ impl RunFooter {
     pub(super) fn decode(page: &[u8], place: PagePlace) -> Result<Self, FooterFault> {
         place.verify(page)?;
         let footer = entries(page, Section::Footer)?.strip_prefix(&HEAD).and_then(Self::fields);
-        let footer = footer.ok_or(FooterFault::Content { what: "not a run of format 1" })?;
+        let footer = footer.ok_or(FooterFault::Content { what: "not a format 1 run" })?;
         let fits = |extent: Extent| extent.first_page.saturating_add(extent.pages) <= place.page;
         if footer.offset_bits > MAX_OFFSET_BITS || !footer.extents().all(fits) {
-            return Err(FooterFault::Content { what: "impossible sizes" });
+            return Err(FooterFault::Content { what: "invalid sizes" });
         }
         Ok(footer)
     }

@@ -47,7 +47,7 @@ pub(crate) enum MergeError {
         #[source]
         source: IndexError,
     },
-    #[error("the run cannot be read")]
+    #[error("the merged index cannot be read")]
     Output(#[from] IndexError),
     #[error(transparent)]
     Disk(#[from] DiskError),

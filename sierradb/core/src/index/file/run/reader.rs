@@ -125,9 +125,8 @@ impl Run {
         let stored = self.pages.section(Section::FilterShapes, shapes).await?;
         let stored = stored.chunks(SHAPE_LEN).map(|mut it| FilterShape::decode(&mut it).flatten());
         let fingerprints = self.pages.section(keys.filter(), fingerprints).await?;
-        Filter::new(stored, fingerprints, keys.offset_bits(self.footer.offset_bits)).ok_or(
-            IndexError::content(Section::FilterShapes, shapes.first_page, "an impossible filter"),
-        )
+        Filter::new(stored, fingerprints, keys.offset_bits(self.footer.offset_bits))
+            .ok_or(IndexError::content(Section::FilterShapes, shapes.first_page, "invalid filter"))
     }
 
     fn sections(&self, keys: Keys) -> Sections {
@@ -143,7 +142,7 @@ async fn fences(pages: &Pages, sections: Sections) -> Result<Box<[u32]>, IndexEr
     let fences: Box<[u32]> = bytes.as_chunks().0.iter().map(|it| u32::from_le_bytes(*it)).collect();
     if u32::try_from(fences.len()) != Ok(sections.entries.pages) {
         let page = sections.fences.first_page;
-        return Err(IndexError::content(Section::Fences, page, "not one fence for each page"));
+        return Err(IndexError::content(Section::Fences, page, "wrong number of fences"));
     }
     Ok(fences)
 }
