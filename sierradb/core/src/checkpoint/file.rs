@@ -78,12 +78,7 @@ pub(crate) async fn recall(
     let Some(bytes) = read_whole(io, dir, header.number).await else {
         return Recalled::nothing(hash_seed);
     };
-    let expected = CheckpointHeader {
-        group: header.group,
-        segment: header.number,
-        first_index: header.first_index,
-        hash_seed,
-    };
+    let expected = CheckpointHeader::of(header, hash_seed);
     Recalled::from_file(&bytes, expected)
 }
 

@@ -14,6 +14,8 @@
 
 use bytes::{Buf, BufMut};
 
+use crate::segment::file::SegmentHeader;
+
 /// Pages of this file have as many bytes as those of `.idx` files and as a segment's header.
 pub(crate) const PAGE_LEN: usize = 4_096;
 
@@ -52,6 +54,12 @@ pub(crate) enum CheckpointHeaderError {
 }
 
 impl CheckpointHeader {
+    /// Returns the header of the checkpoint that belongs to a segment.
+    pub(crate) fn of(segment: &SegmentHeader, hash_seed: u64) -> Self {
+        let SegmentHeader { group, number, first_index, .. } = *segment;
+        Self { group, segment: number, first_index, hash_seed }
+    }
+
     /// The page, 4096 bytes.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut page = Vec::with_capacity(PAGE_LEN);

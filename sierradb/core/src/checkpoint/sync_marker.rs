@@ -98,12 +98,7 @@ impl SyncMarkers {
     async fn open(&self, header: &SegmentHeader) -> Result<Ring, DiskError> {
         let path = self.dir.join(SegmentFile::Checkpoint.name(header.number));
         let file = self.io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
-        let checkpoint = CheckpointHeader {
-            group: header.group,
-            segment: header.number,
-            first_index: header.first_index,
-            hash_seed: self.hash_seed,
-        };
+        let checkpoint = CheckpointHeader::of(header, self.hash_seed);
         file.write_all_at(vec![Bytes::from(checkpoint.encode())], 0).await?;
         // A count above any earlier one, so that the newest slot is always the one written last.
         let next_count = super::file::next_marker_count(file.as_ref()).await;

@@ -14,6 +14,7 @@ use crate::base::error::OpenError;
 use crate::base::limits::MAX_MANIFEST_BYTES;
 use crate::base::lines::{self, LinesError};
 use crate::base::options::DatabaseOptions;
+use crate::segment::file::SegmentHeader;
 
 /// File name inside the data directory.
 pub(crate) const MANIFEST_NAME: &str = "manifest";
@@ -128,6 +129,11 @@ impl Manifest {
             Ok(()) => Ok(manifest),
             Err(rule) => Err(ManifestError::Sizes { rule: rule.to_string() }),
         }
+    }
+
+    /// Returns the header of the first segment of a bucket.
+    pub(crate) fn first_header(&self, bucket_id: u16) -> SegmentHeader {
+        SegmentHeader::first(bucket_id + 1, self.segment_size_bytes, self.partition_count.into())
     }
 
     /// Options that a directory with these sizes can be created with.

@@ -189,11 +189,7 @@ impl SegmentSet {
 
     /// All damage known of this bucket, each place once.
     pub(crate) fn damaged_places(&self) -> Vec<DamagedPlace> {
-        let end = self.read().damage.clone().map(|damage| DamagedPlace {
-            segment: damage.segment,
-            offset: damage.offset,
-            cause: damage.cause,
-        });
+        let end = self.read().damage.clone();
         let mut places = self.damages.places();
         places.retain(|place| {
             end.as_ref()

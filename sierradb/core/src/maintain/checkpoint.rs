@@ -31,12 +31,7 @@ pub(crate) async fn extend_checkpoint(bucket: &Bucket, dir: &Path, is_idle: bool
     };
     let Some((file, delta, offset)) = due else { return };
     let Ok(header) = read_segment_header(file.raw.as_ref()).await else { return };
-    let header = CheckpointHeader {
-        group: header.group,
-        segment: header.number,
-        first_index: header.first_index,
-        hash_seed: bucket.segment_set.hash_seed(),
-    };
+    let header = CheckpointHeader::of(&header, bucket.segment_set.hash_seed());
     match append_delta(&bucket.io, dir, header, delta, offset).await {
         Ok(()) => bucket.io.mark(site!("checkpoint.extended")),
         // Later deltas stay unread behind the hole: the next start reads more of the log, that is all.

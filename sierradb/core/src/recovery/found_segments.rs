@@ -174,8 +174,7 @@ pub(crate) async fn recall_without_header(
     manifest: &Manifest,
     (number, first_index): (u64, u64),
 ) -> (Recalled, u64) {
-    let partition_count = u32::from(manifest.partition_count);
-    let first = SegmentHeader::first(bucket_id + 1, manifest.segment_size_bytes, partition_count);
+    let first = manifest.first_header(bucket_id);
     let lost = SegmentHeader { number, first_index, ..first };
     let recalled = checkpoint::file::recall(io, dir, &lost, manifest.hash_seed).await;
     let marked = recalled.marker.map_or(0, |marker| marker.index);

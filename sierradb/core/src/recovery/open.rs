@@ -265,11 +265,7 @@ pub(super) async fn list_segments(
 impl Replay<'_> {
     /// A bucket without segments gets its first one; one whose log ends in damage gets none to write to.
     async fn begin(&mut self, state: &State) -> Result<(), OpenError> {
-        let header = SegmentHeader::first(
-            self.bucket_id + 1,
-            self.settings.manifest.segment_size_bytes,
-            u32::from(self.settings.manifest.partition_count),
-        );
+        let header = self.settings.manifest.first_header(self.bucket_id);
         let last = self.sealed.last().map(|segment| segment.file.clone());
         let last = self.live.last().map(|segment| segment.file.clone()).or(last);
         let had_entries = last.is_some()

@@ -150,11 +150,7 @@ impl<'a> Replay<'a> {
         expected: Option<LogEnd>,
         later: &[FoundSegment],
     ) -> Result<Option<SegmentHeader>, OpenError> {
-        let first = SegmentHeader::first(
-            self.bucket_id + 1,
-            self.settings.manifest.segment_size_bytes,
-            u32::from(self.settings.manifest.partition_count),
-        );
+        let first = self.settings.manifest.first_header(self.bucket_id);
         let end = expected.unwrap_or_else(|| ActiveSegment::new(first).end());
         if let Ok(header) = &candidate.header {
             let fits = (header.first_index, header.chain) == (end.next_index, end.chain)

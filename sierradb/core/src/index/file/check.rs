@@ -99,13 +99,7 @@ impl SealedIndex {
                     return Err(wrong("a stream is missing from the filter"));
                 }
                 events += u64::from(entry.count);
-                self.check_list(List {
-                    section: Section::StreamPostings,
-                    start: entry.postings,
-                    count: entry.count,
-                    first_offset: entry.first_offset,
-                })
-                .await?;
+                self.check_list(List::of_stream(&entry)).await?;
             }
         }
         if events == self.footer.events {
@@ -127,13 +121,7 @@ impl SealedIndex {
         let mut events = 0;
         for entry in &self.partitions {
             events += u64::from(entry.count);
-            self.check_list(List {
-                section: Section::PartitionPostings,
-                start: entry.postings,
-                count: entry.count,
-                first_offset: entry.first_offset,
-            })
-            .await?;
+            self.check_list(List::of_partition(entry)).await?;
         }
         if events == self.footer.events {
             return Ok(());

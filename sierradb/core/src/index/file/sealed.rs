@@ -65,6 +65,18 @@ pub(crate) struct List {
     pub(crate) first_offset: u64,
 }
 
+impl List {
+    pub(super) fn of_stream(entry: &StreamEntry) -> Self {
+        let StreamEntry { postings: start, count, first_offset, .. } = *entry;
+        Self { section: Section::StreamPostings, start, count, first_offset }
+    }
+
+    pub(super) fn of_partition(entry: &PartitionEntry) -> Self {
+        let PartitionEntry { postings: start, count, first_offset, .. } = *entry;
+        Self { section: Section::PartitionPostings, start, count, first_offset }
+    }
+}
+
 impl SealedIndex {
     /// Opens and verifies what is pinned: one read for segments of usual size, else two.
     ///
@@ -218,13 +230,7 @@ impl SealedIndex {
         from_nth: u32,
         count: u32,
     ) -> Result<Vec<u64>, IndexError> {
-        let list = List {
-            section: Section::StreamPostings,
-            start: entry.postings,
-            count: entry.count,
-            first_offset: entry.first_offset,
-        };
-        self.offsets(list, from_nth, count).await
+        self.offsets(List::of_stream(entry), from_nth, count).await
     }
 
     /// Offsets of the frames of a partition's events; as [`SealedIndex::stream_offsets`].
@@ -237,13 +243,7 @@ impl SealedIndex {
         from_nth: u32,
         count: u32,
     ) -> Result<Vec<u64>, IndexError> {
-        let list = List {
-            section: Section::PartitionPostings,
-            start: entry.postings,
-            count: entry.count,
-            first_offset: entry.first_offset,
-        };
-        self.offsets(list, from_nth, count).await
+        self.offsets(List::of_partition(entry), from_nth, count).await
     }
 
     /// The nearest known frame at or before a log index, at most 63 frames before; `None` if the segment does not

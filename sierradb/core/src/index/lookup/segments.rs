@@ -60,12 +60,7 @@ pub(crate) struct Segments {
 }
 
 /// Where the readable log ends before its real end.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Damage {
-    pub(crate) segment: u64,
-    pub(crate) offset: u64,
-    pub(crate) cause: String,
-}
+pub(crate) type Damage = crate::base::stats::DamagedPlace;
 
 /// Where an unsealed segment has a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

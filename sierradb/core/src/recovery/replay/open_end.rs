@@ -92,10 +92,7 @@ impl Replay<'_> {
     }
 
     fn header_of(&self, number: u64, expected: Option<LogEnd>) -> SegmentHeader {
-        let manifest = &self.settings.manifest;
-        let partition_count = u32::from(manifest.partition_count);
-        let first =
-            SegmentHeader::first(self.bucket_id + 1, manifest.segment_size_bytes, partition_count);
+        let first = self.settings.manifest.first_header(self.bucket_id);
         let end = expected.unwrap_or_else(|| ActiveSegment::new(first).end());
         let LogEnd { next_index: first_index, last_term: prev_term, chain, .. } = end;
         SegmentHeader { number, first_index, prev_term, chain, ..first }
