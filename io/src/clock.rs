@@ -1,4 +1,4 @@
-//! Monotonic time for decisions, wall time for stamps, and no way from one to the other.
+//! Monotonic time for timeouts and wall-clock time for timestamps, with no conversion between them.
 //!
 //! # Contract
 //! `now` never goes back within a boot. `wall` may jump and only stamps events; no decision compares it.

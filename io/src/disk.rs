@@ -1,4 +1,4 @@
-//! Files and directories, and what of them survives a crash.
+//! The file system traits, and their durability guarantees across a crash.
 //!
 //! # Contract
 //! * *Visibility.* A completed operation is seen by every later call on that host.

@@ -1,4 +1,4 @@
-//! Reads in as many calls as the system takes, and what it means that a call brings nothing.
+//! Fills a buffer with repeated reads, and interprets a read that returns no bytes.
 //!
 //! By its usual meaning that is the end of the file. But a read that may not wait brings nothing in the middle of a file,
 //! too, on Linux 5.9 and 5.10 (manual page of `preadv2`, section BUGS). So only the file's length tells its end.

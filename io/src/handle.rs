@@ -1,4 +1,4 @@
-//! One cheap handle of trait objects: the whole outside world.
+//! [`Io`], a cheaply cloned handle to the disk, network, clock, entropy and task spawner.
 
 use std::fmt;
 use std::future::Future;

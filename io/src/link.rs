@@ -1,4 +1,4 @@
-//! Frames between nodes.
+//! The interface for sending frames between cluster nodes.
 //!
 //! # Contract
 //! FIFO without duplicates per (peer, class, epoch); nothing of an epoch arrives after its `Down`; `Down` loses an

@@ -1,4 +1,4 @@
-//! A hash map that is walked in the order of insertion and hashes with a given key.
+//! A hash map with a given hash key that iterates in insertion order.
 
 use foldhash::quality::FixedState;
 use indexmap::IndexMap;

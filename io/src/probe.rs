@@ -1,4 +1,4 @@
-//! What only the simulation hears: coverage marks, chaos points, knobs, mutants and trace events.
+//! Hooks for the simulator: coverage marks, chaos points, knobs, mutants and trace events.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Tasks, dedicated threads, and the word to stop.
+//! Tasks, dedicated threads and the shutdown signal.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A second thread for work that only computes, where everything else shares one.
+//! A second thread for CPU-bound work, used when all other tasks share one thread.
 //!
 //! What it costs: two changes of threads for each piece of work. So it is for pieces that take several times as long,
 //! while others wait for the shared thread. A piece that finds the second thread busy enough stays where it is: then

@@ -1,4 +1,4 @@
-//! From error numbers to [`DiskErrorKind`], keeping the number.
+//! Maps OS error numbers to [`DiskErrorKind`], keeping the number.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Open files: positioned reads and writes that never transfer in part, syncs that are never repeated.
+//! Open files, with positioned reads and writes that transfer whole buffers, and syncs that are never retried.
 
 use std::fs;
 use std::io::{self, IoSlice};

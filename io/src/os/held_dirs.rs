@@ -1,5 +1,4 @@
-//! Directories that this disk holds: nobody else may hold them, and no name in them is touched once another directory
-//! has their place.
+//! Directory locks. A locked directory is not modified after another directory has replaced it at its path.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,4 @@
-//! Threads that wait for the disk on behalf of tasks that may not, or have better things to do.
+//! Helper threads that run blocking disk operations for async tasks.
 //!
 //! A bounded queue and up to `max_threads` helpers, started one by one as work piles up. A full queue makes the asking
 //! task wait, never its thread.

@@ -1,4 +1,4 @@
-//! Tasks that sync, run among others while the disk is fast.
+//! Runs tasks that fsync on the shared thread while the disk is fast, and on their own threads while it is slow.
 //!
 //! On few cores a fast sync is shorter than handing it to another thread and back. So the task may block the runtime's
 //! only thread for the time of one; it has longer work begun elsewhere ([`crate::File::begin_durable_write`]). A disk that becomes

@@ -1,4 +1,4 @@
-//! How many files and connections a process may have open.
+//! The process's limit on open files and connections.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

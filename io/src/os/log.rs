@@ -1,4 +1,4 @@
-//! Standard output as the place for log lines: it may be a pipe whose reader has gone or rests, or a file on a full disk.
+//! Writes log lines to standard output, which may be a closed or stalled pipe, or a file on a full disk.
 //!
 //! Nobody who logs may be held up or ended by that. A line that cannot be written is lost, and the first one that can be
 //! written again follows a line that says how many were. Only the first lost line is waited for.

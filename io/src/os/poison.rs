@@ -1,4 +1,4 @@
-//! Files whose write or sync failed: closed to writes until the process ends.
+//! Tracks files whose write or sync failed, and refuses further writes to them until the process ends.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};

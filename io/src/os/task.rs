@@ -1,4 +1,4 @@
-//! Tasks on a shared runtime, dedicated threads, and waiting from outside.
+//! Tasks on the shared runtime, dedicated threads, and blocking on a future from outside the runtime.
 
 use std::cell::Cell;
 use std::fmt;

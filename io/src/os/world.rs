@@ -1,4 +1,4 @@
-//! The machine as one [`Io`].
+//! Builds the production [`Io`] from the real operating system.
 
 use std::sync::Arc;
 

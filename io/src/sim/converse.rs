@@ -1,4 +1,4 @@
-//! The contract of [`ClusterLink`] as a conversation: whatever carries frames between nodes must get through it.
+//! A conformance test that every implementation of [`ClusterLink`] must pass.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! When a boot ends, and which sectors, names and lengths are there afterwards.
+//! Simulated crashes: when they happen, and which sectors, names and file lengths survive.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The disk as one boot sees it: operations on names.
+//! Directory operations on the simulated disk, for one boot.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Damage and failure as data: what may be injected, when it strikes, and how likely it is by chance.
+//! Injectable disk faults: their kinds, triggers and probabilities.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

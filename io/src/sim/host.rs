@@ -1,4 +1,4 @@
-//! One simulated machine: a disk that stays, and one boot after the other.
+//! A simulated machine, whose disk persists across boots.
 
 mod told;
 

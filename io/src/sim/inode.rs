@@ -1,4 +1,4 @@
-//! One file: what processes see, what the device holds, and the changes between the two.
+//! A simulated file: its page cache contents, its durable contents, and the unsynced changes between them.
 //!
 //! `current` is the page cache's view; `durable` is what the device holds; `pending` are the changes that no sync
 //! has settled, in order. Invariant: `durable` with all of `pending` applied is `current`, except on the pages in

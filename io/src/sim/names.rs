@@ -1,4 +1,4 @@
-//! Directories: names as processes see them, names on the device, and the journal between the two.
+//! Simulated directories: the visible entries, the durable entries, and the journal between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};

@@ -1,4 +1,4 @@
-//! Numbers without `as`.
+//! Numeric conversions that avoid `as`.
 
 /// A length or index in memory. Simulated files are far smaller than memory on every target we build for.
 pub(crate) fn to_usize(value: u64) -> usize {

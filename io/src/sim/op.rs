@@ -1,5 +1,5 @@
-//! The life of one disk operation: it begins (draws, faults, the set a sync takes), waits, and completes, unless
-//! its boot ends first; then it stays pending for ever.
+//! The lifecycle of a simulated disk operation: it starts, waits and completes. If the host crashes first, it stays
+//! pending forever.
 
 use std::future::pending;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Ear and hand of the simulation: marks, chaos, knobs, mutants, and the trace hash.
+//! The simulator's probe: marks, chaos points, knobs, mutants and the trace hash.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;

@@ -1,4 +1,4 @@
-//! A paused single-threaded runtime for one body.
+//! Runs one future on a single-threaded runtime with paused time.
 
 use std::future::Future;
 

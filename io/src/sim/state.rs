@@ -1,4 +1,4 @@
-//! A host's disk: everything on it, free space, and the faults and crashes that wait for their moment.
+//! The state of a simulated disk: its contents, its free space, and the pending faults and crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Deliberate bugs of write and sync: a disk that does not keep its word about what is durable.
+//! Deliberate bugs in write and sync: a disk that violates its durability guarantees.
 //!
 //! Each is a mistake that a program, a file system or a device makes. A log must not know of them, so they act here, on
 //! files that are named `.seg`.

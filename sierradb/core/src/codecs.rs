@@ -1,4 +1,4 @@
-//! Doors to the codecs for fuzzers and benchmarks. No part of the interface that programs may rely on.
+//! Entry points to the codecs for fuzzers and benchmarks. They are not part of the stable API.
 //!
 //! Random bytes never pass a checksum. Where a format has them, a door makes them anew, so that what lies behind is
 //! tried too.

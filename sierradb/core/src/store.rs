@@ -1,4 +1,18 @@
-//! Opens a directory, runs its buckets, and closes it.
+//! An open data directory: its lock, its buckets and its background tasks.
+//!
+//! [`Store::open`] locks the directory, loads or creates the manifest, checks that no log has lost segments, and
+//! recovers all buckets in parallel. It then starts the log writers and four background tasks: sealing and checkpoints,
+//! disk space, index merges, and the scrub. A single-node store opens every bucket. In a cluster it opens only the
+//! replicas that this node holds, and can add and remove them while it runs.
+//!
+//! [`Store::close`] stops admitting appends, waits a bounded time for those in flight, and stops the tasks. Dropping a
+//! store without closing it cancels the tasks, and the next startup recovers as after a crash.
+//!
+//! Invariants:
+//! - Partition `p` belongs to bucket `p % bucket_count`.
+//! - No writer or background task starts before every bucket has recovered.
+//! - The log writers and the four background tasks each hold the directory lock until they end, so another process
+//!   cannot open the directory while one of them may still write.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

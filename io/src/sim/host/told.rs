@@ -1,4 +1,4 @@
-//! What a simulated machine tells of itself.
+//! Read-only queries about a simulated machine.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Damage to what a simulated device holds of a file.
+//! Injects corruption into the durable contents of a simulated file.
 
 use std::ops::Range;
 

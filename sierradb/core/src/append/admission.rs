@@ -1,14 +1,19 @@
-//! Where a bucket's appends are judged: planner, entries in flight, and those who wait, behind one lock.
+//! Admission control for the appends of one bucket.
 //!
-//! Whoever brings an append plans it there and then; the writer takes what was planned; who commits takes it out and
-//! answers. So an append that needs no cold read changes threads twice only: to the writer and back.
+//! An [`Admission`] keeps the planner, the entries in flight and the waiting appends behind one lock. The task that
+//! submits an append plans it at once. The writer takes the planned entries in batches, and after the commit they are
+//! removed and their clients get their replies. An append that needs no disk read therefore changes threads only twice:
+//! to the writer and back.
 //!
-//! Lock order: the admission, then (inside) the segments' lock for reading, then for a moment that of remembered heads or of
-//! a part of the block cache. Never the other way, never over an await.
+//! An append waits if planning it needs a disk read, or if too many entries or bytes are in flight. A reply that
+//! depends on an uncommitted entry is held until that entry commits, and does not block other appends.
 //!
-//! Waiting is in order of arrival per partition: behind an append that waits for a read, later ones to the same
-//! partition wait too, so pipelined appends of one client get the numbers they would get one after another. A held
-//! refusal changes nothing and holds up nobody.
+//! Invariants:
+//! - Appends to one partition are planned in order of arrival: if one waits, later ones wait too. Pipelined appends get
+//!   the same sequences and versions as if they were sent one at a time.
+//! - The lock order is the admission, then the segment lock for reading, then briefly the head cache or a shard of the
+//!   block cache. No lock is held across an await.
+//! - After a disk error, an append whose write has begun is reported as having an unknown outcome, never as rejected.
 
 mod ending;
 mod leading;

@@ -1,4 +1,4 @@
-//! How far a bucket's planned entries are committed: what the admission shares with those who wait for them.
+//! The commit progress of a bucket, shared between the admission and the callers that wait for their entries.
 //!
 //! Entries are committed in the order of their indexes, and an append knows its result as soon as it is planned. So one
 //! number answers for all that is in flight, and nothing is allocated, filled or looked up per append. Only who must

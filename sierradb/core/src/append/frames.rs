@@ -1,5 +1,4 @@
-//! Frames between the planner and the log: their bodies are complete, their headers still open. Those for one write are a
-//! [`Batch`].
+//! Planned frames whose bodies are encoded but whose headers are not final. The frames of one write form a [`Batch`].
 //!
 //! An event is encoded once, when it is planned, straight from where it came from to where it will be written from. So
 //! nothing is kept of a request, and no event has memory of its own on its way. What depends on the place in the log,

@@ -1,4 +1,4 @@
-//! Whether a bucket takes appends, and why not.
+//! Whether a bucket accepts appends, and if not, why.
 
 use sierradb_io::{DiskError, DiskErrorKind, DiskOp};
 

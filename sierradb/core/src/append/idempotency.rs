@@ -1,8 +1,13 @@
-//! A transaction that comes again gets its first answer again.
+//! Idempotent appends: a retried transaction gets its original result instead of being stored twice.
 //!
-//! The ordered event ids are a transaction's identity. If they are stored with the same content, the first result is
-//! the answer; any other use of a stored id is refused. Content is what the client chose: key, streams, names,
-//! payloads, metadata, extensions, and times where both sides have them from the client.
+//! A transaction is identified by its event ids, in order. When one of them is already stored or in flight, the new
+//! transaction is compared with the entry that holds the id. If they match, the original result is returned with
+//! `duplicate` set. Otherwise the append is rejected.
+//!
+//! Invariants:
+//! - The comparison covers the partition key, the number of events, and each event's id, stream, name, payload,
+//!   metadata and extensions. Expected versions are not compared.
+//! - A timestamp is compared only if the retry supplies one. The original must then have supplied the same one.
 
 use sierradb_io::MutantFlag;
 use sierradb_protocol::PartitionId;

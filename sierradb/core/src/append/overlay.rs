@@ -1,4 +1,4 @@
-//! What entries in flight have decided already: stream heads, sequences and event ids, each with its entry.
+//! The stream heads, sequences and event ids of the entries in flight.
 //!
 //! The overlay belongs to the planner. Nobody else sees it; not even an error may show what it holds, for an entry
 //! in flight may still vanish. An entry leaves the overlay only after the index shows it, so that "overlay, then

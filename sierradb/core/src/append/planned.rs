@@ -1,4 +1,4 @@
-//! Entries that have their numbers, on their way to the log.
+//! Entries that have their sequences and versions but are not committed yet.
 //!
 //! What an entry says is in its [frame](super::frames) from the moment it is planned. Here is what is needed of it until
 //! it is committed: its numbers, for the index, and the events themselves only if somebody may bring them again.

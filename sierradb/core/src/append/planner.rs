@@ -1,15 +1,20 @@
-//! From a transaction to a log entry, or to a refusal: pure, synchronous, one per bucket.
+//! Validates a transaction and turns it into a log entry. Each bucket has one planner, which is synchronous and does no
+//! I/O.
 //!
-//! The planner decides everything about an entry before a byte of it is written: sequences, versions, times. It sees
-//! what is committed through a [`View`] and keeps what is in flight in its overlay. In this order it checks
-//! 1. identity: event ids already stored or in flight ([`super::idempotency`]);
-//! 2. the partition key of each stream against that of the stream's first event;
-//! 3. the expected version of each event, earlier events of the transaction counted in.
+//! The planner assigns sequences, versions and timestamps before anything is written. It sees committed events through
+//! a [`View`], and tracks entries in flight in its overlay. It checks, in this order:
+//! 1. whether the event ids are already stored or in flight ([`super::idempotency`]);
+//! 2. that each stream's partition key matches that of the stream's first event;
+//! 3. the expected version of each event, counting earlier events of the same transaction.
 //!
-//! Answers that need a disk are asked for ([`Verdict::Cold`]) and come back as [`Facts`]. A "no" that rests on an
-//! entry in flight is held until that entry is committed ([`Verdict::Held`]), so no error reveals what may vanish.
+//! If a check needs data from disk, the planner returns [`Verdict::Cold`]. The caller reads the data and plans again
+//! with the resulting [`Facts`].
 //!
-//! Invariants: a sequence or version is given out once; entries leave in the order of their indexes.
+//! Invariants:
+//! - No two committed or in-flight events get the same partition sequence or stream version.
+//! - Entries leave the planner in log index order.
+//! - A rejection that depends on an entry in flight is held until that entry commits ([`Verdict::Held`]), so an error
+//!   never reveals an event that may still be lost.
 
 mod earlier;
 

@@ -1,4 +1,4 @@
-//! What tests of planner and admission take for the committed state.
+//! A fake committed state for tests of the planner and the admission.
 
 use std::cell::Cell;
 

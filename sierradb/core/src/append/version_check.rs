@@ -1,4 +1,4 @@
-//! Expected against current stream version, and when a "no" may be said.
+//! Checks an expected stream version against the current one, and decides when a conflict may be reported.
 //!
 //! A refusal must not reveal an entry that may still vanish. So a "no" that already follows from what is committed
 //! is said at once, with the committed version; one that rests on entries in flight is held until they are committed.

@@ -1,4 +1,4 @@
-//! Appends not yet answered.
+//! Futures and reply slots of pending appends.
 //!
 //! Nearly every append is planned at once. Then its result is known and only its commit is waited for, which is one
 //! number for all ([`Commits`]). What must wait before it is planned, and a refusal that rests on an entry in flight,

@@ -1,4 +1,4 @@
-//! What can go wrong, per operation, and what the caller can do about it.
+//! The errors of building a transaction, appending, reading and opening a database.
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::base::extension::ExtensionError;
 
-/// A transaction that cannot be made.
+/// The reason why a transaction is invalid. Nothing was written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
@@ -46,12 +46,15 @@ pub enum InvalidTransaction {
     },
 }
 
-/// Why an append did not succeed. Only [`AppendError::OutcomeUnknown`] leaves open whether it was stored; all
-/// others mean that nothing was written and nothing will be.
+/// The error of a failed append.
+///
+/// After [`AppendError::OutcomeUnknown`] the transaction may or may not be stored. Every other variant means that this
+/// attempt stored nothing and never will.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum AppendError {
+    /// A stream is not at the expected version. Read it again before deciding whether to retry.
     #[error(
         "current stream version is {current} but expected {expected} for partition key {partition_key} and stream id {stream_id}"
     )]
@@ -61,42 +64,54 @@ pub enum AppendError {
         partition_key: Uuid,
         stream_id: StreamId,
     },
+    /// An event id is already used by a different transaction. An exact retry succeeds instead.
     #[error("event id {event_id} is already used in partition {partition_id} by a different event")]
     Duplicate { event_id: Uuid, partition_id: u16 },
+    /// The partition key differs from that of the stream's first event.
     #[error(
         "partition key must be the same for all events in a stream: expected {expected}, got {got}"
     )]
     KeyMismatch { stream_id: StreamId, expected: Uuid, got: Uuid },
+    /// The transaction is invalid.
     #[error(transparent)]
     Invalid(#[from] InvalidTransaction),
+    /// The transaction exceeds the size limit.
     #[error("transaction of {size_bytes} bytes exceeds the limit of {limit_bytes} bytes")]
     TooLarge { size_bytes: u64, limit_bytes: u64 },
+    /// The bucket is overloaded. Retry after a pause.
     #[error("too many appends in flight for partition {partition_id}")]
     Busy { partition_id: u16 },
+    /// The database is closing or closed.
     #[error("the database is shutting down")]
     Closing,
+    /// Free disk space is below the minimum. Appends resume by themselves once space is freed.
     #[error(
         "disk is nearly full: {free_bytes} bytes free, {needed_bytes} needed; appends are refused"
     )]
     DiskFull { free_bytes: u64, needed_bytes: u64 },
+    /// A segment file would exceed the process's file size limit.
     #[error(
         "files may not grow further: raise the limit of file sizes (ulimit -f) and restart; appends are refused"
     )]
     FileLimit,
+    /// A disk error or corruption has stopped appends to the bucket. Fix the cause, then reopen the database.
     #[error("bucket {bucket_id} is read-only after a disk error: {cause}")]
     ReadOnly { bucket_id: u16, cause: String },
+    /// The stored events needed to check versions or event ids could not be read.
     #[error("failed to read the stored events needed to validate the append")]
     Read(#[source] ReadError),
-    /// In a cluster: whether it was stored, a retry with the same event ids tells, wherever the bucket is led now.
+    /// In a cluster, this node does not lead the bucket. Retry on the leader with the same event ids, which also
+    /// reveals whether an earlier attempt was stored.
     #[error("this node is not the leader of bucket {bucket_id}")]
     NotLeader { bucket_id: u16 },
-    /// In a cluster: its leader was replaced, or had to get back from another node what it depends on. Appends that came
-    /// after this one are stored, so it is not tried again.
+    /// In a cluster, the append was delayed by a leader change or a repair, and later appends to its partition were
+    /// stored first. It is not retried automatically, because that would reorder them.
     #[error("not stored: a later append to partition {partition_id} overtook this one; retry")]
     Outrun { partition_id: u16 },
+    /// In a cluster, no leader was found before the timeout.
     #[error("bucket {bucket_id} had no leader for {waited:?}; nothing was stored, retry later")]
     NoLeader { bucket_id: u16, waited: Duration },
-    /// Stored or not, nobody knows yet; a retry with the same event ids tells.
+    /// The transaction may or may not be stored. A retry with the same event ids stores it at most once.
     #[error(
         "the outcome of the append to bucket {bucket_id} is unknown after {waited:?}: {cause}; retry with the same event ids"
     )]
@@ -104,8 +119,9 @@ pub enum AppendError {
 }
 
 impl AppendError {
-    /// Whether the same append may succeed later without any change. A retry after
-    /// [`AppendError::OutcomeUnknown`] is safe too, but only with given event ids, hence `false`.
+    /// Returns whether the same append may succeed if it is retried unchanged.
+    ///
+    /// Returns `false` for [`AppendError::OutcomeUnknown`], because that retry is safe only if it reuses the event ids.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Busy { .. }
@@ -127,60 +143,78 @@ impl AppendError {
     }
 }
 
-/// Why a read did not succeed.
+/// The error of a failed read or subscription.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum ReadError {
+    /// Stored data is corrupt or missing. Restore a backup or run `sierradb repair`. A cluster repairs it from another
+    /// replica.
     #[error("{cause} in bucket {bucket_id} segment {segment} at offset {offset}")]
     Damaged { bucket_id: u16, segment: u64, offset: u64, cause: String },
+    /// The disk failed a read.
     #[error("bucket {bucket_id} could not be read")]
     Disk {
         bucket_id: u16,
         #[source]
         source: DiskError,
     },
+    /// In a cluster, no leader could be reached. Retry later.
     #[error("bucket {bucket_id} has no leader to confirm which events are committed; retry later")]
     NoLeader { bucket_id: u16 },
+    /// The partition id is out of range.
     #[error("partition {partition_id} does not exist: this database has partitions 0 to {last}")]
     NoSuchPartition { partition_id: u16, last: u16 },
+    /// The database was closed.
     #[error("the database was closed; no more events will be delivered")]
     Closed,
 }
 
-/// Why a directory was not opened. Nothing in it was changed, except where a torn end was cut before the error.
+/// The reason why a data directory could not be opened.
+///
+/// No stored event was changed. Recovery may already have truncated a torn write or rebuilt an index.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum OpenError {
+    /// The options are invalid.
     #[error("{rule}")]
     Options { rule: String },
+    /// The directory is already open.
     #[error("data directory {dir} is in use by another process", dir = dir.display())]
     Locked { dir: PathBuf },
+    /// The partition or bucket count differs from the one that the directory was created with.
     #[error(
         "{name} is {configured} but the data directory was created with {stored}; it cannot be changed"
     )]
     Fixed { name: &'static str, configured: u64, stored: u64 },
+    /// The directory has a format that this version cannot read.
     #[error("data directory {dir} needs format {needs}, this version reads 1.x", dir = dir.display())]
     Format { dir: PathBuf, needs: String },
+    /// The manifest is corrupt, or missing although the directory holds events.
     #[error("manifest of {dir} is corrupt or missing: {cause}; rebuild it from the segment files with `sierradb repair {dir} --manifest --accept`", dir = dir.display())]
     Manifest { dir: PathBuf, cause: String },
+    /// The directory belongs to a cluster node and cannot be opened as a single-node database.
     #[error(
         "data directory {dir} belongs to a cluster: bucket {bucket_id} has {voters} voters; it can only be opened by a node of that cluster", dir = dir.display()
     )]
     Clustered { dir: PathBuf, bucket_id: u16, voters: usize },
+    /// The directory belongs to another node or another cluster layout.
     #[error(
         "data directory {dir} holds replica {found} of bucket {bucket_id} with voters {voters:?}, which does not match this node's configuration; check `dir` and the cluster settings", dir = dir.display()
     )]
     OtherMembers { dir: PathBuf, bucket_id: u16, found: u64, voters: Vec<u64> },
+    /// An index file was rebuilt but cannot be read back.
     #[error(
         "failed to read back the rebuilt index of segment {segment} of bucket {bucket_id}; check the disk, then restart"
     )]
     Index { bucket_id: u16, segment: u64, source: Box<dyn std::error::Error + Send + Sync> },
+    /// A repair was interrupted and must be run again.
     #[error(
         "a repair of bucket {bucket_id} was interrupted; finish it with `sierradb repair {dir} --bucket {bucket_id}`", dir = dir.display()
     )]
     Repairing { dir: PathBuf, bucket_id: u16 },
+    /// Segment files that held events are missing.
     #[error(
         "data directory {dir} is incomplete: the log of bucket {bucket_id} went up to {noted}, but {found}; restore {file} and all later files to {path}, or accept the loss of their events: `sierradb repair {dir} --bucket {bucket_id} --accept-tail-loss`", dir = dir.display(), path = path.display()
     )]
@@ -192,16 +226,21 @@ pub enum OpenError {
         found: Box<str>,
         file: Box<str>,
     },
+    /// The manifest and all buckets are missing from a directory that held events.
     #[error(
         "data directory {dir} has lost its manifest and all buckets, which held events; restore them, or remove {notes} to start with an empty database", dir = dir.display(), notes = notes.display()
     )]
     Emptied { dir: PathBuf, notes: PathBuf },
+    /// A restore into the directory was interrupted and must be run again.
     #[error("a restore into {dir} was interrupted: run the same `sierradb restore` again", dir = dir.display())]
     Restoring { dir: PathBuf },
+    /// The directory is a backup, which must be restored before use.
     #[error("{dir} is a backup, not a data directory; restore it with `sierradb restore {dir} <new directory>`", dir = dir.display())]
     Backup { dir: PathBuf },
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
+    /// A task ended before it had finished, for example because the database was closing.
     #[error("startup was interrupted: a recovery task ended unexpectedly")]
     Interrupted,
 }

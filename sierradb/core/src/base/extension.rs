@@ -360,7 +360,7 @@ impl<'a> Iterator for Entries<'a> {
     }
 }
 
-/// Why an extension cannot be written or read.
+/// The reason why an event extension cannot be encoded or decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]

@@ -1,4 +1,4 @@
-//! Watermark per partition: one rising number, and who waits for it.
+//! The watermark of each partition, and notifications when it rises.
 //!
 //! The watermark of a partition is the exclusive end of its visible sequences. It rises after the events are durable
 //! **and** indexed, in log order, and never falls. It carries a number, never events: whoever wakes reads the range

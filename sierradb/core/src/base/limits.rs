@@ -373,11 +373,11 @@ pub const MAX_FINDINGS: usize = 1000;
 /// Index files whose filters an append asks at once, some 0.1 µs each, before it would rather wait for a reader.
 pub const INLINE_FILTERS: usize = 256;
 
-/// Most syncs of a busy writer without a witness. Each costs a system call, and whether it reaches the disk before a
-/// loss of power is up to the kernel, which waits for seconds.
+/// A busy writer writes a sync marker after this many syncs. More markers would gain little: each costs a system call,
+/// and the kernel may take seconds to write it to disk.
 pub(crate) const SYNCS_PER_MARKER: u32 = 16;
 
-/// A replica that was given nothing for so long writes one, however few syncs there were.
+/// A replica that has been idle for this long writes a sync marker, however few syncs it has made.
 pub(crate) const MARKER_PAUSE: Duration = Duration::from_millis(10);
 
 /// A batch of more appends, or bytes, lets other writers on its thread write before it syncs.

@@ -1,4 +1,4 @@
-//! Who votes in a bucket, and who only gets its entries. A log entry of kind *membership* names them anew.
+//! The voters and learners of a bucket. A membership log entry replaces both sets.
 //!
 //! The body of such an entry, little endian:
 //!

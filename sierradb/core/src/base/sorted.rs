@@ -1,5 +1,4 @@
-//! Questions about many items at once, answered by sorting them: to compare each with each would take the square of
-//! their number, and one transaction may bring 65,535.
+//! Checks over many items that sort them to avoid quadratic time, since a transaction may have 65,535 events.
 
 /// The least of `items` that `others` have, too.
 pub(crate) fn least_shared<T: Ord>(

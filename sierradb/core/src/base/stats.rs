@@ -1,131 +1,131 @@
-//! Figures for operators.
+//! Statistics for monitoring a database.
 
-/// A snapshot of counters; taken without stopping anything, so its parts may differ by a moment.
+/// Statistics of a database. They are collected without pausing it, so the values may be from slightly different instants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Per bucket, by number.
+    /// The statistics of each open bucket, ordered by bucket id.
     pub buckets: Vec<BucketStats>,
-    /// The block cache.
+    /// The statistics of the block cache.
     pub cache: CacheStats,
-    /// Free bytes of the file system, as last looked at.
+    /// Free space on the file system at the last check, in bytes.
     pub disk_free_bytes: u64,
 }
 
 impl Stats {
-    /// Events visible in all partitions.
+    /// Returns the number of committed events in all open buckets.
     pub fn events(&self) -> u64 {
         self.buckets.iter().map(|bucket| bucket.events).sum()
     }
 
-    /// An upper bound of the streams in all partitions. [`Database::stream_count`](crate::Database::stream_count) is exact.
+    /// Returns an upper bound on the number of streams. [`Database::stream_count`](crate::Database::stream_count) is exact.
     pub fn streams(&self) -> u64 {
         self.buckets.iter().map(|bucket| bucket.streams).sum()
     }
 }
 
-/// Figures of one bucket.
+/// Statistics of one bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BucketStats {
-    /// Events visible.
+    /// The number of committed events.
     pub events: u64,
-    /// An upper bound of the streams. A sealed segment adds every stream that it touches, until
-    /// [`Database::stream_count`](crate::Database::stream_count) has counted those that begin in it.
+    /// An upper bound on the number of streams. A stream counts once for each sealed segment that has its events, until
+    /// [`Database::stream_count`](crate::Database::stream_count) has determined which streams begin in that segment.
     pub streams: u64,
-    /// Segment files.
+    /// The number of segments, sealed or not.
     pub segments: u64,
-    /// Of these, sealed.
+    /// The number of sealed segments.
     pub sealed: u64,
-    /// Bytes of log used.
+    /// The size of the log in bytes, without preallocated space.
     pub log_bytes: u64,
-    /// Appends in work.
+    /// The number of appends that are in flight or waiting to be planned.
     pub append_in_flight: u64,
-    /// Syncs completed since the start.
+    /// The number of log syncs since the database was opened.
     pub syncs: u64,
-    /// Events of segments that are not sealed yet: those that the live index holds.
+    /// The number of events in unsealed segments, which are indexed in memory.
     pub live_events: u64,
-    /// Memory of the live index, in bytes.
+    /// Memory used by the indexes of unsealed segments, in bytes.
     pub live_index_bytes: u64,
-    /// Why the bucket takes no appends, if so.
+    /// The reason why the bucket refuses appends, or `None` if it accepts them.
     pub refusing: Option<String>,
-    /// Damaged ranges known.
+    /// The number of known corrupt ranges.
     pub damaged_ranges: u64,
-    /// Where they begin: first the end of what can be read of the log, if that is not its real end, then places
-    /// met while serving, at most [`MAX_DAMAGES_NOTED`](crate::base::limits::MAX_DAMAGES_NOTED).
+    /// The start of each known corrupt range. If corruption cut recovery short, that location comes first. It is followed
+    /// by up to [`MAX_DAMAGES_NOTED`](crate::base::limits::MAX_DAMAGES_NOTED) locations found by reads or the scrub.
     pub damaged: Vec<DamagedPlace>,
 }
 
-/// Where a log is damaged.
+/// A corrupt location in the log of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DamagedPlace {
-    /// Segment.
+    /// The segment number.
     pub segment: u64,
-    /// Byte of its file.
+    /// The byte offset in the segment file.
     pub offset: u64,
-    /// What is wrong there.
+    /// A description of the corruption, for people. The wording may change between releases.
     pub cause: String,
 }
 
-/// Figures of the block cache.
+/// Statistics of the block cache.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CacheStats {
-    /// Look-ups answered from memory.
+    /// The number of lookups served from the cache.
     pub hits: u64,
-    /// Look-ups that read a file.
+    /// The number of lookups that had to read a file.
     pub misses: u64,
-    /// Blocks held.
+    /// The number of cached blocks.
     pub entries: u64,
-    /// Bytes held.
+    /// Memory used by the cache, in bytes.
     pub memory_bytes: u64,
-    /// Bytes allowed.
+    /// The capacity of the cache, in bytes.
     pub max_bytes: u64,
-    /// Size of a block.
+    /// The size of a block, in bytes.
     pub block_size_bytes: u64,
-    /// Blocks given up for others.
+    /// The number of blocks evicted to make room for others.
     pub evictions: u64,
 }
 
-/// Figures of what finds events in sealed segments, of all buckets together.
+/// Statistics of the indexes of sealed segments, across all buckets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IndexStats {
-    /// Index files that a look-up may have to ask, in the bucket that has most.
+    /// The largest number of index files that one lookup may have to search in any bucket.
     pub sources: u64,
-    /// Merged index files.
+    /// The number of merged index files.
     pub runs: u64,
-    /// What they take on the disk.
+    /// The size of the merged index files, in bytes.
     pub run_bytes: u64,
-    /// Merges that could be made now.
+    /// The number of pending index merges.
     pub merges_due: u64,
-    /// Bytes that merges have written since the start.
+    /// Bytes written by index merges since the database was opened.
     pub merged_bytes: u64,
-    /// Memory of filters.
+    /// Memory used by the loaded filters, in bytes.
     pub filter_bytes: u64,
-    /// What all filters would take.
+    /// Memory needed to load all filters, in bytes.
     pub filter_wanted_bytes: u64,
-    /// What they may take.
+    /// The memory limit for filters, in bytes.
     pub filter_max_bytes: u64,
-    /// Streams whose last version is remembered.
+    /// The number of streams whose latest version is in the head cache.
     pub heads: u64,
-    /// Memory for those.
+    /// Memory used by the head cache, in bytes.
     pub head_bytes: u64,
-    /// What it may grow to.
+    /// The memory limit of the head cache, in bytes.
     pub head_max_bytes: u64,
-    /// Memory that open index files hold in any case.
+    /// Memory that open index files use outside the caches, in bytes.
     pub pinned_bytes: u64,
 }
 
-/// How far the scrub has come. What it finds is among the [damaged places](BucketStats::damaged).
+/// The progress of the scrub. Corruption that it finds is listed in [`BucketStats::damaged`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScrubStats {
-    /// Segments with events, in all buckets together.
+    /// The number of segments with committed entries, across all buckets.
     pub segments: u64,
-    /// Those of them that the present pass has read.
+    /// The number of segments that the current pass has read.
     pub segments_read: u64,
-    /// Whether that pass [was asked for](crate::Database::scrub_now).
+    /// Whether the current pass was requested with [`Database::scrub_now`](crate::Database::scrub_now).
     pub is_hurried: bool,
-    /// Passes that have ended since the start.
+    /// The number of passes completed since the database was opened.
     pub passes: u64,
-    /// Bytes read since the start.
+    /// Bytes read by the scrub since the database was opened.
     pub read_bytes: u64,
 }

@@ -1,8 +1,13 @@
-//! Commit: durable entries go into the index, the watermark rises, answers go out. One fact, one place.
+//! Commits durable entries: makes them visible to readers and acknowledges them.
 //!
-//! Order matters: index and watermark change under one lock, so a reader sees both or neither; the planner forgets
-//! what was in flight only afterwards, so that overlay and index together never miss anything; answers and wake-ups
-//! come last, so whoever is woken finds everything in place.
+//! [`Bucket::apply`] adds a synced batch to the in-memory index and raises the watermarks. [`Bucket::answer`] then
+//! removes the entries from the planner's overlay, replies to the clients and wakes the subscribers. The state changes
+//! that stop a bucket after an error are here too.
+//!
+//! Invariants:
+//! - The index and the watermarks change under one lock, so a reader sees both changes or neither.
+//! - An entry leaves the overlay only after it is in the index, so the planner always finds it in one of them.
+//! - Replies and wake-ups come last, so a client that has its reply can read its events.
 
 use std::sync::Arc;
 

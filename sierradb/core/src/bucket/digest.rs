@@ -1,4 +1,4 @@
-//! The digest of a segment file: xxh3-128 of its first bytes, in the order in which a walk over its frames reads them.
+//! The digest of a segment file: xxh3-128 of its used bytes, computed while its frames are read in order.
 
 use bytes::BytesMut;
 use sierradb_io::{DiskError, File};

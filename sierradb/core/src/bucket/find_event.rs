@@ -1,4 +1,4 @@
-//! An event by its id: the partition that the id hints at first, then the others.
+//! Finds an event by its id, trying the partition that the id hints at first.
 //!
 //! An id may be used once in every partition. Asked for such an id, all nodes give the same event: that of the hinted
 //! partition, else of the lowest.

@@ -1,5 +1,5 @@
-//! The facts that make the index of a segment: from its frames, each verified, and where those are damaged from
-//! memory.
+//! Collects the index entries of a segment from its verified frames, or from the in-memory index where frames are
+//! corrupt.
 //!
 //! What memory knows of a frame it learned when the frame was good: from the write itself, from a verified read, or
 //! from a checkpoint, which has checksums of its own. So an index made of it denies no event and moves none: reading

@@ -1,10 +1,16 @@
-//! The end of one bucket's log, where it grows: room, write, sync, the next segment, and what happens when one of them
-//! fails.
+//! Low-level appends to the log of one bucket: reserving space, writing, syncing and rolling to the next segment.
 //!
-//! Each log has one task that writes it: a [`Writer`](super::writer::Writer) what was planned here, in a cluster a
-//! [`ReplicaWriter`](crate::replica::ReplicaWriter) what the nodes agreed on. One batch is unsynced at a time and lies in
-//! one file; recovery relies on that. A failed write or sync is never repeated: the bucket is poisoned, and a restart
-//! looks at what the device holds.
+//! Each log is written by one task: a [`Writer`](super::writer::Writer) on a single node, or a
+//! [`ReplicaWriter`](crate::replica::ReplicaWriter) in a cluster. Both use a [`LogWriter`], which also writes the sync
+//! markers. When file handles run out, it waits and retries. A replica also waits for disk space, while a single node
+//! rejects the appends.
+//!
+//! Invariants:
+//! - At most one batch is unsynced at a time, and it lies in one file. Recovery relies on this to tell a torn write
+//!   from corruption.
+//! - A segment is fully synced before the next one is written.
+//! - A failed write or sync is never retried, because the kernel may have dropped the dirty pages. The bucket is
+//!   poisoned, and the next startup checks what is on disk.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -46,7 +52,7 @@ pub(crate) struct LogWriter {
     bucket: Arc<Bucket>,
     pub(crate) log: Log,
     pub(crate) markers: SyncMarkers,
-    /// Completed syncs since the last witness.
+    /// Syncs completed since the last sync marker.
     unmarked: u32,
     /// What it waits for when it is missing.
     patience: Patience,
@@ -214,13 +220,12 @@ impl LogWriter {
         Ok(Arc::new(DataFile { number: header.number, data, raw }))
     }
 
-    /// Whether syncs were made that no witness tells of.
+    /// Whether any sync has completed since the last sync marker.
     pub(crate) fn has_unmarked(&self) -> bool {
         self.unmarked > 0
     }
 
-    /// Notes how far the log is durable, after so many syncs or once nobody waits for this writer. It is no part of any
-    /// answer.
+    /// Writes a sync marker if enough syncs have completed or the writer is idle. No acknowledgement depends on it.
     pub(crate) async fn mark_if_due(&mut self, is_idle: bool) {
         if self.unmarked >= SYNCS_PER_MARKER || (is_idle && self.unmarked > 0) {
             self.unmarked = 0;

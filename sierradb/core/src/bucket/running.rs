@@ -1,7 +1,13 @@
-//! The driver of a bucket without replication: an append is committed once this process has synced it.
+//! The shared state of an open bucket, and the entry point for its appends.
 //!
-//! Whoever brings an append plans it at its admission. The writer takes batches, syncs them and calls
-//! [`Bucket::apply`]. One task per bucket reads what cold answers need and ends waits that took too long.
+//! A [`Bucket`] ties together the admission, the segments and the notifications between the bucket's tasks. The task
+//! that submits an append plans it in the admission. On a single node, the writer then syncs it and commits it with
+//! [`Bucket::apply`]. In a cluster, it commits once a quorum has stored it. One helper task per bucket does the disk
+//! reads that waiting appends need, and times out appends that have waited too long.
+//!
+//! Invariants:
+//! - An append is acknowledged only after it is committed and visible to readers.
+//! - The admission lock is taken before the segment lock, and is never held across an await.
 
 use std::cell::OnceCell;
 use std::ops::RangeInclusive;

@@ -1,4 +1,16 @@
-//! Sealing a rolled segment: cut to its used length, index file beside it, then final.
+//! Seals full segments by giving them an index file.
+//!
+//! After the log has rolled to a new segment, the old one is truncated to its used length and synced. Its frames are
+//! then read and verified to build the `.idx` file. Readers switch from the in-memory index to that file in one step,
+//! and the segment's checkpoint is removed. Frames that have become corrupt are indexed from memory, so the rest of the
+//! segment stays readable and appends continue. The same code rebuilds a missing or corrupt index file, at startup or
+//! while serving.
+//!
+//! Invariants:
+//! - Segments are sealed oldest first.
+//! - A segment's final length is durable before its index file exists, because recovery treats a segment with an index
+//!   file as final.
+//! - A failed seal leaves the segment readable. If the truncation or its sync failed, the file is not written again.
 
 use std::path::Path;
 use std::sync::Arc;

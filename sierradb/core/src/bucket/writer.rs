@@ -1,7 +1,16 @@
-//! The task that writes what was planned here: takes a batch, has it written and synced, answers for it.
+//! The log writer of a single-node bucket: group commit of planned appends.
 //!
-//! There is no timer: a batch is what was planned during the last sync. A writer alone, with one append, syncs on the spot:
-//! two changes of threads would take longer than many a device. With others at work, its sync is carried out beside theirs.
+//! The writer takes all planned entries as a batch, writes and syncs it, makes it visible and acknowledges it. There is
+//! no batching timer: a batch consists of the appends planned during the previous sync. Where writers share a thread
+//! with other tasks, a writer first yields a few times to let more appends arrive, and offloads the write so that the
+//! syncs of several buckets overlap. A single small append on the only active writer is synced inline, because two
+//! thread switches can take longer than the sync.
+//!
+//! Invariants:
+//! - An append is acknowledged only after its batch is synced.
+//! - A batch never spans two segments.
+//! - If there is no space, the unwritten entries are rejected and the bucket resumes once space is free. If a write or
+//!   sync fails, the bucket is poisoned and the writer ends.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! Frames of many events, kept open for a while.
+//! A cache of decoded frames that hold many events.
 //!
 //! A frame is verified as a whole, and its events lie one behind the other: to find one of them takes a look at all
 //! before it. Readers come back for the next few, or for one stream of many, and would begin anew each time, so that to

@@ -1,4 +1,4 @@
-//! What the live index learned from a stretch of log, so that a start need not read that stretch again.
+//! A checkpoint delta: the index entries of a range of the log, saved so that startup need not replay that range.
 //!
 //! Header of 28 B, little endian, then the body:
 //!
@@ -30,7 +30,7 @@ use super::marker_ring::RING_OFFSET;
 use crate::index::memory::live::{LastFrame, LiveFrame, LiveIndex, RecalledEvent, RecalledStream};
 use crate::index::memory::streams::{NewStream, StreamRef};
 
-/// Where the first delta starts in the file: behind header and witness ring.
+/// File offset of the first delta, after the header and the ring of sync markers.
 pub(crate) const FIRST_OFFSET: u64 = 8_192;
 
 const _: () = assert!(FIRST_OFFSET == RING_OFFSET + PAGE_LEN as u64, "the ring is one page");

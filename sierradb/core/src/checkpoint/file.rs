@@ -91,7 +91,7 @@ async fn read_whole(io: &Io, dir: &Path, number: u64) -> Option<Bytes> {
     Some(bytes.freeze())
 }
 
-/// The count for the next witness of a file: above all that are readable.
+/// Returns the count for the next sync marker, which is higher than that of every valid marker in the file.
 pub(crate) async fn next_marker_count(file: &dyn File) -> u32 {
     let (ring, read) = file.read_at(BytesMut::zeroed(PAGE_LEN), RING_OFFSET).await;
     match read {

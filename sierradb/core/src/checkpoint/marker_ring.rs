@@ -1,8 +1,15 @@
-//! The witness ring: once nobody waits for the log, and after some syncs in any case, one slot is written, without a sync of
-//! its own. Whichever of them survives a crash proves how far the log had been durable, so that a missing frame below is known as damage
-//! and not taken for a torn write.
+//! The on-disk format of [sync markers](super::sync_marker): a ring of 128 slots in the second page of a checkpoint
+//! file.
 //!
-//! Slot `count mod 128`, little endian: index u64, end_offset u64, chain u32, 0 u32, count u32, CRC32C of 0..28 u32.
+//! Marker number `count` goes into slot `count % 128`. Markers are not synced, so any subset of them may survive a
+//! crash. Recovery uses the valid one with the highest count.
+//!
+//! A slot has 32 bytes, little endian: index u64, end_offset u64, chain u32, 0 u32, count u32, CRC32C of bytes 0..28
+//! u32.
+//!
+//! Invariants:
+//! - Each slot is valid on its own, so a torn or corrupt slot does not affect the others.
+//! - A slot is ignored if its checksum is wrong, its reserved field is not zero, or its count belongs to another slot.
 
 use bytes::{Buf, BufMut};
 
@@ -51,7 +58,7 @@ impl SyncMarker {
         slot
     }
 
-    /// The slot's witness, if every bit of it is as `encode` wrote it.
+    /// Decodes a slot. Returns `None` if it is empty or corrupt.
     pub(crate) fn decode(slot: &[u8; SLOT_LEN]) -> Option<Self> {
         let (mut fields, mut crc) = slot.split_at(SLOT_LEN - 4);
         if crc32c::crc32c(fields) != crc.get_u32_le() {
@@ -63,7 +70,7 @@ impl SyncMarker {
         (reserved == 0).then_some(Self { index, end_offset, chain, count })
     }
 
-    /// The newest readable witness of a ring (of the page at [`RING_OFFSET`], or what could be read of it).
+    /// Returns the newest valid marker. `ring` is the page at [`RING_OFFSET`], or the part of it that could be read.
     pub(crate) fn latest(ring: &[u8]) -> Option<Self> {
         let (slots, _) = ring.as_chunks::<SLOT_LEN>();
         let in_place = |(nth, slot): (u32, &[u8; SLOT_LEN])| {

@@ -1,5 +1,15 @@
-//! Witnesses of one bucket's log: notes of completed syncs, where the next start may find them. Losing one costs
-//! sharpness only, so they are no part of any answer.
+//! Writes sync markers, which record how far the log of a bucket was durable.
+//!
+//! After a crash, a frame that has been zeroed by corruption looks like a torn write. A marker at or after that frame
+//! proves that it had been synced, so recovery reports it instead of truncating it. The log writer adds a marker when
+//! it becomes idle, and after a fixed number of syncs while it is busy. Markers go into a [ring](super::marker_ring) in
+//! the checkpoint file of the active segment.
+//!
+//! Invariants:
+//! - A marker is written only after the sync that it describes has completed.
+//! - Markers are not synced, and no acknowledgement depends on them. Losing one only weakens the evidence that recovery
+//!   has.
+//! - Before a replica truncates a segment, that segment's markers are durably erased.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +22,7 @@ use crate::checkpoint::header::CheckpointHeader;
 use crate::checkpoint::marker_ring::{RING_OFFSET, SyncMarker};
 use crate::segment::file::{SegmentFile, SegmentHeader};
 
-/// Writes witnesses beside the segment that the log ends in.
+/// Writes sync markers into the checkpoint file of the active segment.
 pub(crate) struct SyncMarkers {
     io: Io,
     dir: PathBuf,
@@ -20,7 +30,7 @@ pub(crate) struct SyncMarkers {
     ring: Option<Ring>,
 }
 
-/// The witness ring of a segment.
+/// The open marker ring of one segment.
 struct Ring {
     segment: u64,
     file: Arc<dyn File>,
@@ -44,7 +54,7 @@ impl SyncMarkers {
         Self { io, dir, hash_seed, ring: None }
     }
 
-    /// Notes that the segment with this header was durable up to `end`.
+    /// Records that the segment with this header is durable up to `end`. A failure is only logged.
     pub(crate) async fn note(&mut self, header: &SegmentHeader, end: DurableEnd) {
         if let Err(error) = self.write(header, end).await {
             tracing::debug!(dir = %self.dir.display(), %error, "failed to write a sync marker");
@@ -52,8 +62,8 @@ impl SyncMarkers {
         }
     }
 
-    /// Forgets what was noted beside `segment`: frames of it are about to be taken back. Durable on return, so that they
-    /// are not missed later.
+    /// Erases the markers of `segment` before it is truncated. Durable on return, so that recovery does not report the
+    /// removed frames as lost.
     ///
     /// # Errors
     /// The disk's.

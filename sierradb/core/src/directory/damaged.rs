@@ -1,4 +1,4 @@
-//! Copies of what recovery or repair takes out of the log: nothing is destroyed without one.
+//! Saves copies of the bytes that recovery or repair removes from a log, in the folder `damaged/`.
 
 use std::ops::Range;
 use std::path::Path;

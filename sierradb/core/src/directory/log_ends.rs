@@ -1,12 +1,15 @@
-//! How far the log of each bucket went, noted outside of the buckets, in the file `ends`.
+//! The file `ends`, which records how far the log of each bucket went, to detect missing files.
 //!
-//! Whatever a bucket says about itself goes away with its files. Who leaves out a part of a directory while copying it
-//! would get one that looks sound, and gives the numbers of lost events to new ones. So the directory notes once in a
-//! while where each log ended, and a start compares.
+//! A bucket's own metadata disappears with its files. An incomplete copy of a data directory would therefore look
+//! healthy, and would reuse the sequences and versions of the lost events. To prevent that, the server periodically
+//! saves the end of each log outside the bucket folders. Startup refuses the directory if a bucket with no other voter
+//! lacks the segment in which its log had ended. Recovery also uses the saved end as evidence of what was durable.
 //!
-//! A log only grows. So an older note is a weaker one and never a wrong one, a missing or damaged one proves nothing,
-//! and an older copy of a whole directory agrees with itself. What can be taken back is not noted: the last entry that
-//! is committed and durable here is the end.
+//! Invariants:
+//! - Only entries that are committed and durable on this node are recorded.
+//! - A log only grows, so an old record is weaker but never wrong, and an old copy of a whole directory is consistent.
+//!   A repair that discards the end of a log removes its record.
+//! - A missing or corrupt file proves nothing, and is never a reason to refuse a directory.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,10 +1,13 @@
-//! Space for the log of one bucket, made ready before it is needed.
+//! Preallocates disk space ahead of the log of one bucket.
 //!
-//! In the background while all goes well; by the writer itself when the background was too slow. Making ready and
-//! taking are exclusive: zeros are never written over a frame.
+//! A background task prepares space in the active segment and in the next one. If it falls behind, the writer prepares
+//! the space itself. Filling the space with zeros makes small syncs faster but doubles the bytes written, so a log with
+//! large writes gets space that is only reserved. When the load drops, the reserved space after the writer's claim is
+//! released and prepared again with zeros.
 //!
-//! Zeros make short syncs faster, and double what is written. So a log with long writes gets space that is only reserved.
-//! What is left of that when times are quiet again is taken back, behind all that the writer has claimed, and made anew.
+//! Invariants:
+//! - Preparing a range and claiming it for a write are mutually exclusive, so zeros never overwrite a frame.
+//! - Space that the writer has claimed is never released.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,7 +1,15 @@
-//! The settings of a directory that never change, as a small text file.
+//! The manifest: a small text file with the identity and the fixed settings of a data directory.
 //!
-//! Its form is that of [`lines`]. Unknown keys are kept out of the way of older readers by the format
-//! number: another major is refused, a higher minor is opened only if every name in `requires` is known.
+//! It holds the format version, the database id, the partition and bucket counts, the segment size, the hash seed and
+//! the largest transaction size ever allowed. It is written when the directory is created, in the format of [`lines`].
+//! Readers ignore unknown keys. They refuse another major version, and accept any minor version if they know every
+//! feature listed in `requires`.
+//!
+//! Invariants:
+//! - The file is replaced atomically.
+//! - A running server changes only `max_transaction_bytes`, and only upwards. The new value is durable before a larger
+//!   transaction is accepted, because recovery uses it to bound the size of a torn write.
+//! - During a restore, `requires` names a feature that no version knows, so no server opens the unfinished directory.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Events one by one, as they come.
+//! Delivers the events of a subscription one at a time.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Which events a subscription has read: one rule for history and for what is live.
+//! Tracks a subscription's position in each stream or partition, the same way for stored and for live events.
 //!
 //! Each source (a stream, or a whole partition) has a position: the next version or sequence to deliver. Events below
 //! the watermark of its partition are read from there on; that the watermark rose is the only thing ever waited for.

@@ -1,8 +1,19 @@
-//! Where a bucket's events are: unsealed segments in memory, sealed ones by their index files, newest first.
+//! Finds the events of one bucket across all of its segments.
 //!
-//! One lock guards the list of segments, the live indexes and, for writers, the watermark: whoever sees an event
-//! under it sees the watermark that covers it. The lock is never held over a read; places found under it stay valid,
-//! since files are kept open by those who use them and no committed byte changes.
+//! A [`SegmentSet`] holds the unsealed segments with their in-memory indexes, and the sealed segments with their index
+//! files. A lookup goes from newest to oldest: first the in-memory indexes, then the index files and merged indexes
+//! that their filters do not rule out. Indexes store hashes, so a hit is only a candidate until a check word or the
+//! frame itself confirms it.
+//!
+//! Frames are verified when they are read. A corrupt frame is recorded in [`damages`] and fails the read. A corrupt
+//! index page is recorded in [`repairs`], and the index is rebuilt from its segment.
+//!
+//! Invariants:
+//! - One lock guards the segment list and the in-memory indexes, and writers raise the watermark under it. A reader
+//!   that sees an event therefore also sees a watermark that covers it.
+//! - The lock is never held during disk I/O. A location found under it stays valid, because readers keep the file open
+//!   and committed bytes never change.
+//! - Every unsealed segment is newer than every sealed one.
 
 pub(crate) mod damage_notes;
 pub(crate) mod damages;

@@ -1,4 +1,4 @@
-//! Segments made from a number, and what a plain map says about them. For tests of this crate only.
+//! Segments generated from a seed, with a simple model of their index. For tests of this crate only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Extends a bucket's checkpoint, so that a start need not read the whole active segment.
+//! Extends a bucket's checkpoint, so that startup need not replay the whole active segment.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Keeps in memory those filters of each bucket that fit its share of the budget: of streams before those of event ids,
-//! of newer sources before those of older ones.
+//! Keeps the filters that fit each bucket's memory budget loaded, preferring stream filters to event id filters, and
+//! newer sources to older ones.
 
 use std::sync::atomic::Ordering;
 

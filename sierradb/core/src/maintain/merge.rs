@@ -1,4 +1,4 @@
-//! Makes the [runs](crate::index::file::run) that are due, one at a time, and removes files of runs that nobody asks.
+//! Builds the [runs](crate::index::file::run) that are due, one at a time, and removes unused run files.
 //!
 //! A run is written, synced and renamed, then takes the place of its inputs in one step; only then smaller runs are
 //! removed. Which runs are due follows from the numbers of segments, so nothing else is stored: after a crash the widest

@@ -1,4 +1,4 @@
-//! What the next start should know and would not find: where logs end, and which places are damaged.
+//! Saves the log end positions and the known corrupt locations for the next startup.
 //!
 //! Notes are small files that are replaced whole, apart from the log: no append waits for them. One that cannot be
 //! written is written at the next occasion.

@@ -1,4 +1,4 @@
-//! Work on index files that failed, and when to try it again: after pauses that double, while other work goes on.
+//! Schedules retries of failed index work with exponential backoff.
 
 use std::collections::BTreeMap;
 

@@ -1,12 +1,15 @@
-//! Reads everything that is stored, slowly and again and again, so that rot is found while other copies are still good.
+//! The scrub: a slow background scan that finds bit rot while other replicas or backups are still intact.
 //!
-//! A *pass* goes through the committed frames of all segments, bucket by bucket, and through the pages of their index
-//! files. What it finds is told as a reader would tell it: a damaged frame is noted, which in a cluster has it fetched
-//! from another node, and a damaged index file is built again. It changes nothing itself. In a cluster, each intact
-//! segment is then [compared](crate::replica::ReplicaLog::scrubbed) with the leader's.
+//! A *pass* verifies the committed frames of every segment and the pages of its index file, bucket by bucket. The
+//! segments are spread evenly over the scrub interval, and reads are rate limited. Findings take the same path as those
+//! of a normal read: a corrupt frame is recorded, and in a cluster fetched from another node, and a corrupt index file
+//! is rebuilt. In a cluster, each intact segment is then [compared](crate::replica::ReplicaLog::scrubbed) with the
+//! leader's.
 //!
-//! Segments are spread evenly over the interval of a pass. The next one is noted in the file `scrub`, so a pass ends
-//! however often the process starts, and no wall clock is needed.
+//! Invariants:
+//! - The scrub itself never modifies a segment or an index.
+//! - It reports only the first corrupt frame of each segment.
+//! - Its position is saved in the file `scrub`, so a pass continues across restarts and needs no wall clock.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

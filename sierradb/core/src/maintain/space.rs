@@ -1,4 +1,4 @@
-//! Watches free space, and makes space ready ahead of each bucket's log.
+//! Monitors free disk space, and preallocates space ahead of each bucket's log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

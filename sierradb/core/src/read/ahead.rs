@@ -1,4 +1,4 @@
-//! Frames of a scan, fetched together: neighbours by one read, and all into the processor's caches at once.
+//! Read-ahead for scans: fetches adjacent frames in one read and prefetches them into the CPU caches.
 //!
 //! The events of a stream lie far apart. Decoded one by one, each begins with a wait for main memory, and the next
 //! wait cannot begin before this frame is understood. Here a byte of every cache line is read first, of all frames

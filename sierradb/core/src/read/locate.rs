@@ -1,4 +1,4 @@
-//! Where the events are that a scan reads next.
+//! Locates the frames that a scan reads next.
 //!
 //! One pass over the sources, newest first, finds the parts of a stream that hold a range of versions, however many
 //! segments those are. Each of these versions exists. So where only one part has it, that part is of the stream, and

@@ -1,4 +1,4 @@
-//! The events that a read wants of a frame, where they lie in it.
+//! Selects the requested events from a frame, without copying them.
 
 use smallvec::SmallVec;
 use uuid::Uuid;

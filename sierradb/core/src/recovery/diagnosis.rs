@@ -1,4 +1,4 @@
-//! A look at a bucket as a start would take it, which changes nothing.
+//! Runs recovery on a bucket without modifying it, to diagnose it for a repair.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! The segment files of a bucket as somebody finds them who does not know what happened, and what it means where their
-//! frames end.
+//! Lists the segment files of a bucket, and classifies the position where their valid frames end.
 //!
 //! Starts and checks share it, so that they never disagree. They differ in what they do then: a start repairs what it may
 //! and stops at damage, a check reports it and goes on behind it.

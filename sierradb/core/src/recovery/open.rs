@@ -1,12 +1,18 @@
-//! The start of one bucket: from files to an index, an end of the log, and a verdict on what does not fit.
+//! Recovers one bucket at startup.
 //!
-//! Sealed segments are known by the footers of their index files. Unsealed ones are read: from the last checkpoint
-//! on, frame by frame, each verified, up to the first position that holds no frame. What that means is for
-//! [`verdict`](super::verdict) to say: the clean end, a torn write that nobody was told about (cut, after a copy was
-//! put aside), or damage. Damage is never cut: the bucket serves what lies before it and takes no appends.
+//! [`recover`] reads the state file, lists the segments and [replays](super::replay) them to rebuild the in-memory
+//! indexes and find the end of the log. It returns everything that the bucket needs to run. If the disk fails a read,
+//! recovery starts over a few times before it treats the unreadable range as corruption.
 //!
-//! A crash during recovery leads to the same log: all that is written here is what was read, where nothing proves that it
-//! was synced, the lengths of files, index files that the data determines, and copies.
+//! A torn write at the end of the log is copied to `damaged/` and truncated. Corruption does not fail startup: a
+//! single-node bucket serves the events before it and refuses appends, and a replica waits for the leader to restore
+//! its log.
+//!
+//! Invariants:
+//! - Recovery truncates only writes that this node never acknowledged. It never truncates corrupt data.
+//! - The log that recovery accepts is durable when it returns.
+//! - A crash during recovery leads to the same log. Recovery only rewrites bytes that it has verified, sets file
+//!   lengths, and writes index files, the state file and copies of discarded bytes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

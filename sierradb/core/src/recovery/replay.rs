@@ -1,4 +1,16 @@
-//! Recovery on its way through the segments of one bucket, oldest first; see [`recovery`](super::open).
+//! Replays the segments of one bucket, oldest first, for [recovery](super::open).
+//!
+//! A sealed segment is accepted on the strength of its index file, without reading its frames. For an unsealed segment,
+//! the replay loads the checkpoint, then verifies and indexes each later frame up to the first position that holds no
+//! valid frame. A [tail scan](super::tail_scan) and a [verdict](super::verdict) decide whether that position is the
+//! clean end of the segment, a torn write, or corruption. Along the way, the replay collects the evidence of how far
+//! the log was durable: the state file, index footers, checkpoints and sync markers.
+//!
+//! Invariants:
+//! - Segment numbers are consecutive, and each header continues the log index and checksum chain of the segment before
+//!   it. Anything else is corruption.
+//! - The replay stops at the first corruption that it finds.
+//! - In [`Mode::LookOnly`], which `sierradb repair` uses for its diagnosis, nothing is written.
 
 mod open_end;
 mod sealed;
@@ -143,7 +155,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// The header of a segment that continues the log; `None` ends the walk.
+    /// The header of a segment that continues the log; `None` ends the replay.
     async fn header(
         &mut self,
         candidate: &FoundSegment,
@@ -234,7 +246,7 @@ impl<'a> Replay<'a> {
             return Ok(Some(end));
         }
         if self.tail.is_some() && !is_marked && self.damage.is_none() {
-            // What was taken back last may be zero in memory alone: before a cut all witnesses are forgotten.
+            // Sync markers are erased before a truncation. Without one, the last truncation may not be durable: repeat it.
             self.clear(candidate, end.end_offset).await?;
         }
         if end.end_offset == FIRST_FRAME_OFFSET {

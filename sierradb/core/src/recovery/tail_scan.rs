@@ -1,11 +1,15 @@
-//! What a segment file holds at and behind the first position where its log does not go on.
+//! Scans a segment file from the first position that holds no valid frame to the end of the file.
 //!
-//! [`inspect`] collects facts, it does not judge. From the bad position it searches to the end of the file in steps
-//! of 8 bytes for frames that can belong to this log: a valid header whose index is higher than the missing one,
-//! but not by more than would fit in between. A valid frame is stepped over as a whole, and so is the bad one if
-//! its header is good: what users store inside events is not looked at unless the frame around it is unreadable.
+//! [`inspect`] collects the facts from which the [verdict](super::verdict) tells a clean end, a torn write and
+//! corruption apart: what is at the bad position, where the non-zero bytes end, and which valid frames follow. It
+//! searches in steps of 8 bytes for frames that can belong to this log. Such a frame has a valid header, and an index
+//! above the missing one by no more than the number of frames that fit in between.
 //!
-//! A page that the disk cannot read counts as written where a frame would have to begin. Further on it proves nothing.
+//! Invariants:
+//! - The scan only reads, and draws no conclusion.
+//! - Valid frames are skipped whole, and so is the bad frame if its header is valid. A payload that looks like a frame
+//!   is therefore examined only if the frame around it is corrupt.
+//! - An unreadable page counts as written if a frame would have to begin in it. Further on, it proves nothing.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Where in a log terms begin. Consensus asks for the term of any entry, so this is found once, at the start.
+//! Finds the log index at which each term begins. This is done once at startup, because consensus may ask for the term
+//! of any entry.
 //!
 //! Headers of segments tell the terms at their borders. Most segments have one alone; only others are looked into.
 

@@ -1,9 +1,9 @@
-//! What the first bad position of a log means: its clean end, a torn write, or damage. Pure.
+//! Classifies the first bad position of a log as its clean end, a torn write, or corruption. Does no I/O.
 //!
 //! Only an append that nobody was told about may be cut, and the only proof of that is physical: a slice of the
 //! frame is all zero, so it was never written ([`mask`](crate::segment::mask) sees to it that no written slice is).
 //! A frame known to have been durable here cannot be torn, whatever it looks like now. That is decided by
-//! *evidence*: what the caller knows (state slot, witness, checkpoint), what later headers say the leader had
+//! *evidence*: what the caller knows (state file, sync marker, checkpoint), what later headers say the leader had
 //! committed, and the rule that one batch at a time is unsynced and lies in one file.
 //!
 //! | Bytes at the position | durable or beyond one batch | not |
@@ -29,8 +29,8 @@ use crate::segment::frame::frame_len;
 pub(crate) struct Scene {
     /// The bad position and what follows it in its file.
     pub(crate) tail_scan: TailScan,
-    /// Highest log index that the state slot (the lower of commit and durable), the witness or a checkpoint delta
-    /// says was durable here.
+    /// The highest log index that was durable on this node, according to the state file, a sync marker or a checkpoint
+    /// delta.
     pub(crate) durable_index: u64,
     /// Length of the largest frame that this database may hold.
     pub(crate) max_frame_len: u64,

@@ -1,4 +1,4 @@
-//! Commit in a cluster: entries leave the tail for the index, watermarks rise, answers go out. All replicas do the same.
+//! Commits entries on a replica: moves them from the tail to the index, raises the watermarks and sends the replies.
 
 use std::borrow::Cow;
 

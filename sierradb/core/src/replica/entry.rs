@@ -1,4 +1,4 @@
-//! A log entry on its way between nodes.
+//! A log entry as it is sent between nodes.
 //!
 //! It travels as it lies on disk. All logs of a bucket hold the same bytes in the same places, so who leads makes a frame
 //! once, and the others write it as it came.
@@ -23,7 +23,7 @@ pub struct ReplicaEntry {
     frame: Bytes,
 }
 
-/// Why bytes are no log entry.
+/// The reason why a frame received from another node is not a valid log entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]

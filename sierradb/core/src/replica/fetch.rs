@@ -1,4 +1,4 @@
-//! Committed entries from disk, for a replica that is far behind.
+//! Reads committed entries from disk for a lagging replica.
 
 use std::sync::Arc;
 

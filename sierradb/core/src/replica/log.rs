@@ -1,4 +1,4 @@
-//! What consensus holds of a bucket.
+//! The interface through which consensus reads and writes a bucket's log.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

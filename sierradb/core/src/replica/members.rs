@@ -1,4 +1,4 @@
-//! Who holds the buckets of a directory.
+//! The replica id of this node, and the voters of each bucket in its directory.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Entries that can no longer be read are written again, from another node's copy.
+//! Repairs corrupt log entries in place from another node's copy.
 //!
 //! All nodes write the same bytes for the same entries. So nothing else changes: neither what lies before and behind, nor
 //! an index. Before anything is written, the links between frames must prove it, as far as they are left.
@@ -38,7 +38,7 @@ pub struct Mender {
     is_dry_run: bool,
 }
 
-/// Why an entry was not written again.
+/// The reason why a corrupt entry could not be repaired from another node's copy.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]

@@ -1,4 +1,4 @@
-//! What a start found in a replica's log.
+//! The state of a replica's log as recovery found it.
 
 use super::entry::ReplicaEntry;
 

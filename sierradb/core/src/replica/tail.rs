@@ -1,5 +1,5 @@
-//! The end of a replica's log: entries that are durable here and not known to be committed. They can be replaced, so no
-//! index has them.
+//! The tail of a replica's log: entries that are durable here but not known to be committed. They may still be
+//! replaced, so they are not indexed.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;

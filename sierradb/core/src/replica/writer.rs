@@ -1,4 +1,4 @@
-//! The one task that writes a replica's log: state, cuts and entries in the order in which they were wanted.
+//! The task that writes a replica's state, truncations and entries, in the order in which they were requested.
 //!
 //! What waits is written together, with one sync. A cut writes zeros over what is taken back, from the end, in pieces that
 //! recovery would take for a torn batch: a crash in between leaves a shorter log, never a wrong one.

@@ -1,5 +1,4 @@
-//! Reads that go around what the disk cannot read, so that one bad sector is damage in one place and not the end of a
-//! start, a check or a repair.
+//! Reads that skip unreadable pages, so that one bad sector does not abort a startup, a verification or a repair.
 //!
 //! Kernels read whole pages, hence a page is the smallest hole. Its place is taken by bytes that no frame and no header
 //! consists of, and that are not zero: zeros would say that nothing was ever written there. Those who serve events do not

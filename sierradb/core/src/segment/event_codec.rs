@@ -1,4 +1,4 @@
-//! The body of a transaction frame: who it belongs to, then its events.
+//! The body of a transaction frame: the partition key and append time, then the events.
 //!
 //! | Off | Size | Transaction field | | Off | Size | Event field |
 //! |--:|--:|---|---|--:|--:|---|

@@ -1,4 +1,4 @@
-//! Segment files: their names, their header, and where the log stands in them.
+//! Segment files: their names, their header, and the position of the log's end in them.
 //!
 //! # Header: 4096 bytes at offset 0, the first 64 used, the rest zero
 //! | Off | Size | Field | | Off | Size | Field |

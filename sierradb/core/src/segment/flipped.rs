@@ -1,4 +1,4 @@
-//! Puts right a single flipped bit. The checksum that notices it also says which one it was: CRC-32C tells all single
+//! Corrects a single flipped bit. The checksum that notices it also says which one it was: CRC-32C tells all single
 //! flips of a frame apart (Koopman, "32-Bit Cyclic Redundancy Codes for Internet Applications", DSN 2002).
 //!
 //! For repairs, which have nothing better: where more than one bit is wrong, a single flip explains it by chance once

@@ -1,4 +1,4 @@
-//! Frames in order from some point on, or one frame at an offset. Everything handed out is verified.
+//! Reads verified frames, either sequentially or at a given offset.
 //!
 //! [`FrameReader`] serves recovery, index building and verification: it starts where an [`ActiveSegment`] ends,
 //! checks that each frame continues the log, and stops at the first position where that fails, saying why. In an

@@ -1,4 +1,4 @@
-//! Space ahead of the log: files are created, and their blocks found, before a frame needs them.
+//! Creates segment files and allocates their blocks before frames are written to them.
 //!
 //! A [`SegmentSpace`] belongs to the maintenance thread. It grows its file in steps of [`SPACE_STEP_BYTES`], or of
 //! [`ZERO_STEP_BYTES`] if zeros are written, never beyond the segment's size limit, and raises the [`ReadyMark`] once a

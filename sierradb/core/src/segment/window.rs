@@ -1,4 +1,4 @@
-//! The part of a file that a walk over it has read last.
+//! A read buffer for sequential scans of a file.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The folders of a data directory, each durable before anything lies in it.
+//! Creates the folders of a data directory, making each durable before files are put in it.
 
 use std::path::Path;
 

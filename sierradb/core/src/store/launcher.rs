@@ -1,4 +1,4 @@
-//! Makes a bucket that was recovered a running one.
+//! Starts the tasks of a recovered bucket.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

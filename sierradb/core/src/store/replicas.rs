@@ -1,4 +1,4 @@
-//! Replicas that are added to a running store, and taken from it.
+//! Adds replicas to a running store and removes them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

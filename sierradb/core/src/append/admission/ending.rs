@@ -1,4 +1,4 @@
-//! How appends in work end without being stored: a failure, a stop, lack of room, too long a wait.
+//! Fails in-flight and waiting appends after a disk error, a shutdown, a full disk or a timeout.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! In a cluster appends are planned by one node at a time: the admission opens when this node leads, and closes when it no
-//! longer does.
+//! Opens the admission when this node becomes the bucket's leader, and closes it when it steps down.
 
 use std::sync::Arc;
 use std::time::Duration;

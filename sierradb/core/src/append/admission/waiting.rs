@@ -1,5 +1,5 @@
-//! Appends that could not be planned when they came: what they need must be read, others of their partition come first,
-//! or there is no room.
+//! Appends that cannot be planned yet, because they need a disk read, are queued after others of their partition, or
+//! exceed the in-flight limit.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! What earlier events of a transaction have left of its streams. One transaction may bring 65,535 events.
+//! Tracks the stream versions reached by earlier events of the same transaction, which may have 65,535 events.
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;

@@ -1,4 +1,4 @@
-//! Makes the pages of an `.idx` file from the frames of its segment, in their order.
+//! Builds the pages of an `.idx` file from the frames of its segment, in log order.
 //!
 //! The sealer and the rebuilder push every frame and its events; [`IndexBuilder::finish`] sorts and lays out. The
 //! result is a function of the pushed facts alone: the same segment and seed give the same bytes, so an index can be

@@ -1,4 +1,4 @@
-//! Filters that say "surely not here" about hashes: binary fuse filters with fingerprints of one byte.
+//! Binary fuse filters with one-byte fingerprints, which rule out hashes that an index does not contain.
 //!
 //! A filter is built by the crate `xorf` and stored as ours: its shape in the footer, its fingerprints in pages. Asking
 //! is arithmetic: a hash names three fingerprints, and if their XOR differs from its own fingerprint the hash is not

@@ -1,4 +1,4 @@
-//! When the event ids of a segment were made, as far as they tell it: ids of version 7 begin with their time.
+//! The time range of the UUIDv7 event ids in a segment.
 //!
 //! An id whose time lies outside all intervals is not in the segment, whatever clocks said. So a new id is ruled out of
 //! old segments without their filters. There are several intervals so that a few ids from a clock that is far off do

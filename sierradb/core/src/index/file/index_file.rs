@@ -1,4 +1,4 @@
-//! Stores an index file: whole under its name, or not at all.
+//! Writes an index file atomically.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

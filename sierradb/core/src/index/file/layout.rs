@@ -1,4 +1,4 @@
-//! How collected facts become entries on pages: those that stay together, filters, lists.
+//! Lays out the collected index entries, filters and offset lists on pages.
 
 use super::build::BuildError;
 use super::filter::{self, FilterShape};

@@ -1,4 +1,4 @@
-//! A sealed segment's `.idx` file, open for questions.
+//! Lookups in the `.idx` file of a sealed segment.
 //!
 //! Pinned in memory: footer, fences (the first hash bits of every page) and partitions, about 0.015 B per event.
 //! Everything else is read page by page through the block cache. A question costs exactly one page, found by the

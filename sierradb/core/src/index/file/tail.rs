@@ -1,4 +1,4 @@
-//! What is read of an `.idx` file to open it: its last pages.
+//! Reads the last pages of an `.idx` file, which are needed to open it.
 
 use bytes::Bytes;
 use sierradb_io::{DiskError, File};

@@ -1,4 +1,4 @@
-//! The damaged places of a bucket that are known, kept for the next start in the file `damage.list` of its folder.
+//! Saves the known corrupt locations of a bucket across restarts, in its file `damage.list`.
 //!
 //! Whoever looks after a database should not have to meet the same damage again after each start. The list is no more
 //! than that: a missing or damaged one is met again place by place.

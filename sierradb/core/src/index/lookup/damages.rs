@@ -1,4 +1,4 @@
-//! Damaged places of a bucket's log that were met while serving, for those who look after it.
+//! The corrupt locations found in a bucket's log while serving.
 //!
 //! Each place is noted and logged once, however often it is met. It leaves the list once it can be read again, or its
 //! segment is whole again, which other nodes can bring about. The list outlives the process

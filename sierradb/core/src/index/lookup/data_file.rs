@@ -1,4 +1,4 @@
-//! The file with a segment's frames, as those who look things up share it.
+//! The shared handle through which readers access a segment file.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Bounded memory of stream heads that only sealed segments know.
+//! A bounded cache of the heads of streams whose last event is in a sealed segment.
 //!
 //! An entry has 16 bytes: the hash of a stream, a check word, and the stream's next version in all sealed segments, 0 if
 //! it has no event there. It stays true, so a hit asks no index: before a segment counts as sealed, its heads take the

@@ -1,4 +1,4 @@
-//! Which stream an entry of a sealed index means.
+//! Determines which stream an entry of a sealed index belongs to.
 //!
 //! Entries are found by hash. One whose check word is that of the wanted stream and key is proven: among a billion
 //! streams the chance that any two share both is 6 in 10^12. Else it may be the stream with another key, or from a file

@@ -1,4 +1,4 @@
-//! Index files that were found damaged while serving: readers ask for a rebuild and wait, maintenance does it.
+//! The queue of corrupt index files: readers request a rebuild and wait, and the maintenance task performs it.
 //!
 //! An index says nothing that its segment does not say, so a damaged page is no loss: the file is built again from
 //! the frames, each verified, and the read that met the page is done again. Where the frames are damaged too, there

@@ -1,5 +1,4 @@
-//! The head of a stream in sealed segments: remembered, ruled out by filters, or read from the newest source that has
-//! the stream.
+//! Finds the head of a stream in the sealed segments, using the head cache, the filters and then the index files.
 
 use bytes::Bytes;
 use sierradb_protocol::StreamId;

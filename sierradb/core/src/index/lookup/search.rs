@@ -1,4 +1,4 @@
-//! Asks the sources of a bucket about a stream or an event id, newest first, one at a time.
+//! Searches the index files of a bucket for a stream or an event id, newest first.
 //!
 //! A source that memory rules out is passed. A filter that is not in memory is not read: the page of entries costs the
 //! same one read, and has the answer. Where a run fails its segments answer, so no error of a run reaches anybody.

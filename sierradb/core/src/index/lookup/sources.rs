@@ -1,5 +1,5 @@
-//! The sealed segments of a bucket, and the *sources* that are asked about them: runs, and the index files of segments
-//! that are in no run.
+//! The sealed segments of a bucket and the *sources* that index them: runs, and the index files of segments that are in
+//! no run.
 //!
 //! A list never changes. Who changes something puts another list in its place, and readers keep theirs with its files
 //! and filters.

@@ -1,4 +1,4 @@
-//! A row of equal blocks: grows without ever moving what it holds.
+//! A growable array of fixed-size blocks that never moves its elements.
 //!
 //! A plain `Vec` doubles, which at millions of entries is a pause of milliseconds and up to half its memory unused.
 //! Here only the first block doubles (so that small ones stay small); later ones are allocated whole. The block that

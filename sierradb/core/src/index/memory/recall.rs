@@ -1,4 +1,4 @@
-//! What a live index still knows of frames whose bytes cannot be read any more.
+//! Recovers the index entries of corrupt frames from the in-memory index.
 //!
 //! Everything but their bytes: which events they hold, of which streams, with which versions and sequences. Of event
 //! ids and idempotency keys it knows some hashes each, of 32 bits, among them the right one: those under which its own

@@ -1,4 +1,4 @@
-//! The frames committed last, kept in memory: followers of the tail need no read.
+//! Keeps the most recently committed frames in memory, so that caught-up subscribers need no disk read.
 //!
 //! They are kept as they were written, a stretch of frames in one piece. While nobody follows, only a few are: their
 //! memory is soon used again, and the processor still has it at hand.

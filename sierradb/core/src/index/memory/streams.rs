@@ -1,4 +1,4 @@
-//! The streams of an unsealed segment: their heads, and the way back through their events.
+//! The streams of an unsealed segment: their heads, and backward links through their events.
 //!
 //! Each stream is a fixed entry (32 B) and its id in an arena, compared exactly. Entries are found by linear
 //! hashing: chains whose number grows by one with each new stream, so nothing is ever rehashed at once. Every

@@ -1,4 +1,4 @@
-//! In a cluster the end of a log may still be replaced, and what is lost comes back from others.
+//! Replay in a cluster, where the uncommitted end of the log may be replaced and lost entries come from other nodes.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Segments that a start takes over by their index files.
+//! Loads sealed segments from their index files at startup, and rebuilds missing or corrupt indexes.
 
 use std::error::Error;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a start reads behind the last sync that it can prove, and writes again.
+//! Rewrites the part of the log that recovery accepted without proof that it was synced.
 //!
 //! After a failed sync a kernel takes pages for clean that never reached the disk. The next process reads them like all
 //! others, and another sync finds nothing to do; a loss of power takes them away. No read is sure to tell, since dropping
@@ -6,8 +6,8 @@
 //! makes its pages dirty, and synced, before anything rests on it. These are the bytes that were verified: read once more,
 //! they could be others.
 //!
-//! A sync is proven by the state slot, a witness or a checkpoint; where nobody else votes, by each frame for those before
-//! it, too; and by the header of the next segment, before which all of this one is synced.
+//! The state file, a sync marker or a checkpoint proves a sync. So does the header of the next segment, which is written
+//! only after this segment is synced. On a single node, the commit hint of a frame also proves earlier frames.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

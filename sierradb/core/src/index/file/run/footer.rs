@@ -1,4 +1,4 @@
-//! The last page of a run's file: what it was made of, and where its sections lie.
+//! The last page of a merged index file: its inputs and the positions of its sections.
 //!
 //! | Off | Size | Field |
 //! |--:|--:|---|

@@ -1,4 +1,4 @@
-//! Makes the file of a run from index files of segments, or from smaller runs.
+//! Merges segment indexes or smaller runs into one run.
 //!
 //! Keys are hashes, so a range of them holds a known share of all entries. The merge takes one range after the other
 //! from all inputs, sorts it and writes it; filters are then made range by range from what was written. Beside the

@@ -1,4 +1,4 @@
-//! The file of a run, open for questions.
+//! Lookups in a run, which is a merged index file.
 //!
 //! An entry is that of a segment's index file with two more bytes: the segment, counted from the run's first. Entries
 //! with equal keys are in the order of their segments, so the parts of a stream lie side by side, its head last.

@@ -1,4 +1,4 @@
-//! Which segments a run is about, and the name of its file.
+//! The range of segments that a run covers, and its file name.
 
 use std::fmt;
 
