@@ -1,4 +1,4 @@
-//! Files and directories, and what of them survives a crash.
+//! The file system traits, and their durability guarantees across a crash.
 //!
 //! # Contract
 //! * *Visibility.* A completed operation is seen by every later call on that host.
@@ -318,14 +318,14 @@ impl fmt::Display for DiskOp {
             Self::SyncDir => "sync directory",
             Self::Rename => "rename",
             Self::Remove => "remove",
-            Self::Space => "free space of",
+            Self::Space => "get free space of",
             Self::Lock => "lock",
             Self::Read => "read",
             Self::Write => "write",
             Self::Sync => "sync",
             Self::Allocate => "allocate",
             Self::Zero => "zero",
-            Self::Len => "length of",
+            Self::Len => "get length of",
             Self::SetLen => "set length of",
         })
     }

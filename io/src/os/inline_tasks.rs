@@ -1,4 +1,4 @@
-//! Tasks that sync, run among others while the disk is fast.
+//! Runs tasks that fsync on the shared thread while the disk is fast, and on their own threads while it is slow.
 //!
 //! On few cores a fast sync is shorter than handing it to another thread and back. So the task may block the runtime's
 //! only thread for the time of one; it has longer work begun elsewhere ([`crate::File::begin_durable_write`]). A disk that becomes
@@ -68,10 +68,10 @@ impl Pace {
         if is_slow {
             tracing::warn!(
                 turn_us = u64::try_from(turn.as_micros()).unwrap_or(u64::MAX),
-                "the disk is slow: each writer gets a thread of its own"
+                "disk syncs are slow; each log writer now runs on its own thread. No data is affected, but append latency may be high"
             );
         } else {
-            tracing::info!("the disk is fast again: writers share a thread");
+            tracing::info!("disk syncs are fast again; log writers share a thread");
         }
         is_slow
     }

@@ -1,14 +1,19 @@
-//! Where a bucket's appends are judged: planner, entries in flight, and those who wait, behind one lock.
+//! Admission control for the appends of one bucket.
 //!
-//! Whoever brings an append plans it there and then; the writer takes what was planned; who commits takes it out and
-//! answers. So an append that needs no cold read changes threads twice only: to the writer and back.
+//! An [`Admission`] keeps the planner, the entries in flight and the waiting appends behind one lock. The task that
+//! submits an append plans it at once. The writer takes the planned entries in batches, and after the commit they are
+//! removed and their clients get their replies. An append that needs no disk read therefore changes threads only twice:
+//! to the writer and back.
 //!
-//! Lock order: the admission, then (inside) the segments' lock for reading, then for a moment that of remembered heads or of
-//! a part of the block cache. Never the other way, never over an await.
+//! An append waits if planning it needs a disk read, or if too many entries or bytes are in flight. A reply that
+//! depends on an uncommitted entry is held until that entry commits, and does not block other appends.
 //!
-//! Waiting is in order of arrival per partition: behind an append that waits for a read, later ones to the same
-//! partition wait too, so pipelined appends of one client get the numbers they would get one after another. A held
-//! refusal changes nothing and holds up nobody.
+//! Invariants:
+//! - Appends to one partition are planned in order of arrival: if one waits, later ones wait too. Pipelined appends get
+//!   the same sequences and versions as if they were sent one at a time.
+//! - The lock order is the admission, then the segment lock for reading, then briefly the head cache or a shard of the
+//!   block cache. No lock is held across an await.
+//! - After a disk error, an append whose write has begun is reported as having an unknown outcome, never as rejected.
 
 mod ending;
 mod leading;
@@ -19,7 +24,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use sierradb_io::{Mono, MutantFlag};
+use sierradb_io::{Io, Mono, MutantFlag, mutant_flag};
 use sierradb_protocol::PartitionId;
 
 use self::waiting::Waiting;
@@ -82,16 +87,35 @@ pub(crate) struct Admission {
     begun_index: u64,
     waiting: VecDeque<Waiting>,
     held: BTreeMap<u64, Vec<Held>>,
-    /// A refusal does not wait for what it rests on.
-    pub(crate) tells_early: MutantFlag,
-    /// What nobody knows is called refused.
-    pub(crate) hides_doubt: MutantFlag,
-    /// A retry of what is in flight is taken for something else.
-    pub(crate) is_forgetful: MutantFlag,
-    /// Who no longer leads answers as if its entries were committed.
-    pub(crate) denies_defeat: MutantFlag,
+    pub(crate) bugs: Bugs,
+}
+
+/// Deliberate bugs of the admission.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Bugs {
+    /// A rejection is sent before the entry that it depends on is committed.
+    tells_early: MutantFlag,
+    /// An append with an unknown outcome is reported as rejected.
+    hides_doubt: MutantFlag,
+    /// A retry of an in-flight append is not recognized.
+    is_forgetful: MutantFlag,
+    /// A deposed leader acknowledges its uncommitted entries.
+    denies_defeat: MutantFlag,
     /// Appends meant for another term are planned.
-    pub(crate) ignores_term: MutantFlag,
+    ignores_term: MutantFlag,
+}
+
+impl Bugs {
+    /// Returns the bugs that are switched on in `io`.
+    pub(crate) fn of(io: &Io) -> Self {
+        Self {
+            tells_early: mutant_flag!(io, wrongver_from_tail),
+            hides_doubt: mutant_flag!(io, unknown_as_refused),
+            is_forgetful: mutant_flag!(io, retry_in_flight_refused),
+            denies_defeat: mutant_flag!(io, deposed_leader_acks),
+            ignores_term: mutant_flag!(io, old_term_accepted),
+        }
+    }
 }
 
 /// Whether appends are planned here.
@@ -140,11 +164,7 @@ impl Admission {
             begun_index: 0,
             waiting: VecDeque::new(),
             held: BTreeMap::new(),
-            tells_early: MutantFlag::default(),
-            hides_doubt: MutantFlag::default(),
-            is_forgetful: MutantFlag::default(),
-            denies_defeat: MutantFlag::default(),
-            ignores_term: MutantFlag::default(),
+            bugs: Bugs::default(),
         }
     }
 
@@ -212,7 +232,7 @@ impl Admission {
                 Ok(answer) => (self.hold_new(index, answer, job.begun), Wakes::default()),
                 Err(Applied) => self.wait(job, None, view),
             },
-            Err(Verdict::Held { error, .. }) if self.tells_early.is_on() => {
+            Err(Verdict::Held { error, .. }) if self.bugs.tells_early.is_on() => {
                 (PendingAppend::ready(Err(error)), Wakes::default())
             }
             Err(Verdict::Held { index, error }) => {
@@ -259,7 +279,7 @@ impl Admission {
             self.planner.bugs.identity,
         );
         if let Ok(Identity::Same(result)) = same
-            && !self.is_forgetful.is_on()
+            && !self.bugs.is_forgetful.is_on()
         {
             return Ok(Ok(result));
         }

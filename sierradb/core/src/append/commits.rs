@@ -1,4 +1,4 @@
-//! How far a bucket's planned entries are committed: what the admission shares with those who wait for them.
+//! The commit progress of a bucket, shared between the admission and the callers that wait for their entries.
 //!
 //! Entries are committed in the order of their indexes, and an append knows its result as soon as it is planned. So one
 //! number answers for all that is in flight, and nothing is allocated, filled or looked up per append. Only who must
@@ -126,7 +126,7 @@ impl Commits {
             None => {
                 let waited = state.looked_at?.since(begun);
                 let is_late = waited >= self.timeout;
-                is_late.then(|| self.unknown(waited, "the disk has not answered"))
+                is_late.then(|| self.unknown(waited, "timed out waiting for the commit"))
             }
         }
     }

@@ -1,8 +1,13 @@
-//! Commit: durable entries go into the index, the watermark rises, answers go out. One fact, one place.
+//! Commits durable entries: makes them visible to readers and acknowledges them.
 //!
-//! Order matters: index and watermark change under one lock, so a reader sees both or neither; the planner forgets
-//! what was in flight only afterwards, so that overlay and index together never miss anything; answers and wake-ups
-//! come last, so whoever is woken finds everything in place.
+//! [`Bucket::apply`] adds a synced batch to the in-memory index and raises the watermarks. [`Bucket::answer`] then
+//! removes the entries from the planner's overlay, replies to the clients and wakes the subscribers. The state changes
+//! that stop a bucket after an error are here too.
+//!
+//! Invariants:
+//! - The index and the watermarks change under one lock, so a reader sees both changes or neither.
+//! - An entry leaves the overlay only after it is in the index, so the planner always finds it in one of them.
+//! - Replies and wake-ups come last, so a client that has its reply can read its events.
 
 use std::sync::Arc;
 
@@ -22,7 +27,7 @@ use crate::checkpoint::delta::{DeltaBuilder, LogPosition};
 use crate::index::lookup::{DataFile, LiveSegment, live_hash};
 use crate::index::memory::live::{LiveEvent, LiveFrame, LiveIndex, LiveStream};
 use crate::segment::event_codec::{EventError, timed_event_keys};
-use crate::segment::frame::{Frame, FrameHeader, FrameKind};
+use crate::segment::frame::{Frame, FrameHeader};
 
 /// Entries that are visible and not yet answered for.
 pub(crate) struct Applied {
@@ -149,7 +154,11 @@ impl Bucket {
 
     /// A write or sync failed, by whichever task: the bucket takes no more appends until the process restarts.
     pub(crate) fn poison(&self, cause: &str) {
-        tracing::error!(bucket = self.id, cause, "the bucket is read-only after a disk error");
+        tracing::error!(
+            bucket = self.id,
+            cause,
+            "the bucket is read-only after a disk error; acknowledged events were synced before it. Check the disk, then restart"
+        );
         let now = self.io.clock().now();
         self.with_admission(|admission, _, answers: &mut Answers| {
             admission.poison(cause, now, answers);
@@ -176,7 +185,7 @@ impl Bucket {
 
     /// There is no room for what was planned and not written, or it must not be written any more.
     pub(crate) fn refuse_unwritten(&self, start: PlanStart, health: Health) {
-        tracing::warn!(bucket = self.id, ?health, "appends are refused");
+        tracing::warn!(bucket = self.id, ?health, "refusing new and unwritten appends");
         self.with_admission(|admission, _, answers| {
             admission.refuse_unwritten(start, health, answers);
             Wakes::default()
@@ -247,7 +256,7 @@ impl LiveSegment {
         let (mut time_ns, hash_seed) = (0, self.index.hash_seed());
         for (header, offset, body) in frames {
             let mut taken = None;
-            if header.kind == FrameKind::Transaction {
+            if header.kind.has_events() {
                 let (partition_key, append_time_ns, events) = timed_event_keys(header, body)?;
                 time_ns = append_time_ns.max(time_ns);
                 let (partition, first_sequence) = (header.partition, header.first_sequence);

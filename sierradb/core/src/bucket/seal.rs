@@ -1,4 +1,16 @@
-//! Sealing a rolled segment: cut to its used length, index file beside it, then final.
+//! Seals full segments by giving them an index file.
+//!
+//! After the log has rolled to a new segment, the old one is truncated to its used length and synced. Its frames are
+//! then read and verified to build the `.idx` file. Readers switch from the in-memory index to that file in one step,
+//! and the segment's checkpoint is removed. Frames that have become corrupt are indexed from memory, so the rest of the
+//! segment stays readable and appends continue. The same code rebuilds a missing or corrupt index file, at startup or
+//! while serving.
+//!
+//! Invariants:
+//! - Segments are sealed oldest first.
+//! - A segment's final length is durable before its index file exists, because recovery treats a segment with an index
+//!   file as final.
+//! - A failed seal leaves the segment readable. If the truncation or its sync failed, the file is not written again.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -50,14 +62,14 @@ pub(crate) struct Laid {
 pub(crate) enum SealError {
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("the segment was not cut to its length: {0}")]
+    #[error("failed to truncate the segment to its used length: {0}")]
     Cut(#[source] DiskError),
     #[error(transparent)]
     Scan(ScanError),
     /// The disk may read them later, or once they are written again.
-    #[error("frames from offset {offset} on: {source}")]
+    #[error("failed to read the frames from offset {offset}: {source}")]
     Unreadable { offset: u64, source: DiskError },
-    #[error("events of the frame at offset {offset}: {cause}")]
+    #[error("failed to decode the events of the frame at offset {offset}: {cause}")]
     Events { offset: u64, cause: String },
     #[error(transparent)]
     Build(#[from] BuildError),
@@ -228,7 +240,7 @@ pub(crate) async fn seal_next(
     io.mark(site!("segment.sealed"));
     let checkpoint = dir.join(SegmentFile::Checkpoint.name(file.number));
     if let Err(error) = io.disk().remove(&checkpoint).await {
-        tracing::debug!(bucket = bucket.id, segment = file.number, %error, "checkpoint left");
+        tracing::debug!(bucket = bucket.id, segment = file.number, %error, "failed to remove the checkpoint of a sealed segment");
     }
     Ok(true)
 }

@@ -43,7 +43,7 @@ impl Recalled {
         }
         let marker = bytes.get(PAGE_LEN..).and_then(SyncMarker::latest);
         let recalled = Self::from_deltas(bytes, expected.hash_seed).unwrap_or_else(|_| {
-            tracing::warn!(segment = expected.segment, "checkpoint does not fit; scanning instead");
+            tracing::warn!(segment = expected.segment, "ignoring an inconsistent checkpoint and replaying the whole segment; no events are affected");
             nothing
         });
         Self { marker, ..recalled }
@@ -78,12 +78,7 @@ pub(crate) async fn recall(
     let Some(bytes) = read_whole(io, dir, header.number).await else {
         return Recalled::nothing(hash_seed);
     };
-    let expected = CheckpointHeader {
-        group: header.group,
-        segment: header.number,
-        first_index: header.first_index,
-        hash_seed,
-    };
+    let expected = CheckpointHeader::of(header, hash_seed);
     Recalled::from_file(&bytes, expected)
 }
 
@@ -96,7 +91,7 @@ async fn read_whole(io: &Io, dir: &Path, number: u64) -> Option<Bytes> {
     Some(bytes.freeze())
 }
 
-/// The count for the next witness of a file: above all that are readable.
+/// Returns the count for the next sync marker, which is higher than that of every valid marker in the file.
 pub(crate) async fn next_marker_count(file: &dyn File) -> u32 {
     let (ring, read) = file.read_at(BytesMut::zeroed(PAGE_LEN), RING_OFFSET).await;
     match read {

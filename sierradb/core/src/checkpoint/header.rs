@@ -14,6 +14,8 @@
 
 use bytes::{Buf, BufMut};
 
+use crate::segment::file::SegmentHeader;
+
 /// Pages of this file have as many bytes as those of `.idx` files and as a segment's header.
 pub(crate) const PAGE_LEN: usize = 4_096;
 
@@ -41,17 +43,23 @@ pub(crate) struct CheckpointHeader {
 pub(crate) enum CheckpointHeaderError {
     #[error("checkpoint header has {available} bytes instead of 4096")]
     Short { available: usize },
-    #[error("checkpoint header: checksum {actual:#010x}, stored {stored:#010x}")]
+    #[error("checkpoint header checksum mismatch (stored {stored:#010x}, actual {actual:#010x})")]
     Checksum { stored: u32, actual: u32 },
     #[error("not a checkpoint file: it begins with {found:#018x}")]
     Magic { found: u64 },
-    #[error("checkpoint format {major}.x is newer than this version, which knows 1.x")]
+    #[error("unsupported checkpoint format {major}.x; this version reads 1.x")]
     Version { major: u16 },
     #[error("checkpoint header: a reserved byte is not zero")]
     Reserved,
 }
 
 impl CheckpointHeader {
+    /// Returns the header of the checkpoint that belongs to a segment.
+    pub(crate) fn of(segment: &SegmentHeader, hash_seed: u64) -> Self {
+        let SegmentHeader { group, number, first_index, .. } = *segment;
+        Self { group, segment: number, first_index, hash_seed }
+    }
+
     /// The page, 4096 bytes.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut page = Vec::with_capacity(PAGE_LEN);

@@ -1,7 +1,15 @@
-//! The settings of a directory that never change, as a small text file.
+//! The manifest: a small text file with the identity and the fixed settings of a data directory.
 //!
-//! Its form is that of [`lines`]. Unknown keys are kept out of the way of older readers by the format
-//! number: another major is refused, a higher minor is opened only if every name in `requires` is known.
+//! It holds the format version, the database id, the partition and bucket counts, the segment size, the hash seed and
+//! the largest transaction size ever allowed. It is written when the directory is created, in the format of [`lines`].
+//! Readers ignore unknown keys. They refuse another major version, and accept any minor version if they know every
+//! feature listed in `requires`.
+//!
+//! Invariants:
+//! - The file is replaced atomically.
+//! - A running server changes only `max_transaction_bytes`, and only upwards. The new value is durable before a larger
+//!   transaction is accepted, because recovery uses it to bound the size of a torn write.
+//! - During a restore, `requires` names a feature that no version knows, so no server opens the unfinished directory.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,6 +22,7 @@ use crate::base::error::OpenError;
 use crate::base::limits::MAX_MANIFEST_BYTES;
 use crate::base::lines::{self, LinesError};
 use crate::base::options::DatabaseOptions;
+use crate::segment::file::SegmentHeader;
 
 /// File name inside the data directory.
 pub(crate) const MANIFEST_NAME: &str = "manifest";
@@ -51,11 +60,11 @@ pub(crate) enum ManifestError {
     Missing { key: &'static str },
     #[error("value '{value}' of {key} is not valid")]
     Value { key: &'static str, value: String },
-    #[error("it needs format {needs}")]
+    #[error("format {needs} is required")]
     Format { needs: String },
-    #[error("no database has such sizes: {rule}")]
+    #[error("invalid sizes: {rule}")]
     Sizes { rule: String },
-    #[error("a restore has not ended")]
+    #[error("a restore has not finished")]
     Restoring,
 }
 
@@ -130,6 +139,11 @@ impl Manifest {
         }
     }
 
+    /// Returns the header of the first segment of a bucket.
+    pub(crate) fn first_header(&self, bucket_id: u16) -> SegmentHeader {
+        SegmentHeader::first(bucket_id + 1, self.segment_size_bytes, self.partition_count.into())
+    }
+
     /// Options that a directory with these sizes can be created with.
     pub(crate) fn sizes(&self) -> DatabaseOptions {
         DatabaseOptions {
@@ -201,7 +215,7 @@ impl Manifest {
             tracing::warn!(
                 configured = options.segment_size_bytes,
                 stored = self.segment_size_bytes,
-                "segment.size_bytes is fixed when a directory is created; its own value is used"
+                "segment.size_bytes is fixed when a data directory is created; ignoring the configured value and using the stored one"
             );
         }
         Ok(())
@@ -228,7 +242,7 @@ pub(crate) async fn raise_transaction_limit(
     match raised.store(io, dir).await {
         Ok(()) => *manifest = raised,
         Err(OpenError::Disk(error)) if error.kind == DiskErrorKind::NoSpace => {
-            tracing::warn!(%error, "append.max_transaction_bytes is raised once the disk has room, at a later start");
+            tracing::warn!(%error, "failed to raise append.max_transaction_bytes; the previous limit applies. Free disk space, then restart");
         }
         Err(error) => return Err(error),
     }

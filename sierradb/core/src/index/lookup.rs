@@ -1,8 +1,19 @@
-//! Where a bucket's events are: unsealed segments in memory, sealed ones by their index files, newest first.
+//! Finds the events of one bucket across all of its segments.
 //!
-//! One lock guards the list of segments, the live indexes and, for writers, the watermark: whoever sees an event
-//! under it sees the watermark that covers it. The lock is never held over a read; places found under it stay valid,
-//! since files are kept open by those who use them and no committed byte changes.
+//! A [`SegmentSet`] holds the unsealed segments with their in-memory indexes, and the sealed segments with their index
+//! files. A lookup goes from newest to oldest: first the in-memory indexes, then the index files and merged indexes
+//! that their filters do not rule out. Indexes store hashes, so a hit is only a candidate until a check word or the
+//! frame itself confirms it.
+//!
+//! Frames are verified when they are read. A corrupt frame is recorded in [`damages`] and fails the read. A corrupt
+//! index page is recorded in [`repairs`], and the index is rebuilt from its segment.
+//!
+//! Invariants:
+//! - One lock guards the segment list and the in-memory indexes, and writers raise the watermark under it. A reader
+//!   that sees an event therefore also sees a watermark that covers it.
+//! - The lock is never held during disk I/O. A location found under it stays valid, because readers keep the file open
+//!   and committed bytes never change.
+//! - Every unsealed segment is newer than every sealed one.
 
 pub(crate) mod damage_notes;
 pub(crate) mod damages;
@@ -19,7 +30,7 @@ pub(crate) mod sources;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use sierradb_io::{DiskErrorKind, MutantFlag};
+use sierradb_io::{DiskErrorKind, Io, MutantFlag, mutant_flag};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{PartitionId, StreamId};
 use tokio::sync::Notify;
@@ -46,7 +57,7 @@ use crate::base::limits::INLINE_FILTERS;
 use crate::base::stats::DamagedPlace;
 use crate::cache::fetch;
 use crate::cache::opened::{OpenedFrame, ReadFrame, is_large};
-use crate::segment::frame::{Bugs, FRAME_HEADER_LEN, FrameError};
+use crate::segment::frame::{self, FRAME_HEADER_LEN, FrameError};
 
 /// The segments of one bucket and how to find things in them.
 #[derive(Debug)]
@@ -64,16 +75,27 @@ pub(crate) struct SegmentSet {
     /// Damaged frames met while serving.
     pub(crate) damages: DamageList,
     pub(crate) bugs: Bugs,
-    pub(crate) index_bugs: IndexBugs,
 }
 
 /// Deliberate bugs of look-ups.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct IndexBugs {
+pub(crate) struct Bugs {
+    frame: frame::Bugs,
     /// The hash of a stream is taken for proof of stream and key.
-    pub(crate) ignores_check_word: MutantFlag,
+    ignores_check_word: MutantFlag,
     /// The segments of a run that failed are not asked.
-    pub(crate) passes_failed_run: MutantFlag,
+    passes_failed_run: MutantFlag,
+}
+
+impl Bugs {
+    /// Returns the bugs that are switched on in `io`.
+    pub(crate) fn of(io: &Io) -> Self {
+        Self {
+            frame: frame::Bugs::of(io),
+            ignores_check_word: mutant_flag!(io, check_word_ignored),
+            passes_failed_run: mutant_flag!(io, failed_run_passed),
+        }
+    }
 }
 
 /// How far a stream goes, for a reader.
@@ -104,7 +126,6 @@ impl SegmentSet {
             repairs: IndexRepairs::default(),
             damages: DamageList::default(),
             bugs: Bugs::default(),
-            index_bugs: IndexBugs::default(),
         }
     }
 
@@ -149,7 +170,14 @@ impl SegmentSet {
     /// Notes damage of the log at a place, for operators.
     pub(crate) fn note_damage(&self, segment: u64, offset: u64, cause: &str) {
         if self.damages.note(segment, offset, cause) {
-            tracing::error!(bucket = self.bucket_id, segment, offset, cause, "damage in the log");
+            tracing::error!(
+                bucket = self.bucket_id,
+                segment,
+                offset,
+                cause,
+                "corruption in the log: acknowledged events at this offset cannot be read. A cluster repairs them from another \
+                 replica; on a single node, restore a backup, or stop the server and run `sierradb repair`"
+            );
         }
     }
 
@@ -157,18 +185,22 @@ impl SegmentSet {
     pub(crate) fn recall_damages(&self, places: Vec<DamagedPlace>) {
         if let Some(DamagedPlace { segment, offset, cause }) = places.first() {
             let (bucket, count) = (self.bucket_id, places.len());
-            tracing::warn!(bucket, count, segment, offset, cause, "places are known to be damaged");
+            tracing::warn!(
+                bucket,
+                count,
+                segment,
+                offset,
+                cause,
+                "the log has known corruption (first location shown); a cluster repairs it from another replica. On a single \
+                 node, restore a backup, or stop the server and run `sierradb repair`"
+            );
         }
         self.damages.recall(places);
     }
 
     /// All damage known of this bucket, each place once.
     pub(crate) fn damaged_places(&self) -> Vec<DamagedPlace> {
-        let end = self.read().damage.clone().map(|damage| DamagedPlace {
-            segment: damage.segment,
-            offset: damage.offset,
-            cause: damage.cause,
-        });
+        let end = self.read().damage.clone();
         let mut places = self.damages.places();
         places.retain(|place| {
             end.as_ref()
@@ -375,7 +407,7 @@ impl SegmentSet {
             }
         }
         let header = self.bytes(file, offset, FRAME_HEADER_LEN).await?;
-        let header = self.bugs.decode_header(&header);
+        let header = self.bugs.frame.decode_header(&header);
         let header = header.map_err(|error| self.frame_error(file, offset, &error))?;
         if let Some(opened) = is_large(&header).then(|| file.data.opened(offset, &header)).flatten()
         {
@@ -394,14 +426,14 @@ impl SegmentSet {
 
     /// The frame that `bytes` of a file begin with, opened if it is a large one.
     fn decode(&self, file: &DataFile, bytes: Bytes, offset: u64) -> Result<ReadFrame, FrameError> {
-        let header = self.bugs.decode_header(&bytes)?;
+        let header = self.bugs.frame.decode_header(&bytes)?;
         if !is_large(&header) {
-            return self.bugs.decode_body(header, bytes, offset).map(ReadFrame::Plain);
+            return self.bugs.frame.decode_body(header, bytes, offset).map(ReadFrame::Plain);
         }
         if let Some(opened) = file.data.opened(offset, &header) {
             return Ok(ReadFrame::Opened(opened));
         }
-        let frame = self.bugs.decode_body(header, bytes, offset)?;
+        let frame = self.bugs.frame.decode_body(header, bytes, offset)?;
         // What cannot be opened shows why to whoever looks for an event in it.
         let Ok(opened) = OpenedFrame::new(frame.clone(), self.hash_seed) else {
             return Ok(ReadFrame::Plain(frame));
@@ -457,7 +489,7 @@ impl SegmentSet {
     pub(crate) fn run_failed(&self, run: &Run, error: &IndexError) {
         if run.fail_for(error) {
             let error = error as &dyn std::error::Error;
-            tracing::warn!(bucket = self.bucket_id, segments = %run.span, error, "merged index not usable");
+            tracing::warn!(bucket = self.bucket_id, segments = %run.span, error, "failed to read a merged index; using the segment indexes until it is rebuilt. No events are affected");
             self.sources_changed.notify_waiters();
         }
     }

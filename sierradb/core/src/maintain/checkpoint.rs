@@ -1,4 +1,4 @@
-//! Extends a bucket's checkpoint, so that a start need not read the whole active segment.
+//! Extends a bucket's checkpoint, so that startup need not replay the whole active segment.
 
 use std::path::Path;
 
@@ -31,17 +31,12 @@ pub(crate) async fn extend_checkpoint(bucket: &Bucket, dir: &Path, is_idle: bool
     };
     let Some((file, delta, offset)) = due else { return };
     let Ok(header) = read_segment_header(file.raw.as_ref()).await else { return };
-    let header = CheckpointHeader {
-        group: header.group,
-        segment: header.number,
-        first_index: header.first_index,
-        hash_seed: bucket.segment_set.hash_seed(),
-    };
+    let header = CheckpointHeader::of(&header, bucket.segment_set.hash_seed());
     match append_delta(&bucket.io, dir, header, delta, offset).await {
         Ok(()) => bucket.io.mark(site!("checkpoint.extended")),
         // Later deltas stay unread behind the hole: the next start reads more of the log, that is all.
         Err(error) => {
-            tracing::warn!(bucket = bucket.id, segment = file.number, %error, "no checkpoint");
+            tracing::warn!(bucket = bucket.id, segment = file.number, %error, "failed to write a checkpoint; no events are affected, but the next startup may take longer");
         }
     }
 }

@@ -1,5 +1,4 @@
-//! The segment files of a bucket as somebody finds them who does not know what happened, and what it means where their
-//! frames end.
+//! Lists the segment files of a bucket, and classifies the position where their valid frames end.
 //!
 //! Starts and checks share it, so that they never disagree. They differ in what they do then: a start repairs what it may
 //! and stops at damage, a check reports it and goes on behind it.
@@ -174,8 +173,7 @@ pub(crate) async fn recall_without_header(
     manifest: &Manifest,
     (number, first_index): (u64, u64),
 ) -> (Recalled, u64) {
-    let partition_count = u32::from(manifest.partition_count);
-    let first = SegmentHeader::first(bucket_id + 1, manifest.segment_size_bytes, partition_count);
+    let first = manifest.first_header(bucket_id);
     let lost = SegmentHeader { number, first_index, ..first };
     let recalled = checkpoint::file::recall(io, dir, &lost, manifest.hash_seed).await;
     let marked = recalled.marker.map_or(0, |marker| marker.index);

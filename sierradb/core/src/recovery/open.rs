@@ -1,18 +1,24 @@
-//! The start of one bucket: from files to an index, an end of the log, and a verdict on what does not fit.
+//! Recovers one bucket at startup.
 //!
-//! Sealed segments are known by the footers of their index files. Unsealed ones are read: from the last checkpoint
-//! on, frame by frame, each verified, up to the first position that holds no frame. What that means is for
-//! [`verdict`](super::verdict) to say: the clean end, a torn write that nobody was told about (cut, after a copy was
-//! put aside), or damage. Damage is never cut: the bucket serves what lies before it and takes no appends.
+//! [`recover`] reads the state file, lists the segments and [replays](super::replay) them to rebuild the in-memory
+//! indexes and find the end of the log. It returns everything that the bucket needs to run. If the disk fails a read,
+//! recovery starts over a few times before it treats the unreadable range as corruption.
 //!
-//! A crash during recovery leads to the same log: all that is written here is what was read, where nothing proves that it
-//! was synced, the lengths of files, index files that the data determines, and copies.
+//! A torn write at the end of the log is copied to `damaged/` and truncated. Corruption does not fail startup: a
+//! single-node bucket serves the events before it and refuses appends, and a replica waits for the leader to restore
+//! its log.
+//!
+//! Invariants:
+//! - Recovery truncates only writes that this node never acknowledged. It never truncates corrupt data.
+//! - The log that recovery accepts is durable when it returns.
+//! - A crash during recovery leads to the same log. Recovery only rewrites bytes that it has verified, sets file
+//!   lengths, and writes index files, the state file and copies of discarded bytes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, DiskErrorKind, Io, mutant, mutant_flag, site};
+use sierradb_io::{DiskError, DiskErrorKind, Io, mutant, site};
 use sierradb_protocol::PartitionId;
 use tokio::sync::Notify;
 
@@ -32,7 +38,7 @@ use crate::directory::log_space::LogSpace;
 use crate::directory::manifest::Manifest;
 use crate::directory::state_file::{FLAG_QUARANTINED, FLAG_REPAIRING, Found, Slots, State};
 use crate::index::lookup::sources::Sealed;
-use crate::index::lookup::{Damage, IndexBugs, LiveSegment, SegmentSet, Segments};
+use crate::index::lookup::{Bugs, Damage, LiveSegment, SegmentSet, Segments};
 use crate::index::memory::recent::RecentFrames;
 use crate::recovery::terms::terms;
 use crate::replica::log::Mark;
@@ -40,7 +46,6 @@ use crate::replica::tail::{Tail, TailRun, TailSegment};
 use crate::replica::{LogStart, Members, Membership, ReplicaEntry, Standing};
 use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentFile, SegmentHeader};
-use crate::segment::frame::Bugs;
 use crate::segment::space::SegmentSpace;
 
 /// What all buckets of a start share.
@@ -119,7 +124,7 @@ pub(crate) async fn recover(
     for _ in 1..START_READ_ATTEMPTS {
         match recover_once(io, bucket_id, settings, Unreadable::Fails).await {
             Err(OpenError::Disk(error)) if error.is_unreadable() => {
-                tracing::warn!(bucket = bucket_id, %error, "reading the log once more");
+                tracing::warn!(bucket = bucket_id, %error, "failed to read the log during recovery; retrying");
                 io.sleep(START_READ_PAUSE).await;
             }
             outcome => return outcome,
@@ -183,14 +188,17 @@ async fn read_state(
             state
         }
         Found::Nothing if is_shared && has_begun().await? => {
-            tracing::error!(bucket = bucket_id, "the state file is gone");
+            tracing::error!(
+                bucket = bucket_id,
+                "the state file with this replica's votes is missing; the replica keeps its log and is suspended until the leader adds it back"
+            );
             State { flags: FLAG_QUARANTINED, ..fresh }
         }
         Found::Nothing => {
             if has_segments(io, dir).await? {
                 tracing::warn!(
                     bucket = bucket_id,
-                    "the state file is gone: made anew from the log"
+                    "the state file is missing; rebuilding it from the log. No action is needed"
                 );
             }
             let mut slots = Slots::open(io, dir, fresh).await?;
@@ -203,7 +211,7 @@ async fn read_state(
         Found::BothDamaged | Found::Unreadable(_) => {
             tracing::warn!(
                 bucket = bucket_id,
-                "both state slots are damaged: made anew from the log"
+                "both copies in the state file are corrupt; rebuilding it from the log. In a cluster, the replica is suspended until the leader adds it back"
             );
             io.mark(site!("recovery.both_slots_bad"));
             fresh.flags |= if is_shared { FLAG_QUARANTINED } else { 0 };
@@ -263,11 +271,7 @@ pub(super) async fn list_segments(
 impl Replay<'_> {
     /// A bucket without segments gets its first one; one whose log ends in damage gets none to write to.
     async fn begin(&mut self, state: &State) -> Result<(), OpenError> {
-        let header = SegmentHeader::first(
-            self.bucket_id + 1,
-            self.settings.manifest.segment_size_bytes,
-            u32::from(self.settings.manifest.partition_count),
-        );
+        let header = self.settings.manifest.first_header(self.bucket_id);
         let last = self.sealed.last().map(|segment| segment.file.clone());
         let last = self.live.last().map(|segment| segment.file.clone()).or(last);
         let had_entries = last.is_some()
@@ -399,10 +403,6 @@ impl Replay<'_> {
         let mut segment_set =
             SegmentSet::new(names, manifest.hash_seed, settings.feed.clone(), segments);
         segment_set.bugs = Bugs::of(io);
-        segment_set.index_bugs = IndexBugs {
-            ignores_check_word: mutant_flag!(io, check_word_ignored),
-            passes_failed_run: mutant_flag!(io, failed_run_passed),
-        };
         segment_set.sources_changed = Arc::clone(&settings.sources_changed);
         let log = Log {
             dir: self.dir,

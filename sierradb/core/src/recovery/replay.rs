@@ -1,4 +1,16 @@
-//! Recovery on its way through the segments of one bucket, oldest first; see [`recovery`](super::open).
+//! Replays the segments of one bucket, oldest first, for [recovery](super::open).
+//!
+//! A sealed segment is accepted on the strength of its index file, without reading its frames. For an unsealed segment,
+//! the replay loads the checkpoint, then verifies and indexes each later frame up to the first position that holds no
+//! valid frame. A [tail scan](super::tail_scan) and a [verdict](super::verdict) decide whether that position is the
+//! clean end of the segment, a torn write, or corruption. Along the way, the replay collects the evidence of how far
+//! the log was durable: the state file, index footers, checkpoints and sync markers.
+//!
+//! Invariants:
+//! - Segment numbers are consecutive, and each header continues the log index and checksum chain of the segment before
+//!   it. Anything else is corruption.
+//! - The replay stops at the first corruption that it finds.
+//! - In [`Mode::LookOnly`], which `sierradb repair` uses for its diagnosis, nothing is written.
 
 mod open_end;
 mod sealed;
@@ -143,18 +155,14 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// The header of a segment that continues the log; `None` ends the walk.
+    /// The header of a segment that continues the log; `None` ends the replay.
     async fn header(
         &mut self,
         candidate: &FoundSegment,
         expected: Option<LogEnd>,
         later: &[FoundSegment],
     ) -> Result<Option<SegmentHeader>, OpenError> {
-        let first = SegmentHeader::first(
-            self.bucket_id + 1,
-            self.settings.manifest.segment_size_bytes,
-            u32::from(self.settings.manifest.partition_count),
-        );
+        let first = self.settings.manifest.first_header(self.bucket_id);
         let end = expected.unwrap_or_else(|| ActiveSegment::new(first).end());
         if let Ok(header) = &candidate.header {
             let fits = (header.first_index, header.chain) == (end.next_index, end.chain)
@@ -176,7 +184,7 @@ impl<'a> Replay<'a> {
             }
             Verdict::Torn => self.cut(candidate, 0..nonzero_end).await?,
             Verdict::CorruptMiddle { .. } | Verdict::CorruptTail => {
-                self.damaged(candidate.number, 0, "the segment header is damaged");
+                self.damaged(candidate.number, 0, "the segment header is corrupt");
                 self.write_again(candidate.number, expected, &candidate.file);
                 return Ok(None);
             }
@@ -221,7 +229,8 @@ impl<'a> Replay<'a> {
         let is_rolled = if self.damage.is_some() {
             false
         } else {
-            let cause = scanned.1.map_or_else(|| "the file ends".to_owned(), |bad| bad.told());
+            let cause =
+                scanned.1.map_or_else(|| "unexpected end of file".to_owned(), |bad| bad.told());
             if end.end_offset < checkpointed {
                 self.durable_index = self.durable_index.max(end.next_index);
             }
@@ -237,7 +246,7 @@ impl<'a> Replay<'a> {
             return Ok(Some(end));
         }
         if self.tail.is_some() && !is_marked && self.damage.is_none() {
-            // What was taken back last may be zero in memory alone: before a cut all witnesses are forgotten.
+            // Sync markers are erased before a truncation. Without one, the last truncation may not be durable: repeat it.
             self.clear(candidate, end.end_offset).await?;
         }
         if end.end_offset == FIRST_FRAME_OFFSET {
@@ -294,7 +303,7 @@ impl<'a> Replay<'a> {
                 Verdict::CleanEnd => {}
                 Verdict::Torn => self.cut(candidate, 0..nonzero_end).await?,
                 Verdict::CorruptMiddle { .. } | Verdict::CorruptTail => {
-                    self.damaged(candidate.number, 0, "the segment header is damaged");
+                    self.damaged(candidate.number, 0, "the segment header is corrupt");
                     return Ok(());
                 }
             }
@@ -424,7 +433,7 @@ impl<'a> Replay<'a> {
         let (verdict, tail_scan) = evidence.judge(self.io, (candidate, expected), later).await?;
         tracing::debug!(
             bucket = self.bucket_id, segment = candidate.number, offset = expected.end_offset,
-            ?verdict, nature = ?tail_scan.nature, "end of the log judged"
+            ?verdict, nature = ?tail_scan.nature, "classified the end of the log"
         );
         if mutant!(self.io, cut_any_bad_tail)
             && !matches!(tail_scan.nature, Nature::Zeros)
@@ -467,7 +476,12 @@ impl Replay<'_> {
         }
         self.io.mark(site!("recovery.torn_tail_zeroed"));
         let offset = torn.start;
-        tracing::info!(bucket = self.bucket_id, segment = candidate.number, offset, "torn end cut");
+        tracing::info!(
+            bucket = self.bucket_id,
+            segment = candidate.number,
+            offset,
+            "discarding an incomplete write at the end of the log; this node never acknowledged it"
+        );
         damaged::keep_copy(self.io, &self.dir, (candidate.number, &candidate.file), torn).await?;
         self.clear(candidate, offset).await
     }
@@ -519,7 +533,14 @@ impl Replay<'_> {
     }
 
     pub(super) fn damaged(&mut self, segment: u64, offset: u64, cause: &str) {
-        tracing::error!(bucket = self.bucket_id, segment, offset, cause, "damage in the log");
+        tracing::error!(
+            bucket = self.bucket_id,
+            segment,
+            offset,
+            cause,
+            "corruption in the log: acknowledged events from this offset on may be unavailable. A cluster restores them from the \
+             leader; on a single node the bucket is read-only until you restore a backup or run `sierradb repair`"
+        );
         self.io.mark(site!("recovery.damage"));
         let damage = Damage { segment, offset, cause: cause.to_owned() };
         self.damage.get_or_insert(damage);

@@ -1,4 +1,5 @@
-//! Where in a log terms begin. Consensus asks for the term of any entry, so this is found once, at the start.
+//! Finds the log index at which each term begins. This is done once at startup, because consensus may ask for the term
+//! of any entry.
 //!
 //! Headers of segments tell the terms at their borders. Most segments have one alone; only others are looked into.
 
@@ -138,7 +139,7 @@ impl ReplicaLog {
         match terms(&spans, start.last).await.map_err(disk)? {
             Ok(terms) => Ok(terms),
             Err(Hidden { segment, bad: BadFrame { offset, .. } }) => {
-                let (bucket_id, cause) = (self.bucket_id(), "it hides a term".to_owned());
+                let (bucket_id, cause) = (self.bucket_id(), "unreadable log entry term".to_owned());
                 segment_set.note_damage(segment, offset, &cause);
                 Err(ReadError::Damaged { bucket_id, segment, offset, cause })
             }

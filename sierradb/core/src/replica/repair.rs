@@ -1,4 +1,4 @@
-//! Entries that can no longer be read are written again, from another node's copy.
+//! Repairs corrupt log entries in place from another node's copy.
 //!
 //! All nodes write the same bytes for the same entries. So nothing else changes: neither what lies before and behind, nor
 //! an index. Before anything is written, the links between frames must prove it, as far as they are left.
@@ -38,16 +38,16 @@ pub struct Mender {
     is_dry_run: bool,
 }
 
-/// Why an entry was not written again.
+/// The reason why a corrupt entry could not be repaired from another node's copy.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum MendError {
     #[error(
-        "entry {index} of another node does not fit between its neighbours in segment {segment}"
+        "another node's copy of entry {index} does not match the adjacent entries in segment {segment}"
     )]
     Misfit { segment: u64, index: u64 },
-    #[error("the disk failed: {0}")]
+    #[error("disk error: {0}")]
     Disk(#[from] DiskError),
 }
 

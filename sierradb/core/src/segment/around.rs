@@ -1,5 +1,4 @@
-//! Reads that go around what the disk cannot read, so that one bad sector is damage in one place and not the end of a
-//! start, a check or a repair.
+//! Reads that skip unreadable pages, so that one bad sector does not abort a startup, a verification or a repair.
 //!
 //! Kernels read whole pages, hence a page is the smallest hole. Its place is taken by bytes that no frame and no header
 //! consists of, and that are not zero: zeros would say that nothing was ever written there. Those who serve events do not
@@ -55,7 +54,7 @@ impl Around {
         let len = buffer.len();
         match file.read_at(buffer, offset).await {
             (buffer, Err(error)) if error.is_unreadable() => {
-                tracing::warn!(%error, "reading around it");
+                tracing::warn!(%error, "failed to read part of a file; retrying page by page and skipping unreadable pages. Check the disk");
                 let (found, read) = self.by_pages(file, (buffer, len), offset).await;
                 let read = if self.has_read { read } else { Err(error) };
                 (found, read)

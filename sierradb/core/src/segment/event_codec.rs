@@ -1,4 +1,4 @@
-//! The body of a transaction frame: who it belongs to, then its events.
+//! The body of a transaction frame: the partition key and append time, then the events.
 //!
 //! | Off | Size | Transaction field | | Off | Size | Event field |
 //! |--:|--:|---|---|--:|--:|---|
@@ -257,8 +257,11 @@ fn split_header<'a>(
     header: &FrameHeader,
     body: &'a [u8],
 ) -> Result<(Uuid, u64, Events<'a>), EventError> {
-    if header.kind != FrameKind::Transaction {
-        return Err(EventError::Kind { kind: header.kind });
+    match header.kind {
+        FrameKind::Transaction => {}
+        kind @ (FrameKind::NoOp | FrameKind::Membership | FrameKind::Control) => {
+            return Err(EventError::Kind { kind });
+        }
     }
     let Some((mut fields, rest)) = body.split_at_checked(TRANSACTION_HEADER_LEN) else {
         return Err(EventError::Header { available: body.len() });
@@ -420,10 +423,10 @@ pub(crate) enum EventError {
     #[error("event {position} has an empty stream id")]
     StreamId { position: u16 },
     /// Bytes behind the last event.
-    #[error("{trailing} bytes behind the last event")]
+    #[error("{trailing} unexpected bytes after the last event")]
     Trailing { trailing: usize },
     /// It cannot be shown.
-    #[error("extensions of event {position}")]
+    #[error("event {position} has invalid extensions")]
     Extensions {
         position: u16,
         #[source]

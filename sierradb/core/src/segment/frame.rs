@@ -72,10 +72,10 @@ pub(crate) fn unverified_frame_len(bytes: &[u8]) -> Option<usize> {
     usize::try_from(frame_len(body_len)).ok()
 }
 
-/// Whether a frame that was checked before is of this kind.
-pub(crate) fn is_of_kind(frame: &[u8], kind: FrameKind) -> bool {
+/// Returns the kind of a frame that has already been verified, without decoding its header.
+pub(crate) fn kind_of(frame: &[u8]) -> Option<FrameKind> {
     const KIND_AT: usize = 62;
-    frame.get(KIND_AT) == Some(&kind.code())
+    FrameKind::from_code(*frame.get(KIND_AT)?).ok()
 }
 
 /// Pad behind a body of `body_len` bytes.
@@ -341,12 +341,7 @@ fn decode_header_with(bytes: &[u8], bugs: Bugs) -> Result<FrameHeader, FrameErro
     if term == 0 {
         return Err(FrameError::Term { index });
     }
-    let has_events = event_count > 0;
-    if has_events != (kind == FrameKind::Transaction)
-        || (!has_events && (partition > 0 || first_sequence > 0))
-    {
-        return Err(FrameError::Events { kind, partition, event_count, first_sequence });
-    }
+    EntryFields { kind, partition, event_count, first_sequence, commit_hint }.check()?;
     Ok(FrameHeader {
         header_crc,
         body_crc,
@@ -460,7 +455,10 @@ fn unmasked<'a>(header: &FrameHeader, stored: &'a [u8]) -> Cow<'a, [u8]> {
     }
 }
 
-/// What a log entry is.
+/// The kind of a log entry.
+///
+/// Always match on it exhaustively, without `_`, `==` or `matches!`. A new kind then fails to compile wherever it needs a
+/// decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum FrameKind {
@@ -475,6 +473,15 @@ pub(crate) enum FrameKind {
 }
 
 impl FrameKind {
+    /// Whether entries of this kind hold events, and with them a partition and a sequence.
+    pub(crate) fn has_events(self) -> bool {
+        match self {
+            Self::Transaction => true,
+            Self::NoOp | Self::Membership | Self::Control => false,
+        }
+    }
+
+    /// Returns the stored code. The compiler does not check that [`Self::from_code`] accepts a new one.
     pub(super) fn code(self) -> u8 {
         match self {
             Self::NoOp => 1,
@@ -499,16 +506,16 @@ impl FrameKind {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
     /// The bytes end too early.
-    #[error("{needed} bytes needed, {available} available")]
+    #[error("truncated frame: {needed} bytes needed, {available} available")]
     Short { needed: u64, available: usize },
     /// Not the start of a frame; zeros if nothing was ever written here.
-    #[error("magic {found:02x?}, expected {FRAME_MAGIC:02x?}")]
+    #[error("wrong frame magic {found:02x?}, expected {FRAME_MAGIC:02x?}")]
     Magic { found: [u8; 4] },
     /// The header changed since it was written.
-    #[error("header checksum {stored:08x}, bytes give {actual:08x}")]
+    #[error("frame header checksum mismatch (stored {stored:08x}, actual {actual:08x})")]
     HeaderChecksum { stored: u32, actual: u32 },
     /// Written by a later release.
-    #[error("frame version {found}, expected {FRAME_VERSION}")]
+    #[error("unsupported frame version {found}, expected {FRAME_VERSION}")]
     Version { found: u8 },
     /// Written by a later release.
     #[error("unknown frame kind {found}")]
@@ -517,19 +524,19 @@ pub(crate) enum FrameError {
     #[error("unknown codec {codec} with {raw_len} bytes before compression")]
     Codec { codec: u8, raw_len: u32 },
     /// Not a mask.
-    #[error("mask {found}, expected 0..=7 or 255")]
+    #[error("invalid frame mask {found}, expected 0..=7 or 255")]
     Mask { found: u8 },
     /// Terms begin at 1.
-    #[error("index {index} in term 0")]
+    #[error("log entry {index} has the invalid term 0")]
     Term { index: u64 },
     /// Only transactions have events, a partition and a sequence, and each has at least one event.
     #[error("{kind:?} with {event_count} events, partition {partition}, sequence {first_sequence}")]
     Events { kind: FrameKind, partition: u16, event_count: u16, first_sequence: u64 },
     /// The body changed since it was made.
-    #[error("body checksum {stored:08x}, bytes give {actual:08x}")]
+    #[error("frame body checksum mismatch (stored {stored:08x}, actual {actual:08x})")]
     BodyChecksum { stored: u32, actual: u32 },
     /// The pad changed since it was written.
-    #[error("pad {found:02x?}, expected {expected:02x?}")]
+    #[error("wrong frame padding {found:02x?}, expected {expected:02x?}")]
     Pad { expected: &'static [u8], found: Bytes },
 }
 
@@ -588,17 +595,13 @@ impl EntryFields {
     }
 
     fn check(&self) -> Result<(), FrameError> {
-        let has_events = self.event_count > 0;
-        let has_place = self.partition > 0 || self.first_sequence > 0;
-        if has_events == (self.kind == FrameKind::Transaction) && (has_events || !has_place) {
+        let Self { kind, partition, event_count, first_sequence, .. } = *self;
+        let has_events = event_count > 0;
+        let has_place = partition > 0 || first_sequence > 0;
+        if has_events == kind.has_events() && (has_events || !has_place) {
             return Ok(());
         }
-        Err(FrameError::Events {
-            kind: self.kind,
-            partition: self.partition,
-            event_count: self.event_count,
-            first_sequence: self.first_sequence,
-        })
+        Err(FrameError::Events { kind, partition, event_count, first_sequence })
     }
 }
 

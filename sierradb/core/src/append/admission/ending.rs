@@ -1,4 +1,4 @@
-//! How appends in work end without being stored: a failure, a stop, lack of room, too long a wait.
+//! Fails in-flight and waiting appends after a disk error, a shutdown, a full disk or a timeout.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ impl Admission {
         // What is before the first one was synced, and is being answered.
         let after = self.in_flight.front().map_or(u64::MAX, |first| first.index - 1);
         if !self.in_flight.is_empty() {
-            let begun_index = if self.hides_doubt.is_on() { 0 } else { self.begun_index };
+            let begun_index = if self.bugs.hides_doubt.is_on() { 0 } else { self.begun_index };
             let ending = Ending::Poisoned { begun_index, cause: cause.to_owned(), at: now };
             self.commits.end(after, ending, &mut answers.wakers);
         }
@@ -124,7 +124,7 @@ impl Admission {
         let unknown = |begun: Mono| AppendError::OutcomeUnknown {
             bucket_id,
             waited: now.since(begun),
-            cause: "the disk has not answered".to_owned(),
+            cause: "timed out waiting for the commit".to_owned(),
         };
         self.commits.expire(now, &mut answers.wakers);
         for held in self.held.values_mut() {

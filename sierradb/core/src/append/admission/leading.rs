@@ -1,5 +1,4 @@
-//! In a cluster appends are planned by one node at a time: the admission opens when this node leads, and closes when it no
-//! longer does.
+//! Opens the admission when this node becomes the bucket's leader, and closes it when it steps down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +14,7 @@ impl Admission {
     pub(crate) fn refuse_elsewhere(&self, term: Option<u64>) -> Result<(), AppendError> {
         let is_here = match (self.leading, term) {
             (Leading::Alone, _) => true,
-            (Leading::In(leading), Some(term)) => leading == term || self.ignores_term.is_on(),
+            (Leading::In(leading), Some(term)) => leading == term || self.bugs.ignores_term.is_on(),
             (Leading::In(_), None) | (Leading::Elsewhere, _) => false,
         };
         is_here.then_some(()).ok_or(AppendError::NotLeader { bucket_id: self.bucket_id })
@@ -48,7 +47,7 @@ impl Admission {
             waited: Duration::ZERO,
             cause: "this node no longer leads the bucket".to_owned(),
         };
-        if self.denies_defeat.is_on() {
+        if self.bugs.denies_defeat.is_on() {
             let last = self.in_flight.back().map_or(0, |last| last.index);
             self.commits.commit(last, &mut answers.wakers);
         }

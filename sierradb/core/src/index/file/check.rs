@@ -49,7 +49,7 @@ impl SealedIndex {
                 return Err(IndexError::content(
                     section,
                     extent.first_page,
-                    "not as many entries as noted",
+                    "entry count differs from the footer",
                 ));
             }
         }
@@ -96,16 +96,10 @@ impl SealedIndex {
                 }
                 last = hash;
                 if filter.lacks(hash) {
-                    return Err(wrong("a stream its filter does not know"));
+                    return Err(wrong("a stream is missing from the filter"));
                 }
                 events += u64::from(entry.count);
-                self.check_list(List {
-                    section: Section::StreamPostings,
-                    start: entry.postings,
-                    count: entry.count,
-                    first_offset: entry.first_offset,
-                })
-                .await?;
+                self.check_list(List::of_stream(&entry)).await?;
             }
         }
         if events == self.footer.events {
@@ -114,7 +108,7 @@ impl SealedIndex {
         Err(IndexError::content(
             Section::Streams,
             extent.first_page,
-            "streams do not add up to all events",
+            "stream event counts do not add up to the total",
         ))
     }
 
@@ -127,18 +121,12 @@ impl SealedIndex {
         let mut events = 0;
         for entry in &self.partitions {
             events += u64::from(entry.count);
-            self.check_list(List {
-                section: Section::PartitionPostings,
-                start: entry.postings,
-                count: entry.count,
-                first_offset: entry.first_offset,
-            })
-            .await?;
+            self.check_list(List::of_partition(entry)).await?;
         }
         if events == self.footer.events {
             return Ok(());
         }
-        Err(wrong("partitions do not add up to all events"))
+        Err(wrong("partition event counts do not add up to the total"))
     }
 
     /// Reads a list from its beginning, and from every entry of its skip table.
@@ -150,7 +138,7 @@ impl SealedIndex {
             for offset in &offsets {
                 if last.is_some_and(|last| *offset < last) {
                     let page = self.footer.extent(list.section).first_page;
-                    return Err(IndexError::content(list.section, page, "a list that falls"));
+                    return Err(IndexError::content(list.section, page, "unsorted offsets"));
                 }
                 last = Some(*offset);
             }
@@ -169,7 +157,7 @@ impl SealedIndex {
                 return Err(IndexError::content(
                     list.section,
                     page,
-                    "a skip entry that leads elsewhere",
+                    "a skip entry points to the wrong position",
                 ));
             }
             nth = nth.saturating_add(super::postings::SKIP_EVERY);

@@ -1,4 +1,4 @@
-//! A sealed segment's `.idx` file, open for questions.
+//! Lookups in the `.idx` file of a sealed segment.
 //!
 //! Pinned in memory: footer, fences (the first hash bits of every page) and partitions, about 0.015 B per event.
 //! Everything else is read page by page through the block cache. A question costs exactly one page, found by the
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{Disk, Io, MutantFlag, OpenOptions, mutant, mutant_flag};
+use sierradb_io::{Disk, Io, OpenOptions, mutant};
 use smallvec::SmallVec;
 
 pub(crate) use super::entries::{LogPosition, PartitionEntry, StreamEntry};
@@ -19,7 +19,7 @@ use super::entries::{event_keys, log_position, partition_entry, stream_entry};
 use super::filter::Filter;
 use super::footer::{Footer, FooterFault};
 use super::page::{Keys, PageFault, Section, take};
-use super::pages::{IndexError, Pages};
+use super::pages::{Bugs, IndexError, Pages};
 use super::postings::{Decoder, SKIP_EVERY, SKIP_LEN, skip_entries};
 use super::sorted_pages::{SortedPages, key_of};
 use super::tail::Tail;
@@ -54,10 +54,6 @@ pub(crate) struct SealedIndex {
     pub(crate) log_fences: Box<[u32]>,
     pub(crate) partitions: Box<[PartitionEntry]>,
     pub(crate) new_streams: NewStreams,
-    /// Deliberate bug: some keys are not found.
-    misses: MutantFlag,
-    /// Deliberate bug: an event is looked for on the first page that may have it.
-    ends_early: MutantFlag,
 }
 
 /// A list of frame offsets in one of the two sections of lists.
@@ -67,6 +63,18 @@ pub(crate) struct List {
     pub(crate) start: u32,
     pub(crate) count: u32,
     pub(crate) first_offset: u64,
+}
+
+impl List {
+    pub(super) fn of_stream(entry: &StreamEntry) -> Self {
+        let StreamEntry { postings: start, count, first_offset, .. } = *entry;
+        Self { section: Section::StreamPostings, start, count, first_offset }
+    }
+
+    pub(super) fn of_partition(entry: &PartitionEntry) -> Self {
+        let PartitionEntry { postings: start, count, first_offset, .. } = *entry;
+        Self { section: Section::PartitionPostings, start, count, first_offset }
+    }
 }
 
 impl SealedIndex {
@@ -82,9 +90,7 @@ impl SealedIndex {
         cache: Arc<BlockCache>,
     ) -> Result<Self, IndexError> {
         let mut index = Self::open_on(io.disk(), path, expect, cache).await?;
-        index.pages.trusts = mutant_flag!(io, no_index_crc);
-        index.misses = mutant_flag!(io, filter_miss);
-        index.ends_early = mutant_flag!(io, later_pages_missed);
+        index.pages.bugs = Bugs::of(io);
         if mutant!(io, id_time_too_narrow) {
             index.footer.id_times.forget_latest();
         }
@@ -120,7 +126,6 @@ impl SealedIndex {
         let stream_fences = take(Section::Streams)?;
         let log_fences = take(Section::Log)?;
         let pages = Pages::new(file, cache, footer.segment_number, footer.pages);
-        let (misses, ends_early) = (MutantFlag::default(), MutantFlag::default());
         Ok(Self {
             pages,
             footer,
@@ -129,8 +134,6 @@ impl SealedIndex {
             log_fences,
             partitions,
             new_streams: NewStreams::default(),
-            misses,
-            ends_early,
         })
     }
 
@@ -156,7 +159,7 @@ impl SealedIndex {
         };
         let extent = self.footer.extent(keys.filter());
         let fingerprints = self.pages.section(keys.filter(), extent).await?;
-        let what = "not as many fingerprints as the footer says";
+        let what = "fingerprint count differs from the footer";
         Filter::new([shape], fingerprints, 0).ok_or(IndexError::content(
             keys.filter(),
             extent.first_page,
@@ -179,10 +182,10 @@ impl SealedIndex {
     /// A page is bad or the disk failed.
     pub(crate) async fn event_offsets(&self, hash: u64) -> Result<Vec<u64>, IndexError> {
         let (mut sorted, mut found) = (self.sorted(Keys::Events), Vec::new());
-        if self.misses.is_on() && hash.is_multiple_of(1_000) {
+        if self.pages.bugs.misses.is_on() && hash.is_multiple_of(1_000) {
             return Ok(found);
         }
-        if self.ends_early.is_on() {
+        if self.pages.bugs.ends_early.is_on() {
             sorted.fences = sorted.fences.get(..1).unwrap_or_default();
         }
         let keys = event_keys(hash, self.footer.offset_bits);
@@ -199,7 +202,7 @@ impl SealedIndex {
     /// A page is bad or the disk failed.
     pub(crate) async fn stream(&self, hash: u64) -> Result<SmallVec<[StreamEntry; 1]>, IndexError> {
         let mut found = SmallVec::new();
-        if self.misses.is_on() && hash.is_multiple_of(1_000) {
+        if self.pages.bugs.misses.is_on() && hash.is_multiple_of(1_000) {
             return Ok(found);
         }
         let keep = |entry: &[u8]| {
@@ -227,13 +230,7 @@ impl SealedIndex {
         from_nth: u32,
         count: u32,
     ) -> Result<Vec<u64>, IndexError> {
-        let list = List {
-            section: Section::StreamPostings,
-            start: entry.postings,
-            count: entry.count,
-            first_offset: entry.first_offset,
-        };
-        self.offsets(list, from_nth, count).await
+        self.offsets(List::of_stream(entry), from_nth, count).await
     }
 
     /// Offsets of the frames of a partition's events; as [`SealedIndex::stream_offsets`].
@@ -246,13 +243,7 @@ impl SealedIndex {
         from_nth: u32,
         count: u32,
     ) -> Result<Vec<u64>, IndexError> {
-        let list = List {
-            section: Section::PartitionPostings,
-            start: entry.postings,
-            count: entry.count,
-            first_offset: entry.first_offset,
-        };
-        self.offsets(list, from_nth, count).await
+        self.offsets(List::of_partition(entry), from_nth, count).await
     }
 
     /// The nearest known frame at or before a log index, at most 63 frames before; `None` if the segment does not
@@ -307,11 +298,11 @@ impl SealedIndex {
             let bytes = body.get(skip..).unwrap_or_default();
             let damaged = |what| IndexError::content(list.section, page, what);
             if bytes.is_empty() {
-                return Err(damaged("a list beyond the end"));
+                return Err(damaged("list out of bounds"));
             }
             for byte in bytes {
                 let pushed = decoder.push(*byte);
-                let Some(unit) = pushed.map_err(|_| damaged("a delta too large"))? else {
+                let Some(unit) = pushed.map_err(|_| damaged("delta too large"))? else {
                     continue;
                 };
                 nth += 1;
@@ -323,7 +314,7 @@ impl SealedIndex {
                 }
             }
             let read = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-            position = position.checked_add(read).ok_or_else(|| damaged("a list too long"))?;
+            position = position.checked_add(read).ok_or_else(|| damaged("list too long"))?;
         }
         Ok(found)
     }
@@ -333,7 +324,7 @@ impl SealedIndex {
     async fn entry_point(&self, list: List, nth: u32) -> Result<(u32, u32, u32), IndexError> {
         let extent = self.footer.extent(list.section);
         let (page, _) = extent.place(list.start);
-        let damaged = || IndexError::content(list.section, page, "a list too long");
+        let damaged = || IndexError::content(list.section, page, "list too long");
         let deltas = list.start.checked_add(skip_entries(list.count) * SKIP_LEN);
         let deltas = deltas.ok_or_else(damaged)?;
         let Some(entry) = (nth / SKIP_EVERY).checked_sub(1) else {
@@ -348,7 +339,7 @@ impl SealedIndex {
             let body = self.list_page(list.section, page).await?;
             let more = body.get(skip..).unwrap_or_default();
             if more.is_empty() {
-                return Err(IndexError::content(list.section, page, "a skip table beyond the end"));
+                return Err(IndexError::content(list.section, page, "skip table out of bounds"));
             }
             bytes.extend(more.iter().take(8 - bytes.len()));
         }
@@ -363,7 +354,7 @@ impl SealedIndex {
     async fn list_page(&self, section: Section, page: u32) -> Result<Bytes, IndexError> {
         let extent = self.footer.extent(section);
         if page >= extent.first_page.saturating_add(extent.pages) {
-            return Err(IndexError::content(section, page, "a list beyond the end"));
+            return Err(IndexError::content(section, page, "list out of bounds"));
         }
         self.pages.entries(section, page).await
     }
@@ -371,7 +362,7 @@ impl SealedIndex {
     /// A stored offset in bytes, if the segment reaches beyond it.
     pub(crate) fn in_bytes(&self, unit: u64) -> Result<u64, &'static str> {
         let offset = unit.checked_mul(8).filter(|offset| *offset < self.footer.used_len);
-        offset.ok_or("an offset beyond the segment")
+        offset.ok_or("offset outside the segment")
     }
 
     /// The same for one that stands on this page.

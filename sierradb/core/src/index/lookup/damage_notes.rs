@@ -1,4 +1,4 @@
-//! The damaged places of a bucket that are known, kept for the next start in the file `damage.list` of its folder.
+//! Saves the known corrupt locations of a bucket across restarts, in its file `damage.list`.
 //!
 //! Whoever looks after a database should not have to meet the same damage again after each start. The list is no more
 //! than that: a missing or damaged one is met again place by place.
@@ -22,11 +22,11 @@ pub(crate) async fn load(io: &Io, dir: &Path) -> Vec<DamagedPlace> {
         Ok(None) => return Vec::new(),
         Ok(Some(bytes)) => match decode(&bytes) {
             Some(places) => return places,
-            None => "its bytes are damaged".to_owned(),
+            None => "the file is corrupt".to_owned(),
         },
         Err(error) => error.to_string(),
     };
-    tracing::warn!(dir = %dir.display(), cause, "file `{DAMAGE_LIST_NAME}` is not readable");
+    tracing::warn!(dir = %dir.display(), cause, "failed to read file `{DAMAGE_LIST_NAME}`; corruption found earlier is reported again when a read or the scrub reaches it");
     Vec::new()
 }
 

@@ -1,4 +1,4 @@
-//! Which stream an entry of a sealed index means.
+//! Determines which stream an entry of a sealed index belongs to.
 //!
 //! Entries are found by hash. One whose check word is that of the wanted stream and key is proven: among a billion
 //! streams the chance that any two share both is 6 in 10^12. Else it may be the stream with another key, or from a file
@@ -38,7 +38,7 @@ impl SegmentSet {
 
     /// Whether an entry with the hash of `wanted` is of that stream and key by its check word.
     pub(crate) fn is_proven(&self, entry: &StreamEntry, wanted: &Wanted<'_>) -> bool {
-        entry.check == wanted.check || self.index_bugs.ignores_check_word.is_on()
+        entry.check == wanted.check || self.bugs.ignores_check_word.is_on()
     }
 
     /// The key of the stream if `part` is of it. Who needs `version` of it is told why that one cannot be read.

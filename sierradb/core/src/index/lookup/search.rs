@@ -1,4 +1,4 @@
-//! Asks the sources of a bucket about a stream or an event id, newest first, one at a time.
+//! Searches the index files of a bucket for a stream or an event id, newest first.
 //!
 //! A source that memory rules out is passed. A filter that is not in memory is not read: the page of entries costs the
 //! same one read, and has the answer. Where a run fails its segments answer, so no error of a run reaches anybody.
@@ -174,7 +174,7 @@ impl<'a> Search<'a> {
     }
 
     fn fall_back(&mut self, segments: &'a [Arc<SealedSegment>]) {
-        if !self.segment_set.index_bugs.passes_failed_run.is_on() {
+        if !self.segment_set.bugs.passes_failed_run.is_on() {
             self.segments = segments.iter();
         }
     }
@@ -186,5 +186,5 @@ fn segment_of<'a>(
     entry: &[u8],
 ) -> Result<&'a SealedSegment, &'static str> {
     let segment = segments.get(usize::from(segment_in_run(entry)));
-    segment.map(Arc::as_ref).ok_or("a segment beyond the run")
+    segment.map(Arc::as_ref).ok_or("a segment outside the range of the merged index")
 }
