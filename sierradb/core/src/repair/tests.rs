@@ -147,7 +147,7 @@ fn a_missing_segment_gives_up_those_behind() {
     let (dir, before) = filled();
     std::fs::remove_file(file(dir.path(), "0000000002.seg")).unwrap();
     let (loss, left) = accept(dir.path(), &before);
-    assert_eq!((loss.segment, loss.cause.as_str()), (1, "the file ends"));
+    assert_eq!((loss.segment, loss.cause.as_str()), (1, "unexpected end of file"));
     assert_eq!(loss.later_segments.first(), Some(&3));
     let partition = loss.partitions[0];
     assert!(partition.first_sequence > left as u64, "what the missing file held has no name");

@@ -289,7 +289,7 @@ fn one_round(
         Err(error @ OpenError::Manifest { .. }) if what.ends_with("manifest") => {
             tally.refused_manifest += 1;
             let text = error.to_string();
-            let is_clear = text.contains("is damaged") && text.contains("sierradb repair");
+            let is_clear = text.contains("is corrupt") && text.contains("sierradb repair");
             return if is_clear { Ok(()) } else { Err(text) };
         }
         Err(error) => return Err(format!("open: {error}")),

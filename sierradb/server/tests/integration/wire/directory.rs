@@ -58,7 +58,7 @@ fn is_left_alone(replace: impl FnOnce(&Path)) {
     // One that was in work at that moment is told that its outcome is not known.
     loop {
         let answer = format!("{:?}", client.call("EAPPEND s Made PAYLOAD new"));
-        if answer.contains("was moved, removed or replaced while the server ran") {
+        if answer.contains("was moved, removed or replaced while the server was running") {
             break;
         }
         assert!(Instant::now() < latest, "appends go nowhere, and are answered: {answer}");

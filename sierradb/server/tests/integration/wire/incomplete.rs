@@ -50,7 +50,7 @@ fn a_copy_without_a_buckets_files_is_named_by_verify_and_refused_by_a_start() {
     assert_eq!(code, Some(1), "{told}");
     for part in [
         "the log of bucket 1 went up to byte ",
-        "of segment 1, with 20 events, and none of it is there; put 0000000001.seg and all behind it back",
+        "of segment 1, with 20 events, but no segments were found; restore 0000000001.seg and all later files",
         "`sierradb repair ./data --bucket 1 --accept-tail-loss`",
     ] {
         assert!(told.contains(part), "{told}");
@@ -101,7 +101,7 @@ fn damage_is_shown_until_it_is_mended() {
 
     let process = Process::start(dir.path(), &[]);
     assert_eq!(quarantined(&mut process.resp3()), known);
-    let line = process.log.iter().find(|line| line.contains("places are known to be damaged"));
+    let line = process.log.iter().find(|line| line.contains("the log has known corruption"));
     assert!(line.unwrap().contains("bucket=1 count=1 segment=1 offset=4096"), "{line:?}");
     stop(process);
 
