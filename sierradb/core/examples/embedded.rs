@@ -1,69 +1,31 @@
-//! An event store inside a program: no server, no network. Several threads share it, and one of them follows what the
-//! others append.
+//! Runs the event store inside an application, without a server. It appends to a stream, loads it, and follows it.
 //!
 //! ```text
 //! cargo run --package sierradb --example embedded -- ./data
 //! ```
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::print_stdout,
-    reason = "a program of its own"
-)]
+#![expect(clippy::disallowed_methods, clippy::print_stdout, reason = "a standalone program")]
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
-use sierradb::id::uuid_v7_with_partition_hash;
-use sierradb::{Database, ExpectedVersion, NewEvent, StreamId, Transaction};
-use sierradb_protocol::id::{default_partition_key, uuid_to_partition_hash};
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
-
-const THREADS: u32 = 4;
-const EVENTS_PER_THREAD: u32 = 100;
-
-async fn append(db: &Database, stream: &str, payload: String) -> Result<(), Failure> {
-    let partition_key = default_partition_key(stream.as_bytes());
-    let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
-    let event = NewEvent {
-        event_id: uuid_v7_with_partition_hash(uuid_to_partition_hash(partition_key)),
-        stream_id: StreamId::new(stream)?,
-        stream_version: ExpectedVersion::Any,
-        event_name: "Counted".to_owned(),
-        timestamp: u64::try_from(now.as_nanos())?,
-        payload: payload.into_bytes(),
-        metadata: Vec::new(),
-    };
-    // On return the event is on the disk.
-    db.append_events(Transaction::new(partition_key, partition_key, vec![event])?).await?;
-    Ok(())
-}
+use sierradb::id::default_partition_key;
+use sierradb::{Database, EventData, StreamId};
 
 #[tokio::main]
-async fn main() -> Result<(), Failure> {
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let dir = std::env::args().nth(1).unwrap_or_else(|| "./data".to_owned());
-    let db = Database::open(&dir)?;
-    // From what comes next on; a projection would give the positions that it has kept.
-    let ends = db.watch_all();
-    let mut follower = db.follow_all(|partition| ends.watermark(partition));
+    let db = Database::open(dir)?;
 
-    let writers = (0..THREADS).map(|thread| {
-        let db = db.clone();
-        tokio::spawn(async move {
-            for number in 0..EVENTS_PER_THREAD {
-                append(&db, &format!("thread-{thread}"), number.to_string()).await?;
-            }
-            Ok::<_, Failure>(())
-        })
-    });
-    let writers: Vec<_> = writers.collect();
-    for _ in 0..THREADS * EVENTS_PER_THREAD {
-        follower.next().await?;
-    }
-    for writer in writers {
-        writer.await??;
-    }
-    println!("{} events are in {dir}", db.stats().events());
+    // Append an event, and load the stream. It also has the events of earlier runs.
+    let user = StreamId::new("user-1")?;
+    db.append(&user, EventData::new("LoggedIn", r#"{"device":"laptop"}"#)).await?;
+    let history = db.load_stream(&user).await?;
+    println!("{user} has {} events", history.len());
+
+    // Follow the stream from its next version. Another task appends through a clone of the database.
+    let key = default_partition_key(user.as_bytes());
+    let mut follower = db.follow_stream(user.clone(), key, history.len().try_into()?);
+    let (writer, event) = (db.clone(), EventData::new("LoggedOut", "{}"));
+    tokio::spawn(async move { writer.append(&user, event).await }).await??;
+    println!("received version {}", follower.next().await?.stream_version);
+
     db.close().await;
     Ok(())
 }

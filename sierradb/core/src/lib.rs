@@ -1,4 +1,30 @@
-//! Embeddable event store: gapless streams and partitions in one durable log per bucket.
+//! An embeddable event store. Events are appended to streams, get gapless versions, and are on disk before an append returns.
+//!
+//! ```no_run
+//! use sierradb::{Database, EventData, StreamId};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let db = Database::open("./data")?;
+//! let user = StreamId::new("user-1")?;
+//! db.append(&user, EventData::new("UserRegistered", r#"{"name":"Alice"}"#)).await?;
+//! for event in db.load_stream(&user).await? {
+//!     println!("{}: {}", event.stream_version, String::from_utf8_lossy(&event.payload));
+//! }
+//! db.close().await;
+//! # Ok(()) }
+//! ```
+//!
+//! | Task | API |
+//! |---|---|
+//! | Append with an expected version, or several events atomically | [`Database::append_expecting`] |
+//! | Append to several streams atomically, or with a custom partition key | [`Transaction`], [`Database::append_events`] |
+//! | Read a range of events | [`Database::read_stream`], [`Database::read_partition`] |
+//! | Subscribe to events | [`Database::follow_stream`], [`Database::follow_all`] |
+//! | Change the settings | [`DatabaseOptions`] |
+//! | Back up, check or repair a data directory | [`backup`], [`verify()`], [`repair`] |
+//!
+//! The database runs its own threads, so its futures work with any executor. A single-node SierraDB server can open the same
+//! data directory after the application has closed it.
 
 mod append;
 pub mod backup;
@@ -31,7 +57,9 @@ pub use base::extension::{Extension, ExtensionError};
 pub use base::feed::{Watch, WatchAll};
 pub use base::options::{DatabaseOptions, Preallocate};
 pub use base::stats::{BucketStats, CacheStats, DamagedPlace, IndexStats, ScrubStats, Stats};
-pub use base::transaction::{Arrival, DefaultKey, EventDraft, IdOrigin, NewEvent, Transaction};
+pub use base::transaction::{
+    Arrival, DefaultKey, EventData, EventDraft, IdOrigin, NewEvent, Transaction,
+};
 pub use base::{id, limits};
 pub use follow::{Follower, Source, Sources, Subject, Turn};
 pub use sierradb_protocol::{

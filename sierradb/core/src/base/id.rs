@@ -2,7 +2,9 @@
 
 use bytes::Buf;
 use sierradb_io::Io;
-pub use sierradb_protocol::id::{NAMESPACE_PARTITION_KEY, uuid_to_partition_hash};
+pub use sierradb_protocol::id::{
+    NAMESPACE_PARTITION_KEY, default_partition_key, uuid_to_partition_hash,
+};
 use uuid::Uuid;
 
 /// A new version 7 UUID that carries `partition_hash`, from this machine's clock and randomness.

@@ -2,13 +2,52 @@
 
 use bytes::Bytes;
 use sierradb_io::{Io, Mono};
-use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{EventName, ExpectedVersion, PartitionId, PartitionSelector, StreamId};
 use uuid::Uuid;
 
 use crate::base::error::InvalidTransaction;
 use crate::base::extension::{self, Extension};
+use crate::base::id::{
+    default_partition_key, uuid_to_partition_hash, uuid_v7_with_partition_hash_in,
+};
 use crate::base::limits::{EVENT_SIZE_OVERHEAD, MAX_EVENTS_PER_TRANSACTION, MAX_TIMESTAMP_NS};
+
+/// An event to append with [`Database::append`](crate::Database::append).
+///
+/// The database adds the timestamp, and an id unless the event has one. Use [`NewEvent`] to choose every field yourself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EventData {
+    /// The event type, 1 to 255 bytes. The append checks the length.
+    pub event_name: String,
+    /// The contents of the event, in any encoding.
+    pub payload: Vec<u8>,
+    /// Application-defined metadata, in any encoding.
+    pub metadata: Vec<u8>,
+    /// The event id, or `None` to let the database generate one.
+    pub event_id: Option<Uuid>,
+}
+
+impl EventData {
+    /// Creates an event without metadata and without an id.
+    pub fn new(event_name: impl Into<String>, payload: impl Into<Vec<u8>>) -> Self {
+        let (event_name, payload) = (event_name.into(), payload.into());
+        Self { event_name, payload, metadata: Vec::new(), event_id: None }
+    }
+
+    /// Sets the metadata.
+    #[must_use]
+    pub fn with_metadata(self, metadata: impl Into<Vec<u8>>) -> Self {
+        Self { metadata: metadata.into(), ..self }
+    }
+
+    /// Sets the event id, which must be unique within the partition. If all events of an append have ids, the append is
+    /// idempotent: a retry stores nothing and returns the original result.
+    #[must_use]
+    pub fn with_event_id(self, event_id: Uuid) -> Self {
+        Self { event_id: Some(event_id), ..self }
+    }
+}
 
 /// One event as an embedding program writes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,17 +181,10 @@ impl Transaction {
         events: Vec<EventDraft>,
     ) -> Result<Self, InvalidTransaction> {
         let partition = partition.into();
-        if let PartitionSelector::Key(other) = partition {
-            let (key, selector) = (
-                sierradb_protocol::id::uuid_to_partition_hash(partition_key),
-                sierradb_protocol::id::uuid_to_partition_hash(other),
-            );
-            if key != selector {
-                return Err(InvalidTransaction::SelectorMismatch {
-                    partition_key,
-                    selector: other,
-                });
-            }
+        if let PartitionSelector::Key(selector) = partition
+            && uuid_to_partition_hash(selector) != uuid_to_partition_hash(partition_key)
+        {
+            return Err(InvalidTransaction::SelectorMismatch { partition_key, selector });
         }
         if events.is_empty() {
             return Err(InvalidTransaction::Empty);
@@ -195,6 +227,34 @@ impl Transaction {
         made.has_default_key =
             made.events.first().is_some_and(|first| first.stream_id == key.stream_id);
         Ok(made)
+    }
+
+    /// Builds a transaction on one stream, with the partition key, ids and timestamps that the server uses for an
+    /// `EAPPEND` without options.
+    pub(crate) fn for_stream(
+        io: &Io,
+        stream_id: &StreamId,
+        mut expected: ExpectedVersion,
+        events: impl IntoIterator<Item = EventData>,
+    ) -> Result<Self, InvalidTransaction> {
+        let key = DefaultKey::of(stream_id);
+        let hash = uuid_to_partition_hash(key.partition_key);
+        let mut drafts = Vec::new();
+        for EventData { event_name, payload, metadata, event_id } in events {
+            drafts.push(EventDraft {
+                event_id: event_id.unwrap_or_else(|| uuid_v7_with_partition_hash_in(io, hash)),
+                id_origin: if event_id.is_some() { IdOrigin::Given } else { IdOrigin::Assigned },
+                stream_id: stream_id.clone(),
+                // Only the first event checks the version. The others follow it, and get `Any`.
+                expected: std::mem::take(&mut expected),
+                event_name: checked_name(event_name)?,
+                timestamp_ns: None,
+                payload: payload.into(),
+                metadata: metadata.into(),
+                extensions: Bytes::new(),
+            });
+        }
+        Ok(Self { is_detached: true, ..Self::with_default_key(&key, drafts)? })
     }
 
     /// Whether its key is the default one of the stream of `event`.
@@ -320,20 +380,22 @@ impl TryFrom<NewEvent> for EventDraft {
     type Error = InvalidTransaction;
 
     fn try_from(event: NewEvent) -> Result<Self, InvalidTransaction> {
-        let event_name = EventName::new(event.event_name.as_str())
-            .map_err(|source| InvalidTransaction::EventName { source })?;
         Ok(Self {
             event_id: event.event_id,
             id_origin: IdOrigin::Given,
             stream_id: event.stream_id,
             expected: event.stream_version,
-            event_name,
+            event_name: checked_name(event.event_name)?,
             timestamp_ns: Some(event.timestamp),
             payload: Bytes::from(event.payload),
             metadata: Bytes::from(event.metadata),
             extensions: Bytes::new(),
         })
     }
+}
+
+fn checked_name(name: String) -> Result<EventName, InvalidTransaction> {
+    EventName::new(name).map_err(|source| InvalidTransaction::EventName { source })
 }
 
 fn check_extensions(extensions: &Bytes, event: usize) -> Result<(), InvalidTransaction> {

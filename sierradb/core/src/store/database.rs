@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use sierradb_io::{Io, mutant};
-use sierradb_protocol::{PartitionId, StreamId};
+use sierradb_protocol::{ExpectedVersion, PartitionId, StreamId};
 use uuid::Uuid;
 
 use crate::append::health::Health;
@@ -17,9 +17,10 @@ use crate::base::event::{
     AppendResult, EventBatch, EventPlace, EventRecord, EventVisitor, ReadRange, Visited,
 };
 use crate::base::feed::{Watch, WatchAll};
+use crate::base::id::default_partition_key;
 use crate::base::options::DatabaseOptions;
 use crate::base::stats::{DamagedPlace, IndexStats, ScrubStats, Stats};
-use crate::base::transaction::{Arrival, Transaction};
+use crate::base::transaction::{Arrival, EventData, Transaction};
 use crate::bucket::find_event;
 use crate::bucket::running::Bucket;
 use crate::directory::manifest::Manifest;
@@ -146,6 +147,57 @@ impl Database {
     /// If the database is no part of a cluster.
     pub async fn set_replica_aside(&self, bucket_id: u16) -> Result<PathBuf, OpenError> {
         self.store.set_replica_aside(bucket_id).await
+    }
+
+    /// Appends one event to a stream, whatever the stream's version, and creates the stream if needed. The event is on
+    /// disk when this returns.
+    ///
+    /// The stream has its [default partition key](crate::id::default_partition_key), as with an `EAPPEND` without options.
+    ///
+    /// # Errors
+    /// [`AppendError::Invalid`] if the event name is empty or too long; otherwise as [`Database::append_events`].
+    pub async fn append(
+        &self,
+        stream_id: &StreamId,
+        event: EventData,
+    ) -> Result<AppendResult, AppendError> {
+        self.append_expecting(stream_id, ExpectedVersion::Any, [event]).await
+    }
+
+    /// Appends one or more events to a stream atomically, if the stream is at the `expected` version before the first of
+    /// them. Pass [`ExpectedVersion::Any`] to skip the check.
+    ///
+    /// # Errors
+    /// [`AppendError::WrongVersion`] if the stream is at another version, and [`AppendError::Invalid`] if there are no
+    /// events; otherwise as [`Database::append`].
+    pub async fn append_expecting(
+        &self,
+        stream_id: &StreamId,
+        expected: ExpectedVersion,
+        events: impl IntoIterator<Item = EventData>,
+    ) -> Result<AppendResult, AppendError> {
+        let transaction = Transaction::for_stream(&self.store.io, stream_id, expected, events)?;
+        self.begin_append(transaction).await
+    }
+
+    /// Reads a whole stream into memory, oldest event first. A stream that does not exist has no events.
+    ///
+    /// This looks in the partition of the stream's default partition key, where [`Database::append`] writes. Use
+    /// [`Database::read_stream`] for a stream with a custom key, or to read a long stream in pages.
+    ///
+    /// # Errors
+    /// [`ReadError`] if any event of the stream cannot be read. A partial stream is never returned.
+    pub async fn load_stream(&self, stream_id: &StreamId) -> Result<Vec<EventRecord>, ReadError> {
+        let partition = self.partition_of_key(default_partition_key(stream_id.as_bytes()));
+        let mut events: Vec<EventRecord> = Vec::new();
+        // A read stops at its size limit, or before a corrupt event. In the second case the next read fails.
+        loop {
+            let next = events.last().map_or(0, |event| event.stream_version + 1);
+            let range = ReadRange::from(next, usize::MAX);
+            if !self.visit_stream(partition, stream_id, range, &mut events).await?.has_more {
+                return Ok(events);
+            }
+        }
     }
 
     /// Appends a transaction: all its events or none. On return they are durable: written and synced.

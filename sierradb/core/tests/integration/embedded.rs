@@ -4,7 +4,8 @@
 use sierradb::limits::MAX_TIMESTAMP_NS;
 use sierradb::{
     AppendError, Arrival, CurrentVersion, Database, DatabaseOptions, DefaultKey, Direction,
-    EventDraft, EventName, ExpectedVersion, IdOrigin, NewEvent, ReadRange, StreamId, Transaction,
+    EventData, EventDraft, EventName, ExpectedVersion, IdOrigin, InvalidTransaction, NewEvent,
+    ReadRange, StreamId, Transaction,
 };
 use uuid::Uuid;
 
@@ -35,6 +36,114 @@ fn one(stream: &str, expected: ExpectedVersion, payload: &[u8]) -> Transaction {
 
 fn small() -> DatabaseOptions {
     DatabaseOptions { segment_size_bytes: 128 << 10, ..DatabaseOptions::default() }
+}
+
+fn user() -> StreamId {
+    StreamId::new("user-123").unwrap()
+}
+
+fn payloads(db: &Database, stream: &StreamId) -> Vec<bytes::Bytes> {
+    wait(db.load_stream(stream)).unwrap().into_iter().map(|event| event.payload).collect()
+}
+
+#[test]
+fn an_appended_event_is_loaded_with_a_generated_id_and_timestamp() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = small().open(dir.path()).unwrap();
+    assert!(payloads(&db, &user()).is_empty());
+
+    let before_ns = sierradb_io::Io::os().clock().wall_ns();
+    let event = EventData::new("Registered", "alice").with_metadata("trace");
+    let result = wait(db.append(&user(), event)).unwrap();
+
+    let [stored] = wait(db.load_stream(&user())).unwrap().try_into().unwrap();
+    assert_eq!((stored.event_id, stored.stream_version), (result.events[0].event_id, 0));
+    assert_eq!(
+        [stored.event_name, stored.payload, stored.metadata],
+        ["Registered", "alice", "trace"]
+    );
+    assert!(stored.timestamp_ns >= before_ns);
+}
+
+#[test]
+fn a_wrong_expected_version_stores_none_of_the_events() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = small().open(dir.path()).unwrap();
+    let append = |expected, payloads: [&str; 2]| {
+        wait(db.append_expecting(&user(), expected, payloads.map(|it| EventData::new("E", it))))
+    };
+    let result = append(ExpectedVersion::Empty, ["a", "b"]).unwrap();
+    assert_eq!(result.stream_versions().collect::<Vec<_>>(), [0, 1]);
+
+    for stale in [ExpectedVersion::Empty, ExpectedVersion::Exact(0), ExpectedVersion::Exact(2)] {
+        let refused = append(stale, ["x", "y"]).unwrap_err();
+        let at_1 = CurrentVersion::Current(1);
+        assert!(matches!(refused, AppendError::WrongVersion { current, .. } if current == at_1));
+    }
+    append(ExpectedVersion::Exact(1), ["c", "d"]).unwrap();
+    assert_eq!(payloads(&db, &user()), ["a", "b", "c", "d"]);
+}
+
+#[test]
+fn invalid_names_and_empty_appends_are_rejected() {
+    let too_short = StreamId::new("").unwrap_err().to_string();
+    assert!(too_short.starts_with("stream id must be between 1 and 255 bytes"), "{too_short}");
+
+    let dir = tempfile::tempdir().unwrap();
+    let db = small().open(dir.path()).unwrap();
+    for name in [String::new(), "n".repeat(256)] {
+        let events = [EventData::new("Valid", "a"), EventData::new(name, "b")];
+        let refused = wait(db.append_expecting(&user(), ExpectedVersion::Any, events)).unwrap_err();
+        assert!(matches!(refused, AppendError::Invalid(InvalidTransaction::EventName { .. })));
+    }
+    let refused = wait(db.append_expecting(&user(), ExpectedVersion::Any, []));
+    assert_eq!(refused, Err(AppendError::Invalid(InvalidTransaction::Empty)));
+    assert!(payloads(&db, &user()).is_empty());
+}
+
+#[test]
+fn append_uses_the_same_partition_as_the_server_and_the_explicit_api() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = small().open(dir.path()).unwrap();
+    let result = wait(db.append(&user(), EventData::new("E", "a"))).unwrap();
+    // The server replies with this key and partition to `EAPPEND user-123 E`.
+    assert_eq!(result.partition_key.to_string(), "7e124fe8-fe28-5398-bb95-53973100148f");
+    assert_eq!(result.partition_id.get(), 21);
+    let id = result.events[0].event_id;
+    assert_eq!((id.get_version_num(), db.partition_of_key(id)), (7, result.partition_id));
+
+    wait(db.append_events(one("user-123", ExpectedVersion::Exact(0), b"b"))).unwrap();
+    assert_eq!(payloads(&db, &user()), ["a", "b"]);
+}
+
+#[test]
+fn a_reopened_database_has_the_stream_and_recognizes_a_retry() {
+    let dir = tempfile::tempdir().unwrap();
+    let event = EventData::new("E", "a").with_event_id(Uuid::from_u128(7));
+    let append = |db: &Database| {
+        wait(db.append_expecting(&user(), ExpectedVersion::Empty, [event.clone()])).unwrap()
+    };
+    let db = small().open(dir.path()).unwrap();
+    let first = append(&db);
+    wait(db.close());
+    drop(db);
+
+    let db = small().open(dir.path()).unwrap();
+    assert_eq!(append(&db), sierradb::AppendResult { duplicate: true, ..first });
+    wait(db.append(&user(), EventData::new("E", "b"))).unwrap();
+    assert_eq!(payloads(&db, &user()), ["a", "b"]);
+}
+
+#[test]
+fn load_stream_continues_after_the_size_limit_of_one_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Database::open(dir.path()).unwrap();
+    let payload = vec![7; sierradb::limits::DEFAULT_REPLY_MAX_BYTES / 2];
+    for _ in 0..2 {
+        wait(db.append(&user(), EventData::new("E", payload.clone()))).unwrap();
+    }
+    let events = wait(db.load_stream(&user())).unwrap();
+    assert_eq!(events.iter().map(|event| event.stream_version).collect::<Vec<_>>(), [0, 1]);
 }
 
 #[test]
