@@ -1,78 +1,78 @@
-//! What is stored and what an append answers.
+//! Stored events, the results of appends and reads, and read ranges.
 
 use bytes::Bytes;
 use sierradb_protocol::PartitionId;
 use smallvec::SmallVec;
 use uuid::Uuid;
 
-/// One stored event. All byte fields are slices of the frame they were read in: cloning copies nothing.
+/// A stored event. Its byte fields share the buffer that the event was read into, so cloning is cheap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventRecord {
-    /// The event's own id.
+    /// The event id, unique within the partition.
     pub event_id: Uuid,
-    /// Key shared by all events of its stream.
+    /// The partition key, which all events of the stream share.
     pub partition_key: Uuid,
     /// The partition that the key hashes to.
     pub partition_id: PartitionId,
-    /// Equal for all events of one append and for no others.
+    /// Identifies the append that stored this event. All events of that append share it.
     pub transaction_id: Uuid,
-    /// Position in the partition: 0, 1, 2 … without gaps.
+    /// The position in the partition. Sequences start at 0 and have no gaps.
     pub partition_sequence: u64,
-    /// Position in the stream: 0, 1, 2 … without gaps.
+    /// The position in the stream. Versions start at 0 and have no gaps.
     pub stream_version: u64,
-    /// Nanoseconds since 1970, by the client's or the server's clock.
+    /// Nanoseconds since the Unix epoch: the timestamp that the writer gave, or else the time of the append.
     pub timestamp_ns: u64,
-    /// The stream; UTF-8.
+    /// The stream id, in UTF-8.
     pub stream_id: Bytes,
-    /// The event's type; UTF-8.
+    /// The event type, in UTF-8.
     pub event_name: Bytes,
-    /// Any bytes.
+    /// Application-defined metadata.
     pub metadata: Bytes,
-    /// Any bytes.
+    /// The contents of the event.
     pub payload: Bytes,
-    /// Encoded extensions.
+    /// The encoded [extensions](crate::Extension).
     pub extensions: Bytes,
 }
 
-/// Bytes that limits count for an event beside its parts of any length.
+/// The bytes that size limits count for an event in addition to its variable-length fields.
 const FIXED_LEN: usize = 136;
 
 impl EventRecord {
-    /// Bytes of this event that a reply carries, for limits: ids and names included, framing not.
+    /// The size that counts against [`ReadRange::max_bytes`]. It includes ids and names, but no protocol framing.
     pub fn data_len(&self) -> usize {
         let parts = [&self.stream_id, &self.event_name, &self.metadata, &self.payload];
         parts.iter().fold(FIXED_LEN, |sum, part| sum + part.len())
     }
 }
 
-/// One stored event where it lies in memory, for as long as it is looked at: nothing is copied for it.
+/// A stored event that borrows from the read buffer. An [`EventVisitor`] receives events in this form.
 #[derive(Debug, Clone, Copy)]
 pub struct EventRef<'a> {
-    /// The event's own id.
+    /// The event id, unique within the partition.
     pub event_id: Uuid,
-    /// Key shared by all events of its stream.
+    /// The partition key, which all events of the stream share.
     pub partition_key: Uuid,
     /// The partition that the key hashes to.
     pub partition_id: PartitionId,
-    /// Equal for all events of one append and for no others.
+    /// Identifies the append that stored this event. All events of that append share it.
     pub transaction_id: Uuid,
-    /// Position in the partition: 0, 1, 2 … without gaps.
+    /// The position in the partition. Sequences start at 0 and have no gaps.
     pub partition_sequence: u64,
-    /// Position in the stream: 0, 1, 2 … without gaps.
+    /// The position in the stream. Versions start at 0 and have no gaps.
     pub stream_version: u64,
-    /// Nanoseconds since 1970, by the client's or the server's clock.
+    /// Nanoseconds since the Unix epoch: the timestamp that the writer gave, or else the time of the append.
     pub timestamp_ns: u64,
-    /// The stream; UTF-8.
+    /// The stream id, in UTF-8.
     pub stream_id: &'a [u8],
-    /// The event's type; UTF-8.
+    /// The event type, in UTF-8.
     pub event_name: &'a [u8],
-    /// Any bytes.
+    /// Application-defined metadata.
     pub metadata: &'a [u8],
-    /// Any bytes.
+    /// The contents of the event.
     pub payload: &'a [u8],
-    /// Encoded extensions.
+    /// The encoded [extensions](crate::Extension).
     pub extensions: &'a [u8],
-    /// All of the above lie in here.
+    /// The buffer that the slices above point into.
     pub(crate) body: &'a Bytes,
 }
 
@@ -83,7 +83,7 @@ impl EventRef<'_> {
         parts.iter().fold(FIXED_LEN, |sum, part| sum + part.len())
     }
 
-    /// The same to keep. Its bytes are shared, not copied.
+    /// Returns an owned event. Its bytes are shared, not copied.
     pub fn to_record(&self) -> EventRecord {
         let part = |part: &[u8]| self.body.slice_ref(part);
         EventRecord {
@@ -103,12 +103,12 @@ impl EventRef<'_> {
     }
 }
 
-/// Takes the events of a read one after another, in the order asked for.
+/// Receives the events of a read one at a time, in the requested order.
 pub trait EventVisitor: Send {
-    /// About so many follow, perhaps fewer or more. Told before the first.
+    /// Called before the first event with an estimate of how many will follow. The actual number may be lower or higher.
     fn expect(&mut self, events: usize);
 
-    /// The next event.
+    /// Called for each event.
     fn event(&mut self, event: &EventRef<'_>);
 }
 
@@ -122,29 +122,29 @@ impl EventVisitor for Vec<EventRecord> {
     }
 }
 
-/// How a read that showed its events to an [`EventVisitor`] ended.
+/// The result of a read that passed its events to an [`EventVisitor`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Visited {
-    /// How many were shown.
+    /// The number of events visited.
     pub events: usize,
-    /// Exactly: does the range asked for hold an event behind the last one shown?
+    /// Whether the requested range continues after the last event visited.
     pub has_more: bool,
 }
 
-/// The answer to an append: where its events stand, for ever.
+/// The result of a successful append. The positions in it never change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppendResult {
-    /// The transaction's key.
+    /// The partition key of the transaction.
     pub partition_key: Uuid,
-    /// The partition written to.
+    /// The partition that holds the events.
     pub partition_id: PartitionId,
-    /// Sequence of the first event.
+    /// The sequence of the first event.
     pub first_partition_sequence: u64,
-    /// Sequence of the last event.
+    /// The sequence of the last event.
     pub last_partition_sequence: u64,
-    /// Per event, in order; one nearly always.
+    /// The id, version and timestamp of each event, in order.
     pub events: SmallVec<[AppendedEvent; 1]>,
-    /// Whether these event ids were stored before, and this is their first answer again.
+    /// Whether the append was a retry of events that were already stored. The other fields then describe the original append.
     pub duplicate: bool,
 }
 
@@ -155,28 +155,28 @@ impl AppendResult {
     }
 }
 
-/// Where one event of an append stands.
+/// One event in an [`AppendResult`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppendedEvent {
-    /// Its id.
+    /// The event id.
     pub event_id: Uuid,
-    /// Its position in its stream.
+    /// The position in the stream.
     pub stream_version: u64,
-    /// Its time, in nanoseconds since 1970.
+    /// The timestamp, in nanoseconds since the Unix epoch.
     pub timestamp_ns: u64,
 }
 
-/// A bounded piece of a stream or partition.
+/// One page of a stream or a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventBatch {
-    /// In the order asked for.
+    /// The events, in the requested order.
     pub events: Vec<EventRecord>,
-    /// Exactly: does the range asked for hold an event behind the last one returned?
+    /// Whether the requested range continues after the last event returned.
     pub has_more: bool,
 }
 
 impl EventBatch {
-    /// Shows its events to `visitor`, as a read of this database would.
+    /// Passes the events to `visitor`, as a local read would.
     pub fn show(&self, visitor: &mut dyn EventVisitor) -> Visited {
         visitor.expect(self.events.len());
         for event in &self.events {
@@ -187,7 +187,7 @@ impl EventBatch {
                 &event.payload,
                 &event.extensions,
             ];
-            // In one piece, as frames have them: whoever keeps the event keeps a part of that.
+            // `EventRef::to_record` needs all fields in one buffer, as they are in a frame.
             let body = Bytes::from(parts.concat());
             let mut rest: &[u8] = &body;
             let mut next = |len: usize| {
@@ -217,51 +217,51 @@ impl EventBatch {
     }
 }
 
-/// Which way to read.
+/// The order in which a read returns events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// From the oldest.
+    /// Oldest first.
     Forward,
-    /// From the newest.
+    /// Newest first.
     Backward,
 }
 
-/// Where an event is stored.
+/// The location of an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EventPlace {
-    /// Its partition.
+    /// The partition.
     pub partition_id: PartitionId,
-    /// Its sequence in the partition.
+    /// The sequence in the partition.
     pub partition_sequence: u64,
-    /// Its stream.
+    /// The stream id.
     pub stream_id: Bytes,
 }
 
 impl EventPlace {
-    /// The place with these fields.
+    /// Creates a location from its fields.
     pub fn new(partition_id: PartitionId, partition_sequence: u64, stream_id: Bytes) -> Self {
         Self { partition_id, partition_sequence, stream_id }
     }
 }
 
-/// Which events of a stream or partition to read, and when to stop.
+/// The range, order and size limits of a read from a stream or a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadRange {
-    /// First version or sequence, inclusive.
+    /// The lowest version or sequence, inclusive.
     pub start: u64,
-    /// Last version or sequence, inclusive; `u64::MAX` for the end.
+    /// The highest version or sequence, inclusive. Use `u64::MAX` to read to the end.
     pub end: u64,
-    /// From which side.
+    /// Whether to read up from `start` or down from `end`.
     pub direction: Direction,
-    /// At most this many events.
+    /// The maximum number of events.
     pub max_events: usize,
-    /// Stop before this many bytes of event data, but after at least one event.
+    /// The maximum total [size](EventRecord::data_len) of the events. The first event is returned even if it is larger.
     pub max_bytes: usize,
 }
 
 impl ReadRange {
-    /// Everything from `start` on, oldest first, up to `max_events`.
+    /// Reads forward from `start`, up to `max_events` events and 16 MiB.
     pub fn from(start: u64, max_events: usize) -> Self {
         Self {
             start,

@@ -1,4 +1,4 @@
-//! Identifiers: the rules are the protocol's; here they are bound to this machine's clock and random source.
+//! Event ids and partition keys. The protocol crate defines their layout, and this module adds the clock and the randomness.
 
 use bytes::Buf;
 use sierradb_io::Io;
@@ -7,12 +7,14 @@ pub use sierradb_protocol::id::{
 };
 use uuid::Uuid;
 
-/// A new version 7 UUID that carries `partition_hash`, from this machine's clock and randomness.
+/// Generates a version 7 UUID that contains `partition_hash`, using the system's clock and random source.
+///
+/// If an event id contains the hash of its partition key, a lookup by id searches the right partition first.
 pub fn uuid_v7_with_partition_hash(partition_hash: u16) -> Uuid {
     uuid_v7_with_partition_hash_in(&Io::os(), partition_hash)
 }
 
-/// The same from a given world. Random bits come from the world's secret source, so nobody can guess an id.
+/// As [`uuid_v7_with_partition_hash`], using the clock of `io` and its secure random source, so that ids cannot be guessed.
 pub fn uuid_v7_with_partition_hash_in(io: &Io, partition_hash: u16) -> Uuid {
     let mut random = [0u8; 10];
     io.entropy().fill_secret(&mut random);

@@ -1,18 +1,18 @@
-//! How a database is opened.
+//! The settings of a database.
 
 use std::time::Duration;
 
 use crate::base::error::OpenError;
 use crate::base::limits::{self, ZERO_BELOW_BYTES_PER_SECOND};
 
-/// How space is made ready before frames are written into it.
+/// How disk space is allocated ahead of the end of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Preallocate {
-    /// Write zeros and sync them: later syncs need not change the file system's own records. Doubles the bytes
+    /// Write zeros and sync them, so that later fsyncs do not have to update file system metadata. This doubles the bytes
     /// written.
     #[default]
     Zero,
-    /// Only reserve the space: fewer bytes written, slower syncs.
+    /// Only reserve the space. This writes fewer bytes, but fsyncs are slower.
     Reserve,
 }
 
@@ -26,32 +26,34 @@ impl Preallocate {
     }
 }
 
-/// Plain settings of a database. Sizes and counts marked *fixed* are written to the manifest when the directory is
-/// created; afterwards other values are an error (partitions, buckets) or ignored with a warning (segment size).
+/// The settings of a database.
+///
+/// Settings marked *fixed* are stored when the data directory is created. Opening it later with a different partition or
+/// bucket count fails, and a different segment size is ignored with a warning.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatabaseOptions {
-    /// Partitions, 1 to 65,535, a multiple of `bucket_count`. *Fixed.* Default 32.
+    /// The number of partitions: 1 to 65,535, and a multiple of `bucket_count`. *Fixed.* Default 32.
     pub partition_count: u16,
-    /// Buckets (independent logs), 1 to 1,024. *Fixed.* Default 4.
+    /// The number of buckets, each of which is an independent log: 1 to 1,024. *Fixed.* Default 4.
     pub bucket_count: u16,
-    /// Size at which a segment file is rolled, 131,072 bytes to 10 GiB. *Fixed.* Default 256 MiB.
+    /// The size at which a log continues in a new segment file: 128 KiB to 10 GiB. *Fixed.* Default 256 MiB.
     pub segment_size_bytes: u64,
-    /// Largest transaction by the rule of [`Transaction::size_bytes`](crate::Transaction::size_bytes); at most a
-    /// quarter of a segment. `None`: 16 MiB, lowered to fit.
+    /// The limit for [`Transaction::size_bytes`](crate::Transaction::size_bytes), at most a quarter of a segment. `None`
+    /// means 16 MiB, or a quarter of a segment if that is smaller.
     pub max_transaction_bytes: Option<u64>,
-    /// Appends in work per bucket; further ones wait their turn. Default 1,000.
+    /// The maximum number of in-flight appends per bucket. Further appends wait. Default 1,000.
     pub append_buffer_count: usize,
-    /// The longest an append waits for a place, and for its sync. Default 8 s.
+    /// How long an append may wait to be admitted and synced. Default 8 s.
     pub append_timeout: Duration,
-    /// Threads that write; bucket b belongs to thread b modulo this. `None`: one per bucket.
+    /// The number of writer threads. Bucket `b` is written by thread `b % write_threads`. `None` means one per bucket.
     pub write_threads: Option<usize>,
-    /// Memory for blocks of stored files. Default 256 MiB.
+    /// The size of the block cache. Default 256 MiB.
     pub cache_capacity_bytes: u64,
-    /// Bytes of stored files read and kept together, rounded up to a multiple of 4,096. Default 64 KiB.
+    /// The size of the blocks that are read and cached, rounded up to a multiple of 4,096. Default 64 KiB.
     pub cache_block_bytes: usize,
-    /// Appends are refused while the file system has less free. Default 64 MiB.
+    /// Appends are rejected while the file system has less free space than this. Default 64 MiB.
     pub min_free_bytes: u64,
-    /// How segment files grow.
+    /// How disk space is allocated for segment files.
     pub preallocate: Preallocate,
 }
 
@@ -74,18 +76,18 @@ impl Default for DatabaseOptions {
 }
 
 impl DatabaseOptions {
-    /// Opens the directory `dir` with these options on this machine; see [`Database::open`](crate::Database::open).
+    /// As [`Database::open`](crate::Database::open), with these options.
     ///
     /// # Errors
-    /// [`OpenError`].
+    /// [`OpenError`], also if the options are invalid or conflict with the *fixed* settings of the directory.
     pub fn open(self, dir: impl AsRef<std::path::Path>) -> Result<crate::Database, OpenError> {
         crate::Database::open_os(dir.as_ref(), self)
     }
 
-    /// Checks ranges and relations.
+    /// Checks that each setting is in range and consistent with the others.
     ///
     /// # Errors
-    /// [`OpenError::Options`] with the rule that is broken.
+    /// [`OpenError::Options`] with the rule that is violated.
     pub fn validate(&self) -> Result<(), OpenError> {
         let broken = |rule: String| Err(OpenError::Options { rule });
         let (partitions, buckets) = (self.partition_count, self.bucket_count);

@@ -1,4 +1,4 @@
-//! What a caller wants to append: valid, or not made.
+//! The input of an append: events, and the [`Transaction`] that groups and validates them.
 
 use bytes::Bytes;
 use sierradb_io::{Io, Mono};
@@ -49,63 +49,63 @@ impl EventData {
     }
 }
 
-/// One event as an embedding program writes it.
+/// An event of a [`Transaction`], with every field chosen by the caller. [`EventData`] is the simpler form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewEvent {
-    /// Any UUID, unique within the partition for ever. Appending the same ids again returns the first result.
+    /// Any UUID that is unique within the partition. A retry with the same ids returns the original result.
     pub event_id: Uuid,
-    /// The stream it belongs to.
+    /// The stream to append to.
     pub stream_id: StreamId,
-    /// What version the stream must have, counting the earlier events of the same transaction.
+    /// The version that the stream must have before this event. Earlier events of the same transaction count.
     pub stream_version: ExpectedVersion,
-    /// Type of the event, 1 to 255 bytes of UTF-8.
+    /// The event type, 1 to 255 bytes.
     pub event_name: String,
-    /// Nanoseconds since 1970; kept as given, need not rise.
+    /// Nanoseconds since the Unix epoch. The value is stored as given and does not have to increase.
     pub timestamp: u64,
-    /// Any bytes.
+    /// The contents of the event, in any encoding.
     pub payload: Vec<u8>,
-    /// Any bytes.
+    /// Application-defined metadata, in any encoding.
     pub metadata: Vec<u8>,
 }
 
-/// Where an event id comes from: only given ids can be retried.
+/// The source of an event id, which decides whether the append checks it for duplicates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IdOrigin {
-    /// By the caller: a retry with the same id finds the first result.
+    /// The caller chose the id, so the append may be a retry and the id is looked up.
     Given,
-    /// Drawn for this very attempt: unused by construction, so no look-up is made.
+    /// The id was generated for this attempt and cannot be stored yet, so the lookup is skipped.
     Assigned,
 }
 
-/// One event as the server writes it: shared bytes instead of owned ones, and a timestamp that may be left open.
+/// The form of [`NewEvent`] that the server uses: its bytes are shared, and its timestamp is optional.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventDraft {
-    /// Unique within the partition for ever.
+    /// The event id, unique within the partition.
     pub event_id: Uuid,
-    /// Whether `event_id` may be known already.
+    /// Whether `event_id` may already be stored.
     pub id_origin: IdOrigin,
-    /// The stream it belongs to.
+    /// The stream to append to.
     pub stream_id: StreamId,
-    /// What version the stream must have.
+    /// The version that the stream must have before this event.
     pub expected: ExpectedVersion,
-    /// Type of the event.
+    /// The event type.
     pub event_name: EventName,
-    /// Nanoseconds since 1970; `None` takes the time of the append.
+    /// Nanoseconds since the Unix epoch, or `None` for the time of the append.
     pub timestamp_ns: Option<u64>,
-    /// Any bytes.
+    /// The contents of the event.
     pub payload: Bytes,
-    /// Any bytes.
+    /// Application-defined metadata.
     pub metadata: Bytes,
     /// Encoded extensions (empty for none); see [`Extension`].
     pub extensions: Bytes,
 }
 
-/// When an append came, by the clocks of the database's world.
+/// The time at which an append arrived, by the clocks of the database's `Io`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Arrival {
-    /// Its longest wait is counted from here.
+    /// The monotonic time at which the append timeout starts.
     pub now: Mono,
-    /// Nanoseconds since 1970.
+    /// Nanoseconds since the Unix epoch.
     pub wall_ns: u64,
 }
 
@@ -114,14 +114,16 @@ impl Arrival {
         Self { now: io.clock().now(), wall_ns: io.clock().wall_ns() }
     }
 
-    /// The same with a wall time that an event can have.
+    /// Caps the wall time at the largest valid timestamp.
     pub(crate) fn within_limits(self) -> Self {
         Self { wall_ns: self.wall_ns.min(MAX_TIMESTAMP_NS), ..self }
     }
 }
 
-/// The partition key of a stream for which none is chosen, and the stream it was made from: to make it takes as long as
-/// much else of an append, so it is made once. Only this module makes one, hence nobody can claim a key.
+/// The default partition key of a stream, together with that stream's id.
+///
+/// Hashing the stream id is a significant part of the cost of an append, so it is done only once. The fields are private,
+/// which guarantees that the key belongs to the stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DefaultKey {
     stream_id: StreamId,
@@ -129,19 +131,22 @@ pub struct DefaultKey {
 }
 
 impl DefaultKey {
-    /// The default key of `stream_id`.
+    /// Computes the default partition key of `stream_id`.
     pub fn of(stream_id: &StreamId) -> Self {
         let partition_key = default_partition_key(stream_id.as_bytes());
         Self { stream_id: stream_id.clone(), partition_key }
     }
 
-    /// The key.
+    /// The partition key.
     pub fn partition_key(&self) -> Uuid {
         self.partition_key
     }
 }
 
-/// Events appended together, in order, to one partition: all or none.
+/// Events that are appended to one partition atomically and in order. They may belong to several streams, which then
+/// share the partition key.
+///
+/// Pass it to [`Database::append_events`](crate::Database::append_events).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transaction {
     pub(crate) partition_key: Uuid,
@@ -155,12 +160,13 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// A transaction on the partition that `partition_key` hashes to. `partition` repeats the choice, as an id, a
-    /// number or a UUID with the same hash; a number is checked when the partition count is known.
+    /// Creates a transaction on the partition that `partition_key` hashes to.
+    ///
+    /// `partition` must name that same partition. Pass the key again, or a partition id, which the append checks.
     ///
     /// # Errors
-    /// [`InvalidTransaction`]: no events or too many, an empty or overlong name, a time out of range, two equal
-    /// ids, or a selector that contradicts the key.
+    /// [`InvalidTransaction`] if there are no events or too many, an event name is empty or too long, a timestamp is out of
+    /// range, two events have the same id, or `partition` is a key with a different hash.
     pub fn new(
         partition_key: Uuid,
         partition: impl Into<PartitionSelector>,
@@ -171,7 +177,8 @@ impl Transaction {
         Ok(Self { is_detached: true, ..made })
     }
 
-    /// The same, from shared bytes. They may be slices of something larger: while the append is in work, that is not kept.
+    /// As [`Transaction::new`], but from shared bytes. They may be slices of a larger buffer: an in-flight append does not
+    /// keep that buffer alive.
     ///
     /// # Errors
     /// As [`Transaction::new`].
@@ -214,8 +221,7 @@ impl Transaction {
         Ok(Self { partition_key, partition, events, size_bytes, has_default_key, is_detached })
     }
 
-    /// The same on the partition of a default key. It is not made again to compare it with that of the first event's
-    /// stream.
+    /// As [`Transaction::from_drafts`], with a default partition key. This saves hashing the first event's stream id again.
     ///
     /// # Errors
     /// As [`Transaction::new`].
@@ -278,10 +284,10 @@ impl Transaction {
         self.events.iter().any(|event| event.id_origin == IdOrigin::Given)
     }
 
-    /// Adds an optional field to event number `event`.
+    /// Adds an [`Extension`] to the event at index `event`.
     ///
     /// # Errors
-    /// [`InvalidTransaction::NoSuchEvent`], or the extension is out of its limits.
+    /// [`InvalidTransaction`] if there is no such event, or the extension is invalid or reserved.
     pub fn with_extension(
         mut self,
         event: usize,
@@ -299,8 +305,8 @@ impl Transaction {
         Ok(self)
     }
 
-    /// The same for another attempt, after one whose outcome is not known: ids made for the first one may be stored by
-    /// now.
+    /// Returns a copy for a retry after an unknown outcome. The first attempt may have stored the generated ids, so the
+    /// retry checks all ids for duplicates.
     #[must_use]
     pub fn again(&self) -> Self {
         let mut again = self.clone();
@@ -308,7 +314,7 @@ impl Transaction {
         again
     }
 
-    /// The key all events share.
+    /// The partition key that all events share.
     pub fn partition_key(&self) -> Uuid {
         self.partition_key
     }
@@ -318,7 +324,8 @@ impl Transaction {
         &self.events
     }
 
-    /// Size by the rule of the transaction limit: per event stream id, name, payload, metadata and 128 bytes.
+    /// The size that counts against the transaction limit: for each event, its stream id, name, payload, metadata and
+    /// extensions, plus 128 bytes.
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
     }

@@ -1,4 +1,17 @@
-//! What programs ask of an open directory. Each request finds its bucket here.
+//! [`Database`], the public handle of an open data directory.
+//!
+//! The handle shares one [`Store`], which owns the buckets, the caches and the background tasks. This module only routes
+//! requests: a partition key hashes to a partition, and partition `p` is stored in bucket `p % bucket_count`. An append is
+//! checked against the size limit and then queued in its bucket. A read runs in the caller's task, on the bucket's
+//! segments and indexes. If it hits a corrupt index file, it waits for the rebuild and retries. The `follow` and `backup`
+//! modules add further methods to `Database`.
+//!
+//! # Invariants
+//!
+//! - An append succeeds only after its events are durable, and reads return only committed events.
+//! - A transaction belongs to one partition, and is stored completely or not at all.
+//! - A read that corruption cuts short never looks complete: it fails or sets `has_more`.
+//! - Time and randomness come from the store's [`Io`], so that the simulator can replay a run.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -28,24 +41,24 @@ use crate::read::scan;
 use crate::replica::{Members, Membership, ReplicaLog};
 use crate::store::{Holding, Store};
 
-/// An open event store: one directory, one process. Cheap to clone; all clones share it.
+/// An open event store. Only one process at a time can open a data directory.
 ///
-/// It needs no async runtime of its caller: it brings its own threads, and its futures may be awaited anywhere.
-/// Dropping the last clone stops its tasks like a crash would, which is safe; [`Database::close`] is tidier and
-/// makes the next start faster.
+/// Cloning is cheap, and all clones share the same store. The database runs its own threads, so its futures work with any
+/// executor. Dropping the last clone stops it as a crash would, which loses no acknowledged append. Call
+/// [`Database::close`] to finish in-flight appends and make the next startup faster.
 #[derive(Debug, Clone)]
 pub struct Database {
     pub(crate) store: Arc<Store>,
 }
 
 impl Database {
-    /// Opens or creates the database in `dir` with default options. Blocks while it recovers; may be called inside
-    /// an async runtime.
+    /// Opens the database in `dir` with default options, or creates it. Use [`DatabaseOptions::open`] for other options.
     ///
-    /// On return every event that was ever acknowledged is readable, or its bucket reports the damage.
+    /// This blocks until recovery has finished, but is safe to call inside an async runtime. Afterwards every acknowledged
+    /// event is readable, unless its bucket reports corruption.
     ///
     /// # Errors
-    /// [`OpenError`].
+    /// [`OpenError`], for example if another process has the directory open.
     pub fn open(dir: impl AsRef<Path>) -> Result<Self, OpenError> {
         Self::open_os(dir.as_ref(), DatabaseOptions::default())
     }
@@ -55,18 +68,18 @@ impl Database {
         sierradb_io::os::wait(async move { Self::open_with(Io::os(), &dir, options).await })
     }
 
-    /// The default options with the sizes of the directory `dir`; `None` if it holds no database.
+    /// Returns the default options with the counts and sizes that `dir` was created with, or `None` if it holds no database.
     ///
     /// # Errors
-    /// [`OpenError`] if its manifest cannot be read.
+    /// [`OpenError`] if the manifest cannot be read.
     pub async fn sizes_of(io: &Io, dir: &Path) -> Result<Option<DatabaseOptions>, OpenError> {
         Ok(Manifest::load(io, dir).await?.map(|manifest| manifest.sizes()))
     }
 
-    /// As [`Database::open`], in a given world.
+    /// The async form of [`Database::open`], with explicit options. All disk access, time and randomness go through `io`.
     ///
     /// # Errors
-    /// [`OpenError`].
+    /// As [`Database::open`].
     pub async fn open_with(
         io: Io,
         dir: &Path,
@@ -75,11 +88,11 @@ impl Database {
         Ok(Self { store: Store::open(io, dir, options, Holding::Alone).await? })
     }
 
-    /// Opens or creates the database as a part of a cluster: nothing is appended to a bucket, and nothing committed,
-    /// except through its [`ReplicaLog`]. Buckets that `members` does not list are not here.
+    /// Opens or creates the database of a cluster node, with the buckets that `members` lists. Entries are appended to a
+    /// bucket and committed only through its [`ReplicaLog`].
     ///
     /// # Errors
-    /// [`OpenError`]; also if the directory was made for others than `members`.
+    /// [`OpenError`], also if the directory was created for different members.
     pub async fn open_replicas(
         io: Io,
         dir: &Path,
@@ -91,10 +104,10 @@ impl Database {
         Ok((Self { store }, replicas))
     }
 
-    /// As [`Database::open_replicas`], and with whichever other replicas the directory holds: each says itself whose it is.
+    /// As [`Database::open_replicas`], but also opens all other replicas in the directory, with the members that they have stored.
     ///
     /// # Errors
-    /// As there.
+    /// As [`Database::open_replicas`].
     pub async fn open_all_replicas(
         io: Io,
         dir: &Path,
@@ -106,17 +119,17 @@ impl Database {
         Ok((Self { store }, replicas))
     }
 
-    /// In a cluster: holds a bucket as replica `id` from now on, which was never used before. `members` are committed, and
-    /// changes up to them are passed over. A log that is here is kept.
+    /// Opens a bucket as replica `id`, which must never have been used before. An existing log is kept. `members` must be
+    /// committed, and membership changes up to that one are skipped.
     ///
-    /// It waits until all clones of the bucket's former [`ReplicaLog`] are dropped. One call at a time for a bucket, of this
-    /// and [`Database::remove_replica`].
+    /// This waits until all clones of the bucket's previous [`ReplicaLog`] are dropped. For each bucket, only one call of this
+    /// method or of [`Database::remove_replica`] may run at a time.
     ///
     /// # Errors
-    /// [`OpenError`]; the bucket is not open then.
+    /// [`OpenError`]. The bucket then stays closed.
     ///
     /// # Panics
-    /// If there is no such bucket, or the database is no part of a cluster.
+    /// If the bucket does not exist, or the database is not part of a cluster.
     pub async fn add_replica(
         &self,
         bucket_id: u16,
@@ -126,25 +139,25 @@ impl Database {
         self.store.add_replica(bucket_id, id, members).await
     }
 
-    /// In a cluster: deletes the replica of a bucket with all its events, once all clones of its [`ReplicaLog`] are dropped.
+    /// Deletes the local replica of a bucket with all its events, once all clones of its [`ReplicaLog`] are dropped.
     ///
     /// # Errors
-    /// [`OpenError`]; the bucket is not open then, and files may be left until the next attempt.
+    /// [`OpenError`]. The bucket then stays closed, and files may remain until the next attempt.
     ///
     /// # Panics
-    /// If the database is no part of a cluster.
+    /// If the database is not part of a cluster.
     pub async fn remove_replica(&self, bucket_id: u16) -> Result<(), OpenError> {
         self.store.remove_replica(bucket_id).await
     }
 
-    /// In a cluster: as [`Database::remove_replica`], but keeps the files, in a new folder that it returns. This is for a
-    /// replica whose history differs from that of the others.
+    /// As [`Database::remove_replica`], but moves the files to a new directory and returns its path. This is for a replica
+    /// whose history has diverged from the others.
     ///
     /// # Errors
-    /// [`OpenError`]; the bucket is not open then, and no file is lost.
+    /// [`OpenError`]. The bucket then stays closed, and no file is lost.
     ///
     /// # Panics
-    /// If the database is no part of a cluster.
+    /// If the database is not part of a cluster.
     pub async fn set_replica_aside(&self, bucket_id: u16) -> Result<PathBuf, OpenError> {
         self.store.set_replica_aside(bucket_id).await
     }
@@ -200,13 +213,13 @@ impl Database {
         }
     }
 
-    /// Appends a transaction: all its events or none. On return they are durable: written and synced.
+    /// Appends all events of a transaction, or none. They are on disk when this returns.
     ///
-    /// Repeating a transaction with the same event ids and contents returns the first result again, with
+    /// A retry with the same event ids and contents stores nothing and returns the original result, with
     /// [`AppendResult::duplicate`] set.
     ///
     /// # Errors
-    /// [`AppendError`].
+    /// [`AppendError`]. After [`AppendError::OutcomeUnknown`] the events may or may not be stored.
     pub async fn append_events(
         &self,
         transaction: Transaction,
@@ -214,21 +227,23 @@ impl Database {
         self.begin_append(transaction).await
     }
 
-    /// Queues a transaction at once and returns its answer as a future. Appends begun one after another by one
-    /// thread are judged in that order, and those waiting together share a sync. Dropping the future does not take
-    /// the append back.
+    /// Queues a transaction immediately and returns a future of its result. Use this to pipeline appends.
+    ///
+    /// Appends that one thread queues are checked in that order, and appends that wait together share an fsync. Dropping
+    /// the future does not cancel the append.
     pub fn begin_append(&self, transaction: Transaction) -> PendingAppend {
         self.begin(transaction, None, None)
     }
 
-    /// The same for who has read the clocks already, for several appends at once. Times of appends never go back in a
-    /// bucket, whatever is given here; a wall time beyond the latest timestamp counts as that one. The other time must
-    /// come from the clock of this database's world, since the wait for the disk is counted from it.
+    /// As [`Database::begin_append`], for a caller that reads the clocks once for several appends.
+    ///
+    /// Append times never decrease within a bucket, whatever `arrival` says, and its wall time is capped at the largest
+    /// valid timestamp. Its monotonic time must come from this database's clock, because the append timeout starts there.
     pub fn begin_append_at(&self, transaction: Transaction, arrival: Arrival) -> PendingAppend {
         self.begin(transaction, Some(arrival), None)
     }
 
-    /// The same in a cluster: for `term` alone, in which the bucket is led by this node.
+    /// As [`Database::begin_append_at`], but only if this node leads the bucket in `term`.
     pub fn begin_append_in(
         &self,
         term: u64,
@@ -238,7 +253,7 @@ impl Database {
         self.begin(transaction, Some(arrival), Some(term))
     }
 
-    /// The event with this id, in whichever partition: the one the id's hash bits hint at first, then the others.
+    /// Looks up an event by id. The partition that the id hashes to is searched first, then all others.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -247,18 +262,19 @@ impl Database {
         find_event::read_event(&self.store.buckets(), hinted, event_id).await
     }
 
-    /// Where all events with this id are. An id can be used once in every partition.
+    /// Returns the locations of all events with this id. Ids are unique only within a partition, so there can be several.
     ///
     /// # Errors
-    /// [`ReadError`], also if corruption may hide one of them.
+    /// [`ReadError`], also if corruption may hide one of the events.
     pub async fn locate_events(&self, event_id: Uuid) -> Result<Vec<EventPlace>, ReadError> {
         find_event::locate_events(&self.store.buckets(), event_id).await
     }
 
-    /// Events of a stream by version.
+    /// Reads a range of versions from a stream. [`Database::partition_of_key`] gives the partition.
     ///
     /// # Errors
-    /// [`ReadError`]. Events before a damaged one are returned; only a read that begins at it fails.
+    /// [`ReadError`] if the first event of the range cannot be read. If a later one is corrupt, the batch ends before it and
+    /// has `has_more` set.
     pub async fn read_stream(
         &self,
         partition: PartitionId,
@@ -270,8 +286,8 @@ impl Database {
         Ok(EventBatch { events, has_more: visited.has_more })
     }
 
-    /// The same for who only looks at each event once, to write it elsewhere, say: `visitor` is shown each where it lies.
-    /// It is shown none if this fails.
+    /// As [`Database::read_stream`], but passes each event to `visitor` by reference instead of collecting them. If this
+    /// fails, the visitor has received no event.
     ///
     /// # Errors
     /// As [`Database::read_stream`].
@@ -294,7 +310,7 @@ impl Database {
         }
     }
 
-    /// Events of a partition by sequence.
+    /// Reads a range of sequences from a partition.
     ///
     /// # Errors
     /// As [`Database::read_stream`].
@@ -308,7 +324,7 @@ impl Database {
         Ok(EventBatch { events, has_more: visited.has_more })
     }
 
-    /// As [`Database::visit_stream`], by sequence.
+    /// As [`Database::read_partition`], but passes each event to `visitor` by reference.
     ///
     /// # Errors
     /// As [`Database::read_stream`].
@@ -328,10 +344,10 @@ impl Database {
         }
     }
 
-    /// Version of the last event of a stream; `None` if it has none.
+    /// Returns the version of a stream's last event, or `None` if the stream is empty.
     ///
     /// # Errors
-    /// [`ReadError`].
+    /// [`ReadError`], also if corruption may hide later events.
     pub async fn stream_version(
         &self,
         partition: PartitionId,
@@ -351,10 +367,10 @@ impl Database {
         }
     }
 
-    /// Sequence of the last event of a partition; `None` if it has none.
+    /// Returns the sequence of a partition's last event, or `None` if the partition is empty.
     ///
     /// # Errors
-    /// [`ReadError::NoSuchPartition`].
+    /// [`ReadError::NoSuchPartition`], or [`ReadError::Damaged`] if corruption may hide later events.
     pub fn partition_sequence(&self, partition: PartitionId) -> Result<Option<u64>, ReadError> {
         let bucket = self.bucket_or_error(partition)?;
         match bucket.segment_set.end_of_partition(partition) {
@@ -363,18 +379,18 @@ impl Database {
         }
     }
 
-    /// In a cluster: another node tells that a partition goes up to `next_sequence`. Wakes those who follow it here.
+    /// Records that another node has the events of a partition before `next_sequence`, and wakes the local subscribers.
     pub fn note_watermark(&self, partition: PartitionId, next_sequence: u64) {
         self.store.feed.tell(partition, next_sequence);
     }
 
-    /// Whether all events that [`watch`](Self::watch) tells of can be read here; in a cluster, another node may have
-    /// told of more.
+    /// Whether this node has caught up with a partition, so that every event that [`watch`](Self::watch) announces can be
+    /// read locally.
     pub fn is_level(&self, partition: PartitionId) -> bool {
         self.store.feed.watermark(partition) >= self.store.feed.known(partition)
     }
 
-    /// Follows the watermark of one partition.
+    /// Watches the watermark of a partition: the sequence that follows its last committed event.
     ///
     /// # Errors
     /// [`ReadError::NoSuchPartition`].
@@ -386,66 +402,66 @@ impl Database {
         Ok(Watch::new(self.store.feed.clone(), partition))
     }
 
-    /// Waits until it is closed.
+    /// Waits until the database is closed.
     pub(crate) async fn closed(&self) {
         self.store.closed().await;
     }
 
-    /// Follows the watermarks of all partitions.
+    /// Watches the watermarks of all partitions.
     pub fn watch_all(&self) -> WatchAll {
         WatchAll::new(self.store.feed.clone())
     }
 
-    /// The partition that a key belongs to.
+    /// The partition that a partition key hashes to.
     pub fn partition_of_key(&self, partition_key: Uuid) -> PartitionId {
         self.store.partition_of_key(partition_key)
     }
 
-    /// Number of partitions; their ids are 0 to this minus one.
+    /// The number of partitions. Partition ids start at 0.
     pub fn partition_count(&self) -> u16 {
         self.store.settings().partition_count
     }
 
-    /// Names this database: its directory got it when it was created, and copies of the directory have it too.
+    /// The database id. It is generated when the data directory is created, and a file copy of the directory has the same id.
     pub fn identity(&self) -> Uuid {
         self.store.settings().incarnation
     }
 
-    /// Number of buckets.
+    /// The number of buckets.
     pub fn bucket_count(&self) -> u16 {
         self.store.settings().bucket_count
     }
 
-    /// The size of its segments, which is fixed when its directory is created.
+    /// The segment size, which is fixed when the data directory is created.
     pub fn segment_size_bytes(&self) -> u64 {
         self.store.settings().segment_size_bytes
     }
 
-    /// Why a bucket takes no appends here; `None` if it does, or is held elsewhere.
+    /// The reason why a bucket rejects appends, or `None` if it accepts them or is not stored on this node.
     pub fn refusal(&self, bucket_id: u16) -> Option<String> {
         let bucket = self.store.bucket(PartitionId::new(bucket_id))?;
         let refusal = bucket.admission().health().refusal(bucket.id);
         refusal.map(|refusal| refusal.to_string())
     }
 
-    /// The size of a bucket's log in bytes; `None` if the bucket is held elsewhere.
+    /// The size of a bucket's log in bytes, or `None` if the bucket is not stored on this node.
     pub fn log_bytes(&self, bucket_id: u16) -> Option<u64> {
         let bucket = self.store.bucket(PartitionId::new(bucket_id))?;
         Some(self.store.bucket_stats(&bucket).log_bytes)
     }
 
-    /// The transaction limit in force, in bytes.
+    /// The effective size limit of a transaction, in bytes.
     pub fn max_transaction_bytes(&self) -> u64 {
         self.store.max_transaction_bytes()
     }
 
-    /// Figures for operators.
+    /// Statistics for monitoring.
     pub fn stats(&self) -> Stats {
         self.store.stats()
     }
 
-    /// The exact number of streams in the buckets that are open here. The first call reads the stream entries of every
-    /// sealed segment's index. Later calls read only those of segments that were sealed since.
+    /// Counts the streams in the local buckets exactly. The first call reads the stream entries in the index of every sealed
+    /// segment. Later calls read only those of newly sealed segments.
     ///
     /// # Errors
     /// [`ReadError::Damaged`] if an index can neither be read nor rebuilt.
@@ -453,43 +469,46 @@ impl Database {
         self.store.stream_count().await
     }
 
-    /// Figures of what finds events in sealed segments.
+    /// Statistics of the indexes of sealed segments.
     pub fn index_stats(&self) -> IndexStats {
         self.store.indexes.stats()
     }
 
-    /// Limits the memory for filters of index files, [256 MiB](crate::base::limits::DEFAULT_FILTER_BYTES) at first. They take
-    /// 1.2 bytes per event and per stream of a file; each that does not fit costs look-ups a read of 4 KiB.
+    /// Limits the memory for the filters of index files. The default is [256 MiB](crate::base::limits::DEFAULT_FILTER_BYTES).
+    ///
+    /// A filter takes 1.2 bytes per event and per stream in its file. Each filter that does not fit adds a 4 KiB read to a lookup.
     pub fn set_filter_memory(&self, max_bytes: u64) {
         self.store.indexes.set_filter_memory(max_bytes);
     }
 
-    /// Limits the memory for the last versions of streams in sealed segments,
-    /// [96 MiB](crate::base::limits::DEFAULT_HEAD_BYTES) at first. A stream takes 16 bytes; one that does not fit costs its
-    /// next append a read of 4 KiB.
+    /// Limits the memory that caches the latest versions of streams in sealed segments. The default is
+    /// [96 MiB](crate::base::limits::DEFAULT_HEAD_BYTES).
+    ///
+    /// A stream takes 16 bytes. If it does not fit, its next append needs a 4 KiB read.
     pub fn set_head_memory(&self, max_bytes: u64) {
         self.store.indexes.set_head_memory(max_bytes);
     }
 
-    /// Sets the pace of the scrub, which reads all that is stored in the background to find damage that no reader meets:
-    /// one pass in `interval`, [a week](crate::base::limits::DEFAULT_SCRUB_INTERVAL) at first, and no more than
-    /// `bytes_per_second`, [16 MiB](crate::base::limits::DEFAULT_SCRUB_BYTES_PER_SECOND) at first. With an interval of zero it
-    /// waits for [`scrub_now`](Self::scrub_now).
+    /// Sets the pace of the scrub, a background task that reads all stored data to detect corruption.
+    ///
+    /// One pass is spread over `interval` ([a week](crate::base::limits::DEFAULT_SCRUB_INTERVAL) by default) and reads at most
+    /// `bytes_per_second` ([16 MiB](crate::base::limits::DEFAULT_SCRUB_BYTES_PER_SECOND) by default). With an interval of zero,
+    /// the scrub runs only after [`scrub_now`](Self::scrub_now).
     pub fn set_scrub_pace(&self, interval: Duration, bytes_per_second: u64) {
         self.store.scrub.set_pace(interval, bytes_per_second);
     }
 
-    /// Begins a pass of the scrub that makes no pauses between segments, unless such a one is under way. Returns at once.
+    /// Starts a scrub pass that does not pause between segments, unless such a pass is running. Returns immediately.
     pub fn scrub_now(&self) {
         self.store.scrub.hurry();
     }
 
-    /// How far the scrub has come.
+    /// The progress of the scrub.
     pub fn scrub_stats(&self) -> ScrubStats {
         self.store.scrub.stats()
     }
 
-    /// The damaged places that are known, each with the number of its bucket.
+    /// The known corrupt locations, each with its bucket id.
     pub fn damaged_places(&self) -> Vec<(u16, DamagedPlace)> {
         let of_bucket = |bucket: &Arc<Bucket>| {
             std::iter::repeat(bucket.id).zip(bucket.segment_set.damaged_places())
@@ -497,14 +516,15 @@ impl Database {
         self.store.buckets().iter().flat_map(of_bucket).collect()
     }
 
-    /// Refuses new appends, finishes those in work (at most 5 s), syncs, notes where the log ends, and gives the
-    /// directory free. Reads of other clones end with errors or stale answers; their appends get
-    /// [`AppendError::Closing`].
+    /// Shuts the database down: rejects new appends, waits up to 5 s for in-flight appends, syncs, records where the logs
+    /// end, and releases the directory lock.
+    ///
+    /// Afterwards, appends through other clones fail with [`AppendError::Closing`], and their reads fail or return stale data.
     pub async fn close(&self) {
         self.store.close().await;
     }
 
-    /// Begins an append that came now, or at `arrival`; in a cluster for `term`.
+    /// Queues an append. `arrival` defaults to the current time, and `term` is set only in a cluster.
     fn begin(
         &self,
         transaction: Transaction,
