@@ -35,6 +35,7 @@ mod checkpoint;
 #[doc(hidden)]
 pub mod codecs;
 mod directory;
+#[doc(hidden)]
 pub mod export;
 mod follow;
 mod index;
@@ -42,6 +43,7 @@ mod maintain;
 mod read;
 mod recovery;
 pub mod repair;
+#[doc(hidden)]
 pub mod replica;
 mod segment;
 mod store;
@@ -57,11 +59,13 @@ pub use base::extension::{Extension, ExtensionError};
 pub use base::feed::{Watch, WatchAll};
 pub use base::options::{DatabaseOptions, Preallocate};
 pub use base::stats::{BucketStats, CacheStats, DamagedPlace, IndexStats, ScrubStats, Stats};
-pub use base::transaction::{
-    Arrival, DefaultKey, EventData, EventDraft, IdOrigin, NewEvent, Transaction,
-};
+#[doc(hidden)]
+pub use base::transaction::{Arrival, DefaultKey, EventDraft, IdOrigin};
+pub use base::transaction::{EventData, NewEvent, Transaction};
 pub use base::{id, limits};
-pub use follow::{Follower, Source, Sources, Subject, Turn};
+pub use follow::Follower;
+#[doc(hidden)]
+pub use follow::{Source, Sources, Subject, Turn};
 pub use sierradb_protocol::{
     CurrentVersion, EventName, ExpectedVersion, PartitionId, PartitionSelector, StreamId,
 };

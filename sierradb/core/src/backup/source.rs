@@ -41,6 +41,8 @@ impl Origin for Database {
     }
 }
 
+/// The parts from which a cluster node builds its own [`Origin`].
+#[doc(hidden)]
 impl Database {
     /// Now, for buckets that have so many events.
     pub fn moment_of(&self, events: Vec<u64>) -> Moment {

@@ -182,6 +182,7 @@ impl Transaction {
     ///
     /// # Errors
     /// As [`Transaction::new`].
+    #[doc(hidden)]
     pub fn from_drafts(
         partition_key: Uuid,
         partition: impl Into<PartitionSelector>,
@@ -225,6 +226,7 @@ impl Transaction {
     ///
     /// # Errors
     /// As [`Transaction::new`].
+    #[doc(hidden)]
     pub fn with_default_key(
         key: &DefaultKey,
         events: Vec<EventDraft>,
@@ -308,6 +310,7 @@ impl Transaction {
     /// Returns a copy for a retry after an unknown outcome. The first attempt may have stored the generated ids, so the
     /// retry checks all ids for duplicates.
     #[must_use]
+    #[doc(hidden)]
     pub fn again(&self) -> Self {
         let mut again = self.clone();
         again.events.iter_mut().for_each(|event| event.id_origin = IdOrigin::Given);
@@ -320,6 +323,7 @@ impl Transaction {
     }
 
     /// The events in order.
+    #[doc(hidden)]
     pub fn events(&self) -> &[EventDraft] {
         &self.events
     }

@@ -68,14 +68,6 @@ impl Database {
         sierradb_io::os::wait(async move { Self::open_with(Io::os(), &dir, options).await })
     }
 
-    /// Returns the default options with the counts and sizes that `dir` was created with, or `None` if it holds no database.
-    ///
-    /// # Errors
-    /// [`OpenError`] if the manifest cannot be read.
-    pub async fn sizes_of(io: &Io, dir: &Path) -> Result<Option<DatabaseOptions>, OpenError> {
-        Ok(Manifest::load(io, dir).await?.map(|manifest| manifest.sizes()))
-    }
-
     /// The async form of [`Database::open`], with explicit options. All disk access, time and randomness go through `io`.
     ///
     /// # Errors
@@ -86,80 +78,6 @@ impl Database {
         options: DatabaseOptions,
     ) -> Result<Self, OpenError> {
         Ok(Self { store: Store::open(io, dir, options, Holding::Alone).await? })
-    }
-
-    /// Opens or creates the database of a cluster node, with the buckets that `members` lists. Entries are appended to a
-    /// bucket and committed only through its [`ReplicaLog`].
-    ///
-    /// # Errors
-    /// [`OpenError`], also if the directory was created for different members.
-    pub async fn open_replicas(
-        io: Io,
-        dir: &Path,
-        options: DatabaseOptions,
-        members: Members,
-    ) -> Result<(Self, Vec<ReplicaLog>), OpenError> {
-        let store = Store::open(io, dir, options, Holding::Listed(members)).await?;
-        let replicas = store.replicas();
-        Ok((Self { store }, replicas))
-    }
-
-    /// As [`Database::open_replicas`], but also opens all other replicas in the directory, with the members that they have stored.
-    ///
-    /// # Errors
-    /// As [`Database::open_replicas`].
-    pub async fn open_all_replicas(
-        io: Io,
-        dir: &Path,
-        options: DatabaseOptions,
-        members: Members,
-    ) -> Result<(Self, Vec<ReplicaLog>), OpenError> {
-        let store = Store::open(io, dir, options, Holding::Found(members)).await?;
-        let replicas = store.replicas();
-        Ok((Self { store }, replicas))
-    }
-
-    /// Opens a bucket as replica `id`, which must never have been used before. An existing log is kept. `members` must be
-    /// committed, and membership changes up to that one are skipped.
-    ///
-    /// This waits until all clones of the bucket's previous [`ReplicaLog`] are dropped. For each bucket, only one call of this
-    /// method or of [`Database::remove_replica`] may run at a time.
-    ///
-    /// # Errors
-    /// [`OpenError`]. The bucket then stays closed.
-    ///
-    /// # Panics
-    /// If the bucket does not exist, or the database is not part of a cluster.
-    pub async fn add_replica(
-        &self,
-        bucket_id: u16,
-        id: u64,
-        members: Membership,
-    ) -> Result<ReplicaLog, OpenError> {
-        self.store.add_replica(bucket_id, id, members).await
-    }
-
-    /// Deletes the local replica of a bucket with all its events, once all clones of its [`ReplicaLog`] are dropped.
-    ///
-    /// # Errors
-    /// [`OpenError`]. The bucket then stays closed, and files may remain until the next attempt.
-    ///
-    /// # Panics
-    /// If the database is not part of a cluster.
-    pub async fn remove_replica(&self, bucket_id: u16) -> Result<(), OpenError> {
-        self.store.remove_replica(bucket_id).await
-    }
-
-    /// As [`Database::remove_replica`], but moves the files to a new directory and returns its path. This is for a replica
-    /// whose history has diverged from the others.
-    ///
-    /// # Errors
-    /// [`OpenError`]. The bucket then stays closed, and no file is lost.
-    ///
-    /// # Panics
-    /// If the database is not part of a cluster.
-    pub async fn set_replica_aside(&self, bucket_id: u16) -> Result<PathBuf, OpenError> {
-        self.store.set_replica_aside(bucket_id).await
     }
 
     /// Appends one event to a stream, whatever the stream's version, and creates the stream if needed. The event is on
@@ -233,24 +151,6 @@ impl Database {
     /// the future does not cancel the append.
     pub fn begin_append(&self, transaction: Transaction) -> PendingAppend {
         self.begin(transaction, None, None)
-    }
-
-    /// As [`Database::begin_append`], for a caller that reads the clocks once for several appends.
-    ///
-    /// Append times never decrease within a bucket, whatever `arrival` says, and its wall time is capped at the largest
-    /// valid timestamp. Its monotonic time must come from this database's clock, because the append timeout starts there.
-    pub fn begin_append_at(&self, transaction: Transaction, arrival: Arrival) -> PendingAppend {
-        self.begin(transaction, Some(arrival), None)
-    }
-
-    /// As [`Database::begin_append_at`], but only if this node leads the bucket in `term`.
-    pub fn begin_append_in(
-        &self,
-        term: u64,
-        transaction: Transaction,
-        arrival: Arrival,
-    ) -> PendingAppend {
-        self.begin(transaction, Some(arrival), Some(term))
     }
 
     /// Looks up an event by id. The partition that the id hashes to is searched first, then all others.
@@ -377,17 +277,6 @@ impl Database {
             (_, Some(damage)) => Err(bucket.segment_set.damaged(&damage)),
             (next, None) => Ok(next.checked_sub(1)),
         }
-    }
-
-    /// Records that another node has the events of a partition before `next_sequence`, and wakes the local subscribers.
-    pub fn note_watermark(&self, partition: PartitionId, next_sequence: u64) {
-        self.store.feed.tell(partition, next_sequence);
-    }
-
-    /// Whether this node has caught up with a partition, so that every event that [`watch`](Self::watch) announces can be
-    /// read locally.
-    pub fn is_level(&self, partition: PartitionId) -> bool {
-        self.store.feed.watermark(partition) >= self.store.feed.known(partition)
     }
 
     /// Watches the watermark of a partition: the sequence that follows its last committed event.
@@ -565,5 +454,120 @@ impl Database {
             partition_id: partition.get(),
             last: self.store.settings.partition_count.saturating_sub(1),
         })
+    }
+}
+
+/// Methods for the server, the cluster crate and the simulator. They stay public, but applications do not need them.
+#[doc(hidden)]
+impl Database {
+    /// Returns the default options with the counts and sizes that `dir` was created with, or `None` if it holds no database.
+    ///
+    /// # Errors
+    /// [`OpenError`] if the manifest cannot be read.
+    pub async fn sizes_of(io: &Io, dir: &Path) -> Result<Option<DatabaseOptions>, OpenError> {
+        Ok(Manifest::load(io, dir).await?.map(|manifest| manifest.sizes()))
+    }
+
+    /// Opens or creates the database of a cluster node, with the buckets that `members` lists. Entries are appended to a
+    /// bucket and committed only through its [`ReplicaLog`].
+    ///
+    /// # Errors
+    /// [`OpenError`], also if the directory was created for different members.
+    pub async fn open_replicas(
+        io: Io,
+        dir: &Path,
+        options: DatabaseOptions,
+        members: Members,
+    ) -> Result<(Self, Vec<ReplicaLog>), OpenError> {
+        let store = Store::open(io, dir, options, Holding::Listed(members)).await?;
+        let replicas = store.replicas();
+        Ok((Self { store }, replicas))
+    }
+
+    /// As [`Database::open_replicas`], but also opens all other replicas in the directory, with the members that they have stored.
+    ///
+    /// # Errors
+    /// As [`Database::open_replicas`].
+    pub async fn open_all_replicas(
+        io: Io,
+        dir: &Path,
+        options: DatabaseOptions,
+        members: Members,
+    ) -> Result<(Self, Vec<ReplicaLog>), OpenError> {
+        let store = Store::open(io, dir, options, Holding::Found(members)).await?;
+        let replicas = store.replicas();
+        Ok((Self { store }, replicas))
+    }
+
+    /// Opens a bucket as replica `id`, which must never have been used before. An existing log is kept. `members` must be
+    /// committed, and membership changes up to that one are skipped.
+    ///
+    /// This waits until all clones of the bucket's previous [`ReplicaLog`] are dropped. For each bucket, only one call of this
+    /// method or of [`Database::remove_replica`] may run at a time.
+    ///
+    /// # Errors
+    /// [`OpenError`]. The bucket then stays closed.
+    ///
+    /// # Panics
+    /// If the bucket does not exist, or the database is not part of a cluster.
+    pub async fn add_replica(
+        &self,
+        bucket_id: u16,
+        id: u64,
+        members: Membership,
+    ) -> Result<ReplicaLog, OpenError> {
+        self.store.add_replica(bucket_id, id, members).await
+    }
+
+    /// Deletes the local replica of a bucket with all its events, once all clones of its [`ReplicaLog`] are dropped.
+    ///
+    /// # Errors
+    /// [`OpenError`]. The bucket then stays closed, and files may remain until the next attempt.
+    ///
+    /// # Panics
+    /// If the database is not part of a cluster.
+    pub async fn remove_replica(&self, bucket_id: u16) -> Result<(), OpenError> {
+        self.store.remove_replica(bucket_id).await
+    }
+
+    /// As [`Database::remove_replica`], but moves the files to a new directory and returns its path. This is for a replica
+    /// whose history has diverged from the others.
+    ///
+    /// # Errors
+    /// [`OpenError`]. The bucket then stays closed, and no file is lost.
+    ///
+    /// # Panics
+    /// If the database is not part of a cluster.
+    pub async fn set_replica_aside(&self, bucket_id: u16) -> Result<PathBuf, OpenError> {
+        self.store.set_replica_aside(bucket_id).await
+    }
+
+    /// As [`Database::begin_append`], for a caller that reads the clocks once for several appends.
+    ///
+    /// Append times never decrease within a bucket, whatever `arrival` says, and its wall time is capped at the largest
+    /// valid timestamp. Its monotonic time must come from this database's clock, because the append timeout starts there.
+    pub fn begin_append_at(&self, transaction: Transaction, arrival: Arrival) -> PendingAppend {
+        self.begin(transaction, Some(arrival), None)
+    }
+
+    /// As [`Database::begin_append_at`], but only if this node leads the bucket in `term`.
+    pub fn begin_append_in(
+        &self,
+        term: u64,
+        transaction: Transaction,
+        arrival: Arrival,
+    ) -> PendingAppend {
+        self.begin(transaction, Some(arrival), Some(term))
+    }
+
+    /// Records that another node has the events of a partition before `next_sequence`, and wakes the local subscribers.
+    pub fn note_watermark(&self, partition: PartitionId, next_sequence: u64) {
+        self.store.feed.tell(partition, next_sequence);
+    }
+
+    /// Whether this node has caught up with a partition, so that every event that [`watch`](Self::watch) announces can be
+    /// read locally.
+    pub fn is_level(&self, partition: PartitionId) -> bool {
+        self.store.feed.watermark(partition) >= self.store.feed.known(partition)
     }
 }
