@@ -229,8 +229,12 @@ impl Rewriter {
     }
 
     fn body(&self, frame: &Frame) -> Bytes {
-        if frame.header.kind != FrameKind::Transaction {
-            return frame.body.clone();
+        match frame.header.kind {
+            FrameKind::Transaction => {}
+            // These hold no application data, so they need no redaction.
+            FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => {
+                return frame.body.clone();
+            }
         }
         self.transaction(frame).unwrap_or_else(|| {
             // Its checksum holds, and yet it is no transaction: a bug wrote it.

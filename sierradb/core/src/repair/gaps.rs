@@ -106,8 +106,9 @@ impl<'a> Ledger<'a> {
     /// The body of a frame is damaged, and its events are lost. False if it does not belong behind what is there: no more
     /// than `max_lost` events can be missing in all.
     pub(super) fn lose(&mut self, header: &FrameHeader, body: &[u8], max_lost: u64) -> bool {
-        if header.kind != FrameKind::Transaction {
-            return true;
+        match header.kind {
+            FrameKind::Transaction => {}
+            FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => return true,
         }
         if !self.can_pass(header, max_lost) {
             return false;
@@ -201,8 +202,9 @@ impl<'a> Ledger<'a> {
     /// If a stream cannot be looked up, or the frame contradicts others.
     pub(super) async fn take(&mut self, frame: &Frame, max_lost: u64) -> Result<bool, RepairError> {
         let header = &frame.header;
-        if header.kind != FrameKind::Transaction {
-            return Ok(true);
+        match header.kind {
+            FrameKind::Transaction => {}
+            FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => return Ok(true),
         }
         let Some((partition_key, runs)) = runs_of(header, &frame.body) else { return Ok(false) };
         if !self.can_pass(header, max_lost) {

@@ -152,8 +152,11 @@ impl Search {
 
     fn take(&mut self, header: &FrameHeader) {
         self.next_index = header.index + 1;
-        if header.kind == FrameKind::Transaction {
-            self.passed(header.partition, header.first_sequence, header.next_sequence());
+        match header.kind {
+            FrameKind::Transaction => {
+                self.passed(header.partition, header.first_sequence, header.next_sequence());
+            }
+            FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => {}
         }
     }
 

@@ -84,8 +84,9 @@ impl Continuity {
 
     /// Takes the next frame of the log in. Returns how many events it holds.
     pub(super) fn take(&mut self, frame: &Frame, place: Place, findings: &mut Findings) -> u64 {
-        if frame.header.kind != FrameKind::Transaction {
-            return 0;
+        match frame.header.kind {
+            FrameKind::Transaction => {}
+            FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => return 0,
         }
         let unreadable = |cause: String| Problem::Transaction { index: frame.header.index, cause };
         let (partition_key, events) = match event_keys(frame) {

@@ -199,8 +199,9 @@ fn tell_frame(frame: &Frame, on_item: OnItem<'_>) {
         chain: header.header_crc,
         mask: header.mask,
     });
-    if header.kind != FrameKind::Transaction {
-        return;
+    match header.kind {
+        FrameKind::Transaction => {}
+        FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => return,
     }
     let bad = |cause: String| DumpItem::Bad { offset: frame.offset, cause };
     let transaction = match decode_transaction(frame) {
