@@ -203,7 +203,9 @@ impl Catalog {
         if let Some(format) = fields.get("format").filter(|format| **format != FORMAT) {
             return Err(BackupError::Format { dir: dir.to_owned(), format: (*format).to_owned() });
         }
-        Ok(Self::read(&fields).map(Some).ok_or_else(|| "a value is missing or wrong".to_owned()))
+        Ok(Self::read(&fields)
+            .map(Some)
+            .ok_or_else(|| "a required value is missing or invalid".to_owned()))
     }
 
     fn text(&self) -> String {

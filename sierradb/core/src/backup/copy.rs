@@ -121,7 +121,7 @@ impl<'a> LogWriter<'a> {
         let is_rolled = segment != place.segment;
         if is_rolled {
             if segment != place.of_next_segment().segment || !self.log.has_frames() {
-                return Err(place.lacks(format!("segment {segment} was read")));
+                return Err(place.lacks(format!("unexpected data from segment {segment}")));
             }
             self.log.segment = ActiveSegment::new(self.log.segment.roll().next_header());
         }

@@ -18,34 +18,33 @@ pub enum BackupError {
     Open(#[from] OpenError),
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// Of an [`Origin`](super::Origin) that is reached from outside.
+    /// The error of a remote [`Origin`](super::Origin), such as a server.
     #[error(transparent)]
     Origin(Box<dyn std::error::Error + Send + Sync>),
     #[error("could not take a consistent snapshot; retry")]
     NoMoment,
+    // `sierradb backup` looks for this text in the server's reply, so it must stay the same across versions.
     #[error(
         "bucket {} has no valid entry {} at offset {} of segment {}: {cause}", place.bucket_id, place.index, place.offset, place.segment
     )]
     NoFrame { place: LogPlace, cause: String },
     #[error("{dir} is in use by another process", dir = dir.display())]
     InUse { dir: PathBuf },
-    #[error("{dir} holds {name}: take an empty directory", dir = dir.display())]
+    #[error("{dir} is not empty (it contains {name}); use an empty directory", dir = dir.display())]
     NotEmpty { dir: PathBuf, name: String },
-    #[error("{dir} holds no finished backup", dir = dir.display())]
+    #[error("{dir} contains no completed backup; check the path, or run `sierradb backup` again if it was interrupted", dir = dir.display())]
     NoBackup { dir: PathBuf },
     #[error("the backup in {dir} is corrupt: {cause}", dir = dir.display())]
     Damaged { dir: PathBuf, cause: String },
-    #[error("the backup in {dir} has format {format}, this version reads 1", dir = dir.display())]
+    #[error("the backup in {dir} has format {format}, but this version reads only format 1; use the version that wrote it", dir = dir.display())]
     Format { dir: PathBuf, format: String },
-    #[error(
-        "{dir} is the backup of another database, or of this one before it was restored: take a new directory", dir = dir.display()
-    )]
+    #[error("{dir} is a backup of another database, or of this one before it was restored; back up into a new directory", dir = dir.display())]
     OtherDatabase { dir: PathBuf },
     #[error(
-        "bucket {bucket_id} does not continue what {dir} has of it: it was repaired, or put back from a copy. Keep this backup, and take a new directory", dir = dir.display()
+        "the log of bucket {bucket_id} has diverged from the backup in {dir}: it was repaired or replaced with a copy; keep this backup, and back up into a new directory", dir = dir.display()
     )]
     Diverged { dir: PathBuf, bucket_id: u16 },
-    #[error("the backup has no snapshot that early")]
+    #[error("the backup has no snapshot at or before the requested time")]
     TooEarly { first_ms: u64 },
     #[error("failed to restore into {dir}: {cause}", dir = dir.display())]
     Unrestored { dir: PathBuf, cause: String },

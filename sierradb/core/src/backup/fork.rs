@@ -36,7 +36,8 @@ impl Fork {
         });
         if fork.is_none() {
             tracing::warn!(
-                "the file `{HISTORY_NAME}` cannot be read: cursors from before the restore are refused"
+                dir = %dir.display(),
+            "failed to read the `{HISTORY_NAME}` file; no events are affected, but cursors issued before the restore will be rejected"
             );
         }
         fork

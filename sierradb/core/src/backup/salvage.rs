@@ -50,7 +50,7 @@ pub(super) async fn copy_rest(
 ) -> Result<ActiveSegment, BackupError> {
     let Some(end) = find_end(source, good, events).await? else {
         let cause = format!(
-            "bucket {} is corrupt in several places, and the end of this snapshot cannot be found between them; the newest snapshot can be restored this way",
+            "bucket {} is corrupt in several places, so the end of this snapshot cannot be located; restore the newest snapshot instead, accepting its holes",
             good.place().bucket_id
         );
         return Err(BackupError::Damaged { dir: mirror.dir.to_owned(), cause });
@@ -91,7 +91,7 @@ pub(super) async fn fill_holes(
 ) -> Result<Option<(HoleLoss, ActiveSegment)>, BackupError> {
     let failed = |cause: &dyn std::fmt::Display| BackupError::Unrestored {
         dir: dir.parent().unwrap_or(dir).to_owned(),
-        cause: format!("bucket {bucket_id} cannot be repaired: {cause}"),
+        cause: format!("failed to repair bucket {bucket_id}: {cause}"),
     };
     let loss = match find_hole_loss(io, dir, bucket_id).await {
         Err(RepairError::LogSound { .. }) => return Ok(None),
@@ -104,7 +104,7 @@ pub(super) async fn fill_holes(
     io.remove_if_present(&bucket.join(DAMAGED_NAME)).await?;
     let is_log = |name: &String| matches!(SegmentFile::parse(name), Some((SegmentFile::Log, _)));
     let last = files_of(io, &bucket).await?.into_iter().map(|entry| entry.name).rfind(is_log);
-    let last = last.ok_or_else(|| failed(&"it has no segment"))?;
+    let last = last.ok_or_else(|| failed(&"it has no segment files"))?;
     let file = io.disk().open(&bucket.join(last), OpenOptions::READ).await?;
     let header = read_segment_header(file.as_ref()).await.map_err(|error| failed(&error))?;
     let mut reader = FrameReader::open(file, ActiveSegment::new(header)).await?;

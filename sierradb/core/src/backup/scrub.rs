@@ -222,7 +222,9 @@ impl<O: Origin> Run<'_, O> {
             file.write(bytes.slice(..len), place.offset).await?;
         }
         match shortfall(&segment, goal) {
-            Some(_) => Err(LogPlace::end_of(&segment).lacks("its segment has other contents")),
+            Some(_) => {
+                Err(LogPlace::end_of(&segment).lacks("its copy of the segment is different"))
+            }
             None => Ok(segment),
         }
     }

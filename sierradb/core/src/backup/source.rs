@@ -85,7 +85,7 @@ impl Database {
             }
             found => (place, found),
         };
-        let (file, end) = found.ok_or_else(|| place.lacks("the log ends before it"))?;
+        let (file, end) = found.ok_or_else(|| place.lacks("the log ends before this position"))?;
         read_frames(file.as_ref(), place, end).await
     }
 
@@ -129,12 +129,12 @@ pub(super) async fn read_frames(
 ) -> Result<Frames, BackupError> {
     let left = usize::try_from(end.saturating_sub(place.offset)).unwrap_or(usize::MAX);
     if left == 0 {
-        return Err(place.lacks("the log ends before it"));
+        return Err(place.lacks("the log ends before this position"));
     }
     let mut bytes = read(file, place.offset, left.min(BACKUP_READ_BYTES)).await?;
     let first = frame::decode_header(&bytes).map_err(|cause| place.lacks(cause))?;
     if first.index != place.index {
-        return Err(place.lacks(format!("entry {} is there", first.index)));
+        return Err(place.lacks(format!("found entry {} instead", first.index)));
     }
     if len_of(&first) > bytes.len() {
         bytes = read(file, place.offset, left.min(len_of(&first))).await?;

@@ -94,7 +94,7 @@ pub(super) async fn finish(io: &Io, target: &Path) {
     };
     // The database is complete, and a server ignores this directory once there is a manifest.
     if let Err(error) = removed {
-        tracing::warn!(%error, "failed to remove the staging directory of a restore");
+        tracing::warn!(%error, dir = %dir.display(), "failed to remove the staging directory; the restore is complete, and you can delete the directory");
     }
 }
 

@@ -52,7 +52,7 @@ pub struct ExportedPart {
 
 /// Something that could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{file} cannot be taken")]
+#[error("failed to read {file}")]
 pub struct ExportError {
     /// The file's path inside the data directory.
     pub file: String,

@@ -14,33 +14,37 @@ use crate::directory::data_dir::{self, BUCKETS_NAME};
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum RepairError {
-    #[error("{dir} holds no database", dir = dir.display())]
+    #[error("{dir} contains no database; check the path", dir = dir.display())]
     NoDatabase { dir: PathBuf },
     #[error("there is no bucket {bucket_id}: this database has buckets 0 to {last}")]
     NoSuchBucket { bucket_id: u16, last: u16 },
-    #[error("the log of bucket {bucket_id} is readable to its end: nothing to accept")]
+    #[error("the log of bucket {bucket_id} is readable to its end; nothing to repair")]
     LogSound { bucket_id: u16 },
-    #[error("the manifest is readable: nothing to rebuild")]
+    #[error("the manifest is intact; nothing to rebuild")]
     ManifestSound,
-    #[error("no segment header can be read: what the manifest held is not known")]
+    #[error("cannot rebuild the manifest: no segment header is readable; restore from a backup")]
     NoHeaders,
-    #[error("segment headers disagree about {what}: {first} and {second}")]
+    #[error(
+        "cannot rebuild the manifest: segment headers disagree about {what} ({first} and {second}); check for misplaced segment files"
+    )]
     Disagree { what: &'static str, first: u64, second: u64 },
-    #[error("bucket {missing} is missing between others")]
+    #[error(
+        "cannot rebuild the manifest: the directory of bucket {missing} is missing; put it back"
+    )]
     MissingBucket { missing: u16 },
     #[error(
-        "frame {index} holds version {first_version} of a stream, but too few events were lost before it: what is readable cannot be kept, see --accept-tail-loss"
+        "cannot keep the events after the corruption: frame {index} has stream version {first_version}, but too few events were lost to explain the gap; see --accept-tail-loss"
     )]
     Contradiction { index: u64, first_version: u64 },
-    #[error("{path} is damaged: it says which segments an interrupted repair was replacing", path = path.display())]
+    #[error("cannot finish the interrupted repair: {path}, which lists the segments to replace, is corrupt; restore from a backup", path = path.display())]
     Interrupted { path: PathBuf },
-    #[error("the directory has changed since it was looked at: look again")]
+    #[error("nothing was repaired: the data changed after it was inspected; run the repair again")]
     Changed,
     #[error(
-        "segment {segment} of bucket {bucket_id} has no index, though later ones have: start the server once, which builds it, and repair then"
+        "segment {segment} of bucket {bucket_id} has no index file; start the server once to rebuild it, then stop the server and run the repair again"
     )]
     Unindexed { bucket_id: u16, segment: u64 },
-    #[error("an index cannot be read")]
+    #[error("failed to read an index: {0}")]
     Read(#[from] ReadError),
     #[error(transparent)]
     Open(#[from] OpenError),

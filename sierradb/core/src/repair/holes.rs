@@ -198,7 +198,7 @@ impl Search {
 /// Why a header is not that of a frame that belongs here.
 fn not_here(header: Result<FrameHeader, FrameError>) -> String {
     match header {
-        Ok(header) => format!("a frame of index {}", header.index),
+        Ok(header) => format!("unexpected frame with index {}", header.index),
         Err(error) => error.to_string(),
     }
 }

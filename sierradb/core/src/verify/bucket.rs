@@ -250,10 +250,14 @@ impl<'a> BucketCheck<'a> {
             ("group", u64::from(found.group), u64::from(expected.group)),
             ("number", found.number, expected.number),
             ("first index", found.first_index, expected.first_index),
-            ("term before", found.prev_term, expected.prev_term),
-            ("chain", u64::from(found.chain), u64::from(expected.chain)),
-            ("size limit", found.segment_size_bytes, expected.segment_size_bytes),
-            ("partitions", u64::from(found.partition_count), u64::from(expected.partition_count)),
+            ("previous term", found.prev_term, expected.prev_term),
+            ("checksum chain", u64::from(found.chain), u64::from(expected.chain)),
+            ("segment size", found.segment_size_bytes, expected.segment_size_bytes),
+            (
+                "partition count",
+                u64::from(found.partition_count),
+                u64::from(expected.partition_count),
+            ),
         ];
         for (field, found, wanted) in fields {
             if found != wanted {

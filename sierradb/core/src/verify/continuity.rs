@@ -255,15 +255,15 @@ fn check_stream(
 fn content_problem(event: &EventKeys<'_>) -> Option<String> {
     let is_text = |bytes: &[u8]| std::str::from_utf8(bytes).is_ok();
     if !is_text(event.stream_id) || event.stream_id.contains(&0) {
-        return Some(format!("stream id of event {} is not a text without NUL", event.position));
+        return Some(format!("event {} has an invalid stream id", event.position));
     }
     if !is_text(event.name) {
-        return Some(format!("name of event {} is not UTF-8", event.position));
+        return Some(format!("the name of event {} is not valid UTF-8", event.position));
     }
     match extension::check_readable(event.extensions) {
         // The event is hidden, not damaged: a later release shows it.
         Ok(()) | Err(ExtensionError::MustKnow { .. }) => None,
-        Err(error) => Some(format!("extensions of event {}: {error}", event.position)),
+        Err(error) => Some(format!("event {} has invalid extensions: {error}", event.position)),
     }
 }
 

@@ -126,7 +126,7 @@ impl fmt::Display for DumpItem {
             ),
             Self::Bad { offset, cause } => write!(f, "{offset:>10} BAD {cause}"),
             Self::End { offset, file_len } => {
-                write!(f, "{offset:>10} end of log, file of {file_len}")
+                write!(f, "{offset:>10} end of log, file size {file_len}")
             }
         }
     }

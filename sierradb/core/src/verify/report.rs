@@ -132,57 +132,65 @@ impl fmt::Display for Finding {
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum Problem {
-    #[error("state slot {slot} is not readable: {cause}")]
+    #[error("slot {slot} of the state file is unreadable, so the other slot is used: {cause}")]
     StateSlot { slot: u8, cause: String },
-    #[error("neither state slot is readable")]
+    #[error(
+        "the state file is corrupt; startup recreates it, and a replica rejoins under a new id"
+    )]
     State,
     #[error("the segment file is missing")]
     MissingSegment,
-    #[error("the segment header is damaged: {cause}")]
+    #[error("the segment header is corrupt: {cause}")]
     SegmentHeader { cause: String },
-    #[error("the segment header says {field} {found}, expected {expected}")]
+    #[error("the segment header has {field} {found}, expected {expected}")]
     HeaderField { field: &'static str, expected: u64, found: u64 },
-    #[error("torn write of up to {bytes} bytes that was never answered")]
+    #[error(
+        "torn write of up to {bytes} bytes; it was never acknowledged, and startup discards it"
+    )]
     TornEnd { bytes: u64 },
-    #[error("frames from index {first_index} to {last_index} are damaged or missing: {cause}")]
+    #[error("frames from index {first_index} to {last_index} are corrupt or missing: {cause}")]
     LostFrames { first_index: u64, last_index: u64, cause: String },
-    #[error("frames from index {first_index} on are damaged or missing: {cause}")]
+    #[error("frames from index {first_index} onward are corrupt or missing: {cause}")]
     LostTail { first_index: u64, cause: String },
-    #[error("bytes behind the last frame are not zero up to offset {end_offset}")]
+    #[error("stray bytes after the last frame, up to offset {end_offset}; no events are affected")]
     Garbage { end_offset: u64 },
-    #[error("the transaction of index {index} cannot be read: {cause}")]
+    #[error("the transaction at index {index} is malformed: {cause}")]
     Transaction { index: u64, cause: String },
     #[error("partition {partition_id} does not belong to this bucket")]
     ForeignPartition { partition_id: u16 },
-    #[error("partition {partition_id} goes on with sequence {found}, expected {expected}")]
+    #[error("partition {partition_id} continues with sequence {found}, expected {expected}")]
     Sequence { partition_id: u16, expected: u64, found: u64 },
     #[error(
-        "stream '{stream_id}' of partition {partition_id} goes on with version {found}, expected {expected}"
+        "stream '{stream_id}' of partition {partition_id} continues with version {found}, expected {expected}"
     )]
     Version { partition_id: u16, stream_id: String, expected: u64, found: u64 },
     #[error(
-        "stream '{stream_id}' of partition {partition_id} has key {found}, began with {expected}"
+        "stream '{stream_id}' of partition {partition_id} changes its partition key from {expected} to {found}"
     )]
     StreamKey { partition_id: u16, stream_id: String, expected: Uuid, found: Uuid },
-    #[error("append time {found} ns after {last} ns")]
+    #[error("the append time goes backward, from {last} ns to {found} ns")]
     AppendTime { last: u64, found: u64 },
     #[error("event id {event_id} is used twice in partition {partition_id}")]
     RepeatedId { partition_id: u16, event_id: Uuid },
     #[error("an idempotency key is used twice in partition {partition_id}")]
     RepeatedKey { partition_id: u16 },
-    #[error("the index file is missing")]
+    #[error("the index file is missing; startup rebuilds it from the segment")]
     MissingIndex,
-    #[error("the index file is not usable: {cause}")]
+    #[error("the index file is unusable: {cause}; the server rebuilds it from the segment")]
     Index { cause: String },
-    #[error("page {page} of the index file is not what the frames give")]
+    #[error(
+        "page {page} of the index file does not match the segment; delete that file to rebuild it"
+    )]
     IndexContent { page: u64 },
-    #[error("the sealed file has {found} bytes, its frames end at {expected}")]
+    #[error("the sealed segment is {found} bytes long, but its frames end at offset {expected}")]
     Length { expected: u64, found: u64 },
-    #[error("the state file is missing, and with it whom a replica of a cluster voted for")]
+    #[error(
+        "the state file is missing; startup recreates it, and a replica rejoins under a new id"
+    )]
     MissingState,
-    #[error("the log ends too early: it went up to {noted}")]
+    #[error("the end of the log is missing: it previously reached {noted}")]
     Shortened { noted: String },
-    #[error("the merged index {file} is not usable: {cause}; remove it, and it is merged again")]
+    #[error("the merged index {file} is unusable: {cause}; delete that file to rebuild it")]
     MergedIndex { file: String, cause: String },
 }
 
@@ -204,7 +212,7 @@ pub struct VerifyProgress {
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum VerifyError {
-    #[error("{dir} holds no database: it has no manifest", dir = dir.display())]
+    #[error("{dir} has no manifest; check that it is a data directory, or see `sierradb repair --manifest` if the manifest was lost", dir = dir.display())]
     NoDatabase { dir: PathBuf },
     #[error("there is no bucket {bucket_id}: this database has buckets 0 to {last}")]
     NoSuchBucket { bucket_id: u16, last: u16 },

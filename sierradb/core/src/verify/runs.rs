@@ -78,7 +78,7 @@ impl Output for Compared {
     async fn put(&mut self, pages: Bytes) -> Result<(), MergeError> {
         if read(self.file.as_ref(), self.offset, pages.len()).await? != pages {
             return Err(MergeError::GivenUp {
-                why: "it is not what the segments' index files give",
+                why: "it does not match the index files of its segments",
             });
         }
         self.offset += pages.len() as u64;

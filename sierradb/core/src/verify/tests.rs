@@ -428,15 +428,15 @@ fn frames_of(rows: &[(u16, u64, u128, &str, u64)]) -> Vec<Frame> {
 fn gaps_in_versions_are_found() {
     let problems = judge_frames(100, &[(0, 1, 1, "a", 0), (0, 1, 2, "a", 2), (0, 1, 3, "b", 1)]);
     assert_eq!(problems.len(), 2, "{problems:?}");
-    assert!(problems[0].contains("'a' of partition 0 goes on with version 2, expected 1"));
-    assert!(problems[1].contains("'b' of partition 0 goes on with version 1, expected 0"));
+    assert!(problems[0].contains("'a' of partition 0 continues with version 2, expected 1"));
+    assert!(problems[1].contains("'b' of partition 0 continues with version 1, expected 0"));
 }
 
 #[test]
 fn another_key_of_a_stream_is_found() {
     let problems = judge_frames(100, &[(0, 1, 1, "a", 0), (0, 9, 2, "a", 1), (2, 9, 3, "a", 0)]);
     assert_eq!(problems.len(), 1, "{problems:?}");
-    assert!(problems[0].contains("began with"));
+    assert!(problems[0].contains("changes its partition key"));
 }
 
 #[test]
