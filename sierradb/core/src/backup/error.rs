@@ -1,4 +1,4 @@
-//! Why a backup was not made, or not restored.
+//! The errors of backups and restores.
 
 use std::path::PathBuf;
 

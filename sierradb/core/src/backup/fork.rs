@@ -1,4 +1,4 @@
-//! The file `history` of a restored directory: which database it was restored from, and up to where it has that one's events.
+//! The `history` file of a restored directory, which records the source database and how much history the two share.
 
 use std::path::Path;
 

@@ -1,14 +1,23 @@
-//! Backups of a database that is in use, and data directories made from them.
+//! Incremental backups of a running database, and restores from them.
 //!
 //! A log only grows, so a backup is a *mirror* of all logs that grows with them. Each run asks its [`Origin`] for a
 //! snapshot (a [`Moment`]), copies the new frames up to there, checks each frame and its link to the one before, syncs, and
-//! only then lists the snapshot in the catalog. An interrupted run leaves the earlier snapshots, and the next run resumes it.
+//! then lists the snapshot in the catalog. The next run resumes an interrupted one.
 //!
 //! Each run also checks the length of every file and re-reads a share of the old data. It fetches a corrupt segment from the
 //! origin again, or fails. [`inspect`] reads everything and tells which snapshots can be restored.
 //!
 //! [`restore`] copies a mirror up to one of its snapshots into an empty directory. The result is another database: it has
 //! neither the votes nor the id of the old one, and a [`Fork`] records where it left the old history.
+//!
+//! # Invariants
+//!
+//! - The catalog refers only to durable data, so an interrupted run leaves all earlier snapshots restorable.
+//! - The frames of a listed snapshot never change, and a repair replaces a segment atomically. Readers need no lock.
+//! - A mirror holds one history. A run fails if the origin is another database, or no longer continues the mirror's logs.
+//! - A partial restore never opens as a database, and a restore never includes an event from after its snapshot.
+//!
+//! # Example
 //!
 //! ```no_run
 //! # async fn example(mut database: sierradb::Database) -> Result<(), sierradb::backup::BackupError> {

@@ -1,4 +1,4 @@
-//! What a backup asks of the database that it copies.
+//! The interface through which a backup reads the database that it copies.
 
 use bytes::Bytes;
 use uuid::Uuid;

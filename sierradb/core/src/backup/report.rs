@@ -1,4 +1,4 @@
-//! What a backup, a check or a restore tells its caller while it runs.
+//! Progress reports and warnings from a backup, a check or a restore.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! A checkpoint file for a segment whose frames were written anew: the same, with their links.
+//! Updates a checkpoint file with the new checksums of its redacted segment.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Stands in for what nobody else may read: as long, and equal where the original was equal.
+//! Generates the filler that replaces redacted data. It has the same length, and equal inputs give equal filler.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 

@@ -1,4 +1,4 @@
-//! A segment file with other payloads: all frames anew, each where it was.
+//! Redacts a segment file by rewriting each frame at its original offset.
 //!
 //! Checksums and chain are those of the new contents. What was wrong stays wrong, in the same way: a bad body or pad, a
 //! link that does not fit, a header that is none, a sector that was never written. Whatever belongs to no good frame is

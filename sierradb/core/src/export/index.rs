@@ -1,4 +1,4 @@
-//! The last page of an index file whose segment was written anew: it names the segment's last link and digest.
+//! Updates the footer of an index file with the last checksum and the digest of its redacted segment.
 
 use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, File};

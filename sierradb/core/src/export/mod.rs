@@ -1,14 +1,17 @@
-//! A data directory for other eyes: which parts of which files belong to a report, and with which contents.
+//! Exports a data directory for `sierradb debug-bundle`, optionally with the contents of events redacted.
 //!
-//! ```text
-//! plan ── jobs ──► run::Export ──► parts, piece by piece ──► whoever packs them
-//!                    │ frames: every frame anew, with filler, new checksums and links
-//!                    └ checkpoint, index: the links in them
-//! ```
-//! Nothing is written and no lock is taken: it works beside a process that serves the directory, and sees then what a
-//! crash at about this moment would leave. Ids, names, times, lengths and positions stay as they are; payloads, metadata
-//! and extensions (but idempotency keys and transaction ids) become filler. What was damaged is damaged afterwards, in the
-//! same field.
+//! `plan` lists the files, or parts of files, that belong to an [`ExportDepth`]. [`Export`] then streams them to the caller
+//! one part at a time. With a [`Filler`], `frames` rewrites every frame: payloads, metadata and extensions (except
+//! idempotency keys and transaction ids) become filler of the same length. This changes the checksum chain, so `checkpoint`
+//! and `index` update the checksums that those files refer to.
+//!
+//! # Invariants
+//!
+//! - Nothing is written and no lock is taken. Beside a running server, the export sees what a crash at about that time
+//!   would leave.
+//! - Only files with known names are exported, so the node's private key never is.
+//! - Redaction preserves ids, stream and event names, timestamps, lengths and offsets.
+//! - Redaction preserves corruption: a corrupt field is still corrupt in the export, so the fault can be reproduced.
 
 mod checkpoint;
 mod filler;

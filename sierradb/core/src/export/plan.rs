@@ -1,4 +1,4 @@
-//! Which files of a data directory are taken, and in which order.
+//! Decides which files of a data directory are exported, and in which order.
 //!
 //! Only known names are: whatever else lies there, the node's key above all, stays where it is. A checkpoint comes before
 //! its segment, so that the frames that it names are there even if the directory is being served meanwhile.

@@ -1,4 +1,4 @@
-//! Hands out the parts of a directory, one after another.
+//! Streams the parts of a data directory to the caller, one at a time.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Why a repair was not made.
+//! The errors of repairs, and the directory lock that each repair takes.
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use std::path::{Path, PathBuf};

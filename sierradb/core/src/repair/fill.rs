@@ -1,4 +1,4 @@
-//! Keeps what is readable behind a damage, and puts stand-ins in the place of what is lost.
+//! Repairs a hole in a log: keeps the readable events after it, and writes placeholder events for the lost ones.
 //!
 //! All numbers stay what they were: sequences, versions, ids and times of the events that are left. The damaged segment
 //! and those behind it are written anew, so only the frames around the events change.

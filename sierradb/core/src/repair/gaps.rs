@@ -1,4 +1,4 @@
-//! Which events of a damaged log are lost: their numbers, and, as far as later events tell, their streams.
+//! Works out which events a corrupt log has lost: their sequences and, where later events reveal them, their streams.
 //!
 //! Neither sequences nor versions have gaps. So what is missing before a good frame was lost: the sequences say how
 //! many events, the versions of its streams say which of them are whose. What is left over belonged to streams without a

@@ -1,4 +1,4 @@
-//! Finds what of a log cannot be read although a start serves what lies behind it.
+//! Finds corruption in the parts of a log that startup does not read.
 //!
 //! A start reads a bounded part of the log: it trusts index files and checkpoints for the rest. So it passes rot
 //! below them, which reads then meet. This looks at every byte. Its events are lost unless there is a copy elsewhere, or it

@@ -1,4 +1,4 @@
-//! Puts aside what a repair takes out.
+//! Saves the data that a repair removes in the bucket's `damaged/` directory.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

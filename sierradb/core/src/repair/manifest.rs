@@ -1,4 +1,4 @@
-//! Builds a manifest anew from what segments say.
+//! Rebuilds the manifest from the segment files.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,15 +1,25 @@
-//! Offline repair: what an operator accepts by name, and nothing else.
+//! Offline repairs that need the operator's consent because they can lose data, behind `sierradb repair`.
 //!
-//! Every repair has two halves. The first looks and returns plain data: what is wrong, what would be given up. The
-//! second takes that data back, looks again, and acts only if nothing has changed. Both take the directory's lock.
-//! Whatever is taken out of a log is put into `damaged/` of its bucket first.
+//! A repair has two steps. The first inspects the directory and returns a description of what would be lost or written. The
+//! second takes that description, inspects the directory again, and applies it.
 //!
-//! | Damage | Look | Act |
+//! | Problem | Inspect | Apply |
 //! |---|---|---|
-//! | a log that cannot be read to its end, or a hole in it that a start passes | [`find_hole_loss`] | [`accept_hole`]: all that is readable stays |
-//! | the same | [`find_tail_loss`] | [`accept_tail_loss`]: the log ends before the damage |
-//! | rot that a start passes, since an index file or a checkpoint covers it | [`find_holes`] | [`accept_hole`] |
-//! | a manifest that cannot be read | [`find_manifest`] | [`rebuild_manifest`] |
+//! | A log is corrupt | [`find_hole_loss`] | [`accept_hole`] keeps every readable event, and writes placeholder events for lost ones |
+//! | A log is corrupt, and startup stops there | [`find_tail_loss`] | [`accept_tail_loss`] truncates the log before the corruption |
+//! | The manifest is missing or corrupt | [`find_manifest`] | [`rebuild_manifest`] derives it from the segment files |
+//!
+//! Startup skips the parts of a log that an index file or a checkpoint covers. [`find_holes`] lists the corruption in those
+//! parts, which only [`accept_hole`] repairs.
+//!
+//! # Invariants
+//!
+//! - Both steps hold the directory lock, so they never run beside a server.
+//! - The second step fails with [`RepairError::Changed`] unless it finds exactly what the caller accepted.
+//! - Data that is removed from a log is first saved in the bucket's `damaged/` directory.
+//! - Events that are kept retain their sequences, versions, ids and timestamps.
+//! - An interrupted repair can be repeated. While segments are half replaced, the bucket does not open until
+//!   [`finish_repair`] has run.
 
 mod error;
 mod fill;

@@ -1,4 +1,4 @@
-//! Writes segments anew, beside those that they will replace.
+//! Writes replacement segments next to the corrupt ones.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! What is left of a segment, whatever is damaged: whole frames, frames whose body is damaged, and bytes that nobody
-//! can name.
+//! Scans a corrupt segment for intact frames, frames with a corrupt body, and unidentifiable bytes.
 
 use std::sync::Arc;
 

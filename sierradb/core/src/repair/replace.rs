@@ -1,5 +1,5 @@
-//! Puts new segments in the place of damaged ones. A file says so from the first step to the last, and while it is there
-//! nobody opens the bucket: whoever repairs it next goes on where this stopped.
+//! Swaps replacement segments in for corrupt ones. A marker file exists throughout the swap. It keeps the bucket from
+//! opening, and lets the next repair resume after an interruption.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Which frames can still be named behind a damage.
+//! Lists the frames that can still be identified after a corrupt position.
 
 use std::sync::Arc;
 

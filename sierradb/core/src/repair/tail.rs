@@ -1,4 +1,4 @@
-//! Gives up the part of a log that cannot be read, and what lies behind it.
+//! Truncates a log at the position where it becomes unreadable.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! The check of one bucket: its files in order, past damage.
+//! Checks the files of one bucket in log order, and continues past corruption.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What frames promise together: sequences and versions without gaps, one key per stream, ids that are used once.
+//! Checks the rules that span frames: gapless sequences and versions, one partition key per stream, and unique ids.
 //!
 //! Sequences are checked in the first pass. Streams and ids may be too many for memory, so they are split by their
 //! hash: a pass takes the share that is its residue modulo a power of two, and that power doubles whenever a pass

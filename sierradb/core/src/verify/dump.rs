@@ -1,4 +1,4 @@
-//! The frames of one segment file, as texts for people.
+//! Lists the frames and events of one segment file in readable form.
 
 use std::fmt;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Index files against the frames they index.
+//! Compares index files with the segments that they index.
 
 use std::path::Path;
 use std::sync::Arc;

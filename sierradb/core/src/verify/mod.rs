@@ -1,13 +1,21 @@
-//! The offline check of a directory: everything a start would rely on, and more, without changing a byte.
+//! The offline integrity check of a data directory, behind `sierradb verify`.
 //!
-//! [`verify`](run::verify) takes the directory's lock, then walks over each bucket as a start does, but past damage
-//! too: state slots, segment headers, every frame with its checksums and chain, across files; then what frames
-//! promise together: gapless sequences and versions, one key per stream, ids that are used once; then each index
-//! file, which must be what the frames give when it is built again. What a start would make of the end of the log
-//! is said per bucket. [`dump`](dump::dump) shows the frames of one segment file.
+//! [`verify`](run::verify) locks the directory and reads each bucket as recovery does, but continues past corruption:
 //!
-//! Nothing is repaired here, and nothing is kept in memory without bound: ids and streams beyond
-//! [`VERIFY_ENTRIES_PER_PASS`](crate::base::limits::VERIFY_ENTRIES_PER_PASS) are checked in further passes.
+//! 1. It checks the state file, the segment headers, and every frame with its checksums and its link to the previous frame.
+//! 2. It checks the events: gapless sequences and versions, one partition key per stream, and unique ids.
+//! 3. It rebuilds each index file in memory and compares the result with the stored file.
+//!
+//! The report lists the findings, and says for each bucket how recovery would treat the end of its log. A quick check reads
+//! only what startup reads. [`dump_segment`](dump::dump_segment) lists the frames of one segment file.
+//!
+//! # Invariants
+//!
+//! - No data is modified. Repairs belong to recovery and to [`repair`](crate::repair).
+//! - Corruption is a finding in the report. An error means that the check could not run.
+//! - Torn writes and corruption are told apart by the same [`verdict`](crate::recovery::verdict) that recovery uses.
+//! - Memory for ids and streams is bounded: beyond
+//!   [`VERIFY_ENTRIES_PER_PASS`](crate::base::limits::VERIFY_ENTRIES_PER_PASS), they are checked in further passes.
 
 mod bucket;
 mod continuity;

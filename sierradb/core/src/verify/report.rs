@@ -1,4 +1,4 @@
-//! What a check found.
+//! The options and the findings of a check.
 
 use std::fmt;
 use std::path::PathBuf;

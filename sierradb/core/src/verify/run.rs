@@ -1,4 +1,4 @@
-//! The check of a whole directory.
+//! Checks a whole data directory.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Runs against the index files that they were merged from.
+//! Compares merged indexes (runs) with the index files that they were built from.
 
 use std::path::Path;
 use std::sync::Arc;

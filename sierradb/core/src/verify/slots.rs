@@ -1,4 +1,4 @@
-//! The state slots of a bucket, read without touching the file.
+//! Checks the two slots of a bucket's state file without modifying it.
 
 use std::path::Path;
 
