@@ -220,24 +220,7 @@ impl<'a> Case<'a> {
         let damage = self.before.damage.clone();
         let mut partitions: Vec<LostPartition> = Vec::new();
         for gap in &self.ledger.gaps {
-            let at = partitions.partition_point(|it| it.partition_id < gap.partition);
-            let last_sequence = gap.first_sequence + gap.count - 1;
-            match partitions.get_mut(at).filter(|it| it.partition_id == gap.partition) {
-                Some(lost) => {
-                    lost.last_sequence = last_sequence;
-                    lost.events += gap.count;
-                }
-                None => partitions.insert(
-                    at,
-                    LostPartition {
-                        partition_id: gap.partition,
-                        first_sequence: gap.first_sequence,
-                        last_sequence,
-                        events: gap.count,
-                        readable_events: 0,
-                    },
-                ),
-            }
+            LostPartition::add(&mut partitions, gap.partition, gap.first_sequence, gap.count);
         }
         HoleLoss {
             bucket_id: self.before.segment_set.bucket_id(),

@@ -173,25 +173,7 @@ impl Search {
     fn passed(&mut self, partition_id: u16, first: u64, next: u64) {
         let expected = self.next_sequences.insert(partition_id, next).unwrap_or(0);
         let Some(events) = first.checked_sub(expected).filter(|events| *events > 0) else { return };
-        let partitions = &mut self.found.partitions;
-        let at = partitions.binary_search_by_key(&partition_id, |it| it.partition_id);
-        match at.map(|at| partitions.get_mut(at)) {
-            Ok(Some(partition)) => {
-                partition.last_sequence = first - 1;
-                partition.events += events;
-            }
-            Ok(None) => {}
-            Err(at) => partitions.insert(
-                at,
-                LostPartition {
-                    partition_id,
-                    first_sequence: expected,
-                    last_sequence: first - 1,
-                    events,
-                    readable_events: 0,
-                },
-            ),
-        }
+        LostPartition::add(&mut self.found.partitions, partition_id, expected, events);
     }
 }
 

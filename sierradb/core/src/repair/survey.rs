@@ -71,29 +71,11 @@ impl Survey {
                 is_readable,
             });
         }
-        if events == 0 {
-            return;
-        }
-        let at = self.partitions.binary_search_by_key(&partition_id, |it| it.partition_id);
-        let at = at.unwrap_or_else(|at| {
-            let last_sequence = first_sequence;
-            let (events, readable_events) = (0, 0);
-            let lost = LostPartition {
-                partition_id,
-                first_sequence,
-                last_sequence,
-                events,
-                readable_events,
-            };
-            self.partitions.insert(at, lost);
-            at
-        });
-        if let Some(partition) = self.partitions.get_mut(at) {
-            partition.events += u64::from(events);
-            partition.readable_events += if is_readable { u64::from(events) } else { 0 };
-            partition.first_sequence = partition.first_sequence.min(first_sequence);
-            let last = header.next_sequence().saturating_sub(1);
-            partition.last_sequence = partition.last_sequence.max(last);
+        if events > 0 {
+            let events = u64::from(events);
+            let lost =
+                LostPartition::add(&mut self.partitions, partition_id, first_sequence, events);
+            lost.readable_events += if is_readable { events } else { 0 };
         }
     }
 }

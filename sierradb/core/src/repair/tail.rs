@@ -78,6 +78,32 @@ pub struct LostPartition {
     pub readable_events: u64,
 }
 
+impl LostPartition {
+    /// Adds `events` unreadable events from `first_sequence` on to a list that is sorted by partition. Returns the entry of
+    /// their partition.
+    pub(super) fn add(
+        list: &mut Vec<Self>,
+        partition_id: u16,
+        first_sequence: u64,
+        events: u64,
+    ) -> &mut Self {
+        let last_sequence = first_sequence.saturating_add(events).saturating_sub(1);
+        let at = list.partition_point(|it| it.partition_id < partition_id);
+        if list.get(at).is_none_or(|it| it.partition_id != partition_id) {
+            let (events, readable_events) = (0, 0);
+            list.insert(
+                at,
+                Self { partition_id, first_sequence, last_sequence, events, readable_events },
+            );
+        }
+        let lost = list.get_mut(at).expect("the entry was found or inserted");
+        lost.first_sequence = lost.first_sequence.min(first_sequence);
+        lost.last_sequence = lost.last_sequence.max(last_sequence);
+        lost.events += events;
+        lost
+    }
+}
+
 /// A bucket with damage, as found.
 struct Case {
     loss: TailLoss,

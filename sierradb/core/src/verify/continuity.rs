@@ -268,12 +268,5 @@ fn content_problem(event: &EventKeys<'_>) -> Option<String> {
 }
 
 fn low_half(hash: u128) -> u64 {
-    let [low, _] = halves(hash);
-    low
-}
-
-fn halves(hash: u128) -> [u64; 2] {
-    let bytes = hash.to_le_bytes();
-    let (low, high) = bytes.split_at(8);
-    [low, high].map(|half| half.first_chunk::<8>().map_or(0, |half| u64::from_le_bytes(*half)))
+    u64::try_from(hash & u128::from(u64::MAX)).expect("the mask leaves 64 bits")
 }

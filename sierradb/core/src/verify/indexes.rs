@@ -92,11 +92,6 @@ async fn compare_pages(stored: &dyn File, expected: &[Bytes]) -> Result<Option<u
 
 /// An error and what caused it, in one line.
 pub(super) fn with_causes(error: impl std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        text = format!("{text}: {inner}");
-        cause = inner.source();
-    }
-    text
+    let causes = std::iter::successors(error.source(), |cause| cause.source());
+    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }
