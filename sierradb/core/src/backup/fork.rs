@@ -37,7 +37,7 @@ impl Fork {
         if fork.is_none() {
             tracing::warn!(
                 dir = %dir.display(),
-            "failed to read the `{HISTORY_NAME}` file; no events are affected, but cursors issued before the restore will be rejected"
+                "failed to read the `{HISTORY_NAME}` file; no events are affected, but cursors issued before the restore will be rejected"
             );
         }
         fork

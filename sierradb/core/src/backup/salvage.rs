@@ -50,7 +50,7 @@ pub(super) async fn copy_rest(
 ) -> Result<ActiveSegment, BackupError> {
     let Some(end) = find_end(source, good, events).await? else {
         let cause = format!(
-            "bucket {} is corrupt in several places, so the end of this snapshot cannot be located; restore the newest snapshot instead, accepting its holes",
+            "bucket {} is corrupt in several places, so the end of this snapshot cannot be located; the newest snapshot can still be restored with --accept-hole",
             good.place().bucket_id
         );
         return Err(BackupError::Damaged { dir: mirror.dir.to_owned(), cause });

@@ -144,7 +144,7 @@ impl Search {
         }
         let is_short = open.is_none() && self.next_index <= last_index;
         let first_index = self.next_index;
-        let cause = "the file ends".to_owned();
+        let cause = "unexpected end of file".to_owned();
         let short = is_short.then_some(Hole { segment, offset, first_index, last_index, cause });
         self.close(open.or(short), last_index);
         Ok(())

@@ -435,7 +435,7 @@ impl<'a> BucketCheck<'a> {
         let cause = loop {
             let frame = match reader.next().await {
                 Ok(Some(frame)) => frame,
-                Ok(None) => break "the file ends".to_owned(),
+                Ok(None) => break "unexpected end of file".to_owned(),
                 Err(ScanError::Disk(error)) => return Err(error),
                 Err(ScanError::Bad(bad)) => break bad.cause.to_string(),
             };
