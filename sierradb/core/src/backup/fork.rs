@@ -1,4 +1,4 @@
-//! The file `history` of a restored directory: which database it was restored from, and up to where it has that one's events.
+//! The `history` file of a restored directory, which records the source database and how much history the two share.
 
 use std::path::Path;
 
@@ -36,7 +36,8 @@ impl Fork {
         });
         if fork.is_none() {
             tracing::warn!(
-                "the file `{HISTORY_NAME}` cannot be read: cursors from before the restore are refused"
+                dir = %dir.display(),
+                "failed to read the `{HISTORY_NAME}` file; no events are affected, but cursors issued before the restore will be rejected"
             );
         }
         fork

@@ -1,72 +1,111 @@
-//! What a caller wants to append: valid, or not made.
+//! The input of an append: events, and the [`Transaction`] that groups and validates them.
 
 use bytes::Bytes;
 use sierradb_io::{Io, Mono};
-use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{EventName, ExpectedVersion, PartitionId, PartitionSelector, StreamId};
 use uuid::Uuid;
 
 use crate::base::error::InvalidTransaction;
 use crate::base::extension::{self, Extension};
+use crate::base::id::{
+    default_partition_key, uuid_to_partition_hash, uuid_v7_with_partition_hash_in,
+};
 use crate::base::limits::{EVENT_SIZE_OVERHEAD, MAX_EVENTS_PER_TRANSACTION, MAX_TIMESTAMP_NS};
 
-/// One event as an embedding program writes it.
+/// An event to append with [`Database::append`](crate::Database::append).
+///
+/// The database adds the timestamp, and an id unless the event has one. Use [`NewEvent`] to choose every field yourself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EventData {
+    /// The event type, 1 to 255 bytes. The append checks the length.
+    pub event_name: String,
+    /// The contents of the event, in any encoding.
+    pub payload: Vec<u8>,
+    /// Application-defined metadata, in any encoding.
+    pub metadata: Vec<u8>,
+    /// The event id, or `None` to let the database generate one.
+    pub event_id: Option<Uuid>,
+}
+
+impl EventData {
+    /// Creates an event without metadata and without an id.
+    pub fn new(event_name: impl Into<String>, payload: impl Into<Vec<u8>>) -> Self {
+        let (event_name, payload) = (event_name.into(), payload.into());
+        Self { event_name, payload, metadata: Vec::new(), event_id: None }
+    }
+
+    /// Sets the metadata.
+    #[must_use]
+    pub fn with_metadata(self, metadata: impl Into<Vec<u8>>) -> Self {
+        Self { metadata: metadata.into(), ..self }
+    }
+
+    /// Sets the event id, which must be unique within the partition. If all events of an append have ids, the append is
+    /// idempotent: a retry stores nothing and returns the original result.
+    #[must_use]
+    pub fn with_event_id(self, event_id: Uuid) -> Self {
+        Self { event_id: Some(event_id), ..self }
+    }
+}
+
+/// An event of a [`Transaction`], with every field chosen by the caller. [`EventData`] is the simpler form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewEvent {
-    /// Any UUID, unique within the partition for ever. Appending the same ids again returns the first result.
+    /// Any UUID that is unique within the partition. A retry with the same ids returns the original result.
     pub event_id: Uuid,
-    /// The stream it belongs to.
+    /// The stream to append to.
     pub stream_id: StreamId,
-    /// What version the stream must have, counting the earlier events of the same transaction.
+    /// The version that the stream must have before this event. Earlier events of the same transaction count.
     pub stream_version: ExpectedVersion,
-    /// Type of the event, 1 to 255 bytes of UTF-8.
+    /// The event type, 1 to 255 bytes.
     pub event_name: String,
-    /// Nanoseconds since 1970; kept as given, need not rise.
+    /// Nanoseconds since the Unix epoch. The value is stored as given and does not have to increase.
     pub timestamp: u64,
-    /// Any bytes.
+    /// The contents of the event, in any encoding.
     pub payload: Vec<u8>,
-    /// Any bytes.
+    /// Application-defined metadata, in any encoding.
     pub metadata: Vec<u8>,
 }
 
-/// Where an event id comes from: only given ids can be retried.
+/// The source of an event id, which decides whether the append checks it for duplicates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IdOrigin {
-    /// By the caller: a retry with the same id finds the first result.
+    /// The caller chose the id, so the append may be a retry and the id is looked up.
     Given,
-    /// Drawn for this very attempt: unused by construction, so no look-up is made.
+    /// The id was generated for this attempt and cannot be stored yet, so the lookup is skipped.
     Assigned,
 }
 
-/// One event as the server writes it: shared bytes instead of owned ones, and a timestamp that may be left open.
+/// The form of [`NewEvent`] that the server uses: its bytes are shared, and its timestamp is optional.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventDraft {
-    /// Unique within the partition for ever.
+    /// The event id, unique within the partition.
     pub event_id: Uuid,
-    /// Whether `event_id` may be known already.
+    /// Whether `event_id` may already be stored.
     pub id_origin: IdOrigin,
-    /// The stream it belongs to.
+    /// The stream to append to.
     pub stream_id: StreamId,
-    /// What version the stream must have.
+    /// The version that the stream must have before this event.
     pub expected: ExpectedVersion,
-    /// Type of the event.
+    /// The event type.
     pub event_name: EventName,
-    /// Nanoseconds since 1970; `None` takes the time of the append.
+    /// Nanoseconds since the Unix epoch, or `None` for the time of the append.
     pub timestamp_ns: Option<u64>,
-    /// Any bytes.
+    /// The contents of the event.
     pub payload: Bytes,
-    /// Any bytes.
+    /// Application-defined metadata.
     pub metadata: Bytes,
     /// Encoded extensions (empty for none); see [`Extension`].
     pub extensions: Bytes,
 }
 
-/// When an append came, by the clocks of the database's world.
+/// The time at which an append arrived, by the clocks of the database's `Io`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Arrival {
-    /// Its longest wait is counted from here.
+    /// The monotonic time at which the append timeout starts.
     pub now: Mono,
-    /// Nanoseconds since 1970.
+    /// Nanoseconds since the Unix epoch.
     pub wall_ns: u64,
 }
 
@@ -75,14 +114,16 @@ impl Arrival {
         Self { now: io.clock().now(), wall_ns: io.clock().wall_ns() }
     }
 
-    /// The same with a wall time that an event can have.
+    /// Caps the wall time at the largest valid timestamp.
     pub(crate) fn within_limits(self) -> Self {
         Self { wall_ns: self.wall_ns.min(MAX_TIMESTAMP_NS), ..self }
     }
 }
 
-/// The partition key of a stream for which none is chosen, and the stream it was made from: to make it takes as long as
-/// much else of an append, so it is made once. Only this module makes one, hence nobody can claim a key.
+/// The default partition key of a stream, together with that stream's id.
+///
+/// Hashing the stream id is a significant part of the cost of an append, so it is done only once. The fields are private,
+/// which guarantees that the key belongs to the stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DefaultKey {
     stream_id: StreamId,
@@ -90,19 +131,22 @@ pub struct DefaultKey {
 }
 
 impl DefaultKey {
-    /// The default key of `stream_id`.
+    /// Computes the default partition key of `stream_id`.
     pub fn of(stream_id: &StreamId) -> Self {
         let partition_key = default_partition_key(stream_id.as_bytes());
         Self { stream_id: stream_id.clone(), partition_key }
     }
 
-    /// The key.
+    /// The partition key.
     pub fn partition_key(&self) -> Uuid {
         self.partition_key
     }
 }
 
-/// Events appended together, in order, to one partition: all or none.
+/// Events that are appended to one partition atomically and in order. They may belong to several streams, which then
+/// share the partition key.
+///
+/// Pass it to [`Database::append_events`](crate::Database::append_events).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transaction {
     pub(crate) partition_key: Uuid,
@@ -116,12 +160,13 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// A transaction on the partition that `partition_key` hashes to. `partition` repeats the choice, as an id, a
-    /// number or a UUID with the same hash; a number is checked when the partition count is known.
+    /// Creates a transaction on the partition that `partition_key` hashes to.
+    ///
+    /// `partition` must name that same partition. Pass the key again, or a partition id, which the append checks.
     ///
     /// # Errors
-    /// [`InvalidTransaction`]: no events or too many, an empty or overlong name, a time out of range, two equal
-    /// ids, or a selector that contradicts the key.
+    /// [`InvalidTransaction`] if there are no events or too many, an event name is empty or too long, a timestamp is out of
+    /// range, two events have the same id, or `partition` is a key with a different hash.
     pub fn new(
         partition_key: Uuid,
         partition: impl Into<PartitionSelector>,
@@ -132,27 +177,22 @@ impl Transaction {
         Ok(Self { is_detached: true, ..made })
     }
 
-    /// The same, from shared bytes. They may be slices of something larger: while the append is in work, that is not kept.
+    /// As [`Transaction::new`], but from shared bytes. They may be slices of a larger buffer: an in-flight append does not
+    /// keep that buffer alive.
     ///
     /// # Errors
     /// As [`Transaction::new`].
+    #[doc(hidden)]
     pub fn from_drafts(
         partition_key: Uuid,
         partition: impl Into<PartitionSelector>,
         events: Vec<EventDraft>,
     ) -> Result<Self, InvalidTransaction> {
         let partition = partition.into();
-        if let PartitionSelector::Key(other) = partition {
-            let (key, selector) = (
-                sierradb_protocol::id::uuid_to_partition_hash(partition_key),
-                sierradb_protocol::id::uuid_to_partition_hash(other),
-            );
-            if key != selector {
-                return Err(InvalidTransaction::SelectorMismatch {
-                    partition_key,
-                    selector: other,
-                });
-            }
+        if let PartitionSelector::Key(selector) = partition
+            && uuid_to_partition_hash(selector) != uuid_to_partition_hash(partition_key)
+        {
+            return Err(InvalidTransaction::SelectorMismatch { partition_key, selector });
         }
         if events.is_empty() {
             return Err(InvalidTransaction::Empty);
@@ -182,11 +222,11 @@ impl Transaction {
         Ok(Self { partition_key, partition, events, size_bytes, has_default_key, is_detached })
     }
 
-    /// The same on the partition of a default key. It is not made again to compare it with that of the first event's
-    /// stream.
+    /// As [`Transaction::from_drafts`], with a default partition key. This saves hashing the first event's stream id again.
     ///
     /// # Errors
     /// As [`Transaction::new`].
+    #[doc(hidden)]
     pub fn with_default_key(
         key: &DefaultKey,
         events: Vec<EventDraft>,
@@ -195,6 +235,34 @@ impl Transaction {
         made.has_default_key =
             made.events.first().is_some_and(|first| first.stream_id == key.stream_id);
         Ok(made)
+    }
+
+    /// Builds a transaction on one stream, with the partition key, ids and timestamps that the server uses for an
+    /// `EAPPEND` without options.
+    pub(crate) fn for_stream(
+        io: &Io,
+        stream_id: &StreamId,
+        mut expected: ExpectedVersion,
+        events: impl IntoIterator<Item = EventData>,
+    ) -> Result<Self, InvalidTransaction> {
+        let key = DefaultKey::of(stream_id);
+        let hash = uuid_to_partition_hash(key.partition_key);
+        let mut drafts = Vec::new();
+        for EventData { event_name, payload, metadata, event_id } in events {
+            drafts.push(EventDraft {
+                event_id: event_id.unwrap_or_else(|| uuid_v7_with_partition_hash_in(io, hash)),
+                id_origin: if event_id.is_some() { IdOrigin::Given } else { IdOrigin::Assigned },
+                stream_id: stream_id.clone(),
+                // Only the first event checks the version. The others follow it, and get `Any`.
+                expected: std::mem::take(&mut expected),
+                event_name: checked_name(event_name)?,
+                timestamp_ns: None,
+                payload: payload.into(),
+                metadata: metadata.into(),
+                extensions: Bytes::new(),
+            });
+        }
+        Ok(Self { is_detached: true, ..Self::with_default_key(&key, drafts)? })
     }
 
     /// Whether its key is the default one of the stream of `event`.
@@ -218,10 +286,10 @@ impl Transaction {
         self.events.iter().any(|event| event.id_origin == IdOrigin::Given)
     }
 
-    /// Adds an optional field to event number `event`.
+    /// Adds an [`Extension`] to the event at index `event`.
     ///
     /// # Errors
-    /// [`InvalidTransaction::NoSuchEvent`], or the extension is out of its limits.
+    /// [`InvalidTransaction`] if there is no such event, or the extension is invalid or reserved.
     pub fn with_extension(
         mut self,
         event: usize,
@@ -239,26 +307,29 @@ impl Transaction {
         Ok(self)
     }
 
-    /// The same for another attempt, after one whose outcome is not known: ids made for the first one may be stored by
-    /// now.
+    /// Returns a copy for a retry after an unknown outcome. The first attempt may have stored the generated ids, so the
+    /// retry checks all ids for duplicates.
     #[must_use]
+    #[doc(hidden)]
     pub fn again(&self) -> Self {
         let mut again = self.clone();
         again.events.iter_mut().for_each(|event| event.id_origin = IdOrigin::Given);
         again
     }
 
-    /// The key all events share.
+    /// The partition key that all events share.
     pub fn partition_key(&self) -> Uuid {
         self.partition_key
     }
 
     /// The events in order.
+    #[doc(hidden)]
     pub fn events(&self) -> &[EventDraft] {
         &self.events
     }
 
-    /// Size by the rule of the transaction limit: per event stream id, name, payload, metadata and 128 bytes.
+    /// The size that counts against the transaction limit: for each event, its stream id, name, payload, metadata and
+    /// extensions, plus 128 bytes.
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
@@ -320,20 +391,22 @@ impl TryFrom<NewEvent> for EventDraft {
     type Error = InvalidTransaction;
 
     fn try_from(event: NewEvent) -> Result<Self, InvalidTransaction> {
-        let event_name = EventName::new(event.event_name.as_str())
-            .map_err(|source| InvalidTransaction::EventName { source })?;
         Ok(Self {
             event_id: event.event_id,
             id_origin: IdOrigin::Given,
             stream_id: event.stream_id,
             expected: event.stream_version,
-            event_name,
+            event_name: checked_name(event.event_name)?,
             timestamp_ns: Some(event.timestamp),
             payload: Bytes::from(event.payload),
             metadata: Bytes::from(event.metadata),
             extensions: Bytes::new(),
         })
     }
+}
+
+fn checked_name(name: String) -> Result<EventName, InvalidTransaction> {
+    EventName::new(name).map_err(|source| InvalidTransaction::EventName { source })
 }
 
 fn check_extensions(extensions: &Bytes, event: usize) -> Result<(), InvalidTransaction> {

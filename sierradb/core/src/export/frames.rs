@@ -1,4 +1,4 @@
-//! A segment file with other payloads: all frames anew, each where it was.
+//! Redacts a segment file by rewriting each frame at its original offset.
 //!
 //! Checksums and chain are those of the new contents. What was wrong stays wrong, in the same way: a bad body or pad, a
 //! link that does not fit, a header that is none, a sector that was never written. Whatever belongs to no good frame is
@@ -229,8 +229,12 @@ impl Rewriter {
     }
 
     fn body(&self, frame: &Frame) -> Bytes {
-        if frame.header.kind != FrameKind::Transaction {
-            return frame.body.clone();
+        match frame.header.kind {
+            FrameKind::Transaction => {}
+            // These hold no application data, so they need no redaction.
+            FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => {
+                return frame.body.clone();
+            }
         }
         self.transaction(frame).unwrap_or_else(|| {
             // Its checksum holds, and yet it is no transaction: a bug wrote it.

@@ -1,4 +1,4 @@
-//! Keeps what is readable behind a damage, and puts stand-ins in the place of what is lost.
+//! Repairs a hole in a log: keeps the readable events after it, and writes placeholder events for the lost ones.
 //!
 //! All numbers stay what they were: sequences, versions, ids and times of the events that are left. The damaged segment
 //! and those behind it are written anew, so only the frames around the events change.
@@ -220,24 +220,7 @@ impl<'a> Case<'a> {
         let damage = self.before.damage.clone();
         let mut partitions: Vec<LostPartition> = Vec::new();
         for gap in &self.ledger.gaps {
-            let at = partitions.partition_point(|it| it.partition_id < gap.partition);
-            let last_sequence = gap.first_sequence + gap.count - 1;
-            match partitions.get_mut(at).filter(|it| it.partition_id == gap.partition) {
-                Some(lost) => {
-                    lost.last_sequence = last_sequence;
-                    lost.events += gap.count;
-                }
-                None => partitions.insert(
-                    at,
-                    LostPartition {
-                        partition_id: gap.partition,
-                        first_sequence: gap.first_sequence,
-                        last_sequence,
-                        events: gap.count,
-                        readable_events: 0,
-                    },
-                ),
-            }
+            LostPartition::add(&mut partitions, gap.partition, gap.first_sequence, gap.count);
         }
         HoleLoss {
             bucket_id: self.before.segment_set.bucket_id(),

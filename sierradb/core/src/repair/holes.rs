@@ -1,4 +1,4 @@
-//! Finds what of a log cannot be read although a start serves what lies behind it.
+//! Finds corruption in the parts of a log that startup does not read.
 //!
 //! A start reads a bounded part of the log: it trusts index files and checkpoints for the rest. So it passes rot
 //! below them, which reads then meet. This looks at every byte. Its events are lost unless there is a copy elsewhere, or it
@@ -144,7 +144,7 @@ impl Search {
         }
         let is_short = open.is_none() && self.next_index <= last_index;
         let first_index = self.next_index;
-        let cause = "the file ends".to_owned();
+        let cause = "unexpected end of file".to_owned();
         let short = is_short.then_some(Hole { segment, offset, first_index, last_index, cause });
         self.close(open.or(short), last_index);
         Ok(())
@@ -152,8 +152,11 @@ impl Search {
 
     fn take(&mut self, header: &FrameHeader) {
         self.next_index = header.index + 1;
-        if header.kind == FrameKind::Transaction {
-            self.passed(header.partition, header.first_sequence, header.next_sequence());
+        match header.kind {
+            FrameKind::Transaction => {
+                self.passed(header.partition, header.first_sequence, header.next_sequence());
+            }
+            FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => {}
         }
     }
 
@@ -170,32 +173,14 @@ impl Search {
     fn passed(&mut self, partition_id: u16, first: u64, next: u64) {
         let expected = self.next_sequences.insert(partition_id, next).unwrap_or(0);
         let Some(events) = first.checked_sub(expected).filter(|events| *events > 0) else { return };
-        let partitions = &mut self.found.partitions;
-        let at = partitions.binary_search_by_key(&partition_id, |it| it.partition_id);
-        match at.map(|at| partitions.get_mut(at)) {
-            Ok(Some(partition)) => {
-                partition.last_sequence = first - 1;
-                partition.events += events;
-            }
-            Ok(None) => {}
-            Err(at) => partitions.insert(
-                at,
-                LostPartition {
-                    partition_id,
-                    first_sequence: expected,
-                    last_sequence: first - 1,
-                    events,
-                    readable_events: 0,
-                },
-            ),
-        }
+        LostPartition::add(&mut self.found.partitions, partition_id, expected, events);
     }
 }
 
 /// Why a header is not that of a frame that belongs here.
 fn not_here(header: Result<FrameHeader, FrameError>) -> String {
     match header {
-        Ok(header) => format!("a frame of index {}", header.index),
+        Ok(header) => format!("unexpected frame with index {}", header.index),
         Err(error) => error.to_string(),
     }
 }

@@ -1,4 +1,4 @@
-//! The check of one bucket: its files in order, past damage.
+//! Checks the files of one bucket in log order, and continues past corruption.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -250,10 +250,14 @@ impl<'a> BucketCheck<'a> {
             ("group", u64::from(found.group), u64::from(expected.group)),
             ("number", found.number, expected.number),
             ("first index", found.first_index, expected.first_index),
-            ("term before", found.prev_term, expected.prev_term),
-            ("chain", u64::from(found.chain), u64::from(expected.chain)),
-            ("size limit", found.segment_size_bytes, expected.segment_size_bytes),
-            ("partitions", u64::from(found.partition_count), u64::from(expected.partition_count)),
+            ("previous term", found.prev_term, expected.prev_term),
+            ("checksum chain", u64::from(found.chain), u64::from(expected.chain)),
+            ("segment size", found.segment_size_bytes, expected.segment_size_bytes),
+            (
+                "partition count",
+                u64::from(found.partition_count),
+                u64::from(expected.partition_count),
+            ),
         ];
         for (field, found, wanted) in fields {
             if found != wanted {
@@ -431,7 +435,7 @@ impl<'a> BucketCheck<'a> {
         let cause = loop {
             let frame = match reader.next().await {
                 Ok(Some(frame)) => frame,
-                Ok(None) => break "the file ends".to_owned(),
+                Ok(None) => break "unexpected end of file".to_owned(),
                 Err(ScanError::Disk(error)) => return Err(error),
                 Err(ScanError::Bad(bad)) => break bad.cause.to_string(),
             };

@@ -1,4 +1,4 @@
-//! What frames promise together: sequences and versions without gaps, one key per stream, ids that are used once.
+//! Checks the rules that span frames: gapless sequences and versions, one partition key per stream, and unique ids.
 //!
 //! Sequences are checked in the first pass. Streams and ids may be too many for memory, so they are split by their
 //! hash: a pass takes the share that is its residue modulo a power of two, and that power doubles whenever a pass
@@ -84,8 +84,9 @@ impl Continuity {
 
     /// Takes the next frame of the log in. Returns how many events it holds.
     pub(super) fn take(&mut self, frame: &Frame, place: Place, findings: &mut Findings) -> u64 {
-        if frame.header.kind != FrameKind::Transaction {
-            return 0;
+        match frame.header.kind {
+            FrameKind::Transaction => {}
+            FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => return 0,
         }
         let unreadable = |cause: String| Problem::Transaction { index: frame.header.index, cause };
         let (partition_key, events) = match event_keys(frame) {
@@ -254,25 +255,18 @@ fn check_stream(
 fn content_problem(event: &EventKeys<'_>) -> Option<String> {
     let is_text = |bytes: &[u8]| std::str::from_utf8(bytes).is_ok();
     if !is_text(event.stream_id) || event.stream_id.contains(&0) {
-        return Some(format!("stream id of event {} is not a text without NUL", event.position));
+        return Some(format!("event {} has an invalid stream id", event.position));
     }
     if !is_text(event.name) {
-        return Some(format!("name of event {} is not UTF-8", event.position));
+        return Some(format!("the name of event {} is not valid UTF-8", event.position));
     }
     match extension::check_readable(event.extensions) {
         // The event is hidden, not damaged: a later release shows it.
         Ok(()) | Err(ExtensionError::MustKnow { .. }) => None,
-        Err(error) => Some(format!("extensions of event {}: {error}", event.position)),
+        Err(error) => Some(format!("event {} has invalid extensions: {error}", event.position)),
     }
 }
 
 fn low_half(hash: u128) -> u64 {
-    let [low, _] = halves(hash);
-    low
-}
-
-fn halves(hash: u128) -> [u64; 2] {
-    let bytes = hash.to_le_bytes();
-    let (low, high) = bytes.split_at(8);
-    [low, high].map(|half| half.first_chunk::<8>().map_or(0, |half| u64::from_le_bytes(*half)))
+    u64::try_from(hash & u128::from(u64::MAX)).expect("the mask leaves 64 bits")
 }

@@ -1,4 +1,4 @@
-//! The frames of one segment file, as texts for people.
+//! Lists the frames and events of one segment file in readable form.
 
 use std::fmt;
 use std::path::Path;
@@ -126,7 +126,7 @@ impl fmt::Display for DumpItem {
             ),
             Self::Bad { offset, cause } => write!(f, "{offset:>10} BAD {cause}"),
             Self::End { offset, file_len } => {
-                write!(f, "{offset:>10} end of log, file of {file_len}")
+                write!(f, "{offset:>10} end of log, file size {file_len}")
             }
         }
     }
@@ -199,8 +199,9 @@ fn tell_frame(frame: &Frame, on_item: OnItem<'_>) {
         chain: header.header_crc,
         mask: header.mask,
     });
-    if header.kind != FrameKind::Transaction {
-        return;
+    match header.kind {
+        FrameKind::Transaction => {}
+        FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => return,
     }
     let bad = |cause: String| DumpItem::Bad { offset: frame.offset, cause };
     let transaction = match decode_transaction(frame) {
