@@ -49,7 +49,7 @@ fn a_restored_server_has_its_moment_and_takes_no_cursor_from_behind_it() {
     let moments = done(dir, "backup mirror --check");
     let (first, _) = moments.split_once(": ").unwrap();
     let (code, said) = tool(dir, "restore mirror data");
-    assert!(code == 3 && said.contains("take an empty directory"), "{said}");
+    assert!(code == 3 && said.contains("use an empty directory"), "{said}");
     assert!(tool(dir, "restore mirror new --until 2020-01-01").1.contains(first));
     assert!(!dir.join("new").exists());
     std::fs::remove_dir_all(dir.join("data")).unwrap();
