@@ -1,4 +1,4 @@
-//! The command line.
+//! The flags of the server and the list of subcommands. Doc comments in this file are the text of `--help`.
 
 use clap::{Args, Parser, Subcommand};
 
@@ -13,50 +13,51 @@ Examples:
   sierradb --dir ./data
       Serve the database in ./data on port 9090.
   sierradb --dir ./data --client-address 127.0.0.1:9091 --log debug
-      The same on another port, for this machine only, saying more.
+      Accept only local clients, on port 9091, and log at the debug level.
   sierradb --config ./sierra.toml
-      Take the settings of a file; flags and SIERRA_… variables override it.
+      Read settings from a file. Flags and SIERRA_* variables override it.
   sierradb verify ./data
-      Check every byte of a database that is not being served.
+      Check the data directory of a stopped server for corruption.
   sierradb dump > events.jsonl
-      Write all events of the running server to a file.
+      Export all events of the running server to a file.
 
-Settings, strongest first: flags, environment (SIERRA_NETWORK__CLIENT_ADDRESS), [[nodes]] entry, file, defaults.
-Exit codes: 0 stopped cleanly, 1 configuration, port or data, 2 command line, 101 a bug, 128+n second signal n.";
+Precedence of settings, highest first: flags, environment variables (such as SIERRA_NETWORK__CLIENT_ADDRESS), this node's [[nodes]] entry, the rest of the configuration file, defaults.
+
+Exit codes: 0 clean shutdown, 1 failed to start (configuration, port or data), 2 invalid command line, 78 invalid configuration under systemd, 101 a bug, 128+n stopped at once by a second signal n.";
 
 const DUMP_EXAMPLES: &str = "\
 Examples:
   sierradb dump > events.jsonl
-      Everything, partition by partition.
+      Export all events, one partition after another.
   sierradb dump --stream user-123 --since 2024-10-18T10:30:00Z
-      What happened to one stream since a time.
+      Export the events of one stream, starting at the given time.
   sierradb dump ./data/buckets/00000/0000000001.seg
-      The frames of one file, for a look into damage.";
+      List the frames of one segment file, for example to investigate corruption.";
 
 const IMPORT_EXAMPLES: &str = "\
 Examples:
   sierradb import events.jsonl --server 127.0.0.1:9091
-      Take over what another server has dumped.
+      Import the output of `sierradb dump`.
   echo '{\"stream_id\":\"user-1\",\"event_name\":\"UserCreated\",\"payload\":{\"name\":\"John\"}}' | sierradb import -
-      One event, with an id that follows from its text: the same once more is not stored again.
+      Import one event. Its id is derived from its text, so repeating the command does not store it twice.
   sierradb dump --since 2024-10-18 --server old:9090 | sierradb import --renumber -
-      The newest part of another database.";
+      Copy the recent events of another server, and give them new stream versions.";
 
 const BENCH_EXAMPLES: &str = "\
 Examples:
   sierradb bench
-      50 connections with one append each, for ten seconds.
+      Run 50 connections for ten seconds, each with one append in flight.
   sierradb bench --clients 64 --pipeline 16 --payload 1000
-      As many appends as go through.";
+      Measure peak throughput with pipelined appends.";
 
 const CLUSTER_EXAMPLES: &str = "\
 Examples:
   sierradb cluster wait
-      Follow the buckets until nodes that have joined hold their share.
+      Wait until newly joined nodes have received their share of the replicas.
   sierradb cluster can-stop 1 && systemctl restart sierradb
-      On node 1: restart it only if every bucket keeps a majority without it.
+      Run on node 1: restart it only if every bucket keeps a majority without it.
   sierradb cluster remove 3 --server 10.0.0.1:9090
-      Move all away from node 3, and forget it.";
+      Move all replicas off node 3, then remove it from the cluster.";
 
 const COMPLETIONS_EXAMPLES: &str = "\
 Examples:
@@ -64,11 +65,11 @@ Examples:
   sierradb completions zsh > ~/.zfunc/_sierradb
   sierradb completions fish > ~/.config/fish/completions/sierradb.fish";
 
-/// SierraDB, a server for event streams: durable, ordered, spoken to with any Redis client.
+/// SierraDB: a durable, ordered event store that works with any Redis client.
 #[derive(Debug, Clone, Default, Parser)]
 #[command(name = "sierradb", version, after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub struct Flags {
-    /// Something else than serving
+    /// The subcommand; without one, the server runs
     #[command(subcommand)]
     pub command: Option<Command>,
     /// Settings of the server
@@ -79,117 +80,128 @@ pub struct Flags {
 /// Flags of the server.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ServeFlags {
-    /// Data directory, created if absent [default: ~/.local/share/sierradb/db]
+    /// Data directory, created if it does not exist [default: ~/.local/share/sierradb/db]
     #[arg(short, long, value_name = "PATH", value_parser = path)]
     pub dir: Option<String>,
-    /// Where clients connect [default: 0.0.0.0:9090]
+    /// Address to listen on for clients [default: 0.0.0.0:9090]
     #[arg(long, value_name = "HOST:PORT")]
     pub client_address: Option<String>,
-    /// Where other nodes connect [default: /ip4/0.0.0.0/tcp/0]
+    /// Address to listen on for other cluster nodes [default: /ip4/0.0.0.0/tcp/0]
     #[arg(long, value_name = "MULTIADDR")]
     pub cluster_address: Option<String>,
-    /// Configuration, .toml or .json [default: ./sierra.toml, else ~/.config/sierradb/sierra.toml]
+    /// Configuration file, .toml or .json [default: ./sierra.toml, else ~/.config/sierradb/sierra.toml]
     #[arg(short, long, value_name = "FILE", value_parser = path)]
     pub config: Option<String>,
-    /// Log filter, as debug or sierradb=debug,warn [default: info]
+    /// Log level or filter, such as debug or sierradb=debug,warn [default: info]
     #[arg(short, long, value_name = "FILTER")]
     pub log: Option<String>,
-    /// Nodes of the cluster [default: as many as the file has nodes entries, else 1]
+    /// Number of nodes that the cluster starts with [default: the number of nodes entries in the configuration file, else 1]
     #[arg(short, long, value_name = "N")]
     pub node_count: Option<u64>,
-    /// Which of them this is, from 0; required with more than one
+    /// Index of this node, starting at 0; required if the node count is above 1
     #[arg(short = 'i', long, value_name = "I")]
     pub node_index: Option<u64>,
-    /// Make this single server the first node of a cluster, so that others can join it
+    /// Turn this single-node server into the first node of a cluster, so that other nodes can join it
     #[arg(long)]
     pub allow_join: bool,
-    /// Client address of any node of a cluster: an empty directory joins that
+    /// Join an existing cluster through the client address of any of its nodes; the data directory must be empty at first
     #[arg(long, value_name = "HOST:PORT")]
     pub join: Option<String>,
-    /// Address of another node; may be repeated
+    /// Cluster address of another node; can be repeated
     #[arg(long, value_name = "MULTIADDR")]
     pub seed: Vec<String>,
-    /// Look for other nodes in the local network [default: only without seeds in a cluster]
+    /// Discover other nodes on the local network with mDNS [default: true only in a cluster without --seed or --join]
     #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true")]
     pub mdns: Option<bool>,
 }
 
-/// What the binary does besides serving.
+/// The subcommands.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Command {
-    /// Serve a database; the same as without a subcommand
+    /// Run the server (the default if no subcommand is given)
     Serve(Box<ServeFlags>),
-    /// Check a data directory that is not being served; changes nothing
+    /// Check the data directory of a stopped server for corruption, without changing it
     ///
-    /// Exit codes: 0 sound, 1 a start repairs it without loss, 2 damaged, 3 it could not be checked.
+    /// Exit codes: 0 sound (no problems), 1 repairable (the server repairs it at startup, without data loss), 2 damaged (data
+    /// is corrupt; see `sierradb repair`), 3 the check could not be run.
     Verify(VerifyArgs),
-    /// Print the events of a running server as JSON, one per line
+    /// Export the events of a running server as JSON, one event per line
     ///
-    /// With a segment file, print its frames and events instead: no server is needed then.
+    /// Events that are appended after the dump has started are not included.
     ///
-    /// Events that are appended after the dump began are not in it.
+    /// If a segment file is given, prints the frames and events of that file instead. That needs no server.
     ///
-    /// Exit codes: 0 all printed, 2 something is damaged and was left out, 3 not possible.
+    /// Exit codes: 0 success, 2 corrupt data was skipped, 3 the dump failed.
     #[command(after_help = DUMP_EXAMPLES)]
     Dump(DumpArgs),
-    /// Append events from lines of JSON, as `dump` prints them
+    /// Import events from JSON, such as the output of `dump`, into a running server
     ///
-    /// An event needs stream_id and event_name. It may have payload, metadata (texts, or JSON that is kept as it stands),
-    /// timestamp, event_id, partition_key and the other fields that `dump` prints; unknown fields are refused. Neighbours with
-    /// the same transaction_id are stored together or not at all.
+    /// Each event needs stream_id and event_name. It can also have payload and metadata (strings, or any other JSON, which is
+    /// stored verbatim), timestamp, event_id, partition_key and the other fields that `dump` prints. Unknown fields are an
+    /// error. Consecutive events with the same transaction_id are stored atomically.
     ///
-    /// Events that are stored already are not stored again: an import that was interrupted can simply be repeated.
+    /// Events that are already stored are skipped, so you can resume an interrupted import by running it again.
     ///
-    /// Exit codes: 0 all are stored, 2 command line, 3 not all are stored.
+    /// Exit codes: 0 all events are stored, 2 invalid command line, 3 some or all events are not stored.
     #[command(after_help = IMPORT_EXAMPLES)]
     Import(ImportArgs),
-    /// Copy a running server or cluster into a directory, as one consistent snapshot
+    /// Back up a running server or cluster to a directory, as one consistent snapshot
     ///
-    /// A later run into the same directory adds what is new, resumes an interrupted run, and repairs corrupt files.
+    /// Backups are incremental: a later run into the same directory copies only new events. It also resumes an interrupted run
+    /// and repairs corrupt files in the backup.
     ///
-    /// Exit codes: 0 done, 2 the backup is corrupt, 3 not possible.
+    /// Exit codes: 0 success, 2 the backup is corrupt, 3 any other failure.
     Backup(BackupArgs),
-    /// Make the data directory of one server from a backup
+    /// Restore a backup into a new data directory for a single-node server
     ///
-    /// Other nodes can join that server afterwards. No node of the old cluster can meet it.
+    /// New nodes can join the restored server afterwards. Nodes of the old cluster cannot connect to it.
     ///
-    /// Exit codes: 0 done, 2 the backup is corrupt, 3 not possible.
+    /// Exit codes: 0 success, 2 the backup is corrupt, 3 any other failure.
     Restore(RestoreArgs),
-    /// Measure how many appends a running server takes, and how fast
+    /// Measure the append throughput and latency of a running server
     ///
-    /// The events stay in its database: never measure one that you keep.
+    /// The benchmark's events are stored permanently. Run it only against a database that you will discard.
     #[command(after_help = BENCH_EXAMPLES)]
     Bench(BenchArgs),
-    /// Ask a running server whether it answers and takes appends
+    /// Check that a running server responds and accepts appends
     ///
-    /// Checks readiness; with --alive, only liveness. Exit codes: 0 yes, 3 no, with the reason.
+    /// This is a readiness check, or with --alive a liveness check.
+    ///
+    /// Exit codes: 0 the check passed, 3 it failed (the reason is on stderr).
     Ping(PingArgs),
-    /// Show the nodes of a running cluster, or change them and follow the buckets that move
+    /// Show the status of a running cluster, or drain, remove and replace its nodes
     ///
-    /// Exit codes: 0 the state that was asked for holds, 3 it does not, with the reason. Moves go on if this is interrupted.
+    /// The cluster carries out the changes itself: replicas keep moving if you interrupt this command.
+    ///
+    /// Exit codes: 0 the cluster is in the requested state, 3 it is not (the reason is on stderr).
     #[command(after_help = CLUSTER_EXAMPLES)]
     Cluster(ClusterArgs),
-    /// Print a script that completes commands and flags in a shell
+    /// Print a shell completion script
     #[command(after_help = COMPLETIONS_EXAMPLES)]
     Completions {
-        /// The shell
+        /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
-    /// Show what is damaged in a data directory that is not being served, and give it up if told so
+    /// Report corruption in the data directory of a stopped server, and optionally repair it by discarding data
     ///
-    /// Reads the whole log of the bucket. What a start serves around is shown too, and filled by --accept-hole alone.
+    /// Without an --accept flag, this only reports what a repair would lose. It reads the bucket's whole log, so it also lists
+    /// corrupt ranges that the server skips at startup. Only --accept-hole repairs those.
     ///
-    /// Exit codes: 0 nothing to do or done, 1 shown only, 3 not possible.
+    /// Exit codes: 0 nothing to repair, or repaired; 1 corruption was reported but not repaired; 3 the command failed.
     Repair(RepairArgs),
-    /// Show what is left of a cluster that has lost its majority for good, and make one server of it if told so
+    /// Turn the remains of a cluster that has permanently lost its majority into a single-node server
     ///
-    /// The last resort: appends that were answered may be missing afterwards. No node of the cluster may run.
+    /// This is a last resort: acknowledged appends can be lost. Stop all nodes of the cluster first. Without --new-quorum, this
+    /// only reports which data would be kept.
     ///
-    /// Exit codes: 0 done, 1 shown only, 3 not possible.
+    /// Exit codes: 0 recovered, 1 report only, 3 the command failed.
     Recover(RecoverArgs),
-    /// Pack what is needed to look into a fault, beside a running server or without one
+    /// Collect diagnostic data for a bug report into one archive
     ///
-    /// Payloads, metadata, passwords and the node's key are not in it. Exit codes: 0 written, 3 not possible.
+    /// The server can be running or stopped. The archive never contains passwords or the node's private key, and by default no
+    /// event payloads or metadata. It does contain stream ids and event names.
+    ///
+    /// Exit codes: 0 the archive was written, 3 the command failed.
     DebugBundle(BundleArgs),
 }
 
@@ -200,20 +212,20 @@ pub struct RepairArgs {
     /// Data directory
     #[arg(value_name = "DIR")]
     pub dir: String,
-    /// Bucket whose log cannot be read to its end
+    /// Bucket to examine or repair
     #[arg(short, long, value_name = "N")]
     pub bucket: Option<u16>,
-    /// Keep all that is readable, with its numbers; each event that is lost gets a stand-in. The old files are moved to
-    /// damaged/
+    /// Keep every readable event with its sequence and version, and replace each lost event with a placeholder event. The old
+    /// segment files are moved to the bucket's damaged/ directory
     #[arg(long, requires = "bucket", conflicts_with_all = ["manifest", "accept_tail_loss"])]
     pub accept_hole: bool,
-    /// End the log before the damage; what lies behind it is copied to damaged/ first
+    /// Truncate the log at the corruption, discarding all later events. They are first copied to the bucket's damaged/ directory
     #[arg(long, requires = "bucket", conflicts_with = "manifest")]
     pub accept_tail_loss: bool,
-    /// Find the manifest's settings in the segment files
+    /// Reconstruct a corrupt or missing manifest from the segment files, and show it
     #[arg(long)]
     pub manifest: bool,
-    /// Write the manifest found
+    /// Write the reconstructed manifest
     #[arg(long, requires = "manifest", conflicts_with = "bucket")]
     pub accept: bool,
 }
@@ -221,16 +233,16 @@ pub struct RepairArgs {
 /// Arguments of `recover`.
 #[derive(Debug, Clone, Args)]
 pub struct RecoverArgs {
-    /// Data directory of a node that is left
+    /// Data directory of a surviving node
     #[arg(value_name = "DIR")]
     pub dir: String,
-    /// That of another one, or a copy of it; may be repeated. The most advanced log of each bucket is taken
+    /// Data directory of another surviving node, or a copy of it; can be repeated. The most up-to-date log of each bucket is used
     #[arg(long, value_name = "DIR")]
     pub with: Vec<String>,
-    /// Make DIR the directory of one server, which no node of the old cluster can meet
+    /// Convert DIR into the data directory of a single-node server. Nodes of the old cluster cannot connect to it afterwards
     #[arg(long)]
     pub new_quorum: bool,
-    /// Go on although of some buckets only a part is left, or nothing
+    /// Continue even if some buckets are incomplete, corrupt or missing
     #[arg(long, requires = "new_quorum")]
     pub accept_lost_buckets: bool,
 }
@@ -241,13 +253,13 @@ pub struct VerifyArgs {
     /// Data directory
     #[arg(value_name = "DIR")]
     pub dir: String,
-    /// One bucket only
+    /// Check only this bucket
     #[arg(short, long, value_name = "N")]
     pub bucket: Option<u16>,
-    /// Read only what a start reads: headers, index footers, unsealed segments
+    /// Check only the data that the server reads at startup: headers, index footers and unsealed segments
     #[arg(short, long)]
     pub quick: bool,
-    /// Print JSON
+    /// Print the report as JSON
     #[arg(short, long)]
     pub json: bool,
 }
@@ -255,19 +267,19 @@ pub struct VerifyArgs {
 /// Arguments of `dump`.
 #[derive(Debug, Clone, Args)]
 pub struct DumpArgs {
-    /// Segment file, as ./data/buckets/00000/0000000001.seg, in place of a server
+    /// Segment file to print instead of a server's events, such as ./data/buckets/00000/0000000001.seg
     #[arg(value_name = "SEGMENT", conflicts_with_all = ["server", "stream", "partition", "since", "until", "skip_damaged"])]
     pub segment: Option<String>,
-    /// Which server is asked
+    /// The server to connect to
     #[command(flatten)]
     pub server: ServerArgs,
-    /// Which events are printed
+    /// The events to print
     #[command(flatten)]
     pub filter: DumpFilter,
 }
 
 impl Command {
-    /// Which server is asked, if one is.
+    /// The connection flags, if this subcommand connects to a server.
     pub fn server(&mut self) -> Option<&mut ServerArgs> {
         match self {
             Self::Dump(args) => Some(&mut args.server),

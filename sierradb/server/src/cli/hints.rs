@@ -1,4 +1,4 @@
-//! What was meant by a command line that is wrong, as far as one can guess.
+//! Parses the command line, and adds a suggestion to the error for common mistakes such as `--port`.
 
 use std::ffi::OsString;
 
@@ -40,7 +40,7 @@ fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
             _ if is_address => with_port(value("127.0.0.1")),
             _ => return None,
         };
-        return Some(format!("say 'sierradb {tool} --server {server}'"));
+        return Some(format!("try 'sierradb {tool} --server {server}'"));
     }
     let serve = match flag {
         "-p" | "--port" => format!("--client-address 0.0.0.0:{}", value(PORT)),
@@ -50,8 +50,8 @@ fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
         }
         "--auth" | "--password" | "--requirepass" => {
             return Some(
-                "the password of the server is SIERRA_AUTH_PASSWORD in its environment, or password in \
-                 the section [auth] of its file: command lines can be read by others"
+                "set the server's password with the environment variable SIERRA_AUTH_PASSWORD, or with auth.password in \
+                 the configuration file. There is no flag, because other users can read command lines"
                     .to_owned(),
             );
         }
@@ -60,7 +60,7 @@ fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
         }
         _ => return None,
     };
-    Some(format!("to serve, say 'sierradb {serve}'"))
+    Some(format!("to run the server, try 'sierradb {serve}'"))
 }
 
 /// The subcommand among `words`, if it asks a server.
@@ -118,9 +118,9 @@ mod tests {
 
     #[test]
     fn other_faults_are_told_as_ever() {
-        assert!(!told("sierradb --nonsense").contains("to serve"));
-        assert!(!told("sierradb nonsense").contains("to serve"));
-        assert!(!told("sierradb verify").contains("to serve"));
+        assert!(!told("sierradb --nonsense").contains("to run the server"));
+        assert!(!told("sierradb nonsense").contains("to run the server"));
+        assert!(!told("sierradb verify").contains("to run the server"));
         assert!(read(&["sierradb".into(), "--dir".into(), "./data".into()]).is_ok());
     }
 }

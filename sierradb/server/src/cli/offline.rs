@@ -1,4 +1,4 @@
-//! What the binary does besides serving: `verify` and `dump`, on directories nobody serves.
+//! `sierradb verify`, and `sierradb dump` of a segment file. Both read files directly and need no server.
 
 use std::io::{IsTerminal, Write};
 use std::path::Path;
@@ -11,10 +11,8 @@ use sierradb::{
 use sierradb_io::{DiskError, Io};
 
 use crate::cli::flags::{DumpArgs, VerifyArgs};
+use crate::cli::output::{FAILED, fail};
 use crate::cli::tool::run_dump_events;
-
-/// Exit code where the check itself could not be made.
-const CANNOT_RUN: u8 = 3;
 
 /// Checks a data directory, prints what it found, and returns the exit code: 0 sound, 1 a start repairs it without
 /// loss, 2 damaged, 3 not checked.
@@ -28,17 +26,13 @@ pub async fn run_verify(io: &Io, args: &VerifyArgs) -> std::io::Result<u8> {
     let result = verify(io, Path::new(&args.dir), options, &mut |at| progress.show(at)).await;
     progress.clear();
     let mut out = std::io::stdout().lock();
-    let code = match &result {
-        Ok(report) => exit_code(report.soundness),
-        Err(_) => CANNOT_RUN,
-    };
     match (&result, args.json) {
         (Ok(report), true) => writeln!(out, "{:#}", as_json(report))?,
         (Ok(report), false) => print(&mut out, report)?,
         (Err(error), true) => writeln!(out, "{:#}", json!({ "error": error.to_string() }))?,
-        (Err(error), false) => writeln!(std::io::stderr(), "error: {error}")?,
+        (Err(error), false) => return fail(error),
     }
-    Ok(code)
+    Ok(result.map_or(FAILED, |report| exit_code(report.soundness)))
 }
 
 /// Prints the events of a server, or the frames and events of one segment file, and returns the exit code: 0 all readable, 2 something is not,
@@ -63,11 +57,7 @@ pub async fn run_dump(io: &Io, args: &DumpArgs) -> std::io::Result<u8> {
     .await;
     written?;
     out.flush()?;
-    if let Err(error) = result {
-        writeln!(std::io::stderr(), "error: {error}")?;
-        return Ok(CANNOT_RUN);
-    }
-    Ok(code)
+    result.map_or_else(fail, |()| Ok(code))
 }
 
 fn exit_code(soundness: Soundness) -> u8 {
@@ -106,7 +96,7 @@ fn print(out: &mut impl Write, report: &VerifyReport) -> std::io::Result<()> {
         writeln!(out, "{}: {finding}", soundness(finding.soundness))?;
     }
     if report.unlisted_findings > 0 {
-        writeln!(out, "and {} findings more", report.unlisted_findings)?;
+        writeln!(out, "and {} more findings", report.unlisted_findings)?;
     }
     writeln!(out, "{}", soundness(report.soundness))
 }

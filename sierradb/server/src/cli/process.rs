@@ -1,4 +1,14 @@
-//! The process `sierradb`: reads its command line, makes the runtime, and ends with a code.
+//! The entry point of the `sierradb` process: parses the command line, runs the server or a subcommand, and returns the exit code.
+//!
+//! For the server, it loads the configuration, starts logging, builds the Tokio runtime, installs the signal handlers, and
+//! notifies systemd once the server is ready. These steps affect the whole process, so they are kept out of
+//! [`Server`](crate::Server), which tests and the simulator start many times in one process.
+//!
+//! Invariants:
+//!
+//! - If the server fails to start, the last line of its log gives the reason, even if the configuration could not be loaded.
+//! - A panic in any thread of the server ends the process with exit code 101, so a server never runs with a task missing.
+//! - Subcommands start no logger. They print to stdout and stderr themselves, and return their own exit codes.
 #![expect(
     clippy::disallowed_methods,
     reason = "the one place that makes the runtime and ends the process"
@@ -19,6 +29,7 @@ use crate::cli::bundle;
 use crate::cli::flags::{Command, Flags, ServeFlags};
 use crate::cli::hints;
 use crate::cli::offline;
+use crate::cli::output::{FAILED, fail};
 use crate::cli::recover;
 use crate::cli::repair;
 use crate::cli::tool;
@@ -63,7 +74,7 @@ pub fn main() -> ExitCode {
     let is_server = matches!(flags.command, None | Some(Command::Serve(_)));
     let early = if is_server { stop::outlive_early_signals() } else { Ok(()) };
     if let Err(error) = early.and_then(|()| stop::outlive_file_size_limit()) {
-        drop(writeln!(std::io::stderr(), "cannot handle signals: {error}"));
+        drop(writeln!(std::io::stderr(), "failed to install signal handlers: {error}"));
         return ExitCode::FAILURE;
     }
     let serve_flags = match &flags.command {
@@ -84,9 +95,7 @@ pub fn main() -> ExitCode {
 fn run_other(command: &Command) -> ExitCode {
     let mut command = command.clone();
     if let Some(Err(error)) = command.server().map(ServerArgs::take_settings) {
-        // Nobody reads it: the exit code says the same.
-        drop(writeln!(std::io::stderr(), "error: {error}"));
-        return ExitCode::from(3);
+        return ExitCode::from(fail(error).unwrap_or(FAILED));
     }
     let work = async {
         let io = Io::os();
@@ -138,12 +147,12 @@ fn serve(mut config: Config) -> Result<(), Failure> {
         .thread_name("worker")
         .enable_all()
         .build()
-        .map_err(|error| format!("cannot start threads: {error}"))?;
+        .map_err(|error| format!("failed to start worker threads: {error}"))?;
     let options = OsOptions { read_threads: config.read_threads, syncs };
     let io = Io::os_on(runtime.handle().clone(), options);
     runtime.block_on(async {
-        let signals =
-            Signals::install().map_err(|error| format!("cannot handle signals: {error}"))?;
+        let signals = Signals::install()
+            .map_err(|error| format!("failed to install signal handlers: {error}"))?;
         let (stop, reload) = (Shutdown::new(), Arc::new(Notify::new()));
         tokio::spawn(signals.watch(stop.clone(), Arc::clone(&reload)));
         let ready = |shared: &Arc<Shared>| {
@@ -161,7 +170,7 @@ fn serve(mut config: Config) -> Result<(), Failure> {
 /// To the service manager, if one waits for it.
 fn tell_readiness() {
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
-        tracing::warn!(target: "sierradb", "the service manager was not told of readiness: {error}");
+        tracing::warn!(target: "sierradb", "failed to notify the service manager that the server is ready; it may stop the server when its startup timeout expires: {error}");
     }
 }
 

@@ -1,4 +1,5 @@
-//! `sierradb recover`: shows what is left of a cluster that has lost its majority and, only if told so, makes a server of it.
+//! `sierradb recover`: reports which data survives in a cluster that has lost its majority and, with `--new-quorum`, turns it
+//! into a single-node server.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -10,13 +11,7 @@ use sierradb_cluster::{Integrity, Recovery, RecoveryProgress, Salvage};
 use sierradb_io::Io;
 
 use crate::cli::flags::RecoverArgs;
-
-/// It is recovered.
-const DONE: u8 = 0;
-/// It was only shown.
-const SHOWN: u8 = 1;
-/// It could not be looked at or recovered.
-const CANNOT_RUN: u8 = 3;
+use crate::cli::output::{DONE, SHOWN, fail};
 
 /// A step that takes longer prints its progress this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,7 +34,7 @@ pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
     let (dir, others): (_, Vec<_>) = (&args.dir, args.with.iter().map(PathBuf::from).collect());
     let recovery = match Recovery::open(io, Path::new(dir), &others).await {
         Ok(recovery) => recovery,
-        Err(error) => return refuse(&error.to_string()),
+        Err(error) => return fail(error),
     };
     let (integrity, to_repair) = match decide(io, &recovery, args).await {
         Ok(Decision::Recover { integrity, to_repair }) => (integrity, to_repair),
@@ -54,7 +49,7 @@ pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
     };
     let identity = match recovery.carry_out(&integrity, &mut progress(io, "copying")).await {
         Ok(identity) => identity,
-        Err(error) => return refuse(&format!("{error}; run the same command again")),
+        Err(error) => return fail(format!("{error}; run the same command again")),
     };
     let mut out = std::io::stdout().lock();
     for place in &integrity.repairable {
@@ -62,8 +57,8 @@ pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
     }
     writeln!(
         out,
-        "{dir} is now the directory of one server, with the new database_id {identity}. Its file `history` has the first \
-         sequence of each partition that clients must read again."
+        "{dir} is now the data directory of a single-node server, with the new database_id {identity}. The file `history` in it \
+         lists, for each partition, the first sequence that clients must read again."
     )?;
     for bucket in to_repair {
         writeln!(
@@ -73,8 +68,8 @@ pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
     }
     writeln!(
         out,
-        "Start it with --cluster-address and --allow-join, without --node-count, --node-index or --join; then let empty \
-         directories join it."
+        "To rebuild the cluster, start this server with --cluster-address and --allow-join, and without --node-count, --node-index \
+         or --join. Then start the other nodes with empty data directories and --join."
     )?;
     Ok(DONE)
 }
@@ -88,7 +83,7 @@ async fn decide(io: &Io, recovery: &Recovery, args: &RecoverArgs) -> std::io::Re
     salvage.iter().try_for_each(|it| writeln!(std::io::stdout(), "{}", describe(it)))?;
     let integrity = match recovery.verify(&mut progress(io, "verifying")).await {
         Ok(integrity) => integrity,
-        Err(error) => return refuse(&error.to_string()).map(Decision::Exit),
+        Err(error) => return fail(error).map(Decision::Exit),
     };
     let mut out = std::io::stdout().lock();
     for place in &integrity.repairable {
@@ -100,8 +95,8 @@ async fn decide(io: &Io, recovery: &Recovery, args: &RecoverArgs) -> std::io::Re
     if !args.new_quorum {
         writeln!(
             out,
-            "Appends that only the lost nodes had stored are missing from this, even acknowledged ones.\n\
-             Nothing was changed. With --new-quorum, {} leaves its cluster for good and holds this.",
+            "Appends that were stored only on the lost nodes are missing, even if they were acknowledged.\n\
+             Nothing was changed. With --new-quorum, {} leaves its cluster permanently and keeps the data listed above.",
             args.dir
         )?;
         return Ok(Decision::Exit(SHOWN));
@@ -112,19 +107,15 @@ async fn decide(io: &Io, recovery: &Recovery, args: &RecoverArgs) -> std::io::Re
     if !lost.is_empty() && !args.accept_lost_buckets {
         let first = integrity.unrepairable.first().map(|place| format!(" (corruption in {place})"));
         let cause = format!(
-            "no whole copy of buckets {:?} is here{}: name the directories of other nodes with --with, or give up what is missing with --accept-lost-buckets",
+            "found no complete copy of buckets {:?}{}: add the data directories of other nodes with --with, or accept the loss with --accept-lost-buckets",
             Vec::from_iter(lost),
             first.unwrap_or_default()
         );
-        return refuse(&cause).map(Decision::Exit);
+        return fail(cause).map(Decision::Exit);
     }
     let cut_short = salvage.iter().filter(|it| it.ends_in_corruption).map(|it| it.bucket);
     let to_repair = corrupt.chain(cut_short).collect();
     Ok(Decision::Recover { integrity, to_repair })
-}
-
-fn refuse(cause: &str) -> std::io::Result<u8> {
-    writeln!(std::io::stderr(), "error: {cause}").map(|()| CANNOT_RUN)
 }
 
 /// Returns a callback that prints the progress of a step from time to time.
@@ -164,17 +155,16 @@ fn describe_progress(
 fn describe(
     Salvage { bucket, source, last, committed, reached, is_bystander, .. }: &Salvage,
 ) -> String {
-    let Some(source) = source else { return format!("bucket {bucket}: no copy is left") };
+    let Some(source) = source else { return format!("bucket {bucket}: no copy found") };
     let mut line = format!("bucket {bucket}: entries up to {last}, from {}", source.display());
     if committed < last {
         let first = committed + 1;
-        line +=
-            &format!("; nobody can prove that {first} to {last} were committed, and they are kept");
+        line += &format!("; entries {first} to {last} may not have been committed, but are kept");
     }
     if let Some(reached) = reached {
-        line += &format!("; NOT WHOLE: it went up to entry {reached} at least");
+        line += &format!("; INCOMPLETE: the log had reached at least entry {reached}");
     } else if *is_bystander {
-        line += "; this copy did not vote, and may be far behind";
+        line += "; this copy is from a non-voting replica and may lag far behind";
     }
     line
 }

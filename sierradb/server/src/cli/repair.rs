@@ -1,4 +1,4 @@
-//! `sierradb repair`: shows what is damaged and, only if told so by name, gives it up.
+//! `sierradb repair`: reports corruption in a bucket or the manifest, and discards data only if an `--accept` flag allows it.
 
 use std::io::Write;
 use std::path::Path;
@@ -12,16 +12,10 @@ use sierradb_cluster::Node;
 use sierradb_io::Io;
 
 use crate::cli::flags::RepairArgs;
+use crate::cli::output::{DONE, SHOWN, fail};
 
-/// Nothing is wrong, or it is repaired.
-const DONE: u8 = 0;
-/// Something is wrong and was only shown.
-const SHOWN: u8 = 1;
-/// It could not be looked at or repaired.
-const CANNOT_RUN: u8 = 3;
-
-const REPAIRED_BY_OTHERS: &str = "other nodes vote in this bucket, and repair it while this node runs. If they are gone, see `sierradb recover`";
-const NO_TAIL_LOSS: &str = "its log cannot be cut while other nodes copy it. Use --accept-hole, or make a single server of it with `sierradb recover` first";
+const REPAIRED_BY_OTHERS: &str = "other nodes have replicas of this bucket. Start this node, and it repairs the bucket from them. If those nodes are permanently lost, see `sierradb recover`";
+const NO_TAIL_LOSS: &str = "the log cannot be truncated while other nodes replicate it. Use --accept-hole, or first convert this node to a single-node server with `sierradb recover`";
 
 /// Shows, and with the flag that says so repairs; returns the exit code: 0 nothing to do or done, 1 shown only,
 /// 3 not possible.
@@ -44,17 +38,9 @@ pub async fn run_repair(io: &Io, args: &RepairArgs) -> std::io::Result<u8> {
             Ok(DONE)
         }
         Err(Stopped::Clustered(reason)) => {
-            writeln!(
-                std::io::stderr(),
-                "error: data directory {} belongs to a cluster: {reason}",
-                dir.display()
-            )?;
-            Ok(CANNOT_RUN)
+            fail(format!("data directory {} belongs to a cluster: {reason}", dir.display()))
         }
-        Err(Stopped::Repair(error)) => {
-            writeln!(std::io::stderr(), "error: {error}")?;
-            Ok(CANNOT_RUN)
-        }
+        Err(Stopped::Repair(error)) => fail(error),
     }
 }
 
@@ -90,13 +76,16 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
         return Err(Stopped::Clustered(NO_TAIL_LOSS));
     }
     if finish_repair(io, dir, bucket).await? {
-        writeln!(std::io::stdout(), "a repair that was interrupted is finished now")?;
+        writeln!(std::io::stdout(), "finished a repair that had been interrupted")?;
     }
     if args.accept_hole {
         let loss = find_hole_loss(io, dir, bucket).await?;
         show_hole_loss(&loss)?;
         accept_hole(io, dir, &loss).await?;
-        writeln!(std::io::stdout(), "done; the old segments are in damaged/ of the bucket")?;
+        writeln!(
+            std::io::stdout(),
+            "done; the old segments are in the bucket's damaged/ directory"
+        )?;
         return Ok(DONE);
     }
     let loss = match find_tail_loss(io, dir, bucket).await {
@@ -112,14 +101,14 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
     if !args.accept_tail_loss {
         show_holes(&find_holes(io, dir, bucket).await?)?;
         let mut out = std::io::stdout();
-        writeln!(out, "nothing was changed; there are two ways on:")?;
+        writeln!(out, "nothing was changed; there are two ways to repair the bucket:")?;
         match find_hole_loss(io, dir, bucket).await {
             Ok(loss) => {
                 let HoleLoss { kept_events, partitions, .. } = loss;
                 let lost: u64 = partitions.iter().map(|partition| partition.events).sum();
                 writeln!(
                     out,
-                    "--accept-hole keeps {kept_events} events from segment {} on, with {lost} stand-ins for lost ones",
+                    "--accept-hole keeps {kept_events} events from segment {} onward, and replaces {lost} lost events with placeholder events",
                     loss.segment
                 )?;
             }
@@ -127,49 +116,52 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
         }
         match is_replicated {
             true => writeln!(out, "--accept-tail-loss is not possible: {NO_TAIL_LOSS}")?,
-            false => writeln!(out, "--accept-tail-loss gives up all that is listed above")?,
+            false => writeln!(out, "--accept-tail-loss discards everything listed above")?,
         }
         return Ok(SHOWN);
     }
     accept_tail_loss(io, dir, &loss).await?;
     let is_kept = loss.frame_count + loss.unnamed_bytes > 0 || !loss.later_segments.is_empty();
     let kept = match is_kept {
-        true => "a copy of what was given up is in damaged/ of the bucket",
-        false => "of what was lost there was nothing left to copy",
+        true => "a copy of the discarded data is in the bucket's damaged/ directory",
+        false => "no copy was saved, because nothing remained of the lost data",
     };
     writeln!(std::io::stdout(), "done; {kept}")?;
     Ok(DONE)
 }
 
-/// What is lost although all that is readable stays.
+/// Prints what `--accept-hole` keeps and loses.
 fn show_hole_loss(loss: &HoleLoss) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     let HoleLoss { bucket_id, segment, offset, cause, kept_events, .. } = loss;
     writeln!(out, "bucket {bucket_id} segment {segment} offset {offset}: {cause}")?;
-    writeln!(out, "{kept_events} events from segment {segment} on are readable and stay")?;
+    writeln!(
+        out,
+        "{kept_events} events from segment {segment} onward are readable and will be kept"
+    )?;
     for partition in &loss.partitions {
         let LostPartition { partition_id, first_sequence, last_sequence, events, .. } = partition;
         writeln!(
             out,
-            "partition {partition_id} has lost {events} events between sequences {first_sequence} and {last_sequence}: they get stand-ins named {LOST_EVENT_NAME}",
+            "partition {partition_id} has lost {events} events between sequences {first_sequence} and {last_sequence}; they will be replaced with placeholder events named {LOST_EVENT_NAME}",
         )?;
     }
     let rest = [
         (
             loss.unknown_streams,
-            "of these belonged to streams that are not known: if they were the last ones there, their versions are given again",
+            "of the lost events belong to unknown streams; if they were the last events of those streams, their versions will be reused",
         ),
         (
             loss.unnamed_frames,
-            "frames are lost with all they say: if the last events of a partition or stream were there, their numbers are given again",
+            "frames are completely unreadable; if they held the last events of a partition or stream, those sequences and versions will be reused",
         ),
         (
             loss.unnamed_bytes,
-            "bytes behind the last frame belong to none: an append that was never answered, or lost frames",
+            "bytes after the last frame belong to no frame; they are an unacknowledged append or the remains of lost frames",
         ),
         (
             loss.refused_frames,
-            "frames do not continue the log, or were never stored as a whole, and are left out",
+            "frames do not continue the log or were never completely written, and will be discarded",
         ),
     ];
     for (count, text) in rest.iter().filter(|(count, _)| *count > 0) {
@@ -183,7 +175,7 @@ fn show_loss(loss: &TailLoss) -> std::io::Result<()> {
     let TailLoss { bucket_id, segment, offset, cause, last_index, .. } = loss;
     writeln!(out, "bucket {bucket_id} segment {segment} offset {offset}: {cause}")?;
     let named = if loss.frames.is_empty() {
-        "no frame of what is lost can be named"
+        "none of the lost frames can be identified"
     } else {
         "these frames would be lost:"
     };
@@ -203,7 +195,7 @@ fn show_loss(loss: &TailLoss) -> std::io::Result<()> {
     }
     let listed = u64::try_from(loss.frames.len()).unwrap_or(u64::MAX);
     if loss.frame_count > listed {
-        writeln!(out, "and {} frames more", loss.frame_count - listed)?;
+        writeln!(out, "and {} more frames", loss.frame_count - listed)?;
     }
     for partition in &loss.partitions {
         let LostPartition { partition_id, first_sequence, last_sequence, events, .. } = partition;
@@ -214,19 +206,19 @@ fn show_loss(loss: &TailLoss) -> std::io::Result<()> {
         )?;
     }
     if !loss.later_segments.is_empty() {
-        writeln!(out, "segments given up as a whole: {:?}", loss.later_segments)?;
+        writeln!(out, "segments that would be discarded entirely: {:?}", loss.later_segments)?;
     }
-    writeln!(out, "{} bytes more belong to no frame that can be named", loss.unnamed_bytes)
+    writeln!(out, "{} more bytes belong to no identifiable frame", loss.unnamed_bytes)
 }
 
-/// What a start passes and reads are refused.
+/// Prints the corrupt ranges that the server skips at startup. Reads of these ranges fail.
 fn show_holes(holes: &Holes) -> std::io::Result<()> {
     if holes.hole_count == 0 {
         return Ok(());
     }
     let bucket_id = holes.bucket_id;
     let mut out = std::io::stdout().lock();
-    writeln!(out, "unreadable, while what lies behind is served:")?;
+    writeln!(out, "these ranges are unreadable, but the server can serve the events after them:")?;
     for hole in &holes.holes {
         writeln!(
             out,
@@ -247,7 +239,7 @@ fn show_holes(holes: &Holes) -> std::io::Result<()> {
     }
     writeln!(
         out,
-        "a copy can bring these back; --accept-hole puts single flipped bits right, and stand-ins in the place of the rest, so that subscriptions pass"
+        "a backup can restore these events. Otherwise, --accept-hole corrects single flipped bits and replaces the other events with placeholder events, so that subscriptions can continue past them"
     )
 }
 
@@ -260,18 +252,21 @@ async fn repair_manifest(io: &Io, dir: &Path, is_accepted: bool) -> Result<u8, S
         return Ok(SHOWN);
     }
     rebuild_manifest(io, dir, &plan).await?;
-    writeln!(std::io::stdout(), "done; the damaged manifest is kept beside the new one")?;
+    writeln!(
+        std::io::stdout(),
+        "done; the old manifest, if there was one, is kept next to the new one"
+    )?;
     Ok(DONE)
 }
 
 fn show_plan(plan: &ManifestPlan) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
-    writeln!(out, "{} segment headers say:", plan.headers)?;
+    writeln!(out, "settings found in {} segment headers:", plan.headers)?;
     writeln!(out, "partitions {}", plan.partition_count)?;
     writeln!(out, "buckets {}", plan.bucket_count)?;
     writeln!(out, "segment size {}", plan.segment_size_bytes)?;
     match plan.hash_seed {
         Some(_) => writeln!(out, "index files can be kept"),
-        None => writeln!(out, "index files are built anew at the next start"),
+        None => writeln!(out, "index files will be rebuilt at the next startup"),
     }
 }

@@ -20,9 +20,9 @@ const BLOCK: u64 = 512;
 pub(super) enum ArchiveError {
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("no data directory: {0}")]
+    #[error("failed to read the data directory: {0}")]
     Directory(#[source] DiskError),
-    #[error("cannot compress {member}")]
+    #[error("failed to compress {member}")]
     Compress {
         member: String,
         #[source]
@@ -103,7 +103,10 @@ impl Archive {
     /// Ends the archive, and returns its length. Durable on return.
     pub(super) async fn finish(mut self) -> Result<u64, ArchiveError> {
         self.put(&[0; 1024]).await?; // two empty blocks
-        let rest = self.encoder.finish().map_err(|source| compress_error("the end", source))?;
+        let rest = self
+            .encoder
+            .finish()
+            .map_err(|source| compress_error("the end of the archive", source))?;
         let len = self.offset + u64::try_from(rest.len()).unwrap_or(u64::MAX);
         self.file.write_all_at(vec![rest.into()], self.offset).await?;
         self.file.sync_data().await?;

@@ -9,75 +9,58 @@ use crate::config::path;
 /// Arguments of `debug-bundle`.
 #[derive(Debug, Clone, Args)]
 pub struct BundleArgs {
-    /// Data directory, whether it is being served or not
+    /// Data directory; its server can be running or stopped
     #[arg(short, long, value_name = "PATH", value_parser = path)]
     pub dir: String,
-    /// File to write, a tar archive compressed with zstd; it must not exist
+    /// Archive to create (tar, compressed with zstd); the file must not exist
     #[arg(short, long, value_name = "FILE", value_parser = path)]
     pub out: String,
-    /// How much of the data directory is taken
+    /// How much of the data directory to include
     #[arg(long, value_enum, default_value_t = BundleData::Tail)]
     pub data: BundleData,
-    /// What becomes unreadable
+    /// Which event data to replace with filler
     #[arg(long, value_enum, default_value_t = Redaction::Payloads)]
     pub redact: Redaction,
-    /// Where the server answers, if one runs [default: as configured]
+    /// Client address of the server, if it is running [default: from the configuration]
     #[arg(long, value_name = "HOST:PORT")]
     pub server: Option<String>,
-    /// The server's configuration, if it is not found by itself
+    /// Server configuration file [default: ./sierra.toml, else ~/.config/sierradb/sierra.toml]
     #[arg(short, long, value_name = "FILE", value_parser = path)]
     pub config: Option<String>,
-    /// File that the server's log goes to
+    /// Server log file to include
     #[arg(long, value_name = "FILE", value_parser = path)]
     pub log_file: Option<String>,
-    /// How much of the end of the log to take, at most
+    /// Maximum amount to include from the end of the log file
     #[arg(long, value_name = "SIZE", default_value = "64MiB")]
     pub log: Size,
 }
 
-/// How much of the data directory is taken.
+/// How much of the data directory to include.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum BundleData {
-    /// Manifest, state, headers and footers: no events at all
+    /// Only the manifest, state files, and file headers and footers; no events
     Meta,
-    /// Also what a start reads: segments without index, checkpoints, copies of damage
+    /// Also the data needed to reproduce a startup: segments without an index, checkpoints, and saved copies of corrupt data
     Tail,
-    /// Everything
+    /// All data files
     Full,
 }
 
-/// What becomes unreadable.
+/// Which event data to replace with filler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Redaction {
     /// Payloads and metadata
     Payloads,
-    /// Also stream ids and event names; refused, since nothing does that yet
+    /// Also stream ids and event names; not implemented, and rejected
     #[value(hide = true)]
     Names,
     /// Nothing
     None,
 }
 
-impl BundleData {
-    /// As on the command line.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Meta => "meta",
-            Self::Tail => "tail",
-            Self::Full => "full",
-        }
-    }
-}
-
-impl Redaction {
-    /// As on the command line.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Payloads => "payloads",
-            Self::Names => "names",
-            Self::None => "none",
-        }
-    }
+/// The name of a value, as it is written on the command line.
+pub(super) fn name_of(value: &impl ValueEnum) -> Option<String> {
+    value.to_possible_value().map(|value| value.get_name().to_owned())
 }
 
 /// A number of bytes, as `64MiB`.
@@ -92,7 +75,9 @@ impl FromStr for Size {
         let found = units.iter().find_map(|(unit, shift)| Some((text.strip_suffix(unit)?, shift)));
         let bytes = found
             .and_then(|(number, shift)| number.trim().parse::<u64>().ok()?.checked_mul(1 << shift));
-        bytes.map(Self).ok_or_else(|| "expected bytes, or a number with KiB, MiB or GiB".to_owned())
+        bytes.map(Self).ok_or_else(|| {
+            "expected a number of bytes, optionally followed by KiB, MiB or GiB".to_owned()
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! An archive that knows what is in it.
+//! Adds members to the archive and records them, and everything that was left out, for `bundle.json`.
 
 use std::fmt::Write;
 

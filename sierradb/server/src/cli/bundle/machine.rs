@@ -1,4 +1,4 @@
-//! What kind of machine this is, as far as it says so; `null` where it does not.
+//! Describes the build and the machine for `bundle.json`. Unknown values are `null`.
 
 use std::path::Path;
 

@@ -1,15 +1,22 @@
-//! `sierradb debug-bundle`: one file with what is needed to look into a fault, and nothing that is nobody's business.
+//! `sierradb debug-bundle`: collects the data needed to investigate a problem into one archive (tar, compressed with zstd).
 //!
 //! | Member | Content |
 //! |---|---|
-//! | `config.toml`, `info.txt` | settings without secrets and all sections of INFO, of the server if one runs |
-//! | `verify.json` | what `sierradb verify --json` says, if none runs |
-//! | `events.jsonl`, `ops.jsonl` | the [rings](crate::debug) |
-//! | `log.txt` | the end of a log file, if one was named |
+//! | `config.toml` | the settings without secrets: those of the running server, or else from the configuration |
+//! | `info.txt` | all sections of `INFO`, if the server is running |
+//! | `verify.json` | the output of `sierradb verify --json`, if the server is stopped |
+//! | `events.jsonl`, `ops.jsonl` | the [debug rings](crate::debug) |
+//! | `log.txt` | the end of the file given with `--log-file` |
 //! | `data/…` | parts of the data directory, see [`sierradb::export`] |
-//! | `bundle.json` | last: what the others are, with their hashes, and what could not be read |
+//! | `bundle.json` | always last: the other members with their hashes, and a list of what could not be read |
 //!
-//! It takes no lock and changes nothing, so it may run beside a server. Whatever cannot be read is told and left out.
+//! Invariants:
+//!
+//! - The command does not change the database, so the server can keep running. Only the final `verify` step takes the
+//!   directory lock, and it is left out if a server holds the lock.
+//! - Passwords and the node's key are never included. Payloads and metadata are replaced with filler unless `--redact none`
+//!   is given.
+//! - An unreadable source is reported and left out. If the archive itself cannot be written, the partial file is removed.
 
 mod archive;
 mod args;

@@ -1,4 +1,4 @@
-//! Puts a bundle together.
+//! Collects the members of a debug bundle and writes the archive.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,20 +12,19 @@ use sierradb::{VerifyDepth, VerifyOptions, verify};
 use sierradb_io::{DiskError, Io, OpenOptions};
 
 use super::archive::{Archive, ArchiveError};
-use super::args::{BundleArgs, BundleData, Redaction};
+use super::args::{BundleArgs, BundleData, Redaction, name_of};
 use super::ask::{Answers, ask};
 use super::contents::Contents;
 use super::machine::describe;
 use crate::cli::flags::ServeFlags;
 use crate::cli::offline::{Progress, as_json};
+use crate::cli::output::{DONE, fail};
+use crate::cli::tool::{PeerError, ServerArgs};
 use crate::config::{self, Config, Kind, keys};
 use crate::debug::journal::OPS;
 use crate::debug::ring;
 use crate::debug::watch::EVENTS;
 use crate::limits::{ASK_TIMEOUT, DEBUG_GATHER_TIME, MAX_HASHED_BYTES};
-
-/// Exit code where there is no bundle.
-const CANNOT_RUN: u8 = 3;
 
 /// Writes a bundle, prints what it took and what it could not read, and returns the exit code: 0 written, 3 not possible.
 ///
@@ -33,23 +32,22 @@ const CANNOT_RUN: u8 = 3;
 /// If stdout takes no more.
 pub async fn run_debug_bundle(io: &Io, args: &BundleArgs) -> std::io::Result<u8> {
     if args.redact == Redaction::Names {
-        writeln!(
-            std::io::stderr(),
-            "error: --redact names is not there yet: expected payloads (stream ids and event names stay readable) or none"
-        )?;
-        return Ok(CANNOT_RUN);
+        return fail(
+            "--redact names is not implemented: use payloads (stream ids and event names stay readable) or none",
+        );
     }
     match write(io, args).await {
         Ok((list, len)) => {
             let mut out = std::io::stdout();
             write!(out, "{list}")?;
-            writeln!(out, "{} has {len} bytes; look into it before you pass it on", args.out)?;
-            Ok(0)
+            writeln!(
+                out,
+                "wrote {} ({len} bytes); review its contents before you share it",
+                args.out
+            )?;
+            Ok(DONE)
         }
-        Err(error) => {
-            writeln!(std::io::stderr(), "error: {error}")?;
-            Ok(CANNOT_RUN)
-        }
+        Err(error) => fail(error),
     }
 }
 
@@ -98,8 +96,8 @@ async fn pack(
     if let Some(about) = about.as_object_mut() {
         about.extend([
             ("created_us".to_owned(), Json::from(io.clock().wall_ns() / 1000)),
-            ("data".to_owned(), args.data.name().into()),
-            ("redaction".to_owned(), args.redact.name().into()),
+            ("data".to_owned(), name_of(&args.data).into()),
+            ("redaction".to_owned(), name_of(&args.redact).into()),
             ("served".to_owned(), is_served.into()),
             ("node_count".to_owned(), bundle.node_count.into()),
             ("node_index".to_owned(), bundle.node_index.into()),
@@ -169,13 +167,23 @@ impl Bundle<'_> {
                 .ok_or_else(|| format!("--server {address} is not host:port"))?,
             (None, Some(network)) => (network.client_host.as_str(), network.client_port),
             (None, None) => {
-                return Err("the configuration cannot be read; give --server".to_owned());
+                return Err(
+                    "failed to read the configuration; specify the server with --server".to_owned()
+                );
             }
         };
         let host = if matches!(host, "0.0.0.0" | "::") { "localhost" } else { host };
-        let password = own.and_then(|own| own.password.as_deref());
-        let answers = ask(self.io, (host, port), password).await;
-        let answers = answers.map_err(|error| format!("{error}; if one runs, give --server"))?;
+        let address =
+            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        let password = own.and_then(|own| own.password.clone());
+        let server = ServerArgs { server: Some(address), password, ..ServerArgs::default() };
+        let answers = ask(self.io, &server).await.map_err(|error| match error {
+            // The usual advice names --password, which this command does not have.
+            PeerError::PasswordMissing { address } | PeerError::PasswordWrong { address } => {
+                format!("failed to log in to {address}: specify the server's configuration with --config, or set SIERRA_AUTH_PASSWORD")
+            }
+            error => format!("{error}; if the server is running at another address, use --server"),
+        })?;
         let run_id = answers.info.lines().find_map(|line| line.strip_prefix("run_id:"));
         let until = self.io.clock().now() + ASK_TIMEOUT;
         while self.io.clock().now() < until {
@@ -186,7 +194,9 @@ impl Bundle<'_> {
                 return Ok(answers);
             }
         }
-        Err(format!("the server at {host}:{port} serves another directory; give --server"))
+        Err(format!(
+            "the server at {host}:{port} uses a different data directory; specify the right server with --server"
+        ))
     }
 
     /// The name that the last server left in the directory when it started.

@@ -1,4 +1,4 @@
-//! The command lines of `dump`, `import`, `bench` and `ping`.
+//! The connection flags that all tools share, and the arguments of `dump`, `import`, `bench` and `ping`.
 
 use std::path::PathBuf;
 
@@ -8,37 +8,31 @@ use crate::cli::flags::ServeFlags;
 use crate::cli::tool::parse_time;
 use crate::config::{self, ConfigError, Loaded, Origin, Value, path};
 
-/// Exit code where the work was not done.
-pub(super) const FAILED: u8 = 3;
-
-/// Where a server answers that nobody has configured.
+/// The address of a server with default settings.
 const DEFAULT_SERVER: &str = "127.0.0.1:9090";
 
-/// Exit code where something that is stored could not be read.
-pub(super) const DAMAGED: u8 = 2;
-
-/// Which server is asked.
+/// How to reach a server and log in.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ServerArgs {
-    /// Where the server answers [default: as configured here, else 127.0.0.1:9090]
+    /// Client address of the server [default: from the local configuration, else 127.0.0.1:9090]
     #[arg(short, long, value_name = "HOST:PORT")]
     pub server: Option<String>,
-    /// Log in as this user [default: default]
+    /// User to log in as [default: default]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
-    /// Its password [default: as configured here, unless --server is given]
+    /// Password to log in with [default: from the local configuration, unless --server is given]
     #[arg(long, value_name = "PASSWORD", env = "SIERRA_AUTH_PASSWORD", hide_env_values = true)]
     pub password: Option<String>,
-    /// The server's configuration [default: ./sierra.toml, else ~/.config/sierradb/sierra.toml]
+    /// Server configuration file to take the address and password from [default: ./sierra.toml, else ~/.config/sierradb/sierra.toml]
     #[arg(long, value_name = "FILE", value_parser = path)]
     pub config: Option<String>,
-    /// Connect by TLS, and trust the authorities in this PEM file
+    /// Connect with TLS, and trust the CA certificates in this PEM file
     #[arg(long, value_name = "FILE")]
     pub cacert: Option<PathBuf>,
-    /// Certificate to show to a server that wants one
+    /// Client certificate (PEM), for a server that requires one
     #[arg(long, value_name = "FILE", requires = "cacert", requires = "key")]
     pub cert: Option<PathBuf>,
-    /// Its private key
+    /// Private key of the client certificate (PEM)
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
     /// Whether the server was found in the settings of this machine, and not named with `--server`.
@@ -93,7 +87,7 @@ impl ServerArgs {
                 Ok(())
             }
             Err(ConfigError(cause)) => {
-                Err(ConfigError(format!("{cause} (or say which server is asked, with --server)")))
+                Err(ConfigError(format!("{cause} (or specify the server with --server)")))
             }
         }
     }
@@ -127,23 +121,23 @@ fn check_node(settings: &Loaded) -> Result<(), ConfigError> {
     let file = settings.config_file.as_deref().unwrap_or("the configuration");
     let count = settings.node_entries;
     Err(ConfigError(format!(
-        "{file} has {count} [[nodes]]: say which server is asked, with --server HOST:PORT or SIERRA_NODE_INDEX from 0"
+        "{file} has {count} [[nodes]] entries: choose a server with --server HOST:PORT, or set SIERRA_NODE_INDEX (the first node is 0)"
     )))
 }
 
 /// Arguments of `ping`.
 #[derive(Debug, Clone, Args)]
 pub struct PingArgs {
-    /// Only ask whether the server answers, not whether it takes appends
+    /// Check only that the server responds, not that it accepts appends
     #[arg(long)]
     pub alive: bool,
-    /// Do not fail for lack of a login: ask /readyz instead if http.address is set, else only check that the server answers
+    /// Do not fail if access is denied: query /readyz instead if http.address is set, otherwise check only that the server responds
     #[arg(long, conflicts_with = "alive")]
     pub login_optional: bool,
-    /// How long it may take
+    /// Fail if the check takes longer than this
     #[arg(short, long, value_name = "SECONDS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     pub timeout: u64,
-    /// Which server is asked
+    /// The server to connect to
     #[command(flatten)]
     pub server: ServerArgs,
 }
@@ -151,22 +145,22 @@ pub struct PingArgs {
 /// Which events are printed.
 #[derive(Debug, Clone, Args)]
 pub struct DumpFilter {
-    /// Events of this stream only
+    /// Print only the events of this stream
     #[arg(long, value_name = "ID")]
     pub stream: Option<String>,
-    /// The partition key that the stream was appended with, if it was given one
+    /// Partition key of the stream, if its events were appended with an explicit one
     #[arg(long, value_name = "UUID", requires = "stream")]
     pub partition_key: Option<uuid::Uuid>,
-    /// Events of this partition only: its number, or a partition key
+    /// Print only the events of this partition, given as a number or a partition key
     #[arg(short, long, value_name = "N", conflicts_with = "stream")]
     pub partition: Option<String>,
-    /// Events from this time on, as 2024-10-18T10:30:00Z or in milliseconds since 1970; without a zone it is UTC
+    /// Print only events at or after this time: ISO 8601 (2024-10-18T10:30:00Z; UTC if it has no zone) or milliseconds since 1970
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub since: Option<u64>,
-    /// Events before this time
+    /// Print only events before this time, in the same format as --since
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub until: Option<u64>,
-    /// Leave out events that cannot be read, name them on stderr, and go on behind them
+    /// Skip unreadable events and list them on stderr, instead of failing
     #[arg(long)]
     pub skip_damaged: bool,
 }
@@ -174,18 +168,18 @@ pub struct DumpFilter {
 /// Arguments of `import`.
 #[derive(Debug, Clone, Args)]
 pub struct ImportArgs {
-    /// File with JSON objects, one per line or in an array, also packed by gzip or zstd; - is stdin
+    /// File of JSON objects, one per line or in an array, optionally compressed with gzip or zstd; - reads stdin
     #[arg(value_name = "FILE")]
     pub file: String,
-    /// Name of what is imported, for events without event_id: the same line at the same place of the same source is
-    /// stored once [default: the first event of the file]
+    /// Name of the input, used to derive ids for events without event_id. An event with the same source name, line number and
+    /// text is stored only once [default: the text of the first event in the file]
     #[arg(long, value_name = "NAME")]
     pub source: Option<String>,
-    /// Give events the next versions of their streams, whatever stream_version says: for a file with a part of its
-    /// streams, or streams that have other events already
+    /// Ignore stream_version and append each event at the end of its stream. Use this if the file has only part of a stream, or
+    /// if the stream already has other events
     #[arg(long)]
     pub renumber: bool,
-    /// Which server takes them
+    /// The server to connect to
     #[command(flatten)]
     pub server: ServerArgs,
 }
@@ -193,22 +187,22 @@ pub struct ImportArgs {
 /// Arguments of `bench`.
 #[derive(Debug, Clone, Args)]
 pub struct BenchArgs {
-    /// Which server is measured; the events stay in it
+    /// The server to measure
     #[command(flatten)]
     pub server: ServerArgs,
-    /// Connections at a time
+    /// Number of concurrent connections
     #[arg(short, long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub clients: u32,
-    /// Appends that each of them sends before it waits for answers
+    /// Number of appends that each connection sends before it waits for the replies
     #[arg(short, long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub pipeline: u32,
-    /// How long
+    /// Duration of the benchmark
     #[arg(short = 't', long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub seconds: u64,
-    /// Bytes of payload
+    /// Payload size of each event
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     pub payload: u32,
-    /// Streams that are written to
+    /// Number of streams to append to
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     pub streams: u64,
 }
@@ -258,7 +252,7 @@ mod tests {
         };
         let refused = check(&[]).unwrap_err();
         assert!(
-            refused.contains("sierra.toml has 2 [[nodes]]: say which server is asked"),
+            refused.contains("sierra.toml has 2 [[nodes]] entries: choose a server"),
             "{refused}"
         );
         assert_eq!(check(&[("SIERRA_NODE_INDEX", "2")]), Err(refused));

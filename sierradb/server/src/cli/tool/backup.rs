@@ -17,23 +17,23 @@ use sierradb_io::Io;
 
 use self::meter::Meter;
 use self::remote::Remote;
-use crate::cli::tool::args::{DAMAGED, FAILED};
+use crate::cli::output::{DAMAGED, FAILED};
 use crate::cli::tool::time::format_time;
 use crate::cli::tool::{ServerArgs, parse_time};
 
 /// Arguments of `backup`.
 #[derive(Debug, Clone, Args)]
 pub struct BackupArgs {
-    /// Directory of the backup: empty, missing, or of earlier runs
+    /// Backup directory: a new or empty directory, or an existing backup of the same database
     #[arg(value_name = "TARGET")]
     pub target: PathBuf,
-    /// Copy at most so many MiB per second; 0 for no limit
+    /// Maximum copy rate in MiB per second; 0 means no limit
     #[arg(long, value_name = "MIB", default_value_t = 32, value_parser = clap::value_parser!(u64).range(..=1 << 20))]
     pub rate: u64,
-    /// Ask no server: read the whole backup, and list its good and bad snapshots and its corrupt files
+    /// Verify the whole backup instead of updating it, and list its snapshots and any corrupt files. Needs no server
     #[arg(long, conflicts_with_all = ["server", "rate"])]
     pub check: bool,
-    /// Which server is asked
+    /// The server to connect to
     #[command(flatten)]
     pub server: ServerArgs,
 }
@@ -41,17 +41,17 @@ pub struct BackupArgs {
 /// Arguments of `restore`.
 #[derive(Debug, Clone, Args)]
 pub struct RestoreArgs {
-    /// Directory of the backup
+    /// Backup directory to restore from
     #[arg(value_name = "TARGET")]
     pub target: PathBuf,
-    /// The new data directory: empty or missing
+    /// Data directory to create; it must be empty or not exist
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
-    /// Take the newest snapshot that is not after this time, as 2024-10-18T10:30:00Z or in milliseconds since 1970; without a
-    /// zone it is UTC [default: the newest]
+    /// Restore the newest snapshot taken at or before this time: ISO 8601 (2024-10-18T10:30:00Z; UTC if it has no zone) or
+    /// milliseconds since 1970 [default: the newest snapshot]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub until: Option<u64>,
-    /// Go on after corruption in the backup: keep every readable event, and put placeholder events in the place of lost ones
+    /// Restore a corrupt backup: keep every readable event, and replace lost events with placeholder events
     #[arg(long)]
     pub accept_hole: bool,
 }
@@ -79,12 +79,12 @@ pub async fn run_backup(io: &Io, args: &BackupArgs) -> std::io::Result<u8> {
             let (events, bytes) = (HumanCount(done.added.events), HumanBytes(done.added.bytes));
             let (target, snapshot) = (args.target.display(), describe(&done.moment));
             let mut out = std::io::stdout();
-            writeln!(out, "{target} holds the snapshot {snapshot}; {events} are new, in {bytes}")?;
+            writeln!(out, "{target} holds the snapshot {snapshot}; {events} are new ({bytes})")?;
             Ok(0)
         }
         Err(error @ BackupError::NoFrame { .. }) => fail(
             &error,
-            "The server's log is corrupt there, or was repaired since the last run. Once it is repaired, back up into a new directory.",
+            "The server's log is corrupt at that position, or has been repaired since the last backup. Once the server is repaired, back up into a new directory.",
         ),
         Err(error) => fail(&error, ""),
     }
@@ -98,7 +98,10 @@ pub async fn run_restore(io: &Io, args: &RestoreArgs) -> std::io::Result<u8> {
     let mut options = RestoreOptions::default();
     (options.until_ms, options.accept_holes) = (args.until, args.accept_hole);
     if let Some(until) = args.until.map(format_time) {
-        writeln!(std::io::stderr(), "taking the newest snapshot that is not after {until} (UTC)")?;
+        writeln!(
+            std::io::stderr(),
+            "restoring the newest snapshot taken at or before {until} (UTC)"
+        )?;
     }
     let mut meter = Meter::new(io);
     let mut has_begun = false;
@@ -111,9 +114,9 @@ pub async fn run_restore(io: &Io, args: &RestoreArgs) -> std::io::Result<u8> {
     match restored {
         Ok(restored) => print_restored(args, &restored).map(|()| 0),
         Err(error @ BackupError::TooEarly { first_ms }) => {
-            fail(&error, &format!("Its first snapshot is of {}.", format_time(first_ms)))
+            fail(&error, &format!("The oldest snapshot was taken at {}.", format_time(first_ms)))
         }
-        // Once the copy has begun, the catalog has been read, and both ways are open.
+        // Once the copy has begun, the catalog has been read, and both remedies apply.
         Err(error @ BackupError::Damaged { .. }) if has_begun && !args.accept_hole => {
             let advice = format!(
                 "`sierradb backup {} --check` lists the snapshots that are still good; restore one of them with --until. Or add \
@@ -151,7 +154,7 @@ fn print_inspection(args: &BackupArgs, inspection: &Inspection) -> std::io::Resu
     }
     if let (Some(newest), false) = (good.last(), bad.is_empty()) {
         let time = format_time(newest.time_ms);
-        writeln!(err, "`restore --until {time}` takes the newest good snapshot.")?;
+        writeln!(err, "`restore --until {time}` restores the newest good snapshot.")?;
     }
     if !bad.is_empty() {
         writeln!(err, "`restore --accept-hole` keeps the readable events of a bad snapshot.")?;
@@ -166,7 +169,7 @@ fn print_restored(args: &RestoreArgs, restored: &Restored) -> std::io::Result<()
     for HoleLoss { bucket_id, segment, offset, cause, partitions, unknown_streams, .. } in holes {
         writeln!(
             out,
-            "passed corruption in bucket {bucket_id}, segment {segment}, offset {offset}: {cause}"
+            "skipped corruption in bucket {bucket_id}, segment {segment}, offset {offset}: {cause}"
         )?;
         for LostPartition { partition_id, first_sequence, last_sequence, events, .. } in partitions
         {
@@ -174,20 +177,20 @@ fn print_restored(args: &RestoreArgs, restored: &Restored) -> std::io::Result<()
             writeln!(
                 out,
                 "partition {partition_id} has lost {events} events between sequences {first_sequence} and {last_sequence}; \
-                 placeholder events named {LOST_EVENT_NAME} take their place"
+                 they were replaced with placeholder events named {LOST_EVENT_NAME}"
             )?;
         }
         if *unknown_streams > 0 {
             writeln!(
                 out,
-                "the streams of {unknown_streams} of these are not known, so their versions may be given out again"
+                "{unknown_streams} of the lost events belong to unknown streams, so their stream versions may be reused"
             )?;
         }
     }
     if *missing_events > 0 {
         writeln!(
             out,
-            "{missing_events} events at the ends of their partitions are lost; their sequences and versions are given out again"
+            "{missing_events} events at the ends of their partitions are lost; their sequences and versions will be reused"
         )?;
     }
     write!(out, "{} holds the snapshot {}", args.dir.display(), describe(moment))?;
@@ -200,12 +203,12 @@ fn print_restored(args: &RestoreArgs, restored: &Restored) -> std::io::Result<()
     if (partitions, buckets) != counts(DatabaseOptions::default()) {
         writeln!(
             out,
-            "Its server needs partition.count = {partitions} and bucket.count = {buckets}."
+            "Start the server with partition.count = {partitions} and bucket.count = {buckets}."
         )?;
     }
     writeln!(
         out,
-        "Users are not in a backup: without users.acl or auth.password, its server needs no login. Clients that have read later events must go back to this snapshot."
+        "Backups do not include users: the restored server requires no login until you copy users.acl or set auth.password. Clients that have read later events must rewind to this snapshot."
     )
 }
 

@@ -1,17 +1,17 @@
-//! `sierradb bench`: how many appends a server takes, and how long each of them.
+//! `sierradb bench`: measures the append throughput and latency of a server.
 
 use std::io::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
-use indicatif::{HumanCount, ProgressBar, ProgressStyle};
+use indicatif::HumanCount;
 use sierradb_io::{Io, Mono};
 use sierradb_protocol::command::{AppendEvent, EAppend};
 use sierradb_protocol::{Command, EventName, StreamId, id};
 
+use crate::cli::output::{DONE, fail, progress_bar};
 use crate::cli::tool::BenchArgs;
-use crate::cli::tool::args::FAILED;
 use crate::cli::tool::peer::{Peer, PeerError};
 use crate::ids::Ids;
 use crate::metrics::CommandStats;
@@ -26,15 +26,8 @@ const BAR_WIDTH: u64 = 50;
 pub async fn run_bench(io: &Io, args: &BenchArgs) -> std::io::Result<u8> {
     let stats = CommandStats::new("EAPPEND");
     match measure(io, args, &stats).await {
-        Ok(took) => {
-            let mut out = std::io::stdout().lock();
-            print(&mut out, args, &stats, took)?;
-            Ok(0)
-        }
-        Err(error) => {
-            writeln!(std::io::stderr(), "error: {error}")?;
-            Ok(FAILED)
-        }
+        Ok(took) => print(&mut std::io::stdout().lock(), args, &stats, took).map(|()| DONE),
+        Err(error) => fail(error),
     }
 }
 
@@ -47,9 +40,7 @@ async fn measure(io: &Io, args: &BenchArgs, stats: &CommandStats) -> Result<Dura
         load.run(peer, whole)
     });
     let show = async {
-        let bar = ProgressBar::new(args.seconds);
-        let style = ProgressStyle::with_template("{bar:20} {pos}/{len} s  {msg}");
-        bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+        let bar = progress_bar(args.seconds, "{bar:20} {pos}/{len} s  {msg}");
         let mut before = 0;
         for second in 1..=args.seconds {
             io.sleep(Duration::from_secs(1)).await;
@@ -115,7 +106,7 @@ fn print(
     let rate = u64::try_from(rate).unwrap_or(u64::MAX);
     writeln!(
         out,
-        "{} appends in {:.1} s: {} per second, from {} connections with {} under way each",
+        "{} appends in {:.1} s: {} per second, from {} connections with {} in flight each",
         HumanCount(calls),
         took.as_secs_f64(),
         HumanCount(rate),

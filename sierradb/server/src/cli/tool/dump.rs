@@ -1,10 +1,10 @@
-//! `sierradb dump`: the events of a running server as lines of JSON.
+//! `sierradb dump`: exports the events of a running server as JSON, one event per line.
 
 use std::fmt;
 use std::io::{BufWriter, ErrorKind, Stdout, Write};
 use std::ops::RangeInclusive;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use sierradb_io::Io;
 use sierradb_protocol::command::{EPScan, EPSeek, EPSeq, ESVer, EScan, ESeek};
 use sierradb_protocol::reply::{Event, EventBatch, read_position};
@@ -14,7 +14,7 @@ use sierradb_protocol::{
 
 use uuid::Uuid;
 
-use crate::cli::tool::args::{DAMAGED, FAILED};
+use crate::cli::output::{DAMAGED, FAILED, fail, print_above, progress_bar};
 use crate::cli::tool::peer::{Peer, PeerError};
 use crate::cli::tool::{DumpFilter, ServerArgs};
 use crate::pubsub::json;
@@ -40,11 +40,11 @@ struct Part {
 enum DumpError {
     #[error(transparent)]
     Peer(#[from] PeerError),
-    #[error("{0}; --skip-damaged goes on behind it")]
+    #[error("{0}; use --skip-damaged to skip unreadable events")]
     Damaged(PeerError),
     #[error("{0}")]
     Argument(String),
-    #[error("stdout takes no more: {0}")]
+    #[error("failed to write to stdout: {0}")]
     Out(#[from] std::io::Error),
 }
 
@@ -57,19 +57,12 @@ pub async fn run_dump_events(
     server: &ServerArgs,
     filter: &DumpFilter,
 ) -> std::io::Result<u8> {
-    let mut err = std::io::stderr();
     match dump(io, server, filter).await {
         Ok(0) => Ok(0),
-        Ok(left_out) => {
-            writeln!(err, "error: {left_out} events cannot be read and were left out")?;
-            Ok(DAMAGED)
-        }
-        // Who reads the output has seen enough: `head`, for example.
+        Ok(skipped) => fail(format!("{skipped} unreadable events were skipped")).map(|_| DAMAGED),
+        // The reader has closed the pipe, as `head` does.
         Err(DumpError::Out(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(FAILED),
-        Err(error) => {
-            writeln!(err, "error: {error}")?;
-            Ok(FAILED)
-        }
+        Err(error) => fail(error),
     }
 }
 
@@ -100,7 +93,7 @@ async fn parts(peer: &mut Peer, filter: &DumpFilter) -> Result<Vec<Part>, DumpEr
             (Some(last), _) => parts.push(Part { source, last }),
             (None, Source::Stream(id, None)) => {
                 return Err(DumpError::Argument(format!(
-                    "stream {id} has no events, or lies under a partition key: then name it with --partition-key"
+                    "stream {id} has no events; if it was appended with a partition key, specify that key with --partition-key"
                 )));
             }
             (None, _) => {}
@@ -173,7 +166,7 @@ impl Reader<'_> {
             false => error.into(),
         })?;
         EventBatch::read(&reply).map_err(|error| {
-            DumpError::Argument(format!("the server sent what is no page of events: {error}"))
+            DumpError::Argument(format!("the server sent an unexpected reply to a scan: {error}"))
         })
     }
 
@@ -181,9 +174,7 @@ impl Reader<'_> {
     fn tell(&mut self, source: &Source, gap: Option<(u64, PeerError)>, next: u64) {
         let Some((first, error)) = gap else { return };
         self.left_out += next - first;
-        let text = format!("left out: {source} {first} to {}: {error}", next - 1);
-        // If stderr takes no more, the exit code still tells.
-        self.bar.suspend(|| writeln!(std::io::stderr(), "{text}").unwrap_or_default());
+        print_above(&self.bar, &format!("skipped {source} {first} to {}: {error}", next - 1));
     }
 }
 
@@ -270,11 +261,8 @@ impl fmt::Display for Source {
 
 /// A bar on stderr, if that is a terminal.
 pub(super) fn progress(total: u64, what: &str) -> ProgressBar {
-    let bar = ProgressBar::new(total);
-    let template = format!("{{wide_bar}} {{human_pos}} of {{human_len}} {what}, {{eta}} left");
-    // The template is ours: it is right, or a test fails.
-    bar.set_style(
-        ProgressStyle::with_template(&template).unwrap_or_else(|_| ProgressStyle::default_bar()),
-    );
-    bar
+    progress_bar(
+        total,
+        &format!("{{wide_bar}} {{human_pos}} of {{human_len}} {what}, {{eta}} left"),
+    )
 }

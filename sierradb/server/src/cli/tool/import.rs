@@ -1,8 +1,17 @@
-//! `sierradb import`: JSON becomes events. What is stored already is not stored again, so an import that was interrupted is
-//! started again from the beginning.
+//! `sierradb import`: appends events from JSON to a running server.
 //!
-//! `source` brings the bytes, `unpack` makes text of them, `values` finds the JSON objects in it, `line` makes an event of
-//! each, and `gather` puts events that belong together into appends, and appends into batches.
+//! A reader thread prepares the next batch while the current one is stored. `source` reads the bytes, `unpack` decompresses
+//! and decodes them, `values` finds the JSON objects, `line` parses each into an event, and `gather` groups events into
+//! appends and appends into batches. The sibling module `settle` pipelines a batch to the server and retries it, and `verdict`
+//! interprets the replies.
+//!
+//! Invariants:
+//!
+//! - An import is idempotent, so an interrupted one is simply run again. Every event has an id: its own, or a hash of its text,
+//!   its position in the file and the source name. The server does not store an id twice.
+//! - Every append carries an expected version, so a retry cannot reorder the events of a stream.
+//! - Consecutive events with the same transaction id and partition key are one atomic append. A transaction that an input
+//!   error cuts short is not sent.
 
 mod fields;
 mod gather;
@@ -14,12 +23,12 @@ mod values;
 use std::io::Write;
 use std::time::Duration;
 
-use indicatif::{HumanCount, ProgressBar};
+use indicatif::HumanCount;
 use sierradb_io::{Io, TaskName};
 use tokio::sync::mpsc;
 
+use crate::cli::output::{FAILED, print_above};
 use crate::cli::tool::ImportArgs;
-use crate::cli::tool::args::FAILED;
 use crate::cli::tool::dump::progress;
 use crate::cli::tool::peer::PeerError;
 use crate::cli::tool::settle::{SettleError, Settler, Stored};
@@ -35,14 +44,14 @@ const TOLD_EVERY: Duration = Duration::from_secs(10);
 /// Batches that wait while one is stored.
 const BATCHES_AHEAD: usize = 1;
 
-/// Said where events were taken for those of an earlier import, since their lines have no ids.
+/// Printed if the file has events without ids, and some events were skipped as already stored.
 const ABOUT_MADE_IDS: &str = "\
-Events without event_id are known by the first event of the file, their line and its text. If these are others than \
-those from before, name the file with --source.";
+Events without event_id are identified by their text, their line number and the first event of the file. If the skipped \
+events are not duplicates, import the file with a new --source name.";
 
 const ABOUT_GOING_ON: &str = "\
-The same command goes on from there, and nothing is stored twice. A line that is wrong can be mended or left empty; the \
-lines behind it must keep their numbers.";
+Run the same command again to resume; no event is stored twice. You can correct an invalid line or leave it empty, but the \
+lines after it must keep their line numbers.";
 
 /// Why the import ended early.
 #[derive(Debug, thiserror::Error)]
@@ -53,7 +62,7 @@ enum ImportError {
     Settle(#[from] SettleError),
     #[error(transparent)]
     Peer(#[from] PeerError),
-    #[error("reading ended for no reason: this is a bug")]
+    #[error("the input reader stopped unexpectedly; this is a bug")]
     NoEnd,
 }
 
@@ -92,7 +101,7 @@ pub async fn run_import(io: &Io, args: &ImportArgs) -> std::io::Result<u8> {
 fn summary(Stored { new, before }: Stored) -> String {
     let what = if new + before == 1 { "event is" } else { "events are" };
     let [all, new, before] = [new + before, new, before].map(HumanCount);
-    format!("{all} {what} stored: {new} new, {before} from before")
+    format!("{all} {what} stored: {new} new, {before} already present")
 }
 
 async fn import(io: &Io, args: &ImportArgs, outcome: &mut Outcome) -> Result<(), ImportError> {
@@ -108,22 +117,17 @@ async fn import(io: &Io, args: &ImportArgs, outcome: &mut Outcome) -> Result<(),
     loop {
         let batch = batches.recv().await.ok_or(ImportError::NoEnd)??;
         outcome.has_made_ids |= batch.has_made_ids;
-        let settled = settler.settle(batch.appends, &|text| tell(&bar, text)).await;
+        let settled = settler.settle(batch.appends, &|text| print_above(&bar, text)).await;
         outcome.stored = Some(settler.stored);
         settled?;
         bar.set_position(batch.position);
         if bar.is_hidden() && io.clock().now().since(told) >= TOLD_EVERY {
             told = io.clock().now();
-            tell(&bar, &format!("so far, {}", summary(settler.stored)));
+            print_above(&bar, &format!("so far, {}", summary(settler.stored)));
         }
         if batch.is_last {
             bar.finish_and_clear();
             return Ok(());
         }
     }
-}
-
-/// Says why it takes longer. If stderr takes no more, the import goes on all the same.
-fn tell(bar: &ProgressBar, text: &str) {
-    bar.suspend(|| writeln!(std::io::stderr(), "{text}").unwrap_or_default());
 }

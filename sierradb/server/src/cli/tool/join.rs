@@ -1,4 +1,4 @@
-//! A new node asks any node of a cluster for its place, on the client port: so it needs a login there.
+//! Asks an existing node to admit a new node to its cluster. The request goes to the client port, so it may need a login.
 
 use std::net::SocketAddr;
 
@@ -25,7 +25,7 @@ pub(crate) struct Host<'a> {
 
 /// What a host says of its cluster.
 pub(crate) struct Preview {
-    /// That of a stand-in for some member.
+    /// The welcome that a replacement for an existing member would get.
     pub(crate) welcome: Welcome,
     pub(crate) name: Option<String>,
     /// False only if all members are known to be up.
@@ -43,10 +43,10 @@ impl From<PeerError> for NotJoined {
     fn from(error: PeerError) -> Self {
         let cause = match &error {
             PeerError::PasswordMissing { .. } | PeerError::PasswordWrong { .. } => {
-                "it needs a login: set cluster.join_password, and cluster.join_user unless the user is default".to_owned()
+                "the node requires a valid login: set cluster.join_password, and cluster.join_user for a user other than default".to_owned()
             }
-            PeerError::Unreachable { .. } | PeerError::Broken { .. } => {
-                format!("{error}; cluster.join is the client address of a node")
+            PeerError::Unreachable { .. } | PeerError::Broken { .. } | PeerError::Silent { .. } => {
+                format!("{error}; cluster.join must be the client address of a running node")
             }
             _ => error.to_string(),
         };
@@ -122,7 +122,7 @@ pub(crate) async fn is_open_to_anybody(io: &Io, address: &str) -> Option<bool> {
     match users.await {
         Ok(Value::Array(lines)) => Some(lines.iter().any(is_unlimited)),
         Err(error) if error.passes_by_itself() => None,
-        // Version 9d6349f has no users, and does not know the command.
+        // Release 0.4.0 has no users, and does not know the command.
         Err(PeerError::Refused { code, .. }) => Some(code != ErrorCode::NoPerm),
         Ok(_) | Err(_) => Some(false),
     }
@@ -130,7 +130,8 @@ pub(crate) async fn is_open_to_anybody(io: &Io, address: &str) -> Option<bool> {
 
 fn not_understood() -> NotJoined {
     NotJoined {
-        cause: "its reply is not understood: is it of another version?".to_owned(),
+        cause: "the node sent an unexpected reply; check that it runs a compatible version"
+            .to_owned(),
         may_pass: false,
     }
 }

@@ -1,4 +1,16 @@
-//! What the binary does as a client of a running server: `backup`, `dump`, `import`, `bench`, `ping` and `cluster`.
+//! The subcommands that are clients of a running server: `backup`, `dump`, `import`, `bench`, `ping` and `cluster`.
+//!
+//! `restore` is here because it shares its code with `backup`, and `join` because a new node asks for admission as a client.
+//!
+//! They use ordinary commands on the client port, so they can run on another machine, and users, permissions and TLS apply
+//! as for any client. [`ServerArgs`] holds the connection flags, and `peer` is the one RESP client that they all use, as
+//! does `debug-bundle`.
+//!
+//! Invariants:
+//!
+//! - These subcommands never send the password of the local configuration file to a server that is given with `--server`.
+//! - Every connection attempt and every reply has a timeout. A tool that retries gives up after 30 s without progress.
+//! - The server may run an older release, so a tool must tolerate missing reply fields and unknown commands.
 
 mod args;
 mod backup;
@@ -20,5 +32,6 @@ pub use cluster::{ClusterAction, ClusterArgs, NodeArgs, run_cluster};
 pub use dump::run_dump_events;
 pub use import::run_import;
 pub(crate) use join::{Host, NotJoined, Preview, is_open_to_anybody};
+pub(super) use peer::{Peer, PeerError};
 pub use ping::run_ping;
 pub use time::parse_time;

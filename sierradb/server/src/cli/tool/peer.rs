@@ -1,4 +1,4 @@
-//! A connection to a server, as any client has one: requests out, replies in.
+//! The RESP client of all subcommands: connects, sets up TLS, logs in, pipelines requests and reads the replies.
 
 use std::time::Duration;
 
@@ -19,46 +19,40 @@ use crate::users::DEFAULT_USER;
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The cause that is given when [`REPLY_TIMEOUT`] has passed.
-const NO_REPLY: &str = "no reply within 30 s";
-
 /// Requests that are sent before the first reply is awaited.
 const ASKED_AT_ONCE: usize = 1_000;
 
 /// Why a server did not do what it was asked.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(super) enum PeerError {
-    #[error("no server answers at {address}: {cause}")]
+pub(in crate::cli) enum PeerError {
+    #[error("failed to connect to {address}: {cause}")]
     Unreachable { address: String, cause: String },
-    #[error("the connection to {address} broke: {cause}")]
+    #[error("the connection to {address} failed: {cause}")]
     Broken { address: String, cause: String },
-    #[error("{address} wants a password: give it with --password, or as SIERRA_AUTH_PASSWORD")]
+    #[error("no reply from {address} within {} s", timeout.as_secs())]
+    Silent { address: String, timeout: Duration },
+    #[error("{address} requires a password: use --password or set SIERRA_AUTH_PASSWORD")]
     PasswordMissing { address: String },
     #[error(
-        "{address} does not take this password: that of the server is in its settings, as auth.password; other users need --user"
+        "{address} rejected the user name or password: the default user's password is the server's auth.password; for another user, add --user"
     )]
     PasswordWrong { address: String },
-    #[error("no TLS with {address}: {cause}")]
+    #[error("failed to set up TLS with {address}: {cause}")]
     Tls { address: String, cause: String },
     #[error("{code} {text}")]
     Refused { code: ErrorCode, text: String },
 }
 
 impl PeerError {
-    /// The server at `address` has not replied within [`REPLY_TIMEOUT`].
-    pub(super) fn silence_of(address: &str) -> Self {
-        Self::Broken { address: address.to_owned(), cause: NO_REPLY.to_owned() }
-    }
-
     /// Whether the server has had all of [`REPLY_TIMEOUT`] already, so that a tool should not wait for it again.
     pub(super) fn is_silence(&self) -> bool {
-        matches!(self, Self::Broken { cause, .. } if cause == NO_REPLY)
+        matches!(self, Self::Silent { .. })
     }
 
     /// Whether it may be gone in a moment.
     pub(super) fn passes_by_itself(&self) -> bool {
         match self {
-            Self::Unreachable { .. } | Self::Broken { .. } => true,
+            Self::Unreachable { .. } | Self::Broken { .. } | Self::Silent { .. } => true,
             Self::PasswordMissing { .. } | Self::PasswordWrong { .. } | Self::Tls { .. } => false,
             Self::Refused { code, .. } => {
                 matches!(code, ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout)
@@ -68,26 +62,38 @@ impl PeerError {
 }
 
 /// The connection.
-pub(super) struct Peer {
+pub(in crate::cli) struct Peer {
     io: Io,
     stream: Box<dyn Stream>,
     address: String,
     requests: BytesMut,
     replies: BytesMut,
+    reply_timeout: Duration,
+    max_reply_bytes: usize,
     /// How many partitions the database has.
     pub(super) partitions: u16,
 }
 
 impl Peer {
-    /// Connects and logs in.
+    /// Connects and logs in. Each reply may take [`REPLY_TIMEOUT`] and have any size.
     pub(super) async fn connect(io: &Io, server: &ServerArgs) -> Result<Self, PeerError> {
+        Self::connect_with_limits(io, server, REPLY_TIMEOUT, usize::MAX).await
+    }
+
+    /// Connects and logs in. The limits apply to each reply, including that to the login.
+    pub(in crate::cli) async fn connect_with_limits(
+        io: &Io,
+        server: &ServerArgs,
+        reply_timeout: Duration,
+        max_reply_bytes: usize,
+    ) -> Result<Self, PeerError> {
         let address = server.address().to_owned();
         let unreachable =
             |cause: String| PeerError::Unreachable { address: address.clone(), cause };
         let (host, port) =
             split_address(&address).ok_or_else(|| unreachable("expected host:port".to_owned()))?;
         let stream = io.timeout(CONNECT_TIMEOUT, io.net().connect(host, port)).await;
-        let stream = stream.ok_or_else(|| unreachable("it takes too long".to_owned()))?;
+        let stream = stream.ok_or_else(|| unreachable("timed out".to_owned()))?;
         let mut stream = stream.map_err(|error| unreachable(error.kind.to_string()))?;
         stream.set_nodelay(true);
         if server.cacert.is_some() {
@@ -99,13 +105,22 @@ impl Peer {
                 Some(Err(error)) => return Err(unreachable(error.to_string())),
                 None => {
                     return Err(unreachable(
-                        "it does not answer TLS: has it a certificate?".to_owned(),
+                        "the TLS handshake timed out; check that the server has TLS enabled"
+                            .to_owned(),
                     ));
                 }
             };
         }
-        let (requests, replies) = (BytesMut::new(), BytesMut::new());
-        let mut peer = Self { io: io.clone(), stream, address, requests, replies, partitions: 0 };
+        let mut peer = Self {
+            io: io.clone(),
+            stream,
+            address,
+            requests: BytesMut::new(),
+            replies: BytesMut::new(),
+            reply_timeout,
+            max_reply_bytes,
+            partitions: 0,
+        };
         let mut hello = vec!["HELLO", "3"];
         let user = server.user.as_deref().filter(|user| *user != DEFAULT_USER);
         if user.is_some() || server.password.is_some() {
@@ -124,7 +139,7 @@ impl Peer {
         })?;
         peer.partitions = match HelloReply::read(&hello) {
             Ok(hello) => hello.num_partitions,
-            Err(_) => return Err(peer.broken("it is no SierraDB")),
+            Err(_) => return Err(peer.broken("the server is not SierraDB")),
         };
         Ok(peer)
     }
@@ -145,16 +160,16 @@ impl Peer {
 
     /// Sends what is queued, and returns the next reply; a refusal is an error.
     pub(super) async fn answer(&mut self) -> Result<Value, PeerError> {
-        let io = self.io.clone();
-        match io.timeout(REPLY_TIMEOUT, self.next()).await {
+        let (io, timeout) = (self.io.clone(), self.reply_timeout);
+        match io.timeout(timeout, self.next()).await {
             Some(Ok(Value::Error { code, text })) => Err(PeerError::Refused { code, text }),
             Some(answer) => answer,
-            None => Err(PeerError::silence_of(&self.address)),
+            None => Err(PeerError::Silent { address: self.address.clone(), timeout }),
         }
     }
 
     /// Sends one request, and returns its reply.
-    pub(super) async fn ask(&mut self, command: &Command) -> Result<Value, PeerError> {
+    pub(in crate::cli) async fn ask(&mut self, command: &Command) -> Result<Value, PeerError> {
         self.queue(command);
         self.answer().await
     }
@@ -181,7 +196,11 @@ impl Peer {
         loop {
             match decode_bytes_mut(&mut self.replies) {
                 Ok(Some((frame, ..))) => {
-                    return value(frame).ok_or_else(|| self.broken("a reply of an unknown type"));
+                    return value(frame)
+                        .ok_or_else(|| self.broken("received a reply of an unknown type"));
+                }
+                Ok(None) if self.replies.len() > self.max_reply_bytes => {
+                    return Err(self.broken("the reply is too large"));
                 }
                 Ok(None) => {}
                 Err(error) => return Err(self.broken(&error.to_string())),

@@ -1,4 +1,4 @@
-//! `sierradb ping`: whether a server can be worked with, for health checks.
+//! `sierradb ping`: a readiness or liveness check, for scripts and container health checks.
 
 use std::io::Write;
 use std::time::Duration;
@@ -8,8 +8,8 @@ use sierradb_io::Io;
 use sierradb_protocol::{Command, ErrorCode, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::cli::output::fail;
 use crate::cli::tool::PingArgs;
-use crate::cli::tool::args::FAILED;
 use crate::cli::tool::peer::{Peer, PeerError};
 use crate::config::split_address;
 
@@ -32,13 +32,11 @@ enum Health {
 /// If stdout or stderr takes no more.
 pub async fn run_ping(io: &Io, args: &PingArgs) -> std::io::Result<u8> {
     let health = io.timeout(Duration::from_secs(args.timeout), check(io, args)).await;
-    let late = || format!("no answer from {} in {} s", args.server.address(), args.timeout);
+    let late = || format!("no reply from {} within {} s", args.server.address(), args.timeout);
     match health.unwrap_or_else(|| Health::Bad(late())) {
         Health::Good => {}
         Health::Limited(warning) => writeln!(std::io::stderr(), "warning: {warning}")?,
-        Health::Bad(cause) => {
-            return writeln!(std::io::stderr(), "error: {cause}").map(|()| FAILED);
-        }
+        Health::Bad(cause) => return fail(cause),
     }
     writeln!(std::io::stdout(), "PONG").map(|()| 0)
 }
@@ -64,7 +62,7 @@ async fn check(io: &Io, args: &PingArgs) -> Health {
             Health::Bad(format!("failed to get http://{address}/readyz: {cause}"))
         }),
         None => Health::Limited(
-            "the server answers, but whether it takes appends was not checked: that needs a login, or http.address in its settings"
+            "the server responds, but was not checked for accepting appends: that needs a login, or http.address in its settings"
                 .to_owned(),
         ),
     }
@@ -88,11 +86,12 @@ fn judge_info(info: &str) -> Health {
     let value =
         |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let number = |name: &str| value(name).and_then(|text| text.trim().parse::<u64>().ok());
-    let cause = value("append_refusing_cause").unwrap_or("it does not say why");
+    let cause = value("append_refusing_cause").unwrap_or("the server gives no reason");
     match (number("append_refusing_buckets"), number("buckets")) {
-        // Version 9d6349f lacks the field.
+        // Release 0.4.0 lacks the field.
         (None, _) => Health::Limited(
-            "the server answers, but its version does not say whether it takes appends".to_owned(),
+            "the server responds, but its version does not report whether it accepts appends"
+                .to_owned(),
         ),
         (Some(0), _) => Health::Good,
         (Some(refusing), Some(all)) if refusing < all => {

@@ -1,10 +1,11 @@
-//! Sees a batch of appends through: many are under way at a time, each is stored once, and those of a stream in their order.
+//! Stores one batch of an import: pipelines its appends, stores each exactly once, and keeps the order within each stream.
 //!
-//! Each append says which version its stream must have: by its line, or by asking the stream and counting on. So an append that is refused for a moment is never overtaken by the one behind it, which is refused too. What
-//! is refused is sent again in rounds, in the order of the file, until the first of it can never succeed. Then everything
-//! before that one is stored, and behind it perhaps appends to other streams.
+//! Each append carries an expected version, taken from its line or counted on from the stream's current version. If the server
+//! rejects one temporarily, it therefore also rejects the later appends to that stream. Rejected appends are retried in rounds,
+//! in file order, until all are stored or the first one fails permanently. In that case everything before it is stored, and
+//! later appends to other streams may be.
 //!
-//! Ids make this safe: an append that is stored already gets its first answer again.
+//! Event ids make retries safe: for an append that is already stored, the server repeats its original reply.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -99,7 +100,7 @@ impl<'a> Settler<'a> {
                     return Err(error.into());
                 }
                 if idle_rounds <= 1 {
-                    tell(&format!("{error}; trying again"));
+                    tell(&format!("{error}; retrying"));
                 }
                 self.io.sleep(Duration::from_secs(1)).await;
             }

@@ -1,4 +1,4 @@
-//! Times as people type them: ISO 8601, or milliseconds since 1970. A text is used whole, or refused with the cause.
+//! Parses times in flags and imports: ISO 8601, or milliseconds since 1970. Ambiguous or partly valid input is an error.
 
 use sierradb_protocol::limits::TIMESTAMP_MAX_MS;
 use time::format_description::well_known::Iso8601;
@@ -10,7 +10,7 @@ const SURELY_SECONDS: std::ops::Range<u64> = 100_000_000..100_000_000_000;
 /// Digits that begin with one of these years may be a date without separators.
 const LIKELY_YEARS: std::ops::RangeInclusive<u16> = 1970..=2099;
 
-const EXPECTED: &str = "expected a time as 2024-10-18T10:30:00Z, or milliseconds since 1970";
+const EXPECTED: &str = "expected a time such as 2024-10-18T10:30:00Z, or milliseconds since 1970";
 
 /// Milliseconds since 1970. A time without a zone is UTC, and a date without a time is the start of that day.
 ///
@@ -27,7 +27,9 @@ pub fn parse_time(text: &str) -> Result<u64, String> {
         return not_seconds(text.parse().map_err(|_| EXPECTED)?);
     }
     let millis = parse_iso(&text)?.unix_timestamp_nanos().div_euclid(1_000_000);
-    u64::try_from(millis).map_err(|_| "times begin in 1970".to_owned()).and_then(in_range)
+    u64::try_from(millis)
+        .map_err(|_| "times before 1970 are not supported".to_owned())
+        .and_then(in_range)
 }
 
 /// As [`parse_time`] takes it.
@@ -48,7 +50,7 @@ fn parse_iso(text: &str) -> Result<OffsetDateTime, String> {
         let parts: Vec<_> = date.split('-').map(str::len).collect();
         let has_digits_only = date.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
         match has_digits_only && parts == [4, 2, 2] {
-            true => format!("there is no day {date}; the order is year, month, day"),
+            true => format!("{date} is not a valid date; the order is year, month, day"),
             false => EXPECTED.to_owned(),
         }
     })?;
@@ -60,12 +62,13 @@ fn parse_iso(text: &str) -> Result<OffsetDateTime, String> {
         [offset] if offset.starts_with(['+', '-']) && !clock.is_empty() => offset,
         _ => {
             return Err(format!(
-                "'{}' is not understood: write the time with 24 hours, followed by Z for UTC or by an offset such as +02:00",
+                "'{}' is not a supported time zone: use the 24-hour clock, followed by Z for UTC or by an offset such as +02:00",
                 zone.trim()
             ));
         }
     };
-    let wrong_clock = || format!("'{clock}' is no time of day: write it as 09:30 or 23:59:59");
+    let wrong_clock =
+        || format!("'{clock}' is not a valid time of day: write it as 09:30 or 23:59:59");
     let start = day.midnight();
     let time = match clock {
         "" if text.ends_with('T') && zone.is_empty() => return Err(wrong_clock()),
@@ -84,7 +87,7 @@ fn parse_iso(text: &str) -> Result<OffsetDateTime, String> {
     };
     let zone = OffsetDateTime::parse(&format!("1970-01-01T00:00{offset}"), format)
         .or_else(|_| OffsetDateTime::parse(&format!("19700101T0000{offset}"), format))
-        .map_err(|_| format!("'{offset}' is no offset from UTC: write it as +02:00"))?;
+        .map_err(|_| format!("'{offset}' is not a valid UTC offset: write it as +02:00"))?;
     Ok(time.assume_offset(zone.offset()))
 }
 
@@ -108,7 +111,7 @@ fn as_date(digits: &str) -> Option<String> {
 pub(super) fn not_seconds(number: u64) -> Result<u64, String> {
     if SURELY_SECONDS.contains(&number) {
         return Err(format!(
-            "{number} looks like seconds since 1970, and milliseconds are expected: {number}000"
+            "{number} looks like seconds since 1970, but milliseconds are expected: {number}000"
         ));
     }
     in_range(number)
@@ -117,7 +120,7 @@ pub(super) fn not_seconds(number: u64) -> Result<u64, String> {
 fn in_range(millis: u64) -> Result<u64, String> {
     if millis > TIMESTAMP_MAX_MS {
         return Err(format!(
-            "{millis} is no time in milliseconds since 1970: {TIMESTAMP_MAX_MS} is the last one"
+            "{millis} is too large for milliseconds since 1970: the maximum is {TIMESTAMP_MAX_MS}"
         ));
     }
     Ok(millis)
@@ -163,17 +166,17 @@ mod tests {
             ("20241018", "write the date as 2024-10-18"),
             ("2024", "write the date as 2024-01-01"),
             ("202410181030", "write the date as 2024-10-18T10:30:00Z"),
-            ("2024-10-18T25:00", "'25:00' is no time of day"),
-            ("2024-10-18T24:00:00Z", "'24:00:00' is no time of day"),
-            ("2024-10-18 10:61", "'10:61' is no time of day"),
-            ("2024-10-18 10.30", "'10.30' is no time of day"),
-            ("2024-10-18 10:30.15", "'10:30.15' is no time of day"),
-            ("2024-10-18T", "is no time of day"),
-            ("2024-10-18 10:30 pm", "'PM' is not understood"),
-            ("2024-10-18 10:30 CEST", "'CEST' is not understood"),
-            ("2024-10-18T10:30+99:00", "'+99:00' is no offset"),
+            ("2024-10-18T25:00", "'25:00' is not a valid time of day"),
+            ("2024-10-18T24:00:00Z", "'24:00:00' is not a valid time of day"),
+            ("2024-10-18 10:61", "'10:61' is not a valid time of day"),
+            ("2024-10-18 10.30", "'10.30' is not a valid time of day"),
+            ("2024-10-18 10:30.15", "'10:30.15' is not a valid time of day"),
+            ("2024-10-18T", "is not a valid time of day"),
+            ("2024-10-18 10:30 pm", "'PM' is not a supported time zone"),
+            ("2024-10-18 10:30 CEST", "'CEST' is not a supported time zone"),
+            ("2024-10-18T10:30+99:00", "'+99:00' is not a valid UTC offset"),
             ("2024-18-10", "the order is year, month, day"),
-            ("2024-02-30", "there is no day 2024-02-30"),
+            ("2024-02-30", "2024-02-30 is not a valid date"),
             ("+5", "expected a time"),
             ("1729247400.5", "expected a time"),
         ] {
@@ -186,7 +189,7 @@ mod tests {
     fn seconds_and_what_is_no_time_are_refused() {
         let refused = |text: &str| parse_time(text).unwrap_err();
         assert!(refused("1729247400").ends_with("expected: 1729247400000"));
-        assert!(refused("1729247400000000").contains("no time in milliseconds"));
+        assert!(refused("1729247400000000").contains("too large for milliseconds"));
         for text in ["", "yesterday", "18.10.2024", "-5", "2024-13-01", "1960-01-01T00:00:00Z"] {
             assert!(parse_time(text).is_err(), "{text}");
         }

@@ -1,4 +1,4 @@
-//! What `import` expects of a stream, and what it makes of the answers.
+//! Chooses the expected versions for the appends of `import`, and decides from each reply whether to retry.
 
 use std::collections::BTreeMap;
 
@@ -118,7 +118,7 @@ impl Versions {
         let answer = answer.map_err(Trouble::Refused)?;
         let (place, versions) = placed(append, &answer).map_err(|error| Trouble::Other {
             line: append.line(),
-            cause: format!("the server sent what is no answer to an append: {error}"),
+            cause: format!("the server sent an unexpected reply to an append: {error}"),
         })?;
         for (line, version) in append.lines.iter().zip(versions) {
             if let Some(expected) = self.of(line)
@@ -143,7 +143,9 @@ impl Versions {
                 continue;
             };
             if let Some(field) = difference(line, &event) {
-                let cause = format!("another event has its event_id: its {field} differs");
+                let cause = format!(
+                    "an event with the same event_id but a different {field} is already stored"
+                );
                 return Err(Trouble::Other { line: line.number, cause });
             }
             if let Some(expected) = self.of(line)
@@ -172,8 +174,8 @@ impl Versions {
                     return Verdict::AtOnce(Some(error));
                 }
                 let cause = format!(
-                    "{error}; if the file has only a part of its streams, or they have other events already, \
-                     --renumber gives its events the next versions"
+                    "{error}; if the file has only part of a stream, or the stream already has other events, use \
+                     --renumber to append at the end of the stream"
                 );
                 Verdict::Misplaced { line, cause }
             }
@@ -195,8 +197,8 @@ fn placed(append: &Append, answer: &Value) -> Result<((PartitionId, u64), Vec<u6
 fn other_version(line: &Line, expected: u64, found: u64) -> Trouble {
     let stream = line.event.stream_id.as_str();
     let cause = format!(
-        "the event is stored already, as version {found} of stream {stream}, not as {expected}; --renumber \
-         leaves it as it is"
+        "the event is already stored as version {found} of stream {stream}, not as version {expected}; use \
+         --renumber to accept the stored version"
     );
     Trouble::Other { line: line.number, cause }
 }

@@ -1,11 +1,12 @@
-//! Shows how far a backup, a check or a restore is: as a bar on a terminal, and otherwise as a line every few seconds.
+//! Shows the progress of a backup, a check or a restore: as a bar on a terminal, and otherwise as a line every few seconds.
 
-use std::io::Write;
 use std::time::Duration;
 
-use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar, ProgressStyle};
+use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
 use sierradb::backup::Report;
 use sierradb_io::{Io, Mono};
+
+use crate::cli::output::{print_above, progress_bar};
 
 /// Without a terminal, the first line comes after this time, so that short runs print none.
 const FIRST_LINE_AFTER: Duration = Duration::from_secs(1);
@@ -31,9 +32,7 @@ struct Reading {
 
 impl<'a> Meter<'a> {
     pub(super) fn new(io: &'a Io) -> Self {
-        let style = ProgressStyle::with_template("{bar:20} {wide_msg}");
-        let bar = ProgressBar::new(100)
-            .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+        let bar = progress_bar(100, "{bar:20} {wide_msg}");
         let now = io.clock().now();
         Self { io, bar, stage: ("", now, now), next_line_at: now + FIRST_LINE_AFTER }
     }
@@ -41,7 +40,7 @@ impl<'a> Meter<'a> {
     /// A function that prints a line above the bar.
     pub(super) fn printer(&self) -> impl Fn(&str) + Sync + use<> {
         let bar = self.bar.clone();
-        move |text| print(&bar, text)
+        move |text| print_above(&bar, text)
     }
 
     pub(super) fn show(&mut self, report: Report) {
@@ -60,7 +59,7 @@ impl<'a> Meter<'a> {
                 format!("resuming an interrupted run, which has copied {} events", HumanCount(events))
             }
             Report::Repaired(fault) => format!(
-                "warning: repaired corruption in the backup from the server, check its disk: {fault}"
+                "warning: repaired corruption in the backup with data from the server; check the backup's disk: {fault}"
             ),
             Report::SpareCatalogUsed(fault) => format!(
                 "warning: {fault}; using its spare copy, which may lack the newest snapshots"
@@ -72,7 +71,7 @@ impl<'a> Meter<'a> {
             }
             _ => return,
         };
-        print(&self.bar, &text);
+        print_above(&self.bar, &text);
     }
 
     fn update(&mut self, reading: &Reading) {
@@ -85,7 +84,7 @@ impl<'a> Meter<'a> {
             self.bar.set_position(reading.percent());
         } else if now >= self.next_line_at {
             self.next_line_at = now + LINE_INTERVAL;
-            print(&self.bar, &reading.text(now.since(began)));
+            print_above(&self.bar, &reading.text(now.since(began)));
         }
     }
 }
@@ -111,11 +110,6 @@ impl Reading {
         };
         format!("{}: {}, {} %, {left} left", self.stage, HumanBytes(self.bytes), self.percent())
     }
-}
-
-fn print(bar: &ProgressBar, text: &str) {
-    // The work goes on even if stderr is closed.
-    bar.suspend(|| writeln!(std::io::stderr(), "{text}").unwrap_or_default());
 }
 
 #[cfg(test)]

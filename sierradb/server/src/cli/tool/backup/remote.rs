@@ -1,11 +1,12 @@
-//! A server as the origin of a backup.
+//! Reads snapshots and log frames for a backup from a server, with `EBACKUP`.
 
 use std::time::Duration;
 
 use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
 use sierradb_io::Io;
 use sierradb_protocol::command::EBackup;
-use sierradb_protocol::{Command, ErrorCode, Refusal, Value};
+use sierradb_protocol::reply::{Fields, ReplyError};
+use sierradb_protocol::{Command, ErrorCode, Value};
 
 use crate::cli::tool::ServerArgs;
 use crate::cli::tool::peer::{Peer, PeerError, REPLY_TIMEOUT};
@@ -51,7 +52,8 @@ impl<'a> Remote<'a> {
         };
         let reply = io.timeout(REPLY_TIMEOUT, attempts).await;
         reply.unwrap_or_else(|| {
-            Err(last_error.unwrap_or_else(|| PeerError::silence_of(self.server.address())))
+            let address = self.server.address().to_owned();
+            Err(last_error.unwrap_or(PeerError::Silent { address, timeout: REPLY_TIMEOUT }))
         })
     }
 
@@ -70,7 +72,7 @@ impl<'a> Remote<'a> {
 
 impl Origin for Remote<'_> {
     async fn moment(&mut self) -> Result<Moment, BackupError> {
-        moment_of(&self.ask(EBackup::Moment).await.map_err(failed)?).ok_or_else(senseless)
+        moment_of(&self.ask(EBackup::Moment).await.map_err(failed)?).map_err(|_| senseless())
     }
 
     async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
@@ -86,37 +88,29 @@ impl Origin for Remote<'_> {
         };
         let Value::Array(parts) = reply else { return Err(senseless()) };
         let [segment, Value::Bulk(bytes)] = parts.as_slice() else { return Err(senseless()) };
-        Ok(Frames { segment: number(segment).ok_or_else(senseless)?, bytes: bytes.clone() })
+        Ok(Frames { segment: segment.number().map_err(|_| senseless())?, bytes: bytes.clone() })
     }
 }
 
-fn moment_of(reply: &Value) -> Option<Moment> {
-    let Value::Map(entries) = reply else { return None };
-    let get = |name: &str| {
-        entries
+fn moment_of(reply: &Value) -> Result<Moment, ReplyError> {
+    let fields = Fields::of(reply)?;
+    Ok(Moment {
+        database: fields.get("database")?.uuid()?,
+        partition_count: fields.get("partition_count")?.number()?,
+        segment_size_bytes: fields.get("segment_size_bytes")?.number()?,
+        max_transaction_bytes: fields.get("max_transaction_bytes")?.number()?,
+        time_ms: fields.get("time")?.number()?,
+        events: fields
+            .get("events")?
+            .items()?
             .iter()
-            .find(|(key, _)| matches!(key, Value::Bulk(key) if key == name))
-            .map(|(_, value)| value)
-    };
-    let (Value::Bulk(database), Value::Array(events)) = (get("database")?, get("events")?) else {
-        return None;
-    };
-    Some(Moment {
-        database: uuid::Uuid::try_parse_ascii(database).ok()?,
-        partition_count: number(get("partition_count")?)?.try_into().ok()?,
-        segment_size_bytes: number(get("segment_size_bytes")?)?,
-        max_transaction_bytes: number(get("max_transaction_bytes")?)?,
-        time_ms: number(get("time")?)?,
-        events: events.iter().map(number).collect::<Option<_>>()?,
+            .map(Value::number)
+            .collect::<Result<_, _>>()?,
     })
 }
 
-fn number(value: &Value) -> Option<u64> {
-    if let Value::Integer(number) = value { u64::try_from(*number).ok() } else { None }
-}
-
 fn senseless() -> BackupError {
-    BackupError::Origin("the server's reply to EBACKUP is not understood".into())
+    BackupError::Origin("the server sent an unexpected reply to EBACKUP".into())
 }
 
 fn failed(error: PeerError) -> BackupError {
@@ -124,7 +118,7 @@ fn failed(error: PeerError) -> BackupError {
         PeerError::Refused { code: ErrorCode::Err, text }
             if text.starts_with("unknown command") =>
         {
-            "the server is of a version without backups: upgrade it first".into()
+            "the server's version does not support backups; upgrade the server first".into()
         }
         _ => error.into(),
     })
@@ -132,8 +126,8 @@ fn failed(error: PeerError) -> BackupError {
 
 fn is_worth_retrying(error: &PeerError) -> bool {
     match error {
-        // Each attempt has held up the appends of all nodes.
-        PeerError::Refused { text, .. } if *text == Refusal::NoMoment.to_string() => false,
+        // EBACKUP replies TRYAGAIN only if it could not take a snapshot. Each such attempt holds up the appends of all nodes.
+        PeerError::Refused { code: ErrorCode::TryAgain, .. } => false,
         error => error.passes_by_itself() && !error.is_silence(),
     }
 }

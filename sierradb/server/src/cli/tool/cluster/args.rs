@@ -7,31 +7,31 @@ use crate::cli::tool::ServerArgs;
 /// Arguments of `cluster`.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArgs {
-    /// What is to be done
+    /// The action to perform
     #[command(subcommand)]
     pub action: ClusterAction,
 }
 
-/// What `cluster` does.
+/// The subcommands of `cluster`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ClusterAction {
-    /// Show the nodes and the moves; fail if a bucket has no leader
+    /// Show the nodes and any replica moves; fails if a bucket has no leader
     Status(ServerArgs),
-    /// Wait until all nodes are up and caught up, and all buckets are where they should be
+    /// Wait until all nodes are up and caught up, and all replica moves have finished
     Wait(WaitArgs),
-    /// Check that every bucket keeps a caught-up majority without a node
+    /// Check that a node can be stopped safely: every bucket must keep a caught-up majority without it
     CanStop(CanStopArgs),
-    /// Move all replicas away from a node
+    /// Move all replicas off a node, but keep it in the cluster
     Drain(NodeArgs),
-    /// Move all replicas away from a node and forget it; it stops then
+    /// Move all replicas off a node and remove it from the cluster; the node then shuts down
     Remove(NodeArgs),
-    /// Give a node that was drained its share again
+    /// Undo a drain: give the node its share of the replicas again
     Keep(NodeArgs),
-    /// Let the empty directory that waits under a node's number take its place
+    /// Replace a node that lost its data; first start it with an empty data directory
     Replace(NodeArgs),
-    /// Let all replicas stay where they are
+    /// Pause replica moves
     Pause(ServerArgs),
-    /// Let replicas move again
+    /// Resume replica moves
     Resume(ServerArgs),
 }
 
@@ -41,7 +41,7 @@ pub struct WaitArgs {
     /// Give up after this long without progress
     #[arg(short, long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub timeout: u64,
-    /// Which server is asked
+    /// The server to connect to
     #[command(flatten)]
     pub server: ServerArgs,
 }
@@ -49,10 +49,10 @@ pub struct WaitArgs {
 /// Arguments of `cluster can-stop`.
 #[derive(Debug, Clone, Args)]
 pub struct CanStopArgs {
-    /// The number of the node, from 0
+    /// Node number, as listed by `sierradb cluster status`
     #[arg(value_name = "NODE")]
     pub node: u16,
-    /// Which server is asked
+    /// The server to connect to
     #[command(flatten)]
     pub server: ServerArgs,
 }
@@ -60,19 +60,19 @@ pub struct CanStopArgs {
 /// Arguments of the subcommands that change one node.
 #[derive(Debug, Clone, Args)]
 pub struct NodeArgs {
-    /// The number of the node, from 0
+    /// Node number, as listed by `sierradb cluster status`
     #[arg(value_name = "NODE")]
     pub node: u16,
-    /// Do not wait until the buckets have moved
+    /// Return at once, without waiting for the replicas to move
     #[arg(long)]
     pub no_wait: bool,
-    /// How long it waits, and which server is asked
+    /// The timeout and the server to connect to
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
 impl ClusterAction {
-    /// Which server is asked.
+    /// The server to connect to.
     pub(crate) fn server(&mut self) -> &mut ServerArgs {
         match self {
             Self::Status(it) | Self::Pause(it) | Self::Resume(it) => it,

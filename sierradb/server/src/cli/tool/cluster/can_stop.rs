@@ -1,4 +1,4 @@
-//! `sierradb cluster can-stop`: whether every bucket goes on taking appends without a node.
+//! `sierradb cluster can-stop`: checks that every bucket still accepts appends without a given node.
 
 use super::error::Failure;
 use super::view::{Bucket, View, Voter};
@@ -14,7 +14,9 @@ pub(super) fn judge(view: &View, node: u64) -> Result<(), Failure> {
         return Err(Failure::NoSuchNode { node, flags: view.flags.clone() });
     }
     if view.is_single {
-        return needed("it is a single server, and no other one serves its clients".to_owned());
+        return needed(
+            "it is a single-node server, so no other node can serve its clients".to_owned(),
+        );
     }
     // Without a leader, the list of a bucket's voters may be out of date.
     if let Some(outage) = view.outages().into_iter().next() {
@@ -24,7 +26,7 @@ pub(super) fn judge(view: &View, node: u64) -> Result<(), Failure> {
     if let Some(running) = view.moves.iter().find(|it| it.is_running()) {
         let (bucket, flags) = (running.bucket, &view.flags);
         return needed(format!(
-            "bucket {bucket} is changing its replicas. `sierradb cluster wait{flags}` waits for the end of that"
+            "bucket {bucket} is changing its replicas. Run `sierradb cluster wait{flags}` first"
         ));
     }
     let is_missing = |it: &Voter| !view.is_up(it.node) || it.is_caught_up == Some(false);

@@ -9,15 +9,19 @@ pub(super) enum Failure {
     Output(#[from] std::io::Error),
     #[error(transparent)]
     Peer(#[from] PeerError),
-    #[error("node {0} stops once it is removed: ask another one, with --server")]
+    #[error(
+        "node {0} shuts down when it is removed, so it cannot report the result: connect to another node with --server"
+    )]
     RemovesItself(u16),
     #[error("node {node} does not exist: `sierradb cluster status{flags}` lists the nodes")]
     NoSuchNode { node: u64, flags: String },
-    #[error("node {node} is now {state}: another command has changed it meanwhile")]
+    #[error(
+        "node {node} is now {state}: another command changed its state while this one was waiting"
+    )]
     Overridden { node: u64, state: String },
     #[error("moves are paused: `sierradb cluster resume{flags}` resumes them")]
     Paused { flags: String },
-    #[error("a move cannot go on: {0}")]
+    #[error("a replica move is blocked: {0}")]
     Blocked(String),
     #[error("gave up after {seconds} s without progress:\n  {}", obstacles.join("\n  "))]
     NoProgress { seconds: u64, obstacles: Vec<String> },
@@ -26,7 +30,7 @@ pub(super) enum Failure {
     #[error("node {node} cannot be stopped safely: {reason}")]
     Needed { node: u64, reason: String },
     #[error(
-        "cannot tell whether node {node} can be stopped safely: an earlier version does not report whether {voters} caught up. Ask a node that has been upgraded, or compare `commit` in ECLUSTER PARTITIONS on each node"
+        "cannot tell whether node {node} can be stopped safely: an earlier version does not report whether {voters} caught up. Connect to an upgraded node with --server, or compare `commit` in ECLUSTER PARTITIONS on each node"
     )]
     CannotTell { node: u64, voters: String },
 }

@@ -1,4 +1,4 @@
-//! The states that subcommands wait for, and what keeps a cluster from them.
+//! The cluster states that subcommands wait for, and the obstacles to reaching them.
 
 use super::error::Failure;
 use super::moves::Move;
@@ -123,7 +123,7 @@ impl Goal {
             "draining" | "leaving" if has_replica => Some(format!("node {id} still has replicas")),
             "leaving" => Some(format!("node {id} is not removed yet")),
             _ if !node.is_up() => node.absence(&view.flags).filter(|_| is_needed),
-            "joining" | "gone" => Some(format!("node {id} has not been given its share yet")),
+            "joining" | "gone" => Some(format!("node {id} has not been assigned its replicas yet")),
             _ if behind.is_empty() => None,
             _ => Some(format!(
                 "node {id} is not caught up in {}",

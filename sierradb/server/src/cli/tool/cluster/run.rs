@@ -12,7 +12,7 @@ use super::goal::Goal;
 use super::view::View;
 use super::wait::wait;
 use super::{can_stop, status};
-use crate::cli::tool::args::FAILED;
+use crate::cli::output::fail;
 use crate::cli::tool::peer::{Peer, PeerError};
 
 /// Returns the exit code: 0 if the state that was asked for holds, 3 if it does not.
@@ -23,7 +23,7 @@ pub async fn run_cluster(io: &Io, args: &ClusterArgs) -> std::io::Result<u8> {
     match act(io, args.action.clone()).await {
         Ok(()) => Ok(0),
         Err(Failure::Output(error)) => Err(error),
-        Err(error) => writeln!(std::io::stderr(), "error: {error}").map(|()| FAILED),
+        Err(error) => fail(error),
     }
 }
 

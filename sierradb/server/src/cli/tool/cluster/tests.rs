@@ -1,4 +1,4 @@
-//! The judgements of the tool, on views that are hard to bring about with real processes.
+//! Tests of the tool's decisions, on cluster states that are hard to produce with real processes.
 
 use super::can_stop;
 use super::error::Failure;
@@ -73,7 +73,7 @@ fn waiting_names_joiners_that_never_connect_and_voters_that_are_behind() {
     let lines = Goal::Settled.obstacles(&view).unwrap().lines();
     assert_eq!(lines.len(), 2, "a drained node may be down: {lines:?}");
     assert_eq!(lines[0], "node 1 is not caught up in bucket 0");
-    assert!(lines[1].starts_with("node 3 got a number but has never connected"));
+    assert!(lines[1].starts_with("node 3 began to join but has never connected"));
     for goal in [Goal::Drained(4), Goal::Kept(0), Goal::Removed(9)] {
         assert_eq!(goal.obstacles(&view).unwrap().len(), 0, "{goal:?} is not about those nodes");
     }
@@ -85,7 +85,7 @@ fn a_blocked_move_fails_at_once_with_the_reason_of_the_server() {
     let view = View { moves: vec![moving("blocked", 9)], ..healthy(&[&[0]]) };
     assert_eq!(
         Goal::Settled.obstacles(&view).unwrap_err().to_string(),
-        "a move cannot go on: bucket 0: blocked, node 3 has a reason"
+        "a replica move is blocked: bucket 0: blocked, node 3 has a reason"
     );
 }
 

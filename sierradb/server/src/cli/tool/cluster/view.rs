@@ -1,4 +1,4 @@
-//! The cluster as the node that is asked sees it.
+//! The state of the cluster, as reported by the node that the tool is connected to.
 
 use std::collections::BTreeSet;
 
@@ -208,16 +208,16 @@ impl Member {
         Some(match self.status.as_str() {
             "up" => return None,
             _ if self.is_waiting == Some(true) => format!(
-                "an empty directory waits as node {id}: mount its disk, or if that is lost, {replace}"
+                "node {id} was started with an empty data directory: mount its disk, or if the data is lost, {replace}"
             ),
             _ if self.is_waiting.is_none() && reason == "INCARNATION_CHANGED" => format!(
-                "node {id} was started on another directory: mount its disk, or if that is lost and the new directory is empty, {replace}"
+                "node {id} was started with a different data directory: mount its disk, or if the data is lost and the new directory is empty, {replace}"
             ),
             "refused" => format!(
-                "node {id} is refused ({reason}): the log of the node that was asked says why"
+                "node {id} is refused ({reason}): see the log of the node that this command connected to"
             ),
             _ if self.state == "joining" => format!(
-                "node {id} got a number but has never connected: check its log, cluster.secret and cluster address"
+                "node {id} began to join but has never connected: check its log, cluster.secret and cluster address"
             ),
             _ => format!("node {id} is down"),
         })

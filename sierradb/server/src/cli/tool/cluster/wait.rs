@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use sierradb_io::Io;
 
 use super::args::WaitArgs;
@@ -13,6 +13,7 @@ use super::goal::{Goal, Obstacles};
 use super::moves::Copying;
 use super::status;
 use super::view::View;
+use crate::cli::output::progress_bar;
 use crate::cli::tool::peer::Peer;
 
 /// The time between two readings of the cluster.
@@ -77,10 +78,7 @@ pub(super) async fn wait(
     goal: Goal,
     args: &WaitArgs,
 ) -> Result<(), Failure> {
-    let bar = ProgressBar::new(100);
-    if let Ok(style) = ProgressStyle::with_template("{bar:30} {wide_msg}") {
-        bar.set_style(style);
-    }
+    let bar = progress_bar(100, "{bar:30} {wide_msg}");
     let reached = poll(io, peer, goal, args, &bar).await;
     bar.finish_and_clear();
     Ok(status::print(&reached?)?)

@@ -1,4 +1,4 @@
-//! The fields of an event in JSON: their names, however they are spelled, and their values as they stand in the text.
+//! Reads the fields of a JSON event. Names match regardless of case and separators, and values are kept verbatim.
 
 use std::fmt;
 
@@ -66,7 +66,7 @@ impl<'de> Visitor<'de> for FieldsVisitor {
         let mut fields = Vec::<(&'static str, &RawValue)>::with_capacity(NAMES.len());
         while let Some((Name(name), value)) = map.next_entry::<_, &RawValue>()? {
             if fields.iter().any(|(it, _)| *it == name) {
-                return Err(A::Error::custom(format!("{name} stands twice in it")));
+                return Err(A::Error::custom(format!("duplicate field {name}")));
             }
             fields.push((name, value));
         }
@@ -120,7 +120,7 @@ fn unknown(name: &str, letters: &str) -> String {
     let meant = meant.map(|(known, _)| *known).or_else(|| nearest().map(|(_, known)| known));
     let hint = match meant {
         Some(known) => format!("did you mean {known}?"),
-        None => "what belongs to the event goes into payload or metadata".to_owned(),
+        None => "application data goes into payload or metadata".to_owned(),
     };
     format!("unknown field '{name}': {hint}")
 }
@@ -156,7 +156,7 @@ mod tests {
             assert!(refused.contains(hint), "{refused}");
         }
         assert!(
-            names(r#"{"payload":1,"Payload":2}"#).unwrap_err().contains("payload stands twice")
+            names(r#"{"payload":1,"Payload":2}"#).unwrap_err().contains("duplicate field payload")
         );
     }
 

@@ -1,4 +1,4 @@
-//! From a source to batches of appends, on a thread of its own: it reads on while the batch before is stored.
+//! Groups the input into batches of appends. It runs on its own thread, and reads ahead while the previous batch is stored.
 
 use sierradb_protocol::PartitionId;
 use tokio::sync::mpsc::Sender;
@@ -128,8 +128,7 @@ impl Gatherer {
                 if append.lines.len() > IMPORT_TRANSACTION_EVENTS || append.bytes > IMPORT_MAX_BYTES
                 {
                     return Err(
-                        "no transaction has so many events: transaction_id must differ between \
-                                events that were not stored together"
+                        "the transaction is too large: only events that were stored together may share a transaction_id"
                             .to_owned(),
                     );
                 }

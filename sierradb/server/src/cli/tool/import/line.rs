@@ -1,4 +1,4 @@
-//! One JSON object becomes one event: as `dump` writes them, or with less in them.
+//! Parses one JSON object into an event. The format is that of `dump`, and most fields are optional.
 
 use std::borrow::Cow;
 
@@ -48,7 +48,7 @@ impl Line {
     pub(in crate::cli::tool) fn parse(text: &[u8], place: Place<'_>) -> Result<Self, String> {
         let text = std::str::from_utf8(text).map_err(|error| {
             let column = error.valid_up_to() + 1;
-            format!("byte {column} of it is no UTF-8: save the file as UTF-8")
+            format!("invalid UTF-8 at byte {column} of the object: save the file as UTF-8")
         })?;
         let fields: Fields<'_> = serde_json::from_str(text).map_err(|error| explain(&error))?;
         let needed =
@@ -93,7 +93,7 @@ impl Place<'_> {
 /// What the JSON library says, without its count of lines, which begins at the object.
 fn explain(error: &serde_json::Error) -> String {
     if error.is_eof() {
-        return "the object that begins here has no end: a brace is missing, or the file was cut"
+        return "the object that begins here is not closed: a brace is missing, or the file is truncated"
             .to_owned();
     }
     let place = format!(" at line {} column {}", error.line(), error.column());
@@ -115,7 +115,7 @@ fn text_of<'a>(fields: &Fields<'a>, name: &str) -> Result<Option<Cow<'a, str>>, 
 /// The text that a JSON string means. Most have no escapes.
 fn text<'a>(name: &str, json: &'a str) -> Result<Cow<'a, str>, String> {
     let inner = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-    let inner = inner.ok_or_else(|| format!("{name} must be a text in quotes, not {json}"))?;
+    let inner = inner.ok_or_else(|| format!("{name} must be a JSON string, not {json}"))?;
     if !inner.contains('\\') {
         return Ok(Cow::Borrowed(inner));
     }
@@ -252,17 +252,17 @@ mod tests {
         let refused = |text: &str| parse(text).unwrap_err();
         let with = |rest: &str| parse(&format!(r#"{{"stream_id":"s","event_name":"E",{rest}}}"#));
         assert_eq!(refused(r#"{"stream_id":"s"}"#), "event_name is missing");
-        assert_eq!(refused(r#"{"stream_id":7}"#), "stream_id must be a text in quotes, not 7");
+        assert_eq!(refused(r#"{"stream_id":7}"#), "stream_id must be a JSON string, not 7");
         assert_eq!(with(r#""event_id":"x""#).unwrap_err(), "event_id must be a UUID, not 'x'");
         assert!(with(r#""data":{"n":1}"#).unwrap_err().ends_with("did you mean payload?"));
-        assert!(refused("{").contains("has no end"), "{}", refused("{"));
+        assert!(refused("{").contains("is not closed"), "{}", refused("{"));
         assert_eq!(
             refused(r#"{"a" 1}"#),
-            "unknown field 'a': what belongs to the event goes into payload or metadata"
+            "unknown field 'a': application data goes into payload or metadata"
         );
         assert_eq!(refused(r#"{"payload" 1}"#), "expected `:`, at byte 12 of the object");
         let both = with(r#""payload":"","payload_base64":"""#).unwrap_err();
         assert_eq!(both, "expected payload or payload_base64, not both");
-        assert!(Line::parse(b"{\"a\":\"\xE9\"}", PLACE).unwrap_err().contains("no UTF-8"));
+        assert!(Line::parse(b"{\"a\":\"\xE9\"}", PLACE).unwrap_err().contains("invalid UTF-8"));
     }
 }

@@ -1,4 +1,4 @@
-//! The bytes of a file, or of stdin.
+//! Reads the input of an import from a file or from stdin.
 
 use std::io::Read;
 use std::path::Path;
@@ -39,7 +39,8 @@ impl Source {
         }
         let fault = |error: DiskError| match error.errno {
             Some(ILLEGAL_SEEK) => {
-                let cause = "it is a pipe: give it to `sierradb import -` as its input".to_owned();
+                let cause =
+                    "this is a pipe: send it to the stdin of `sierradb import -`".to_owned();
                 InputError::File { file: name.to_owned(), cause }
             }
             _ => error.into(),

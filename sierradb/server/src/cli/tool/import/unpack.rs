@@ -1,7 +1,7 @@
-//! Bytes of a file become UTF-8: unpacked if they are packed, and from UTF-16 if that is how they were saved.
+//! Converts the input to UTF-8 text: decompresses gzip and zstd, and decodes UTF-16.
 //!
-//! What a file is follows from its first bytes, whatever its name. Everything goes through piece by piece, so
-//! that little input that means much output takes little memory.
+//! The format is detected from the first bytes, not from the file name. Input is processed in pieces, so that highly
+//! compressed files need little memory.
 
 use std::io::Write;
 
@@ -17,9 +17,9 @@ const MARK_BYTES: usize = 6;
 /// What is recognised and refused, with its mark.
 const FOREIGN: [(&str, &[u8]); 4] = [
     ("a zip archive", b"PK\x03\x04"),
-    ("packed by bzip2", b"BZh"),
-    ("packed by xz", b"\xFD7zXZ\0"),
-    ("packed by lz4", b"\x04\x22\x4D\x18"),
+    ("compressed with bzip2", b"BZh"),
+    ("compressed with xz", b"\xFD7zXZ\0"),
+    ("compressed with lz4", b"\x04\x22\x4D\x18"),
 ];
 
 /// From packed bytes to text.
@@ -108,7 +108,7 @@ impl Unpack {
                 self.encoding.decode(decoder.get_ref(), text)?;
             }
             Packing::Zstd { is_between_frames: false, .. } => {
-                return Err("the zstd file ends too early: it was cut".to_owned());
+                return Err("the zstd file is truncated".to_owned());
             }
             Packing::Unknown | Packing::None | Packing::Zstd { .. } => {}
         }
@@ -117,13 +117,13 @@ impl Unpack {
 }
 
 fn broken(what: &str, error: &std::io::Error) -> String {
-    format!("the {what} file is damaged or was cut: {error}")
+    format!("the {what} file is corrupt or truncated: {error}")
 }
 
 impl Packing {
     fn of(head: &[u8]) -> Result<Self, String> {
         if let Some((what, _)) = FOREIGN.iter().find(|(_, mark)| head.starts_with(mark)) {
-            return Err(format!("it is {what}: unpack it first"));
+            return Err(format!("the file is {what}: decompress it first"));
         }
         if head.starts_with(&[0x1F, 0x8B]) {
             return Ok(Self::Gzip(Box::new(MultiGzDecoder::new(Vec::new()))));
@@ -178,7 +178,8 @@ impl Encoding {
                     left = rest.split_off(rest.len() - odd.len() - 2);
                 }
                 for character in char::decode_utf16(units) {
-                    let character = character.map_err(|_| "it is no valid UTF-16".to_owned())?;
+                    let character =
+                        character.map_err(|_| "the file is not valid UTF-16".to_owned())?;
                     text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
                 }
                 *rest = left;
@@ -191,7 +192,7 @@ impl Encoding {
         match self {
             Self::Unknown(head) => text.extend_from_slice(head), // one byte, or none
             Self::Utf16 { rest, .. } if !rest.is_empty() => {
-                return Err("it ends inside a character of UTF-16: it was cut".to_owned());
+                return Err("the file is truncated in the middle of a UTF-16 character".to_owned());
             }
             Self::Utf8 | Self::Utf16 { .. } => {}
         }
@@ -269,11 +270,11 @@ mod tests {
         let zstd = zstd::encode_all(TEXT.as_bytes(), 0).unwrap();
         for packed in [gzip(TEXT.as_bytes()), zstd, utf16(u16::to_le_bytes, true)] {
             let cut = unpacked(&packed[..packed.len() - 1]).unwrap_err();
-            assert!(cut.contains("cut"), "{cut}");
+            assert!(cut.contains("truncated"), "{cut}");
         }
         assert_eq!(
             unpacked(b"PK\x03\x04......").unwrap_err(),
-            "it is a zip archive: unpack it first"
+            "the file is a zip archive: decompress it first"
         );
     }
 }

@@ -1,5 +1,5 @@
-//! Finds the JSON objects in a text that comes piece by piece: one per line, or over several lines, with commas between them
-//! or in an array. It looks at braces and quotes only; whoever reads an object says what is wrong inside.
+//! Splits streamed text into JSON objects: one per line, over several lines, separated by commas, or in an array. It tracks
+//! only braces and quotes; errors inside an object are reported when the object is parsed.
 
 use bytes::BytesMut;
 use serde::de::IgnoredAny;
@@ -61,14 +61,15 @@ impl Values {
         }
         let Some(open) = &mut self.open else {
             let unclosed = self.array.filter(|_| is_end);
-            let cause = || "the array that begins here is not closed: the file was cut".to_owned();
+            let cause =
+                || "the array that begins here is not closed: the file may be truncated".to_owned();
             return unclosed.map_or(Ok(None), |line| Err(Fault { line, cause: cause() }));
         };
         let end = match open.scan(&self.text, &mut self.line) {
             Some(end) => end,
             None if is_end => self.text.len(),
             None if self.text.len() > IMPORT_MAX_BYTES => {
-                let cause = format!("an object of more than {IMPORT_MAX_BYTES} bytes");
+                let cause = format!("the object is larger than {IMPORT_MAX_BYTES} bytes");
                 return Err(Fault { line: open.line, cause });
             }
             None => return Ok(None),

@@ -8,7 +8,7 @@ use sierradb_io::sim::run;
 
 use super::*;
 use crate::cli::flags::{Command as Tool, Flags};
-use crate::cli::tool::args::FAILED;
+use crate::cli::output::FAILED;
 use crate::cli::tool::{run_backup, run_bench, run_import};
 
 const HELLO: &[u8] = b"%6\r\n$6\r\nserver\r\n$8\r\nsierradb\r\n$7\r\nversion\r\n$5\r\n0.4.0\r\n$5\r\nproto\r\n:3\r\n\
@@ -33,6 +33,23 @@ async fn seconds_until_failure(io: &Io, tool: impl Future<Output = std::io::Resu
     let began = io.clock().now();
     assert_eq!(tool.await.unwrap(), FAILED);
     io.clock().now().since(began).as_secs()
+}
+
+#[test]
+fn a_connection_with_limits_gives_up_on_slow_and_large_replies() {
+    run(1, |host| async move {
+        let (io, timeout) = (&host.boot(), Duration::from_secs(5));
+        let server = ServerArgs { server: Some(paused_server(io).await), ..ServerArgs::default() };
+        let mut peer = Peer::connect_with_limits(io, &server, timeout, 1_000).await.unwrap();
+        let began = io.clock().now();
+        assert!(peer.ask(&Command::Ping(None)).await.unwrap_err().is_silence());
+        assert_eq!(io.clock().now().since(began).as_secs(), 5);
+
+        peer.replies.put_slice(b"$5000\r\n");
+        peer.replies.put_bytes(b'x', 1_000);
+        let error = peer.answer().await.unwrap_err().to_string();
+        assert!(error.ends_with("the reply is too large"), "{error}");
+    });
 }
 
 #[test]
