@@ -10,11 +10,15 @@
     reason = "tests of the real thing need real sockets, files, processes and time, and fail by panics"
 )]
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::{BufRead, BufReader, Write};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
+
+use sierradb_protocol::Value;
+
+use crate::resp::{Client, get, integer, items, text};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Smaller than a step in which space is made ready, so a step is a segment.
@@ -67,69 +71,39 @@ impl Drop for Process {
     }
 }
 
-/// A connection without HELLO: RESP2 replies, subscription frames with `>`. Replies are kept as their lines.
-struct Connection(BufReader<TcpStream>);
+/// A connection without HELLO: RESP2 replies, subscription frames with `>`.
+struct Connection(Client);
 
 impl Connection {
     fn open(process: &Process) -> Self {
-        let stream = TcpStream::connect(process.addr).unwrap();
-        stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        Self(BufReader::new(stream))
+        Self(Client::with_timeout(process.addr, PATIENCE))
     }
 
-    fn call(&mut self, line: &str) -> Vec<String> {
-        self.0.get_mut().write_all(format!("{line}\r\n").as_bytes()).unwrap();
-        self.reply()
+    fn subscribe(&mut self, from: u64) {
+        self.0.call(&format!("ESUB s FROM {from}"));
     }
 
-    /// All lines of a reply or frame; a bulk string is a line of its own.
-    fn reply(&mut self) -> Vec<String> {
-        let mut lines = Vec::new();
-        let mut left = 1usize;
-        while left > 0 {
-            left -= 1;
-            let mut line = String::new();
-            assert!(self.0.read_line(&mut line).unwrap() > 0, "closed after {lines:?}");
-            let line = line.trim_end().to_owned();
-            let (kind, rest) = line.split_at(1);
-            match kind {
-                "*" | ">" => left += rest.parse::<usize>().unwrap(),
-                "$" if rest != "-1" => {
-                    let mut bytes = vec![0; rest.parse::<usize>().unwrap() + 2];
-                    self.0.read_exact(&mut bytes).unwrap();
-                    bytes.truncate(bytes.len() - 2);
-                    lines.push(String::from_utf8(bytes).unwrap());
-                    continue;
-                }
-                _ => {}
-            }
-            lines.push(line);
-        }
-        lines
-    }
-
+    /// The error is the line that the server sent.
     fn append(&mut self) -> Result<(), String> {
-        let reply = self.call(&format!("EAPPEND s A PAYLOAD {}", "x".repeat(4000)));
-        match reply.first() {
-            Some(first) if first.starts_with('-') => Err(first.clone()),
+        match self.0.call(&format!("EAPPEND s A PAYLOAD {}", "x".repeat(4000))) {
+            Value::Error { code, text } => Err(format!("-{code} {text}")),
             _ => Ok(()),
         }
     }
 
     /// Version of the last event of the stream.
     fn version(&mut self) -> Option<u64> {
-        self.call("ESVER s").first().unwrap().strip_prefix(':')?.parse().ok()
+        let Value::Integer(version) = self.0.call("ESVER s") else { return None };
+        version.try_into().ok()
     }
 
     /// How many events a scan of the whole stream shows.
     fn scanned(&mut self) -> u64 {
-        let (mut next, mut found) = (0u64, 0);
+        let mut found = 0;
         loop {
-            let reply = self.call(&format!("ESCAN s {next} + COUNT 500"));
-            let events = reply.iter().filter(|line| *line == "+stream_version").count() as u64;
-            (found, next) = (found + events, next + events);
-            if reply.get(2).unwrap() == ":0" {
+            let page = self.0.call(&format!("ESCAN s {found} + COUNT 500"));
+            found += items(&get(&page, "events")).len() as u64;
+            if integer(&get(&page, "has_more")) == 0 {
                 return found;
             }
         }
@@ -137,10 +111,12 @@ impl Connection {
 
     /// Frames of a subscription until the cursor is `last`.
     fn follow(&mut self, last: u64) {
+        let last = Value::Integer(last.try_into().unwrap());
         loop {
-            let frame = self.reply();
-            assert!(!frame.iter().any(|line| line == "+error" || line == "+end"), "{frame:?}");
-            if frame.get(1).unwrap() == "+message" && *frame.get(3).unwrap() == format!(":{last}") {
+            let frame = items(&self.0.reply());
+            let kind = text(frame.first().unwrap());
+            assert!(kind != "error" && kind != "end", "{frame:?}");
+            if kind == "message" && frame.get(2) == Some(&last) {
                 return;
             }
         }
@@ -223,7 +199,7 @@ fn check_full(process: &Process, stored: u64) {
     assert!(connection.append().unwrap_err().starts_with("-MISCONF "));
     assert_eq!(connection.version(), stored.checked_sub(1));
     assert_eq!(connection.scanned(), stored);
-    connection.call("ESUB s FROM 0");
+    connection.subscribe(0);
     connection.follow(stored - 1);
 }
 
@@ -248,7 +224,7 @@ fn really_full(disk: &SmallDisk, leave: u64) {
     let process = Process::start(&dir, leave / 2);
     let mut connection = Connection::open(&process);
     let mut live = Connection::open(&process);
-    live.call("ESUB s FROM 0");
+    live.subscribe(0);
     for _ in 0..20 {
         connection.append().unwrap();
     }
@@ -268,7 +244,7 @@ fn really_full(disk: &SmallDisk, leave: u64) {
     check_full(&process, stored);
 
     let mut live = Connection::open(&process);
-    live.call(&format!("ESUB s FROM {stored}"));
+    live.subscribe(stored);
     disk.free();
     append_once_there_is_space(&mut connection);
     for _ in 0..100 {

@@ -7,4 +7,5 @@ mod fair;
 mod full;
 mod kill;
 mod references;
+mod resp;
 mod wire;

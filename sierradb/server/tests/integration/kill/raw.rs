@@ -1,13 +1,18 @@
-//! Replies of a server on a raw socket.
+//! A RESP3 connection that returns I/O errors, for servers that can be killed at any time. It is built on [`crate::resp`].
 
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
+
+use sierradb_protocol::Value;
+
+pub(crate) use crate::resp::request;
+use crate::resp::{connect, read_value};
 
 /// The longest wait for a reply.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A reply, as far as this test cares.
+/// A reply without the distinctions that these tests ignore, such as between simple and bulk strings.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Reply {
     Text(Vec<u8>),
@@ -16,6 +21,25 @@ pub(crate) enum Reply {
     List(Vec<Reply>),
     Map(Vec<(Reply, Reply)>),
     Error(String),
+}
+
+impl From<Value> for Reply {
+    fn from(value: Value) -> Self {
+        match value {
+            Value::Simple(text) => Self::Text(text.into()),
+            Value::Bulk(bytes) => Self::Text(bytes.into()),
+            Value::Integer(number) => Self::Number(number),
+            Value::Boolean(is_true) => Self::Number(is_true.into()),
+            Value::Null => Self::Null,
+            Value::Array(items) | Value::Push(items) => {
+                Self::List(items.into_iter().map(Self::from).collect())
+            }
+            Value::Map(entries) => {
+                Self::Map(entries.into_iter().map(|(key, it)| (key.into(), it.into())).collect())
+            }
+            Value::Error { code, text } => Self::Error(format!("{code} {text}")),
+        }
+    }
 }
 
 impl Reply {
@@ -55,10 +79,7 @@ pub(crate) struct Connection(pub(crate) BufReader<TcpStream>);
 
 impl Connection {
     pub(crate) fn open(addr: SocketAddr) -> std::io::Result<Self> {
-        let stream = TcpStream::connect(addr)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        let mut connection = Self(BufReader::new(stream));
+        let mut connection = Self(connect(addr, PATIENCE)?);
         connection.call(&[b"HELLO", b"3"])?;
         Ok(connection)
     }
@@ -69,40 +90,6 @@ impl Connection {
     }
 
     pub(crate) fn read(&mut self) -> std::io::Result<Reply> {
-        let mut line = String::new();
-        if self.0.read_line(&mut line)? == 0 || !line.ends_with("\r\n") {
-            return Err(ErrorKind::UnexpectedEof.into());
-        }
-        let (kind, rest) = line.trim_end().split_at(1);
-        let count = || rest.parse::<usize>().unwrap();
-        Ok(match kind {
-            "+" => Reply::Text(rest.into()),
-            "-" => Reply::Error(rest.to_owned()),
-            ":" => Reply::Number(rest.parse().unwrap()),
-            "#" => Reply::Number(i64::from(rest == "t")),
-            "_" => Reply::Null,
-            "$" => {
-                let mut bytes = vec![0; count() + 2];
-                self.0.read_exact(&mut bytes)?;
-                bytes.truncate(bytes.len() - 2);
-                Reply::Text(bytes)
-            }
-            "*" | ">" => Reply::List((0..count()).map(|_| self.read()).collect::<Result<_, _>>()?),
-            "%" => {
-                let entries = (0..count()).map(|_| Ok((self.read()?, self.read()?)));
-                Reply::Map(entries.collect::<std::io::Result<_>>()?)
-            }
-            other => panic!("{other}{rest} is no reply"),
-        })
+        read_value(&mut self.0).map(Reply::from)
     }
-}
-
-pub(crate) fn request(words: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        bytes.extend_from_slice(word);
-        bytes.extend_from_slice(b"\r\n");
-    }
-    bytes
 }

@@ -1,0 +1,282 @@
+//! The RESP client of the integration tests.
+//!
+//! It encodes and parses the protocol itself, so that a bug in the server's codec cannot hide from the tests. [`Client`] panics
+//! on any failure. Tests that expect broken connections use [`connect`], [`request`] and [`read_value`], which it is built on.
+#![expect(
+    clippy::disallowed_types,
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "tests of the real thing need real sockets, and fail by panics"
+)]
+
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::time::Duration;
+
+use sierradb_protocol::{ErrorCode, Value};
+
+/// Longer than anything here takes, so that a hang becomes a failure.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Opens a socket on which each read and write fails after `timeout`.
+pub(crate) fn connect(
+    addr: SocketAddr,
+    timeout: Duration,
+) -> std::io::Result<BufReader<TcpStream>> {
+    let stream = TcpStream::connect(addr)?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
+    Ok(BufReader::new(stream))
+}
+
+/// An event of a subscription.
+pub(crate) struct Frame {
+    pub(crate) cursor: i64,
+    pub(crate) event: Value,
+}
+
+/// A connection.
+pub(crate) struct Client {
+    reader: BufReader<TcpStream>,
+    timeout: Duration,
+}
+
+impl Client {
+    pub(crate) fn connect(addr: SocketAddr) -> Self {
+        Self::with_timeout(addr, PATIENCE)
+    }
+
+    pub(crate) fn with_timeout(addr: SocketAddr, timeout: Duration) -> Self {
+        Self { reader: connect(addr, timeout).unwrap(), timeout }
+    }
+
+    /// Sends words split at blanks (`'…'` keeps them together) and returns the reply.
+    pub(crate) fn call(&mut self, line: &str) -> Value {
+        self.send(line);
+        self.reply()
+    }
+
+    /// The same for words of any bytes.
+    pub(crate) fn call_words(&mut self, words: &[&[u8]]) -> Value {
+        self.raw(&request(words));
+        self.reply()
+    }
+
+    pub(crate) fn send(&mut self, line: &str) {
+        let words = split(line);
+        let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+        self.raw(&request(&words));
+    }
+
+    /// Sends bytes as they are.
+    pub(crate) fn raw(&mut self, bytes: &[u8]) {
+        self.reader.get_mut().write_all(bytes).unwrap();
+    }
+
+    /// Sends as much as the server takes before it closes.
+    pub(crate) fn raw_until_closed(&mut self, bytes: &[u8]) {
+        if let Err(error) = self.reader.get_mut().write_all(bytes) {
+            assert!(matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset));
+        }
+    }
+
+    /// The next reply or frame.
+    pub(crate) fn reply(&mut self) -> Value {
+        let value = read_value(&mut self.reader);
+        value.unwrap_or_else(|error| panic!("no reply: {error}"))
+    }
+
+    /// The text of an error reply, code first.
+    pub(crate) fn refused(&mut self, line: &str) -> String {
+        match self.call(line) {
+            Value::Error { code, text } => format!("{code} {text}"),
+            other => panic!("{line} was answered with {other:?}"),
+        }
+    }
+
+    /// Exactly these bytes come next.
+    pub(crate) fn expect_bytes(&mut self, expected: &[u8]) {
+        let mut bytes = vec![0; expected.len()];
+        self.reader.read_exact(&mut bytes).unwrap();
+        let shown = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        assert_eq!(shown(&bytes), shown(expected));
+    }
+
+    /// So many bytes, whatever they are.
+    pub(crate) fn first_bytes(&mut self, count: usize) -> Vec<u8> {
+        let mut bytes = vec![0; count];
+        self.reader.read_exact(&mut bytes).unwrap();
+        bytes
+    }
+
+    /// Everything until the server closes.
+    pub(crate) fn rest(&mut self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        match self.reader.read_to_end(&mut bytes) {
+            Ok(_) => bytes,
+            Err(error) if error.kind() == ErrorKind::ConnectionReset => bytes,
+            Err(error) => panic!("the server did not close: {error}"),
+        }
+    }
+
+    /// Nothing comes for this long.
+    pub(crate) fn is_silent(&mut self, during: Duration) -> bool {
+        self.reader.get_ref().set_read_timeout(Some(during)).unwrap();
+        let silent = match self.reader.fill_buf() {
+            Ok(_) => false,
+            Err(error) => matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut),
+        };
+        self.reader.get_ref().set_read_timeout(Some(self.timeout)).unwrap();
+        silent
+    }
+
+    /// Says that nothing more is sent.
+    pub(crate) fn end_sending(&mut self) {
+        self.reader.get_ref().shutdown(Shutdown::Write).unwrap();
+    }
+
+    pub(crate) fn local_addr(&self) -> SocketAddr {
+        self.reader.get_ref().local_addr().unwrap()
+    }
+
+    /// The next frame, which must be an event.
+    pub(crate) fn frame(&mut self) -> Frame {
+        let frame = self.reply();
+        let Value::Push(parts) = frame else { panic!("{frame:?} is no frame") };
+        assert_eq!(text(&parts[0]), "message");
+        Frame { cursor: integer(&parts[2]), event: parts[3].clone() }
+    }
+
+    /// Waits until something has arrived, and leaves it there.
+    pub(crate) fn wait_for_bytes(&mut self) {
+        assert!(!self.reader.fill_buf().unwrap().is_empty());
+    }
+
+    /// Waits until nobody listens at `addr` any more.
+    pub(crate) fn wait_for_end_of_service(&mut self, addr: SocketAddr) {
+        while TcpStream::connect(addr).is_ok() {
+            std::thread::yield_now();
+        }
+    }
+
+    /// How long a write may wait for the server.
+    pub(crate) fn limit_writes(&mut self, during: Duration) {
+        self.reader.get_ref().set_write_timeout(Some(during)).unwrap();
+    }
+
+    /// Whether the server took all of it in time.
+    pub(crate) fn try_raw(&mut self, bytes: &[u8]) -> bool {
+        self.reader.get_mut().write_all(bytes).is_ok()
+    }
+}
+
+/// An array of bulk strings.
+pub(crate) fn request(words: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
+    for word in words {
+        bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
+        bytes.extend_from_slice(word);
+        bytes.extend_from_slice(b"\r\n");
+    }
+    bytes
+}
+
+fn split(line: &str) -> Vec<String> {
+    let mut words = Vec::new();
+    for (at, part) in line.split('\'').enumerate() {
+        if at % 2 == 1 {
+            words.push(part.to_owned());
+        } else {
+            words.extend(part.split_whitespace().map(str::to_owned));
+        }
+    }
+    words
+}
+
+/// Reads one reply or push frame. A connection that ends in the middle of it is an error; invalid RESP is a panic.
+pub(crate) fn read_value(reader: &mut impl BufRead) -> std::io::Result<Value> {
+    let mut line = String::new();
+    reader.read_line(&mut line)?;
+    if !line.ends_with('\n') {
+        return Err(ErrorKind::UnexpectedEof.into());
+    }
+    let line = line.strip_suffix("\r\n").expect("a line ends with CR LF");
+    let (kind, rest) = line.split_at(1);
+    let number = || rest.parse::<i64>().expect("a number");
+    Ok(match kind {
+        "+" => Value::Simple(rest.to_owned()),
+        "-" => {
+            let (code, text) = rest.split_once(' ').expect("an error has a code and a text");
+            let code = ErrorCode::from_word(code).expect("a code of the list");
+            Value::Error { code, text: text.to_owned() }
+        }
+        ":" => Value::Integer(number()),
+        "#" => Value::Boolean(rest == "t"),
+        "_" => Value::Null,
+        "$" if rest == "-1" => Value::Null,
+        "$" => {
+            let mut bytes = vec![0; usize::try_from(number()).unwrap() + 2];
+            reader.read_exact(&mut bytes)?;
+            assert!(bytes.ends_with(b"\r\n"));
+            bytes.truncate(bytes.len() - 2);
+            Value::Bulk(bytes.into())
+        }
+        "*" => Value::Array(read_values(reader, number())?),
+        ">" => Value::Push(read_values(reader, number())?),
+        "%" => {
+            let entries = (0..number()).map(|_| Ok((read_value(reader)?, read_value(reader)?)));
+            Value::Map(entries.collect::<std::io::Result<_>>()?)
+        }
+        other => panic!("unknown type {other:?} in {line:?}"),
+    })
+}
+
+fn read_values(reader: &mut impl BufRead, count: i64) -> std::io::Result<Vec<Value>> {
+    (0..count).map(|_| read_value(reader)).collect()
+}
+
+/// The value of `key` in a map, or in the flat array RESP2 makes of it.
+pub(crate) fn get(value: &Value, key: &str) -> Value {
+    let is_key = |value: &Value| text(value) == key;
+    match value {
+        Value::Map(entries) => entries
+            .iter()
+            .find(|(k, _)| is_key(k))
+            .map(|(_, v)| v.clone())
+            .expect("the key is there"),
+        Value::Array(items) => items
+            .chunks(2)
+            .find(|pair| is_key(&pair[0]))
+            .map(|pair| pair[1].clone())
+            .expect("the key is there"),
+        other => panic!("{other:?} is no map"),
+    }
+}
+
+pub(crate) fn integer(value: &Value) -> i64 {
+    match value {
+        Value::Integer(number) => *number,
+        other => panic!("{other:?} is no number"),
+    }
+}
+
+pub(crate) fn text(value: &Value) -> String {
+    match value {
+        Value::Simple(text) => text.clone(),
+        Value::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        other => panic!("{other:?} is no text"),
+    }
+}
+
+pub(crate) fn items(value: &Value) -> Vec<Value> {
+    match value {
+        Value::Array(items) | Value::Push(items) => items.clone(),
+        other => panic!("{other:?} is no array"),
+    }
+}
+
+pub(crate) fn ok() -> Value {
+    Value::Simple("OK".to_owned())
+}
