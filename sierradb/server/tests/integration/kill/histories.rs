@@ -169,7 +169,7 @@ fn corruption_blocks_a_move_until_it_is_repaired_and_recover_keeps_none() {
     first.stop();
 
     let dirs = names(&site);
-    assert_has(&run(3, &["repair", &dirs[0], "--bucket", "1"]), "other nodes vote");
+    assert_has(&run(3, &["repair", &dirs[0], "--bucket", "1"]), "other nodes have replicas");
     assert_has(
         &run(3, &["repair", &dirs[0], "--bucket", "0", "--accept-tail-loss"]),
         "--accept-hole",

@@ -184,7 +184,7 @@ fn a_server_grows_to_a_cluster_that_heals_shrinks_and_is_recovered() {
     let repair = tool(&["repair", left.to_str().unwrap(), "--bucket", "0", "--accept-tail-loss"]);
     assert_eq!(repair.status.code(), Some(3));
     let drained = tool(&["recover", site.dir(0).to_str().unwrap(), "--new-quorum"]);
-    assert!(String::from_utf8_lossy(&drained.stderr).contains("no whole copy"), "{drained:?}");
+    assert!(String::from_utf8_lossy(&drained.stderr).contains("no complete copy"), "{drained:?}");
     let recover = ["recover", left.to_str().unwrap(), "--with", other.to_str().unwrap()];
     assert_eq!(tool(&recover).status.code(), Some(1));
     assert!(tool(&[&recover[..], &["--new-quorum"]].concat()).status.success());

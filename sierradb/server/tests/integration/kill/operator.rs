@@ -212,7 +212,7 @@ fn a_single_server_is_a_cluster_that_cannot_change() {
     for line in ["pause", "drain 0", "remove 0", "remove 1", "keep 1", "replace 1"] {
         expect(run(server.addr, &format!("cluster {line}")), 3, "--allow-join");
     }
-    expect(run(server.addr, "cluster can-stop 0"), 3, "it is a single server");
+    expect(run(server.addr, "cluster can-stop 0"), 3, "it is a single-node server");
 }
 
 #[test]
@@ -233,11 +233,11 @@ fn the_health_check_of_the_image_works_without_the_default_user() {
     for line in ["ACL SETUSER admin on >change-me ~* +@all", "ACL SETUSER default off"] {
         assert_eq!(call(&mut connection, line), Reply::Text(b"OK".into()));
     }
-    expect(run(at, "ping"), 3, "wants a password");
-    expect(check(at, &[]), 0, "whether it takes appends was not checked");
+    expect(run(at, "ping"), 3, "requires a password");
+    expect(check(at, &[]), 0, "was not checked for accepting appends");
     assert_eq!(check(at, &http), (0, "PONG\n".to_owned()));
     server.kill();
-    expect(check(at, &[]), 3, "no server answers");
+    expect(check(at, &[]), 3, "failed to connect");
 
     let full = site.begin(0, &[http[0], ("SIERRA_STORAGE_MIN_FREE_BYTES", "9000000000000000000")]);
     let full = full.ready();

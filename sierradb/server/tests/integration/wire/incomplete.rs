@@ -69,7 +69,7 @@ fn a_copy_without_a_buckets_files_is_named_by_verify_and_refused_by_a_start() {
     let (code, told) = run(dir.path(), &accept);
     assert_eq!(code, Some(0), "{told}");
     assert!(told.contains("missing, but the log went up to byte"), "{told}");
-    assert!(told.contains("with 20 events") && told.contains("nothing left to copy"), "{told}");
+    assert!(told.contains("with 20 events") && told.contains("no copy was saved"), "{told}");
     let process = Process::start(dir.path(), &[]);
     let mut client = process.resp3();
     assert_eq!(integer(&get(&client.call("EAPPEND user-123 Again"), "stream_version")), 0);

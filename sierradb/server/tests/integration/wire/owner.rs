@@ -45,7 +45,7 @@ fn ping_tells_a_server_that_refuses_appends_from_one_that_takes_them() {
     process.signal("STOP");
     let ((code, _, error), took) = timed(|| run(dir.path(), &["ping", "--timeout", "1"], &[]));
     process.signal("CONT");
-    assert_eq!((code, error), (3, format!("error: no answer from {address} in 1 s\n")));
+    assert_eq!((code, error), (3, format!("error: no reply from {address} within 1 s\n")));
     assert!(took < Duration::from_secs(10), "{took:?}");
 }
 

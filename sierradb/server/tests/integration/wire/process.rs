@@ -527,7 +527,10 @@ fn rot_that_a_start_passes_is_told_to_readers_and_operators() {
     let done = command(dir.path(), &repair).output().unwrap();
     assert_eq!(done.status.code(), Some(0), "{done:?}");
     let text = String::from_utf8(done.stdout).unwrap();
-    assert!(text.contains("21 events from segment 1 on are readable and stay\n"), "{text}");
+    assert!(
+        text.contains("21 events from segment 1 onward are readable and will be kept\n"),
+        "{text}"
+    );
     let process = Process::start(dir.path(), &[]);
     assert_eq!(items(&get(&process.resp3().call("EPSCAN 21 0 +"), "events")).len(), 21);
 }

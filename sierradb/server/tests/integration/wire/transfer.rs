@@ -99,15 +99,24 @@ fn a_dump_becomes_an_equal_history() {
     assert_eq!(dumped.lines().count(), 1_201);
 
     let (code, said) = import(&new, &dumped, &[]);
-    assert_eq!((code, said.as_str()), (0, "1,201 events are stored: 1,201 new, 0 from before\n"));
+    assert_eq!(
+        (code, said.as_str()),
+        (0, "1,201 events are stored: 1,201 new, 0 already present\n")
+    );
     assert_eq!(history(&dump(&new, &[])), history(&dumped));
     // However often, and also if lines are sorted so that transactions are torn.
     let (code, said) = import(&new, &dumped, &[]);
-    assert_eq!((code, said.as_str()), (0, "1,201 events are stored: 0 new, 1,201 from before\n"));
+    assert_eq!(
+        (code, said.as_str()),
+        (0, "1,201 events are stored: 0 new, 1,201 already present\n")
+    );
     let mut sorted: Vec<_> = dumped.lines().collect();
     sorted.sort_by_key(|line| line.find("\"stream_id\":\"order").is_some());
     let (code, said) = import(&new, &sorted.join("\n"), &[]);
-    assert_eq!((code, said.as_str()), (0, "1,201 events are stored: 0 new, 1,201 from before\n"));
+    assert_eq!(
+        (code, said.as_str()),
+        (0, "1,201 events are stored: 0 new, 1,201 already present\n")
+    );
     assert_eq!(history(&dump(&new, &[])), history(&dumped));
 }
 
@@ -126,7 +135,7 @@ fn a_later_dump_over_an_earlier_one_keeps_the_order_of_partitions() {
     let later = add(&[0, 2, 1, 3, 2, 0]);
     assert_eq!(import(&new, &earlier, &[]).0, 0);
     let (code, said) = import(&new, &later, &[]);
-    assert_eq!((code, said.as_str()), (0, "8 events are stored: 6 new, 2 from before\n"));
+    assert_eq!((code, said.as_str()), (0, "8 events are stored: 6 new, 2 already present\n"));
     assert_eq!(history(&dump(&new, &[])), history(&later));
 }
 
@@ -141,7 +150,7 @@ fn neighbours_with_versions_may_stand_in_any_order() {
     std::fs::write(file.path(), reversed.join("\n")).unwrap();
     let words = ["import", file.path().to_str().unwrap()];
     let (code, said) = ended(&run(tool(&new, Path::new("/"), &words), ""));
-    assert_eq!((code, said.as_str()), (0, "300 events are stored: 300 new, 0 from before\n"));
+    assert_eq!((code, said.as_str()), (0, "300 events are stored: 300 new, 0 already present\n"));
     assert_eq!(payloads(&mut new.resp3(), "s1"), payloads(&mut client, "s1"));
 }
 
@@ -190,7 +199,7 @@ fn events_without_ids_are_known_by_content_and_place() {
         ended(&run(tool(&server, dir.path(), &[&["import", file], more].concat()), ""))
     };
     let stored = |new, before| {
-        format!("{} events are stored: {new} new, {before} from before\n", new + before)
+        format!("{} events are stored: {new} new, {before} already present\n", new + before)
     };
     let mut versions = {
         let mut client = server.resp3();
@@ -249,7 +258,9 @@ fn a_fault_is_told_with_its_line_and_the_import_goes_on_from_there() {
     assert_eq!(code, 3);
     assert!(said.contains("line 58: unknown field 'data': did you mean payload?"), "{said}");
     assert!(said.contains("57 events are stored: 57 new"), "{said}");
-    assert!(import(&server, &lines, &[]).1.starts_with("100 events are stored: 43 new, 57 from"));
+    assert!(
+        import(&server, &lines, &[]).1.starts_with("100 events are stored: 43 new, 57 already")
+    );
     let expected: Vec<_> = (0..100).map(|number: u64| number.to_string()).collect();
     assert_eq!(payloads(&mut server.resp3(), "s0"), expected);
 }
@@ -263,7 +274,7 @@ fn what_cannot_begin_says_so_at_once() {
     let absent = tool(&server, Path::new("/"), &["import", "-"]);
     server.stop();
     let absent = ended(&run(absent, "{}"));
-    assert!(absent.0 == 3 && absent.1.contains("no server answers at 127.0.0.1"), "{absent:?}");
+    assert!(absent.0 == 3 && absent.1.contains("failed to connect to 127.0.0.1"), "{absent:?}");
     assert!(begin.elapsed().as_secs() < 5, "{:?}", begin.elapsed());
 }
 
@@ -300,7 +311,7 @@ fn a_dump_takes_times_and_goes_on_behind_damage() {
     let rest = run(tool(&server, Path::new("/"), &["dump", "--skip-damaged"]), "");
     let (code, said) = ended(&rest);
     assert!(
-        code == 2 && said.contains("left out: partition 21, sequences 0 to 0: READERR"),
+        code == 2 && said.contains("skipped partition 21, sequences 0 to 0: READERR"),
         "{said}"
     );
     assert_eq!(String::from_utf8(rest.stdout).unwrap().lines().count(), 20);
