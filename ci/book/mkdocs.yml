@@ -1,4 +1,4 @@
-# The documents as a site: cargo ci book
+# The manual as a web site. `cargo ci book` builds it.
 site_name: SierraDB
 site_description: An event store that speaks the Redis protocol
 docs_dir: ../../sierradb/docs
@@ -29,30 +29,39 @@ validation:
   links: { anchors: warn, not_found: warn, unrecognized_links: warn }
 nav:
   - Getting started: index.md
-  - Concepts: guide/concepts.md
-  - Clients: guide/clients.md
-  - Event sourcing: guide/event-sourcing.md
-  - Embedded: guide/embedded.md
-  - Clusters: operate/cluster.md
-  - Change a cluster: operate/members.md
-  - Operations: operate/operations.md
-  - Backups: operate/backup.md
-  - Security: operate/security.md
-  - Performance: operate/performance.md
-  - From 0.3.1: guide/migration.md
-  - Questions: guide/questions.md
+  - Guides:
+      - Concepts: guide/concepts.md
+      - Clients: guide/clients.md
+      - Event sourcing: guide/event-sourcing.md
+      - Embedding in Rust: guide/embedded.md
+      - Migrating from 0.3.1: guide/migration.md
+      - Frequently asked questions: guide/questions.md
+      - Glossary: guide/glossary.md
+  - Operating:
+      - Production checklist: operate/checklist.md
+      - Installing, monitoring and upgrading: operate/operations.md
+      - Sizing: operate/sizing.md
+      - Backups: operate/backup.md
+      - Clusters: operate/cluster.md
+      - Adding and removing nodes: operate/members.md
+      - Security: operate/security.md
+      - Troubleshooting: operate/troubleshooting.md
+      - Performance: operate/performance.md
   - Reference:
       - Commands: reference/commands.md
+      - Errors: reference/errors.md
       - Configuration: reference/configuration.md
       - Command line: reference/command-line.md
       - Metrics: reference/metrics.md
+      - INFO: reference/info.md
       - Protocol: reference/wire.md
-  - Inside:
+      - Changelog: CHANGELOG.md
+  - Internals:
       - Contributing: CONTRIBUTING.md
       - Architecture: internals/architecture.md
       - Guarantees: internals/guarantees.md
       - Threads, queues and errors: internals/runtime.md
-      - Decisions: internals/decisions.md
+      - Design decisions: internals/decisions.md
       - Storage: internals/storage.md
       - Replication: internals/replication.md
       - Placement: internals/placement.md

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! sierradb --dir ./data &
-//! cargo run --package sierradb-client --example projection -- redis://localhost:9090 counts.sqlite
+//! cargo run --package sierradb-client --features sqlite-example --example projection -- redis://localhost:9090 counts.sqlite
 //! ```
 #![expect(clippy::disallowed_methods, clippy::print_stdout, reason = "a program of its own")]
 
