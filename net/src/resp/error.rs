@@ -1,7 +1,7 @@
-//! What a client may get wrong below the level of commands.
+//! Errors in the RESP framing of a request.
 
-/// Bytes that are no request. The connection answers with the text, behind the replies of all earlier requests, and
-/// closes. The texts are part of the wire contract.
+/// Input that is not a valid request. The server replies to all earlier requests, sends this error and closes the
+/// connection. `docs/reference/errors.md` lists the texts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// An argument of a type that is none.
@@ -18,7 +18,7 @@ pub enum ProtocolError {
     Length,
     /// An argument is longer than a whole request may be.
     #[error(
-        "Protocol error: invalid bulk length: {len} bytes, but a request may have {limit} (network.max_request_bytes). Keep large data elsewhere, and its address in the event"
+        "Protocol error: invalid bulk length: {len} bytes, but the request limit is {limit} (network.max_request_bytes). Store large data elsewhere and put a reference in the event"
     )]
     ArgumentTooLarge {
         /// Bytes of the argument.
@@ -28,7 +28,7 @@ pub enum ProtocolError {
     },
     /// All arguments together are too large.
     #[error(
-        "Protocol error: request too large: it may have {limit} bytes (network.max_request_bytes). Send it in several"
+        "Protocol error: request too large: the limit is {limit} bytes (network.max_request_bytes). Split it into several requests"
     )]
     RequestTooLarge {
         /// Bytes that a request may have.
@@ -56,7 +56,7 @@ pub enum ProtocolError {
     #[error("Protocol error: unauthenticated bulk length")]
     LengthBeforeAuth,
     /// An HTTP request, which a browser was tricked into sending: close without a reply.
-    #[error("HTTP is not spoken here")]
+    #[error("received an HTTP request on the client port")]
     Http,
 }
 

@@ -1,4 +1,4 @@
-//! A cursor over the words of a request, and the small readers all commands share.
+//! A cursor over the arguments of a request, and the value parsers that all commands share.
 //!
 //! Words are looked at in place: a payload that is kept is a slice of the request, not a copy.
 

@@ -1,4 +1,4 @@
-//! Where a reader of all partitions goes on. Opaque to clients: they send back what they got.
+//! The cursor of `EALL` and `ESTREAMS`: a position in every partition. It is opaque to clients.
 //!
 //! | bytes | |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Layout of ids: how a UUID says which partition it belongs to. No clock and no chance in here.
+//! The layout of ids, and the mapping from a UUID to its partition. Callers supply the time and the random bits.
 //!
 //! Any UUID has a partition hash: the 16 bits behind its variant bits. Ids we make are valid version 7 UUIDs that
 //! carry the hash of their partition key there, so looking up an event by its id starts at the right partition:

@@ -1,4 +1,4 @@
-//! Names and keywords as numbers: compared at once, in any case, and sorted as the words are.
+//! Names and keywords packed into integers, for fast case-insensitive comparison in alphabetical order.
 
 use crate::limits::KEYWORD_MAX_BYTES;
 

@@ -1,7 +1,14 @@
-//! The words of the wire: commands, arguments, replies and errors of SierraDB.
+//! SierraDB's client protocol: its commands, replies and errors as Rust types.
 //!
-//! Everything in here is a pure function of its arguments: no clock, no chance, no sockets, no await. Server, client,
-//! fuzzers and simulated clients share it, so that what one writes the other reads.
+//! The server, the Rust client, the fuzzers and the simulator share this crate, so they agree on every request and reply.
+//!
+//! - [`command`] parses a [`Request`] into an [`AnyCommand`], and turns a command back into arguments.
+//! - [`reply`] writes replies to a [`Sink`] and reads them from a [`Value`].
+//! - [`ParseError`] and [`Refusal`] are the error replies. Each has an [`ErrorCode`].
+//! - [`id`] maps streams and UUIDs to partitions, and [`limits`] has the limits of the protocol.
+//!
+//! Invariant: every function depends only on its arguments. The crate does no I/O, reads no clock and draws no random
+//! numbers. RESP framing is left to the `sierradb-net` crate.
 
 mod args;
 pub mod command;

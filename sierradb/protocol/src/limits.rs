@@ -1,4 +1,4 @@
-//! Named bounds of the wire. Each has its one home here; everything else refers to it.
+//! The limits of the protocol.
 
 /// Longest stream id in bytes; a longer one is refused.
 pub const STREAM_ID_MAX_BYTES: usize = 255;

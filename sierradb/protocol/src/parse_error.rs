@@ -1,5 +1,5 @@
 #![deny(clippy::wildcard_enum_match_arm)]
-//! What can be wrong with the words of a request. The texts are part of the wire contract.
+//! Errors for requests with an unknown command or invalid arguments. `docs/reference/errors.md` lists the texts.
 
 use std::fmt;
 
@@ -35,7 +35,7 @@ pub enum ParseError {
     HelloVersionNumber,
     #[error("{what} cannot contain spaces, newlines or special characters.")]
     ClientName { what: &'static str },
-    #[error("{what} cannot be longer than {CLIENT_NAME_MAX_BYTES} bytes, but {bytes} came.")]
+    #[error("{what} cannot be longer than {CLIENT_NAME_MAX_BYTES} bytes, but got {bytes}.")]
     LongClientName { what: &'static str, bytes: usize },
     #[error("Unrecognized option {word}")]
     SetInfoOption { word: Quoted },
@@ -54,7 +54,7 @@ pub enum ParseError {
     #[error("DB index is out of range")]
     DbIndex,
     #[error(
-        "unknown channel {word}: expected es:stream:<id>, es:partition:<n> or es:all, and behind a ? from=<n>, from=latest, window=<n> or partition_key=<uuid>{}",
+        "unknown channel {word}: expected es:stream:<id>, es:partition:<n> or es:all, optionally followed by ? and the options from=<n>, from=latest, window=<n> or partition_key=<uuid>{}",
         Meant(.meant.as_ref())
     )]
     UnknownChannel { word: Quoted, meant: Option<Quoted> },
@@ -67,11 +67,11 @@ pub enum ParseError {
         note: OptionNote,
     },
     #[error(
-        "{word} is not accepted as a stream id here: after the options of an event comes the next stream id"
+        "{word} is not accepted as a stream id here: it is an option name, and options follow the event name"
     )]
     KeywordAsStreamId { word: Quoted },
     #[error(
-        "PARTITION_KEY is not an option of EMAPPEND events: the first word is the key of all of them"
+        "PARTITION_KEY is not an option of EMAPPEND events: the first argument is the partition key of all events"
     )]
     PartitionKeyOfEvent,
     #[error("PARTITION_KEY must follow its stream id")]
@@ -84,14 +84,14 @@ pub enum ParseError {
         "missing event name for stream {stream}: one stream id comes first, then one event name"
     )]
     MissingEventName { stream: Quoted },
-    #[error("invalid {what} {word}: expected a UUID, as 550e8400-e29b-41d4-a716-446655440000")]
+    #[error("invalid {what} {word}: expected a UUID such as 550e8400-e29b-41d4-a716-446655440000")]
     InvalidUuid { what: &'static str, word: Quoted },
     #[error(
-        "invalid partition {word}: expected a number or a UUID; for a stream there are ESCAN, ESVER and ESEEK"
+        "invalid partition {word}: expected a number or a UUID; for a stream, use ESCAN, ESVER or ESEEK"
     )]
     InvalidPartition { word: Quoted },
     #[error(
-        "invalid partition selector {word}: expected *, or partition ids, ranges or UUIDs separated by commas; streams are followed by ESUB and read by EREAD STREAMS"
+        "invalid partition selector {word}: expected *, or partition ids, ranges or UUIDs separated by commas; for streams, use ESUB or EREAD STREAMS"
     )]
     InvalidPartitionSet { word: Quoted },
     #[error("invalid expected version {word}: expected a number, any, exists or empty")]
@@ -104,9 +104,9 @@ pub enum ParseError {
     InvalidNumber { what: &'static str, word: Quoted },
     #[error("invalid window {word}: expected a number between 1 and 4294967295")]
     InvalidWindow { word: Quoted },
-    #[error("start {what} cannot be '+': - + reads from the beginning to the end, + - backwards")]
+    #[error("start {what} cannot be '+': use '- +' to read forwards or '+ -' to read backwards")]
     StartAtLast { what: &'static str },
-    #[error("end {what} cannot be '-': - + reads from the beginning to the end, + - backwards")]
+    #[error("end {what} cannot be '-': use '- +' to read forwards or '+ -' to read backwards")]
     EndAtFirst { what: &'static str },
     #[error("invalid start {what} {word}: expected - or a number")]
     InvalidStart { what: &'static str, word: Quoted },
@@ -118,11 +118,13 @@ pub enum ParseError {
     InvalidMapEntry { word: Quoted },
     #[error("MAP entry {word} names a stream that is not subscribed")]
     MapEntryNotSubscribed { word: Quoted },
-    #[error("expected STREAMS or PARTITIONS, got {word}: EREAD STREAMS {word} reads a stream")]
+    #[error(
+        "expected STREAMS or PARTITIONS, got {word}: to read a stream, use EREAD STREAMS {word}"
+    )]
     ReadSources { word: Quoted },
     #[error("invalid cursor {word}: expected 0, or the cursor of an earlier reply")]
     InvalidCursor { word: Quoted },
-    #[error("{option} is missing: behind it stand milliseconds since 1970")]
+    #[error("{option} is missing: it is required, and takes milliseconds since 1970")]
     MissingOption { option: &'static str },
     #[error("invalid PUSH {word}: expected event or message")]
     InvalidPush { word: Quoted },

@@ -1,4 +1,4 @@
-//! Words of a client as an error quotes them: cut to 128 bytes at a character, invalid UTF-8 replaced.
+//! Client arguments as quoted in errors: truncated to 128 bytes at a character boundary, with invalid UTF-8 replaced.
 
 use std::fmt;
 

@@ -1,8 +1,8 @@
 #![deny(clippy::wildcard_enum_match_arm)]
-//! What can stand against a request that was understood. The texts are part of the wire contract.
+//! Errors for requests that were parsed successfully but are refused or fail.
 //!
-//! What is wrong with the words themselves is a [`ParseError`](crate::ParseError); errors of the RESP framing belong
-//! to the decoder. Together the three are all error replies there are.
+//! Invalid arguments are a [`ParseError`](crate::ParseError), and the decoder reports errors in the RESP framing.
+//! `docs/reference/errors.md` lists the texts of all three, and `cargo ci tidy` checks that list.
 
 use uuid::Uuid;
 
@@ -50,11 +50,11 @@ pub enum Refusal {
     #[error("WATCH is not supported: give the append an EXPECTED_VERSION instead")]
     NoWatch,
     #[error(
-        "pattern {pattern} matches no channel: events come on es:stream:<id>, es:partition:<n> and es:all{}",
+        "pattern {pattern} matches no channel: the channels are es:stream:<id>, es:partition:<n> and es:all{}",
         Meant(.meant.as_ref())
     )]
     StrayPattern { pattern: Quoted, meant: Option<Quoted> },
-    #[error("pattern {pattern} can only begin with from=0 or from=latest, and has no window")]
+    #[error("pattern {pattern} has an invalid option: use only from=0 or from=latest")]
     PatternOption { pattern: Quoted },
     #[error("Transaction discarded because of previous errors.")]
     Discarded,
@@ -65,21 +65,21 @@ pub enum Refusal {
     #[error("User {user} has no permissions to {access} the stream {stream_id}")]
     StreamDenied { user: String, access: &'static str, stream_id: Quoted },
     #[error(
-        "User {user} has no permissions to read all streams that this may show: name streams, or give the user ~*"
+        "User {user} has no permissions to read all streams that this request can return: name specific streams, or grant the user ~*"
     )]
     StreamsDenied { user: String },
     #[error("User {user} has no permissions to read the stream of this event")]
     EventDenied { user: String },
     #[error("no user was changed: {cause}")]
     UsersUnchanged { cause: String },
-    #[error("Unknown category {category}: ACL CAT lists them")]
+    #[error("Unknown category {category}: run ACL CAT to list the categories")]
     NoSuchCategory { category: Quoted },
     #[error("User {user} not found")]
     NoSuchUser { user: Quoted },
     #[error("Command {command} not found")]
     NoSuchCommand { command: Quoted },
     /// A bug of ours; the log has the same id.
-    #[error("internal error {id}: a bug of the server, whose log says more under this number")]
+    #[error("internal error {id}: this is a bug; search the server log for this id")]
     Internal { id: String },
     // ---- of SierraDB ----
     #[error(
@@ -101,74 +101,71 @@ pub enum Refusal {
     #[error(transparent)]
     NoSuchPartition(#[from] NoSuchPartition),
     #[error(
-        "transaction of {size_bytes} bytes exceeds the limit of {limit_bytes} bytes: append its events apart, or keep large data elsewhere and its address in the event"
+        "transaction of {size_bytes} bytes exceeds the limit of {limit_bytes} bytes: split it into smaller transactions, or store large data elsewhere and put a reference in the event"
     )]
     TransactionTooLarge { size_bytes: u64, limit_bytes: u64 },
-    #[error("{count} events exceed the limit of {limit} per transaction: append them in several")]
+    #[error("{count} events exceed the limit of {limit} per transaction: split the transaction")]
     TooManyEvents { count: usize, limit: usize },
     #[error(
-        "MULTI takes appends of one partition key: give EAPPENDs of different streams the same PARTITION_KEY or use EMAPPEND, and send everything else without MULTI (redis-py: pipeline(transaction=False))"
+        "MULTI accepts only appends with the same partition key: give every EAPPEND the same PARTITION_KEY or use EMAPPEND, and send other commands outside MULTI (redis-py: pipeline(transaction=False))"
     )]
     NotInTransaction,
     #[error(
-        "append.require_event_id is set: give each event an EVENT_ID, a new UUID that stays the same when the request is sent again"
+        "append.require_event_id is set: give each event an EVENT_ID, a new UUID that you reuse when you retry the request"
     )]
     NoEventId,
-    #[error("too many appends wait for EXEC on this node")]
+    #[error("too many appends waiting for EXEC on this node: retry the transaction later")]
     TooManyQueued,
     #[error(
-        "strict versioning mode rejects EXPECTED_VERSION {expected}: name the version of the last event, or empty for a new stream"
+        "strict versioning mode rejects EXPECTED_VERSION {expected}: pass the version of the stream's last event, or empty for a new stream"
     )]
     StrictVersioning { expected: ExpectedVersion },
     #[error(
-        "partition key must be the same for all events in a stream: expected {expected}, got {got}: say PARTITION_KEY {expected}"
+        "partition key must be the same for all events in a stream: expected {expected}, got {got}; use PARTITION_KEY {expected}"
     )]
     OtherPartitionKey { expected: Uuid, got: Uuid },
     /// Any other rule the request breaks, in words.
     #[error("{rule}")]
     Invalid { rule: String },
     #[error(
-        "the cursor belongs to a database of {cursor} partitions, this one has {count}: 0 begins anew"
+        "the cursor belongs to a database of {cursor} partitions, but this one has {count}: start over with cursor 0"
     )]
     OtherDatabase { cursor: usize, count: u16 },
     #[error(
         "this server has database {found}, not {expected}: it was restored, recovered or replaced, so stored versions and sequences may now mean other events"
     )]
     WrongDatabaseId { expected: Uuid, found: Uuid },
-    #[error("the cursor belongs to another database: 0 begins anew")]
+    #[error("the cursor belongs to another database: start over with cursor 0")]
     ForeignCursor,
-    #[error(
-        "the cursor is not as it was given out: send it back letter by letter, or begin anew with 0"
-    )]
+    #[error("the cursor was modified: send it back unchanged, or start over with cursor 0")]
     ChangedCursor,
     #[error(
-        "the cursor goes on from sequence {next} of partition {partition}, which ends before {end}: this database is an earlier copy of the one that gave it out. 0 begins anew"
+        "the cursor continues at sequence {next} of partition {partition}, which has only {end} events: this database is an older copy of the one that issued the cursor; start over with cursor 0"
     )]
     CursorAhead { partition: String, next: u64, end: u64 },
     #[error(
-        "the cursor is from before this database was restored, and has seen events that it lacks: undo what came of them, and go on from {back}"
+        "the cursor predates a restore of this database and covers events that the restore discarded: undo the effects of those events, then go on from {back}"
     )]
     CursorUndone { back: String },
     #[error(
-        "channel {channel} begins with event {next}, but the next one will be {end}: it would pass over those in between; say from={end} or less"
+        "channel {channel} begins with event {next}, but the next event will be {end}, so the events in between would be skipped: use from={end} or lower"
     )]
     ChannelAhead { channel: Quoted, next: u64, end: u64 },
     #[error(
-        "too many subscriptions on this connection: the limit is {limit}; EUNSUB ends one, and one ESUB or EPSUB takes many sources"
+        "too many subscriptions on this connection: the limit is {limit}; end one with EUNSUB, or follow several streams or partitions with one ESUB or EPSUB"
     )]
     TooManySubscriptions { limit: usize },
     #[error("cursor {cursor} is behind the acknowledged cursor {acknowledged}")]
     CursorBehind { cursor: u64, acknowledged: u64 },
     #[error("cursor {cursor} was not sent yet: {}", describe_last(*.last_sent))]
     CursorNotSent { cursor: u64, last_sent: Option<u64> },
-    #[error("subscription not found: it ended, or another connection made it")]
+    #[error("subscription not found: it has ended or belongs to another connection")]
     NoSuchSubscription,
-    #[error(
-        "too many appends in flight for partition {partition}: nothing was written, try again a little later"
-    )]
+    #[error("too many appends in flight for partition {partition}: nothing was written; retry")]
     TooManyAppends { partition: PartitionId },
-    #[error("a later append to partition {partition} came first: nothing was written, try again")]
+    #[error("a later append to partition {partition} came first: nothing was written; retry")]
     Outrun { partition: PartitionId },
+    // `sierradb backup`, from 0.5.0 on, compares this whole text. It must not change.
     #[error(
         "the logs did not stand still for a moment: try again; ECLUSTER STATUS shows the nodes"
     )]
@@ -176,25 +173,25 @@ pub enum Refusal {
     #[error("server is shutting down")]
     ShuttingDown,
     #[error(
-        "partition unavailable: too few of its nodes answer, and nothing was written; ECLUSTER STATUS shows the nodes"
+        "partition unavailable: no leader or quorum is reachable, and nothing was written; retry later, and check the nodes with ECLUSTER STATUS"
     )]
     PartitionUnavailable,
     #[error(
-        "write operation timed out, its outcome is unknown: send it again with the same EVENT_ID, and it is stored once"
+        "write operation timed out, its outcome is unknown: retry with the same EVENT_ID, and the event will not be stored twice"
     )]
     OutcomeUnknown,
     #[error(
-        "disk is nearly full: {free_bytes} bytes free, {needed_bytes} needed; appends are refused"
+        "disk is nearly full: {free_bytes} bytes free, {needed_bytes} needed; appends are refused until space is freed"
     )]
     DiskNearlyFull { free_bytes: u64, needed_bytes: u64 },
     #[error(
-        "files may not grow further: raise the limit of file sizes (ulimit -f) and restart; appends are refused"
+        "file size limit reached: appends are refused; raise the limit (ulimit -f) and restart the server"
     )]
     FileLimit,
     #[error("read error: {cause}")]
     Read { cause: String },
     #[error(
-        "bucket {bucket} is read-only after a disk error: {cause}; nothing was written. Look at the disk, then start the server again"
+        "bucket {bucket} is read-only after a disk error: {cause}; nothing was written. Check the disk, then restart the server"
     )]
     BucketReadOnly { bucket: u16, cause: String },
 }
@@ -287,15 +284,15 @@ fn describe_first(first: Option<&FirstEvent>) -> String {
         differs => differs.join(", "),
     };
     format!(
-        ", version {stream_version} of stream {stream_id}, sequence {partition_sequence}: {what} differs. A retry sends the \
-         same again; something new needs an id of its own"
+        ", version {stream_version} of stream {stream_id}, sequence {partition_sequence}: the request differs in {what}. A \
+         retry must repeat the original request exactly; a new event needs a new id"
     )
 }
 
 fn describe_last(cursor: Option<u64>) -> String {
     match cursor {
         Some(cursor) => format!("the last cursor sent is {cursor}"),
-        None => "none was sent yet".to_owned(),
+        None => "no event has been sent".to_owned(),
     }
 }
 

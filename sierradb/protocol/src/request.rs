@@ -1,4 +1,4 @@
-//! One request as it arrived: its bytes, and where the words lie in them.
+//! A received request: its bytes and the position of each argument.
 //!
 //! Most words are only looked at: the command's name, keywords, numbers. So a word is a plain slice, and only what a
 //! command keeps becomes a reference to the memory of the request.

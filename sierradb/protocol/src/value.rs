@@ -1,4 +1,4 @@
-//! Replies, neither RESP2 nor RESP3: a [`Sink`] takes them piece by piece, a [`Value`] is the same as a tree.
+//! Replies independent of the RESP version: a [`Sink`] receives one piece by piece, and a [`Value`] holds one as a tree.
 //!
 //! Writers of replies are generic over `S: Sink + ?Sized`; the RESP encoder is a sink that turns each call into
 //! bytes of the connection's protocol version, so an event travels from block cache to socket without a tree or a
@@ -25,7 +25,7 @@ pub trait Sink {
     /// An array of `len` values follows.
     fn array(&mut self, len: usize);
 
-    /// An out-of-band frame of `len` values follows (for RESP2 see `WIRE.md` 4.3).
+    /// An out-of-band frame of `len` values follows (for RESP2 see section 4.3 of `wire.md`).
     fn push(&mut self, len: usize);
 
     /// A simple string. The encoder replaces control characters, so it can carry text of others.

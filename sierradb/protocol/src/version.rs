@@ -1,4 +1,4 @@
-//! What an append expects of a stream, and what the stream is at.
+//! The expected version of an append, and the current version of a stream.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! `ACL`: users, and what they may do.
+//! `ACL`: users and their permissions.
 
 use bytes::Bytes;
 
@@ -10,8 +10,11 @@ use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
-/// What most of these entries have in common.
-const ADMIN: Spec = Spec { arity: 2, flags: &[Flag::Admin], ..BASE };
+/// The defaults of all ACL entries.
+const COMMON: Spec = Spec { since: "0.5.0", ..BASE };
+
+/// The defaults of the subcommands for administrators.
+const ADMIN: Spec = Spec { arity: 2, flags: &[Flag::Admin], ..COMMON };
 
 const USER: Argument = Argument::new("username", Kind::String);
 
@@ -19,21 +22,21 @@ pub(super) const SPEC: Spec = Spec {
     name: "ACL",
     arity: -2,
     flags: &[],
-    summary: "Shows and changes users and their rights.",
+    summary: "Manages users and their permissions.",
     examples: &["ACL WHOAMI", "ACL CAT read"],
     subcommands: &[
         Spec {
             name: "CAT",
             arity: -2,
-            summary: "Lists the categories of commands, or the commands of one.",
+            summary: "Lists the command categories, or the commands in one category.",
             arguments: &[Argument::new("category", Kind::String).optional()],
             parse: Acl::parse_cat,
-            ..BASE
+            ..COMMON
         },
         Spec {
             name: "DELUSER",
             arity: -3,
-            summary: "Removes users, and closes their connections.",
+            summary: "Deletes users and closes their connections.",
             arguments: &[USER.multiple()],
             parse: |args| Ok(Command::Acl(Acl::DelUser(rest(args)))),
             ..ADMIN
@@ -43,28 +46,28 @@ pub(super) const SPEC: Spec = Spec {
         Spec {
             name: "GETUSER",
             arity: 3,
-            summary: "Describes a user.",
+            summary: "Returns the rules of a user.",
             arguments: &[USER],
             parse: |args| Ok(Command::Acl(Acl::GetUser(args.word()?.to_bytes()))),
             ..ADMIN
         },
-        Spec { parse: |_| Ok(Command::Acl(Acl::Help)), ..HELP },
+        Spec { since: COMMON.since, parse: |_| Ok(Command::Acl(Acl::Help)), ..HELP },
         Spec {
             name: "LIST",
-            summary: "Lists all users with their rules, as their file has them.",
+            summary: "Lists all users with their rules, in the format of the users file.",
             parse: |_| Ok(Command::Acl(Acl::List)),
             ..ADMIN
         },
         Spec {
             name: "LOAD",
-            summary: "Reads the file of users again.",
+            summary: "Reloads the users file.",
             parse: |_| Ok(Command::Acl(Acl::Load)),
             ..ADMIN
         },
         Spec {
             name: "LOG",
             arity: -2,
-            summary: "Lists the newest refused logins and requests, or forgets them.",
+            summary: "Lists recently denied logins and requests, or clears that log.",
             arguments: &[Argument::new(
                 "operation",
                 Kind::OneOf(&[
@@ -78,14 +81,14 @@ pub(super) const SPEC: Spec = Spec {
         },
         Spec {
             name: "SAVE",
-            summary: "Writes the users file, also if it was deleted. Every change does that too.",
+            summary: "Writes the users file, even if it was deleted. Every change to a user also writes it.",
             parse: |_| Ok(Command::Acl(Acl::Save)),
             ..ADMIN
         },
         Spec {
             name: "SETUSER",
             arity: -3,
-            summary: "Makes a user or changes one, by all of the rules or by none.",
+            summary: "Creates or modifies a user. If one rule is invalid, none is applied.",
             arguments: &[USER, Argument::new("rule", Kind::String).optional().multiple()],
             parse: |args| {
                 let name = args.word()?.to_bytes();
@@ -103,12 +106,12 @@ pub(super) const SPEC: Spec = Spec {
             name: "WHOAMI",
             arity: 2,
             group: "connection",
-            summary: "Names the user of this connection.",
+            summary: "Returns the user name of this connection.",
             parse: |_| Ok(Command::Acl(Acl::WhoAmI)),
-            ..BASE
+            ..COMMON
         },
     ],
-    ..BASE
+    ..COMMON
 };
 
 /// Entries of the log that are shown unless a number is given.

@@ -17,7 +17,8 @@ pub(super) const DRYRUN: Spec = Spec {
     name: "DRYRUN",
     arity: -4,
     flags: &[Flag::Admin],
-    summary: "Tells whether a user may send a request, without running it.",
+    since: "0.6.0",
+    summary: "Checks whether a user may send a request, without running it.",
     arguments: &[
         Argument::new("username", Kind::String),
         Argument::new("command", Kind::String),
@@ -31,7 +32,8 @@ pub(super) const GENPASS: Spec = Spec {
     name: "GENPASS",
     arity: -2,
     flags: &[],
-    summary: "Returns a random password in hex digits, of 256 bits unless a number is given.",
+    since: "0.6.0",
+    summary: "Generates a random hexadecimal password, of 256 bits by default.",
     arguments: &[Argument::new("bits", Kind::Integer).optional()],
     parse_any: Some(AclGenPass::parse),
     ..BASE

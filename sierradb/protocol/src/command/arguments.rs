@@ -1,4 +1,4 @@
-//! Arguments that several commands take: how they are documented, and how they are read.
+//! The documentation and the parsers of arguments that several commands share.
 
 use bytes::Bytes;
 use uuid::Uuid;

@@ -14,7 +14,7 @@ pub(super) const SPEC: Spec = Spec {
     arity: -2,
     flags: &[Flag::NoAuth, Flag::Fast],
     group: "connection",
-    summary: "Logs the connection in.",
+    summary: "Authenticates the connection.",
     examples: &["AUTH secret"],
     arguments: &[
         Argument::new("username", Kind::String).optional(),

@@ -17,7 +17,7 @@ pub(super) const SPEC: Spec = Spec {
     arity: -2,
     flags: &[],
     group: "connection",
-    summary: "Shows and changes connections.",
+    summary: "Inspects and manages client connections.",
     subcommands: &[
         GETNAME,
         HELP_CLIENT,
@@ -56,7 +56,7 @@ const ID: Spec = Spec {
     name: "ID",
     arity: 2,
     group: "connection",
-    summary: "Returns the number of this connection.",
+    summary: "Returns the id of this connection.",
     parse: |_| Ok(Command::Client(ClientCommand::Id)),
     ..BASE
 };
@@ -75,7 +75,7 @@ const KILL: Spec = Spec {
     arity: -3,
     flags: &[Flag::Admin],
     group: "connection",
-    summary: "Closes connections.",
+    summary: "Closes the connections that match an address or filters.",
     arguments: &[
         Argument::new("addr", Kind::String).optional(),
         Argument::option("ID", "client_id", Kind::Integer),
@@ -109,7 +109,7 @@ const NO_EVICT: Spec = Spec {
     arity: 3,
     flags: &[Flag::Admin],
     group: "connection",
-    summary: "Accepted; no client is ever evicted.",
+    summary: "Has no effect. When output memory is full, the server disconnects any client that has stopped reading.",
     arguments: &[SWITCH],
     parse: |args| Ok(Command::Client(ClientCommand::NoEvict(Switch::parse(args)?))),
     ..BASE
@@ -119,7 +119,7 @@ const NO_TOUCH: Spec = Spec {
     name: "NO-TOUCH",
     arity: 3,
     group: "connection",
-    summary: "Accepted; no access times are kept.",
+    summary: "Has no effect, because the server does not track access times.",
     arguments: &[SWITCH],
     parse: |args| Ok(Command::Client(ClientCommand::NoTouch(Switch::parse(args)?))),
     ..BASE
@@ -129,7 +129,7 @@ const REPLY: Spec = Spec {
     name: "REPLY",
     arity: 3,
     group: "connection",
-    summary: "Says which requests are answered.",
+    summary: "Turns replies on or off, or skips the next reply.",
     arguments: &[Argument::new(
         "action",
         Kind::OneOf(&[
@@ -146,7 +146,7 @@ const SETINFO: Spec = Spec {
     name: "SETINFO",
     arity: 4,
     group: "connection",
-    summary: "Says which library uses this connection.",
+    summary: "Sets the name or version of the client library for this connection.",
     arguments: &[Argument::new(
         "attr",
         Kind::OneOf(&[
@@ -162,7 +162,7 @@ const SETNAME: Spec = Spec {
     name: "SETNAME",
     arity: 3,
     group: "connection",
-    summary: "Names this connection.",
+    summary: "Sets the name of this connection.",
     arguments: &[Argument::new("connection_name", Kind::String)],
     parse: ClientCommand::parse_set_name,
     ..BASE

@@ -16,12 +16,12 @@ pub(super) const SPEC: Spec = Spec {
     name: "COMMAND",
     arity: -1,
     flags: &[],
-    summary: "Describes the commands.",
+    summary: "Describes the commands that the server supports.",
     subcommands: &[
         Spec {
             name: "COUNT",
             arity: 2,
-            summary: "Counts the commands.",
+            summary: "Returns the number of commands.",
             parse: |_| Ok(Command::Command(CommandQuery::Count)),
             ..BASE
         },
@@ -29,7 +29,7 @@ pub(super) const SPEC: Spec = Spec {
             name: "DOCS",
             arity: -2,
             flags: &[],
-            summary: "Documents commands.",
+            summary: "Returns the documentation of commands.",
             arguments: &[COMMAND_NAME],
             parse: |args| Ok(Command::Command(CommandQuery::Docs(rest(args)))),
             ..BASE
@@ -39,7 +39,7 @@ pub(super) const SPEC: Spec = Spec {
             name: "INFO",
             arity: -2,
             flags: &[],
-            summary: "Describes commands to clients.",
+            summary: "Returns the arity, flags and ACL categories of commands.",
             arguments: &[COMMAND_NAME],
             parse: |args| Ok(Command::Command(CommandQuery::Info(rest(args)))),
             ..BASE
@@ -48,7 +48,7 @@ pub(super) const SPEC: Spec = Spec {
             name: "LIST",
             arity: -2,
             flags: &[],
-            summary: "Names the commands.",
+            summary: "Lists the names of commands and subcommands.",
             arguments: &[Argument::new(
                 "filterby",
                 Kind::Block(&[Argument::new("pattern", Kind::Pattern).behind("PATTERN")]),

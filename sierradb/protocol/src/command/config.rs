@@ -31,7 +31,7 @@ pub(super) const SPEC: Spec = Spec {
             name: "RESETSTAT",
             arity: 2,
             flags: &[Flag::Admin],
-            summary: "Sets the counters of INFO to zero.",
+            summary: "Resets the request, error, traffic and subscription counters of INFO.",
             parse: |_| Ok(Command::Config(ConfigQuery::ResetStat)),
             ..BASE
         },
@@ -39,7 +39,7 @@ pub(super) const SPEC: Spec = Spec {
             name: "SET",
             arity: -4,
             flags: &[Flag::Admin],
-            summary: "Changes settings until the next start; all of them or none.",
+            summary: "Changes settings atomically, until the server restarts.",
             arguments: &[Argument::new(
                 "data",
                 Kind::Block(&[

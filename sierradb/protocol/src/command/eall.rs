@@ -16,7 +16,7 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::ReadOnly],
     group: "event",
     since: "0.4.0",
-    summary: "Returns events of all partitions, and the cursor to go on from; 0 begins.",
+    summary: "Reads the events of all partitions, one page at a time. Start with cursor 0.",
     examples: &["EALL 0 COUNT 500"],
     arguments: &[CURSOR, COUNT],
     parse: EAll::parse,

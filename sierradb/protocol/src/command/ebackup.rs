@@ -1,4 +1,4 @@
-//! `EBACKUP`: what `sierradb backup` asks of a server.
+//! `EBACKUP`: the requests that `sierradb backup` sends.
 
 use crate::args::{Args, parse_number};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
@@ -7,19 +7,19 @@ use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
 /// What these entries have in common.
-const ADMIN: Spec = Spec { flags: &[Flag::Admin, Flag::Repeatable], ..BASE };
+const ADMIN: Spec = Spec { flags: &[Flag::Admin, Flag::Repeatable], since: "0.5.0", ..BASE };
 
 pub(super) const SPEC: Spec = Spec {
     name: "EBACKUP",
     arity: -2,
-    summary: "Serves `sierradb backup`.",
+    summary: "Provides the data that `sierradb backup` copies.",
     examples: &["EBACKUP HELP"],
     subcommands: &[
-        Spec { parse: |_| Ok(Command::EBackup(EBackup::Help)), ..HELP },
+        Spec { since: ADMIN.since, parse: |_| Ok(Command::EBackup(EBackup::Help)), ..HELP },
         Spec {
             name: "MOMENT",
             arity: 2,
-            summary: "Tells how many events each bucket holds, all at one moment.",
+            summary: "Takes a consistent snapshot of the number of events in each bucket.",
             parse: |_| Ok(Command::EBackup(EBackup::Moment)),
             ..ADMIN
         },
@@ -27,7 +27,7 @@ pub(super) const SPEC: Spec = Spec {
             name: "READ",
             arity: 6,
             also_in: &["read"],
-            summary: "Returns committed entries of a bucket's log, as they are stored.",
+            summary: "Returns committed entries of a bucket's log in their on-disk format.",
             arguments: &[
                 Argument::new("bucket", Kind::Integer),
                 Argument::new("segment", Kind::Integer),

@@ -1,4 +1,4 @@
-//! `ECLUSTER`: what operators ask of a cluster, from any of its nodes.
+//! `ECLUSTER`: cluster status and administration, through any node.
 
 use uuid::Uuid;
 
@@ -14,14 +14,18 @@ use crate::partition::PartitionSelector;
 /// What the subcommands have in common.
 const ONE: Spec = Spec { arity: 2, flags: &[Flag::Admin], group: "cluster", ..BASE };
 
-/// What those have in common that are about one node.
-const OF_NODE: Spec = Spec { arity: 3, arguments: &[Argument::new("node", Kind::Integer)], ..ONE };
+/// The defaults of the subcommands that 0.5.0 added.
+const ADDED: Spec = Spec { since: "0.5.0", ..ONE };
+
+/// The defaults of the subcommands that take a node.
+const OF_NODE: Spec =
+    Spec { arity: 3, arguments: &[Argument::new("node", Kind::Integer)], ..ADDED };
 
 pub(super) const SPEC: Spec = Spec {
     name: "ECLUSTER",
     flags: &[Flag::Admin, Flag::Repeatable],
     arity: -2,
-    summary: "Shows the cluster, and changes its nodes and leaders.",
+    summary: "Shows the state of the cluster and manages its nodes and leaders.",
     examples: &["ECLUSTER STATUS", "ECLUSTER WHERE 21", "ECLUSTER TRANSFER 0 2"],
     subcommands: &[
         Spec {
@@ -34,17 +38,17 @@ pub(super) const SPEC: Spec = Spec {
         Spec {
             name: "JOIN",
             arity: -3,
-            summary: "Gives a new data directory its place; sent by a server that is started with --join.",
+            summary: "Adds a node to the cluster. A server started with --join sends this command.",
             arguments: &[
                 Argument::new("directory_id", Kind::String),
                 Argument::new("node", Kind::Integer).optional(),
             ],
             parse: ECluster::join,
-            ..ONE
+            ..ADDED
         },
         Spec {
             name: "KEEP",
-            summary: "Gives a node that was drained its share again.",
+            summary: "Undoes DRAIN, so that the node holds replicas again.",
             parse: |args| Ok(Command::ECluster(ECluster::Keep(number(args)?))),
             ..OF_NODE
         },
@@ -57,7 +61,7 @@ pub(super) const SPEC: Spec = Spec {
         Spec {
             name: "MOVES",
             arity: -2,
-            summary: "Returns the buckets whose replicas move; PAUSE and RESUME stop and start that.",
+            summary: "Lists the replica moves in progress, or pauses or resumes them.",
             arguments: &[Argument::new(
                 "action",
                 Kind::OneOf(&[
@@ -67,11 +71,11 @@ pub(super) const SPEC: Spec = Spec {
             )
             .optional()],
             parse: ECluster::moves,
-            ..ONE
+            ..ADDED
         },
         Spec {
             name: "NODES",
-            summary: "Returns the nodes, and whether they can be reached.",
+            summary: "Lists the nodes and whether they are reachable.",
             parse: |_| Ok(Command::ECluster(ECluster::Nodes)),
             ..ONE
         },
@@ -85,34 +89,34 @@ pub(super) const SPEC: Spec = Spec {
         },
         Spec {
             name: "REMOVE",
-            summary: "Moves all replicas away from a node, then forgets it.",
+            summary: "Moves all replicas away from a node, then removes it from the cluster.",
             parse: |args| Ok(Command::ECluster(ECluster::Remove(number(args)?))),
             ..OF_NODE
         },
         Spec {
             name: "REPLACE",
-            summary: "Lets the empty directory that waits under a node's number take its place.",
+            summary: "Readmits a node that lost its disk and was restarted with an empty data directory.",
             parse: |args| Ok(Command::ECluster(ECluster::Replace(number(args)?))),
             ..OF_NODE
         },
         Spec {
             name: "SCRUB",
             arity: -2,
-            summary: "Returns how far this node has read its data for damage; NOW begins a pass.",
+            summary: "Returns the progress of this node's checksum scan. NOW starts a scan.",
             arguments: &[Argument::token("NOW", "now").optional()],
             parse: ECluster::scrub,
-            ..ONE
+            ..ADDED
         },
         Spec {
             name: "STATUS",
-            summary: "Returns whether the cluster is in good health.",
+            summary: "Returns a summary of the cluster's health.",
             parse: |_| Ok(Command::ECluster(ECluster::Status)),
             ..ONE
         },
         Spec {
             name: "TRANSFER",
             arity: 4,
-            summary: "Lets another node lead a bucket.",
+            summary: "Transfers the leadership of a bucket to another node.",
             arguments: &[
                 Argument::new("bucket", Kind::Integer),
                 Argument::new("node", Kind::Integer),
@@ -123,7 +127,7 @@ pub(super) const SPEC: Spec = Spec {
         Spec {
             name: "WHERE",
             arity: 3,
-            summary: "Returns which bucket and nodes have a partition.",
+            summary: "Returns the bucket and the nodes that hold a partition.",
             arguments: &[Argument::new("partition", Kind::String)],
             parse: ECluster::place,
             ..ONE

@@ -16,7 +16,7 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::ReadOnly],
     group: "event",
     since: "0.3.1",
-    summary: "Returns the event of an id.",
+    summary: "Returns the event with the given id.",
     examples: &["EGET 550e8400-e29b-41d4-a716-446655440000"],
     arguments: &[Argument::new("event_id", Kind::String)],
     parse: EGet::parse,

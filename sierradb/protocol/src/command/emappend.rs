@@ -22,7 +22,7 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::Write, Flag::Repeatable],
     group: "event",
     since: "0.3.1",
-    summary: "Appends events to streams of one partition, all or none.",
+    summary: "Atomically appends events to one or more streams with the same partition key.",
     examples: &[
         r#"EMAPPEND 550e8400-e29b-41d4-a716-446655440000 order-7 OrderPlaced PAYLOAD '{"total":99}' stock-3 ItemReserved EXPECTED_VERSION exists"#,
     ],

@@ -1,4 +1,4 @@
-//! Commands and subcommands by their full names, and their categories: what `COMMAND` lists and what rights are given for.
+//! Commands and subcommands by full name, with their ACL categories. Used by `COMMAND` and by permission checks.
 
 use bytes::Bytes;
 

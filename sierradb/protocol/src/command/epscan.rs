@@ -18,7 +18,7 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::ReadOnly],
     group: "event",
     since: "0.3.1",
-    summary: "Returns events of a partition, or those between two sequences, both included.",
+    summary: "Reads the events of a partition, optionally within an inclusive range of sequences.",
     examples: &["EPSCAN 21 100 200 COUNT 50", "EPSCAN 550e8400-e29b-41d4-a716-446655440000 - +"],
     arguments: &[
         PARTITION,

@@ -15,7 +15,7 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::ReadOnly],
     group: "event",
     since: "0.4.0",
-    summary: "Returns the sequence of the first event of a partition whose timestamp is not before this one; timestamps need not rise.",
+    summary: "Finds the first event of a partition with a timestamp at or after the given time, even if timestamps are out of order.",
     examples: &["EPSEEK 21 TIME 1729247400000"],
     arguments: &[PARTITION, TIME],
     parse: EPSeek::parse,

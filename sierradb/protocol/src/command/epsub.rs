@@ -24,7 +24,7 @@ pub(super) const SPEC: Spec = Spec {
     group: "subscription",
     since: "0.3.1",
     also_in: &["read"],
-    summary: "Follows partitions: past events, then new ones as they are committed.",
+    summary: "Subscribes to partitions. Sends stored events if FROM asks for them, then new events as they are committed.",
     examples: &["EPSUB * FROM 0 WINDOW 1000", "EPSUB 1,2,3 FROM MAP 1=100 2=200 DEFAULT 0"],
     arguments: &[Argument::new("partitions", Kind::String), FROM, WINDOW, PUSH],
     parse: EPSub::parse,

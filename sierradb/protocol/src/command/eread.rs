@@ -20,7 +20,7 @@ pub(super) const SPEC: Spec = Spec {
     group: "event",
     since: "0.4.0",
     also_in: &["blocking"],
-    summary: "Returns events of some streams or partitions, waiting for the first if asked to.",
+    summary: "Reads several streams or partitions from given positions. With BLOCK, waits for new events.",
     examples: &[
         "EREAD STREAMS user-1 user-2",
         "EREAD STREAMS user-1 user-2 FROM MAP user-1=10 user-2=0 BLOCK 4000",

@@ -20,7 +20,7 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::ReadOnly],
     group: "event",
     since: "0.3.1",
-    summary: "Returns events of a stream, or those between two versions, both included.",
+    summary: "Reads the events of a stream, optionally within an inclusive range of versions.",
     examples: &[
         "ESCAN user-123",
         "ESCAN user-123 - +",

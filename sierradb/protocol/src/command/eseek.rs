@@ -16,7 +16,7 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::ReadOnly],
     group: "event",
     since: "0.4.0",
-    summary: "Returns the version of the first event of a stream whose timestamp is not before this one; timestamps need not rise.",
+    summary: "Finds the first event of a stream with a timestamp at or after the given time, even if timestamps are out of order.",
     examples: &["ESEEK user-123 TIME 1729247400000"],
     arguments: &[STREAM_ID, TIME, PARTITION_KEY],
     parse: ESeek::parse,
@@ -66,7 +66,7 @@ mod tests {
         );
         assert_eq!(
             refused(&format!("ESEEK s PARTITION_KEY {KEY}")),
-            "INVALIDARG TIME is missing: behind it stand milliseconds since 1970"
+            "INVALIDARG TIME is missing: it is required, and takes milliseconds since 1970"
         );
         assert_eq!(
             refused("ESEEK s"),

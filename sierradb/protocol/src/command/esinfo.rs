@@ -16,7 +16,7 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::ReadOnly],
     group: "event",
     since: "0.4.0",
-    summary: "Describes a stream: its key, its length, its first and last event.",
+    summary: "Returns the partition key and version of a stream, and details of its first and last event.",
     examples: &["ESINFO user-123"],
     arguments: &[STREAM_ID, PARTITION_KEY],
     parse: ESInfo::parse,

@@ -19,7 +19,7 @@ pub(super) const SPEC: Spec = Spec {
     group: "event",
     since: "0.4.0",
     also_in: &["keyspace"],
-    summary: "Returns which streams there are, and the cursor to go on from; 0 begins.",
+    summary: "Lists the streams, one page at a time. Start with cursor 0.",
     examples: &["ESTREAMS 0 PREFIX user- COUNT 1000"],
     arguments: &[CURSOR, Argument::option("PREFIX", "prefix", Kind::String), COUNT],
     parse: EStreams::parse,

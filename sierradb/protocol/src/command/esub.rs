@@ -26,7 +26,7 @@ pub(super) const SPEC: Spec = Spec {
     group: "subscription",
     since: "0.3.1",
     also_in: &["read"],
-    summary: "Follows streams: past events, then new ones as they are committed.",
+    summary: "Subscribes to streams. Sends stored events if FROM asks for them, then new events as they are committed.",
     examples: &[
         "ESUB user-123 FROM 0 WINDOW 100",
         "ESUB user-1 user-2 FROM MAP user-1=10 user-2=20 WINDOW 50",

@@ -20,7 +20,7 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::NoAuth, Flag::Fast],
     group: "connection",
     since: "0.3.1",
-    summary: "Chooses the protocol version and describes the server.",
+    summary: "Selects the protocol version and describes the server.",
     examples: &["HELLO 3"],
     arguments: &[Argument::new(
         "arguments",

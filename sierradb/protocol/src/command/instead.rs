@@ -1,5 +1,4 @@
-//! What an unknown command may have been meant to be: a slip of the finger, or a command of Redis that does something here
-//! by another name.
+//! Hints for an unknown command: the command with a similar name, or the SierraDB equivalent of a Redis command.
 
 use std::fmt;
 
@@ -17,20 +16,17 @@ pub enum CommandNote {
     Instead(&'static str),
 }
 
-const WRITES: &str =
-    "SierraDB keeps events, not values: EAPPEND <stream_id> <event_name> PAYLOAD <data> adds one";
-const READS: &str =
-    "SierraDB keeps events, not values: ESCAN <stream_id> returns those of a stream";
-const DELETES: &str = "events are kept for ever: append one that says what ended. To begin anew, stop the server and give it an empty directory";
+const WRITES: &str = "SierraDB stores events, not values: append one with EAPPEND <stream_id> <event_name> PAYLOAD <data>";
+const READS: &str = "SierraDB stores events, not values: read a stream with ESCAN <stream_id>";
+const DELETES: &str = "events cannot be deleted: append an event that records the deletion. To discard all data, restart the server with an empty data directory";
 const LISTS: &str = "ESTREAMS 0 lists the streams";
-const LENGTH: &str = "ESVER <stream_id> returns the version of the last event, which counts from 0";
-const WAITS: &str = "EREAD STREAMS <stream_id> FROM <version> BLOCK 4000 reads on, and waits";
-const GROUPS: &str = "SierraDB keeps no positions of readers: EREAD STREAMS <stream_id> FROM <version> reads on from yours, ESUB follows";
-const PUBLISHES: &str = "EAPPEND <stream_id> <event_name> PAYLOAD <data> stores an event and sends it to all who follow the stream";
-const SCRIPTS: &str =
-    "there are no scripts: EMAPPEND appends several events or none, EXPECTED_VERSION guards them";
-const STOPS: &str = "Ctrl-C or SIGTERM stops the server, and loses nothing";
-const SAVES: &str = "every answered event is on disk already";
+const LENGTH: &str = "ESVER <stream_id> returns the version of the last event; versions start at 0";
+const WAITS: &str = "to wait for events, use EREAD STREAMS <stream_id> FROM <version> BLOCK 4000";
+const GROUPS: &str = "SierraDB has no consumer groups: store your position, then resume with EREAD STREAMS <stream_id> FROM <version> or with ESUB";
+const PUBLISHES: &str = "EAPPEND <stream_id> <event_name> PAYLOAD <data> stores an event and sends it to all subscribers";
+const SCRIPTS: &str = "scripts are not supported: use EMAPPEND for atomic appends and EXPECTED_VERSION for conditions";
+const STOPS: &str = "stop the server with Ctrl-C or SIGTERM; no acknowledged event is lost";
+const SAVES: &str = "every acknowledged event is already on disk";
 
 /// Commands of Redis that people try, by what to do instead.
 const INSTEAD: [(&[&str], &str); 11] = [

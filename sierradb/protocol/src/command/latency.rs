@@ -1,4 +1,4 @@
-//! `LATENCY`: how long requests take.
+//! `LATENCY`: latency spikes and histograms.
 
 use crate::command::spec::{BASE, HELP};
 use bytes::Bytes;
@@ -16,14 +16,14 @@ const ADMIN: Spec = Spec { flags: &[Flag::Admin], ..BASE };
 pub(super) const SPEC: Spec = Spec {
     name: "LATENCY",
     arity: -2,
-    summary: "Shows how long requests take.",
+    summary: "Reports request latencies.",
     examples: &["LATENCY HISTOGRAM eappend"],
     subcommands: &[
         Spec { parse: |_| Ok(Command::Latency(Latency::Help)), ..HELP },
         Spec {
             name: "HISTOGRAM",
             arity: -2,
-            summary: "Returns how the latencies of commands are spread, in microseconds.",
+            summary: "Returns a cumulative latency histogram for each command, in microseconds.",
             arguments: &[Argument::new("command", Kind::String).optional().multiple()],
             parse: Latency::parse_histogram,
             ..ADMIN
@@ -31,7 +31,7 @@ pub(super) const SPEC: Spec = Spec {
         Spec {
             name: "HISTORY",
             arity: 3,
-            summary: "Returns the spikes of one kind, by the second.",
+            summary: "Returns recent latency spikes, one per second. The only event is `command`.",
             arguments: &[Argument::new("event", Kind::String)],
             parse: Latency::parse_history,
             ..ADMIN
@@ -39,14 +39,14 @@ pub(super) const SPEC: Spec = Spec {
         Spec {
             name: "LATEST",
             arity: 2,
-            summary: "Returns the newest spike of each kind.",
+            summary: "Returns the latest latency spike.",
             parse: |_| Ok(Command::Latency(Latency::Latest)),
             ..ADMIN
         },
         Spec {
             name: "RESET",
             arity: -2,
-            summary: "Forgets spikes.",
+            summary: "Clears the recorded latency spikes.",
             arguments: &[Argument::new("event", Kind::String).optional().multiple()],
             parse: Latency::parse_reset,
             ..ADMIN

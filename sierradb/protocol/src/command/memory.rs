@@ -1,4 +1,4 @@
-//! `MEMORY`: what takes room.
+//! `MEMORY`: memory use and stream sizes.
 
 use crate::args::{Args, Upper, parse_number};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
@@ -13,21 +13,21 @@ const ADMIN: Spec = Spec { flags: &[Flag::Admin], ..BASE };
 pub(super) const SPEC: Spec = Spec {
     name: "MEMORY",
     arity: -2,
-    summary: "Shows what takes room.",
+    summary: "Reports memory use and stream sizes.",
     examples: &["MEMORY USAGE user-123"],
     subcommands: &[
         Spec { parse: |_| Ok(Command::Memory(Memory::Help)), ..HELP },
         Spec {
             name: "STATS",
             arity: 2,
-            summary: "Returns what the process uses.",
+            summary: "Returns the memory use of the server.",
             parse: |_| Ok(Command::Memory(Memory::Stats)),
             ..ADMIN
         },
         Spec {
             name: "USAGE",
             arity: -3,
-            summary: "Returns about how many bytes of data a stream has.",
+            summary: "Estimates the size of a stream in bytes.",
             arguments: &[
                 Argument::new("stream_id", Kind::String),
                 Argument::option("SAMPLES", "count", Kind::Integer),

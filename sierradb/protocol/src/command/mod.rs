@@ -1,6 +1,14 @@
-//! Requests: from words to typed commands and back.
+//! Typed commands, parsed from the arguments of a request and encoded back into them.
 //!
-//! A command is one file: its type, its entry in the [`table`] (arity, flags, documentation), how it is read and written. [`AnyCommand::from_args`] and [`AnyCommand::to_args`] are inverse to each other.
+//! Each command, or small family of commands, has one file with its type, its [`Spec`] (arity, flags, documentation), its
+//! parser and its encoder. The [`table`] lists all specs. [`AnyCommand::parse`] looks up the name, checks the arity, selects
+//! the subcommand if there is one, and calls the parser of that spec.
+//!
+//! Invariants:
+//!
+//! - [`AnyCommand::from_args`] applied to the result of [`AnyCommand::to_args`] returns the same command.
+//! - Parsing has no side effects, and checks only the request itself. The server checks everything that depends on its state,
+//!   such as whether a partition exists.
 
 mod acl;
 mod acl_tools;

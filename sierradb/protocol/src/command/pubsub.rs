@@ -1,4 +1,4 @@
-//! Pub/sub: SUBSCRIBE, PSUBSCRIBE, their ends, and PUBSUB.
+//! Pub/sub: `SUBSCRIBE`, `PSUBSCRIBE`, `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `PUBSUB`.
 
 use crate::command::spec::{BASE, HELP};
 use std::num::NonZeroU32;
@@ -30,7 +30,7 @@ pub(super) const SUBSCRIBE: Spec = Spec {
     name: "SUBSCRIBE",
     arity: -2,
     also_in: &["read"],
-    summary: "Receives events of es:stream:<id>, es:partition:<n> or es:all as JSON.",
+    summary: "Subscribes to `es:stream:<id>`, `es:partition:<n>` or `es:all`, which deliver events as JSON messages.",
     examples: &["SUBSCRIBE es:stream:user-123", "SUBSCRIBE es:all?from=0&window=100"],
     arguments: &[CHANNEL.multiple()],
     parse: Channel::parse_all,
@@ -41,7 +41,7 @@ pub(super) const PSUBSCRIBE: Spec = Spec {
     name: "PSUBSCRIBE",
     arity: -2,
     also_in: &["read"],
-    summary: "Receives new events of all channels whose names match.",
+    summary: "Subscribes to all channels that match a pattern.",
     examples: &["PSUBSCRIBE es:stream:user-*"],
     arguments: &[PATTERN.multiple()],
     parse: |args| Ok(Command::PSubscribe(rest(args))),
@@ -51,7 +51,7 @@ pub(super) const PSUBSCRIBE: Spec = Spec {
 pub(super) const UNSUBSCRIBE: Spec = Spec {
     name: "UNSUBSCRIBE",
     arity: -1,
-    summary: "Ends what SUBSCRIBE began; all of it without channels.",
+    summary: "Unsubscribes from the given channels, or from all channels if none is given.",
     examples: &["UNSUBSCRIBE es:all"],
     arguments: &[CHANNEL.optional().multiple()],
     parse: |args| Ok(Command::Unsubscribe(rest(args))),
@@ -61,7 +61,7 @@ pub(super) const UNSUBSCRIBE: Spec = Spec {
 pub(super) const PUNSUBSCRIBE: Spec = Spec {
     name: "PUNSUBSCRIBE",
     arity: -1,
-    summary: "Ends what PSUBSCRIBE began; all of it without patterns.",
+    summary: "Unsubscribes from the given patterns, or from all patterns if none is given.",
     arguments: &[PATTERN.optional().multiple()],
     parse: |args| Ok(Command::PUnsubscribe(rest(args))),
     ..FOLLOW
@@ -71,14 +71,14 @@ pub(super) const PUBSUB: Spec = Spec {
     name: "PUBSUB",
     arity: -2,
     flags: &[],
-    summary: "Shows who receives what.",
+    summary: "Inspects the channel subscriptions on this node.",
     examples: &["PUBSUB CHANNELS", "PUBSUB NUMSUB es:all"],
     subcommands: &[
         Spec {
             name: "CHANNELS",
             arity: -2,
             group: "pubsub",
-            summary: "Returns channels that somebody has subscribed to.",
+            summary: "Lists the channels that have subscribers.",
             arguments: &[PATTERN.optional()],
             parse: |args| {
                 let pattern = rest(args);
@@ -94,7 +94,7 @@ pub(super) const PUBSUB: Spec = Spec {
             name: "NUMPAT",
             arity: 2,
             group: "pubsub",
-            summary: "Counts the patterns that somebody has subscribed to.",
+            summary: "Counts the patterns that have subscribers.",
             parse: |_| Ok(Command::PubSub(PubSub::NumPat)),
             ..BASE
         },
@@ -332,7 +332,7 @@ mod tests {
         assert!(refused("user-*").ends_with("es:all; did you mean 'es:stream:user-*'?"));
         assert!(refused("ES:*").ends_with("and es:all"));
         for name in ["es:*?from=5", "es:*?window=3", "es:*?from=0&window=3"] {
-            assert!(refused(name).contains("can only begin with from=0"), "{name}");
+            assert!(refused(name).contains("use only from=0"), "{name}");
         }
     }
 

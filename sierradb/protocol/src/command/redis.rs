@@ -1,4 +1,4 @@
-//! Commands that every Redis server answers and that need few words.
+//! Simple Redis commands that client libraries expect, such as `PING`, `ECHO` and `SELECT`.
 
 use crate::args::Args;
 use crate::command::arguments::{parse_integer, rest};
@@ -12,7 +12,7 @@ pub(super) const CLUSTER: Spec = Spec {
     name: "CLUSTER",
     arity: -2,
     group: "cluster",
-    summary: "Refused: every node serves every partition, so clients need no slots.",
+    summary: "Not supported: every node serves every partition, so clients need no hash slots.",
     arguments: &[Argument::new("word", Kind::String).multiple()],
     parse: |args| Ok(Command::Cluster(rest(args))),
     ..BASE
@@ -22,7 +22,7 @@ pub(super) const DBSIZE: Spec = Spec {
     name: "DBSIZE",
     flags: &[Flag::ReadOnly],
     also_in: &["keyspace"],
-    summary: "Counts the streams.",
+    summary: "Returns the number of streams in the buckets that this node holds.",
     parse: |_| Ok(Command::DbSize),
     ..BASE
 };
@@ -32,7 +32,7 @@ pub(super) const ECHO: Spec = Spec {
     flags: &[Flag::Fast, Flag::Repeatable, Flag::InTransaction],
     arity: 2,
     group: "connection",
-    summary: "Returns what it is given.",
+    summary: "Returns the given message.",
     arguments: &[Argument::new("message", Kind::String)],
     parse: |args| Ok(Command::Echo(args.word()?.to_bytes())),
     ..BASE
@@ -42,7 +42,7 @@ pub(super) const INFO: Spec = Spec {
     name: "INFO",
     arity: -1,
     flags: &[Flag::Repeatable],
-    summary: "Describes the state of the server.",
+    summary: "Returns the state and statistics of the server.",
     examples: &["INFO", "INFO partitions segments"],
     arguments: &[Argument::new("section", Kind::String).optional().multiple()],
     parse: |args| Ok(Command::Info(rest(args))),
@@ -53,14 +53,14 @@ pub(super) const MODULE: Spec = Spec {
     name: "MODULE",
     arity: -2,
     flags: &[Flag::Admin],
-    summary: "There are no modules.",
+    summary: "Exists for compatibility with Redis tools. SierraDB has no modules.",
     subcommands: &[
         Spec { parse: |_| Ok(Command::Module(ModuleQuery::Help)), ..HELP },
         Spec {
             name: "LIST",
             arity: 2,
             flags: &[Flag::Admin],
-            summary: "Lists no modules.",
+            summary: "Returns an empty list.",
             parse: |_| Ok(Command::Module(ModuleQuery::List)),
             ..BASE
         },
@@ -74,7 +74,7 @@ pub(super) const PING: Spec = Spec {
     flags: &[Flag::Fast, Flag::InSubscriberMode, Flag::Repeatable, Flag::InTransaction],
     group: "connection",
     since: "0.3.1",
-    summary: "Shows that the server answers.",
+    summary: "Checks that the server is responding.",
     arguments: &[Argument::new("message", Kind::String).optional()],
     parse: ping,
     ..BASE
@@ -93,7 +93,7 @@ pub(super) const QUIT: Spec = Spec {
 pub(super) const READONLY: Spec = Spec {
     name: "READONLY",
     group: "cluster",
-    summary: "Refused: every node serves every partition.",
+    summary: "Not supported: every node serves every partition.",
     parse: |_| Ok(Command::ReadOnly),
     ..BASE
 };
@@ -101,7 +101,7 @@ pub(super) const READONLY: Spec = Spec {
 pub(super) const READWRITE: Spec = Spec {
     name: "READWRITE",
     group: "cluster",
-    summary: "Refused: every node serves every partition.",
+    summary: "Not supported: every node serves every partition.",
     parse: |_| Ok(Command::ReadWrite),
     ..BASE
 };
@@ -110,14 +110,14 @@ pub(super) const RESET: Spec = Spec {
     name: "RESET",
     flags: &[Flag::NoAuth, Flag::Fast, Flag::InSubscriberMode],
     group: "connection",
-    summary: "Puts the connection back to how it started.",
+    summary: "Resets the connection to its initial state.",
     parse: |_| Ok(Command::Reset),
     ..BASE
 };
 
 pub(super) const ROLE: Spec = Spec {
     name: "ROLE",
-    summary: "Returns the role as Redis clients understand it.",
+    summary: "Returns the replication role for Redis clients, which is always master.",
     parse: |_| Ok(Command::Role),
     ..BASE
 };
@@ -127,7 +127,7 @@ pub(super) const SELECT: Spec = Spec {
     flags: &[Flag::Fast, Flag::InTransaction],
     arity: 2,
     group: "connection",
-    summary: "Accepts database 0, the only one.",
+    summary: "Selects database 0, which is the only database.",
     arguments: &[Argument::new("index", Kind::Integer)],
     parse: select,
     ..BASE

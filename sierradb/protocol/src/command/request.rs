@@ -1,4 +1,4 @@
-//! Requests as words, and back.
+//! Parses a request into a command, and encodes a command as arguments.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! `SLOWLOG`: requests that took long.
+//! `SLOWLOG`: the log of slow requests.
 
 use crate::args::{Args, parse_number};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
@@ -12,13 +12,13 @@ const ADMIN: Spec = Spec { flags: &[Flag::Admin], ..BASE };
 pub(super) const SPEC: Spec = Spec {
     name: "SLOWLOG",
     arity: -2,
-    summary: "Shows requests that took long.",
+    summary: "Inspects the log of slow requests.",
     examples: &["SLOWLOG GET 5"],
     subcommands: &[
         Spec {
             name: "GET",
             arity: -2,
-            summary: "Returns the newest of them; -1 is all.",
+            summary: "Returns the most recent slow requests: 10 by default, all with -1.",
             arguments: &[Argument::new("count", Kind::Integer).optional()],
             parse: SlowLog::parse_get,
             ..ADMIN
@@ -27,14 +27,14 @@ pub(super) const SPEC: Spec = Spec {
         Spec {
             name: "LEN",
             arity: 2,
-            summary: "Counts them.",
+            summary: "Returns the number of entries in the slow log.",
             parse: |_| Ok(Command::SlowLog(SlowLog::Len)),
             ..ADMIN
         },
         Spec {
             name: "RESET",
             arity: 2,
-            summary: "Forgets them.",
+            summary: "Clears the slow log.",
             parse: |_| Ok(Command::SlowLog(SlowLog::Reset)),
             ..ADMIN
         },

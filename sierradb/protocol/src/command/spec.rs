@@ -1,4 +1,4 @@
-//! What the table says about one command: how many words, which flags, what it is for, who parses it.
+//! The table entry of a command: its arity, flags, documentation and parser.
 
 use crate::args::Args;
 use crate::command::table::{AnyCommand, Command};

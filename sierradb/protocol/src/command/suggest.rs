@@ -1,4 +1,4 @@
-//! Which option an unknown word may have been meant to be.
+//! Suggestions for misspelled options.
 
 use crate::limits::SUGGEST_MAX_BYTES;
 use crate::parse_error::{OptionNote, ParseError};

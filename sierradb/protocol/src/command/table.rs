@@ -1,8 +1,15 @@
-//! All commands, in one list. The types [`Command`] and [`AnyCommand`], the reply of `COMMAND` and the documentation are
-//! made from it. A command itself is a file of this folder: its type, its entry, and how it is read and written.
+//! The list of all commands, and the lookup of a command by name.
 //!
-//! [`Command`] is exhaustive, so neither it nor any type in it may change. A new command, and new arguments of an old
-//! one, become a variant of [`AnyCommand`].
+//! The `commands!` macro generates [`Command`], [`AnyCommand`] and [`COMMANDS`] from one list. The replies of `COMMAND` and
+//! the page `commands.md` are generated from [`COMMANDS`]. [`find`] runs for every request, so it uses a perfect hash of the
+//! name that is computed at compile time.
+//!
+//! Invariants:
+//!
+//! - Commands and their subcommands are sorted by name.
+//! - A name has at most 16 bytes, and no two commands share their first eight letters, which are the input of the hash.
+//! - [`Command`] is public and exhaustive, so neither it nor any type in it may change. A new command, or new arguments of an
+//!   existing one, become a variant of [`AnyCommand`].
 
 use bytes::Bytes;
 

@@ -1,15 +1,15 @@
-//! MULTI and its family.
+//! `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
 
 use crate::command::arguments::rest;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::table::Command;
 
 /// What these entries have in common.
-const COMMON: Spec = Spec { group: "transactions", ..BASE };
+const COMMON: Spec = Spec { group: "transactions", since: "0.5.0", ..BASE };
 
 pub(super) const MULTI: Spec = Spec {
     name: "MULTI",
-    summary: "Queues the appends that follow, of one partition key, until EXEC.",
+    summary: "Starts a transaction. The following appends must share a partition key, and are queued until EXEC.",
     examples: &["MULTI"],
     parse: |_| Ok(Command::Multi),
     ..COMMON
@@ -18,7 +18,7 @@ pub(super) const MULTI: Spec = Spec {
 pub(super) const EXEC: Spec = Spec {
     name: "EXEC",
     flags: &[],
-    summary: "Stores the appends queued since MULTI, all or none.",
+    summary: "Atomically stores the appends queued since MULTI.",
     examples: &["EXEC"],
     parse: |_| Ok(Command::Exec),
     ..COMMON
@@ -26,7 +26,7 @@ pub(super) const EXEC: Spec = Spec {
 
 pub(super) const DISCARD: Spec = Spec {
     name: "DISCARD",
-    summary: "Forgets the appends queued since MULTI.",
+    summary: "Discards the appends queued since MULTI.",
     examples: &["DISCARD"],
     parse: |_| Ok(Command::Discard),
     ..COMMON
@@ -35,7 +35,7 @@ pub(super) const DISCARD: Spec = Spec {
 pub(super) const WATCH: Spec = Spec {
     name: "WATCH",
     arity: -2,
-    summary: "Refused: an EXPECTED_VERSION in the append does what it is for.",
+    summary: "Not supported: use EXPECTED_VERSION in the append instead.",
     arguments: &[Argument::new("key", Kind::String).multiple()],
     parse: |args| Ok(Command::Watch(rest(args))),
     ..COMMON
@@ -44,7 +44,7 @@ pub(super) const WATCH: Spec = Spec {
 pub(super) const UNWATCH: Spec = Spec {
     name: "UNWATCH",
     flags: &[Flag::Fast, Flag::InTransaction],
-    summary: "Does nothing, since nothing is ever watched.",
+    summary: "Has no effect, because WATCH is not supported.",
     parse: |_| Ok(Command::Unwatch),
     ..COMMON
 };

@@ -1,4 +1,4 @@
-//! The grammar of a command as people read it, made from its entry in the table.
+//! The syntax line of a command, generated from its table entry.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! Words of a request being written, the way the parsers read them.
+//! Builds the arguments of a request in the form that the parsers accept.
 
 use std::fmt::Display;
 

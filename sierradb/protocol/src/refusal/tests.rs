@@ -39,11 +39,11 @@ fn the_texts_in_the_form_of_redis_are_those_of_the_contract() {
         ),
         (
             Refusal::StrayPattern { pattern: Quoted::new(b"a*"), meant: Some(Quoted::new(b"b")) },
-            "ERR pattern 'a*' matches no channel: events come on es:stream:<id>, es:partition:<n> and es:all; did you mean 'b'?",
+            "ERR pattern 'a*' matches no channel: the channels are es:stream:<id>, es:partition:<n> and es:all; did you mean 'b'?",
         ),
         (
             Refusal::PatternOption { pattern: Quoted::new(b"a") },
-            "ERR pattern 'a' can only begin with from=0 or from=latest, and has no window",
+            "ERR pattern 'a' has an invalid option: use only from=0 or from=latest",
         ),
         (Refusal::Discarded, "EXECABORT Transaction discarded because of previous errors."),
         (
@@ -52,7 +52,7 @@ fn the_texts_in_the_form_of_redis_are_those_of_the_contract() {
         ),
         (
             Refusal::Internal { id: "7f".into() },
-            "ERR internal error 7f: a bug of the server, whose log says more under this number",
+            "ERR internal error 7f: this is a bug; search the server log for this id",
         ),
     ];
     for (refusal, text) in rows {
@@ -78,38 +78,38 @@ fn the_texts_of_sierradb_are_those_of_the_contract() {
         ),
         (
             Refusal::TransactionTooLarge { size_bytes: 17_000_000, limit_bytes: 16_777_216 },
-            "INVALIDARG transaction of 17000000 bytes exceeds the limit of 16777216 bytes: append its events apart, or keep large data elsewhere and its address in the event".into(),
+            "INVALIDARG transaction of 17000000 bytes exceeds the limit of 16777216 bytes: split it into smaller transactions, or store large data elsewhere and put a reference in the event".into(),
         ),
         (
             Refusal::TooManyEvents { count: 65_536, limit: 65_535 },
-            "INVALIDARG 65536 events exceed the limit of 65535 per transaction: append them in several".into(),
+            "INVALIDARG 65536 events exceed the limit of 65535 per transaction: split the transaction".into(),
         ),
         (
             Refusal::NotInTransaction,
-            "INVALIDARG MULTI takes appends of one partition key: give EAPPENDs of different streams the same PARTITION_KEY or use EMAPPEND, and send everything else without MULTI (redis-py: pipeline(transaction=False))".into(),
+            "INVALIDARG MULTI accepts only appends with the same partition key: give every EAPPEND the same PARTITION_KEY or use EMAPPEND, and send other commands outside MULTI (redis-py: pipeline(transaction=False))".into(),
         ),
         (
             Refusal::NoEventId,
-            "INVALIDARG append.require_event_id is set: give each event an EVENT_ID, a new UUID that stays the same when the request is sent again".into(),
+            "INVALIDARG append.require_event_id is set: give each event an EVENT_ID, a new UUID that you reuse when you retry the request".into(),
         ),
         (
             Refusal::StrictVersioning { expected: ExpectedVersion::Any },
-            "INVALIDARG strict versioning mode rejects EXPECTED_VERSION any: name the version of the last event, or empty for a new stream".into(),
+            "INVALIDARG strict versioning mode rejects EXPECTED_VERSION any: pass the version of the stream's last event, or empty for a new stream".into(),
         ),
         (
             Refusal::StrictVersioning { expected: ExpectedVersion::Exists },
-            "INVALIDARG strict versioning mode rejects EXPECTED_VERSION exists: name the version of the last event, or empty for a new stream".into(),
+            "INVALIDARG strict versioning mode rejects EXPECTED_VERSION exists: pass the version of the stream's last event, or empty for a new stream".into(),
         ),
         (
             Refusal::OtherPartitionKey { expected: id(), got: Uuid::nil() },
             format!(
-                "INVALIDARG partition key must be the same for all events in a stream: expected {KEY}, got {}: say PARTITION_KEY {KEY}",
+                "INVALIDARG partition key must be the same for all events in a stream: expected {KEY}, got {}; use PARTITION_KEY {KEY}",
                 Uuid::nil()
             ),
         ),
         (
             Refusal::TooManySubscriptions { limit: 1024 },
-            "INVALIDARG too many subscriptions on this connection: the limit is 1024; EUNSUB ends one, and one ESUB or EPSUB takes many sources".into(),
+            "INVALIDARG too many subscriptions on this connection: the limit is 1024; end one with EUNSUB, or follow several streams or partitions with one ESUB or EPSUB".into(),
         ),
         (
             Refusal::CursorBehind { cursor: 3, acknowledged: 5 },
@@ -121,9 +121,9 @@ fn the_texts_of_sierradb_are_those_of_the_contract() {
         ),
         (
             Refusal::CursorNotSent { cursor: 9, last_sent: None },
-            "INVALIDARG cursor 9 was not sent yet: none was sent yet".into(),
+            "INVALIDARG cursor 9 was not sent yet: no event has been sent".into(),
         ),
-        (Refusal::NoSuchSubscription, "NOTFOUND subscription not found: it ended, or another connection made it".into()),
+        (Refusal::NoSuchSubscription, "NOTFOUND subscription not found: it has ended or belongs to another connection".into()),
     ];
     for (refusal, text) in rows {
         assert_eq!(format!("{} {refusal}", refusal.code()), text);
@@ -145,12 +145,15 @@ fn a_taken_id_is_told_with_its_first_event() {
     let start = format!(
         "event id {KEY} is already used in partition 3 by a different event, version 4 of stream 'orders', sequence 17: "
     );
-    let end = ". A retry sends the same again; something new needs an id of its own";
+    let end = ". A retry must repeat the original request exactly; a new event needs a new id";
     assert_eq!(
         text(first(vec!["event name", "payload"])),
-        format!("{start}event name, payload differs{end}")
+        format!("{start}the request differs in event name, payload{end}")
     );
-    assert_eq!(text(first(vec![])), format!("{start}the rest of its transaction differs{end}"));
+    assert_eq!(
+        text(first(vec![])),
+        format!("{start}the request differs in the rest of its transaction{end}")
+    );
 }
 
 #[test]
@@ -159,30 +162,33 @@ fn the_texts_of_trouble_are_those_of_the_contract() {
     let rows = [
         (
             Refusal::TooManyAppends { partition },
-            "TRYAGAIN too many appends in flight for partition 3: nothing was written, try again a little later",
+            "TRYAGAIN too many appends in flight for partition 3: nothing was written; retry",
         ),
         (
             Refusal::Outrun { partition },
-            "TRYAGAIN a later append to partition 3 came first: nothing was written, try again",
+            "TRYAGAIN a later append to partition 3 came first: nothing was written; retry",
         ),
-        (Refusal::TooManyQueued, "TRYAGAIN too many appends wait for EXEC on this node"),
+        (
+            Refusal::TooManyQueued,
+            "TRYAGAIN too many appends waiting for EXEC on this node: retry the transaction later",
+        ),
         (Refusal::ShuttingDown, "TRYAGAIN server is shutting down"),
         (
             Refusal::PartitionUnavailable,
-            "CLUSTERDOWN partition unavailable: too few of its nodes answer, and nothing was written; ECLUSTER STATUS shows the nodes",
+            "CLUSTERDOWN partition unavailable: no leader or quorum is reachable, and nothing was written; retry later, and check the nodes with ECLUSTER STATUS",
         ),
         (
             Refusal::OutcomeUnknown,
-            "TIMEOUT write operation timed out, its outcome is unknown: send it again with the same EVENT_ID, and it is stored once",
+            "TIMEOUT write operation timed out, its outcome is unknown: retry with the same EVENT_ID, and the event will not be stored twice",
         ),
         (
             Refusal::DiskNearlyFull { free_bytes: 1, needed_bytes: 2 },
-            "MISCONF disk is nearly full: 1 bytes free, 2 needed; appends are refused",
+            "MISCONF disk is nearly full: 1 bytes free, 2 needed; appends are refused until space is freed",
         ),
         (
             Refusal::FileLimit,
-            "MISCONF files may not grow further: raise the limit of file sizes (ulimit -f) and restart; \
-             appends are refused",
+            "MISCONF file size limit reached: appends are refused; raise the limit (ulimit -f) and \
+             restart the server",
         ),
         (
             Refusal::Read { cause: "checksum mismatch in bucket 1 segment 7 at offset 48".into() },
@@ -190,7 +196,7 @@ fn the_texts_of_trouble_are_those_of_the_contract() {
         ),
         (
             Refusal::BucketReadOnly { bucket: 2, cause: "I/O error".into() },
-            "WRITEERR bucket 2 is read-only after a disk error: I/O error; nothing was written. Look at the disk, then start the server again",
+            "WRITEERR bucket 2 is read-only after a disk error: I/O error; nothing was written. Check the disk, then restart the server",
         ),
     ];
     for (refusal, text) in rows {

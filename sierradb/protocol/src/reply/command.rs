@@ -227,9 +227,9 @@ mod tests {
                 "HELP",
                 "    Lists the subcommands.",
                 "RESETSTAT",
-                "    Sets the counters of INFO to zero.",
+                "    Resets the request, error, traffic and subscription counters of INFO.",
                 "SET",
-                "    Changes settings until the next start; all of them or none.",
+                "    Changes settings atomically, until the server restarts.",
             ]
         );
     }

@@ -1,4 +1,4 @@
-//! The event map: the one home of its keys and their order.
+//! The event map: its keys and their order.
 //!
 //! New entries may only be added behind the eleven, and readers skip entries they do not know.
 

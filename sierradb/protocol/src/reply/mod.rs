@@ -1,6 +1,12 @@
-//! Replies: written into any [`Sink`](crate::Sink), read back from a [`Value`](crate::Value).
+//! Replies: the server writes them to a [`Sink`](crate::Sink), and clients read them from a [`Value`](crate::Value).
 //!
-//! Each reply has its one home here, with the order of its keys. Readers take RESP2 and RESP3 shapes alike.
+//! The writer and the reader of a reply are in the same file, which defines the names and the order of its fields. Writers do
+//! not depend on the protocol version: the sink encodes RESP2 or RESP3.
+//!
+//! Invariants:
+//!
+//! - Readers accept both the RESP2 and the RESP3 form of a reply, such as a flat array in place of a map.
+//! - Readers look fields up by name and ignore unknown ones, so a later server can add fields.
 
 mod append;
 mod cluster;

@@ -44,7 +44,7 @@ fn faults_are_named() {
     let rows = [
         (
             "EREAD a b",
-            "INVALIDARG expected STREAMS or PARTITIONS, got 'a': EREAD STREAMS 'a' reads a stream",
+            "INVALIDARG expected STREAMS or PARTITIONS, got 'a': to read a stream, use EREAD STREAMS 'a'",
         ),
         ("EREAD STREAMS a COUNT x", "INVALIDARG invalid count 'x': expected a number"),
         (
@@ -62,7 +62,7 @@ fn faults_are_named() {
         ),
         (
             "EREAD PARTITIONS x",
-            "INVALIDARG invalid partition selector 'x': expected *, or partition ids, ranges or UUIDs separated by commas; streams are followed by ESUB and read by EREAD STREAMS",
+            "INVALIDARG invalid partition selector 'x': expected *, or partition ids, ranges or UUIDs separated by commas; for streams, use ESUB or EREAD STREAMS",
         ),
         ("EALL x", "INVALIDARG invalid cursor 'x': expected 0, or the cursor of an earlier reply"),
         ("EALL 0 PREFIX a", "INVALIDARG unknown option 'PREFIX' for EALL: expected COUNT"),

@@ -52,39 +52,39 @@ fn ends_are_refused_by_name() {
     let rows = [
         (
             "ESCAN s + +",
-            "start version cannot be '+': - + reads from the beginning to the end, + - backwards",
+            "start version cannot be '+': use '- +' to read forwards or '+ -' to read backwards",
         ),
         (
             "ESCAN s - -",
-            "end version cannot be '-': - + reads from the beginning to the end, + - backwards",
+            "end version cannot be '-': use '- +' to read forwards or '+ -' to read backwards",
         ),
         ("ESCAN s x +", "invalid start version 'x': expected - or a number"),
         ("ESCAN s - -5", "invalid end version '-5': expected + or a number"),
         (
             "EPSCAN 1 + +",
-            "start sequence cannot be '+': - + reads from the beginning to the end, + - backwards",
+            "start sequence cannot be '+': use '- +' to read forwards or '+ -' to read backwards",
         ),
         (
             "EPSCAN 1 - -",
-            "end sequence cannot be '-': - + reads from the beginning to the end, + - backwards",
+            "end sequence cannot be '-': use '- +' to read forwards or '+ -' to read backwards",
         ),
         ("EPSCAN 1 x +", "invalid start sequence 'x': expected - or a number"),
         ("EPSCAN 1 - y", "invalid end sequence 'y': expected + or a number"),
         (
             "EPSCAN x - +",
-            "invalid partition 'x': expected a number or a UUID; for a stream there are ESCAN, ESVER and ESEEK",
+            "invalid partition 'x': expected a number or a UUID; for a stream, use ESCAN, ESVER or ESEEK",
         ),
         (
             "EPSEQ 70000",
-            "invalid partition '70000': expected a number or a UUID; for a stream there are ESCAN, ESVER and ESEEK",
+            "invalid partition '70000': expected a number or a UUID; for a stream, use ESCAN, ESVER or ESEEK",
         ),
         (
             "EGET bad",
-            "invalid event id 'bad': expected a UUID, as 550e8400-e29b-41d4-a716-446655440000",
+            "invalid event id 'bad': expected a UUID such as 550e8400-e29b-41d4-a716-446655440000",
         ),
         (
             "ESVER s PARTITION_KEY bad",
-            "invalid partition key 'bad': expected a UUID, as 550e8400-e29b-41d4-a716-446655440000",
+            "invalid partition key 'bad': expected a UUID such as 550e8400-e29b-41d4-a716-446655440000",
         ),
         ("ESCAN s - + COUNT -1", "invalid count '-1': expected a number"),
         ("ESCAN s - + COUNT", "missing value for COUNT"),

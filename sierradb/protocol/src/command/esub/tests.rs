@@ -146,7 +146,7 @@ fn refusals_are_those_of_the_contract() {
         ("ESUB s PUSH both", "invalid PUSH 'both': expected event or message"),
         (
             "EPSUB x",
-            "invalid partition selector 'x': expected *, or partition ids, ranges or UUIDs separated by commas; streams are followed by ESUB and read by EREAD STREAMS",
+            "invalid partition selector 'x': expected *, or partition ids, ranges or UUIDs separated by commas; for streams, use ESUB or EREAD STREAMS",
         ),
         (
             "ESUB s FROM 0 COUNT 5",
@@ -162,11 +162,11 @@ fn refusals_are_those_of_the_contract() {
         ),
         (
             "EACK bad 1",
-            "invalid subscription id 'bad': expected a UUID, as 550e8400-e29b-41d4-a716-446655440000",
+            "invalid subscription id 'bad': expected a UUID such as 550e8400-e29b-41d4-a716-446655440000",
         ),
         (
             "EUNSUB bad",
-            "invalid subscription id 'bad': expected a UUID, as 550e8400-e29b-41d4-a716-446655440000",
+            "invalid subscription id 'bad': expected a UUID such as 550e8400-e29b-41d4-a716-446655440000",
         ),
         ("ESUB s ''", "stream id must be between 1 and 255 bytes in length, but got 0 for ''"),
     ];

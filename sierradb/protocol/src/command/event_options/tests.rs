@@ -157,11 +157,11 @@ fn keywords_are_no_stream_ids_between_events() {
     for word in ["PAYLOAD", "payload", "EVENT_ID", "Timestamp", "METADATA", "EXPECTED_VERSION"] {
         let line = format!("EMAPPEND {KEY} {word} E");
         let text = format!(
-            "INVALIDARG '{word}' is not accepted as a stream id here: after the options of an event comes the next stream id"
+            "INVALIDARG '{word}' is not accepted as a stream id here: it is an option name, and options follow the event name"
         );
         assert_eq!(refused(&line), text);
     }
-    let text = "INVALIDARG PARTITION_KEY is not an option of EMAPPEND events: the first word is the key of all of them";
+    let text = "INVALIDARG PARTITION_KEY is not an option of EMAPPEND events: the first argument is the partition key of all events";
     assert_eq!(refused(&format!("EMAPPEND {KEY} s E PARTITION_KEY {KEY}")), text);
     assert_eq!(refused(&format!("EMAPPEND {KEY} partition_key E")), text);
     assert_eq!(eappend("EAPPEND PAYLOAD E").event.stream_id.as_str(), "PAYLOAD");
@@ -172,11 +172,11 @@ fn bad_values_are_named_with_the_rule() {
     let rows = [
         (
             "EVENT_ID bad",
-            "invalid event id 'bad': expected a UUID, as 550e8400-e29b-41d4-a716-446655440000",
+            "invalid event id 'bad': expected a UUID such as 550e8400-e29b-41d4-a716-446655440000",
         ),
         (
             "PARTITION_KEY bad",
-            "invalid partition key 'bad': expected a UUID, as 550e8400-e29b-41d4-a716-446655440000",
+            "invalid partition key 'bad': expected a UUID such as 550e8400-e29b-41d4-a716-446655440000",
         ),
         (
             "EXPECTED_VERSION bad",
@@ -196,12 +196,12 @@ fn bad_values_are_named_with_the_rule() {
     }
     assert_eq!(
         refused("EMAPPEND k s E"),
-        "INVALIDARG invalid partition key 'k': expected a UUID, as 550e8400-e29b-41d4-a716-446655440000"
+        "INVALIDARG invalid partition key 'k': expected a UUID such as 550e8400-e29b-41d4-a716-446655440000"
     );
     let line = format!("EMAPPEND {KEY} s E EVENT_ID bad");
     assert_eq!(
         refused(&line),
-        "INVALIDARG invalid event id 'bad': expected a UUID, as 550e8400-e29b-41d4-a716-446655440000"
+        "INVALIDARG invalid event id 'bad': expected a UUID such as 550e8400-e29b-41d4-a716-446655440000"
     );
     assert_eq!(
         eappend("EAPPEND s E TIMESTAMP 9223372036854").event.timestamp_ms,

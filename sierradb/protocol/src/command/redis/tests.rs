@@ -174,7 +174,7 @@ fn refusals_are_those_of_redis() {
         ("FOO k", "ERR unknown command 'FOO', with args beginning with: 'k' "),
         (
             "PUBLISH c m",
-            "ERR unknown command 'PUBLISH', with args beginning with: 'c' 'm' (EAPPEND <stream_id> <event_name> PAYLOAD <data> stores an event and sends it to all who follow the stream)",
+            "ERR unknown command 'PUBLISH', with args beginning with: 'c' 'm' (EAPPEND <stream_id> <event_name> PAYLOAD <data> stores an event and sends it to all subscribers)",
         ),
     ];
     for (line, text) in rows {
@@ -188,7 +188,7 @@ fn names_of_clients_have_a_limit() {
     for start in ["HELLO 3 SETNAME", "CLIENT SETNAME", "CLIENT SETINFO LIB-VER"] {
         parsed(&format!("{start} {longest}"));
         let text = refused(&format!("{start} {longest}n"));
-        assert!(text.ends_with("cannot be longer than 1024 bytes, but 1025 came."), "{text}");
+        assert!(text.ends_with("cannot be longer than 1024 bytes, but got 1025."), "{text}");
     }
 }
 
