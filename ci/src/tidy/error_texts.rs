@@ -1,14 +1,14 @@
-//! WIRE lists every error text that a client can meet, and none that no longer exists.
+//! Checks that [`PAGE`] lists every error text that a client can receive, and none that does not exist.
 //!
-//! The texts are the literals of `#[error("…")]` in [`SOURCES`]. A placeholder stands for any words, so the document may
-//! show an example or `<v>`. Where a variant is made with `what: "literal"`, the document has to show that very word.
+//! The texts are the literals of `#[error("…")]` in [`SOURCES`]. A placeholder matches any text, so the page may show an
+//! example or `<v>`. If a variant is constructed with `what: "literal"`, the page must show that literal.
 
 use super::finding::Finding;
 use super::tokens::Source;
 use super::tree::Tree;
 use std::collections::BTreeSet;
 
-const WIRE: &str = "sierradb/docs/reference/wire.md";
+const PAGE: &str = "sierradb/docs/reference/errors.md";
 /// The enums whose `Display` is the text of an error reply.
 const SOURCES: [&str; 5] = [
     "net/src/resp/error.rs",
@@ -21,10 +21,10 @@ const SOURCES: [&str; 5] = [
 const CODES: &str = "sierradb/protocol/src/error_code.rs";
 /// Where variants with a word of their own are made.
 const MAKERS: &str = "sierradb/protocol/src/";
-/// The section whose texts must all exist.
-const SECTION: &str = "## 8.";
+/// The only section that may list texts from outside [`SOURCES`]: those that the server and the cluster format themselves.
+const OTHER_SOURCES: &str = "## Configuration and cluster administration";
 /// Never sent: the connection closes without a reply.
-const SILENT: &str = "HTTP is not spoken here";
+const SILENT: &str = "received an HTTP request on the client port";
 const WHAT: &str = "{what}";
 
 /// A text as the code writes it.
@@ -40,23 +40,24 @@ struct Text {
 struct Shown<'a> {
     line: usize,
     text: &'a str,
-    in_section: bool,
+    /// Whether [`SOURCES`] must have this text.
+    must_exist: bool,
 }
 
 pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     let codes = codes(tree);
-    let shown = shown(tree.text(WIRE).unwrap_or_default(), &codes);
+    let shown = shown(tree.text(PAGE).unwrap_or_default(), &codes);
     let texts = texts(tree);
     for text in texts.iter().chain(&instances(tree, &texts)) {
         if !shown.iter().any(|shown| fits(&text.format, shown.text)) {
-            let found = format!("{WIRE} does not list the error text \"{}\"", text.format);
+            let found = format!("{PAGE} does not list the error text \"{}\"", text.format);
             findings.push(Finding::new("error-text", &text.place, text.line, found));
         }
     }
-    for shown in shown.iter().filter(|shown| shown.in_section) {
+    for shown in shown.iter().filter(|shown| shown.must_exist) {
         if !texts.iter().any(|text| fits(&text.format, shown.text)) {
             let found = format!("no code sends the error text \"{}\"", shown.text);
-            findings.push(Finding::new("error-text", WIRE, shown.line, found));
+            findings.push(Finding::new("error-text", PAGE, shown.line, found));
         }
     }
 }
@@ -122,20 +123,20 @@ fn codes(tree: &Tree) -> BTreeSet<String> {
 
 /// Code spans outside fences that begin like an error reply, `CODE text`.
 fn shown<'a>(document: &'a str, codes: &BTreeSet<String>) -> Vec<Shown<'a>> {
-    let (mut shown, mut in_fence, mut in_section) = (Vec::new(), false, false);
+    let (mut shown, mut in_fence, mut must_exist) = (Vec::new(), false, true);
     for (number, line) in document.lines().enumerate() {
         if line.starts_with("```") {
             in_fence = !in_fence;
         }
         if line.starts_with("## ") {
-            in_section = line.starts_with(SECTION);
+            must_exist = line != OTHER_SOURCES;
         }
         for span in line.split('`').skip(1).step_by(2).filter(|_| !in_fence) {
             let reply = span.strip_prefix('-').unwrap_or(span);
             let reply = reply.strip_suffix("\\r\\n").unwrap_or(reply);
             let Some((code, text)) = reply.split_once(' ') else { continue };
             if codes.contains(code) {
-                shown.push(Shown { line: number + 1, text, in_section });
+                shown.push(Shown { line: number + 1, text, must_exist });
             }
         }
     }
@@ -172,14 +173,14 @@ mod tests {
 
     const CODE: &str = "enum E { #[error(\"bad {what} {word}: expected a UUID\")] BadId { what: &'static str }, \
         #[error(\"{rule}\")] Any { rule: String }, #[error(transparent)] Other(F), \
-        #[error(\"HTTP is not spoken here\")] Http }";
+        #[error(\"received an HTTP request on the client port\")] Http }";
     const MAKER: &str = "fn a() { x(E::BadId { what: \"event id\", word }); y(E::BadId { what, word }) } \
         #[cfg(test)] mod tests { fn t() { E::BadId { what: \"other\", word } } }";
 
     fn found(document: &str) -> Vec<String> {
         let codes = "fn a() { match b { C::A => \"ERR\", C::B => \"INVALIDARG\" } }";
         let maker = ("sierradb/protocol/src/command/a.rs", MAKER);
-        let files = [(WIRE, document), (SOURCES[1], CODE), (CODES, codes), maker];
+        let files = [(PAGE, document), (SOURCES[1], CODE), (CODES, codes), maker];
         let files = files.map(|(path, text)| (path.to_owned(), text.to_owned()));
         let mut findings = Vec::new();
         check(&Tree::from_files(files), &mut findings);
@@ -189,7 +190,7 @@ mod tests {
     #[test]
     fn a_listed_text_is_found_with_the_word_that_the_code_puts_in() {
         assert!(found("`INVALIDARG bad event id '<v>': expected a UUID`").is_empty());
-        let without = found("## 8. Errors\n`-ERR bad key 'x': expected a UUID\\r\\n`");
+        let without = found("## Errors\n`-ERR bad key 'x': expected a UUID\\r\\n`");
         assert!(
             matches!(&*without, [only] if only.contains("\"bad event id {word}")),
             "{without:?}"
@@ -198,13 +199,15 @@ mod tests {
     }
 
     #[test]
-    fn a_listed_text_that_nobody_sends_is_reported_in_the_section_of_errors() {
+    fn a_listed_text_that_nobody_sends_is_reported_except_in_the_section_for_other_sources() {
         let good = "`INVALIDARG bad event id 'x': expected a UUID`\n";
-        assert!(found(&format!("## 6. Later\n`ERR planned`\n## 8. Errors\n{good}")).is_empty());
-        let stale = found(&format!("## 8. Errors\n{good}`ERR old text`\n"));
+        assert!(found(&format!("{OTHER_SOURCES}\n`ERR other`\n## Errors\n{good}")).is_empty());
+        assert_eq!(found(&format!("`ERR old text`\n{OTHER_SOURCES}\n{good}")).len(), 1);
+        assert_eq!(found(&format!("{OTHER_SOURCES}\n## Errors\n{good}`ERR old text`\n")).len(), 1);
+        let stale = found(&format!("## Errors\n{good}`ERR old text`\n"));
         assert_eq!(stale, ["no code sends the error text \"old text\""]);
-        assert!(found(&format!("## 8. Errors\n{good}`EAPPEND s PAYLOAD x`\n")).is_empty());
-        assert!(found(&format!("## 8. Errors\n{good}```\n`ERR old text`\n```\n")).is_empty());
+        assert!(found(&format!("## Errors\n{good}`EAPPEND s PAYLOAD x`\n")).is_empty());
+        assert!(found(&format!("## Errors\n{good}```\n`ERR old text`\n```\n")).is_empty());
     }
 
     #[test]
