@@ -95,14 +95,14 @@ fn each_refusal_has_its_text() {
 }
 
 /// What a request over the limit of these tests is told.
-const TOO_LARGE: &str = "-ERR Protocol error: request too large: it may have 1048576 bytes (network.max_request_bytes). Send it in several";
+const TOO_LARGE: &str = "-ERR Protocol error: request too large: the limit is 1048576 bytes (network.max_request_bytes). Split it into several requests";
 
 #[test]
 fn what_is_too_large_is_told_the_limit() {
     assert_eq!(refusal(b"*1\r\n$1048576\r\n"), TOO_LARGE);
     assert_eq!(
         refusal(b"*1\r\n$1048577\r\n"),
-        "-ERR Protocol error: invalid bulk length: 1048577 bytes, but a request may have 1048576 (network.max_request_bytes). Keep large data elsewhere, and its address in the event"
+        "-ERR Protocol error: invalid bulk length: 1048577 bytes, but the request limit is 1048576 (network.max_request_bytes). Store large data elsewhere and put a reference in the event"
     );
 }
 

@@ -74,7 +74,10 @@ mod tests {
     fn refusals_have_their_texts_and_change_nothing() {
         let mut window = Window::new(None);
         let text = |result: Result<(), Refusal>| result.unwrap_err().to_string();
-        assert_eq!(text(window.acknowledge(9)), "cursor 9 was not sent yet: none was sent yet");
+        assert_eq!(
+            text(window.acknowledge(9)),
+            "cursor 9 was not sent yet: no event has been sent"
+        );
         for cursor in 0..8 {
             assert_eq!(window.send(), cursor);
         }

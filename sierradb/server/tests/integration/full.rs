@@ -179,7 +179,7 @@ fn free_and_needed(text: &str) -> (u64, u64) {
     let (_, figures) = text.split_once("nearly full: ").unwrap();
     let (free, rest) = figures.split_once(" bytes free, ").unwrap();
     let (needed, rest) = rest.split_once(' ').unwrap();
-    assert_eq!(rest, "needed; appends are refused");
+    assert_eq!(rest, "needed; appends are refused until space is freed");
     (free.parse().unwrap(), needed.parse().unwrap())
 }
 

@@ -112,8 +112,8 @@ fn the_same_ids_get_the_same_reply() {
     ] {
         let refused = client.refused(&format!("EAPPEND {line} EVENT_ID {KEY}"));
         let expected = format!(
-            "{is_taken}, version 0 of stream 'orders', sequence 0: {differs} differs. A retry sends the same again; \
-             something new needs an id of its own"
+            "{is_taken}, version 0 of stream 'orders', sequence 0: the request differs in {differs}. A retry must \
+             repeat the original request exactly; a new event needs a new id"
         );
         assert_eq!(refused, expected, "{line}");
     }
@@ -162,13 +162,13 @@ fn bad_arguments_are_named() {
     assert_eq!(
         client.refused(&format!("EAPPEND s A PARTITION_KEY {other}")),
         format!(
-            "INVALIDARG partition key must be the same for all events in a stream: expected {KEY}, got {other}: say PARTITION_KEY {KEY}"
+            "INVALIDARG partition key must be the same for all events in a stream: expected {KEY}, got {other}; use PARTITION_KEY {KEY}"
         )
     );
     let server = TestServer::with("[append]\nstrict_versioning = true");
     assert_eq!(
         server.resp3().refused("EAPPEND s A"),
-        "INVALIDARG strict versioning mode rejects EXPECTED_VERSION any: name the version of the last event, or empty for a new stream"
+        "INVALIDARG strict versioning mode rejects EXPECTED_VERSION any: pass the version of the stream's last event, or empty for a new stream"
     );
 }
 
@@ -177,7 +177,7 @@ fn appends_without_an_id_can_be_refused() {
     let server = TestServer::with("[append]\nrequire_event_id = true");
     let mut client = server.resp3();
     let refused = "INVALIDARG append.require_event_id is set: give each event an EVENT_ID, a new UUID \
-                   that stays the same when the request is sent again";
+                   that you reuse when you retry the request";
     assert_eq!(client.refused("EAPPEND s A"), refused);
     assert_eq!(client.refused(&format!("EMAPPEND {KEY} a A EVENT_ID {KEY} b B")), refused);
     client.call("MULTI");

@@ -59,8 +59,8 @@ fn small_commands_answer_as_redis_does() {
     assert_eq!(client.refused("CLUSTER SLOTS"), "ERR This instance has cluster support disabled");
     assert_eq!(
         client.refused("GET k"),
-        "ERR unknown command 'GET', with args beginning with: 'k' (SierraDB keeps events, not values: \
-         ESCAN <stream_id> returns those of a stream)"
+        "ERR unknown command 'GET', with args beginning with: 'k' (SierraDB stores events, not values: \
+         read a stream with ESCAN <stream_id>)"
     );
     assert_eq!(
         client.refused("EAPEND s E"),

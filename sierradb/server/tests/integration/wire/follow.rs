@@ -68,14 +68,14 @@ fn the_frames_are_those_of_the_contract() {
     );
     assert_eq!(
         writer.refused(&format!("EACK {id} 1")),
-        "NOTFOUND subscription not found: it ended, or another connection made it"
+        "NOTFOUND subscription not found: it has ended or belongs to another connection"
     );
     assert_eq!(client.call(&format!("EUNSUB {id}")), ok());
     append(&mut writer, "user-123", 1);
     assert!(client.is_silent(QUIET));
     assert_eq!(
         client.refused(&format!("EUNSUB {id}")),
-        "NOTFOUND subscription not found: it ended, or another connection made it"
+        "NOTFOUND subscription not found: it has ended or belongs to another connection"
     );
 }
 
@@ -299,7 +299,7 @@ fn a_connection_has_a_limit_of_subscriptions() {
     }
     assert_eq!(
         client.refused("ESUB s"),
-        "INVALIDARG too many subscriptions on this connection: the limit is 1024; EUNSUB ends one, and one ESUB or EPSUB takes many sources"
+        "INVALIDARG too many subscriptions on this connection: the limit is 1024; end one with EUNSUB, or follow several streams or partitions with one ESUB or EPSUB"
     );
     assert!(text(&client.call("INFO subscriptions")).contains("count:1024\r\n"));
 }
@@ -341,7 +341,7 @@ fn damage_ends_a_subscription_with_an_error_frame() {
     assert!(text(&end[3]).starts_with("READERR read error: "), "{}", text(&end[3]));
     assert_eq!(
         client.refused(&format!("EACK {id} 0")),
-        "NOTFOUND subscription not found: it ended, or another connection made it"
+        "NOTFOUND subscription not found: it has ended or belongs to another connection"
     );
 
     // A channel has no such frame: its connection closes, late enough that who connects again at once does not spin.

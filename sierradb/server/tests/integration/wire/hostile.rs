@@ -22,7 +22,7 @@ fn bytes_that_are_no_request_get_their_text_and_end_one_connection() {
         ("*x\r\n".into(), "-ERR Protocol error: invalid multibulk length\r\n"),
         (
             "*1\r\n$9999999999\r\n".into(),
-            "-ERR Protocol error: invalid bulk length: 9999999999 bytes, but a request may have 67108864 (network.max_request_bytes). Keep large data elsewhere, and its address in the event\r\n",
+            "-ERR Protocol error: invalid bulk length: 9999999999 bytes, but the request limit is 67108864 (network.max_request_bytes). Store large data elsewhere and put a reference in the event\r\n",
         ),
         ("*1\r\n$-1\r\n".into(), "-ERR Protocol error: invalid bulk length\r\n"),
         ("*1\r\n$3\r\nPING\r\n".into(), "-ERR Protocol error: invalid bulk terminator\r\n"),

@@ -60,7 +60,7 @@ fn a_limit_of_file_sizes_refuses_appends_and_nothing_else() {
         }
         assert!(stored < 100, "files grow without a limit");
     };
-    assert!(refused.starts_with("MISCONF files may not grow further: "), "{refused}");
+    assert!(refused.starts_with("MISCONF file size limit reached: "), "{refused}");
     assert_eq!(client.refused(&append), refused);
     assert_eq!(items(&get(&client.call("ESCAN s - +"), "events")).len(), stored);
     process.signal("TERM");

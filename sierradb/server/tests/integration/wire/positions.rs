@@ -85,8 +85,8 @@ fn a_channel_that_would_pass_over_events_is_refused() {
     let mut client = server.resp3();
     assert_eq!(
         client.refused("SUBSCRIBE es:stream:s?from=100"),
-        "INVALIDARG channel 'es:stream:s?from=100' begins with event 100, but the next one will be 0: it would pass over \
-         those in between; say from=0 or less"
+        "INVALIDARG channel 'es:stream:s?from=100' begins with event 100, but the next event will be 0, so the events in \
+         between would be skipped: use from=0 or lower"
     );
     append(&mut client, "s", 1);
     assert_eq!(text(&items(&client.call("SUBSCRIBE es:stream:s?from=1"))[0]), "subscribe");
@@ -104,14 +104,14 @@ fn a_cursor_is_good_in_its_own_database_alone() {
     for command in ["EALL", "ESTREAMS"] {
         assert_eq!(ahead(&client.call(&format!("{command} {cursor}"))), None);
         let refused = other.resp3().refused(&format!("{command} {cursor}"));
-        assert_eq!(refused, "INVALIDARG the cursor belongs to another database: 0 begins anew");
+        assert_eq!(
+            refused,
+            "INVALIDARG the cursor belongs to another database: start over with cursor 0"
+        );
         let (start, rest) = cursor.split_at(20);
         let letter = if rest.starts_with('A') { 'C' } else { 'A' };
         let refused = client.refused(&format!("{command} {start}{letter}{}", &rest[1..]));
-        assert!(
-            refused.starts_with("INVALIDARG the cursor is not as it was given out"),
-            "{refused}"
-        );
+        assert!(refused.starts_with("INVALIDARG the cursor was modified"), "{refused}");
     }
     // As the releases before gave them out.
     let partition =
@@ -125,7 +125,7 @@ fn a_cursor_is_good_in_its_own_database_alone() {
     assert_eq!(items(&get(&reply, "events")).len(), 2);
     let refused = client.refused(&format!("EALL {}", former(4)));
     let start = format!(
-        "INVALIDARG the cursor goes on from sequence 4 of partition {partition}, which ends before 3"
+        "INVALIDARG the cursor continues at sequence 4 of partition {partition}, which has only 3 events"
     );
     assert!(refused.starts_with(&start), "{refused}");
 }

@@ -159,13 +159,13 @@ fn a_pattern_that_can_match_nothing_is_refused_with_the_right_one() {
     let mut client = server.resp3();
     assert_eq!(
         client.refused("PSUBSCRIBE es:all user-*"),
-        "ERR pattern 'user-*' matches no channel: events come on es:stream:<id>, es:partition:<n> \
+        "ERR pattern 'user-*' matches no channel: the channels are es:stream:<id>, es:partition:<n> \
          and es:all; did you mean 'es:stream:user-*'?"
     );
     let refused = client.refused("SUBSCRIBE user-123");
     assert!(refused.ends_with("; did you mean 'es:stream:user-123'?"), "{refused}");
     let refused = client.refused("PSUBSCRIBE es:stream:*?from=7");
-    assert!(refused.contains("can only begin with from=0"), "{refused}");
+    assert!(refused.contains("use only from=0"), "{refused}");
     assert_eq!(client.call("PUBSUB NUMPAT"), Value::Integer(0));
     let keyspace = client.call("PSUBSCRIBE __keyspace@0__:*");
     assert_eq!(words(&keyspace), ["psubscribe", "__keyspace@0__:*", "1"]);

@@ -40,7 +40,7 @@ fn scans_go_backwards_and_has_more_stays_exact() {
     }
     assert_eq!(
         client.refused("ESCAN s + +"),
-        "INVALIDARG start version cannot be '+': - + reads from the beginning to the end, + - backwards"
+        "INVALIDARG start version cannot be '+': use '- +' to read forwards or '+ -' to read backwards"
     );
 }
 

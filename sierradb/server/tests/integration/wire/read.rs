@@ -87,7 +87,7 @@ fn what_is_not_there_is_empty() {
     assert_eq!(client.refused("EPSEQ 42"), expected);
     assert_eq!(
         client.refused("ESCAN s + +"),
-        "INVALIDARG start version cannot be '+': - + reads from the beginning to the end, + - backwards"
+        "INVALIDARG start version cannot be '+': use '- +' to read forwards or '+ -' to read backwards"
     );
     assert_eq!(
         client.refused("EPSCAN 1 - x"),

@@ -8,8 +8,8 @@ use crate::wire::harness::{Client, TestServer, get, integer, items, ok, request,
 
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 const OTHER: &str = "550e8400-e29b-41d4-a716-446655440001";
-const RULE: &str = "MULTI takes appends of one partition key: give EAPPENDs of different streams the \
-                    same PARTITION_KEY or use EMAPPEND, and send everything else without MULTI \
+const RULE: &str = "MULTI accepts only appends with the same partition key: give every EAPPEND the \
+                    same PARTITION_KEY or use EMAPPEND, and send other commands outside MULTI \
                     (redis-py: pipeline(transaction=False))";
 
 fn queued() -> Value {
