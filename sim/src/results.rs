@@ -172,9 +172,9 @@ impl Results {
     fn mutant_table(&self) -> String {
         let noticed = self.mutants.iter().filter(|it| it.seeds.is_some()).count();
         let mut lines = vec![
-            format!("**{noticed} of {} deliberate bugs are noticed.**", self.mutants.len()),
+            format!("**{noticed} of {} deliberate bugs are caught.**", self.mutants.len()),
             String::new(),
-            "| Deliberate bug | Lane | Noticed as | After runs |".to_owned(),
+            "| Deliberate bug | Lane | Caught as | Seeds needed |".to_owned(),
             "|---|--:|---|--:|".to_owned(),
         ];
         lines.extend(self.mutants.iter().map(|it| {
@@ -187,15 +187,15 @@ impl Results {
         }));
         for it in self.mutants.iter().filter(|it| it.seeds.is_none()) {
             let reason = mutants::HARD_TO_SEE.iter().find(|(name, _)| *name == it.name);
-            let reason = reason.map_or("Nobody knows why yet.", |(_, reason)| reason);
-            lines.extend([String::new(), format!("Never noticed: *{}*. {reason}", it.breaks)]);
+            let reason = reason.map_or("The reason is not known yet.", |(_, reason)| reason);
+            lines.extend([String::new(), format!("Never caught: *{}*. {reason}", it.breaks)]);
         }
         lines.join("\n")
     }
 
     fn promise_table(&self) -> String {
         let mut lines = vec![
-            "| # | Promise | Checkers | Faults | Lanes | Deliberate bugs they noticed | Seeds |"
+            "| # | Promise | Checkers | Faults | Lanes | Deliberate bugs caught | Seeds |"
                 .to_owned(),
             "|---|---|---|---|---|--:|--:|".to_owned(),
         ];
@@ -216,7 +216,7 @@ impl Results {
 
     fn campaign_table(&self) -> String {
         let mut lines = vec![
-            "| Lane | Servers | Version | Seeds | What happened in them |".to_owned(),
+            "| Lane | Servers | Version | Seeds | Totals |".to_owned(),
             "|--:|--:|---|--:|---|".to_owned(),
         ];
         lines.extend(self.campaigns.iter().map(|it| {
