@@ -1,4 +1,4 @@
-//! Bundles that users send: refused, or made a run that ends.
+//! Fuzzes debug bundles: each is rejected or gives a run that terminates.
 
 use sierradb::DatabaseOptions;
 use sim::bundle::load::Bundle;

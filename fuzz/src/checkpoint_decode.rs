@@ -1,4 +1,4 @@
-//! Checkpoint files to indexes of unsealed segments.
+//! Fuzzes the decoding of checkpoint files into indexes of unsealed segments.
 
 use sierradb::codecs::{RecalledEvents, recall_checkpoint};
 

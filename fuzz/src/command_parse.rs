@@ -1,4 +1,4 @@
-//! Words to commands and back.
+//! Fuzzes the round trip between arguments and commands.
 
 use bytes::Bytes;
 use sierradb_protocol::{AnyCommand, Value};

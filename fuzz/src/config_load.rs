@@ -1,4 +1,4 @@
-//! Files, variables and flags to the configuration of a server.
+//! Fuzzes the loading of a configuration from files, environment variables and flags.
 //!
 //! A line `$ NAME=value` is a variable of the environment, `> word word` are words of the command line, all others are
 //! the file: JSON if it begins with a brace, else TOML.

@@ -1,4 +1,4 @@
-//! Bytes of the log to segments, frames, entries and events.
+//! Fuzzes the decoding of segments, frames, entries and events.
 
 /// Gives the bytes to every codec of the log, and once more as the body of a frame whose checksums hold: random
 /// bytes never pass a checksum, and lengths that lead astray would stay untried otherwise.

@@ -1,4 +1,4 @@
-//! The targets by name, and inputs for them that are not quite right.
+//! The list of targets, and a mutator that derives inputs from a corpus.
 
 use crate::{
     bundle_load, certificate_parse, checkpoint_decode, command_parse, config_load, disk_ops,

@@ -1,8 +1,13 @@
-//! Byte-level search for SierraDB: bodies of the fuzz targets and replay of their corpora.
+//! Fuzz targets for SierraDB's parsers and file formats, and for sequences of operations on the store.
 //!
-//! A body takes any bytes and panics if a promise is broken. libFuzzer calls it from `fuzz_targets/` (feature
-//! `libfuzzer`, `cargo ci fuzz`); on stable, `tests/corpus.rs` calls it with the files of `corpus/<name>/` and with
-//! inputs derived from them. Input that broke something becomes a file there and stays.
+//! A target is a plain function that takes arbitrary bytes and panics if a property is violated. `cargo ci fuzz` calls the
+//! targets through libFuzzer (`fuzz_targets/`, feature `libfuzzer`). `tests/corpus.rs` calls every entry of [`TARGETS`] in
+//! ordinary test runs, with the files in `corpus/<name>/` and with inputs that a [`Mutator`] derives from them. Random bytes
+//! never pass a checksum, so targets recompute checksums to reach the code that follows the check.
+//!
+//! Invariants:
+//! - A target's result depends only on its input.
+//! - An input that found a bug is added to `corpus/<name>/` with the fix, and stays there.
 #![expect(
     clippy::disallowed_macros,
     reason = "what `Arbitrary` derives counts its own recursion in a thread-local, for one call"

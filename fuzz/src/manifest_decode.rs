@@ -1,4 +1,4 @@
-//! Manifests to the sizes of a database.
+//! Fuzzes the decoding of manifests.
 
 use sierradb::codecs::decode_manifest;
 

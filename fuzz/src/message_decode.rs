@@ -1,4 +1,4 @@
-//! Bytes of another node to messages of replicas, and to requests.
+//! Fuzzes the decoding of messages and requests between nodes.
 
 use sierradb_cluster::codecs::{decode_replica_messages, decode_request};
 

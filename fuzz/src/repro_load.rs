@@ -1,4 +1,4 @@
-//! Repro files: refused, or a run that ends.
+//! Fuzzes repro files: each is rejected or gives a run that terminates.
 
 use sim::lane::cluster::{self, Options};
 use sim::repro::Repro;

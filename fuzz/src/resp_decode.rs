@@ -1,4 +1,4 @@
-//! Bytes of a connection to requests.
+//! Fuzzes the decoding of RESP requests.
 
 use bytes::Bytes;
 use sierradb_net::{Access, Decoder, ProtocolError};

@@ -1,4 +1,4 @@
-//! What happens to a store, read from the bytes of an input.
+//! Decodes a fuzz input into a script of operations on a store.
 //!
 //! Every value of every field means something, so that no input is wasted: numbers choose among what there is.
 

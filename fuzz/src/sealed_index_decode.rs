@@ -1,4 +1,4 @@
-//! Files of sealed segments' indexes, damaged or made up, to answers.
+//! Fuzzes lookups in corrupt and forged index files of sealed segments.
 
 use std::collections::BTreeMap;
 use std::path::Path;

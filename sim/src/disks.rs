@@ -1,4 +1,4 @@
-//! The disks of a run as one: what is durable on most of them.
+//! A combined view of a run's disks: the data that is durable on a majority of them.
 
 use std::path::Path;
 

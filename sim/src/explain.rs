@@ -1,4 +1,4 @@
-//! Tells how a failure came about, one sentence per event that bears on it.
+//! Describes the events that led to a failure, one sentence each.
 
 use crate::lane::cluster::Outcome;
 use crate::repro::Repro;
@@ -11,7 +11,7 @@ const MOST_SENTENCES: usize = 40;
 /// The story of a failure, oldest event first.
 pub fn lines(repro: &Repro, outcome: &Outcome) -> Vec<String> {
     let Some((violation, t_us)) = &outcome.violation else {
-        return vec!["nothing is broken in this run".to_owned()];
+        return vec!["this run violates no promise".to_owned()];
     };
     let before = outcome.events.iter().filter(|event| event.t_us <= *t_us);
     let told: Vec<String> = before
@@ -23,7 +23,7 @@ pub fn lines(repro: &Repro, outcome: &Outcome) -> Vec<String> {
     let skipped = told.len().saturating_sub(MOST_SENTENCES);
     let mut lines = Vec::new();
     if skipped > 0 {
-        lines.push(format!("({skipped} earlier events; a smaller run tells more: sim shrink)"));
+        lines.push(format!("({skipped} earlier events omitted; try `sim shrink` first)"));
     }
     lines.extend(told.into_iter().skip(skipped));
     lines.push(format!("{:>9.3}s  BROKEN {violation}", crate::cli::seconds(*t_us)));
@@ -39,8 +39,8 @@ pub fn sentence(event: &Event) -> Option<String> {
     let get = |name| field(event, name).unwrap_or("?");
     Some(match event.kind.as_str() {
         "host.boot" => format!("{who} starts (boot {})", get("boot")),
-        "host.kill" => format!("{who}: the process is dead"),
-        "host.power_loss" => format!("{who} is without power; what was not synced may be lost"),
+        "host.kill" => format!("{who}'s process has ended"),
+        "host.power_loss" => format!("{who} loses power; unsynced data may be lost"),
         "bucket.synced" => {
             format!(
                 "{who} has synced bucket {} up to byte {} of segment {}",
@@ -58,16 +58,16 @@ pub fn sentence(event: &Event) -> Option<String> {
             get("p")
         ),
         "op.ack" => format!(
-            "{who} is told that append {} is stored, from sequence {} of partition {}",
+            "{who} receives the acknowledgement of append {}, at sequence {} of partition {}",
             get("op"),
             get("seq"),
             get("p")
         ),
-        "op.fail" => format!("{who} is told that append {} is refused", get("op")),
-        "op.timeout" => format!("{who} waits no longer for {} answers", get("unanswered")),
-        "op.broken" => format!("{who} loses its connection, {} answers short", get("unanswered")),
+        "op.fail" => format!("{who} receives an error for append {}", get("op")),
+        "op.timeout" => format!("{who} times out waiting for {} replies", get("unanswered")),
+        "op.broken" => format!("{who} is disconnected, {} replies pending", get("unanswered")),
         "op.hang_up" => format!("{who} closes its connection"),
-        "sub.event" => format!("{who} is pushed sequence {} of partition {}", get("seq"), get("p")),
+        "sub.event" => format!("{who} receives sequence {} of partition {}", get("seq"), get("p")),
         kind => {
             let fault = kind.strip_prefix("fault.")?;
             let client =

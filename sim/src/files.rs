@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 pub fn read(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     let len = std::fs::metadata(path)?.len();
     if len > limit as u64 {
-        return Err(io::Error::other(format!("{len} bytes, at most {limit} are read")));
+        return Err(io::Error::other(format!("file has {len} bytes; the limit is {limit}")));
     }
     std::fs::read(path)
 }

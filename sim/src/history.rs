@@ -1,4 +1,4 @@
-//! What clients asked for and what they were told: plain data, apart from the product's types.
+//! Requests and replies as plain data, independent of the product's types.
 
 use std::ops::Range;
 

@@ -1,9 +1,15 @@
-//! Simulation of SierraDB: seeded faults, oracles, replay.
+//! Deterministic simulation of SierraDB: runs the real code under injected faults and checks its [`promises`].
 //!
-//! Lane 1 runs one embedded store on a simulated disk and crashes it everywhere; lane 2 is the frame for programs that speak
-//! by messages; lane 3 runs whole servers with clients; lane 4 is lane 2 with nodes that come and go;
-//! lane 5 makes backups beside appends; lane 6 changes the rights of users. Checkers compare what clients were told, what the device truly
-//! holds and what an independent reader makes of it; see `oracle`. A run is a function of one number.
+//! A seed is expanded into settings, a client [`workload`] and a schedule of faults ([`nemesis`]). One of six lanes
+//! ([`lane`]) runs them on simulated machines, while the checkers in [`oracle`] compare the replies that clients received
+//! with the durable contents of the disks. A [`campaign`] runs many seeds. A failure in the cluster lane is minimised
+//! ([`shrink`]), saved as a [`repro`] file and drawn as a [`timeline`]. Deliberate bugs ([`mutants`]) show that the checkers
+//! can fail. `sierradb/docs/internals/simulation.md` is the manual.
+//!
+//! Invariants:
+//! - A run is a function of its seed and options. Campaigns check this by running each seed twice and comparing hashes.
+//! - No state carries over from one run to the next.
+//! - Checkers read the disks with an independent [`reader`] that shares no code with the store.
 
 #[cfg(not(tokio_unstable))]
 compile_error!(

@@ -155,7 +155,7 @@ pub const LANE_4: [Mutant; 9] = [
     members("change_not_noted", "a membership change is written to the log but not to the state file", 20),
     members("learner_votes_empty", "a learner is promoted to voter before it has caught up", 50),
     members("replica_id_reused", "a new replica gets an id that was used before", 50),
-    members("second_node_votes", "a bucket grows to an even number of voters and stays there", 100),
+    members("second_node_votes", "a learner is promoted even if that leaves an even number of voters", 100),
     members("working_voter_leaves_first", "a voter is removed before its replacement is promoted", 200),
     members("removed_leader_stays", "a leader keeps leading after its own removal", 200),
     members("removed_goes_at_once", "a removed voter deletes its replica while the others may still need it", 200),

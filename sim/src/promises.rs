@@ -1,4 +1,4 @@
-//! What SierraDB promises, and which checker watches over it. The table of guarantees is made from this.
+//! SierraDB's promises and their checkers. The table in `simulation.md` is generated from this list.
 
 /// A promise.
 #[derive(Debug, Clone, Copy)]

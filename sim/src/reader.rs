@@ -1,4 +1,4 @@
-//! Independent reader of a bucket's log, written from the tables of STORAGE.md section 3 alone.
+//! Independent reader of a bucket's log, written from the tables of `storage.md` alone.
 //!
 //! It shares no code with the store, so that an error in the store's own decoder cannot hide itself. It reads one
 //! frame after the other from an image and stops at the first bytes that are not the next frame; what the end
@@ -178,13 +178,13 @@ impl LogReader {
         }
         let wrong = |what: &str| Err(End::Wrong(format!("segment {number}: {what}")));
         if header.get(..8) != Some(b"SIERRSEG") || le16(&header, 8) != 1 {
-            return wrong("magic or version");
+            return wrong("wrong magic or version");
         }
         if le16(&header, 12) != self.group || le::<8>(&header, 16) != number {
-            return wrong("group or number");
+            return wrong("wrong group or segment number");
         }
         if le::<8>(&header, 24) != self.next_index || le32(&header, 40) != self.chain {
-            return wrong("it does not continue the segment before");
+            return wrong("it does not continue the previous segment");
         }
         (self.segment, self.offset) = (number, HEADER_LEN);
         Ok(())

@@ -1,4 +1,4 @@
-//! A failure as a file: everything that is needed to see it again, on another machine and by a later version.
+//! Repro files, which hold everything needed to reproduce a failure on another machine or a later version.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -78,22 +78,22 @@ pub struct ShrinkReport {
 #[derive(Debug, thiserror::Error)]
 pub enum ReproError {
     /// Too long to be one.
-    #[error("{len} bytes are more than a repro file may have ({MAX_BYTES})")]
+    #[error("the repro file has {len} bytes; the limit is {MAX_BYTES}")]
     TooLong {
         /// Its length.
         len: usize,
     },
     /// Not what the format says.
-    #[error("no repro file: {0}")]
+    #[error("not a valid repro file: {0}")]
     Malformed(#[from] serde_json::Error),
     /// Of another time.
-    #[error("format {found} is not supported, only {FORMAT}")]
+    #[error("format {found} is not supported; expected format {FORMAT}")]
     Format {
         /// Its format.
         found: u32,
     },
     /// A run that no version makes.
-    #[error("its run is refused: {0}")]
+    #[error("invalid run: {0}")]
     Run(#[from] SpecError),
 }
 
@@ -158,7 +158,7 @@ impl Repro {
         if self.expect == Expect::Clean || !self.mutants.is_empty() {
             let outcome = cluster::run(&self.run, &Options::default());
             if let Some((violation, _)) = outcome.violation {
-                return Some(format!("it is to be clean now: {violation}"));
+                return Some(format!("expected the run to pass, but found {violation}"));
             }
         }
         if self.expect == Expect::Violation
@@ -167,7 +167,7 @@ impl Repro {
             let outcome = self.replay(false);
             if !self.is_as_expected(&outcome) {
                 let (expected, found) = (&self.violation.signature, outcome.violation);
-                return Some(format!("{expected} does not show any more, but {found:?}"));
+                return Some(format!("expected {expected}, but found {found:?}"));
             }
         }
         None

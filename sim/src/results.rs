@@ -1,4 +1,4 @@
-//! What the last campaigns and the deliberate bugs showed, kept in `sim/results.json`, and the tables made from it.
+//! The recorded results of campaigns and deliberate bugs (`sim/results.json`), and the tables generated from them.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -171,7 +171,7 @@ impl Machine {
 
 /// Why a run is refused before it begins.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what} is {found}; 1 to {limit} are allowed")]
+#[error("{what} is {found}; it must be between 1 and {limit}")]
 pub struct SpecError {
     /// What is wrong.
     pub what: &'static str,
@@ -220,10 +220,10 @@ impl RunSpec {
             ("the number of clients", self.clients.len() as u64, 100),
             ("the number of acts", self.nemesis.len() as u64, 100_000),
             ("the number of requests", requests, 1_000_000),
-            ("all payloads together", bytes, 256 << 20),
+            ("the total payload size", bytes, 256 << 20),
             ("the longest act", longest_act_ms, 600_000),
             ("the time of the last act", latest_act_ms, 600_000),
-            ("the time that a client waits", waits_ms.max().unwrap_or(0), 3_000_000),
+            ("a client's waiting time", waits_ms.max().unwrap_or(0), 3_000_000),
         ];
         let least = [
             ("settings.tick_ms", settings.tick_ms),

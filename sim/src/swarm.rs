@@ -1,4 +1,4 @@
-//! A seed, expanded into a run: sizes and limits from tiny to usual, peculiar machines, clients and what goes wrong.
+//! Expands a seed into a run: sizes and limits, machine properties, clients and faults.
 
 use sierradb_io::Prng;
 

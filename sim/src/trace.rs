@@ -1,4 +1,4 @@
-//! What happened in a run of several hosts: a hash that tells two runs apart, and on request every event.
+//! The trace of a run: a hash of all events and, on request, the events themselves.
 
 use serde::Serialize;
 use sierradb_io::sim::TraceLine;

@@ -1,4 +1,4 @@
-//! A disk that listens: passes everything on, counts what a start reads, and knows which files failed.
+//! A disk wrapper that counts the bytes read during recovery and tracks which files have failed.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! The data directory of a bundle: what its log holds, whether that is what clients were told, and how a store starts on it.
+//! Checks a bundle's data directory: compares its log with the recorded replies, and tests recovery on it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -144,7 +144,7 @@ impl Bundle {
         for point in points {
             let (found, _) = self.start(&options, Some(point));
             require(found == first, "recovery", "changed-by-crash", || {
-                format!("operation {point} of {operations}: {found:?} instead of {first:?}")
+                format!("crash at operation {point}/{operations} left {found:?}, not {first:?}")
             })?;
             crashes += 1;
         }
@@ -219,7 +219,7 @@ impl Log {
             || {
                 let (partition, sequence, version) = place;
                 format!(
-                    "event {id:032x} was answered at {} us on connection {} as version {version}, sequence {sequence} of partition {partition}; the log has it at {found:?}",
+                    "event {id:032x} was acknowledged at {} us on connection {} as version {version}, sequence {sequence} of partition {partition}; the log has it at {found:?}",
                     op.t_us, op.conn
                 )
             },

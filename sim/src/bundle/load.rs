@@ -1,4 +1,4 @@
-//! Unpacks a bundle, which may come from anybody: sizes are limited, and nothing is written anywhere.
+//! Unpacks an untrusted bundle in memory, with size limits.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -68,13 +68,13 @@ pub struct Part {
 #[derive(Debug, thiserror::Error)]
 pub enum BundleError {
     /// It cannot be unpacked.
-    #[error("it cannot be unpacked: {0}")]
+    #[error("failed to unpack it: {0}")]
     Unpack(#[from] io::Error),
     /// It is larger than any bundle.
-    #[error("it has more than {MAX_MEMBERS} members, or more than {MAX_BYTES} bytes")]
+    #[error("it has more than {MAX_MEMBERS} files or more than {MAX_BYTES} bytes")]
     TooLarge,
     /// A member has a name that no bundle has.
-    #[error("{path:?} is no plain path inside an archive")]
+    #[error("{path:?} is not a safe relative path")]
     Path {
         /// The name.
         path: String,
@@ -83,13 +83,13 @@ pub enum BundleError {
     #[error("bundle.json: {0}")]
     About(#[from] serde_json::Error),
     /// It is of another time.
-    #[error("format {found} is not supported, only {FORMAT}")]
+    #[error("format {found} is not supported; expected format {FORMAT}")]
     Format {
         /// Its format.
         found: u64,
     },
     /// A member is not what was packed.
-    #[error("{path} is not what was packed: its length or hash differs")]
+    #[error("{path} was modified or is corrupt: its length or hash does not match")]
     Altered {
         /// Its name.
         path: String,

@@ -1,4 +1,4 @@
-//! Reports of users: what `sierradb debug-bundle` packed, looked at and run again.
+//! Analyses and replays the archives that `sierradb debug-bundle` writes.
 //!
 //! 1. [`load`] unpacks an archive of unknown origin and checks its hashes.
 //! 2. [`data`] reads the log in it, holds what clients were told against it, and starts a store on it that crashes at each

@@ -1,4 +1,4 @@
-//! What a server wrote down: its requests with their answers, and what happened to it.
+//! The requests, replies and faults that a server recorded.
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

@@ -1,4 +1,4 @@
-//! Makes a record a run of lane 3: what clients asked for, at its times, and what went wrong meanwhile.
+//! Converts a server's record into a run of the cluster lane, with the same requests, timing and faults.
 //!
 //! It begins with an empty store, and keys and streams have other names: places are kept, not what is stored there. Threads
 //! of the real server are not repeated, so the same fault may need other seeds around it ([`around`]).
@@ -114,7 +114,7 @@ pub fn differences(record: &Record, events: &[Event], limit: usize) -> Vec<Strin
         for (nth, (op, found)) in appends.zip(&replayed).enumerate() {
             if op.outcome != *found {
                 lines.push(format!(
-                    "connection {}, append {}: {} in the record, {found} here",
+                    "connection {}, append {}: {} in the record, {found} in the replay",
                     op.conn,
                     nth + 1,
                     op.outcome

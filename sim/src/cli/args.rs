@@ -10,9 +10,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::{bisect, mutants, replay, reproduce, run, view};
 use crate::mutants::all;
 
-/// Runs SierraDB against simulated faults, and shows what it finds.
+/// Runs SierraDB under simulated faults and checks that it keeps its promises.
 ///
-/// Exit codes: 0 clean, 1 a broken promise or a difference, 2 wrong usage.
+/// Exit codes: 0 success, 1 a violated promise or a nondeterministic run, 2 a usage or file error.
 #[derive(Debug, Parser)]
 #[command(name = "sim", version, after_help = EXAMPLES)]
 pub struct Cli {
@@ -21,36 +21,36 @@ pub struct Cli {
 }
 
 const EXAMPLES: &str = "Examples:
-  sim run --lane 3 --seeds 0..1000 --jobs 2     servers, clients and faults of 1000 seeds
-  sim replay target/sim/3f9c1a2e.json           sees a failure again
-  sim timeline target/sim/3f9c1a2e.json         draws it, for a browser
-  sim explain target/sim/3f9c1a2e.json          tells how it came to it";
+  sim run --lane 3 --seeds 0..1000 --jobs 2     run 1000 seeds of the cluster lane
+  sim replay target/sim/3f9c1a2e.json           reproduce a failure
+  sim timeline target/sim/3f9c1a2e.json         draw it as an HTML page
+  sim explain target/sim/3f9c1a2e.json          list the events that led to it";
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs seeds; a failure becomes a small repro file and a timeline.
+    /// Runs a range of seeds. A failure in the cluster lane is shrunk and saved as a repro file and a timeline.
     Run(run::RunArgs),
-    /// Runs a repro file again and says whether it still fails in the same way.
+    /// Replays a repro file and reports whether it still fails with the same signature.
     Replay(replay::ReplayArgs),
-    /// Makes the run of a repro file smaller.
+    /// Shrinks the run in a repro file.
     Shrink(replay::ShrinkArgs),
-    /// Finds the commit that brought the failure of a repro file in.
+    /// Finds the commit that introduced the failure in a repro file.
     Bisect(bisect::BisectArgs),
     #[command(hide = true)]
     BisectStep(bisect::StepArgs),
-    /// Tells how a failure came about: the events that lead to it.
+    /// Lists the events that led to the failure in a repro file.
     Explain(view::FileArgs),
-    /// Draws a repro file as a page for a browser.
+    /// Draws the run in a repro file as an HTML timeline.
     Timeline(view::TimelineArgs),
-    /// Runs seeds in fresh and warm state and compares their traces.
+    /// Runs each seed twice, with another seed in between, and compares the traces.
     CheckDeterminism(replay::DeterminismArgs),
-    /// Runs all repro files of the corpus, or adds one to it.
+    /// Replays every repro file in the corpus, or adds one to it.
     Corpus(replay::CorpusArgs),
-    /// Looks for the fault that a user's debug bundle tells of.
+    /// Tries to reproduce a failure from a debug bundle.
     Reproduce(reproduce::ReproduceArgs),
-    /// Runs deliberate bugs and tells which of them are caught (needs feature `mutants`).
+    /// Enables each deliberate bug in turn and reports whether it is caught (needs the `mutants` feature).
     Mutants(mutants::MutantArgs),
-    /// Writes the page on placement and its picture; run it from the root of the sources.
+    /// Regenerates placement.md and placement.svg. Run it from the repository root.
     Placement,
 }
 
@@ -102,7 +102,7 @@ pub(super) enum Wrong {
         #[source]
         source: crate::repro::ReproError,
     },
-    #[error("{path} is no debug bundle: {source}", path = path.display())]
+    #[error("{path} is not a valid debug bundle: {source}", path = path.display())]
     Bundle {
         path: PathBuf,
         #[source]
@@ -112,11 +112,11 @@ pub(super) enum Wrong {
 
 /// Reads `0..100` or `0x51f0..0x5200`.
 pub(super) fn parse_seeds(text: &str) -> Result<(u64, u64), String> {
-    let (first, next) = text.split_once("..").ok_or("two seeds with `..` between them")?;
+    let (first, next) = text.split_once("..").ok_or("expected a range such as 0..100")?;
     let seed = |text: &str| parse_seed(text).map_err(|error| format!("{text:?}: {error}"));
     match (seed(first)?, seed(next)?) {
         (first, next) if first < next => Ok((first, next)),
-        _ => Err("the second seed ends the range and must be larger".to_owned()),
+        _ => Err("the end of the range must be greater than its start".to_owned()),
     }
 }
 
@@ -125,13 +125,13 @@ pub(super) fn parse_mutant(name: &str) -> Result<String, String> {
     let known: Vec<&str> = all().map(|mutant| mutant.name).collect();
     match known.contains(&name) {
         true => Ok(name.to_owned()),
-        false => Err(format!("there are {}", known.join(", "))),
+        false => Err(format!("unknown deliberate bug; choose from {}", known.join(", "))),
     }
 }
 
 /// Reads `90s`, `10m` or `2h`.
 pub(super) fn parse_budget(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is no time like 90s, 10m or 2h");
+    let wrong = || format!("{text:?} is not a duration such as 90s, 10m or 2h");
     let (number, unit) = text.split_at_checked(text.len().saturating_sub(1)).ok_or_else(wrong)?;
     let seconds = match unit {
         "s" => 1,

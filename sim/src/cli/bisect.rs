@@ -1,4 +1,4 @@
-//! `sim bisect`: which commit brought a failure in. `git bisect` does the search, in a work tree of its own.
+//! `sim bisect`: finds the commit that introduced a failure. `git bisect` does the search, in a work tree of its own.
 #![expect(clippy::disallowed_methods, reason = "a tool for engineers starts git and cargo")]
 
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ const SKIP: u8 = 125;
 pub(super) struct BisectArgs {
     /// The repro file.
     file: PathBuf,
-    /// A commit without the failure and one with it, as `1f03b55..HEAD`.
+    /// A commit without the failure and a commit with it, such as `HEAD~20..HEAD`.
     range: String,
 }
 
@@ -28,7 +28,7 @@ pub(super) struct StepArgs {
 }
 
 pub(super) fn bisect(args: &BisectArgs) -> Result<u8, Wrong> {
-    let usage = || Wrong::Usage(format!("{:?} is no range like 1f03b55..HEAD", args.range));
+    let usage = || Wrong::Usage(format!("{:?} is not a range like HEAD~20..HEAD", args.range));
     let (good, bad) = args.range.split_once("..").ok_or_else(usage)?;
     load(&args.file)?;
     let file = |source| Wrong::File { path: args.file.clone(), source };
@@ -60,7 +60,7 @@ pub(super) fn step(args: &StepArgs) -> Result<u8, Wrong> {
     let text = String::from_utf8_lossy(&output.stdout);
     let line = text.lines().find(|line| line.starts_with("replay ")).unwrap_or_default();
     say(if line.is_empty() {
-        "skipped: it does not build, or cannot read this file"
+        "skipped: this commit does not build or cannot read the repro file"
     } else {
         line
     });
@@ -79,6 +79,6 @@ fn run(dir: &Path, program: &str, arguments: &[&str]) -> Result<(), Wrong> {
     if status.success() {
         Ok(())
     } else {
-        Err(Wrong::Usage(format!("`{command}` ended with {status}")))
+        Err(Wrong::Usage(format!("`{command}` failed with {status}")))
     }
 }

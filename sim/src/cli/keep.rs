@@ -1,4 +1,4 @@
-//! A failure becomes a small repro file with a timeline, and the line that repeats it.
+//! Shrinks a failure, saves it as a repro file and a timeline, and prints the `REPRO:` line.
 
 use std::collections::BTreeSet;
 use std::path::Path;

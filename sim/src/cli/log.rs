@@ -1,4 +1,4 @@
-//! What simulated programs log, with their machine and the time of their world.
+//! Prints the logs of simulated programs, with the machine and the simulated time.
 
 use std::fmt;
 

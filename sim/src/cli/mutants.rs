@@ -8,23 +8,23 @@ use crate::results::{PATH, Results};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct MutantArgs {
-    /// Only these.
+    /// Test only this deliberate bug; can be repeated.
     #[arg(long = "only", value_parser = parse_mutant)]
     only: Vec<String>,
-    /// First seed.
+    /// First seed to try for each bug.
     #[arg(long, default_value_t = 0)]
     first_seed: u64,
-    /// Threads.
+    /// Number of threads.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// Keep the result in sim/results.json, and with it the tables of the documents; run it from the root of the sources.
+    /// Record the results in sim/results.json and update the tables in the docs. Run it from the repository root.
     #[arg(long)]
     write: bool,
 }
 
 pub(super) fn run(args: &MutantArgs) -> Result<u8, Wrong> {
     if !cfg!(feature = "mutants") {
-        let how = "run it as `cargo run --release --package sim --features mutants -- mutants`";
+        let how = "this build has no deliberate bugs; run `cargo ci mutants` instead";
         return Err(Wrong::Usage(how.to_owned()));
     }
     let verdicts = score(&args.only, args.first_seed, args.jobs.max(1));
@@ -35,7 +35,7 @@ pub(super) fn run(args: &MutantArgs) -> Result<u8, Wrong> {
         match &verdict.killed {
             Some((seeds, signature)) => {
                 say(&format!(
-                    "killed   {name:<22} {breaks:<52} lane {lane} after {seeds:>3} seeds by {signature}"
+                    "killed   {name:<27} {breaks:<81} lane {lane} after {seeds:>3} seeds by {signature}"
                 ));
             }
             None => {
@@ -44,7 +44,7 @@ pub(super) fn run(args: &MutantArgs) -> Result<u8, Wrong> {
                 unexplained += u8::from(!is_explained);
                 let budget = verdict.mutant.budget_seeds;
                 let verdict = if is_explained { "HARD    " } else { "SURVIVED" };
-                say(&format!("{verdict} {name:<22} {breaks:<52} lane {lane} {budget} seeds"));
+                say(&format!("{verdict} {name:<27} {breaks:<81} lane {lane} {budget} seeds"));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Repro files: run them again, make them smaller, keep them.
+//! `sim replay`, `sim shrink`, `sim check-determinism` and `sim corpus`.
 
 use std::path::{Path, PathBuf};
 
@@ -15,48 +15,48 @@ use crate::shrink::{self, Limits};
 pub(super) struct ReplayArgs {
     /// The repro file.
     file: PathBuf,
-    /// Write every event into this file, one JSON object per line.
+    /// Write every event to this file, one JSON object per line.
     #[arg(long)]
     trace: Option<PathBuf>,
-    /// Print the last events, this many.
+    /// Print this many events from the end of the run.
     #[arg(long, default_value_t = 0)]
     text: usize,
-    /// Print what the simulated programs log, as `info` or `sierradb_cluster=trace`.
+    /// Print the simulated servers' logs, with a filter such as `info` or `sierradb_cluster=trace`.
     #[arg(long, value_name = "FILTER", value_parser = parse_filter)]
     log: Option<Box<EnvFilter>>,
 }
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ShrinkArgs {
-    /// The repro file; the smaller one replaces it.
+    /// The repro file. It is overwritten with the shrunk run.
     file: PathBuf,
-    /// Most runs.
+    /// Maximum number of runs to try.
     #[arg(long, default_value_t = 2_000)]
     runs: u64,
 }
 
 #[derive(Debug, clap::Args)]
 pub(super) struct DeterminismArgs {
-    /// Seeds, as `0..100`.
+    /// Range of seeds, such as `0..100`.
     #[arg(default_value = "0..100", value_parser = parse_seeds)]
     seeds: (u64, u64),
-    /// Which lane.
+    /// Lane to run: 1 disk, 2 replica, 3 cluster, 4 members, 5 backup, 6 permissions.
     #[arg(long, default_value_t = 3)]
     lane: u8,
-    /// Print a hash of all traces, to be compared with that of another process.
+    /// Print a hash of all traces, for comparison with another process.
     #[arg(long)]
     hash: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(super) struct CorpusArgs {
-    /// A repro file to add: its bug is fixed and must stay so, or is a deliberate one that must stay visible.
+    /// Add this repro file. It must pass from now on, or keep failing if it enables a deliberate bug.
     #[arg(long)]
     add: Option<PathBuf>,
-    /// What is to be seen in it.
+    /// Description to store in the added file.
     #[arg(long, default_value = "")]
     note: String,
-    /// The corpus.
+    /// Directory of the corpus.
     #[arg(long, default_value = "sim/corpus")]
     dir: PathBuf,
 }
@@ -87,14 +87,12 @@ pub(super) fn replay(args: &ReplayArgs) -> Result<u8, Wrong> {
     }
     let outcome = repro.replay(false);
     let is_equal = format!("{:032x}", outcome.trace_hash) == repro.trace_hash;
-    let trace = if is_equal { "same trace" } else { "another trace" };
+    let trace = if is_equal { "same trace" } else { "different trace" };
     match (&outcome.violation, repro.is_as_expected(&outcome)) {
         (Some((violation, t_us)), true) => {
             say(&format!("replay   reproduced at {:.3} s, {trace}: {violation}", seconds(*t_us)));
         }
-        (None, true) => {
-            say(&format!("replay   clean, as it must be: {}", repro.violation.signature))
-        }
+        (None, true) => say(&format!("replay   passed as expected: {}", repro.violation.signature)),
         (Some((violation, _)), false) => {
             say(&format!("replay   something else ({trace}): {violation}"))
         }
@@ -130,7 +128,7 @@ pub(super) fn shrink(args: &ShrinkArgs) -> Result<u8, Wrong> {
     let shrunk =
         shrink::shrink(&repro.run, &repro.violation.signature, &repro.options(false), limits);
     let Some(smaller) = Repro::new(shrunk.spec, &shrunk.outcome, repro.mutants.clone()) else {
-        say("shrink   it does not fail any more");
+        say("shrink   the run no longer fails");
         return Ok(1);
     };
     let (acts, requests) = smaller.run.size();
@@ -178,8 +176,8 @@ fn show_difference(campaign: &Campaign, seed: u64) {
     let Some(at) = one.iter().zip(&other).position(|(one, other)| one != other) else {
         let is_kept = !one.is_empty();
         say(match is_kept {
-            true => "the difference is gone when every event is kept",
-            false => "this lane keeps no events to be compared",
+            true => "the difference disappears when all events are recorded",
+            false => "this lane records no events to compare",
         });
         return;
     };

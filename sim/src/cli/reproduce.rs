@@ -1,4 +1,4 @@
-//! `sim reproduce`: looks for the fault that a user's bundle tells of.
+//! `sim reproduce`: tries to reproduce a failure from a debug bundle.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -17,15 +17,15 @@ const MOST_DIFFERENCES: usize = 5;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ReproduceArgs {
-    /// What `sierradb debug-bundle` wrote.
+    /// The archive written by `sierradb debug-bundle`.
     bundle: PathBuf,
-    /// Runs with the same requests in which more goes wrong.
+    /// Number of extra runs with the same requests and additional faults.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// Deliberate bugs to switch on, to see what it would look like (needs feature `mutants`).
+    /// Enable this deliberate bug to compare its symptoms; can be repeated (needs the `mutants` feature).
     #[arg(long = "mutant", value_parser = parse_mutant)]
     mutants: Vec<String>,
-    /// Folder for repro files and timelines.
+    /// Directory for repro files and timelines.
     #[arg(long, default_value = "target/sim")]
     out: PathBuf,
 }
@@ -43,12 +43,12 @@ pub(super) fn reproduce(args: &ReproduceArgs) -> Result<u8, Wrong> {
     let record = Record::of(&bundle);
     let mut broken = look_at_data(&bundle, &record);
     let Some(spec) = replay::spec(&record, &bundle.options()) else {
-        say("requests none that can be repeated: `debug.op_log_bytes` of the server was 0");
+        say("requests none to replay; set `debug.op_log_bytes` on the server to record them");
         return Ok(verdict(broken));
     };
     let (acts, requests) = spec.size();
     say(&format!(
-        "requests {requests} on {} connections over {} s, {acts} faults beside them",
+        "requests {requests} on {} connections over {} s, with {acts} faults",
         spec.clients.len(),
         spec.settings.faults_ms / 1_000
     ));
@@ -56,7 +56,7 @@ pub(super) fn reproduce(args: &ReproduceArgs) -> Result<u8, Wrong> {
     let differences = replay::differences(&record, &outcome.events, MOST_DIFFERENCES);
     say(&format!(
         "replay   {}",
-        if differences.is_empty() { "ended as recorded" } else { "ended otherwise:" }
+        if differences.is_empty() { "matches the record" } else { "differs from the record:" }
     ));
     differences.iter().for_each(|line| say(&format!("         {line}")));
     let quiet = Options { mutants: mutants.clone(), keeps_events: false };
@@ -79,7 +79,7 @@ pub(super) fn reproduce(args: &ReproduceArgs) -> Result<u8, Wrong> {
     }
     progress.finish_and_clear();
     if seen.is_empty() {
-        say(&format!("seeds    {} runs around it: nothing is broken", args.seeds));
+        say(&format!("seeds    no violation in {} variations of the run", args.seeds));
     }
     Ok(verdict(broken))
 }
@@ -88,7 +88,7 @@ fn introduce(bundle: &Bundle) {
     let about = &bundle.about;
     let commit = about.commit.as_deref().unwrap_or("unknown");
     say(&format!(
-        "bundle   of SierraDB {} (commit {commit}), data {}, redacted: {}, {} parts as packed",
+        "bundle   from SierraDB {} (commit {commit}), data {}, redacted: {}, {} parts verified",
         about.version,
         about.data,
         about.redaction,
@@ -96,7 +96,7 @@ fn introduce(bundle: &Bundle) {
     ));
     if about.version != env!("CARGO_PKG_VERSION") {
         say(&format!(
-            "         this is {}: check out that version if nothing shows",
+            "         this simulator is {}; if nothing fails, retry with the bundle's version",
             env!("CARGO_PKG_VERSION")
         ));
     }
@@ -120,8 +120,8 @@ fn look_at_data(bundle: &Bundle, record: &Record) -> u32 {
             1
         }
     };
-    told(log.check(&record.ops), "answered events are where their clients were told")
-        + told(bundle.recover(), "crashes in a start on this data change nothing")
+    told(log.check(&record.ops), "acknowledged events are at their reported positions")
+        + told(bundle.recover(), "crashes during recovery left the data unchanged")
 }
 
 fn verdict(broken: u32) -> u8 {

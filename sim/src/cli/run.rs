@@ -18,17 +18,17 @@ use crate::marks::missed;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RunArgs {
-    /// Which lane; 1 is one store on a simulated disk, 2 nodes that replicate, 3 servers with clients, 4 nodes that come and go,
-    /// 5 backups, 6 users.
+    /// Lane to run: 1 disk (one embedded store), 2 replica (cluster nodes without sockets), 3 cluster (servers and clients),
+    /// 4 members (nodes join and leave), 5 backup, 6 permissions.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=6))]
     lane: u8,
-    /// Seeds, as `0..100` or `0x51f0..0x5200`.
+    /// Range of seeds, such as `0..100` or `0x51f0..0x5200`. The end is exclusive.
     #[arg(long, default_value = "0..200", value_parser = parse_seeds)]
     seeds: (u64, u64),
-    /// Stop after this time, as 90s, 10m or 2h; seeds go on from the first one.
+    /// Run for this long, such as 90s, 10m or 2h, ignoring the end of the seed range.
     #[arg(long, value_parser = parse_budget)]
     budget: Option<Duration>,
-    /// Threads.
+    /// Number of threads.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
     /// Run each seed once instead of twice.
@@ -37,32 +37,32 @@ pub(super) struct RunArgs {
     /// Stop at the first failure.
     #[arg(long)]
     first: bool,
-    /// Deliberate bugs to switch on (needs feature `mutants`).
+    /// Enable this deliberate bug; can be repeated (needs the `mutants` feature).
     #[arg(long = "mutant", value_parser = parse_mutant)]
     mutants: Vec<String>,
-    /// Print the coverage marks that were hit, with hits and seeds.
+    /// Print each coverage mark that was reached, with its number of hits and seeds.
     #[arg(long)]
     marks: bool,
-    /// Print the last lines of the trace of each failing seed.
+    /// Print this many lines from the end of each failing seed's trace.
     #[arg(long, default_value_t = 0)]
     trace: usize,
-    /// Print what the simulated programs log, as `info` or `sierradb_cluster=debug`; best with one seed and --once.
+    /// Print the simulated servers' logs, with a filter such as `info` or `sierradb_cluster=debug`. Best with one seed and --once.
     #[arg(long, value_name = "FILTER", value_parser = parse_filter)]
     log: Option<Box<EnvFilter>>,
-    /// Length of a step of the world in milliseconds, for all seeds of lane 3; drawn without it.
+    /// Length of a simulation step in the cluster lane, in milliseconds [default: chosen by each seed].
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=1_000))]
     tick: Option<u64>,
-    /// Servers in lane 3; several are a cluster.
+    /// Number of servers in the cluster lane.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=5))]
     nodes: u8,
-    /// Print the result as one line of JSON, too.
+    /// Also print the result as one line of JSON.
     #[arg(long)]
     json: bool,
-    /// Keep the result of a clean campaign in sim/results.json, and with it the tables of the documents; one that begins
-    /// where the last one ended is added to it.
+    /// If no seed fails, record the campaign in sim/results.json and update the tables in the docs. A campaign that starts
+    /// where the recorded one of the same version ended is added to it; any other replaces it.
     #[arg(long, conflicts_with = "mutants")]
     record: bool,
-    /// Folder for repro files and timelines.
+    /// Directory for repro files and timelines.
     #[arg(long, default_value = "target/sim")]
     out: PathBuf,
 }
@@ -76,7 +76,7 @@ pub(super) fn run(args: RunArgs) -> Result<u8, Wrong> {
         return Err(Wrong::Usage("deliberate bugs need `--features mutants`".to_owned()));
     }
     let lane = Lane::of(args.lane);
-    let lane = lane.ok_or_else(|| Wrong::Usage(format!("there is no lane {} yet", args.lane)))?;
+    let lane = lane.ok_or_else(|| Wrong::Usage(format!("there is no lane {}", args.lane)))?;
     let campaign = Campaign {
         lane,
         first_seed: args.seeds.0,

@@ -1,4 +1,4 @@
-//! What happened in a run, for people: as a page, or told.
+//! `sim explain`, `sim timeline` and `sim placement`.
 
 use std::path::PathBuf;
 
@@ -16,10 +16,10 @@ pub(super) struct FileArgs {
 pub(super) struct TimelineArgs {
     /// The repro file.
     file: PathBuf,
-    /// Where the page goes; beside the repro file without it.
+    /// Path of the HTML page [default: next to the repro file].
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Print columns for a terminal instead.
+    /// Print the timeline as text instead.
     #[arg(long)]
     text: bool,
 }

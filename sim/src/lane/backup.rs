@@ -1,4 +1,4 @@
-//! Lane 5: backups and restores beside appends, under the faults of lane 2. In half of the runs each machine has a database
+//! The backup lane (5): backups and restores during appends, under the faults of lane 2. In half of the runs each machine has a database
 //! of its own, in the others they are one cluster.
 //!
 //! Every machine keeps a mirror and restores it after each run, and often loses its power in the middle of either. Clients
@@ -92,7 +92,7 @@ pub fn run(seed: u64, mutants: &BTreeSet<String>) -> Outcome {
         let book = book.borrow();
         book.violation.clone().map_or(Ok(()), Err)?;
         require(book.counts.contains_key("calm backups"), "liveness", "no-backup", || {
-            "no backup was made after all faults had ended".to_owned()
+            "no backup succeeded after the faults ended".to_owned()
         })
     });
     let mut counts = book.into_inner().counts;
@@ -239,7 +239,7 @@ impl Life<'_> {
         };
         let Some(promised) = promised else { return Ok(()) };
         require(moments.iter().any(|it| it.events == promised.events), "backup", "lost", || {
-            format!("the mirror has {moments:?}, and had {promised:?}")
+            format!("the mirror has {moments:?} but lost the completed backup {promised:?}")
         })?;
         let Some(dir) = self.book.borrow().restoring.get(&self.machine).cloned() else {
             return Ok(());
@@ -278,7 +278,7 @@ impl Life<'_> {
         let database =
             Database::open_with(io.clone(), dir, options()).await.map_err(|it| unread(&it))?;
         require(database.identity() != moment.database, "backup", "same-history", || {
-            "a restored database passes for the one that was backed up".to_owned()
+            "a restored database has the identity of the original".to_owned()
         })?;
         let mut stored = Stored::new();
         for partition in 0..PARTITIONS {
@@ -296,7 +296,7 @@ impl Life<'_> {
         }
         database.close().await;
         require(stored.len() as u64 == moment.event_count(), "backup", "half-restored", || {
-            format!("{} events are restored of {}", stored.len(), moment.event_count())
+            format!("{} of {} events were restored", stored.len(), moment.event_count())
         })?;
         Ok(stored)
     }

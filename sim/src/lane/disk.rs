@@ -1,4 +1,4 @@
-//! Lane 1: one embedded store on a simulated disk, crashed and recovered again and again.
+//! The disk lane (1): one embedded store on a simulated disk, crashed and recovered again and again.
 //!
 //! A run is a row of boots. Each opens the store, checks what must be there, lets clients work and ends by a crash
 //! somewhere (also inside the start or the close), a kill or an orderly close. The last boot is quiet: everything is
@@ -350,7 +350,7 @@ impl<'a> Run<'a> {
         if matches!(self.spec.trouble, Trouble::Rot | Trouble::Garbage | Trouble::Lying) {
             return Ok(());
         }
-        recovery::opened(Some("none of the last quiet attempts succeeded"))
+        recovery::opened(Some("every final attempt without faults failed"))
     }
 }
 

@@ -105,10 +105,10 @@ impl Book {
     fn place(&mut self, (partition, sequence): (u16, u64), id: u128) -> Checked {
         let known = *self.history.entry((partition, sequence)).or_insert(id);
         require(known == id, "raft-safety", "two-histories", || {
-            format!("partition {partition} sequence {sequence} is {known:x}, then {id:x}")
+            format!("partition {partition} sequence {sequence} changed from {known:x} to {id:x}")
         })?;
         require(!self.refused.contains(&id), "version-lin", "refused-and-stored", || {
-            format!("{id:x} was refused, and is in partition {partition} at {sequence}")
+            format!("{id:x} was rejected but is stored in partition {partition} at {sequence}")
         })
     }
 }
@@ -417,7 +417,7 @@ impl Client<'_> {
         self.judge(behind.as_u128(), (any, stream_id, told), second)?;
         let is_reversed = sequence.zip(next).is_some_and(|(sequence, next)| sequence > next);
         require(!is_reversed, "version-lin", "order", || {
-            format!("{event_id} got {sequence:?}, the one sent behind it {next:?}")
+            format!("{event_id} got sequence {sequence:?}, but a later append got {next:?}")
         })
     }
 
@@ -463,11 +463,11 @@ impl Client<'_> {
                 let before = version.checked_sub(1);
                 let before = before.map_or(CurrentVersion::Empty, CurrentVersion::Current);
                 require(expected.is_met_by(before), "acked", "expectation", || {
-                    format!("{id:x} expected {expected:?}, and got version {version}")
+                    format!("{id:x} expected {expected:?} but got version {version}")
                 })?;
                 let owner = *book.owners.entry((stream_id.clone(), version)).or_insert(id);
                 require(owner == id, "version-lin", "used-twice", || {
-                    format!("version {version} of {stream_id} is {owner:x}, and {id:x} as well")
+                    format!("version {version} of {stream_id} went to both {owner:x} and {id:x}")
                 })?;
                 let known = book.versions.entry(stream_id).or_default();
                 *known = version.max(*known);
@@ -489,7 +489,7 @@ impl Client<'_> {
                 book.count("conflicts");
                 book.refused.insert(id);
                 require(!expected.is_met_by(current), "version-lin", "refused-what-fits", || {
-                    format!("{id:x} expected {expected:?}, and that is what there was")
+                    format!("{id:x} was rejected although the stream matched {expected:?}")
                 })?;
                 let current = match current {
                     CurrentVersion::Empty => None,
@@ -497,7 +497,7 @@ impl Client<'_> {
                 };
                 require(current >= told, "version-lin", "refused-by-the-past", || {
                     format!(
-                        "{stream_id} was at {told:?} before {id:x} was sent, refused at {current:?}"
+                        "{stream_id} was at {told:?} before {id:x} was sent, but rejected it at {current:?}"
                     )
                 })
             }

@@ -1,4 +1,4 @@
-//! Somebody copies the directory of lane 1 and leaves out what one bucket had.
+//! Simulates an incomplete copy of a data directory, which lacks the files of one bucket.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Waiting where there is no host and so no clock of one.
+//! Sleeps in simulated time outside of any host.
 
 use std::time::Duration;
 

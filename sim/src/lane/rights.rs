@@ -1,4 +1,4 @@
-//! Lane 6: one server whose users are made, changed and removed while they are connected, and that loses its power.
+//! The permissions lane (6): one server whose users are created, changed and deleted while connected, between power losses.
 //!
 //! A model says what each user may do. Every request must be refused if and only if the model says so, a refused append
 //! leaves no event, no subscription outlives its right, and a change that was answered outlives the power.
@@ -232,7 +232,7 @@ impl Life<'_> {
                 None => readable.is_empty(),
             });
             require(is_right, "rights", "found", || {
-                format!("{user} may read {readable:?}, and gets for {line}: {reply:?}")
+                format!("{user} may read {readable:?}, but {line} returned {reply:?}")
             })?;
         }
         self.connections.insert(user, connection);
@@ -284,7 +284,7 @@ impl Model {
             is_refused != is_allowed,
             "rights",
             if is_allowed { "denied" } else { "allowed" },
-            || format!("{user} has {:?}, and gets for {line}: {reply:?}", self.users.get(user)),
+            || format!("{user} has {:?}, but {line} returned {reply:?}", self.users.get(user)),
         )
     }
 

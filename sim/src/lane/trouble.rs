@@ -1,4 +1,4 @@
-//! What goes wrong in a run of lane 1: where boots end, which operations fail, which bytes are damaged meanwhile.
+//! The faults of the disk lane: crash points, failing operations and corrupted bytes.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! What an act does to one machine, in every lane.
+//! Executes the acts that affect a single machine.
 
 use std::time::Duration;
 

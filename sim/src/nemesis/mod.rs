@@ -1,4 +1,13 @@
-//! What goes wrong, as data: acts with their times, made before the run and drawn from recipes.
+//! Fault injection: the schedule of crashes, pauses, network faults, clock jumps and disk faults of a run.
+//!
+//! Each fault is an [`act`] with a start time. Before the run, the seed selects recipes ([`recipe`]), and each recipe generates
+//! acts. [`replicas`] adds *plays*, which are short sequences of acts aimed at one replication rule. [`machine`] executes the
+//! acts that affect a single machine, and the lanes execute those that involve several. The disk lane has its own faults, in
+//! `lane/trouble.rs`.
+//!
+//! Invariants:
+//! - An act is plain data. It names its target and its duration, and uses no randomness.
+//! - An act that does not apply when its time comes has no effect, so the shrinker can remove any act.
 
 pub mod act;
 pub mod machine;

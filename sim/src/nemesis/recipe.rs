@@ -1,4 +1,4 @@
-//! Recipes: what is worth doing to a run, as generators of acts. Which ones a run has is drawn from its seed.
+//! Recipes, which generate acts. The seed selects the recipes of a run.
 
 use sierradb_io::Prng;
 

@@ -20,7 +20,7 @@ pub fn acknowledged(ledger: &mut Ledger, op: OpId, acked: &Acked, was_stored: bo
     let ids_match = events.iter().map(|e| e.id).eq(acked.events.iter().map(|e| e.0));
     let count = acked.sequences.end.checked_sub(acked.sequences.start);
     require(ids_match && count == Some(events.len() as u64), "acked", "malformed", || {
-        format!("submission {op} of {} events: {acked:?}", events.len())
+        format!("malformed reply to submission {op} of {} events: {acked:?}", events.len())
     })?;
     idempotent::answered(ledger, op, acked, was_stored)?;
     if !acked.is_duplicate {
@@ -34,7 +34,7 @@ pub fn acknowledged(ledger: &mut Ledger, op: OpId, acked: &Acked, was_stored: bo
         let before = known.as_deref().copied().flatten();
         require(before.is_none_or(|at| at == *timestamp_ns), "acked", "timestamp", || {
             format!(
-                "event {id:032x}: {timestamp_ns}, before {before:?}, submitted {:?}",
+                "event {id:032x} has timestamp {timestamp_ns}, previously {before:?}, submitted {:?}",
                 draft.timestamp_ns
             )
         })?;
@@ -100,7 +100,7 @@ pub fn seen(ledger: &mut Ledger, seen: &Seen) -> Result<OpId, Violation> {
 /// If it does not.
 pub fn partition_reaches(partition: u16, next: u64, floor: u64) -> Checked {
     require(next >= floor, "acked", "lost", || {
-        format!("partition {partition} goes up to {next}, but sequence {} was shown", floor - 1)
+        format!("partition {partition} goes up to {next}, but sequence {} was seen", floor - 1)
     })
 }
 
@@ -110,7 +110,7 @@ pub fn partition_reaches(partition: u16, next: u64, floor: u64) -> Checked {
 /// If it does not.
 pub fn stream_reaches(stream: &StreamKey, next: u64, floor: u64) -> Checked {
     require(next >= floor, "acked", "lost", || {
-        format!("stream {stream:?} goes up to {next}, but version {} was shown", floor - 1)
+        format!("stream {stream:?} goes up to {next}, but version {} was seen", floor - 1)
     })
 }
 

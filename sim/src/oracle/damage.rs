@@ -36,6 +36,6 @@ impl Damage {
 /// If it did.
 pub fn not_silently_cut(what: &str, next: u64, floor: u64) -> Checked {
     require(next >= floor, "damage", "silently-cut", || {
-        format!("{what} ends before {next} without an error, but {floor} positions were shown")
+        format!("{what} ends before {next} without an error, but {floor} positions were seen")
     })
 }

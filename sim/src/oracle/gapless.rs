@@ -36,7 +36,7 @@ impl Progress {
             seen.version == 0 || before == Some(seen.partition_key),
             "gapless",
             "log/key",
-            || format!("stream {stream:?}: version {} has another partition key", seen.version),
+            || format!("stream {stream:?}: version {} has a new partition key", seen.version),
         )
     }
 
@@ -65,7 +65,7 @@ impl Progress {
 pub fn batch(what: &str, start: u64, positions: impl Iterator<Item = u64>) -> Checked {
     for (expected, found) in (start..).zip(positions) {
         if found != expected {
-            let detail = format!("{what}: {found} where {expected} was due");
+            let detail = format!("{what}: expected position {expected}, got {found}");
             return Err(Violation::new("gapless", "scan", detail));
         }
     }

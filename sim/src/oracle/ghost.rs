@@ -158,7 +158,7 @@ impl Ghost {
         for step in steps.drain(first..).rev() {
             for id in step.events.iter().rev() {
                 require(ledger.place(*id).is_none(), "acked", "lost/replaced", || {
-                    format!("event {id:032x} was shown, and is replaced on the devices")
+                    format!("event {id:032x} was seen by a client but was replaced on disk")
                 })?;
                 if let Some(seen) = self.events.remove(id) {
                     self.progress.take_back(&seen);
@@ -251,7 +251,7 @@ impl Ghost {
                 "not-durable",
                 || {
                     format!(
-                        "event {id:032x} was acknowledged at {partition}/{sequence}; the device {}",
+                        "event {id:032x} was acknowledged at {partition}/{sequence}; the disk {}",
                         told(found)
                     )
                 },
@@ -268,7 +268,7 @@ impl Ghost {
         let found = self.events.get(&id).map(|seen| (seen.partition, seen.sequence, seen.version));
         let expected = (place.partition, place.sequence, place.version);
         require(found == Some(expected), "acked", "lost/device", || {
-            format!("event {id:032x} was shown at {expected:?}; the device {}", told(found))
+            format!("event {id:032x} was seen at {expected:?}; the disk {}", told(found))
         })
     }
 
@@ -282,7 +282,7 @@ impl Ghost {
         }
         require(self.events.contains_key(&seen.id), "ghost-local", "read-not-durable", || {
             format!(
-                "event {:032x} was read at {}/{}; the device does not have it",
+                "event {:032x} was read at {}/{}, but it is not durable on the disk",
                 seen.id, seen.partition, seen.sequence
             )
         })
@@ -328,7 +328,7 @@ impl Ghost {
             let len = host.read_durable(&path, 0, &mut []);
             require(len == Some(*end), "ghost-local", "sealed-not-final", || {
                 format!(
-                    "{} has an index file; its length is {len:?}, its frames end at {end}",
+                    "{} is sealed, but its durable length is {len:?} and its frames end at {end}",
                     path.display()
                 )
             })?;

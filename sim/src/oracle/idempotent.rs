@@ -1,4 +1,4 @@
-//! P7: a repeated transaction gets its first answer again; the same id with other content is refused.
+//! P7: a retried transaction gets its original reply, and an id reused with different content is rejected.
 
 use super::ledger::{Ledger, OpId};
 use crate::history::{Acked, Failure};
@@ -13,7 +13,7 @@ pub fn answered(ledger: &Ledger, op: OpId, acked: &Acked, was_stored: bool) -> C
     let known = ledger.op(op);
     let is_first = known.attempts == 1;
     require(!(is_first && acked.is_duplicate), "idempotent", "invented-duplicate", || {
-        format!("the only attempt of submission {op} was answered as a duplicate")
+        format!("the only attempt of submission {op} was reported as a duplicate")
     })?;
     for draft in &known.submission.events {
         let other = ledger.place(draft.id).filter(|place| place.op != op);
@@ -25,7 +25,7 @@ pub fn answered(ledger: &Ledger, op: OpId, acked: &Acked, was_stored: bool) -> C
         })?;
     }
     require(!was_stored || acked.is_duplicate, "idempotent", "stored-twice", || {
-        format!("submission {op} was stored before and is answered as new: {acked:?}")
+        format!("submission {op} was already stored but is acknowledged as new: {acked:?}")
     })
 }
 
@@ -40,12 +40,12 @@ pub fn refused(ledger: &Ledger, op: OpId, failure: &Failure, was_stored: bool) -
         Failure::Duplicate => {
             let other = |id| ledger.submissions_of(id).iter().any(|(other, _)| *other != op);
             require(ids.clone().any(other), "idempotent", "invented-conflict", || {
-                format!("no other submission used an event id of submission {op}")
+                format!("submission {op} got a conflict, but no other used its event ids")
             })
         }
         Failure::WrongVersion { .. } | Failure::KeyMismatch => {
             require(!was_stored, "idempotent", "first-answer-lost", || {
-                format!("submission {op} is stored; its repetition got {failure:?}")
+                format!("submission {op} is stored, but its retry got {failure:?}")
             })
         }
         Failure::Busy

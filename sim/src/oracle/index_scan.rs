@@ -1,4 +1,4 @@
-//! P15: what look-ups answer equals what the independent reader finds by reading everything.
+//! P15: lookups agree with a full scan by the independent reader.
 
 use super::ghost::Ghost;
 use crate::history::{Seen, StreamKey};
@@ -21,7 +21,7 @@ pub fn event(ghost: &Ghost, id: u128, found: Option<&Seen>) -> Checked {
     require(equal, "index-scan", "event", || {
         let place = stored.map(|seen| (seen.partition, seen.sequence));
         let answer = found.map(|seen| (seen.partition, seen.sequence));
-        format!("event {id:032x}: the log has it at {place:?}, the answer is {answer:?}")
+        format!("event {id:032x}: the log has it at {place:?}, but a read says {answer:?}")
     })
 }
 
@@ -32,7 +32,7 @@ pub fn event(ghost: &Ghost, id: u128, found: Option<&Seen>) -> Checked {
 pub fn partition_end(ghost: &Ghost, partition: u16, next: u64) -> Checked {
     let stored = ghost.progress().sequences().get(&partition).copied().unwrap_or(0);
     require(stored == next, "index-scan", "partition", || {
-        format!("partition {partition} ends before {stored} in the log, the answer is {next}")
+        format!("partition {partition} ends before {stored} in the log, but a read says {next}")
     })
 }
 
@@ -43,7 +43,7 @@ pub fn partition_end(ghost: &Ghost, partition: u16, next: u64) -> Checked {
 pub fn stream_end(ghost: &Ghost, stream: &StreamKey, next: u64) -> Checked {
     let stored = ghost.progress().versions().get(stream).copied().unwrap_or(0);
     require(stored == next, "index-scan", "stream", || {
-        format!("stream {stream:?} ends before {stored} in the log, the answer is {next}")
+        format!("stream {stream:?} ends before {stored} in the log, but a read says {next}")
     })
 }
 
@@ -63,6 +63,6 @@ pub fn scan_len(what: &str, stored: u64, returned: u64) -> Checked {
 /// If it is not.
 pub fn start_claims(partition: u16, claimed: u64, stored: u64) -> Checked {
     require(claimed <= stored, "index-scan", "beyond-log", || {
-        format!("partition {partition} is said to have {claimed} events; the log has {stored}")
+        format!("partition {partition} claims {claimed} events; the log has {stored}")
     })
 }

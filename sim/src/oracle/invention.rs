@@ -1,4 +1,4 @@
-//! P2: nothing is returned or recovered that nobody submitted, byte for byte.
+//! P2: every event that is returned or recovered was submitted, byte for byte.
 
 use super::ledger::{Fate, Ledger, OpId};
 use crate::history::{Draft, Seen, Submission};
@@ -10,14 +10,14 @@ use crate::violation::Violation;
 /// If nobody submitted it, it was refused every time, or one of its bytes differs.
 pub fn origin(ledger: &Ledger, seen: &Seen) -> Result<(OpId, usize), Violation> {
     let candidates = ledger.submissions_of(seen.id);
-    let mut difference = "nobody submitted such an event id".to_owned();
+    let mut difference = "no client submitted this event id".to_owned();
     for (op, nth) in candidates {
         let known = ledger.op(*op);
         let Some(draft) = known.submission.events.get(*nth) else { continue };
         match differing(&known.submission, draft, seen) {
             Some(field) => difference = format!("its {field} differs from what was submitted"),
             None if known.fate == Fate::Refused => {
-                difference = "every attempt to append it was refused".to_owned();
+                difference = "every attempt to append it was rejected".to_owned();
             }
             None => return Ok((*op, *nth)),
         }

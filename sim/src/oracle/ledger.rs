@@ -1,4 +1,4 @@
-//! The model: what was submitted, answered and seen, and what follows from it for every later answer.
+//! The model of the clients' view: all submitted, acknowledged and observed events, which constrain later replies.
 //!
 //! An event is *pinned* once an answer or a read showed its coordinates: from then on it must stay there, whole and
 //! unchanged. A *floor* is a position below which everything must be visible: whatever anybody was told raises it.
@@ -254,7 +254,7 @@ impl Ledger {
     pub fn pin(&mut self, id: u128, place: Place) -> Checked {
         if let Some(before) = self.places.get(&id) {
             return require(*before == place, "acked", "moved", || {
-                format!("event {id:032x} was at {before:?}, is at {place:?}")
+                format!("event {id:032x} moved from {before:?} to {place:?}")
             });
         }
         let submission = &self.op(place.op).submission;
@@ -265,7 +265,7 @@ impl Ledger {
         let at_version = self.versions.insert((stream.clone(), place.version), id);
         require(at_sequence.is_none() && at_version.is_none(), "gapless", "reused", || {
             format!(
-                "{place:?} of event {id:032x} belongs to {at_sequence:032x?} and {at_version:032x?}"
+                "{place:?} of event {id:032x} is already used by {at_sequence:032x?} and {at_version:032x?}"
             )
         })?;
         self.raise_sequence(place.partition, place.sequence + (len - place.nth) as u64);

@@ -1,4 +1,4 @@
-//! Who was a member of which bucket and when, as the disks show it to the independent reader.
+//! P22: checks each bucket's membership history, as the independent reader finds it on the disks.
 //!
 //! Machine `n`, from 0, is node `n + 1`, and the lower half of a replica's id is its node.
 
@@ -158,14 +158,14 @@ impl Members {
         let last = disk.reader.change().map_or(0, |change| change.index);
         require(state.is_none_or(|it| it.members_index >= last), "members", "not-noted", || {
             format!(
-                "machine {machine} holds change {last} of bucket {bucket}, and its state is {state:?}"
+                "machine {machine} has membership change {last} of bucket {bucket}, but its state file says {state:?}"
             )
         })?;
         require(
             replica.is_none_or(|id| !self.ended.contains(&(bucket, id))),
             "members",
             "id-again",
-            || format!("replica {replica:x?} of bucket {bucket} was deleted, and is there again"),
+            || format!("replica {replica:x?} of bucket {bucket} was deleted but reappeared"),
         )?;
         Ok(before.filter(|_| before != replica))
     }
@@ -180,7 +180,7 @@ impl Members {
     fn check_change(&self, bucket: u16, before: &Change, change: &Change) -> Checked {
         let rule = |holds: bool, name: &'static str| {
             require(holds, "members", name, || {
-                format!("bucket {bucket}: from {before:x?} to {change:x?}")
+                format!("bucket {bucket}: invalid change from {before:x?} to {change:x?}")
             })
         };
         let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
@@ -212,7 +212,7 @@ impl Members {
         };
         let is_free = all().filter(is_without).any(|it| is_stored(it, it.number));
         require(is_free, "members", "deleted-early", || {
-            format!("replica {replica:x} of bucket {bucket} is gone at {:x?}", self.latest(bucket))
+            format!("replica {replica:x} of bucket {bucket} deleted at {:x?}", self.latest(bucket))
         })
     }
 
@@ -256,7 +256,7 @@ impl Members {
             }
         }
         let detail = format!(
-            "{id:x} at {place:?} was answered, but is on machines {holders:?} of {:x?}",
+            "{id:x} at {place:?} was acknowledged, but is only on machines {holders:?} of {:x?}",
             times.first()
         );
         Err(Violation::new("ghost-quorum", "not-durable", detail))

@@ -1,5 +1,14 @@
-//! Checkers: one file per promise. They see what clients were told, what the device holds and what the disk was
-//! asked to do, never the internals of the store.
+//! The checkers, which decide whether a run kept the [promises](crate::promises). Most files check one promise.
+//!
+//! They compare two sources. The [`ledger`] is the clients' view: everything that was submitted, acknowledged and read. The
+//! [`ghost`] is the disk's view: the events that the independent reader finds in the durable contents of the simulated disk.
+//! [`quorum`] and [`members`] provide the disks' view for a cluster. A failed check returns a
+//! [`Violation`](crate::violation::Violation) with a signature such as `acked/lost`.
+//!
+//! Invariants:
+//! - Checkers see replies, disk contents and disk operations, but never the store's internal state.
+//! - A signature contains nothing specific to one run, because failures are grouped and shrunk by signature.
+//! - For every promise, a deliberate bug shows that one of its checkers can fail.
 
 pub mod acked;
 pub mod atomic;

@@ -44,19 +44,19 @@ impl Appends {
     pub fn check_moment(&self, stored: &Stored, began: u64) -> Checked {
         let mut last_sent = 0;
         for id in stored.keys() {
-            let invented = || Violation::new("invention", "backup", format!("nobody sent {id}"));
+            let invented = || Violation::new("invention", "backup", format!("no client sent {id}"));
             last_sent = last_sent.max(*self.sent.get(id).ok_or_else(invented)?);
         }
         for (id, (at, place)) in &self.answered {
             let found = stored.get(id);
             require(found.is_none_or(|found| found == place), "backup", "moved", || {
-                format!("{id} was answered at {place:?}, and is restored at {found:?}")
+                format!("{id} was acknowledged at {place:?} but restored at {found:?}")
             })?;
             require(found.is_some() || *at > began, "backup", "stale", || {
-                format!("{id} was answered before the backup began, and is not in it")
+                format!("{id} was acknowledged before the backup began but is missing from it")
             })?;
             require(found.is_some() || *at > last_sent, "backup", "no-moment", || {
-                format!("{id} is not in the backup, and an event that was sent after its answer is")
+                format!("the backup lacks {id} but has an event sent after its acknowledgement")
             })?;
         }
         Ok(())

@@ -101,7 +101,7 @@ impl<'a> Logs<'a> {
         }
         let ends: Vec<String> = self.holders(bucket).map(|it| self.end_of(it, bucket)).collect();
         let detail = format!(
-            "{id:x} at {place:?} was answered, but {holders} of {count} disks hold it; their logs end {}",
+            "{id:x} at {place:?} was acknowledged, but only {holders} of {count} disks hold it; their logs end {}",
             ends.join(", ")
         );
         Err(Violation::new("ghost-quorum", "not-durable", detail))
@@ -165,7 +165,7 @@ impl<'a> Logs<'a> {
                     "log",
                     || {
                         format!(
-                            "bucket {bucket}: holder {number} has {} events, the first one {}; they differ at {differs:?}",
+                            "bucket {bucket}: replica {number} has {} events and the first replica has {}; they differ at {differs:?}",
                             log.len(),
                             known.len()
                         )
@@ -191,7 +191,7 @@ impl<'a> Logs<'a> {
             for event in frame.events {
                 let expected = next.entry(event.partition).or_default();
                 require(event.sequence == *expected, "gapless", "sequence", || {
-                    format!("partition {} has {} after {expected}", event.partition, event.sequence)
+                    format!("partition {}: got {}, not {expected}", event.partition, event.sequence)
                 })?;
                 *expected += 1;
                 let place = (event.partition, event.sequence);

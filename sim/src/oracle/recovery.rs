@@ -10,7 +10,7 @@ use crate::violation::{Checked, require};
 /// If it did not.
 pub fn opened(failure: Option<&str>) -> Checked {
     require(failure.is_none(), "recovery", "not-opened", || {
-        format!("the directory was not opened: {}", failure.unwrap_or_default())
+        format!("failed to open the directory: {}", failure.unwrap_or_default())
     })
 }
 
@@ -40,8 +40,6 @@ pub fn incomplete(is_open: bool, dir: &Path) -> Checked {
 /// If it read more.
 pub fn bounded(read_bytes: u64, limit_bytes: u64) -> Checked {
     require(read_bytes <= limit_bytes, "recovery", "unbounded", || {
-        format!(
-            "the start read {read_bytes} bytes of segment files, at most {limit_bytes} were needed"
-        )
+        format!("recovery read {read_bytes} bytes of segment files; the limit is {limit_bytes}")
     })
 }

@@ -1,4 +1,4 @@
-//! P18: what a server used, it gives back.
+//! P18: a server leaks no tasks and no open files.
 
 use sierradb_io::sim::SimHost;
 
@@ -16,8 +16,8 @@ pub fn ended(host: &SimHost) -> Checked {
         .map(|(role, count)| format!("{} {role}", count.live))
         .collect();
     require(left.is_empty(), "resources", "tasks-left", || {
-        format!("after the end: {}", left.join(", "))
+        format!("tasks left after shutdown: {}", left.join(", "))
     })?;
     let files = host.open_handles();
-    require(files == 0, "resources", "files-left", || format!("after the end: {files} open files"))
+    require(files == 0, "resources", "files-left", || format!("{files} files open after shutdown"))
 }

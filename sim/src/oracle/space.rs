@@ -18,9 +18,6 @@ pub fn read_went_on(failure: Option<&str>) -> Checked {
 /// If it was refused.
 pub fn append_works_again(bucket: u16, refusal: Option<&str>) -> Checked {
     require(refusal.is_none(), "space", "still-refused", || {
-        format!(
-            "bucket {bucket} refuses appends although there is space: {}",
-            refusal.unwrap_or_default()
-        )
+        format!("bucket {bucket} has space but rejects appends: {}", refusal.unwrap_or_default())
     })
 }

@@ -87,16 +87,13 @@ impl Subscription {
     /// If it is not the next one of its source, or not allowed now.
     pub fn event(&mut self, source: &Source, cursor: u64, seen: &Seen) -> Checked {
         require(cursor == self.cursor, "subscription", "cursor", || {
-            format!("{source:?}: frame {cursor} where {} was due", self.cursor)
+            format!("{source:?}: got cursor {cursor}, expected {}", self.cursor)
         })?;
         self.cursor += 1;
         self.received += 1;
         let open = self.cursor - self.acked;
         require(self.window.is_none_or(|window| open <= window), "subscription", "window", || {
-            format!(
-                "{source:?}: {open} frames beyond the acknowledged one, window {:?}",
-                self.window
-            )
+            format!("{source:?}: {open} frames unacknowledged, window {:?}", self.window)
         })?;
         let position = match source {
             Source::Stream(_) => seen.version,
@@ -105,16 +102,16 @@ impl Subscription {
         let broken = |code: &str, detail: String| Err(Violation::new("subscription", code, detail));
         match (self.next.get(source), self.latest.get(source)) {
             (Some(next), _) if position > *next => {
-                return broken("gap", format!("{source:?}: {position} where {next} was due"));
+                return broken("gap", format!("{source:?}: got {position}, expected {next}"));
             }
             (Some(next), _) if position < *next => {
-                return broken("again", format!("{source:?}: {position} where {next} was due"));
+                return broken("again", format!("{source:?}: got {position}, expected {next}"));
             }
             (None, Some(latest)) if !(latest.floor..=latest.ceiling).contains(&position) => {
                 return broken("latest", format!("{source:?}: begins at {position}, {latest:?}"));
             }
             (None, None) => {
-                return broken("foreign", format!("{source:?} at {position} was not asked for"));
+                return broken("foreign", format!("{source:?} at {position} was not requested"));
             }
             _ => {}
         }

@@ -1,4 +1,4 @@
-//! P21: times that servers give never fall within a bucket, and searches by time find the first event that is late enough.
+//! P21: server-assigned timestamps never decrease within a bucket, and a search by time finds the first matching event.
 
 use super::ghost::Ghost;
 use crate::history::{Seen, StreamKey};
@@ -41,7 +41,7 @@ impl Searched {
 pub fn given(bucket: usize, last: u64, seen: &Seen) -> Checked {
     require(seen.timestamp_ns >= last, "times", "fell", || {
         format!(
-            "bucket {bucket}: event {:032x} has the time {}, one before it {last}",
+            "bucket {bucket}: event {:032x} has timestamp {}, but an earlier event has {last}",
             seen.id, seen.timestamp_ns
         )
     })
@@ -63,7 +63,7 @@ pub fn found(
     // Where nothing was found, something may have come since.
     let is_right = answer == first || (answer.is_none() && first.is_none_or(|it| it >= floor));
     require(is_right, "times", "search", || {
-        format!("{searched:?} from {time_ms} ms on: {answer:?}, but that is {first:?}")
+        format!("search of {searched:?} from {time_ms} ms returned {answer:?}, expected {first:?}")
     })
 }
 

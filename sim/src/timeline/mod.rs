@@ -1,4 +1,4 @@
-//! What happened in a run, drawn: a page for browsers, columns for terminals.
+//! Draws a run as an HTML page or as text columns.
 
 mod page;
 mod text;

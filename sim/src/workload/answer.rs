@@ -1,4 +1,4 @@
-//! Answers of a server, taken apart and handed to the checkers.
+//! Parses a server's replies and passes them to the checkers.
 
 use sierradb_protocol::reply::{
     Appended, Event, EventBatch, MultiAppended, PulledEvents, ReplyError, StreamInfo, read_event,
@@ -174,7 +174,7 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
             let end = world.partition_scanned(&scan, &events, !events.is_empty())?;
             let next = pulled.next.first().map(|(_, next)| *next);
             crate::violation::require(next == Some(end), "wire", "position", || {
-                format!("{}: read up to {end}, to go on from {next:?}", scan.what)
+                format!("{}: the read ended at {end}, but its cursor is {next:?}", scan.what)
             })
         }
         Awaited::StreamVersion(stream, floor) => {
@@ -253,7 +253,7 @@ fn executed(value: &Value, is_duplicate: bool) -> Result<(u16, Acked), Violation
             one.sequences.start == acked.sequences.end,
             "atomic",
             "exec",
-            || format!("events of one transaction are apart: {events:?}"),
+            || format!("a transaction's events are not adjacent: {events:?}"),
         )?;
         acked.sequences.end = one.sequences.end;
         acked.events.extend(one.events);
@@ -264,7 +264,7 @@ fn executed(value: &Value, is_duplicate: bool) -> Result<(u16, Acked), Violation
 fn refused(stage: &Stage, client: usize, awaited: Awaited, code: ErrorCode, text: &str) -> Checked {
     let world = &stage.world;
     let unexpected = |awaited: &Awaited| {
-        let detail = format!("{awaited:?} was answered with {code:?} {text}");
+        let detail = format!("{awaited:?} failed with {code:?} {text}");
         Err(Violation::new("wire", "unexpected-error", detail))
     };
     match &awaited {

@@ -1,4 +1,4 @@
-//! A subscription as a client has it: made anew on each connection, from where it was.
+//! A client's subscription, which resumes from its last position on each new connection.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -233,7 +233,7 @@ impl Follower {
         self.id = None;
         let received = self.subscription.last_cursor().map_or(0, |last| last + 1);
         crate::violation::require(next_cursor == received, "subscription", "end", || {
-            format!("ended before cursor {next_cursor}, but {received} frames came")
+            format!("ended before cursor {next_cursor}, but {received} frames arrived")
         })
     }
 

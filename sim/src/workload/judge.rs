@@ -1,4 +1,4 @@
-//! Every answer a client of any kind got, handed to the checkers. What a client is made of does not matter here.
+//! Passes the results of every kind of client to the checkers.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -177,10 +177,10 @@ impl World {
             submission.events.iter().filter(of_stream).any(|draft| !draft.expected.is_met_by(next));
         if !unmet {
             let detail =
-                format!("stream {key:?} at {next} meets every expectation of the refused append");
+                format!("stream {key:?} at {next} meets every expectation of the rejected append");
             return Err(Violation::new("acked", "wrong-refusal", detail));
         }
-        // With several events of the stream the number may count some of the refused append itself.
+        // With several events of the stream the number may count some of the rejected append itself.
         let of_itself = submission.events.iter().filter(of_stream).count() as u64 - 1;
         if self.trouble != Trouble::Lying {
             let mut ghost = self.ghost.borrow_mut();
@@ -322,7 +322,7 @@ impl World {
                 && last.sequence == info.last_partition_sequence
                 && last.name == info.last_event_name
         });
-        require(is_it, "acked", "described", || format!("{stream:?} is said to end so: {info:?}"))
+        require(is_it, "acked", "described", || format!("wrong last event of {stream:?}: {info:?}"))
     }
 
     fn check_scan(&self, scan: &Scan, positions: &[u64], has_more: bool) -> Result<u64, Violation> {
@@ -332,15 +332,15 @@ impl World {
         let is_anchored =
             if scan.is_backward { has_more || first == scan.start } else { first == scan.start };
         if let Some(last) = scan.last.filter(|last| *last + 1 < end) {
-            let detail = format!("{} up to {last}: the answer goes up to {}", scan.what, end - 1);
+            let detail = format!("{} up to {last}: the reply goes up to {}", scan.what, end - 1);
             return Err(Violation::new("index-scan", "beyond", detail));
         }
         if !is_anchored && !self.is_damaged(scan.partition) {
-            let detail = format!("{} from {}: the answer begins at {first}", scan.what, scan.start);
+            let detail = format!("{} from {}: the reply begins at {first}", scan.what, scan.start);
             return Err(Violation::new("gapless", "scan", detail));
         }
         if has_more && positions.is_empty() {
-            let detail = format!("{} from {}: nothing, and more", scan.what, scan.start);
+            let detail = format!("{} from {}: empty reply claims more", scan.what, scan.start);
             return Err(Violation::new("index-scan", "no-progress", detail));
         }
         Ok(end)

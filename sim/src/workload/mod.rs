@@ -1,4 +1,14 @@
-//! What clients do: operations drawn from keyed streams, payloads whose every byte is attributable.
+//! Simulated clients: the requests they send, and how their replies reach the checkers.
+//!
+//! In the disk lane, a [`client`] calls the embedded store with transactions from [`generate`]. In the cluster lane, [`draw`]
+//! turns the seed into a [`plan`] for each client before the run, and a [`session`] executes the plan over a RESP connection
+//! ([`wire`]) that can break at any time. Ids, expected versions and positions are filled in when a request is sent, because
+//! they depend on earlier replies. [`answer`] parses the replies. Both kinds of client pass their results to [`judge`], which
+//! calls the checkers.
+//!
+//! Invariants:
+//! - A plan is plain data, and the shrinker may remove any part of it.
+//! - A [`payload`] is computed from its submission, so every byte that is read back can be traced to one append.
 
 pub mod answer;
 mod ask;

@@ -1,4 +1,4 @@
-//! What the clients of a server do, as data: fixed before the run, so that any part of it can be left out.
+//! The clients' plans. They are fixed before the run, so that the shrinker can remove any part.
 
 use serde::{Deserialize, Serialize};
 

@@ -95,7 +95,7 @@ impl<'a> Reader<'a> {
             return Err(Unread::Short(end.saturating_add(2)));
         };
         if behind != b"\r\n" {
-            return Err(Unread::Malformed(format!("{len} bytes that do not end there")));
+            return Err(Unread::Malformed(format!("no CRLF after {len} bytes")));
         }
         let bytes = self.bytes.get(self.at..end).unwrap_or_default();
         self.at = end + 2;
@@ -114,7 +114,7 @@ fn length(number: i64, line: &str) -> Result<usize, Unread> {
 fn error(line: &str) -> Result<Value, Unread> {
     let (word, text) = line.split_once(' ').unwrap_or((line, ""));
     let code = ErrorCode::from_word(word)
-        .ok_or_else(|| Unread::Malformed(format!("an error of no known code: {line}")))?;
+        .ok_or_else(|| Unread::Malformed(format!("unknown error code: {line}")))?;
     Ok(Value::Error { code, text: text.to_owned() })
 }
 

@@ -124,7 +124,7 @@ impl Session {
             self.step(step).await?;
         }
         self.stage.busy.set(self.stage.busy.get().saturating_sub(1));
-        self.stage.does(self.number, || "follows until nothing more comes".to_owned());
+        self.stage.does(self.number, || "draining its subscriptions".to_owned());
         while !self.may_end() {
             self.idle(LOOK_MS).await?;
         }
@@ -232,7 +232,7 @@ impl Session {
         {
             let awaited = line.awaited.front();
             let detail =
-                format!("no answer within {ANSWER_MS} ms of a healthy server: {awaited:?}");
+                format!("no reply within {ANSWER_MS} ms from a healthy server: {awaited:?}");
             return Err(Violation::new("liveness", "unanswered", detail));
         }
         self.hang_up("op.timeout");
@@ -307,7 +307,7 @@ impl Session {
                 value => {
                     line.answered_ms = line.heard_ms;
                     let unasked = || {
-                        let detail = format!("a reply that nobody asked for: {value:?}");
+                        let detail = format!("a reply without a request: {value:?}");
                         Violation::new("wire", "unasked", detail)
                     };
                     let awaited = line.awaited.pop_front().ok_or_else(unasked)?;
@@ -322,7 +322,7 @@ impl Session {
         match awaited {
             Awaited::Hello => {
                 let is_greeting = matches!(value, Value::Map(_));
-                require(is_greeting, "wire", "hello", || format!("answered with {value:?}"))
+                require(is_greeting, "wire", "hello", || format!("got the reply {value:?}"))
             }
             Awaited::Subscription(at) => {
                 let id = answer::subscription_id(value);
@@ -338,7 +338,7 @@ impl Session {
                     value,
                     Value::Simple(_) | Value::Error { code: ErrorCode::NotFound, .. }
                 );
-                require(is_end, "wire", "unsubscribed", || format!("answered with {value:?}"))
+                require(is_end, "wire", "unsubscribed", || format!("got the reply {value:?}"))
             }
             Awaited::EventPage(cursor) if !matches!(value, Value::Error { .. }) => {
                 let page = EventPage::read(value).map_err(answer::unreadable(value))?;
@@ -381,7 +381,7 @@ impl Session {
                     }
                 }
             }
-            _ => Err(Violation::new("wire", "push", format!("nobody asked for {items:?}"))),
+            _ => Err(Violation::new("wire", "push", format!("unexpected push {items:?}"))),
         }
     }
 
@@ -401,7 +401,7 @@ impl Session {
                 Ok(())
             }
             other => {
-                Err(Violation::new("wire", "subscription", format!("answered with {other:?}")))
+                Err(Violation::new("wire", "subscription", format!("got the reply {other:?}")))
             }
         }
     }
@@ -470,7 +470,7 @@ impl Session {
         for awaited in line.awaited {
             if let Awaited::Append { attempt, .. } = awaited {
                 let attempt = Attempt { boot, ..attempt };
-                let lost = self.stage.world.refused(attempt, &Failure::Unknown, "no answer");
+                let lost = self.stage.world.refused(attempt, &Failure::Unknown, "no reply");
                 lost.into_iter().for_each(drop);
             }
         }

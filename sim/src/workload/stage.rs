@@ -1,4 +1,4 @@
-//! What the clients of a run with servers share: the checkers, the trace, the time, and how far the run is.
+//! State shared by the clients of a run: the checkers, the trace, the time and the current phase.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -63,9 +63,7 @@ impl Stage {
     pub fn in_order(&self, (client, partition): (usize, u16), first: u64) -> Checked {
         let before = self.last_appends.borrow_mut().insert((client, partition), first);
         require(before.is_none_or(|before| before < first), "version-lin", "order", || {
-            format!(
-                "an append to partition {partition} got {first}, the one sent before it {before:?}"
-            )
+            format!("partition {partition}: an append got {first}, an earlier one {before:?}")
         })
     }
 

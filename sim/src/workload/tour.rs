@@ -1,4 +1,4 @@
-//! Everything there is, page by page, as EALL and ESTREAMS give it: together the pages must be the whole.
+//! Pages through EALL and ESTREAMS, and checks that the pages together are complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,7 +55,7 @@ impl EventTour {
         for event in events {
             let next = self.next.entry(event.partition).or_default();
             require(event.sequence == *next, "gapless", "page", || {
-                format!("partition {}: {} where {next} was due", event.partition, event.sequence)
+                format!("partition {}: got {}, expected {next}", event.partition, event.sequence)
             })?;
             *next += 1;
         }
@@ -67,7 +67,7 @@ impl EventTour {
         for (partition, floor) in floors {
             let end = next.get(&partition).copied().unwrap_or(0);
             require(end >= floor || world.is_damaged(partition), "acked", "lost/page", || {
-                format!("the last page ends partition {partition} at {end}, {floor} were there")
+                format!("the last page ends partition {partition} at {end}, short of {floor}")
             })?;
         }
         Ok(())
@@ -106,7 +106,7 @@ impl StreamTour {
         let Self { told, due, .. } = std::mem::take(self);
         let missing = due.iter().find(|it| !told.contains(it) && !world.is_damaged(it.0));
         require(missing.is_none(), "index-scan", "not-listed", || {
-            format!("{missing:?} is not listed, and {} others are", told.len())
+            format!("{missing:?} is missing from the {} listed streams", told.len())
         })
     }
 }

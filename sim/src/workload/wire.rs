@@ -18,7 +18,7 @@ pub enum Broken {
     #[error("the connection ended: {0}")]
     Ended(String),
     /// Bytes that are no reply.
-    #[error("no RESP reply: {0}")]
+    #[error("invalid RESP reply: {0}")]
     Malformed(String),
 }
 

@@ -1,4 +1,4 @@
-//! The last client: everything is healthy, so every partition takes an append, and everything is read back.
+//! The final audit: after the faults end, appends to every partition and reads all data back.
 
 use std::rc::Rc;
 
@@ -86,7 +86,7 @@ fn check_acks(stage: &Stage, before: u64) -> Checked {
     }
     let (acks, due) = (stage.acks.get() - before, world.places.homes.len() as u64);
     crate::violation::require(acks == due, "liveness", "refused", || {
-        format!("of {due} appends to a healthy server {acks} were answered with success")
+        format!("a healthy server acknowledged {acks} of {due} appends")
     })
 }
 
@@ -132,7 +132,7 @@ impl<T> ErrText for Option<Result<T, sierradb_io::NetError>> {
     fn err_text(&self) -> String {
         match self {
             Some(Err(error)) => error.to_string(),
-            Some(Ok(_)) | None => "no answer".to_owned(),
+            Some(Ok(_)) | None => "no reply".to_owned(),
         }
     }
 }
@@ -172,7 +172,7 @@ impl<'a> Reader<'a> {
     pub(super) async fn next(&mut self) -> Result<Value, Violation> {
         match within_ms(ANSWER_MS, self.wire.next()).await {
             Some(value) => value.map_err(|error| unread(error.to_string())),
-            None => Err(unread(format!("no answer within {ANSWER_MS} ms"))),
+            None => Err(unread(format!("no reply within {ANSWER_MS} ms"))),
         }
     }
 
@@ -201,7 +201,7 @@ impl<'a> Reader<'a> {
             }
             sleep_ms(1_000).await;
         }
-        Err(Violation::new("damage", "not-mended", "others have what this server lost".to_owned()))
+        Err(Violation::new("damage", "not-mended", "the replica was not repaired".to_owned()))
     }
 
     /// Whether the last read met nothing that only others have.
@@ -209,7 +209,7 @@ impl<'a> Reader<'a> {
         let info = format!("{:?}", self.ask(Command::Info(vec!["segments".into()])).await?);
         let damaged = info.split("\\n").filter(|line| line.starts_with("damaged_"));
         require(info.contains("quarantined:0"), "damage", "hidden", || {
-            format!("others hide what this server lacks: {}", damaged.collect::<String>())
+            format!("other nodes mask corruption on this server: {}", damaged.collect::<String>())
         })
     }
 

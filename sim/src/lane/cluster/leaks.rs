@@ -1,4 +1,4 @@
-//! Nothing is held for clients that have read all there is, or left.
+//! Checks that a server holds no memory for idle or disconnected clients.
 
 use sierradb_protocol::command::{
     ClientCommand, ClientList, Command, EPSub, EUnsub, FollowFrom, Hello, PushKind, RespVersion,
@@ -46,7 +46,7 @@ pub(super) async fn look(stage: &Stage) -> Checked {
         }
         sleep_ms(100).await;
     }
-    Err(Violation::new("resources", "held", format!("for clients that have read all: {held}")))
+    Err(Violation::new("resources", "held", format!("memory held for idle clients: {held}")))
 }
 
 async fn subscribed(stage: &Stage) -> Result<Reader<'_>, Violation> {

@@ -1,4 +1,4 @@
-//! Lane 3: real servers on simulated machines, clients over simulated TCP, and everything that can go wrong between.
+//! The cluster lane (3): real servers on simulated machines, with clients over simulated TCP.
 
 mod audit;
 mod leaks;

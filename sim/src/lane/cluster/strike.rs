@@ -1,4 +1,4 @@
-//! Carries out the acts of a nemesis, and ends what lasts for a while.
+//! Executes acts, and ends temporary faults when their time is up.
 
 use sierradb_io::sim::{CrashKind, Fault};
 use turmoil::Sim;

@@ -1,4 +1,4 @@
-//! Listens to the links of a run whose events are kept: which message left when, and when it arrived or was lost.
+//! Records when each message was sent, and when it arrived or was lost.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,4 @@
-//! What must be true of a run once it is over.
+//! The checks at the end of a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,44 +16,44 @@ pub(super) fn check_marks(
     let hits = |name: &str| marks.iter().filter(|(site, _)| site.name() == name).count();
     let is_restored = counts.contains_key("restored");
     require(is_restored || hits("replica.lacks_acknowledged") == 0, "acked", "lacking", || {
-        "a replica does not hold what another counts on".to_owned()
+        "a replica lacks entries that the leader counts as acknowledged".to_owned()
     })?;
     let is_trusted = is_restored && hits("node.dismissed") == 0
         || counts.contains_key("emptied") && hits("node.waits") == 0;
     require(!is_trusted, "acked", "trusted", || {
-        "a node takes part although its disk was emptied, or went back in time".to_owned()
+        "a node was accepted although its disk was wiped or replaced by an old copy".to_owned()
     })?;
     let is_rotten = ["rotten", "emptied", "restored"].iter().any(|it| counts.contains_key(it));
     require(is_rotten || hits("replica.damage_cleared") == 0, "recovery", "false-damage", || {
-        "a replica was mended, though no disk had lost anything".to_owned()
+        "a replica was repaired although no disk had lost data".to_owned()
     })
 }
 
 /// After some quiet seconds all disks must tell one history, and it must be the one that clients were told.
 pub(super) fn check_end(logs: &Logs<'_>, book: &Book) -> Checked {
     require(book.calm_acks > 0, "liveness", "no-append", || {
-        "no append was answered after all faults had ended".to_owned()
+        "no append was acknowledged after the faults ended".to_owned()
     })?;
     let stored: Stored = logs.require_equal()?;
     for (id, place) in &book.acked {
         require(stored.get(place) == Some(id), "acked", "lost", || {
-            format!("{id:x} was answered at {place:?}, where {:x?} is stored", stored.get(place))
+            format!("{id:x} was acknowledged at {place:?}, which holds {:x?}", stored.get(place))
         })?;
     }
     let mut seen = BTreeSet::new();
     for (place, id) in &stored {
         require(book.submitted.contains(id), "invention", "log", || {
-            format!("nobody submitted {id:x}, stored at {place:?}")
+            format!("{id:x} is stored at {place:?} but was never submitted")
         })?;
         require(seen.insert(id), "idempotent", "twice", || {
-            format!("{id:x} is stored at {place:?}, and once before")
+            format!("{id:x} is stored a second time at {place:?}")
         })?;
         let known = book.history.get(place);
         require(known.is_none_or(|known| known == id), "raft-safety", "history-changed", || {
-            format!("{place:?} was {known:x?} and is {id:x} in the end")
+            format!("the event at {place:?} changed from {known:x?} to {id:x}")
         })?;
         require(!book.refused.contains(id), "version-lin", "refused-and-stored", || {
-            format!("{id:x} was refused, and is stored at {place:?}")
+            format!("{id:x} was rejected but is stored at {place:?}")
         })?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! What the disk of one machine loses beside what a loss of power takes.
+//! Injects data loss on one machine's disk, beyond the effects of a power loss.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};

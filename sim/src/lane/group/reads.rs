@@ -1,4 +1,4 @@
-//! Reads by the clients of lane 2, and what must be true of them.
+//! The reads of the replica lane's clients, and their checks.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ impl Client<'_> {
             while let Err(why) = self.read_alone(PartitionId::new(number)).await? {
                 looks += 1;
                 require(looks < LOOKS_HERE, "damage", "hidden", || {
-                    format!("node {} lacks what others have of partition {number}: {why}", own + 1)
+                    format!("node {} is missing events of partition {number}: {why}", own + 1)
                 })?;
                 self.seat.io.sleep(LOOK_PAUSE).await;
             }
@@ -104,12 +104,12 @@ impl Client<'_> {
                 break;
             }
             require(!batch.events.is_empty(), "liveness", "empty-read", || {
-                format!("partition {number} has more than {next} events, and shows none of them")
+                format!("partition {number} has more than {next} events, but a read returned none")
             })?;
         }
         self.book.borrow_mut().count("reads");
         require(next >= before, "read-lin", "stale", || {
-            format!("partition {number} ends at {next}, but {before} were answered before")
+            format!("partition {number} ends at {next}, but {before} events were acknowledged")
         })
     }
 }

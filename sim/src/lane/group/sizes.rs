@@ -1,4 +1,4 @@
-//! How large the clusters of lane 2 are, and what they store.
+//! Cluster and data sizes of the replica lane.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Appends that are sent while earlier ones are on their way.
+//! Pipelined appends, sent while earlier ones are in flight.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ impl Client<'_> {
             self.judge(event_id.as_u128(), (expected, stream_id.clone(), told), answer)?;
             let is_behind = sequence.is_none_or(|it| last.is_none_or(|last| last < it));
             require(is_behind, "version-lin", "order", || {
-                format!("{event_id} got {sequence:?}, one that was sent before it {last:?}")
+                format!("{event_id} got sequence {sequence:?}, but an earlier append got {last:?}")
             })?;
             last = sequence.or(last);
         }

@@ -1,4 +1,4 @@
-//! One run of lane 4, and one life of each of its machines.
+//! Drives one run of the members lane, and each boot of its machines.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -307,7 +307,7 @@ impl Course {
                 next.set(next.get() + 1);
             }
             require(batch.has_more || next.get() >= end, "read-lin", "woken-in-vain", || {
-                format!("partition {number} was said to go up to {end}, and ends at {}", next.get())
+                format!("partition {number} was reported to reach {end} but ends at {}", next.get())
             })?;
         }
     }
@@ -325,7 +325,7 @@ impl Course {
                 latest.voters.iter().all(|id| machine_of(*id) != own),
                 "members",
                 "forgotten-early",
-                || format!("machine {own} was removed, and votes in bucket {bucket}: {latest:x?}"),
+                || format!("machine {own} was removed but votes in bucket {bucket}: {latest:x?}"),
             )
         })
     }

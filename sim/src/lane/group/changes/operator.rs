@@ -1,4 +1,4 @@
-//! The operator of lane 4, who works through whichever node is up, and the blow that one machine gets.
+//! The simulated operator of the members lane, and the loss of one machine's state, disk or process.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! What must be true of a cluster once it has had time: all nodes agree, and every bucket is where it should be.
+//! Checks that a cluster has converged: all nodes agree, and every bucket is on its assigned nodes.
 
 use std::collections::BTreeMap;
 
@@ -42,13 +42,13 @@ impl Course {
         let (views, operator) = (self.views.borrow(), self.operator.borrow());
         self.require_rest_of(&views)?;
         require(operator.is_done(self.story.wishes.len()), "liveness", "orders-left", || {
-            format!("the operator has not got through: {views:?}")
+            format!("the operator's commands did not complete: {views:?}")
         })?;
         views
             .values()
             .next()
             .cloned()
-            .ok_or_else(|| Violation::new("liveness", "no-node", "none runs"))
+            .ok_or_else(|| Violation::new("liveness", "no-node", "no node is running"))
     }
 
     fn require_rest_of(&self, views: &BTreeMap<NodeId, View>) -> Checked {
@@ -114,7 +114,7 @@ impl Course {
             let is_rotten =
                 book.rotten.is_some_and(|(it, _)| it == machine(node)) && wish.contains(node);
             require(is_right || is_rotten, "members", "misplaced", || {
-                format!("bucket {bucket} should be on {wish:?}, and {node:?} has {held:x?}")
+                format!("bucket {bucket} should be on {wish:?}, but {node:?} has {held:x?}")
             })
         })
     }
@@ -137,7 +137,7 @@ impl Course {
         };
         let behind = views.iter().find_map(|(node, view)| Some((node, lacks(view)?)));
         require(behind.is_none(), "liveness", "not-followed", || {
-            format!("{behind:?} has not come: {views:?}")
+            format!("a follower has not received {behind:?}: {views:?}")
         })
     }
 }

@@ -1,4 +1,4 @@
-//! What happens to the cluster of a seed beside the usual faults.
+//! Generates the membership changes and machine losses of a seed.
 
 use std::time::Duration;
 
