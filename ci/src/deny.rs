@@ -1,4 +1,4 @@
-//! Licences, sources and known faults of all dependencies, by the rules of `.cargo/deny.toml`.
+//! Checks the licences, sources and security advisories of all dependencies, by the rules of `.cargo/deny.toml`.
 
 use crate::error::Failure;
 use crate::shell;
@@ -12,7 +12,7 @@ pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     match shell::step(root, "cargo", &["deny", "fetch", "db"]) {
         Ok(()) => shell::step(root, "cargo", &["deny", "check", "--disable-fetch", "advisories"]),
         Err(failure) => {
-            println!("advisories not checked, their database cannot be reached: {failure}");
+            println!("advisories not checked; failed to fetch their database: {failure}");
             Ok(())
         }
     }

@@ -1,4 +1,4 @@
-//! Why a stage ended without success.
+//! The errors of all stages.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,25 +9,25 @@ use std::process::ExitStatus;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// A program could not be started or talked to.
-    #[error("cannot run `{command}`")]
+    #[error("failed to run `{command}`: {source}")]
     Start { command: String, source: io::Error },
     /// A program ran and did not like what it saw.
-    #[error("`{command}` ended with {status}")]
+    #[error("`{command}` failed with {status}")]
     Ended { command: String, status: ExitStatus },
     /// A program printed something unexpected.
-    #[error("`{command}` printed something that is not understood: {what}")]
+    #[error("`{command}` printed unexpected output: {what}")]
     Output { command: String, what: String },
     /// A tool is not there.
-    #[error("a tool is missing, install it with `{install}`")]
+    #[error("a required tool is missing; install it with `{install}`")]
     Missing { install: &'static str },
     /// There is no fuzz target of this name.
-    #[error("no fuzz target is called {name}; there are {known}")]
+    #[error("unknown fuzz target {name}; choose from {known}")]
     NoTarget { name: String, known: String },
     /// A file could not be read or written.
-    #[error("cannot access {}: {source}", path.display())]
+    #[error("failed to access {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
     /// Rules of the source tree are broken; each was printed.
-    #[error("{count} findings of tidy")]
+    #[error("tidy found {count} problems (listed above)")]
     Tidy { count: usize },
     /// The public API is not compatible with the released one; each change was printed.
     #[error(
@@ -35,16 +35,16 @@ pub(crate) enum Failure {
     )]
     Api { count: usize },
     /// A load broke off.
-    #[error("the load on {addresses:?} broke off: {source}")]
+    #[error("failed to send requests to {addresses:?}: {source}")]
     Load { addresses: Vec<SocketAddr>, source: io::Error },
     /// Clients that should work do not; each was printed.
-    #[error("{count} clients cannot do what they should")]
+    #[error("{count} clients failed their checks (listed above)")]
     Clients { count: usize },
     /// A night of searching found something; the report says what.
-    #[error("the search found something: see the report")]
+    #[error("the nightly search found problems; see its report")]
     Night,
     /// Some ratio lies below its floor.
-    #[error("{low} rows below their floor")]
+    #[error("{low} benchmark results missed their limit")]
     Floors { low: usize },
     /// The product would be built with what is for simulators alone, or the simulator without it.
     #[error(
@@ -52,7 +52,7 @@ pub(crate) enum Failure {
     )]
     Features { way: String, feature: &'static str },
     /// The server binary holds, or lacks, what it must not.
-    #[error("{} holds {count} times `{needle}`, expected {expected}", path.display())]
+    #[error("{} contains `{needle}` {count} times; expected {expected}", path.display())]
     Binary { path: PathBuf, needle: &'static str, count: usize, expected: &'static str },
 }
 

@@ -16,10 +16,10 @@ const LIMITS: [&str; 2] = ["-timeout=20", "-rss_limit_mb=2048"];
 /// How long to search, and where.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Minutes for each target
+    /// Minutes to fuzz each target
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     minutes: u32,
-    /// Only these targets; all without it
+    /// Fuzz only this target; can be repeated [default: all]
     #[arg(long, value_name = "TARGET")]
     only: Vec<String>,
 }

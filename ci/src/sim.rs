@@ -7,7 +7,7 @@ use std::path::Path;
 /// Which seeds run; each runs twice and must give the same trace.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Seeds {
-    /// Seeds, as `0..1000` or `0x51f0..0x5200`
+    /// Range of seeds to run in each lane, such as `0..1000` or `0x51f0..0x5200`
     #[arg(long, default_value = "0..1000")]
     seeds: String,
 }
@@ -15,10 +15,10 @@ pub(crate) struct Seeds {
 /// Which deliberate bugs must be caught.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Mutants {
-    /// Only these; all without it
+    /// Test only this deliberate bug; can be repeated [default: all]
     #[arg(long)]
     only: Vec<String>,
-    /// Keep the result in sim/results.json, and with it the tables of the documents
+    /// Record the results in sim/results.json and update the tables in the docs
     #[arg(long, conflicts_with = "only")]
     write: bool,
 }

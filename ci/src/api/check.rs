@@ -28,7 +28,7 @@ pub(crate) struct Options {
 
 /// Fails if today's crates break a program that compiles with the released ones.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
-    println!("--- the public API against {RELEASED}");
+    println!("--- checking the public API against {RELEASED}");
     let crates = rustdoc::describe_packages(root, &[PROMISED, SUPPORTING].concat())?;
     let today = listing::list(&crates, PROMISED.len());
     let path = root.join(RELEASED);
@@ -47,7 +47,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     } else if released.is_empty() {
         return Err(Failure::Output { command: RELEASED.to_owned(), what: "it is empty".into() });
     }
-    println!("--- ok, {} released facts hold, {} today", released.len(), today.len());
+    println!("--- ok: all {} released entries are intact; {} today", released.len(), today.len());
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! `cargo ci bench --cluster`: three nodes that all hold every event, beside one that is alone. Both sides share the
+//! `cargo ci bench --cluster`: compares a fully replicated three-node cluster with a single node. Both sides share the
 //! cores and the disk of this machine, so the ratio is below what three machines reach.
 
 use super::histogram::Histogram;
@@ -65,13 +65,13 @@ pub(crate) fn measure(
     let [rate_word, latency_word, idle_word] =
         results.map(|holds| if holds { "" } else { " (missed)" });
     let text = format!(
-        "# Three nodes beside one\n\n{}\n\nAll on this machine, medians of {rate_rounds} rounds in turn for the rate and {rounds} for the latency, payload {PAYLOAD_BYTES} B. \
-         Clients are spread over the nodes; each node passes on what others lead.\n\n\
+        "# Three nodes vs. one\n\n{}\n\nAll nodes run on this machine. Medians of {rate_rounds} alternating rounds for throughput and {rounds} for latency, payload {PAYLOAD_BYTES} B. \
+         Clients are spread over the nodes, which forward appends to the bucket's leader.\n\n\
          | | one node | three nodes | | limit |\n|---|--:|--:|--:|--:|\n\
          | append, 64 clients x pipeline 16, /s | {:.0} | {:.0} | **{ratio:.2}** | {RATE_FLOOR}{rate_word} |\n\
          | append, 1 client, p50 | {} | {} | | {}{latency_word} |\n\
-         | idle, per cent of a core per node | | {idle:.1} | | {IDLE_MAX}{idle_word} |\n\n\
-         The ratio of single rounds was {lowest:.2} to {highest:.2}, in the middle {middle:.2}.\n",
+         | idle CPU per node, % of a core | | {idle:.1} | | {IDLE_MAX}{idle_word} |\n\n\
+         The per-round ratio ranged from {lowest:.2} to {highest:.2}, with a median of {middle:.2}.\n",
         machine(),
         median_rate(&many.alone),
         median_rate(&many.cluster),

@@ -1,4 +1,4 @@
-//! What the disk itself can do: the bound that no durable append can beat with one client.
+//! Measures the raw write and fsync latency of the disk, the lower bound for a durable append.
 
 use super::histogram::Histogram;
 use crate::error::Failure;

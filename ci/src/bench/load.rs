@@ -1,4 +1,4 @@
-//! The load generator: one thread, many connections, each with one batch of requests under way.
+//! The load generator: one thread, many connections, each with one batch of requests in flight.
 
 use super::histogram::Histogram;
 use super::replies::Replies;
@@ -98,7 +98,7 @@ fn drive(addresses: &[SocketAddr], load: Load, requests: &mut impl Source) -> io
     while progress.under_way > 0 {
         poll.poll(&mut events, Some(SILENCE_MAX))?;
         if events.is_empty() {
-            return Err(io::Error::new(ErrorKind::TimedOut, "the server stopped answering"));
+            return Err(io::Error::new(ErrorKind::TimedOut, "the server stopped replying"));
         }
         let now = Instant::now();
         for event in &events {
@@ -249,7 +249,7 @@ impl Client {
             }
         }
         if let Some(text) = self.replies.first_error.take() {
-            return Err(io::Error::other(format!("the server answered: {text}")));
+            return Err(io::Error::other(format!("the server replied: {text}")));
         }
         if complete > self.waiting {
             return Err(io::Error::new(ErrorKind::InvalidData, "more replies than requests"));
@@ -260,7 +260,7 @@ impl Client {
         {
             let found = std::mem::take(&mut self.replies.payloads);
             if found != due {
-                return Err(io::Error::other(format!("{found} events came instead of {due}")));
+                return Err(io::Error::other(format!("received {found} events, expected {due}")));
             }
         }
         Ok(complete)

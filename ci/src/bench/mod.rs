@@ -1,4 +1,4 @@
-//! `cargo ci bench`: SierraDB beside Redis Streams on the same disk, in one run, with medians of several rounds.
+//! `cargo ci bench`: compares SierraDB with Redis Streams on the same disk, in one run, with medians of several rounds.
 //!
 //! One load generator drives both servers: one thread, non-blocking sockets, prebuilt requests, replies
 //! counted but not decoded, since it shares the machine's cores with what it measures. Rounds alternate

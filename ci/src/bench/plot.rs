@@ -19,7 +19,7 @@ pub(crate) fn svg(results: &Results) -> String {
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" font-family=\"sans-serif\" font-size=\"13\">\n\
          <rect width=\"100%\" height=\"100%\" fill=\"#ffffff\"/>\n\
          <text x=\"16\" y=\"26\" font-size=\"16\" font-weight=\"bold\">{ours} requests per second, {theirs} Streams = 1</text>\n\
-         <text x=\"16\" y=\"46\" fill=\"#555555\">dashed: floor; dotted: aim; both servers sync before they answer an append</text>\n"
+         <text x=\"16\" y=\"46\" fill=\"#555555\">dashed: floor; dotted: target; both servers fsync before they acknowledge an append</text>\n"
     );
     let one = LABEL + scale;
     text.push_str(&line(one, (TOP, height - 20.0), "stroke=\"#999999\""));

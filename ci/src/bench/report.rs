@@ -8,15 +8,15 @@ use std::time::Duration;
 /// The whole report.
 pub(crate) fn markdown(results: &Results) -> String {
     let [ours, theirs] = results.names;
-    let mut text = format!("# {ours} beside {theirs}\n\n{}\n\n", machine());
+    let mut text = format!("# {ours} vs. {theirs}\n\n{}\n\n", machine());
     let rounds = results.compared.first().map_or(0, |compared| compared.ours.len());
     let explain = format!(
-        "{} Payload {PAYLOAD_BYTES} B, {STREAMS} streams, one load generator on the same cores, medians of {rounds} rounds in turn, \
-         each begun once both are at rest.\n\n",
+        "{} Payload {PAYLOAD_BYTES} B, {STREAMS} streams, one load generator on the same cores. Results are medians of {rounds} alternating rounds, \
+         each started when both servers are idle.\n\n",
         results.method
     );
     text.push_str(&explain);
-    text.push_str(&format!("| | {ours} /s | {theirs} /s | ratio | rounds | floor | aim |\n"));
+    text.push_str(&format!("| | {ours} /s | {theirs} /s | ratio | per round | floor | target |\n"));
     text.push_str("|---|--:|--:|--:|---|--:|--:|\n");
     for compared in &results.compared {
         text.push_str(&rate_row(compared));
@@ -67,12 +67,12 @@ fn facts(results: &Results) -> String {
     let p50 = disk.p50();
     let rate = 1.0 / p50.as_secs_f64().max(1e-9);
     row(
-        "the disk alone: write 400 B and fdatasync",
+        "raw disk: 400 B write and fdatasync",
         format!("p50 {}, p99 {}, {rate:.0}/s", micros(p50), micros(disk.p99())),
     );
     if let Some(compared) = results.compared.first() {
         let latency = median_latency(&compared.ours, Histogram::p50);
-        row("one client above the disk, p50", micros(latency.saturating_sub(p50)));
+        row("1 client minus raw disk, p50", micros(latency.saturating_sub(p50)));
     }
     for (name, (idle, busy)) in [ours, theirs].iter().zip(results.resident) {
         row(
@@ -88,11 +88,11 @@ fn facts(results: &Results) -> String {
     }
     if let Some(startup) = &results.startup {
         let value = format!(
-            "{} after a clean stop, {} after kill -9",
+            "{} after a clean shutdown, {} after kill -9",
             micros(startup.after_stop),
             micros(startup.after_kill)
         );
-        row(&format!("start of {ours} with {}", mib(startup.bytes)), value);
+        row(&format!("startup of {ours} with {}", mib(startup.bytes)), value);
     }
     text
 }

@@ -1,4 +1,4 @@
-//! What is compared, and what is asked for.
+//! The workloads, with the minimum and target ratio of each.
 
 use super::request::{PAYLOAD_BYTES, Question};
 

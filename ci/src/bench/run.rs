@@ -1,4 +1,4 @@
-//! The order of a run.
+//! Runs the benchmark: parses its options, starts the servers and measures each workload.
 
 use super::histogram::Histogram;
 use super::load::{self, Load, Measured, Until};
@@ -41,40 +41,40 @@ pub(super) const ROUND_TIME: Duration = Duration::from_secs(3);
 /// How thorough a run is.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Options {
-    /// Rounds per row and server; the table shows their median [default: 3, of a cluster's rate 9]
+    /// Rounds per row and server; the table shows their median [default: 3, or 9 for throughput with --cluster]
     #[arg(long)]
     rounds: Option<usize>,
-    /// Seconds that a round counts [default: 3, of --grown at the small scale 0.5]
+    /// Measured seconds per round [default: 3, or 0.5 with --grown at the small scale]
     #[arg(long)]
     seconds: Option<f64>,
-    /// Events for the measurement of memory; 0 leaves it out
+    /// Number of events for measuring memory use; 0 skips the measurement
     #[arg(long, default_value_t = 1_000_000)]
     memory_events: u64,
-    /// Gigabytes of data for the measurement of start-up; 0 leaves it out
+    /// Gigabytes of data for measuring startup time; 0 skips the measurement
     #[arg(long, default_value_t = 0.25)]
     startup_gb: f64,
-    /// Measure this server instead of building one, for example that of another commit
+    /// Measure this server binary instead of building one
     #[arg(long)]
     binary: Option<PathBuf>,
-    /// Where bench.md and bench.svg go
+    /// Output directory for bench.md and bench.svg
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,
-    /// Another SierraDB beside it instead of Redis, for example that of an earlier commit
+    /// Compare with this SierraDB binary instead of Redis, for example a build of an earlier commit
     #[arg(long, value_name = "BINARY", conflicts_with_all = ["cluster", "noise"])]
     beside: Option<PathBuf>,
-    /// Fail where a ratio lies below its floor
+    /// Fail if a result misses its limit
     #[arg(long)]
     enforce: bool,
-    /// Only rows whose name contains this, for example `pipeline`
+    /// Run only the rows whose name contains this text, for example `pipeline`
     #[arg(long)]
     only: Option<String>,
-    /// Three nodes that hold the same events beside one that is alone, instead of Redis
+    /// Compare a three-node cluster with a single node, instead of with Redis
     #[arg(long)]
     cluster: bool,
-    /// Drive Redis on both sides: how far from 1.0 chance alone gets on this machine
+    /// Compare Redis with itself, to see how far noise moves the ratio from 1.0 on this machine
     #[arg(long)]
     noise: bool,
-    /// A grown database of many streams beside a young one, and beside Redis with the same events
+    /// Compare a large ("grown") database of many streams with a small ("young") one, and with Redis holding the same events
     #[arg(long, conflicts_with_all = ["cluster", "noise", "beside", "memory_events", "startup_gb"])]
     grown: bool,
     #[command(flatten)]
@@ -208,7 +208,7 @@ impl<'a> Bench<'a> {
             binary => sierradb(&binary.clone().unwrap_or_else(built), "SierraDB", OURS)?,
         };
         let theirs = match &options.beside {
-            Some(binary) => sierradb(binary, "the other", THEIRS)?,
+            Some(binary) => sierradb(binary, "baseline", THEIRS)?,
             None => redis("Redis", THEIRS),
         };
         Ok(Self { options, dir, sides: [ours, theirs] })
@@ -235,9 +235,9 @@ impl<'a> Bench<'a> {
         let names = [our_side.name, their_side.name];
         let method = match their_side.kind {
             Kind::Redis => {
-                "Redis with AOF and `appendfsync always`, SierraDB as it is: both answer an append after its sync."
+                "Redis uses AOF with `appendfsync always` and SierraDB uses its defaults, so both acknowledge an append after its fsync."
             }
-            Kind::SierraDb => "Two builds of SierraDB, both as they are.",
+            Kind::SierraDb => "Two builds of SierraDB, both with default settings.",
         };
         let (memory, startup) = (self.memory()?, self.startup()?);
         std::fs::remove_dir_all(&self.dir).map_err(Failure::file(&self.dir))?;
@@ -302,7 +302,7 @@ impl<'a> Bench<'a> {
                 let [ours_side, theirs_side] = &self.sides;
                 let side = if ours_now { ours_side } else { theirs_side };
                 let (row, side, rate) = (row.name, side.name, result.rate());
-                println!("{row:34} {side}: {rate:.0}/s, {each:.1} µs of processor each");
+                println!("{row:34} {side}: {rate:.0}/s, {each:.1} µs CPU per request");
                 if ours_now { compared.ours.push(result) } else { compared.theirs.push(result) }
             }
         }

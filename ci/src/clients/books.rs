@@ -1,4 +1,4 @@
-//! What must be stored and printed once payments were made: each once, in order.
+//! Checks that the example programs stored and printed each payment once, in order.
 
 /// A payment as the server has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(super) fn fault_of_balances(runs: &[Vec<u64>], payments: &[Payment]) -> Opti
         };
         let mut follows = expected.iter().skip(first);
         if let Some(wrong) = run.iter().find(|balance| follows.next() != Some(balance)) {
-            return Some(format!("a balance of {wrong} is not what payments in order add up to"));
+            return Some(format!("a balance of {wrong} does not match the payments in order"));
         }
         seen = first + run.len();
     }

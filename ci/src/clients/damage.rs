@@ -1,4 +1,4 @@
-//! A server with an event that nobody can read any more: channels that come to it end.
+//! A server with a corrupt event, for testing that a subscription ends when it reaches it.
 
 use super::host::ask;
 use crate::bench::request::Kind;
@@ -24,7 +24,7 @@ pub(super) fn start(binary: &Path, dir: &Path) -> Result<Server, Failure> {
         Some((file, u64::try_from(at).ok()?))
     });
     let Some((file, at)) = found else {
-        let what = "the log does not hold what was appended".to_owned();
+        let what = "the appended payload is not in the log".to_owned();
         return Err(Failure::Output { command: dir.display().to_string(), what });
     };
     let open = std::fs::OpenOptions::new().write(true).open(&file);

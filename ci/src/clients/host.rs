@@ -1,4 +1,4 @@
-//! A server that its clients find again at the same port, and what can happen to it.
+//! A test server that can be stopped, killed and restarted on the same port.
 
 use crate::bench::server::{End, Server};
 use crate::error::Failure;

@@ -1,4 +1,4 @@
-//! What clients need, installed into `target/clients/`.
+//! Installs the clients' dependencies into `target/clients/`.
 
 use super::list::Kit;
 use super::programs::{EXAMPLES, PROGRAMS};

@@ -1,4 +1,4 @@
-//! Which clients there are, what they need and how they are started.
+//! The list of clients, with their dependencies and commands.
 
 /// One client.
 pub(super) struct Client {

@@ -1,4 +1,4 @@
-//! Clients from everywhere on a real server: what each of them can do, as a table.
+//! Tests clients in several languages against a real server and reports the results as a table.
 //!
 //! The scripts are in `ci/clients/`. Each prints a line per step, `ok <step>` or `failed <step> <why>`; what it needs is
 //! installed into `target/clients/`. A client whose language is not on this machine is listed as not tried.

@@ -1,4 +1,4 @@
-//! Has the programs of the page run as they stand there.
+//! Runs the example programs from the clients page, unmodified.
 
 use super::host::Host;
 use super::install::install;
@@ -95,7 +95,7 @@ fn demand_example(root: &Path, program: &Program, source: &str) -> Result<(), Fa
     if !code.is_empty() && example.trim().ends_with(code) {
         return Ok(());
     }
-    let what = format!("{} is not what {} holds", program.file, path.display());
+    let what = format!("{} does not match {}", program.file, path.display());
     Err(Failure::Output { command: PAGE.to_owned(), what })
 }
 

@@ -93,7 +93,7 @@ pub(super) fn shown(page: &str) -> Result<Vec<Shown<'_>>, Failure> {
             if PROGRAMS.iter().any(|program| program.file == file) {
                 return Ok(Shown { file, source });
             }
-            Err(unclear(format!("nobody runs the program that begins with `{comment}`")))
+            Err(unclear(format!("no test runs the example that begins with `{comment}`")))
         })
         .collect()
 }
@@ -101,7 +101,7 @@ pub(super) fn shown(page: &str) -> Result<Vec<Shown<'_>>, Failure> {
 /// The text of a program.
 pub(super) fn source<'page>(shown: &[Shown<'page>], file: &str) -> Result<&'page str, Failure> {
     let found = shown.iter().find(|shown| shown.file == file).map(|shown| shown.source);
-    found.ok_or_else(|| unclear(format!("{file} is not there")))
+    found.ok_or_else(|| unclear(format!("{file} does not exist")))
 }
 
 fn unclear(what: String) -> Failure {

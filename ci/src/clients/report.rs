@@ -1,4 +1,4 @@
-//! The table.
+//! Formats the results as a table.
 
 use super::list::{NOT_TRIED, STEPS};
 use super::trial::ROUNDS;
@@ -98,7 +98,7 @@ pub(super) fn record(root: &Path, tables: &[String]) -> Result<(), Failure> {
     let parts =
         text.split_once(BEGIN).and_then(|(before, rest)| Some((before, rest.split_once(END)?.1)));
     let Some((before, behind)) = parts else {
-        let what = format!("no place for the table: {BEGIN} … {END}");
+        let what = format!("table markers not found: {BEGIN} … {END}");
         return Err(Failure::Output { command: PAGE.to_owned(), what });
     };
     std::fs::write(&path, format!("{before}{BEGIN}\n{}{END}{behind}", tables.join("\n")))

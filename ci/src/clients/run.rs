@@ -1,4 +1,4 @@
-//! Installs, starts, listens.
+//! Installs and runs each client, and collects its results.
 
 use super::host::{Fault, Host};
 use super::install::install;
@@ -22,16 +22,16 @@ const BOARD_PASSWORD: &str = "hush";
 /// Options of `cargo ci clients`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Only those that need nothing more than the tests
+    /// Test only the clients that need no tools beyond those of the test suite
     #[arg(long)]
     quick: bool,
-    /// Only clients whose names contain this
+    /// Test only the clients whose name contains this text
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
-    /// Write the table into the documents
+    /// Update the table of clients in the docs
     #[arg(long, conflicts_with_all = ["quick", "only"])]
     record: bool,
-    /// The server to try [default: built now]
+    /// Server binary to test [default: build one]
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
 }
@@ -138,7 +138,7 @@ fn attempt(
         Err(error) => BTreeMap::from([(FIRST.to_owned(), Some(error.to_string()))]),
     };
     if steps.is_empty() {
-        steps.insert(FIRST.to_owned(), Some("it said nothing".to_owned()));
+        steps.insert(FIRST.to_owned(), Some("it printed nothing".to_owned()));
     }
     let version = version::version(client.version, kit, &fill);
     Row { name: client.name, version, steps, missing: None }

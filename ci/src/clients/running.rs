@@ -1,4 +1,4 @@
-//! A program of the page that runs.
+//! A running example program and its output.
 
 use super::programs::Program;
 use crate::error::Failure;
@@ -79,8 +79,8 @@ impl Running {
         let lines: Vec<_> = errors.lines().rev().take(SHOWN_ERRORS).collect();
         let lines = lines.into_iter().rev().collect::<Vec<_>>().join(" / ");
         match self.ended() {
-            Some(status) => format!("it ended with {status}: {lines}"),
-            _ => format!("it runs; its errors: {lines}"),
+            Some(status) => format!("it exited with {status}: {lines}"),
+            _ => format!("still running; stderr: {lines}"),
         }
     }
 

@@ -1,4 +1,4 @@
-//! All programs of the page at work on one server, while things happen to it and to them.
+//! Runs all example programs against one server through disconnects, restarts and crashes.
 //!
 //! Half of them take payments, each for an account of its own, and half of them keep the balances of all accounts. A
 //! round gives each a bundle of payments, and in the middle of that something breaks. Then every payment must be stored
@@ -70,7 +70,7 @@ pub(super) fn run(host: &mut Host, running: Vec<Running>) -> Result<Outcome, Fai
             let fault = faults.get(member.account()).cloned();
             outcome.entry(member.account()).or_default().insert(round.to_owned(), fault);
         }
-        println!("{round}: {} of {} programs at fault", faults.len(), members.len());
+        println!("{round}: {} of {} programs failed", faults.len(), members.len());
         if !faults.is_empty() {
             break; // what went wrong stays wrong
         }
@@ -178,7 +178,7 @@ fn faults(host: &Host, members: &mut [Member]) -> Result<BTreeMap<&'static str, 
             }
             Role::Decides => match member.running.ended() {
                 Some(status) if status.success() => None,
-                _ => Some("it has not ended well".to_owned()),
+                _ => Some("it did not exit successfully".to_owned()),
             },
         };
         if let Some(fault) = fault {

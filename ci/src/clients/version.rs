@@ -1,4 +1,4 @@
-//! Which version of a client it is.
+//! Finds the version of a client library.
 
 use std::path::Path;
 use std::process::Command;

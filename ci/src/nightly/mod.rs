@@ -1,4 +1,4 @@
-//! A night of searching: new seeds, new inputs, deliberate bugs, and one report.
+//! The nightly search: runs new seeds, new fuzz inputs and the deliberate bugs, and writes one report.
 
 mod page;
 mod plot;

@@ -1,4 +1,4 @@
-//! The report as a page of its own: no script, nothing from elsewhere.
+//! The report as a self-contained HTML page without scripts.
 
 use super::plot::{self, escape};
 use super::report;
@@ -14,8 +14,8 @@ polyline { fill: none; stroke: #3b82b5; stroke-width: 2 } .tile { background: #f
 /// The whole page.
 pub(crate) fn html(night: &Night) -> String {
     let mut text = format!(
-        "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><title>SierraDB, a night of searching</title>\n<style>{STYLE}</style>\n\
-         <h1>A night of searching</h1>\n<p class=\"soft\">Commit {}, {} minutes</p>\n{}",
+        "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><title>SierraDB nightly search</title>\n<style>{STYLE}</style>\n\
+         <h1>Nightly search</h1>\n<p class=\"soft\">Commit {}, {} minutes</p>\n{}",
         escape(&night.commit),
         night.minutes,
         tiles(night)
@@ -28,7 +28,7 @@ pub(crate) fn html(night: &Night) -> String {
         let missed = lane.missed.iter().filter_map(|line| line.split(':').next());
         marks.extend(missed.map(|name| (name.to_owned(), None)));
         text.push_str(&format!(
-            "<h2>Lane {}: what happened, and seeds that reached each rare branch</h2>\n<div class=\"row\">{}{}</div>\n",
+            "<h2>Lane {}: activity, and the number of seeds that reached each mark</h2>\n<div class=\"row\">{}{}</div>\n",
             lane.number,
             plot::bars(&faults),
             plot::bars(&marks)
@@ -36,15 +36,13 @@ pub(crate) fn html(night: &Night) -> String {
     }
     let bugs: Vec<_> = night.bugs.iter().map(|bug| (bug.name.clone(), bug.seeds)).collect();
     text.push_str(&format!(
-        "<h2>Deliberate bugs: seeds until each was noticed</h2>\n{}",
+        "<h2>Deliberate bugs: seeds needed to catch each one</h2>\n{}",
         plot::bars(&bugs)
     ));
-    text.push_str(
-        "<h2>Fuzz targets: edges of the program reached, by inputs tried</h2>\n<div class=\"row\">",
-    );
+    text.push_str("<h2>Fuzz targets: edges covered, by number of inputs</h2>\n<div class=\"row\">");
     text.extend(night.targets.iter().map(|target| plot::curve(&target.name, &target.coverage)));
     text.push_str(&format!(
-        "</div>\n<h2>In words</h2>\n<pre>{}</pre>\n</html>\n",
+        "</div>\n<h2>Text report</h2>\n<pre>{}</pre>\n</html>\n",
         escape(&report::markdown(night))
     ));
     text
@@ -62,8 +60,8 @@ fn tiles(night: &Night) -> String {
     ];
     let bad = [
         (failing + still, "failing seeds"),
-        (findings, "findings of fuzzers"),
-        (survivors, "bugs not noticed"),
+        (findings, "fuzzer findings"),
+        (survivors, "bugs not caught"),
     ];
     let good =
         good.map(|(number, what)| format!("<div class=\"tile\"><b>{number}</b>{what}</div>"));

@@ -7,11 +7,11 @@ pub(crate) fn markdown(night: &Night) -> String {
     let verdict =
         if night.is_clean() { "nothing needs attention" } else { "**something needs attention**" };
     let mut text = format!(
-        "# A night of searching: {verdict}\n\nCommit {}, {} minutes.\n\n",
+        "# Nightly search: {verdict}\n\nCommit {}, {} minutes.\n\n",
         night.commit, night.minutes
     );
     text.push_str(&failures(night));
-    text.push_str("| Campaign | Seeds, each twice | Failing | Faults and crashes | Simulated hours |\n|---|--:|--:|--:|--:|\n");
+    text.push_str("| Campaign | Seeds (each run twice) | Failing | Faults and crashes | Simulated hours |\n|---|--:|--:|--:|--:|\n");
     for lane in &night.lanes {
         let count = |name: &str| lane.counts.get(name).copied().unwrap_or(0);
         let (seeds, failing, acts) =
@@ -26,7 +26,7 @@ pub(crate) fn markdown(night: &Night) -> String {
         ));
     }
     let caught = night.bugs.iter().filter(|bug| bug.seeds.is_some()).count();
-    text.push_str(&format!("\nDeliberate bugs: {caught} of {} noticed.\n", night.bugs.len()));
+    text.push_str(&format!("\nDeliberate bugs: {caught} of {} caught.\n", night.bugs.len()));
     text.push_str("\n| Fuzz target | Inputs | Edges reached | Finding |\n|---|--:|--:|---|\n");
     for target in &night.targets {
         let edges = target.coverage.last().map_or(0, |(_, edges)| *edges);
@@ -46,16 +46,16 @@ fn failures(night: &Night) -> String {
     };
     night.lanes.iter().flat_map(|lane| &lane.failing).for_each(|failing| tell("new", failing));
     for (failing, still_fails) in &night.earlier {
-        let state = if *still_fails { "still failing" } else { "fails no longer" };
+        let state = if *still_fails { "still failing" } else { "now passing" };
         tell(&format!("{state}, found on {}", failing.commit), failing);
     }
     for lane in &night.lanes {
         let missed =
-            lane.missed.iter().map(|it| format!("- not reached in lane {}: {it}\n", lane.number));
+            lane.missed.iter().map(|it| format!("- mark missed in lane {}: {it}\n", lane.number));
         text.extend(missed);
     }
     let survivors = night.bugs.iter().filter(|bug| bug.seeds.is_none());
-    text.extend(survivors.map(|bug| format!("- deliberate bug {} was not noticed\n", bug.name)));
+    text.extend(survivors.map(|bug| format!("- deliberate bug {} was not caught\n", bug.name)));
     if !text.is_empty() {
         text.push('\n');
     }

@@ -1,4 +1,4 @@
-//! What a night found, read from what its programs printed.
+//! Parses the output of the simulator and the fuzzers into the night's results.
 
 use serde_json::Value;
 use std::collections::BTreeMap;

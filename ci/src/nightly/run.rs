@@ -1,4 +1,4 @@
-//! The steps of a night, and how long each may take.
+//! Runs the steps of the nightly search, each within its time budget.
 
 use super::results::{Bug, Failing, Lane, Night, Target};
 use super::{page, report};
@@ -20,10 +20,10 @@ const FAILING: &str = "failing.json";
 /// How long to search, and where results go.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Hours for all of it, as 8 or 0.5
+    /// Total duration in hours, such as 8 or 0.5
     #[arg(long, value_parser = parse_hours)]
     hours: Duration,
-    /// Folder for the report, repro files, timelines and logs; what earlier nights left there is tried again
+    /// Directory for the report, repro files, timelines and logs. Failures recorded there by earlier runs are retried
     #[arg(long, default_value = "target/nightly")]
     out: PathBuf,
 }
@@ -31,7 +31,7 @@ pub(crate) struct Options {
 fn parse_hours(text: &str) -> Result<Duration, String> {
     let hours: f64 = text.parse().map_err(|_| format!("{text} is not a number"))?;
     if !(0.01..=1_000.0).contains(&hours) {
-        return Err("0.01 to 1000 hours are allowed".to_owned());
+        return Err("the duration must be between 0.01 and 1000 hours".to_owned());
     }
     Ok(Duration::from_secs_f64(hours * 3_600.0))
 }

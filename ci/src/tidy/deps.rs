@@ -1,4 +1,4 @@
-//! Which package may depend on which: the picture of ARCHITECTURE section 1 as data.
+//! Checks the dependencies between packages against the allowed ones.
 
 use super::finding::Finding;
 use crate::error::Failure;
@@ -84,7 +84,7 @@ fn word<'a>(json: &'a Value, key: &str) -> Option<&'a str> {
 pub(crate) fn check(workspace: &Workspace, findings: &mut Vec<Finding>) {
     for (package, dependencies) in &workspace.packages {
         if !ARROWS.iter().any(|(name, _)| name == package) {
-            let text = "is not in the picture of ARCHITECTURE section 1";
+            let text = "is missing from `ARROWS` in ci/src/tidy/deps.rs";
             findings.push(Finding::new("dependency", package, 0, text));
         }
         for (name, kind) in dependencies {
@@ -100,7 +100,7 @@ pub(crate) fn check(workspace: &Workspace, findings: &mut Vec<Finding>) {
     }
     for (package, tree) in &workspace.trees {
         for name in HIDDEN_AMBIENT.iter().filter(|name| tree.contains(**name)) {
-            let text = format!("pulls in {name}, which reads a clock or chance past the io door");
+            let text = format!("pulls in {name}, which bypasses `Io` for time or randomness");
             findings.push(Finding::new("hidden-ambient", package, 0, text));
         }
     }
@@ -122,7 +122,7 @@ fn check_arrow(
 
 fn check_outside(package: &str, name: &str, findings: &mut Vec<Finding>) {
     if let Some((_, home)) = HOMES.iter().find(|(guest, home)| *guest == name && *home != package) {
-        let text = format!("must not depend on {name}: only {home} knows it");
+        let text = format!("must not depend on {name}: only {home} may");
         findings.push(Finding::new("dependency", package, 0, text));
     }
     if name.starts_with(concat!("memm", "ap")) {

@@ -1,4 +1,4 @@
-//! Documents must not promise files that are not there.
+//! Checks that the files and tests named in the docs exist.
 
 use super::finding::Finding;
 use super::layout::ARCHITECTURE;
@@ -29,7 +29,7 @@ fn check_links(tree: &Tree, path: &str, text: &str, findings: &mut Vec<Finding>)
             let file = target.split('#').next().unwrap_or_default();
             let elsewhere = file.is_empty() || file.contains("://") || file.starts_with("mailto:");
             if !elsewhere && !resolve(path, file).is_some_and(|found| tree.has(&found)) {
-                let text = format!("the link to {target} leads nowhere");
+                let text = format!("the link target {target} does not exist");
                 findings.push(Finding::new("broken-link", path, number + 1, text));
             }
         }
@@ -80,7 +80,7 @@ fn check_guarantees(tree: &Tree, findings: &mut Vec<Finding>) {
             if name.contains('/') {
                 file = name;
             } else if !tree.text(file).is_some_and(|text| text.contains(&format!("fn {name}("))) {
-                let text = format!("{file} has no test {name}: a guarantee needs one");
+                let text = format!("{file} has no test {name}; every guarantee must name a test");
                 findings.push(Finding::new("guarantee", GUARANTEES, number + 1, text));
             }
         }

@@ -1,4 +1,4 @@
-//! What a rule has to say.
+//! A violation of a tidy rule.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Where things lie: the top level, and files that only list others.
+//! Checks the top-level layout, and that `lib.rs` and `mod.rs` files contain no logic.
 
 use super::finding::Finding;
 use super::tokens::Source;
@@ -11,7 +11,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     check_top_level(tree, findings);
     check_lints_are_on(tree, findings);
     for (path, reason) in &tree.unreadable {
-        findings.push(Finding::new("unreadable", path, 0, format!("not Rust: {reason}")));
+        findings.push(Finding::new("unreadable", path, 0, format!("invalid Rust: {reason}")));
     }
     for (path, source) in tree.sources() {
         let lists_only = path.ends_with("/mod.rs") || path.ends_with("src/lib.rs");
@@ -48,7 +48,7 @@ fn check_lints_are_on(tree: &Tree, findings: &mut Vec<Finding>) {
             .is_some_and(|rest| rest.trim_start().starts_with("workspace = true"));
         if !asks {
             let text =
-                "needs `[lints] workspace = true`: without it nothing checks docs, casts and bans";
+                "needs `[lints] workspace = true`: otherwise the workspace lints do not apply";
             findings.push(Finding::new("lints-off", path, 0, text));
         }
     }
@@ -85,10 +85,8 @@ fn check_lists_only(path: &str, source: &Source, findings: &mut Vec<Finding>) {
             _ => only_in_doctests,
         };
         if !allowed {
-            let text = format!(
-                "`{}` is logic: only docs, `mod` lines and re-exports here",
-                source.at(index)
-            );
+            let text =
+                format!("`{}` is not allowed here, only docs, `mod` and `use`", source.at(index));
             findings.push(Finding::new("logic-in-list", path, line, text));
         }
         index = end + 1;

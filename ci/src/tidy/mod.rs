@@ -1,4 +1,4 @@
-//! The rules of `sierradb/docs/internals/style.md`, section T4, which neither rustc nor clippy knows.
+//! The rules of `sierradb/docs/internals/style.md` that rustc and clippy cannot check.
 //! A rule is a function from the tree (or from cargo's view of it) to findings; nothing here changes a file.
 
 mod deps;

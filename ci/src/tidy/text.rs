@@ -1,4 +1,4 @@
-//! Words that must not stand in the source.
+//! Checks the source for banned constructs and words.
 
 use super::finding::Finding;
 use super::tokens::Source;
@@ -51,7 +51,7 @@ fn check_names(path: &str, source: &Source, findings: &mut Vec<Finding>) {
         .filter(|token| token.text.starts_with(|c: char| c.is_alphabetic() || c == '_'))
     {
         if token.text.contains(concat!("un", "bounded")) {
-            let text = format!("`{}`: every queue has a limit", token.text);
+            let text = format!("`{}`: queues must be bounded", token.text);
             findings.push(Finding::new("no-limit", path, token.line, text));
         }
         if token.text.to_lowercase().contains(concat!("mm", "ap")) {
@@ -75,7 +75,7 @@ fn check_raft(path: &str, source: &Source, findings: &mut Vec<Finding>) {
             || source.reads(index, &["use", "raft"]);
         let below_ours = index <= ours || index >= 2 && source.reads(index - 2, &[":", ":"]);
         if names_it && !below_ours {
-            let text = "the crate raft stays inside cluster's replica, replication/log_storage, message/raft";
+            let text = "the raft crate may only be used in cluster's replica, replication/log_storage, message/raft";
             findings.push(Finding::new("raft-room", path, source.line(index), text));
         }
     }

@@ -1,4 +1,4 @@
-//! `cargo ci bench --grown`: whether a database of many streams is as fast when it has grown as when it was young.
+//! `cargo ci bench --grown`: checks whether a database of many streams stays fast as it grows.
 //!
 //! A young and a grown server run side by side, and beside them peers (Redis and its like) that hold the events of the
 //! grown one. All are filled after one plan and measured in turns, reads first. Appends come in fixed numbers, and the

@@ -8,13 +8,13 @@ use std::time::Duration;
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "With --grown")]
 pub(crate) struct Growth {
-    /// How large the two databases are
+    /// Size of the two databases
     #[arg(long, value_enum, default_value_t = Scale::Small, requires = "grown")]
     pub(crate) scale: Scale,
-    /// A server like Redis that gets the events of the grown database; may be repeated
+    /// A Redis-compatible server to load with the grown database's events; may be repeated
     #[arg(long, value_name = "BINARY", default_value = "redis-server", requires = "grown")]
     peer: Vec<PathBuf>,
-    /// Only the young and the grown database
+    /// Compare only the young and the grown database
     #[arg(long, conflicts_with = "peer", requires = "grown")]
     no_peers: bool,
     /// A setting of both databases, for example segment.preallocate=reserve; may be repeated
@@ -23,7 +23,7 @@ pub(crate) struct Growth {
     /// A setting of the peers, for example maxmemory=8gb; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = Setting::parse, requires = "grown")]
     pub(super) peer_set: Vec<Setting>,
-    /// Build the grown database in this folder, which must not exist, and leave it there
+    /// Build the grown database in this directory, which must not exist, and keep it afterwards
     #[arg(long, value_name = "DIR", requires = "grown")]
     pub(super) keep: Option<PathBuf>,
 }
@@ -82,7 +82,7 @@ impl Setting {
     }
 
     fn parse(text: &str) -> Result<Self, &'static str> {
-        text.split_once('=').map(|(key, value)| Self::new(key, value)).ok_or("there is no `=`")
+        text.split_once('=').map(|(key, value)| Self::new(key, value)).ok_or("expected KEY=VALUE")
     }
 
     /// The key as SierraDB takes it from the environment.

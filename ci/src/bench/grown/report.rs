@@ -1,4 +1,4 @@
-//! The results beside their marks, as Markdown.
+//! Formats the results and their limits as Markdown.
 
 use super::options::Scale;
 use super::rows::{Mark, Row, Work};
@@ -69,11 +69,11 @@ pub(super) struct Footprint {
 /// The whole report, and how many marks were missed.
 pub(super) fn markdown(results: &Results) -> (String, usize) {
     let text =
-        format!("# A grown database beside a young one\n\n{}\n\n{}\n", machine(), results.method);
+        format!("# A grown database vs. a young one\n\n{}\n\n{}\n", machine(), results.method);
     let mut page = Page { text, ..Page::default() };
     page.fills(&results.sides);
     let names = || results.sides.iter().map(|side| side.name.clone());
-    page.head("Medians (processor per request)", names());
+    page.head("Medians (CPU time per request)", names());
     for compared in &results.compared {
         let both = compared
             .medians(|it| it.figure)
@@ -83,7 +83,7 @@ pub(super) fn markdown(results: &Results) -> (String, usize) {
             .map(|(value, each)| format!("{} ({each:.1} µs)", figure(compared.row.work, value)));
         page.line(compared.row.name, cells);
     }
-    page.head("Grown to (mark)", names().take(1).chain(names().skip(2)));
+    page.head("Grown vs. (limit)", names().take(1).chain(names().skip(2)));
     for compared in &results.compared {
         page.ratios(compared, results.scale);
     }
@@ -109,7 +109,7 @@ impl Page {
     fn fills(&mut self, sides: &[Filled]) {
         self.head(
             "After the fill",
-            ["events", "filled at", "memory", "segments", "log"].map(String::from),
+            ["events", "fill rate", "memory", "segments", "log"].map(String::from),
         );
         for side in sides {
             let all =
@@ -142,21 +142,21 @@ impl Page {
         let (written, dirtied) =
             (per_log_byte(used.written_bytes), per_log_byte(used.dirtied_bytes));
         let (stop, kill) = (results.after_stop.as_secs_f64(), results.after_kill.as_secs_f64());
-        self.head("The grown server", ["(mark)".to_owned()]);
+        self.head("The grown server", ["(limit)".to_owned()]);
         for (name, value, digits, mark) in [
             ("memory after all rows, MiB", in_mib(used.resident_bytes), 0, None),
-            ("memory at its peak, MiB", in_mib(used.peak_bytes), 0, None),
-            ("the peak less a full block cache, MiB", beside_cache, 0, Some(BESIDE_CACHE_MIB)),
+            ("peak memory, MiB", in_mib(used.peak_bytes), 0, None),
+            ("peak minus a full block cache, MiB", beside_cache, 0, Some(BESIDE_CACHE_MIB)),
             ("written per byte of log (`wchar`)", written, 2, Some(WRITTEN_PER_LOG_BYTE)),
             ("the same in whole pages (`write_bytes`)", dirtied, 2, None),
-            ("first answer after an orderly stop, s", stop, 3, Some(START_SECONDS)),
-            ("first answer after kill -9, s", kill, 3, Some(START_SECONDS)),
+            ("startup after a clean shutdown, s", stop, 3, Some(START_SECONDS)),
+            ("startup after kill -9, s", kill, 3, Some(START_SECONDS)),
         ] {
             let cell = format!("{value:.digits$}{}", self.judge(value, mark));
             self.line(name, [cell]);
         }
         self.text.push_str(
-            "\nWrites are those of the fill. Zeros ahead of the log count; `--set segment.preallocate=reserve` writes none.\n",
+            "\nStartup is the time to the first reply. Writes are measured during the fill and include the zeros that preallocate the log; `--set segment.preallocate=reserve` avoids those.\n",
         );
     }
 

@@ -1,4 +1,4 @@
-//! What is compared, and the marks that a grown database must reach.
+//! The workloads, and the limits that a grown database must meet.
 
 use super::options::Scale;
 use super::plan::Set;
@@ -16,7 +16,7 @@ pub(super) const ROWS: [Row; 6] = [
     Row { name: "load 10 events, scattered", work: Work::Load(Set::Scattered) },
     Row { name: "load 10 events, adjacent", work: Work::Load(Set::Adjacent) },
     Row { name: "load 100 events, scattered", work: Work::Load(Set::Hundred) },
-    Row { name: "look-up by id", work: Work::LookUp },
+    Row { name: "lookup by id", work: Work::LookUp },
     Row { name: "append, 1 client", work: Work::AppendAlone },
     Row { name: "append, 64 clients x pipeline 16", work: Work::AppendMany },
 ];

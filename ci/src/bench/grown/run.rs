@@ -1,4 +1,4 @@
-//! The order of a run.
+//! Runs the benchmark: fills the databases, then measures each workload.
 
 use super::options::{Growth, Scale, Setting};
 use super::plan::{PIPELINE, Plan, Set};
@@ -230,7 +230,7 @@ impl Run<'_> {
             _ => measured.rate(),
         };
         let (name, shown) = (&side.filled.name, report::figure(row.work, figure));
-        println!("{:34} {name}: {shown}, {processor_micros:.1} µs of processor each", row.name);
+        println!("{:34} {name}: {shown}, {processor_micros:.1} µs CPU per request", row.name);
         Ok(Round { figure, processor_micros })
     }
 
@@ -255,8 +255,8 @@ impl Run<'_> {
             settings.iter().map(|it| format!(", `{}={}`", it.key, it.value)).collect()
         };
         format!(
-            "Medians of {} rounds in turn: {:?} of reads by {READ_CLIENTS} clients, {ALONE_EVENTS} appends of one client or \
-             {many_events} of many, to random streams out of {}. SierraDB: defaults{}. Peers: AOF, `appendfsync always`{}.",
+            "Medians of {} alternating rounds: {:?} of reads by {READ_CLIENTS} clients, {ALONE_EVENTS} appends by one client or \
+             {many_events} by many clients, to random streams out of {}. SierraDB: defaults{}. Peers: AOF, `appendfsync always`{}.",
             self.rounds,
             self.round_time,
             self.growth.scale.random_streams(),
