@@ -241,7 +241,7 @@ impl Shared {
                     self.spawn("link", number, Box::pin(body));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "failed to accept a connection from another node; retrying");
+                    tracing::warn!(%error, "failed to accept a connection from another node; retrying. If this persists, check the open file limit (ulimit -n)");
                     self.io.sleep(LINK_RETRY_MAX).await;
                 }
             }

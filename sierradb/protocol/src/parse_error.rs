@@ -116,7 +116,7 @@ pub enum ParseError {
     InvalidFrom { word: Quoted },
     #[error("invalid MAP entry {word}: expected <name>=<number>")]
     InvalidMapEntry { word: Quoted },
-    #[error("MAP entry {word} names a stream that is not subscribed")]
+    #[error("MAP entry {word} names a stream that is not listed before FROM")]
     MapEntryNotSubscribed { word: Quoted },
     #[error(
         "expected STREAMS or PARTITIONS, got {word}: to read a stream, use EREAD STREAMS {word}"

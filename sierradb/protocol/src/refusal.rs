@@ -132,7 +132,7 @@ pub enum Refusal {
     )]
     OtherDatabase { cursor: usize, count: u16 },
     #[error(
-        "this server has database {found}, not {expected}: it was restored, recovered or replaced, so stored versions and sequences may now mean other events"
+        "this server has database {found}, not {expected}: it was restored, recovered or replaced, so saved versions and sequences may now refer to other events"
     )]
     WrongDatabaseId { expected: Uuid, found: Uuid },
     #[error("the cursor belongs to another database: start over with cursor 0")]
@@ -163,7 +163,9 @@ pub enum Refusal {
     NoSuchSubscription,
     #[error("too many appends in flight for partition {partition}: nothing was written; retry")]
     TooManyAppends { partition: PartitionId },
-    #[error("a later append to partition {partition} came first: nothing was written; retry")]
+    #[error(
+        "a later append to partition {partition} overtook this one: nothing was written; retry"
+    )]
     Outrun { partition: PartitionId },
     // `sierradb backup`, from 0.5.0 on, compares this whole text. It must not change.
     #[error(

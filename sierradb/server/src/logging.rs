@@ -89,7 +89,7 @@ fn parse(filter: &str) -> Result<EnvFilter, ConfigError> {
         // The log itself would not show this. If stderr is closed too, there is nothing left to try.
         drop(writeln!(
             std::io::stderr(),
-            "WARN sierradb: the log filter '{filter}' hides every message of SierraDB; add a level, as in 'info,{filter}'"
+            "WARN sierradb: the log filter '{filter}' hides all SierraDB messages; add a level, as in 'info,{filter}'"
         ));
     }
     Ok(EnvFilter::new(filter))

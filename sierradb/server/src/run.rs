@@ -86,7 +86,7 @@ pub enum StartError {
     )]
     Member { dir: PathBuf, node: u32 },
     #[error(
-        "data directory {dir} has founded its own cluster and cannot join another; remove --join, or use an empty directory", dir = dir.display()
+        "data directory {dir} belongs to the first node of its own cluster and cannot join another; remove --join, or use an empty directory", dir = dir.display()
     )]
     Founder { dir: PathBuf },
     #[error("startup was interrupted")]

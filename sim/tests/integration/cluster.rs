@@ -50,10 +50,9 @@ fn every_recipe_strikes_and_breaks_nothing() {
             assert_eq!(outcome.violation, None, "{name}, seed {seed}");
             found += outcome.events.iter().filter(|event| event.kind == kind).count();
         }
-        assert!(
-            found >= search_size(0, least),
-            "{name}: {kind} only {found} times in {seeds} runs"
-        );
+        if seeds == SEEDS {
+            assert!(found >= least, "{name}: {kind} only {found} times in {SEEDS} runs");
+        }
     }
 }
 

@@ -216,7 +216,7 @@ impl Applicant<'_> {
             );
         } else if self.record.is_stand_in {
             tracing::warn!(
-                "INCARNATION_CHANGED: data directory {dir} is empty, but an existing cluster expects node {node} to have data. Check that the disk is mounted. This server waits for a member of that cluster and serves no clients. To create a new cluster instead, stop all nodes and empty their data directories"
+                "INCARNATION_CHANGED: data directory {dir} is empty, but an existing cluster expects node {node} to have data. Check that the disk is mounted. This server waits for a member of that cluster and serves no clients. Only to discard all data and create a new cluster, stop all nodes and empty their data directories"
             );
         } else if !heard.stand_ins.is_empty() {
             tracing::warn!(

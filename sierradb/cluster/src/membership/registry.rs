@@ -222,7 +222,9 @@ impl Shared {
                 let table = change.and_then(|(_, table)| Table::decode(index, &table));
                 table.into_iter().for_each(|table| self.offer(table));
             }
-            Err(error) => tracing::warn!(%error, "failed to read the node table; retrying"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to read the latest list of cluster nodes from the log of bucket 0; using the previous list and retrying. Check the disk if this persists")
+            }
         }
     }
 

@@ -111,13 +111,19 @@ pub(crate) enum Amendment {
 pub enum AmendError {
     #[error("node {node} does not exist; ECLUSTER NODES lists the nodes")]
     NoSuchNode { node: u32 },
-    #[error("without node {node}, {left} nodes would remain for {copies} replicas; add one first")]
+    #[error(
+        "without node {node}, {left} nodes would remain for {copies} replicas; add a node first"
+    )]
     TooFew { node: u32, left: usize, copies: usize },
-    #[error("no node ids are left in this cluster; ids are never reused")]
+    #[error(
+        "no node ids are left in this cluster, because ids are never reused; to add nodes, restore a backup into a new cluster"
+    )]
     NoNumber,
     #[error("too many nodes: the node table needs {len} bytes, but the limit is {most}")]
     TooLarge { len: u64, most: u64 },
-    #[error("node {node} runs a version that cannot change members; upgrade it first")]
+    #[error(
+        "node {node} runs a version that does not support membership changes; upgrade it first"
+    )]
     Outdated { node: u32 },
     #[error("nothing to replace: node {node} is up with a valid data directory")]
     IsUp { node: u32 },

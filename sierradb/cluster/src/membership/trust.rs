@@ -357,7 +357,9 @@ fn tell_refusal(index: u32, reason: &str, greeting: &Greeting) {
         KEY_CHANGED => tracing::error!(
             "KEY_CHANGED: refused node {index}: its key differs from the recorded one. If its node.key is lost, empty its data directory, restart it and run `sierradb cluster replace {index}`"
         ),
-        "NO_MEMBER" => tracing::warn!("refused node {index}: not a member of this cluster"),
+        "NO_MEMBER" => tracing::warn!(
+            "refused node {index}, which is not a member of this cluster; if it was removed, stop its process"
+        ),
         _ if greeting.newcomer().is_some() => tracing::error!(
             "{reason}: refused node {index}: its data directory was emptied or replaced. Check that its disk is mounted. If the data is permanently lost, run `sierradb cluster replace {index}`"
         ),

@@ -308,7 +308,7 @@ impl Shared {
             match moved {
                 Ok(folder) => tracing::error!(
                     "DIVERGED: a majority has a different history of bucket {bucket}. This node has moved its own copy to {} \
-                     and is copying the bucket again. That folder may hold acknowledged events that exist nowhere else; \
+                     and is copying the bucket again. That directory may hold acknowledged events that exist nowhere else; \
                      inspect its segment files with `sierradb dump`",
                     folder.display()
                 ),

@@ -111,7 +111,7 @@ impl Shared {
         let (io, dir) = (self.io.clone(), history.dir.clone());
         let body = async move {
             if let Err(error) = fork.store(&io, &dir).await {
-                tracing::warn!(%error, "failed to save the file `history`; it will be fetched again at the next startup");
+                tracing::warn!(%error, "failed to save the file `history`, which records the last restore or recovery; events are not affected, and it is fetched again at the next startup. Check the disk");
             }
         };
         self.io.spawner().dedicated(TaskName { role: "history", key: 1 }, Box::pin(body));

@@ -125,7 +125,7 @@ impl Input {
                 }
                 Standing::Sound if node_of(start.replica) != own && !self.record.is_recovering => {
                     warnings.push(format!(
-                        "the folder of bucket {bucket} in {dir} comes from another node"
+                        "the directory of bucket {bucket} in {dir} comes from another node"
                     ));
                 }
                 Standing::Sound => {}

@@ -55,7 +55,11 @@ impl Shared {
             let Ok(entries) = made.collect::<Result<Vec<_>, _>>() else { continue };
             let is_next = entries.iter().zip(from..).all(|(entry, index)| entry.index == index);
             if !is_next {
-                tracing::warn!(bucket = bucket_id, from, "got wrong entries for repair; retrying");
+                tracing::warn!(
+                    bucket = bucket_id,
+                    from,
+                    "another node sent entries that do not match this log; retrying the repair"
+                );
                 self.io.sleep(REFILL_AGAIN).await;
                 continue;
             }
@@ -122,7 +126,7 @@ impl Shared {
                 Ok(entries) => entries,
                 Err(error) => {
                     if handle.set_unreadable(&error.to_string()) {
-                        tracing::warn!(bucket = handle.log.bucket_id(), %error, "failed to read entries for another replica, which cannot catch up from this node until they are readable; see `sierradb cluster status`");
+                        tracing::warn!(bucket = handle.log.bucket_id(), %error, "failed to read entries for another replica, which cannot catch up from this node until they are repaired from a third node. Check the disk and `sierradb cluster status`");
                     }
                     handle.put(|inbox| inbox.is_unreadable = true);
                     return None;

@@ -242,7 +242,10 @@ impl Driver {
         self.fitness.stuck_ticks = if is_stuck { self.fitness.stuck_ticks + 1 } else { 0 };
         if self.fitness.stuck_ticks == UNFIT_TICKS {
             let bucket = self.handle.log.bucket_id();
-            tracing::warn!(bucket, "disk is slow or full: no write has completed for 1 s");
+            tracing::warn!(
+                bucket,
+                "disk is slow or full: no write has completed for 1 s, so appends may time out; check the disk"
+            );
         }
         self.status.is_behind = self.fitness.stuck_ticks >= UNFIT_TICKS
             || self.reads.longest_ticks() >= UNFIT_TICKS
@@ -386,7 +389,7 @@ impl Driver {
                 tracing::error!(
                     bucket,
                     node = index_of(node_of(node)),
-                    "this node is missing entries that it has acknowledged: its data directory is an older copy, or its disk has lost writes. It fetches them from the other nodes automatically"
+                    "this node is missing entries that it has acknowledged: its data directory is an older copy, or its disk has lost writes. It is fetching them again. Keep the other nodes running until `sierradb cluster wait` succeeds, or acknowledged events can be lost"
                 );
             }
             Effect::Commit(index) => {
@@ -446,7 +449,7 @@ impl Driver {
                 io.spawner().apart(Box::pin(read)).await;
                 told.await.unwrap_or(Ok(Vec::new())).unwrap_or_else(|error| {
                     if handle.set_unreadable(&error.to_string()) {
-                        tracing::warn!(bucket = handle.log.bucket_id(), %error, "failed to read entries for another replica, which cannot catch up from this node until they are readable; see `sierradb cluster status`");
+                        tracing::warn!(bucket = handle.log.bucket_id(), %error, "failed to read entries for another replica, which cannot catch up from this node until they are repaired from a third node. Check the disk and `sierradb cluster status`");
                     }
                     Vec::new()
                 })

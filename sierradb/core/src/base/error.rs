@@ -19,7 +19,7 @@ pub enum InvalidTransaction {
     Empty,
     #[error("{count} events exceed the limit of 65535 per transaction")]
     TooManyEvents { count: usize },
-    #[error("the event name is not valid")]
+    #[error("the event name is not valid: it must be 1 to 255 bytes of UTF-8")]
     EventName {
         #[source]
         source: EventNameError,
@@ -91,7 +91,7 @@ pub enum AppendError {
     DiskFull { free_bytes: u64, needed_bytes: u64 },
     /// A segment file would exceed the process's file size limit.
     #[error(
-        "files may not grow further: raise the limit of file sizes (ulimit -f) and restart; appends are refused"
+        "file size limit reached: appends are refused; raise the limit (ulimit -f) and restart"
     )]
     FileLimit,
     /// A disk error or corruption has stopped appends to the bucket. Fix the cause, then reopen the database.

@@ -185,7 +185,11 @@ impl Bucket {
 
     /// There is no room for what was planned and not written, or it must not be written any more.
     pub(crate) fn refuse_unwritten(&self, start: PlanStart, health: Health) {
-        tracing::warn!(bucket = self.id, ?health, "refusing new and unwritten appends");
+        tracing::warn!(
+            bucket = self.id,
+            ?health,
+            "the bucket is refusing appends, including queued ones that were not yet written; check the disk and the preceding log lines"
+        );
         self.with_admission(|admission, _, answers| {
             admission.refuse_unwritten(start, health, answers);
             Wakes::default()

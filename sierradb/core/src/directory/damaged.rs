@@ -38,7 +38,7 @@ pub(crate) async fn keep_copy(
     }
     if let Err(error) = store(io, dir, &format!("{segment:010}-{offset}.bin"), bytes).await {
         io.mark(site!("recovery.copy_left_out"));
-        tracing::warn!(segment, offset, %error, "failed to save a copy of discarded log bytes in damaged/; continuing without it");
+        tracing::warn!(segment, offset, %error, "failed to save a diagnostic copy of discarded log bytes in damaged/; continuing without it. Check the disk");
     }
     Ok(())
 }

@@ -191,7 +191,7 @@ impl SegmentSet {
                 segment,
                 offset,
                 cause,
-                "the log has known corruption (first location shown); a cluster repairs it from another replica. On a single \
+                "the log has known corruption (first range shown); a cluster repairs it from another replica. On a single \
                  node, restore a backup, or stop the server and run `sierradb repair`"
             );
         }

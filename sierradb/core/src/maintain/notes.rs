@@ -43,7 +43,9 @@ impl Notes {
         }
         match ends.store(&self.io, &self.dir).await {
             Ok(()) => *noted = ends,
-            Err(error) => tracing::warn!(%error, "failed to save log end positions; will retry"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to save the file `ends`, which lets startup detect missing segments; retrying. No events are affected; check the disk if this persists")
+            }
         }
     }
 
@@ -66,7 +68,7 @@ impl Notes {
         let damages = &bucket.segment_set.damages;
         let Some(places) = damages.take_changed() else { return };
         if let Err(error) = damage_notes::store(&self.io, dir, &places).await {
-            tracing::warn!(bucket = bucket.id, %error, "failed to save the list of corrupt locations; will retry");
+            tracing::warn!(bucket = bucket.id, %error, "failed to save the list of corrupt ranges; retrying. After a restart, the server may not report them until it reads them again");
             damages.not_kept();
         }
     }
@@ -91,7 +93,12 @@ pub(super) async fn look_again(bucket: &Bucket) {
     let Some((segment, offset)) = damages.next_to_read() else { return };
     if is_sound(&bucket.segment_set, (segment, offset)).await {
         bucket.io.mark(site!("damage.sound_again"));
-        tracing::info!(bucket = bucket.id, segment, offset, "a corrupt location is intact again");
+        tracing::info!(
+            bucket = bucket.id,
+            segment,
+            offset,
+            "a previously corrupt range is readable again"
+        );
         damages.forget((segment, offset));
     }
 }

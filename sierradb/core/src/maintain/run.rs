@@ -138,7 +138,7 @@ impl Maintenance {
                 let outcome = match mend(bucket, dir, &self.cache, segment).await {
                     Ok(()) => Outcome::Rebuilt,
                     Err(error) if error.may_pass() => {
-                        tracing::warn!(bucket = bucket.id, segment, %error, "failed to rebuild a corrupt index; reads that need it may fail until a retry succeeds. Check the disk");
+                        tracing::warn!(bucket = bucket.id, segment, %error, "failed to rebuild a corrupt index; retrying. Reads that need it may fail meanwhile. Check the disk");
                         note(bucket, segment, &error);
                         self.io.sleep(INDEX_REBUILD_PAUSE).await;
                         if error.is_shortage() { Outcome::Shortage } else { Outcome::Failed }

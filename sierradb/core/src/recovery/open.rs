@@ -124,7 +124,7 @@ pub(crate) async fn recover(
     for _ in 1..START_READ_ATTEMPTS {
         match recover_once(io, bucket_id, settings, Unreadable::Fails).await {
             Err(OpenError::Disk(error)) if error.is_unreadable() => {
-                tracing::warn!(bucket = bucket_id, %error, "failed to read the log during recovery; retrying");
+                tracing::warn!(bucket = bucket_id, %error, "failed to read the log during recovery; retrying, which delays startup. Check the disk");
                 io.sleep(START_READ_PAUSE).await;
             }
             outcome => return outcome,

@@ -28,11 +28,15 @@ pub struct ReplicaEntry {
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum EntryError {
-    #[error("the log entry is corrupt: {cause}")]
+    #[error("rejected a corrupt log entry from another node and stored nothing: {cause}")]
     Damaged { cause: String },
-    #[error("the log entry is of a kind that cannot be replicated")]
+    #[error(
+        "rejected a log entry from another node and stored nothing: its kind is never replicated"
+    )]
     Kind,
-    #[error("log entry {index} of term {term} was sent for another position (index {expected})")]
+    #[error(
+        "rejected a log entry from another node and stored nothing: it says index {index} and term {term}, which does not match its position {expected} in the message"
+    )]
     Place { expected: u64, index: u64, term: u64 },
 }
 

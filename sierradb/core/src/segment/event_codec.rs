@@ -420,7 +420,7 @@ pub(crate) enum EventError {
     #[error("event {position} needs {needed} more bytes, {available} available")]
     Short { position: u16, needed: usize, available: usize },
     /// Stream ids have at least one byte.
-    #[error("event {position} has an empty stream id")]
+    #[error("stored event {position} of the frame is corrupt: its stream id is empty")]
     StreamId { position: u16 },
     /// Bytes behind the last event.
     #[error("{trailing} unexpected bytes after the last event")]

@@ -91,7 +91,7 @@ fn gist(report: &VerifyReport) -> Vec<String> {
         let text = finding.to_string();
         let words = text
             .split_whitespace()
-            .filter(|word| !word.trim_matches(',').chars().all(|c| c.is_ascii_hexdigit()));
+            .filter(|word| !word.trim_matches([',', ')']).chars().all(|c| c.is_ascii_hexdigit()));
         words.collect::<Vec<_>>().join(" ")
     });
     let buckets = report.buckets.iter().map(|bucket| format!("{bucket:?}"));

@@ -166,7 +166,7 @@ fn the_texts_of_trouble_are_those_of_the_contract() {
         ),
         (
             Refusal::Outrun { partition },
-            "TRYAGAIN a later append to partition 3 came first: nothing was written; retry",
+            "TRYAGAIN a later append to partition 3 overtook this one: nothing was written; retry",
         ),
         (
             Refusal::TooManyQueued,

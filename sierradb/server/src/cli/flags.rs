@@ -95,7 +95,7 @@ pub struct ServeFlags {
     /// Log level or filter, such as debug or sierradb=debug,warn [default: info]
     #[arg(short, long, value_name = "FILTER")]
     pub log: Option<String>,
-    /// Number of nodes that the cluster starts with [default: the number of nodes entries in the configuration file, else 1]
+    /// Number of nodes that the cluster starts with [default: the number of nodes listed in the configuration file, else 1]
     #[arg(short, long, value_name = "N")]
     pub node_count: Option<u64>,
     /// Index of this node, starting at 0; required if the node count is above 1

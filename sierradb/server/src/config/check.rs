@@ -371,7 +371,7 @@ fn check_secrets(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), 
         && settings.is_chosen("auth.password")
     {
         warnings.push(
-            "cluster.join_user logs in with auth.password, which is also the password of the user default, who has all permissions on this node; set cluster.join_password instead"
+            "cluster.join_user logs in with auth.password, which is also the password of the default user, who has all permissions on this node; set cluster.join_password instead"
                 .to_owned(),
         );
     }

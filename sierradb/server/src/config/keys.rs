@@ -139,7 +139,7 @@ pub const KEYS: &[Key] = &[
          `/dns4/node-1/tcp/9191`. In the environment, separate them with commas",
     ),
     key("debug.op_log_bytes", number(0, 268_435_456), Some("0")).help(
-        "Disk space in bytes for a journal of recent requests, without payloads, for debug \
+        "Disk space in bytes for the request log, which records recent requests, without payloads, for debug \
          bundles. 0 disables it; any other value must be at least 1048576",
     ),
     key("dir", Kind::Text, None).help(

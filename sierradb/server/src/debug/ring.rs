@@ -95,7 +95,7 @@ impl Ring {
         self.lines.is_due.notify_one();
         if io.timeout(DEBUG_CLOSE_TIMEOUT, self.writer.finished()).await.is_none() {
             tracing::warn!(
-                "timed out flushing the debug journal; debug bundles may lack its last lines, but events are not affected"
+                "timed out writing the files in debug/; debug bundles may lack their last lines, but events are not affected"
             );
         }
     }
@@ -118,7 +118,7 @@ async fn write(io: Io, mut halves: Halves, lines: Arc<Lines>) {
             text.extend_from_slice(format!("{{\"dropped\":{dropped}}}\n").as_bytes());
         }
         if let Err(error) = halves.append(text.into()).await {
-            tracing::warn!(%error, "failed to write the debug journal; it stays off until the next restart, but events are not affected");
+            tracing::warn!(%error, "failed to write the files in debug/; debug bundles will lack recent activity until the next restart, but events are not affected");
             lines.pending().is_closed = true;
             return;
         }

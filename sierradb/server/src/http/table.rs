@@ -108,7 +108,7 @@ pub const METRICS: &[Metric] = &[
     gauge("sierradb_connections_limit", "Maximum number of client connections.", |it| {
         one(it.server.config.network.max_clients)
     }),
-    counter("sierradb_connections_refused_total", "Connections refused at the limit.", |it| {
+    counter("sierradb_connections_refused_total", "Connections refused because network.max_clients was reached.", |it| {
         one(it.server.counts.rejected())
     }),
     counter("sierradb_logins_refused_total", "Failed logins.", |it| {
@@ -191,7 +191,7 @@ pub const METRICS: &[Metric] = &[
         "Times that a subscription waited for its client to read. Waits for EACK are not counted.",
         |it| one(it.server.metrics.throttled.get()),
     ),
-    gauge("sierradb_subscription_lag_events", "Events not yet queued for the client.", |it| {
+    gauge("sierradb_subscription_lag_events", "Committed events that a subscription has not yet queued for its client.", |it| {
         it.lags.iter().map(|lag| labelled(lag.subscription, lag.unsent_events)).collect()
     })
     .by(&["subscription"]),
@@ -203,7 +203,7 @@ pub const METRICS: &[Metric] = &[
     .by(&["subscription"]),
     gauge(
         "sierradb_consumer_lag_events",
-        "Events after a subscription's last EACK. If it has no window and has never sent EACK, events that its socket has not taken.",
+        "Events that a subscriber has not acknowledged with EACK. If it uses neither a window nor EACK, events not yet written to its socket.",
         |it| it.lags.iter().map(|lag| of_consumer(lag, lag.unconfirmed_events)).collect(),
     )
     .by(CONSUMER),
@@ -213,7 +213,7 @@ pub const METRICS: &[Metric] = &[
         |it| it.lags.iter().map(|lag| of_consumer(lag, lag.unconfirmed_age)).collect(),
     )
     .by(CONSUMER),
-    gauge("sierradb_node_up", "1 if that node is reachable and not refused, otherwise 0.", |it| {
+    gauge("sierradb_node_up", "1 if the node in the label is reachable and not refused, otherwise 0.", |it| {
         it.nodes.iter().map(|node| labelled(index(node.node), u64::from(node.is_up))).collect()
     })
     .by(&["node"]),

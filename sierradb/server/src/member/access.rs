@@ -124,7 +124,7 @@ async fn close(
 ) -> Result<(), StartError> {
     let refused = |cause: String| StartError::Config {
         text: format!(
-            "node {peer} restricts clients without a login, but this new node would not: {cause}"
+            "node {peer} refuses or limits clients that have not logged in, but this new node would not: {cause}"
         ),
     };
     // Other nodes may share that file.
@@ -146,7 +146,7 @@ async fn close(
     };
     stored.map_err(|error| refused(error.to_string()))?;
     tracing::warn!(
-        "node {peer} restricts clients without a login, so this new node does too. {copied}. If clients log in with auth.password, set that here and restart this node"
+        "node {peer} refuses or limits clients that have not logged in, so this new node does too. {copied}. If clients log in with auth.password, set that here and restart this node"
     );
     Ok(())
 }

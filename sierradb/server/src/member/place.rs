@@ -206,7 +206,7 @@ impl<'a> Seeker<'a> {
             match self.io.timeout(self.port.call_wait(), links.call(is_wanted)).await {
                 Some(Call::ForMember { node, .. }) => return Ok(node.and_then(index_of)),
                 Some(Call::Unidentified) => {
-                    let cause = "a member is down and the other nodes expect it at this address, so this may be its empty disk. The contacted node runs an older version and cannot tell which member it is; add --node-index with the node that `sierradb cluster status` shows as down";
+                    let cause = "a node is down and the cluster expects it at this address, so this server may be that node with an empty data directory. The contacted node runs an older version and cannot identify it; pass --node-index with the index of the node that `sierradb cluster status` shows as down";
                     return Err(NotJoined { cause: cause.to_owned(), may_pass: false });
                 }
                 None => {}

@@ -34,7 +34,7 @@ pub(crate) fn apply_change(
         }
         let is_open = |users: &Table| users.get(DEFAULT_USER).is_some_and(|user| user.is_open());
         if is_open(after) && !is_open(before) {
-            tracing::warn!(target: "sierradb", by, "the user default no longer needs a password: clients can connect without a login");
+            tracing::warn!(target: "sierradb", by, "the default user no longer needs a password, so clients can connect without a login; if that is not intended, set one with ACL SETUSER default resetpass >PASSWORD");
         }
         let is_gone = |name: &String| before.contains_key(name) && !after.contains_key(name);
         let has_lost = |name: &&String| {

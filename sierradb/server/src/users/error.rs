@@ -13,7 +13,7 @@ use crate::limits::{MAX_USERS, MAX_USERS_FILE_BYTES};
 pub enum UsersError {
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("{origin}, line {line}: {cause}")]
+    #[error("invalid user definition in {origin}, line {line}: {cause}")]
     Line { origin: String, line: usize, cause: String },
     #[error("{path} is not UTF-8; save it as UTF-8, not as UTF-16 or Latin-1", path = path.display())]
     NotText { path: PathBuf },
@@ -24,7 +24,7 @@ pub enum UsersError {
     #[error("{cause}")]
     Refused { cause: String },
     #[error(
-        "this server used to restrict clients without a login, but neither {path} nor auth.users defines the user default any more, so anyone would get full access. Restore the users, or set auth.password. To open the server on purpose, add this line to that file: user default on nopass ~* +@all", path = path.display()
+        "this server used to restrict clients without a login, but neither {path} nor auth.users defines the default user any more, so anyone would get full access. Restore the users, or set auth.password. To open the server on purpose, add this line to that file: user default on nopass ~* +@all", path = path.display()
     )]
     Vanished { path: PathBuf },
     #[error("{path} is missing: restore it, or send ACL SAVE to write the users of this server into it", path = path.display())]

@@ -9,7 +9,7 @@ use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 
 const NAME: &str = "users.required";
 
-const TEXT: &str = "The users of this server require a login. While this file exists, the server does not start open if they are lost.\n";
+const TEXT: &str = "This server requires a login. While this file exists, the server refuses to start if losing its users would give everyone access.\n";
 
 pub(super) async fn exists(io: &Io, dir: &Path) -> Result<bool, DiskError> {
     match io.disk().open(&dir.join(NAME), OpenOptions::READ).await {

@@ -97,7 +97,7 @@ impl Sources {
                 return Err(UsersError::Vanished { path: self.path.clone() });
             }
             let path = self.path.display();
-            tracing::warn!(target: "sierradb", "neither {path} nor auth.users defines the user default any more: it logs in with auth.password and has all permissions");
+            tracing::warn!(target: "sierradb", "neither {path} nor auth.users defines the default user any more: it logs in with auth.password and has all permissions");
         }
         Ok(stored)
     }
@@ -117,7 +117,7 @@ impl Sources {
     /// Records in the data directory whether the users require a login. A failure is logged: they are in force anyway.
     pub(super) async fn mark(&self, stored: &Document) {
         if let Err(error) = marker::set(&self.io, &self.dir, self.is_restricted(stored)).await {
-            tracing::warn!(target: "sierradb", "failed to record whether the users require a login: {error}");
+            tracing::warn!(target: "sierradb", "failed to update the file users.required: {error}. The current users are in effect, but if the users file is lost, the server may start without requiring a login. Check the disk, then restart");
         }
     }
 
@@ -230,7 +230,7 @@ impl Sources {
         if has_fixed_password
             && (rules.iter().any(names_password) || has(b"nopass") || has(b"resetpass"))
         {
-            let cause = "the password of default is set by auth.password; change it there";
+            let cause = "the password of the default user is set by auth.password; change it there";
             return Err(UsersError::refused(cause));
         }
         let mut user = match stored.get(&new.name) {
@@ -241,7 +241,7 @@ impl Sources {
         user.apply_request(&self.io, rules).map_err(UsersError::refused)?;
         if has_fixed_password && has(b"reset") && user.is_enabled() {
             return Err(UsersError::refused(
-                "reset cannot remove the password of default, which is auth.password: use resetkeys and nocommands instead",
+                "reset cannot remove the password of the default user, which is auth.password: use resetkeys and nocommands instead",
             ));
         }
         Ok(user)
@@ -253,7 +253,7 @@ impl Sources {
             self.require_stored(name)?;
             if name == DEFAULT_USER {
                 let cause =
-                    "the user default cannot be removed; disable it with ACL SETUSER default off";
+                    "the default user cannot be removed; disable it with ACL SETUSER default off";
                 return Err(UsersError::refused(cause));
             }
             removed += usize::from(stored.remove(name));
@@ -282,7 +282,7 @@ impl Sources {
         }
         if self.fixed.contains_key(DEFAULT_USER) {
             return Err(UsersError::refused(
-                "auth.users lets the user default log in without a password; give it a password there, or set it to off",
+                "auth.users lets the default user log in without a password; give it a password there, or set it to off",
             ));
         }
         let rules = [Bytes::from_static(b"resetpass")];

@@ -89,7 +89,7 @@ impl Replay<'_> {
                 return Ok(None);
             }
             Err(error) => {
-                tracing::error!(bucket = self.bucket_id, segment = candidate.number, %error, "failed to rebuild the index; replaying the segment to locate the corruption");
+                tracing::error!(bucket = self.bucket_id, segment = candidate.number, %error, "failed to rebuild an index from its segment, which is probably corrupt; replaying the segment to locate the corruption. The next log lines give the result");
                 return Ok(None); // reading it frame by frame will tell where it is damaged
             }
         }
@@ -144,7 +144,12 @@ impl Replay<'_> {
         let (bucket, segment) = (self.bucket_id, candidate.number);
         if let Err(error) = &opened {
             let error = error as &dyn Error;
-            tracing::warn!(bucket, segment, error, "failed to open the index; using the segment");
+            tracing::warn!(
+                bucket,
+                segment,
+                error,
+                "failed to open an index file; rebuilding it from the segment. No action is needed"
+            );
         }
         opened.ok()
     }

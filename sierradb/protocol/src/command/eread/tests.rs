@@ -58,7 +58,7 @@ fn faults_are_named() {
         ),
         (
             "EREAD STREAMS a FROM MAP b=1",
-            "INVALIDARG MAP entry 'b=1' names a stream that is not subscribed",
+            "INVALIDARG MAP entry 'b=1' names a stream that is not listed before FROM",
         ),
         (
             "EREAD PARTITIONS x",

@@ -136,7 +136,7 @@ fn refusals_are_those_of_the_contract() {
         ("ESUB s FROM MAP s=x", "invalid MAP entry 's=x': expected <name>=<number>"),
         ("ESUB s FROM MAP =1", "invalid MAP entry '=1': expected <name>=<number>"),
         ("EPSUB 1 FROM MAP x=1", "invalid MAP entry 'x=1': expected <name>=<number>"),
-        ("ESUB s FROM MAP t=01", "MAP entry 't=01' names a stream that is not subscribed"),
+        ("ESUB s FROM MAP t=01", "MAP entry 't=01' names a stream that is not listed before FROM"),
         ("ESUB s FROM MAP s=1 DEFAULT x", "invalid DEFAULT 'x': expected a number"),
         ("ESUB s WINDOW 0", "invalid window '0': expected a number between 1 and 4294967295"),
         (

@@ -77,7 +77,7 @@ fn a_secret_is_set_one_node_at_a_time_and_an_open_node_is_reported() {
         let reply = units[0].ask(&[], &format!("ACL SETUSER {rules}"));
         assert_eq!(reply, Some(Reply::Text("OK".into())));
     }
-    units[1].logs("serves clients without a login, but node 0 needs one");
+    units[1].logs("serves clients without a login, but node 0 requires one");
     let status = format!("{:?}", units[1].tool(&[], "status"));
     assert!(status.contains("the users of node 0 differ from those of node 1"), "{status}");
     assert!(status.contains("a login on node 0, but not on nodes 1 and 2"), "{status}");

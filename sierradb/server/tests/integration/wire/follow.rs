@@ -173,7 +173,7 @@ fn maps_and_defaults_say_where_each_source_begins() {
     assert!(client.is_silent(QUIET));
     assert_eq!(
         client.refused("ESUB a FROM MAP b=1"),
-        "INVALIDARG MAP entry 'b=1' names a stream that is not subscribed"
+        "INVALIDARG MAP entry 'b=1' names a stream that is not listed before FROM"
     );
     assert_eq!(
         client.refused("EPSUB 40 FROM 0"),
