@@ -41,7 +41,7 @@ pub(super) struct DeterminismArgs {
     #[arg(default_value = "0..100", value_parser = parse_seeds)]
     seeds: (u64, u64),
     /// Lane to run: 1 disk, 2 replica, 3 cluster, 4 members, 5 backup, 6 permissions.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=6))]
     lane: u8,
     /// Print a hash of all traces, for comparison with another process.
     #[arg(long)]

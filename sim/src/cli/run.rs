@@ -139,7 +139,7 @@ fn report(campaign: &Campaign, summary: &Summary, took: Duration) {
     let counts: Vec<String> =
         summary.counts.iter().map(|(name, count)| format!("{count} {name}")).collect();
     say(&format!(
-        "run      lane {}  seeds {:#x}..{:#x} ×{times}  {} ok  {failed} failed  {took:.1?}  {} seeds per CPU hour",
+        "run      lane {}  seeds {:#x}..{:#x} ×{times}  {} ok  {failed} failed  {took:.1?}  {} runs per CPU hour",
         campaign.lane.number(),
         campaign.first_seed,
         campaign.first_seed + summary.seeds,

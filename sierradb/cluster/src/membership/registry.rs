@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use sierradb::ReadError;
+use sierradb::replica::ReplicaEntry;
 use sierradb_io::{Mono, NodeId, mutant, site};
 use uuid::Uuid;
 
@@ -209,31 +211,32 @@ impl Shared {
         }
     }
 
-    /// Takes a later table out of the log here, if that has one.
-    async fn read_table(&self) {
-        let Some(handle) = self.replicas.handle(TABLE_BUCKET) else { return };
+    /// Adopts a newer table from the local log, if it has one. Returns the error if that entry cannot be read.
+    async fn read_table(&self) -> Option<ReadError> {
+        let handle = self.replicas.handle(TABLE_BUCKET)?;
         let index = handle.members().table_index;
         if index <= self.layout().table.version || index > handle.status().applied {
-            return;
+            return None;
         }
-        match handle.log.fetch(index, index + 1, 1).await {
-            Ok(entries) => {
-                let change = entries.first().and_then(|entry| entry.members());
-                let table = change.and_then(|(_, table)| Table::decode(index, &table));
-                table.into_iter().for_each(|table| self.offer(table));
-            }
-            Err(error) => {
-                tracing::warn!(%error, "failed to read the latest list of cluster nodes from the log of bucket 0; using the previous list and retrying. Check the disk if this persists")
-            }
-        }
+        let adopt = |entries: Vec<ReplicaEntry>| {
+            let change = entries.first().and_then(|entry| entry.members());
+            let table = change.and_then(|(_, table)| Table::decode(index, &table));
+            table.into_iter().for_each(|table| self.offer(table));
+        };
+        handle.log.fetch(index, index + 1, 1).await.map(adopt).err()
     }
 
     /// Keeps the table here as late as the log, and decides on nodes while bucket 0 is led here. Never ends.
     pub(crate) async fn keep_table(self: Arc<Self>) {
         let (begun, mut seen) = (self.io.clock().now(), BTreeMap::<NodeId, Mono>::new());
+        let mut has_warned = false;
         loop {
             self.io.sleep(RECONCILE_LOOK).await;
-            self.read_table().await;
+            let failure = self.read_table().await;
+            if let (Some(error), false) = (&failure, has_warned) {
+                tracing::warn!(%error, "failed to read the latest list of cluster nodes from the log of bucket 0; using the previous list and retrying. Check the disk");
+            }
+            has_warned = failure.is_some();
             let (now, layout) = (self.io.clock().now(), self.layout());
             let last_seen = |(node, is_up): (NodeId, bool)| {
                 let unseen = if layout.table.version == 0 { begun } else { now };
