@@ -5,9 +5,6 @@ use std::time::Duration;
 /// Arguments of one request; more are a protocol error.
 pub const REQUEST_MAX_ARGS: usize = 1_048_576;
 
-/// Bytes of one request unless configured otherwise; more are a protocol error.
-pub const REQUEST_MAX_BYTES: usize = 64 << 20;
-
 /// Bytes of a line (count, length, inline request, simple argument) with its end; longer is a protocol error.
 pub const LINE_MAX_BYTES: usize = 64 << 10;
 

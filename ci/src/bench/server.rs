@@ -23,7 +23,7 @@ const REST: Duration = Duration::from_secs(3);
 const REST_MAX: Duration = Duration::from_secs(60);
 /// A server that runs for less than one part in so many of the time is quiet.
 const QUIET_PARTS: u32 = 20;
-/// Of /proc/<pid>/stat behind the name: user and system time follow each other there.
+/// Position of the user time in `/proc/<pid>/stat`, counted after the name. The system time follows it.
 const USER_TICKS_FIELD: usize = 11;
 /// The unit of these times, the same on all architectures of Linux.
 const MILLIS_PER_TICK: u64 = 10;

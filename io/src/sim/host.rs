@@ -23,7 +23,7 @@ use super::probe::{HostProbe, SimProbe};
 use super::state::DiskState;
 use super::task::{Gate, SimSpawner, TaskTable};
 use super::untrue::UntrueDisk;
-use crate::{Io, Net, Prng, TaskName};
+use crate::{Io, Prng, TaskName};
 
 /// What all boots of a host share. At most one of the locks is held at a time.
 pub(crate) struct HostShared {
@@ -347,11 +347,6 @@ impl SimHost {
     /// Sockets of this machine, for clients that outlive its boots.
     pub fn net(&self) -> MemNet {
         MemNet::new(Arc::clone(&self.shared.sockets))
-    }
-
-    /// The same as a trait object.
-    pub fn shared_net(&self) -> Arc<dyn Net> {
-        Arc::new(self.net())
     }
 }
 

@@ -1,7 +1,7 @@
 //! The simulated implementation of `Io`: one host's disk, clock, randomness and tasks, all derived from a 64-bit seed.
 //!
 //! A [`SimHost`] is a machine that can lose power, be killed and boot again, and only its disk persists. Each
-//! [`SimHost::boot`] returns an [`Io`](crate::Io) for that boot. [`run`] drives a test on a single-threaded runtime with
+//! [`SimHost::boot`] returns an [`Io`](crate::Io) for that boot. [`run()`] drives a test on a single-threaded runtime with
 //! paused time.
 //!
 //! # Contents

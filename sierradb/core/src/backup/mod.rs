@@ -7,7 +7,7 @@
 //! Each run also checks the length of every file and re-reads a share of the old data. It fetches a corrupt segment from the
 //! origin again, or fails. [`inspect`] reads everything and tells which snapshots can be restored.
 //!
-//! [`restore`] copies a mirror up to one of its snapshots into an empty directory. The result is another database: it has
+//! [`restore()`] copies a mirror up to one of its snapshots into an empty directory. The result is another database: it has
 //! neither the votes nor the id of the old one, and a [`Fork`] records where it left the old history.
 //!
 //! # Invariants

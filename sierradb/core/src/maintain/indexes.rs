@@ -1,5 +1,5 @@
 //! The task that keeps look-ups cheap while logs grow: it [merges](super::merge) index files and keeps
-//! [filters](super::filters) in memory. No append, read or seal waits for it, and none of its errors reaches them.
+//! [filters] in memory. No append, read or seal waits for it, and none of its errors reaches them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

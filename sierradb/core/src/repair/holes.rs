@@ -25,7 +25,7 @@ use crate::segment::window::Window;
 pub struct Holes {
     /// The bucket.
     pub bucket_id: u16,
-    /// In log order, at most [`MAX_LOST_FRAMES_LISTED`](crate::base::limits::MAX_LOST_FRAMES_LISTED).
+    /// In log order, at most [`MAX_LOST_FRAMES_LISTED`].
     pub holes: Vec<Hole>,
     /// All of them, listed or not.
     pub hole_count: u64,

@@ -161,7 +161,7 @@ pub(crate) fn open_body(frame: &[u8], body_len: u32) -> &[u8] {
     body.expect("an open frame has a header, a body and a pad")
 }
 
-/// Closes an [open](open) frame with a body of this length: reads the body for its checksum, masks it where needed, and
+/// Closes an [open] frame with a body of this length: reads the body for its checksum, masks it where needed, and
 /// fills in the header.
 ///
 /// # Panics

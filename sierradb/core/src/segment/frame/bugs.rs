@@ -57,7 +57,7 @@ impl Bugs {
     /// masked.
     ///
     /// # Errors
-    /// As [`decode`].
+    /// As [`decode`](super::decode).
     pub(crate) fn body<'a>(
         self,
         header: &FrameHeader,

@@ -5,7 +5,7 @@
 //! | `config.toml` | the settings without secrets: those of the running server, or else from the configuration |
 //! | `info.txt` | all sections of `INFO`, if the server is running |
 //! | `verify.json` | the output of `sierradb verify --json`, if the server is stopped |
-//! | `events.jsonl`, `ops.jsonl` | the [debug rings](crate::debug) |
+//! | `events.jsonl`, `ops.jsonl` | the debug rings |
 //! | `log.txt` | the end of the file given with `--log-file` |
 //! | `data/…` | parts of the data directory, see [`sierradb::export`] |
 //! | `bundle.json` | always last: the other members with their hashes, and a list of what could not be read |
