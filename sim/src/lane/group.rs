@@ -480,7 +480,7 @@ impl Client<'_> {
                     None => logs.require_quorum(bookmarks, place, id),
                 };
                 if checked.is_err() && book.is_mending(&self.seat.machines) {
-                    book.count("mending");
+                    book.count("met a repair");
                     return Ok(());
                 }
                 checked
