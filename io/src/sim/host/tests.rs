@@ -3,6 +3,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::{Bytes, BytesMut};
 
 use super::*;
+use crate::Net;
 use crate::sim::TaskCount;
 use crate::sim::{Survival, TraceLevel, Yields, run, run_with};
 use crate::{File, OpenOptions};
