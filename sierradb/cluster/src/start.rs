@@ -81,7 +81,7 @@ pub struct Belonging {
     pub is_stand_in: bool,
     /// The name that its cluster had when it joined.
     pub cluster_name: Option<String>,
-    /// What is fixed there; `None` before it is a member, or if release 0.4.0 wrote the record.
+    /// The fixed settings of that cluster; `None` before it is a member, or if release 0.4.0 wrote the record.
     pub charter: Option<Charter>,
 }
 

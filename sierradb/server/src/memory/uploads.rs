@@ -1,11 +1,11 @@
 //! Limits the memory of partially received requests across all connections.
 //!
-//! A connection may hold [`OWN_REQUEST_BYTES`] of a request that is not complete. A longer one needs a place: one of many for
-//! requests up to [`MEDIUM_REQUEST_BYTES`], or one of few for those of any length. Until it has that, its connection is not
-//! read.
+//! A connection may buffer [`OWN_REQUEST_BYTES`] of an incomplete request. A longer request needs a slot: one of many for
+//! requests up to [`MEDIUM_REQUEST_BYTES`], or one of a few for requests of any length. The connection is not read until it
+//! has one.
 //!
-//! Progress: who has a place waits for its client alone, or for a place of the second kind, and nobody who has one of those
-//! waits for another. Whoever sends nothing for a while [is closed](crate::memory::slow_clients) if others wait.
+//! This cannot deadlock. A connection with a medium slot waits only for its client or for a large slot, and one with a large
+//! slot waits only for its client. A client that stalls while others wait [is disconnected](crate::memory::slow_clients).
 
 use std::cmp::Ordering as Order;
 use std::sync::Arc;
