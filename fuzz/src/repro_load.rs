@@ -1,6 +1,6 @@
 //! Fuzzes repro files: each is rejected or gives a run that terminates.
 
-use sim::lane::cluster::{self, Options};
+use sim::lane::everything::{self, Options};
 use sim::repro::Repro;
 use sim::spec::RunSpec;
 
@@ -24,7 +24,7 @@ pub(crate) fn run_small(run: &RunSpec) {
         && requests <= MOST_REQUESTS
         && run.clients.len() <= MOST_CLIENTS;
     if is_small {
-        let trace = || cluster::run(run, &Options::default()).trace_hash;
+        let trace = || everything::run(run, &Options::default()).trace_hash;
         assert_eq!(trace(), trace(), "a run is a function of what is asked for");
     }
 }

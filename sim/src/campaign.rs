@@ -6,55 +6,41 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use sierradb_io::{Site, sim};
 
 use crate::config::DiskSpec;
-use crate::lane::{backup, cluster, disk, group, rights};
+use crate::lane::{disk, everything, group};
+use crate::roles::RoleKind;
+use crate::roles::table::Form;
 use crate::spec::RunSpec;
+use crate::swarm::Choices;
 use crate::violation::Violation;
 
-/// What runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A kind of simulated system.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum,
+)]
+#[serde(rename_all = "lowercase")]
 pub enum Lane {
-    /// Lane 1: one embedded store on a simulated disk.
+    /// Servers, clients and operators over simulated TCP, with all features and faults.
+    Everything,
+    /// One embedded store on a simulated disk.
     Disk,
-    /// Lane 2: nodes of a cluster without a server, over queues that lose, repeat and overtake.
+    /// Cluster nodes without servers, over queues that lose, duplicate and reorder messages.
     Replica,
-    /// Lane 3: servers on simulated machines, clients over simulated TCP.
-    Cluster,
-    /// Lane 4: as lane 2, while nodes join, leave and are replaced.
+    /// The replica lane while nodes join, leave and are replaced.
     Members,
-    /// Lane 5: backups and restores of single databases and of clusters.
-    Backup,
-    /// Lane 6: one server whose users change.
-    Rights,
 }
 
-impl Lane {
-    /// The lane of this number.
-    pub fn of(number: u8) -> Option<Self> {
-        match number {
-            1 => Some(Self::Disk),
-            2 => Some(Self::Replica),
-            3 => Some(Self::Cluster),
-            4 => Some(Self::Members),
-            5 => Some(Self::Backup),
-            6 => Some(Self::Rights),
-            _ => None,
-        }
-    }
-
-    /// Its number.
-    pub fn number(self) -> u8 {
-        match self {
-            Self::Disk => 1,
-            Self::Replica => 2,
-            Self::Cluster => 3,
-            Self::Members => 4,
-            Self::Backup => 5,
-            Self::Rights => 6,
-        }
+impl std::fmt::Display for Lane {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(match self {
+            Self::Everything => "everything",
+            Self::Disk => "disk",
+            Self::Replica => "replica",
+            Self::Members => "members",
+        })
     }
 }
 
@@ -77,10 +63,12 @@ pub struct Campaign {
     pub mutants: BTreeSet<String>,
     /// Lines of the trace, disk operations included, to keep of a failing seed.
     pub trace_lines: usize,
-    /// Length of a step of the world in lane 3; drawn from the seed if `None`.
+    /// Length of a simulation step in the lane `everything`; drawn from the seed if `None`.
     pub tick_ms: Option<u64>,
-    /// Servers in lane 3.
-    pub nodes: u8,
+    /// Servers that a run of the lane `everything` starts with; drawn from the seed if `None`.
+    pub nodes: Option<u8>,
+    /// The roles of every run of the lane `everything`; drawn from the seed if `None`.
+    pub roles: Option<Vec<RoleKind>>,
 }
 
 /// How often each seed runs.
@@ -119,6 +107,8 @@ pub struct Tally {
     pub counts: BTreeMap<&'static str, u64>,
     /// Hits of coverage marks.
     pub marks: BTreeMap<Site, u64>,
+    /// The commands, subcommands and options that were sent.
+    pub sent: BTreeSet<Form>,
 }
 
 /// What a campaign found.
@@ -130,6 +120,8 @@ pub struct Summary {
     pub counts: BTreeMap<&'static str, u64>,
     /// Per coverage mark its hits, and the seeds that hit it.
     pub marks: BTreeMap<Site, MarkHits>,
+    /// The commands, subcommands and options that were sent.
+    pub sent: BTreeSet<Form>,
     /// Failures, by seed.
     pub failures: Vec<Failure>,
 }
@@ -167,13 +159,15 @@ impl Campaign {
             mutants: BTreeSet::new(),
             trace_lines: 0,
             tick_ms: None,
-            nodes: 1,
+            nodes: None,
+            roles: None,
         }
     }
 
-    /// The run of `seed` in lane 3.
+    /// The run of `seed` in the lane `everything`.
     pub fn spec(&self, seed: u64) -> RunSpec {
-        let mut spec = RunSpec::draw_for(seed, self.nodes);
+        let mut spec =
+            RunSpec::draw_with(seed, &Choices { nodes: self.nodes, roles: self.roles.clone() });
         spec.settings.tick_ms = self.tick_ms.unwrap_or(spec.settings.tick_ms);
         spec
     }
@@ -184,9 +178,7 @@ impl Campaign {
             Lane::Disk => format!("{:?}", DiskSpec::new(seed, &self.mutants)),
             Lane::Replica => format!("{:?}", group::spec(seed)),
             Lane::Members => group::changes::settings(seed),
-            Lane::Backup => backup::settings(seed),
-            Lane::Rights => format!("{:?}", sim::SimConfig::swarm(seed)),
-            Lane::Cluster => format!("{:?}", self.spec(seed).settings),
+            Lane::Everything => format!("{:?}", self.spec(seed).settings),
         }
     }
 
@@ -196,9 +188,7 @@ impl Campaign {
             Lane::Disk => run_disk(seed, &self.mutants, self.trace_lines),
             Lane::Replica => group::run(seed, &self.mutants),
             Lane::Members => group::changes::run(seed, &self.mutants),
-            Lane::Backup => backup::run(seed, &self.mutants),
-            Lane::Rights => rights::run(seed, &self.mutants),
-            Lane::Cluster => run_cluster(&self.spec(seed), &self.mutants, self.trace_lines),
+            Lane::Everything => run_everything(&self.spec(seed), &self.mutants, self.trace_lines),
         }
     }
 }
@@ -224,9 +214,9 @@ fn run_disk(seed: u64, mutants: &BTreeSet<String>, trace_lines: usize) -> Outcom
     }
 }
 
-fn run_cluster(spec: &RunSpec, mutants: &BTreeSet<String>, trace_lines: usize) -> Outcome {
-    let options = cluster::Options { mutants: mutants.clone(), keeps_events: trace_lines > 0 };
-    let outcome = cluster::run(spec, &options);
+fn run_everything(spec: &RunSpec, mutants: &BTreeSet<String>, trace_lines: usize) -> Outcome {
+    let options = everything::Options { mutants: mutants.clone(), keeps_events: trace_lines > 0 };
+    let outcome = everything::run(spec, &options);
     let first = outcome.events.len().saturating_sub(trace_lines);
     let trace = outcome.events.iter().skip(first).map(ToString::to_string).collect();
     let result = match outcome.violation {
@@ -290,6 +280,7 @@ impl Summary {
         for (name, count) in &tally.counts {
             *self.counts.entry(name).or_default() += count;
         }
+        self.sent.extend(&tally.sent);
         for (site, hits) in &tally.marks {
             let mark = self.marks.entry(*site).or_default();
             mark.hits += hits;
@@ -316,12 +307,13 @@ pub fn command(mutants: &BTreeSet<String>) -> &'static str {
 pub fn repro_line(campaign: &Campaign, failure: &Failure) -> String {
     let mutants = campaign.mutants.iter().map(|name| format!(" --mutant {name}"));
     let tick = campaign.tick_ms.map(|tick| format!(" --tick {tick}"));
-    let nodes = (campaign.nodes > 1).then(|| format!(" --nodes {}", campaign.nodes));
-    let more: String = nodes.into_iter().chain(tick).chain(mutants).collect();
+    let nodes = campaign.nodes.map(|nodes| format!(" --nodes {nodes}"));
+    let roles = campaign.roles.iter().flatten().map(|role| format!(" --only {role}"));
+    let more: String = nodes.into_iter().chain(tick).chain(roles).chain(mutants).collect();
     format!(
         "REPRO: {command} run --lane {lane} --seeds {seed:#x}..{end:#x}{more}   # {signature}",
         command = command(&campaign.mutants),
-        lane = campaign.lane.number(),
+        lane = campaign.lane,
         seed = failure.seed,
         end = failure.seed + 1,
         signature = failure.violation.signature

@@ -1,10 +1,24 @@
-//! A combined view of a run's disks: the data that is durable on a majority of them.
+//! A combined view of a run's disks: the log that counts as durable.
+//!
+//! While the members of a cluster are those that it started with, that log consists of the bytes on which a majority of the
+//! copies agree. Once members may change, it is the most up-to-date log of each bucket, and [`Members`] checks the quorum of
+//! each acknowledged event against the voters of its time.
 
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use sierradb_io::sim::SimHost;
+use sierradb_io::sim::{SimConfig, SimHost};
 
-/// Whoever knows what is durable.
+use crate::oracle::members::{Members, machine_of};
+use crate::oracle::quorum::Durable;
+use crate::reader::noted;
+use crate::violation::{Checked, Violation};
+
+/// The data directory of every server.
+pub const DIR: &str = "/data";
+
+/// A source of durable bytes.
 pub trait Device {
     /// Copies durable bytes from `offset` of a file into `buf`, zeros beyond its end. The file's length, `None` if there
     /// is no such file.
@@ -15,6 +29,14 @@ pub trait Device {
     fn may_take_back(&self) -> bool {
         false
     }
+
+    /// Prepares for reads. Returns false if the logs must not be read now.
+    ///
+    /// # Errors
+    /// If the disks break a rule of membership changes.
+    fn refresh(&self) -> Result<bool, Violation> {
+        Ok(true)
+    }
 }
 
 impl Device for SimHost {
@@ -23,23 +45,53 @@ impl Device for SimHost {
     }
 }
 
-/// The disks of machines, so many of which hold each file.
-#[derive(Clone, Debug)]
+/// The disks of all server machines.
 pub struct Disks {
     machines: Vec<SimHost>,
-    copies: usize,
+    /// The machines that the database started on, in the order of their node numbers.
+    founders: RefCell<Vec<usize>>,
+    /// How many of the founders hold each bucket.
+    copies: Cell<usize>,
+    changes: RefCell<Option<Changes>>,
+    /// All servers are halted for a restore or a recovery.
+    is_frozen: Cell<bool>,
+}
+
+/// What is known of a cluster whose members may change.
+struct Changes {
+    members: Members,
+    buckets: u16,
+    /// The machine of each node, by node number from 0.
+    nodes: BTreeMap<usize, usize>,
+    /// Machines whose node number is not on their disk yet.
+    joining: BTreeSet<usize>,
+    /// The disk of each node. Nodes without a machine have an empty one.
+    hosts: Vec<SimHost>,
+    /// The state of each machine when its disk was last read.
+    seen: BTreeMap<usize, (u64, u64, bool)>,
+}
+
+impl std::fmt::Debug for Disks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Disks").field("founders", &self.founders).finish_non_exhaustive()
+    }
 }
 
 impl Disks {
-    /// Whether there is one copy of everything.
-    pub fn is_one(&self) -> bool {
-        self.copies == 1
+    /// The disks of `machines`. The database starts on the first `founders` of them, with so many copies of each bucket.
+    pub fn new(machines: Vec<SimHost>, founders: u8, copies: u8) -> Self {
+        Self {
+            machines,
+            founders: RefCell::new((0..usize::from(founders)).collect()),
+            copies: Cell::new(usize::from(copies.min(founders).max(1))),
+            changes: RefCell::new(None),
+            is_frozen: Cell::new(false),
+        }
     }
 
-    /// Those of these machines, with so many copies of everything.
-    pub fn new(machines: Vec<SimHost>, copies: u8) -> Self {
-        let copies = usize::from(copies).clamp(1, machines.len().max(1));
-        Self { machines, copies }
+    /// Whether the database started with one copy of everything.
+    pub fn is_one(&self) -> bool {
+        self.copies.get() == 1
     }
 
     /// Starts so far, if there is one machine; with several an attempt may outlive any start.
@@ -49,6 +101,119 @@ impl Disks {
             _ => 0,
         }
     }
+
+    /// Stops or resumes the reading of the logs.
+    pub fn freeze(&self, is_frozen: bool) {
+        self.is_frozen.set(is_frozen);
+    }
+
+    /// From now on, the database is the single-node one on `machine`.
+    pub fn restart_on(&self, machine: usize) {
+        *self.founders.borrow_mut() = vec![machine];
+        *self.changes.borrow_mut() = None;
+        self.copies.set(1);
+        self.freeze(false);
+    }
+
+    /// From now on, members may change. `first` has the replica ids that each bucket started with.
+    pub fn expect_changes(&self, first: Vec<Vec<u64>>) {
+        self.changes.borrow_mut().get_or_insert_with(|| Changes {
+            buckets: u16::try_from(first.len()).unwrap_or(u16::MAX),
+            members: Members::new(DIR, first),
+            nodes: self.founders.borrow().iter().copied().enumerate().collect(),
+            joining: BTreeSet::new(),
+            hosts: Vec::new(),
+            seen: BTreeMap::new(),
+        });
+    }
+
+    /// The empty disk of `machine` may become that of any node.
+    pub fn expect_join(&self, machine: usize) {
+        if let Some(changes) = self.changes.borrow_mut().as_mut() {
+            changes.nodes.retain(|_, it| *it != machine);
+            changes.joining.insert(machine);
+            changes.hosts.clear();
+        }
+    }
+
+    /// The node number of `machine`, if its disk has shown one.
+    pub fn node_on(&self, machine: usize) -> Option<usize> {
+        match self.changes.borrow().as_ref() {
+            Some(changes) => changes.nodes.iter().find(|it| *it.1 == machine).map(|it| *it.0),
+            None => self.founders.borrow().iter().position(|it| *it == machine),
+        }
+    }
+
+    /// Calls `with` on the membership history, if members may change.
+    pub fn members<T>(&self, with: impl FnOnce(&mut Members) -> T) -> Option<T> {
+        self.changes.borrow_mut().as_mut().map(|changes| with(&mut changes.members))
+    }
+
+    /// Checks that an event which a client has seen is durable on a majority of the voters.
+    ///
+    /// # Errors
+    /// If it is not.
+    pub fn require_quorum(&self, place: (u16, u64), id: u128) -> Checked {
+        match self.changes.borrow_mut().as_mut().filter(|_| !self.is_frozen.get()) {
+            Some(Changes { members, hosts, .. }) => {
+                members.require_quorum(hosts, (place, id), members.unsound)
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn read_majority(&self, path: &Path, offset: u64, buf: &mut [u8]) -> Option<u64> {
+        let founders = self.founders.borrow();
+        if let [only] = founders.as_slice() {
+            return self.machines.get(*only)?.read_durable(path, offset, buf);
+        }
+        let read = |machine: &usize| {
+            let mut bytes = vec![0; buf.len()];
+            let len = self.machines.get(*machine)?.read_durable(path, offset, &mut bytes)?;
+            Some((len, bytes))
+        };
+        let found: Vec<(u64, Vec<u8>)> = founders.iter().filter_map(read).collect();
+        let count_of = |bytes: &Vec<u8>| found.iter().filter(|(_, it)| it == bytes).count();
+        let (_, bytes) = found.iter().find(|(_, bytes)| 2 * count_of(bytes) > self.copies.get())?;
+        buf.copy_from_slice(bytes);
+        let lens = found.iter().filter(|(_, it)| it == bytes).map(|(len, _)| *len);
+        lens.max()
+    }
+}
+
+impl Changes {
+    fn refresh(&mut self, machines: &[SimHost]) -> Checked {
+        let mut changed = BTreeSet::new();
+        for (number, host) in machines.iter().enumerate() {
+            let state = (host.completions(), host.boots(), host.is_up());
+            if self.seen.insert(number, state) == Some(state) {
+                continue;
+            }
+            changed.insert(number);
+            if self.joining.contains(&number)
+                && let Some(node) = self.node_of(host)
+            {
+                self.joining.remove(&number);
+                self.nodes.insert(node, number);
+                self.hosts.clear();
+            }
+        }
+        let is_remapped = self.hosts.is_empty();
+        if is_remapped {
+            let count = self.nodes.keys().last().map_or(0, |last| last + 1);
+            let host_of = |node| machines.get(*self.nodes.get(&node)?).cloned();
+            let empty = || SimHost::new(0, SimConfig::default());
+            // One more, so that the logs of a last node that has left are forgotten.
+            self.hosts = (0..=count).map(|node| host_of(node).unwrap_or_else(empty)).collect();
+        }
+        let has_changed = |node| self.nodes.get(&node).is_some_and(|it| changed.contains(it));
+        self.members.look_at(&self.hosts, |node| is_remapped || has_changed(node))
+    }
+
+    fn node_of(&self, host: &SimHost) -> Option<usize> {
+        let states = (0..self.buckets).filter_map(|bucket| noted(&Durable::new(host, DIR, bucket)));
+        states.map(|state| state.replica).find(|replica| *replica != 0).map(machine_of)
+    }
 }
 
 impl Device for Disks {
@@ -56,20 +221,19 @@ impl Device for Disks {
         self.machines.len() > 1
     }
 
-    fn read_durable(&self, path: &Path, offset: u64, buf: &mut [u8]) -> Option<u64> {
-        if let [only] = self.machines.as_slice() {
-            return only.read_durable(path, offset, buf);
+    fn refresh(&self) -> Result<bool, Violation> {
+        if self.is_frozen.get() {
+            return Ok(false);
         }
-        let read = |machine: &SimHost| {
-            let mut bytes = vec![0; buf.len()];
-            let len = machine.read_durable(path, offset, &mut bytes)?;
-            Some((len, bytes))
-        };
-        let found: Vec<(u64, Vec<u8>)> = self.machines.iter().filter_map(read).collect();
-        let count_of = |bytes: &Vec<u8>| found.iter().filter(|(_, it)| it == bytes).count();
-        let (_, bytes) = found.iter().find(|(_, bytes)| 2 * count_of(bytes) > self.copies)?;
-        buf.copy_from_slice(bytes);
-        let lens = found.iter().filter(|(_, it)| it == bytes).map(|(len, _)| *len);
-        lens.max()
+        let mut changes = self.changes.borrow_mut();
+        changes.iter_mut().try_for_each(|changes| changes.refresh(&self.machines))?;
+        Ok(true)
+    }
+
+    fn read_durable(&self, path: &Path, offset: u64, buf: &mut [u8]) -> Option<u64> {
+        let changes = self.changes.borrow();
+        let Some(changes) = changes.as_ref() else { return self.read_majority(path, offset, buf) };
+        let bucket = path.parent()?.file_name()?.to_str()?.parse().ok()?;
+        changes.hosts.get(changes.members.most_advanced(bucket)?)?.read_durable(path, offset, buf)
     }
 }

@@ -1,6 +1,6 @@
 //! Describes the events that led to a failure, one sentence each.
 
-use crate::lane::cluster::Outcome;
+use crate::lane::everything::Outcome;
 use crate::repro::Repro;
 use crate::timeline::field;
 use crate::trace::Event;

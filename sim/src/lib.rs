@@ -36,6 +36,7 @@ pub mod promises;
 pub mod reader;
 pub mod repro;
 pub mod results;
+pub mod roles;
 pub mod shrink;
 pub mod spec;
 pub mod swarm;

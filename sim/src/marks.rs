@@ -21,8 +21,8 @@ const fn replica(name: &'static str, seeds: u64) -> MustHit {
     MustHit { lane: Lane::Replica, name, seeds }
 }
 
-const fn cluster(name: &'static str, seeds: u64) -> MustHit {
-    MustHit { lane: Lane::Cluster, name, seeds }
+const fn everything(name: &'static str, seeds: u64) -> MustHit {
+    MustHit { lane: Lane::Everything, name, seeds }
 }
 
 const fn members(name: &'static str, seeds: u64) -> MustHit {
@@ -73,21 +73,21 @@ pub const MUST_HIT: [MustHit; 57] = [
     members("replica.added", 20),
     members("replica.change_cut", 1_000),
     members("replica.deleted", 50),
-    cluster("append.group_commit", 1_000),
-    cluster("appends.exhausted", 400),
-    cluster("checkpoint.extended", 50),
-    cluster("recovery.checkpoint_used", 50),
-    cluster("recovery.damage", 500),
-    cluster("recovery.torn_tail_zeroed", 100),
-    cluster("segment.roll", 100),
-    cluster("segment.sealed", 100),
-    cluster("segment.sealed_around_damage", 1_000),
-    cluster("server.linger_timed_out", 200),
-    cluster("space.returned", 200),
-    cluster("subscription.last_frame_unread", 50),
-    cluster("subscription.no_memory", 150),
-    cluster("subscription.overtaken", 300),
-    cluster("subscription.window_full", 50),
+    everything("append.group_commit", 1_000),
+    everything("appends.exhausted", 400),
+    everything("checkpoint.extended", 50),
+    everything("recovery.checkpoint_used", 50),
+    everything("recovery.damage", 500),
+    everything("recovery.torn_tail_zeroed", 100),
+    everything("segment.roll", 100),
+    everything("segment.sealed", 100),
+    everything("segment.sealed_around_damage", 1_000),
+    everything("server.linger_timed_out", 200),
+    everything("space.returned", 200),
+    everything("subscription.last_frame_unread", 50),
+    everything("subscription.no_memory", 150),
+    everything("subscription.overtaken", 300),
+    everything("subscription.window_full", 50),
 ];
 
 /// Marks that a campaign of this size had to hit and did not.

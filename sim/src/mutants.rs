@@ -15,42 +15,28 @@ pub struct Mutant {
     pub breaks: &'static str,
     /// Seeds within which it must be caught.
     pub budget_seeds: u64,
-    /// Servers in lane 3.
-    pub nodes: u8,
 }
 
 const fn mutant(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
-    Mutant { name, lane: Lane::Disk, breaks, budget_seeds, nodes: 1 }
+    Mutant { name, lane: Lane::Disk, breaks, budget_seeds }
 }
 
 const fn replica(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
     Mutant { lane: Lane::Replica, ..mutant(name, breaks, budget_seeds) }
 }
 
-const fn server(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
-    Mutant { lane: Lane::Cluster, ..mutant(name, breaks, budget_seeds) }
+/// A bug that the lane `everything` must catch.
+pub(crate) const fn server(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
+    Mutant { lane: Lane::Everything, ..mutant(name, breaks, budget_seeds) }
 }
 
 const fn members(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
     Mutant { lane: Lane::Members, ..mutant(name, breaks, budget_seeds) }
 }
 
-const fn backup(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
-    Mutant { lane: Lane::Backup, ..mutant(name, breaks, budget_seeds) }
-}
-
-const fn rights(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
-    Mutant { lane: Lane::Rights, ..mutant(name, breaks, budget_seeds) }
-}
-
-/// Only several servers have it.
-const fn servers(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
-    Mutant { nodes: 3, ..server(name, breaks, budget_seeds) }
-}
-
-/// The bugs that the disk lane (1) must catch.
+/// The bugs that the disk lane must catch.
 #[rustfmt::skip]
-pub const LANE_1: [Mutant; 28] = [
+pub const DISK: [Mutant; 28] = [
     mutant("skip_sync", "an append is acknowledged without an fsync", 5),
     mutant("ack_before_sync", "an append is acknowledged before its fsync completes", 5),
     mutant("sync_begun_early", "an fsync starts before its data is written", 5),
@@ -81,9 +67,9 @@ pub const LANE_1: [Mutant; 28] = [
     mutant("half_transaction", "readers see part of a transaction", 20),
 ];
 
-/// The bugs that the replica lane (2) must catch.
+/// The bugs that the replica lane must catch.
 #[rustfmt::skip]
-pub const LANE_2: [Mutant; 30] = [
+pub const REPLICA: [Mutant; 30] = [
     replica("follower_acks_early", "a follower acknowledges entries before its fsync", 20),
     replica("leader_counts_early", "a leader counts itself towards the quorum before its fsync", 50),
     replica("leader_plans_early", "a new leader accepts appends before it has applied its log", 50),
@@ -116,9 +102,9 @@ pub const LANE_2: [Mutant; 30] = [
     replica("late_call_taken", "a delayed append is executed although a retry has superseded it", 200),
 ];
 
-/// The bugs that the cluster lane (3) must catch.
+/// The bugs that the clients of the lane `everything` must catch. Each role lists its own.
 #[rustfmt::skip]
-pub const LANE_3: [Mutant; 28] = [
+pub const SERVERS: [Mutant; 28] = [
     server("sync_skipped_rarely", "one fsync in a thousand is skipped", 200),
     server("resume_plus_one", "a subscription starts one event too late", 20),
     server("resume_minus_one", "a subscription starts one event too early", 20),
@@ -143,15 +129,15 @@ pub const LANE_3: [Mutant; 28] = [
     server("output_never_freed", "output buffer memory is never released", 100),
     server("queued_never_freed", "the memory of a queued MULTI transaction is never released", 100),
     server("unsubscribed_unasked", "a server that shuts down sends unsolicited unsubscribe messages", 100),
-    servers("pull_stale", "a read across partitions does not ask for the commit index", 200),
-    servers("damage_left", "a corrupt replica is never repaired from the other nodes", 200),
-    servers("introduction_ignored", "nodes ignore the peer addresses that other nodes announce", 100),
-    servers("parcel_reversed", "a batch of forwarded appends arrives in reverse order", 100),
+    server("pull_stale", "a read across partitions does not ask for the commit index", 200),
+    server("damage_left", "a corrupt replica is never repaired from the other nodes", 200),
+    server("introduction_ignored", "nodes ignore the peer addresses that other nodes announce", 100),
+    server("parcel_reversed", "a batch of forwarded appends arrives in reverse order", 100),
 ];
 
-/// The bugs that the members lane (4) must catch.
+/// The bugs that the members lane must catch.
 #[rustfmt::skip]
-pub const LANE_4: [Mutant; 9] = [
+pub const MEMBERS: [Mutant; 9] = [
     members("change_not_noted", "a membership change is written to the log but not to the state file", 20),
     members("learner_votes_empty", "a learner is promoted to voter before it has caught up", 50),
     members("replica_id_reused", "a new replica gets an id that was used before", 50),
@@ -163,29 +149,9 @@ pub const LANE_4: [Mutant; 9] = [
     members("holder_forgotten", "a node is removed from the cluster while it is still a voter", 100),
 ];
 
-/// The bugs that the backup lane (5) must catch.
-#[rustfmt::skip]
-pub const LANE_5: [Mutant; 5] = [
-    backup("ends_read_one_by_one", "a backup reads the ends of the buckets at different times", 20),
-    backup("moment_not_confirmed", "a cluster backup does not confirm that its snapshot is consistent", 100),
-    backup("copy_not_synced", "a backup completes before its files are synced", 20),
-    backup("manifest_before_logs", "a partly restored directory can be opened", 20),
-    backup("history_kept", "a restored database keeps the identity of the original", 5),
-];
-
-/// The bugs that the permissions lane (6) must catch.
-#[rustfmt::skip]
-pub const LANE_6: [Mutant; 5] = [
-    rights("later_streams_unjudged", "permissions are checked only for the first stream of a transaction", 20),
-    rights("event_unjudged", "EGET returns an event without checking permissions for its stream", 20),
-    rights("rights_of_login_kept", "a connection keeps the permissions that it had at login", 20),
-    rights("subscription_outlives_right", "a subscription continues after its permission is revoked", 20),
-    rights("users_not_synced", "a change to a user is acknowledged before it is durable", 20),
-];
-
 /// All of them.
 pub fn all() -> impl Iterator<Item = &'static Mutant> {
-    LANE_1.iter().chain(&LANE_2).chain(&LANE_3).chain(&LANE_4).chain(&LANE_5).chain(&LANE_6)
+    DISK.iter().chain(&REPLICA).chain(&MEMBERS).chain(&SERVERS).chain(crate::roles::bugs())
 }
 
 /// Bugs that are allowed to survive their seed budget, each with the reason.
@@ -223,7 +189,6 @@ fn judge(mutant: Mutant, first_seed: u64, jobs: usize) -> Verdict {
         repeats: Repeats::Once,
         until: Until::FirstFailure,
         mutants: BTreeSet::from([mutant.name.to_owned()]),
-        nodes: mutant.nodes,
         ..Campaign::of(mutant.lane, first_seed, first_seed + mutant.budget_seeds)
     };
     let summary = run(&campaign, &|| true);

@@ -4,12 +4,15 @@
 //! deadline and makes another one, as the contract of `Net` demands anyway.
 
 use std::io;
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use sierradb_io::sim::Pieces;
 use sierradb_io::{Listener, Net, NetError, NetErrorKind, NetFut, Prng, Stream};
 use turmoil::net::{TcpListener, TcpStream};
+
+use crate::workload::session::PORT;
 
 /// A connection between two hosts.
 pub type WorldStream = Pieces<TcpStream>;
@@ -20,12 +23,20 @@ pub struct WorldNet {
     seed: u64,
     chunk_bytes: u32,
     streams: AtomicU64,
+    /// Set once the client port accepts connections.
+    is_serving: Arc<AtomicBool>,
 }
 
 impl WorldNet {
     /// Sockets that read at most `chunk_bytes` at once, or whatever fits if that is 0.
     pub fn new(seed: u64, chunk_bytes: u32) -> Self {
-        Self { seed, chunk_bytes, streams: AtomicU64::new(0) }
+        Self { seed, chunk_bytes, streams: AtomicU64::new(0), is_serving: Arc::default() }
+    }
+
+    /// The same sockets, which set `is_serving` once the client port accepts connections.
+    #[must_use]
+    pub fn reporting_to(self, is_serving: Arc<AtomicBool>) -> Self {
+        Self { is_serving, ..self }
     }
 
     fn wrap(&self, stream: TcpStream) -> io::Result<WorldStream> {
@@ -47,6 +58,11 @@ impl WorldNet {
     }
 }
 
+/// Whether `name` has the form of a server's (`n1`) or a client's (`c1`) name.
+fn is_host_name(name: &str) -> bool {
+    name.strip_prefix(['n', 'c']).is_some_and(|number| number.parse::<u8>().is_ok())
+}
+
 fn net_error(op: &'static str, addr: &str, error: &io::Error) -> NetError {
     let kind = match error.kind() {
         io::ErrorKind::AddrInUse => NetErrorKind::AddressInUse,
@@ -61,11 +77,13 @@ fn net_error(op: &'static str, addr: &str, error: &io::Error) -> NetError {
 impl Net for WorldNet {
     fn bind(&self, addr: SocketAddr) -> NetFut<'_, Box<dyn Listener>> {
         Box::pin(async move {
-            let listener = TcpListener::bind(addr).await;
+            // turmoil binds only to the unspecified address.
+            let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, addr.port())).await;
             let listener =
                 listener.map_err(|error| net_error("bind", &addr.to_string(), &error))?;
-            let local = listener.local_addr().unwrap_or(addr);
-            let net = Self::new(self.seed, self.chunk_bytes);
+            let local = SocketAddr::new(addr.ip(), listener.local_addr().unwrap_or(addr).port());
+            let net =
+                Self::new(self.seed, self.chunk_bytes).reporting_to(Arc::clone(&self.is_serving));
             Ok(Box::new(WorldListener { listener, local, net }) as Box<dyn Listener>)
         })
     }
@@ -75,9 +93,13 @@ impl Net for WorldNet {
     }
 
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> NetFut<'a, Vec<SocketAddr>> {
-        let found = host.parse().map(|ip| vec![SocketAddr::new(ip, port)]);
         Box::pin(async move {
-            // A name that turmoil does not know would end the run; addresses are all that is used here.
+            // A name that turmoil does not know would end the run.
+            let found = match is_host_name(host) {
+                true => Ok(turmoil::lookup(host)),
+                false => host.parse(),
+            };
+            let found = found.map(|ip| vec![SocketAddr::new(ip, port)]);
             found.map_err(|_| NetError {
                 op: "resolve",
                 addr: host.to_owned(),
@@ -97,6 +119,9 @@ struct WorldListener {
 impl Listener for WorldListener {
     fn accept(&self) -> NetFut<'_, (Box<dyn Stream>, SocketAddr)> {
         Box::pin(async move {
+            if self.local.port() == PORT {
+                self.net.is_serving.store(true, Ordering::Relaxed);
+            }
             let error = |error| net_error("accept", &self.local.to_string(), &error);
             let (stream, peer) = self.listener.accept().await.map_err(error)?;
             let stream = self.net.wrap(stream).map_err(error)?;

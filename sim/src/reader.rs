@@ -132,6 +132,11 @@ impl LogReader {
         self.segment
     }
 
+    /// The term and the index of the last frame. Raft compares logs by this pair.
+    pub fn position(&self) -> (u64, u64) {
+        (self.term, self.next_index - 1)
+    }
+
     /// Checksum of the last frame's header; the next frame names it.
     pub fn chain(&self) -> u32 {
         self.chain

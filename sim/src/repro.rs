@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::lane::cluster::{self, Options, Outcome};
+use crate::lane::everything::{self, Options, Outcome};
 use crate::spec::{RunSpec, SpecError};
 use crate::violation::Violation;
 
@@ -149,14 +149,14 @@ impl Repro {
 
     /// Runs it again.
     pub fn replay(&self, keeps_events: bool) -> Outcome {
-        cluster::run(&self.run, &self.options(keeps_events))
+        everything::run(&self.run, &self.options(keeps_events))
     }
 
     /// What is wrong with a repro that is kept for good: without deliberate bugs its run must be clean, and with them it
     /// must still show what it did.
     pub fn wrong(&self) -> Option<String> {
         if self.expect == Expect::Clean || !self.mutants.is_empty() {
-            let outcome = cluster::run(&self.run, &Options::default());
+            let outcome = everything::run(&self.run, &Options::default());
             if let Some((violation, _)) = outcome.violation {
                 return Some(format!("expected the run to pass, but found {violation}"));
             }

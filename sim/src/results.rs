@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::campaign::{Campaign, Summary};
+use crate::campaign::{Campaign, Lane, Summary};
 use crate::files;
 use crate::mutants::{self, Verdict};
 use crate::promises::{PROMISES, Promise};
@@ -31,7 +31,7 @@ const TABLES: [Table; 3] = [
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Results {
-    /// The last clean campaign of each lane, and of each number of servers; in this order.
+    /// The last clean campaign of each lane.
     #[serde(default)]
     pub campaigns: Vec<CampaignResult>,
     /// Deliberate bugs.
@@ -43,10 +43,8 @@ pub struct Results {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CampaignResult {
-    /// The number of its lane.
-    pub lane: u8,
-    /// Servers in lane 3; 1 in the others.
-    pub nodes: u8,
+    /// Its lane.
+    pub lane: Lane,
     /// The version that ran.
     pub version: String,
     /// Seeds.
@@ -64,7 +62,7 @@ pub struct MutantResult {
     /// What it breaks.
     pub breaks: String,
     /// The lane that ran.
-    pub lane: u8,
+    pub lane: Lane,
     /// Seeds until it was noticed; absent if it was not.
     pub seeds: Option<u64>,
     /// As what it was noticed.
@@ -119,27 +117,21 @@ impl Results {
     /// Notes a campaign without failures. One that begins with the seed at which the last one ended is added to that, if
     /// the version is the same: long ones can run in parts.
     pub fn ran(&mut self, campaign: &Campaign, summary: &Summary) {
-        let (lane, nodes) = (campaign.lane.number(), campaign.nodes);
+        let lane = campaign.lane;
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let ended_here = |it: &&CampaignResult| {
-            (it.lane, it.nodes, it.seeds) == (lane, nodes, campaign.first_seed)
-                && it.version == version
+            (it.lane, it.seeds) == (lane, campaign.first_seed) && it.version == version
         };
         let before = self.campaigns.iter().find(ended_here).cloned();
-        let mut result = before.unwrap_or(CampaignResult {
-            lane,
-            nodes,
-            version,
-            seeds: 0,
-            counts: BTreeMap::new(),
-        });
+        let mut result =
+            before.unwrap_or(CampaignResult { lane, version, seeds: 0, counts: BTreeMap::new() });
         result.seeds += summary.seeds;
         for (name, count) in &summary.counts {
             *result.counts.entry((*name).to_owned()).or_default() += count;
         }
-        self.campaigns.retain(|it| (it.lane, it.nodes) != (lane, nodes));
+        self.campaigns.retain(|it| it.lane != lane);
         self.campaigns.push(result);
-        self.campaigns.sort_by_key(|it| (it.lane, it.nodes));
+        self.campaigns.sort_by_key(|it| it.lane);
     }
 
     /// Notes what became of deliberate bugs, in place of what was known of them, and forgets those that are no more.
@@ -150,7 +142,7 @@ impl Results {
             let result = MutantResult {
                 name: verdict.mutant.name.to_owned(),
                 breaks: verdict.mutant.breaks.to_owned(),
-                lane: verdict.mutant.lane.number(),
+                lane: verdict.mutant.lane,
                 seeds,
                 signature: signature.unwrap_or_default(),
             };
@@ -210,27 +202,21 @@ impl Results {
         let seeds =
             self.campaigns.iter().filter(|it| lanes.contains(&it.lane)).map(|it| it.seeds).sum();
         let lanes: Vec<String> = lanes.iter().map(ToString::to_string).collect();
-        let (names, lanes, seeds) = (names.join(", "), lanes.join(" "), grouped(seeds));
+        let (names, lanes, seeds) = (names.join(", "), lanes.join(", "), grouped(seeds));
         format!("| {id} | {text} | {names} | {faults} | {lanes} | {noticed} | {seeds} |")
     }
 
     fn campaign_table(&self) -> String {
-        let mut lines = vec![
-            "| Lane | Servers | Version | Seeds | Totals |".to_owned(),
-            "|--:|--:|---|--:|---|".to_owned(),
-        ];
+        let mut lines =
+            vec!["| Lane | Version | Seeds | Totals |".to_owned(), "|---|---|--:|---|".to_owned()];
         lines.extend(self.campaigns.iter().map(|it| {
             let counts: Vec<String> = it
                 .counts
                 .iter()
                 .map(|(name, count)| format!("{} {name}", grouped(*count)))
                 .collect();
-            let CampaignResult { lane, nodes, version, seeds, .. } = it;
-            format!(
-                "| {lane} | {nodes} | {version} | {} | {} |",
-                grouped(*seeds),
-                counts.join(", ")
-            )
+            let CampaignResult { lane, version, seeds, .. } = it;
+            format!("| {lane} | {version} | {} | {} |", grouped(*seeds), counts.join(", "))
         }));
         lines.join("\n")
     }
@@ -259,7 +245,6 @@ fn grouped(number: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::campaign::Lane;
 
     #[test]
     fn a_campaign_goes_on_where_the_last_one_ended() {

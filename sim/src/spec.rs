@@ -1,5 +1,7 @@
 //! A run of servers and clients as data. The seed is expanded once; what is drawn later comes from keyed streams.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use sierradb_io::sim::{
     ClockConfig, DeadTasks, Latency, Metadata, SectorWrites, Seeded, SimConfig, Survival, Yields,
@@ -7,6 +9,7 @@ use sierradb_io::sim::{
 
 use crate::config::Trouble;
 use crate::nemesis::act::Scheduled;
+use crate::roles::Role;
 use crate::workload::generate::PlacesSize;
 use crate::workload::plan::{ClientPlan, Request};
 
@@ -25,6 +28,9 @@ pub struct RunSpec {
     pub clients: Vec<ClientPlan>,
     /// What goes wrong.
     pub nemesis: Vec<Scheduled>,
+    /// What the operators and the other roles do.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub roles: Vec<Role>,
 }
 
 /// Sizes and limits of a run.
@@ -67,6 +73,21 @@ pub struct Settings {
     /// Copies of each event; no more than there are servers.
     #[serde(default = "three")]
     pub factor: u8,
+    /// Further machines, on which no server runs until a role starts one.
+    #[serde(default)]
+    pub spares: u8,
+    /// Whether the first start also listens for members of an existing cluster, as every start on a new disk does.
+    #[serde(default)]
+    pub listens_at_first: bool,
+    /// More settings of every server, as dotted keys with TOML values. They replace the settings above.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub extra: BTreeMap<String, String>,
+    /// Text files, by absolute path, that the first nodes of a cluster have before they start.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub files: BTreeMap<String, String>,
+    /// The user and password of the trusted clients, if the servers require a login.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub login: Option<(String, String)>,
 }
 
 fn one() -> u8 {
@@ -214,6 +235,9 @@ impl RunSpec {
             ("settings.buckets", settings.buckets.into(), 64),
             ("settings.nodes", settings.nodes.into(), 5),
             ("settings.factor", settings.factor.into(), 5),
+            ("settings.spares", settings.spares.into(), 4),
+            ("the number of roles", self.roles.len() as u64, 100),
+            ("the number of steps of roles", self.role_steps() as u64, 100_000),
             ("settings.partitions", settings.partitions.into(), 1_024),
             ("settings.segment_size_bytes", settings.segment_size_bytes, 64 << 20),
             ("settings.write_threads", settings.write_threads as u64, 64),
@@ -247,7 +271,26 @@ impl RunSpec {
     /// Acts and requests: how large it is.
     pub fn size(&self) -> (usize, usize) {
         let steps = self.clients.iter().flat_map(|client| &client.steps);
-        (self.nemesis.len(), steps.map(|step| step.requests.len()).sum())
+        let requests: usize = steps.map(|step| step.requests.len()).sum();
+        (self.nemesis.len(), requests + self.role_steps())
+    }
+
+    fn role_steps(&self) -> usize {
+        self.roles.iter().map(Role::step_count).sum()
+    }
+
+    /// The number of server machines, including the spare ones.
+    pub fn machines(&self) -> u8 {
+        self.settings.nodes.saturating_add(self.settings.spares)
+    }
+
+    /// Whether no fault of this run can destroy acknowledged events.
+    pub fn is_lossless(&self) -> bool {
+        match self.settings.trouble {
+            Trouble::Rot => self.settings.factor.min(self.settings.nodes) > 1,
+            Trouble::Garbage | Trouble::Lying => false,
+            Trouble::Crashes | Trouble::Derived | Trouble::Errors | Trouble::Full => true,
+        }
     }
 
     /// Where its events go.
@@ -264,38 +307,25 @@ impl RunSpec {
         }
     }
 
-    /// The settings of server `index` as a user would write them.
-    pub fn server_toml(&self, index: u8) -> String {
+    /// The settings that all servers share, as dotted keys with TOML values.
+    pub fn server_settings(&self) -> BTreeMap<String, String> {
         let settings = &self.settings;
-        let cluster = match settings.nodes {
-            1 => String::new(),
-            count => {
-                let seed = |node| format!("'/dns4/n{node}/tcp/9191'");
-                // Some nodes know the first one alone, and hear of the others from it.
-                let known = if self.seed.is_multiple_of(4) { 1 } else { count };
-                let seeds: Vec<String> = (1..=known).map(seed).collect();
-                format!(
-                    "[node]\ncount = {count}\nindex = {index}\n[cluster]\nseeds = [{}]\n",
-                    seeds.join(", ")
-                )
-            }
-        };
-        let store = format!(
-            "dir = '/data'\n[network]\nclient_address = '0.0.0.0:9090'\ncluster_address = '/ip4/0.0.0.0/tcp/9191'\nreply_max_bytes = {}\n\
-             [bucket]\ncount = {}\n[partition]\ncount = {}\n\
-             [segment]\nsize_bytes = {}\npreallocate = '{}'\n[storage]\nmin_free_bytes = 1048576\n\
-             [cache]\ncapacity_bytes = {}\n[replication]\nbuffer_size = {}\nfactor = {}\n[threads]\nwrite = {}\n",
-            settings.reply_max_bytes,
-            settings.buckets,
-            settings.partitions,
-            settings.segment_size_bytes,
-            if settings.is_zeroed { "zero" } else { "reserve" },
-            settings.cache_capacity_bytes,
-            settings.append_buffer_count,
-            settings.factor.min(settings.nodes),
-            settings.write_threads,
-        );
-        store + &cluster
+        let preallocate = if settings.is_zeroed { "'zero'" } else { "'reserve'" };
+        let own = [
+            ("dir", "'/data'".to_owned()),
+            ("network.cluster_address", "'/ip4/0.0.0.0/tcp/9191'".to_owned()),
+            ("network.reply_max_bytes", settings.reply_max_bytes.to_string()),
+            ("bucket.count", settings.buckets.to_string()),
+            ("partition.count", settings.partitions.to_string()),
+            ("segment.size_bytes", settings.segment_size_bytes.to_string()),
+            ("segment.preallocate", preallocate.to_owned()),
+            ("storage.min_free_bytes", "1048576".to_owned()),
+            ("cache.capacity_bytes", settings.cache_capacity_bytes.to_string()),
+            ("replication.buffer_size", settings.append_buffer_count.to_string()),
+            ("threads.write", settings.write_threads.to_string()),
+        ];
+        let own = own.into_iter().map(|(key, value)| (key.to_owned(), value));
+        own.chain(settings.extra.clone()).collect()
     }
 }
 

@@ -1,27 +1,51 @@
 //! Expands a seed into a run: sizes and limits, machine properties, clients and faults.
 
+use std::collections::BTreeMap;
+
 use sierradb_io::Prng;
 
 use crate::config::Trouble;
 use crate::nemesis::recipe::{self, Scene};
+use crate::roles::{self, RoleKind};
 use crate::spec::{Machine, RunSpec, Settings};
 use crate::workload::draw;
 
 /// How long faults happen.
 const FAULTS_MS: u64 = 12_000;
 
+/// The numbers of servers that runs start with.
+const NODES: [u8; 16] = [1, 1, 1, 1, 1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 4, 5];
+
 fn pick<T: Copy>(draw: &mut Prng, items: &[T]) -> T {
     *draw.pick(items).expect("a choice has items")
 }
 
+/// Parts of a run that are fixed instead of drawn from the seed.
+#[derive(Debug, Clone, Default)]
+pub struct Choices {
+    /// The number of servers that it starts with.
+    pub nodes: Option<u8>,
+    /// Its roles.
+    pub roles: Option<Vec<RoleKind>>,
+}
+
+impl Choices {
+    /// One server with clients and no roles.
+    pub fn single_server() -> Self {
+        Self { nodes: Some(1), roles: Some(Vec::new()) }
+    }
+}
+
 impl RunSpec {
-    /// The run of `seed` with one server.
+    /// The run of `seed`.
     pub fn draw(seed: u64) -> Self {
-        Self::draw_for(seed, 1)
+        Self::draw_with(seed, &Choices::default())
     }
 
-    /// The run of `seed` with so many servers. Of several, one has all the lasting trouble beside crashes.
-    pub fn draw_for(seed: u64, nodes: u8) -> Self {
+    /// The run of `seed` with these choices. Of several servers, only one has persistent faults.
+    pub fn draw_with(seed: u64, choices: &Choices) -> Self {
+        let nodes = pick(&mut Prng::new(seed ^ 0x006e_6f64_6573), &NODES);
+        let nodes = choices.nodes.unwrap_or(nodes);
         let mut draw = Prng::new(seed ^ 0x6c61_6e65_0000_0003);
         let trouble = match draw.below(100) {
             0..60 => Trouble::Crashes,
@@ -40,18 +64,24 @@ impl RunSpec {
             settings.latency_max_ms = settings.latency_min_ms.max(5);
         }
         let clients = pick(&mut draw, &[1, 2, 3, 3, 3, 5]);
-        let scene = Scene {
-            faults_ms: settings.faults_ms,
-            nodes,
-            clients: u8::try_from(clients).unwrap_or(1),
-        };
-        Self {
+        settings.listens_at_first = draw.chance(1, 8);
+        let mut spec = Self {
             seed,
             machine: machine(seed, trouble),
             clients: draw::clients(seed, clients, &settings),
-            nemesis: recipe::plan(seed, trouble, &scene),
+            nemesis: Vec::new(),
+            roles: Vec::new(),
             settings,
-        }
+        };
+        roles::draw(&mut spec, choices.roles.as_deref());
+        let scene = Scene {
+            faults_ms: spec.settings.faults_ms,
+            nodes: spec.machines(),
+            clients: u8::try_from(spec.clients.len() + spec.roles.len()).unwrap_or(u8::MAX),
+        };
+        spec.nemesis.extend(recipe::plan(seed, trouble, &scene));
+        spec.nemesis.sort_by_key(|act| act.at_ms);
+        spec
     }
 }
 
@@ -88,6 +118,11 @@ fn settings(draw: &mut Prng, trouble: Trouble) -> Settings {
         streams: pick(draw, &[1, 3]),
         nodes: 1,
         factor: 1,
+        spares: 0,
+        listens_at_first: false,
+        extra: BTreeMap::new(),
+        files: BTreeMap::new(),
+        login: None,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Converts a server's record into a run of the cluster lane, with the same requests, timing and faults.
+//! Converts a server's record into a run of the lane `everything`, with the same requests, timing and faults.
 //!
 //! It begins with an empty store, and keys and streams have other names: places are kept, not what is stored there. Threads
 //! of the real server are not repeated, so the same fault may need other seeds around it ([`around`]).
@@ -13,6 +13,7 @@ use crate::config::Trouble;
 use crate::nemesis::act::{Act, Failing, Scheduled};
 use crate::nemesis::recipe::{self, Scene};
 use crate::spec::{Machine, RunSpec, Settings};
+use crate::swarm::Choices;
 use crate::timeline::field;
 use crate::trace::Event;
 use crate::workload::plan::{ClientPlan, EventPlan, Expect, Request, Step};
@@ -51,7 +52,14 @@ pub fn spec(record: &Record, options: &DatabaseOptions) -> Option<RunSpec> {
     let faults_ms = (pace.at_ms(record.ops.last()?.t_us) + 1_000).min(MOST_MS);
     let settings = settings(options, &places, (trouble(&record.notes), faults_ms));
     let nemesis = nemesis(record, &pace, faults_ms);
-    Some(RunSpec { seed: 0, settings, machine: Machine::default(), clients, nemesis })
+    Some(RunSpec {
+        seed: 0,
+        settings,
+        machine: Machine::default(),
+        clients,
+        nemesis,
+        roles: Vec::new(),
+    })
 }
 
 /// A request with what was written down of it.
@@ -93,7 +101,7 @@ impl Pace {
 
 /// The same requests on a peculiar machine, with more that goes wrong.
 pub fn around(spec: &RunSpec, seed: u64) -> RunSpec {
-    let drawn = RunSpec::draw(seed);
+    let drawn = RunSpec::draw_with(seed, &Choices::single_server());
     let clients = u8::try_from(spec.clients.len()).unwrap_or(u8::MAX);
     let scene = Scene { faults_ms: spec.settings.faults_ms, nodes: 1, clients };
     let mut nemesis = spec.nemesis.clone();
@@ -310,6 +318,11 @@ fn settings(
         streams: to_u32(streams).clamp(1, 10_000),
         nodes: 1,
         factor: 1,
+        spares: 0,
+        listens_at_first: false,
+        extra: BTreeMap::new(),
+        files: BTreeMap::new(),
+        login: None,
     }
 }
 

@@ -21,14 +21,14 @@ pub struct Cli {
 }
 
 const EXAMPLES: &str = "Examples:
-  sim run --lane 3 --seeds 0..1000 --jobs 2     run 1000 seeds of the cluster lane
+  sim run --seeds 0..1000 --jobs 2              run 1000 seeds of the lane `everything`
   sim replay target/sim/3f9c1a2e.json           reproduce a failure
   sim timeline target/sim/3f9c1a2e.json         draw it as an HTML page
   sim explain target/sim/3f9c1a2e.json          list the events that led to it";
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs a range of seeds. A failure in the cluster lane is shrunk and saved as a repro file and a timeline.
+    /// Runs a range of seeds. A failure in the lane `everything` is shrunk and saved as a repro file and a timeline.
     Run(run::RunArgs),
     /// Replays a repro file and reports whether it still fails with the same signature.
     Replay(replay::ReplayArgs),

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::args::{Wrong, say};
 use crate::campaign::command;
-use crate::lane::cluster::{self, Options};
+use crate::lane::everything::{self, Options};
 use crate::repro::{Repro, ShrinkReport};
 use crate::shrink::{Limits, shrink};
 use crate::spec::RunSpec;
@@ -33,13 +33,13 @@ pub(super) fn keep(
     repro.shrunk = Some(ShrinkReport { from_acts, from_requests, runs: shrunk.runs });
     let file = out.join(format!("{}.json", repro.name()));
     let page = out.join(format!("{}.html", repro.name()));
-    let events = cluster::run(&repro.run, &repro.options(true)).events;
+    let events = everything::run(&repro.run, &repro.options(true)).events;
     for (path, text) in [(&file, repro.text()), (&page, timeline::page(&repro, &events))] {
         files::write(path, &text).map_err(|source| Wrong::File { path: path.clone(), source })?;
     }
     say(&format!("TIMELINE {}", page.display()));
     say(&format!(
-        "REPRO: {} replay {}   # seed {:#x} lane 3 {signature}",
+        "REPRO: {} replay {}   # seed {:#x} {signature}",
         command(mutants),
         file.display(),
         spec.seed,

@@ -31,11 +31,11 @@ pub(super) fn run(args: &MutantArgs) -> Result<u8, Wrong> {
     let (mut survivors, mut unexplained) = (0, 0);
     for verdict in &verdicts {
         let (name, breaks) = (verdict.mutant.name, verdict.mutant.breaks);
-        let lane = verdict.mutant.lane.number();
+        let lane = verdict.mutant.lane;
         match &verdict.killed {
             Some((seeds, signature)) => {
                 say(&format!(
-                    "killed   {name:<27} {breaks:<81} lane {lane} after {seeds:>3} seeds by {signature}"
+                    "killed   {name:<27} {breaks:<81} {lane:<10} after {seeds:>3} seeds by {signature}"
                 ));
             }
             None => {
@@ -44,7 +44,7 @@ pub(super) fn run(args: &MutantArgs) -> Result<u8, Wrong> {
                 unexplained += u8::from(!is_explained);
                 let budget = verdict.mutant.budget_seeds;
                 let verdict = if is_explained { "HARD    " } else { "SURVIVED" };
-                say(&format!("{verdict} {name:<27} {breaks:<81} lane {lane} {budget} seeds"));
+                say(&format!("{verdict} {name:<27} {breaks:<81} {lane:<10} {budget} seeds"));
             }
         }
     }

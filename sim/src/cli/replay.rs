@@ -40,9 +40,9 @@ pub(super) struct DeterminismArgs {
     /// Range of seeds, such as `0..100`.
     #[arg(default_value = "0..100", value_parser = parse_seeds)]
     seeds: (u64, u64),
-    /// Lane to run: 1 disk, 2 replica, 3 cluster, 4 members, 5 backup, 6 permissions.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=6))]
-    lane: u8,
+    /// Lane to run.
+    #[arg(long, default_value_t = Lane::Everything)]
+    lane: Lane,
     /// Print a hash of all traces, for comparison with another process.
     #[arg(long)]
     hash: bool,
@@ -143,8 +143,7 @@ pub(super) fn shrink(args: &ShrinkArgs) -> Result<u8, Wrong> {
 }
 
 pub(super) fn check_determinism(args: &DeterminismArgs) -> u8 {
-    let Some(lane) = Lane::of(args.lane) else { return 2 };
-    let campaign = Campaign::of(lane, args.seeds.0, args.seeds.1);
+    let campaign = Campaign::of(args.lane, args.seeds.0, args.seeds.1);
     let (mut all, mut different) = (0_u128, 0);
     let progress = bar(args.seeds.1 - args.seeds.0, "seeds");
     for seed in args.seeds.0..args.seeds.1 {

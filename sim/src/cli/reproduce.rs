@@ -9,7 +9,7 @@ use crate::bundle::load::{Bundle, MAX_PACKED_BYTES};
 use crate::bundle::record::Record;
 use crate::bundle::replay;
 use crate::files;
-use crate::lane::cluster::{self, Options};
+use crate::lane::everything::{self, Options};
 use crate::violation::Violation;
 
 /// Appends that ended otherwise, at most so many are told.
@@ -52,7 +52,7 @@ pub(super) fn reproduce(args: &ReproduceArgs) -> Result<u8, Wrong> {
         spec.clients.len(),
         spec.settings.faults_ms / 1_000
     ));
-    let outcome = cluster::run(&spec, &Options { mutants: mutants.clone(), keeps_events: true });
+    let outcome = everything::run(&spec, &Options { mutants: mutants.clone(), keeps_events: true });
     let differences = replay::differences(&record, &outcome.events, MOST_DIFFERENCES);
     say(&format!(
         "replay   {}",
@@ -65,7 +65,7 @@ pub(super) fn reproduce(args: &ReproduceArgs) -> Result<u8, Wrong> {
     let mut seen = BTreeSet::new();
     let progress = bar(args.seeds + 1, "runs");
     for run in runs {
-        let outcome = cluster::run(&run, &quiet);
+        let outcome = everything::run(&run, &quiet);
         progress.inc(1);
         let Some((violation, _)) = outcome.violation else { continue };
         if seen.insert(violation.signature.clone()) {

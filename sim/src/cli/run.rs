@@ -15,13 +15,13 @@ use super::log::{parse_filter, print_logs};
 use super::mutants::keep_results;
 use crate::campaign::{Campaign, Lane, Repeats, Summary, Until, repro_line, run as run_all};
 use crate::marks::missed;
+use crate::roles::RoleKind;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RunArgs {
-    /// Lane to run: 1 disk (one embedded store), 2 replica (cluster nodes without sockets), 3 cluster (servers and clients),
-    /// 4 members (nodes join and leave), 5 backup, 6 permissions.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=6))]
-    lane: u8,
+    /// Lane to run.
+    #[arg(long, default_value_t = Lane::Everything)]
+    lane: Lane,
     /// Range of seeds, such as `0..100` or `0x51f0..0x5200`. The end is exclusive.
     #[arg(long, default_value = "0..200", value_parser = parse_seeds)]
     seeds: (u64, u64),
@@ -49,12 +49,18 @@ pub(super) struct RunArgs {
     /// Print the simulated servers' logs, with a filter such as `info` or `sierradb_cluster=debug`. Best with one seed and --once.
     #[arg(long, value_name = "FILTER", value_parser = parse_filter)]
     log: Option<Box<EnvFilter>>,
-    /// Length of a simulation step in the cluster lane, in milliseconds [default: chosen by each seed].
+    /// Length of a simulation step in the lane `everything`, in milliseconds [default: chosen by each seed].
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=1_000))]
     tick: Option<u64>,
-    /// Number of servers in the cluster lane.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=5))]
-    nodes: u8,
+    /// Number of servers that each run starts with [default: chosen by each seed].
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5), conflicts_with = "record")]
+    nodes: Option<u8>,
+    /// Run this role in every seed, and no other; can be repeated [default: chosen by each seed].
+    #[arg(long, value_name = "ROLE", conflicts_with = "record")]
+    only: Vec<RoleKind>,
+    /// List failures without shrinking them.
+    #[arg(long)]
+    no_shrink: bool,
     /// Also print the result as one line of JSON.
     #[arg(long)]
     json: bool,
@@ -75,8 +81,7 @@ pub(super) fn run(args: RunArgs) -> Result<u8, Wrong> {
     if !mutants.is_empty() && !cfg!(feature = "mutants") {
         return Err(Wrong::Usage("deliberate bugs need `--features mutants`".to_owned()));
     }
-    let lane = Lane::of(args.lane);
-    let lane = lane.ok_or_else(|| Wrong::Usage(format!("there is no lane {}", args.lane)))?;
+    let lane = args.lane;
     let campaign = Campaign {
         lane,
         first_seed: args.seeds.0,
@@ -88,6 +93,7 @@ pub(super) fn run(args: RunArgs) -> Result<u8, Wrong> {
         trace_lines: args.trace,
         tick_ms: args.tick,
         nodes: args.nodes,
+        roles: (!args.only.is_empty()).then_some(args.only),
     };
     if let Some(filter) = args.log {
         print_logs(*filter);
@@ -113,8 +119,10 @@ pub(super) fn run(args: RunArgs) -> Result<u8, Wrong> {
     if args.json {
         say(&as_json(&campaign, &summary, took));
     }
-    failures(&campaign, &summary, &args.out)?;
-    let missed = if campaign.mutants.is_empty() { missed(lane, &summary) } else { Vec::new() };
+    failures(&campaign, &summary, (!args.no_shrink).then_some(&args.out))?;
+    let is_whole_lane =
+        campaign.mutants.is_empty() && campaign.nodes.is_none() && campaign.roles.is_none();
+    let missed = if is_whole_lane { missed(lane, &summary) } else { Vec::new() };
     for mark in &missed {
         let (name, due) = (mark.name, mark.seeds);
         say(&format!("MISSED   {name}: no seed got there, and {due} are enough as a rule"));
@@ -140,7 +148,7 @@ fn report(campaign: &Campaign, summary: &Summary, took: Duration) {
         summary.counts.iter().map(|(name, count)| format!("{count} {name}")).collect();
     say(&format!(
         "run      lane {}  seeds {:#x}..{:#x} ×{times}  {} ok  {failed} failed  {took:.1?}  {} runs per CPU hour",
-        campaign.lane.number(),
+        campaign.lane,
         campaign.first_seed,
         campaign.first_seed + summary.seeds,
         summary.seeds - failed,
@@ -165,7 +173,7 @@ fn as_json(campaign: &Campaign, summary: &Summary, took: Duration) -> String {
     let marks: BTreeMap<_, _> =
         summary.marks.iter().map(|(site, hits)| (site.name(), hits.seeds)).collect();
     json!({
-        "lane": campaign.lane.number(),
+        "lane": campaign.lane,
         "first_seed": format!("{:#x}", campaign.first_seed),
         "seeds": summary.seeds,
         "seconds": took.as_secs(),
@@ -177,8 +185,8 @@ fn as_json(campaign: &Campaign, summary: &Summary, took: Duration) -> String {
     .to_string()
 }
 
-/// Lists failures; the first of each kind becomes a small repro file with a timeline.
-fn failures(campaign: &Campaign, summary: &Summary, out: &Path) -> Result<(), Wrong> {
+/// Lists failures; the first of each kind becomes a small repro file with a timeline in `out`.
+fn failures(campaign: &Campaign, summary: &Summary, out: Option<&Path>) -> Result<(), Wrong> {
     let mut seen = BTreeSet::new();
     for failure in &summary.failures {
         failure.trace.iter().for_each(|line| say(line));
@@ -187,15 +195,14 @@ fn failures(campaign: &Campaign, summary: &Summary, out: &Path) -> Result<(), Wr
         if is_new {
             say(&format!("SETTINGS {}", campaign.settings(failure.seed)));
         }
-        let is_kept = campaign.lane == Lane::Cluster
-            && is_new
-            && seen.len() <= MOST_SHRUNK
-            && keep(
-                &campaign.spec(failure.seed),
-                &failure.violation.signature,
-                &campaign.mutants,
-                out,
-            )?;
+        let is_shrunk = campaign.lane == Lane::Everything && is_new && seen.len() <= MOST_SHRUNK;
+        let is_kept = match out.filter(|_| is_shrunk) {
+            Some(out) => {
+                let (spec, signature) = (campaign.spec(failure.seed), &failure.violation.signature);
+                keep(&spec, signature, &campaign.mutants, out)?
+            }
+            None => false,
+        };
         if !is_kept {
             say(&repro_line(campaign, failure));
         }

@@ -68,7 +68,7 @@ impl Report {
             ("events", self.events),
             ("torn", self.torn),
         ];
-        Tally { counts: counts.into(), marks: self.marks }
+        Tally { counts: counts.into(), marks: self.marks, ..Tally::default() }
     }
 }
 

@@ -222,7 +222,7 @@ fn carry_out(spec: &ReplicaSpec, sizes: &Sizes) -> Outcome {
     counts.insert("boots", outcome.boots);
     counts.insert("messages", outcome.traffic.received);
     let result = outcome.result.and_then(|()| check_marks(&outcome.marks, &counts));
-    let result = result.map(|()| Tally { counts, marks: outcome.marks });
+    let result = result.map(|()| Tally { counts, marks: outcome.marks, ..Tally::default() });
     Outcome { result, trace_hash: outcome.trace_hash, trace: Vec::new() }
 }
 

@@ -126,6 +126,9 @@ impl Ghost {
     /// # Errors
     /// If the log has an event nobody submitted, a gap, an id twice, or a frame that cannot stand where it does.
     pub fn advance(&mut self, device: &impl Device, ledger: &Ledger) -> Checked {
+        if !device.refresh()? {
+            return Ok(());
+        }
         for bucket in 0..self.readers.len() {
             if device.may_take_back() {
                 self.take_back(device, ledger, bucket)?;

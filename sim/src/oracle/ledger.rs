@@ -42,6 +42,10 @@ pub struct Op {
     pub transaction_id: Option<u128>,
     /// Timestamps, once known.
     pub timestamps: Vec<Option<u64>>,
+    /// When it was submitted, by [`Ledger::now`].
+    pub sent_at: u64,
+    /// When a client first learned that it is stored, by [`Ledger::now`].
+    pub acked_at: Option<u64>,
 }
 
 /// Coordinates of a stored event.
@@ -71,6 +75,7 @@ pub struct Ledger {
     versions: BTreeMap<(StreamKey, u64), u128>,
     sequence_floors: BTreeMap<u16, u64>,
     version_floors: BTreeMap<StreamKey, u64>,
+    ticks: u64,
     /// Answered appends.
     pub acks: u64,
 }
@@ -91,7 +96,10 @@ impl Ledger {
     pub fn submit_in_vain(&mut self, submission: Submission) -> OpId {
         let op = self.ops.len();
         let timestamps = submission.events.iter().map(|draft| draft.timestamp_ns).collect();
+        self.ticks += 1;
         self.ops.push(Op {
+            sent_at: self.ticks,
+            acked_at: None,
             submission: Rc::new(submission),
             fate: Fate::Refused,
             attempts: 0,
@@ -101,6 +109,27 @@ impl Ledger {
             timestamps,
         });
         op
+    }
+
+    /// A logical time: submissions and acknowledgements so far have this time or an earlier one, and later ones a higher one.
+    pub fn now(&self) -> u64 {
+        self.ticks
+    }
+
+    /// Forgets every event that a restored or recovered log does not have. Such an event must not come back by itself.
+    pub fn keep_only(&mut self, is_kept: impl Fn(u128) -> bool) {
+        self.places.retain(|id, _| is_kept(*id));
+        self.sequences.retain(|_, id| is_kept(*id));
+        self.versions.retain(|_, id| is_kept(*id));
+        self.sequence_floors.clear();
+        self.version_floors.clear();
+        for op in &mut self.ops {
+            let events = &op.submission.events;
+            if !events.iter().any(|draft| is_kept(draft.id)) {
+                op.timestamps = events.iter().map(|draft| draft.timestamp_ns).collect();
+                (op.fate, op.acked_at, op.transaction_id) = (Fate::Refused, None, None);
+            }
+        }
     }
 
     /// Notes that an attempt begins.
@@ -270,7 +299,10 @@ impl Ledger {
         })?;
         self.raise_sequence(place.partition, place.sequence + (len - place.nth) as u64);
         self.raise_version(&stream, place.version + 1);
-        self.op_mut(place.op).fate = Fate::Stored;
+        self.ticks += 1;
+        let (now, op) = (self.ticks, self.op_mut(place.op));
+        op.fate = Fate::Stored;
+        op.acked_at.get_or_insert(now);
         self.places.insert(id, place);
         Ok(())
     }

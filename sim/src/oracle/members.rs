@@ -87,6 +87,15 @@ impl Members {
         Some(self.in_force(bucket, &disk.reader))
     }
 
+    /// The machine with the most up-to-date log of a bucket. By Raft's rules, that log has every committed entry.
+    pub fn most_advanced(&self, bucket: u16) -> Option<usize> {
+        let disks = self.disks.iter().filter(|((_, it), _)| *it == bucket);
+        let is_sound = |machine: usize| self.unsound != Some(machine);
+        let best =
+            disks.max_by_key(|((machine, _), disk)| (disk.reader.position(), is_sound(*machine)));
+        best.map(|((machine, _), _)| *machine)
+    }
+
     /// Whether every bucket would outlast the loss of any one disk, by the last members that each disk has.
     pub fn is_redundant(&self) -> bool {
         let is_redundant = |bucket| {
@@ -102,9 +111,21 @@ impl Members {
     /// # Errors
     /// A rule of changes is broken.
     pub fn look(&mut self, machines: &[SimHost]) -> Checked {
+        self.look_at(machines, |_| true)
+    }
+
+    /// Reads what is new on the disks that may have changed.
+    ///
+    /// # Errors
+    /// A rule of changes is broken.
+    pub fn look_at(
+        &mut self,
+        machines: &[SimHost],
+        has_changed: impl Fn(usize) -> bool,
+    ) -> Checked {
         for bucket in self.buckets() {
             let (mut new, mut ended) = (Vec::new(), Vec::new());
-            for (number, machine) in machines.iter().enumerate() {
+            for (number, machine) in machines.iter().enumerate().filter(|it| has_changed(it.0)) {
                 let image = Durable::new(machine, self.dir, bucket);
                 new.extend(self.read_on((number, bucket), &image));
                 ended.extend(self.read_state((number, bucket), &image)?);

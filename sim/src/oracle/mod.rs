@@ -25,6 +25,7 @@ pub mod poison;
 pub mod quorum;
 pub mod recovery;
 pub mod resources;
+pub mod rights;
 pub mod space;
 pub mod subscription;
 pub mod times;

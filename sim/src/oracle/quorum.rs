@@ -31,14 +31,14 @@ pub struct Logs<'a> {
 }
 
 /// The durable files of a bucket.
-pub(super) struct Durable<'a> {
+pub struct Durable<'a> {
     machine: &'a SimHost,
     dir: String,
 }
 
 impl<'a> Durable<'a> {
     /// Those below the data directory `dir` of a machine.
-    pub(super) fn new(machine: &'a SimHost, dir: &str, bucket: u16) -> Self {
+    pub fn new(machine: &'a SimHost, dir: &str, bucket: u16) -> Self {
         Self { machine, dir: format!("{dir}/buckets/{bucket:05}") }
     }
 }

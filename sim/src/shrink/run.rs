@@ -1,6 +1,6 @@
 //! Makes a failing run smaller, in an order that gets rid of the most first: acts, steps, clients, then values.
 
-use crate::lane::cluster::{self, Options, Outcome};
+use crate::lane::everything::{self, Options, Outcome};
 use crate::spec::{Machine, RunSpec};
 use crate::workload::plan::{ClientPlan, Step};
 
@@ -45,6 +45,7 @@ pub fn shrink(spec: &RunSpec, signature: &str, options: &Options, limits: Limits
     for _ in 0..2 {
         let before = shrinker.best.clone();
         shrinker.acts();
+        shrinker.roles();
         shrinker.clients();
         shrinker.steps();
         shrinker.requests();
@@ -55,7 +56,7 @@ pub fn shrink(spec: &RunSpec, signature: &str, options: &Options, limits: Limits
             break;
         }
     }
-    let outcome = cluster::run(&shrinker.best, options);
+    let outcome = everything::run(&shrinker.best, options);
     Shrunk { spec: shrinker.best, outcome, runs: shrinker.runs + 1 }
 }
 
@@ -65,7 +66,7 @@ impl Shrinker<'_> {
             return false;
         }
         self.runs += 1;
-        let outcome = cluster::run(candidate, self.options);
+        let outcome = everything::run(candidate, self.options);
         outcome.violation.is_some_and(|(violation, _)| violation.signature == self.signature)
     }
 
@@ -82,7 +83,7 @@ impl Shrinker<'_> {
 
     /// What comes after the violation is not needed.
     fn cut_rest(&mut self) {
-        let outcome = cluster::run(&self.best, self.options);
+        let outcome = everything::run(&self.best, self.options);
         self.runs += 1;
         let Some((_, t_us)) = outcome.violation else { return };
         let end_ms = (t_us / 1_000 + 1).min(self.best.settings.faults_ms);
@@ -106,6 +107,16 @@ impl Shrinker<'_> {
 
     fn acts(&mut self) {
         self.list(self.best.nemesis.clone(), |spec, acts| spec.nemesis = acts.to_vec());
+    }
+
+    /// Roles are emptied and not removed, because acts name them by number.
+    fn roles(&mut self) {
+        for (at, role) in self.best.roles.clone().into_iter().enumerate() {
+            self.list((0..role.step_count()).collect(), |spec, kept: &[usize]| {
+                spec.roles.get_mut(at).into_iter().for_each(|it| *it = role.with_steps(kept));
+            });
+        }
+        while !self.best.roles.is_empty() && self.attempt(|spec| drop(spec.roles.pop())) {}
     }
 
     /// Clients are emptied, not removed: acts name them by number. Those at the end are taken away.
@@ -177,6 +188,7 @@ impl Shrinker<'_> {
         for change in changes {
             self.attempt(change);
         }
+        self.attempt(|spec| spec.settings.listens_at_first = false);
     }
 
     fn machine(&mut self) {

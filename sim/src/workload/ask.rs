@@ -82,6 +82,28 @@ pub(super) fn prepare(session: &mut Session, step: u32, nth: u32, request: &Requ
     }
 }
 
+/// Registers a new append of one event, and returns its request. `step` must differ between the appends of one client.
+///
+/// # Errors
+/// If the run has an invalid stream name.
+pub fn single_append(
+    world: &World,
+    (client, step): (usize, u32),
+    key: u32,
+    plan: EventPlan,
+) -> Result<(Command, Awaited), Violation> {
+    let origin = Origin { client: client as u64, step: step.into(), nth: 0 };
+    let submission = submission(world, origin, key, (&[plan], 0));
+    let (partition, partition_key) = (submission.partition, submission.partition_key);
+    let events = submission.events.iter().map(event).collect::<Result<Vec<_>, _>>()?;
+    let event =
+        events.into_iter().next().ok_or_else(|| Violation::new("workload", "append", ""))?;
+    let op = world.ledger.borrow_mut().submit(submission);
+    let attempt = world.begin(op, world.disks.boots());
+    let command = EAppend { partition_key: Some(Uuid::from_u128(partition_key)), event };
+    Ok((Command::EAppend(command), Awaited::Append { attempt, partition, shape: Shape::Single }))
+}
+
 fn earlier(session: &Session, back: usize) -> Option<OpId> {
     let at = session.sent.len().checked_sub(back + 1)?;
     session.sent.get(at).copied()

@@ -8,7 +8,7 @@ use sierradb_protocol::reply::StreamInfo;
 
 use super::generate::{Places, PlacesSize};
 use crate::config::Trouble;
-use crate::disks::Disks;
+use crate::disks::{DIR, Disks};
 use crate::history::{Acked, Draft, Failure, Seen, StreamKey, Submission};
 use crate::oracle::damage::{self, Damage};
 use crate::oracle::ghost::Ghost;
@@ -84,7 +84,7 @@ impl World {
             (0..buckets).for_each(|bucket| damage.done(bucket));
         }
         Self {
-            disks: Disks::new(vec![host.clone()], 1),
+            disks: Disks::new(vec![host.clone()], 1, 1),
             host,
             trouble,
             partitions: places.partitions,
@@ -95,6 +95,34 @@ impl World {
             damage: RefCell::new(damage),
             is_full: RefCell::new(false),
         }
+    }
+
+    /// Reads what has become durable.
+    ///
+    /// # Errors
+    /// If the logs break a promise.
+    pub fn advance(&self) -> Checked {
+        if self.trouble == Trouble::Lying {
+            return Ok(());
+        }
+        self.ghost.borrow_mut().advance(&self.disks, &self.ledger.borrow())
+    }
+
+    /// Continues with the restored or recovered log on `machine`, and forgets the events that it lacks.
+    ///
+    /// # Errors
+    /// If that log has an event in another place than a client saw it in.
+    pub fn restart_on(&self, machine: usize) -> Checked {
+        self.disks.restart_on(machine);
+        *self.ghost.borrow_mut() = Ghost::new(Path::new(DIR), self.buckets);
+        self.advance()?;
+        let (ghost, mut ledger) = (self.ghost.borrow(), self.ledger.borrow_mut());
+        ledger.keep_only(|id| ghost.events().contains_key(&id));
+        ledger.places().try_for_each(|(id, place)| ghost.holds_place(id, place))?;
+        let progress = ghost.progress();
+        progress.sequences().iter().for_each(|(it, next)| ledger.raise_sequence(*it, *next));
+        progress.versions().iter().for_each(|(it, next)| ledger.raise_version(it, *next));
+        Ok(())
     }
 
     /// Whether all that is stored must be readable in the end.
@@ -128,7 +156,9 @@ impl World {
         acked::acknowledged(&mut ledger, attempt.op, answer, attempt.was_stored)?;
         let mut ghost = self.ghost.borrow_mut();
         ghost.advance(&self.disks, &ledger)?;
-        ghost.holds(partition, answer)
+        ghost.holds(partition, answer)?;
+        let Some((id, ..)) = answer.events.first() else { return Ok(()) };
+        self.disks.require_quorum((partition, answer.sequences.start), *id)
     }
 
     /// An append ended without success; `text` is what was told.
@@ -202,8 +232,12 @@ impl World {
         match self.trouble {
             Trouble::Lying => invention::origin(&ledger, seen).map(|(op, _)| op),
             _ => {
+                let is_new = seen.sequence >= ledger.sequence_floor(seen.partition);
                 let op = acked::seen(&mut ledger, seen)?;
                 self.ghost.borrow_mut().holds_seen(&self.disks, &ledger, seen)?;
+                if is_new {
+                    self.disks.require_quorum((seen.partition, seen.sequence), seen.id)?;
+                }
                 Ok(op)
             }
         }

@@ -10,7 +10,7 @@ use crate::history::Seen;
 use crate::violation::Violation;
 
 /// What a message of a channel says.
-pub(super) enum Message {
+pub(crate) enum Message {
     /// An event.
     Event(Box<Seen>),
     /// Why nothing follows.
@@ -23,7 +23,7 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 ///
 /// # Errors
 /// If it is neither.
-pub(super) fn read(text: &[u8]) -> Result<Message, Violation> {
+pub(crate) fn read(text: &[u8]) -> Result<Message, Violation> {
     let shown = || String::from_utf8_lossy(text).chars().take(300).collect::<String>();
     let broken = || Violation::new("wire", "message", shown());
     let fields: Value = serde_json::from_slice(text).map_err(|_| broken())?;

@@ -1,6 +1,6 @@
 //! Simulated clients: the requests they send, and how their replies reach the checkers.
 //!
-//! In the disk lane, a [`client`] calls the embedded store with transactions from [`generate`]. In the cluster lane, [`draw`]
+//! In the disk lane, a [`client`] calls the embedded store with transactions from [`generate`]. In the lane `everything`, [`draw`]
 //! turns the seed into a [`plan`] for each client before the run, and a [`session`] executes the plan over a RESP connection
 //! ([`wire`]) that can break at any time. Ids, expected versions and positions are filled in when a request is sent, because
 //! they depend on earlier replies. [`answer`] parses the replies. Both kinds of client pass their results to [`judge`], which
@@ -11,14 +11,14 @@
 //! - A [`payload`] is computed from its submission, so every byte that is read back can be traced to one append.
 
 pub mod answer;
-mod ask;
+pub mod ask;
 pub mod client;
 mod convert;
 pub mod draw;
 pub mod follower;
 pub mod generate;
 pub mod judge;
-mod message;
+pub(crate) mod message;
 pub mod payload;
 pub mod plan;
 mod resp;

@@ -4,7 +4,8 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use sierradb_protocol::command::{Command, EAck, EUnsub, Hello, RespVersion};
+use bytes::Bytes;
+use sierradb_protocol::command::{Auth, Command, EAck, EUnsub, Hello, RespVersion};
 use sierradb_protocol::reply::{EventPage, Frame, FrameEnd, StreamPage};
 use sierradb_protocol::{ErrorCode, Value};
 use uuid::Uuid;
@@ -20,6 +21,7 @@ use super::wire::{Broken, Wire};
 use crate::history::Failure;
 use crate::net::WorldNet;
 use crate::oracle::ledger::OpId;
+use crate::roles::table;
 use crate::violation::{Checked, Violation, require};
 
 /// Port of the servers.
@@ -53,7 +55,10 @@ pub struct Session {
     pub(super) sent: Vec<OpId>,
     plan: ClientPlan,
     net: WorldNet,
-    node: String,
+    /// Connections that it has tried to make.
+    dials: usize,
+    /// The era that its positions belong to.
+    era: usize,
     line: Option<Line>,
     followers: Vec<Follower>,
     pub(super) event_tour: EventTour,
@@ -87,23 +92,37 @@ impl From<Violation> for Halt {
     }
 }
 
+fn followers(plan: &ClientPlan, stage: &Stage) -> Vec<Follower> {
+    let follower = |follow| Follower::new(follow, &stage.world, stage.world.partitions);
+    plan.follows.iter().cloned().map(follower).collect()
+}
+
+/// The arguments of requests that are about to be sent.
+fn arguments(stage: &Stage, commands: &[Command]) -> Vec<Vec<Bytes>> {
+    let requests: Vec<_> = commands.iter().map(Command::to_args).collect();
+    requests.iter().for_each(|request| table::record(&mut stage.sent.borrow_mut(), request));
+    requests
+}
+
 impl Session {
-    /// Client `number`, which connects to `node`.
-    pub fn new(
-        stage: Rc<Stage>,
-        number: usize,
-        plan: ClientPlan,
-        net: WorldNet,
-        node: &str,
-    ) -> Self {
-        let partitions = stage.world.partitions;
-        let follows = plan.follows.iter().cloned();
-        let followers = follows.map(|follow| Follower::new(follow, &stage.world, partitions));
-        let followers = followers.collect();
-        let node = node.to_owned();
+    /// Client `number`.
+    pub fn new(stage: Rc<Stage>, number: usize, plan: ClientPlan, net: WorldNet) -> Self {
+        let (followers, era) = (followers(&plan, &stage), stage.era());
         let (event_tour, stream_tour) = Default::default();
-        let (sent, line) = (Vec::new(), None);
-        Self { stage, number, sent, plan, net, node, line, followers, event_tour, stream_tour }
+        let (sent, line, dials) = (Vec::new(), None, 0);
+        Self {
+            stage,
+            number,
+            sent,
+            plan,
+            net,
+            dials,
+            era,
+            line,
+            followers,
+            event_tour,
+            stream_tour,
+        }
     }
 
     /// Carries out the plan.
@@ -130,6 +149,7 @@ impl Session {
         }
         self.stage.does(self.number, || "done".to_owned());
         self.hang_up("op.hang_up");
+        self.stage.active.set(self.stage.active.get().saturating_sub(1));
         Ok(())
     }
 
@@ -212,7 +232,7 @@ impl Session {
         let (commands, awaited): (Vec<_>, Vec<_>) = commands.into_iter().unzip();
         let Some(line) = &mut self.line else { return Ok(()) };
         line.awaited.extend(awaited);
-        let sent = line.wire.send(&commands).await.map_err(Halt::from);
+        let sent = line.wire.send(&arguments(&self.stage, &commands)).await.map_err(Halt::from);
         self.settle(sent)?;
         if step.hangs_up {
             self.hang_up("op.hang_up");
@@ -241,9 +261,20 @@ impl Session {
 
     /// Makes a connection, with its subscriptions, however often that takes.
     async fn connect(&mut self) -> Checked {
+        if self.era != self.stage.era() {
+            self.hang_up("op.broken");
+        }
         while self.line.is_none() {
-            match within_ms(CONNECT_MS, self.net.dial(&self.node, PORT)).await {
+            let fleet = &self.stage.fleet;
+            // A client stays with its server for as long as the cluster is the one that the run started with.
+            let choice = self.number + if fleet.has_changed() { self.dials } else { 0 };
+            self.dials += 1;
+            let name = &fleet.machine(fleet.member(choice as u64)).name;
+            match within_ms(CONNECT_MS, self.net.dial(name, PORT)).await {
                 Some(Ok(stream)) => {
+                    if self.era != self.stage.era() {
+                        self.enter_era();
+                    }
                     let wire = Wire::new(stream);
                     let awaited = VecDeque::new();
                     let now_ms = now_ms();
@@ -267,11 +298,25 @@ impl Session {
         Ok(())
     }
 
+    /// Starts over after a restore or a recovery.
+    fn enter_era(&mut self) {
+        self.era = self.stage.era();
+        self.followers = followers(&self.plan, &self.stage);
+        (self.event_tour, self.stream_tour) = Default::default();
+        self.sent.clear();
+    }
+
     async fn greet(&mut self) -> Result<(), Halt> {
+        let login = self.stage.login.clone();
+        let auth = login
+            .map(|(user, password)| Auth { user: Some(user.into()), password: password.into() });
         if self.plan.is_resp2 {
-            return Ok(());
+            if let Some(auth) = auth {
+                self.ask(Command::Auth(auth), Awaited::Acknowledgement).await?;
+            }
+            return self.hear(0).await;
         }
-        let hello = Hello { version: Some(RespVersion::V3), ..Hello::default() };
+        let hello = Hello { version: Some(RespVersion::V3), auth, name: None };
         self.ask(Command::Hello(hello), Awaited::Hello).await?;
         self.hear(0).await?;
         for at in 0..self.followers.len() {
@@ -288,7 +333,7 @@ impl Session {
     async fn ask(&mut self, command: Command, awaited: Awaited) -> Result<(), Halt> {
         let Some(line) = &mut self.line else { return Ok(()) };
         line.awaited.push_back(awaited);
-        Ok(line.wire.send(&[command]).await?)
+        Ok(line.wire.send(&arguments(&self.stage, &[command])).await?)
     }
 
     /// Takes in what comes, until no more than `rest` answers are due (for ever, if more than are).
@@ -298,6 +343,9 @@ impl Session {
                 return Ok(());
             }
             let value = line.wire.next().await?;
+            if self.era != self.stage.era() {
+                return Err(Broken::Ended("the server belongs to an earlier era".to_owned()).into());
+            }
             line.heard_ms = now_ms();
             match value {
                 Value::Push(items) => match self.channel_of(&items) {

@@ -1,11 +1,14 @@
 //! State shared by the clients of a run: the checkers, the trace, the time and the current phase.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::time::Duration;
 
 use super::judge::World;
+use crate::lane::everything::fleet::Fleet;
+use crate::oracle::rights::Rights;
+use crate::roles::table::Form;
 use crate::trace::{Actor, Trace};
 use crate::violation::{Checked, Violation, require};
 
@@ -23,6 +26,20 @@ pub enum Phase {
 pub struct Stage {
     /// The checkers.
     pub world: World,
+    /// The server machines.
+    pub fleet: Fleet,
+    /// The model of the users.
+    pub rights: Rights,
+    /// The user and password of the trusted clients, if the servers require a login.
+    pub login: Option<(String, String)>,
+    /// For each restore or recovery so far, the number of events that each partition kept.
+    pub eras: RefCell<Vec<BTreeMap<u16, u64>>>,
+    /// The commands, subcommands and options that were sent.
+    pub sent: RefCell<BTreeSet<Form>>,
+    /// What the roles have counted.
+    pub counts: RefCell<BTreeMap<&'static str, u64>>,
+    /// Clients and roles that may still use a connection.
+    pub active: Cell<usize>,
     /// What happened.
     pub trace: RefCell<Trace>,
     /// How far the run is.
@@ -42,9 +59,16 @@ pub struct Stage {
 
 impl Stage {
     /// A run that begins with `clients` clients.
-    pub fn new(world: World, trace: Trace, clients: usize) -> Self {
+    pub fn new(world: World, fleet: Fleet, trace: Trace, clients: usize) -> Self {
         Self {
             world,
+            login: fleet.spec.settings.login.clone(),
+            fleet,
+            rights: Rights::default(),
+            eras: RefCell::default(),
+            sent: RefCell::default(),
+            counts: RefCell::default(),
+            active: Cell::new(clients),
             trace: RefCell::new(trace),
             phase: Cell::new(Phase::Faults),
             busy: Cell::new(clients),
@@ -70,6 +94,27 @@ impl Stage {
     /// One above the first event that `client` appended last to `partition`, of those whose answers it has read.
     pub fn own_end(&self, (client, partition): (usize, u16)) -> u64 {
         self.last_appends.borrow().get(&(client, partition)).map_or(0, |first| first + 1)
+    }
+
+    /// The number of restores and recoveries so far. Each starts a new history, and ends all connections.
+    pub fn era(&self) -> usize {
+        self.eras.borrow().len()
+    }
+
+    /// Starts a new era with the restored or recovered log on `machine`.
+    ///
+    /// # Errors
+    /// If that log contradicts what clients have seen.
+    pub fn begin_era(&self, machine: usize) -> Checked {
+        self.world.restart_on(machine)?;
+        self.last_appends.borrow_mut().clear();
+        self.eras.borrow_mut().push(self.world.ghost.borrow().progress().sequences().clone());
+        Ok(())
+    }
+
+    /// Adds one to a figure of the run's report.
+    pub fn count(&self, name: &'static str) {
+        *self.counts.borrow_mut().entry(name).or_default() += 1;
     }
 
     /// Whether faults are over.

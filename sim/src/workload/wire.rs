@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::Poll;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use sierradb_protocol::{Command, Value};
+use sierradb_protocol::Value;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::resp::{self, Unread};
@@ -45,13 +45,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     ///
     /// # Errors
     /// If the connection ended.
-    pub async fn send(&mut self, commands: &[Command]) -> Result<(), Broken> {
+    pub async fn send(&mut self, requests: &[Vec<Bytes>]) -> Result<(), Broken> {
         let mut bytes = BytesMut::new();
-        for command in commands {
-            encode(&command.to_args(), &mut bytes);
-        }
-        let ended = |error: std::io::Error| Broken::Ended(error.to_string());
-        self.stream.write_all(&bytes).await.map_err(ended)
+        requests.iter().for_each(|request| encode(request, &mut bytes));
+        self.send_bytes(&bytes).await
+    }
+
+    /// Sends bytes that need not be a valid request.
+    ///
+    /// # Errors
+    /// If the connection ended.
+    pub async fn send_bytes(&mut self, bytes: &[u8]) -> Result<(), Broken> {
+        self.stream.write_all(bytes).await.map_err(|error| Broken::Ended(error.to_string()))
     }
 
     /// The next reply or push. Dropped before it is ready, it loses nothing.

@@ -4,8 +4,8 @@
 
 mod balance;
 mod bundle;
-mod cluster;
 mod conformance;
+mod everything;
 mod full;
 mod mutants;
 mod recover;

@@ -14,9 +14,6 @@ const CLUSTER_SEEDS: u64 = 200;
 /// Groups of replicas take longer, and so do clusters of three servers.
 const REPLICA_SEEDS: u64 = 12;
 const MEMBERS_SEEDS: u64 = 12;
-const BACKUP_SEEDS: u64 = 4;
-const RIGHTS_SEEDS: u64 = 20;
-const NODES_SEEDS: u64 = 20;
 
 /// Seeds that fail without a fix, each with its bug, found again after every change of sizes or workload. Every test
 /// run runs them. Bugs that the present sizes meet too rarely have unit tests alone: `creation.rs` of core.
@@ -96,7 +93,7 @@ fn crashes_and_faults_break_no_promise() {
 #[test]
 fn servers_and_clients_keep_every_promise_under_faults() {
     let (first_seed, next_seed) = seeds(CLUSTER_SEEDS);
-    let campaign = Campaign::of(Lane::Cluster, first_seed, next_seed);
+    let campaign = Campaign::of(Lane::Everything, first_seed, next_seed);
     let summary = run(&campaign, &|| true);
     let lines = failures(&campaign, &summary);
     assert!(lines.is_empty(), "{}", lines.join("\n"));
@@ -130,45 +127,5 @@ fn clusters_that_change_lose_nothing_and_come_to_rest() {
     if next_seed - first_seed >= MEMBERS_SEEDS {
         assert!(summary.count("changes") > 100, "too few changes to mean anything: {summary:?}");
         assert!(summary.count("acks") > 1_000, "too few appends to mean anything: {summary:?}");
-    }
-}
-
-#[test]
-fn every_backup_is_one_moment_whenever_the_power_goes() {
-    let (first_seed, next_seed) = seeds(BACKUP_SEEDS);
-    let campaign = Campaign::of(Lane::Backup, first_seed, next_seed);
-    let summary = run(&campaign, &|| true);
-    let lines = failures(&campaign, &summary);
-    assert!(lines.is_empty(), "{}", lines.join("\n"));
-    if next_seed - first_seed >= BACKUP_SEEDS {
-        assert!(summary.count("backups") > 10, "too few to mean anything: {summary:?}");
-        assert!(summary.count("acks") > 1_000, "too few to mean anything: {summary:?}");
-    }
-}
-
-#[test]
-fn users_get_what_their_rules_allow_and_no_more() {
-    let (first_seed, next_seed) = seeds(RIGHTS_SEEDS);
-    let campaign = Campaign::of(Lane::Rights, first_seed, next_seed);
-    let summary = run(&campaign, &|| true);
-    let lines = failures(&campaign, &summary);
-    assert!(lines.is_empty(), "{}", lines.join("\n"));
-    if next_seed - first_seed >= RIGHTS_SEEDS {
-        assert!(summary.count("allowed") > 200, "too few to mean anything: {summary:?}");
-        assert!(summary.count("denied") > 200, "too few to mean anything: {summary:?}");
-    }
-}
-
-#[test]
-fn clusters_of_servers_keep_every_promise_under_faults() {
-    let (first_seed, next_seed) = seeds(NODES_SEEDS);
-    let campaign = Campaign { nodes: 3, ..Campaign::of(Lane::Cluster, first_seed, next_seed) };
-    let summary = run(&campaign, &|| true);
-    let lines = failures(&campaign, &summary);
-    assert!(lines.is_empty(), "{}", lines.join("\n"));
-    if next_seed - first_seed >= NODES_SEEDS {
-        assert!(summary.count("boots") > 100, "too few crashes to mean anything: {summary:?}");
-        assert!(summary.count("acks") > 1_000, "too few appends to mean anything: {summary:?}");
-        assert!(summary.count("pushes") > 4_000, "too little was followed: {summary:?}");
     }
 }

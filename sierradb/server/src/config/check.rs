@@ -123,6 +123,8 @@ pub struct ClusterConfig {
     pub looks_around: LooksAround,
     /// How nodes are linked.
     pub transport: Transport,
+    /// How long an empty directory listens for members of an existing cluster before it creates a database.
+    pub call_wait: Duration,
 }
 
 /// Whether other nodes are looked for.
@@ -468,6 +470,7 @@ fn check_nodes(
         seeds,
         looks_around,
         transport: Transport::Libp2p,
+        call_wait: sierradb_net::limits::LINK_CALL_WAIT,
     }))
 }
 

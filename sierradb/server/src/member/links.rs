@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use sierradb_io::{Io, NodeId};
-use sierradb_net::limits::LINK_CALL_WAIT;
 #[cfg(feature = "libp2p")]
 use sierradb_net::{Finding, P2pOptions};
 use sierradb_net::{LinkOptions, LinkPort, Links, multiaddr};
@@ -15,7 +14,9 @@ use crate::run::StartError;
 pub(super) struct Port {
     io: Io,
     port: LinkPort,
+    #[cfg_attr(not(feature = "libp2p"), expect(dead_code, reason = "there is only TCP"))]
     transport: Transport,
+    call_wait: Duration,
     secret: Option<String>,
     previous_secret: Option<Option<String>>,
 }
@@ -30,17 +31,15 @@ impl Port {
             io: io.clone(),
             port: LinkPort::bind(io.clone(), cluster.listen).await.map_err(failed)?,
             transport: cluster.transport,
+            call_wait: cluster.call_wait,
             secret: config.cluster_secret.clone(),
             previous_secret: config.previous_cluster_secret.clone(),
         })
     }
 
-    /// How long an empty directory listens for members of an existing cluster. Simulated clusters always begin in a new world.
+    /// How long an empty directory listens for members of an existing cluster.
     pub(super) fn call_wait(&self) -> Duration {
-        match self.transport {
-            Transport::Libp2p => LINK_CALL_WAIT,
-            Transport::Tcp => Duration::ZERO,
-        }
+        self.call_wait
     }
 
     /// The links of a node that has its number and its `key`.

@@ -69,7 +69,7 @@ pub fn run(seed: u64, mutants: &BTreeSet<String>) -> Outcome {
     counts.insert("boots", outcome.boots);
     counts.insert("changes", members.map_or(0, |members| members.count()));
     let result = outcome.result.and_then(|()| check_marks(&outcome.marks, &counts));
-    let result = result.map(|()| Tally { counts, marks: outcome.marks });
+    let result = result.map(|()| Tally { counts, marks: outcome.marks, ..Tally::default() });
     Outcome { result, trace_hash: outcome.trace_hash, trace: Vec::new() }
 }
 

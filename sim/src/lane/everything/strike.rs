@@ -57,13 +57,44 @@ impl Nemesis {
             let kind = format!("fault.{}", next.act.name());
             stage.trace.borrow_mut().record(now_ms * 1_000, Actor::World, &kind, &fields);
             self.struck += 1;
+            self.record(node, stage, (now_ms, &next.act));
             self.strike(sim, node, stage, (now_ms, &next.act));
         }
     }
 
+    /// Tells the roles until when an act disturbs its machine or link.
+    fn record(&self, node: &Node, stage: &Stage, (now_ms, act): (u64, &Act)) {
+        let (fleet, machine) = (&stage.fleet, node.machine());
+        let extend = |until_ms: &mut u64| *until_ms = (now_ms + act.lasts_ms()).max(*until_ms);
+        match act {
+            Act::Pause { .. } | Act::Stall { .. } | Act::Slow { .. } | Act::Fill { .. } => {
+                let mut until_ms = machine.faulty_until_ms.get();
+                extend(&mut until_ms);
+                machine.faulty_until_ms.set(until_ms);
+            }
+            Act::Fail { .. } => machine.faulty_until_ms.set(u64::MAX),
+            Act::Part { peer, .. } => {
+                let peer = usize::from(*peer) % self.nodes.max(1);
+                let link = (node.number.min(peer), node.number.max(peer));
+                extend(fleet.parted_until_ms.borrow_mut().entry(link).or_default());
+            }
+            Act::Cut { client, .. } | Act::Hold { client, .. } => {
+                let client = usize::from(*client) % self.clients.len().max(1);
+                extend(fleet.cut_until_ms.borrow_mut().entry(client).or_default());
+            }
+            _ => {}
+        }
+    }
+
     /// Ends everything that still lasts, and forgets what was still to come.
-    pub(super) fn relent(&mut self, sim: &mut Sim<'_>, nodes: &mut [Node], stage: &Stage) {
+    pub(super) fn relent(&mut self, sim: &Sim<'_>, nodes: &[Node], stage: &Stage, now_ms: u64) {
         self.plan.clear();
+        let (fleet, end) = (&stage.fleet, |until_ms: &mut u64| *until_ms = now_ms.min(*until_ms));
+        fleet.parted_until_ms.borrow_mut().values_mut().for_each(end);
+        fleet.cut_until_ms.borrow_mut().values_mut().for_each(end);
+        for machine in &fleet.machines {
+            machine.faulty_until_ms.set(machine.faulty_until_ms.get().min(now_ms));
+        }
         self.end(sim, nodes, stage, u64::MAX);
         nodes.iter().for_each(|node| node.host.heal());
     }
@@ -220,6 +251,11 @@ fn rot(node: &Node, stage: &Stage, back: u64, (byte, bit): (u64, u8)) {
     let Some(path) = ghost.segment_path(place) else { return };
     // Among several nodes it excuses nothing: others have what this one lost.
     let is_flipped = node.host.flip_bit(path, place.offset + byte % place.len.max(1), bit % 8);
+    if is_flipped {
+        node.machine().has_rot.set(true);
+        let unsound = stage.world.disks.node_on(node.number);
+        stage.world.disks.members(|members| members.unsound = unsound);
+    }
     if is_flipped && stage.world.disks.is_one() {
         stage.world.damage.borrow_mut().done(place.bucket);
     }

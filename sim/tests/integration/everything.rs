@@ -7,11 +7,12 @@ use std::path::Path;
 use sierradb_io::sim::search_size;
 use sim::campaign::{Campaign, Lane};
 use sim::files;
-use sim::lane::cluster::{self, Options};
+use sim::lane::everything::{self, Options};
 use sim::lane::replica::{self, ReplicaSpec, Seat};
 use sim::nemesis::recipe::{ALWAYS, Scene};
 use sim::repro::Repro;
 use sim::spec::RunSpec;
+use sim::swarm::Choices;
 use sim::violation::Violation;
 
 /// For each recipe a kind of event that shows it at work, and how often it comes in a few runs.
@@ -41,12 +42,12 @@ fn every_recipe_strikes_and_breaks_nothing() {
         let mut found = 0;
         let seeds = search_size(1, SEEDS);
         for seed in 0..seeds {
-            let mut spec = RunSpec::draw(seed);
+            let mut spec = RunSpec::draw_with(seed, &Choices::single_server());
             spec.settings.trouble = sim::config::Trouble::Crashes;
             let clients = u8::try_from(spec.clients.len()).unwrap();
             let scene = Scene { faults_ms: spec.settings.faults_ms, nodes: 1, clients };
             spec.nemesis = recipe.acts(seed, &scene);
-            let outcome = cluster::run(&spec, &loud());
+            let outcome = everything::run(&spec, &loud());
             assert_eq!(outcome.violation, None, "{name}, seed {seed}");
             found += outcome.events.iter().filter(|event| event.kind == kind).count();
         }
@@ -59,7 +60,7 @@ fn every_recipe_strikes_and_breaks_nothing() {
 #[test]
 fn a_seed_gives_the_same_run_fresh_and_after_others() {
     let seeds = search_size(2, 10);
-    let campaign = Campaign::of(Lane::Cluster, 0, seeds);
+    let campaign = Campaign::of(Lane::Everything, 0, seeds);
     let fresh: Vec<_> = (0..seeds).map(|seed| (seed, campaign.run_seed(seed))).collect();
     (100..search_size(101, 103)).for_each(|seed| drop(campaign.run_seed(seed)));
     for (seed, first) in fresh.iter().rev() {
@@ -104,7 +105,7 @@ fn the_real_clock_and_the_order_of_a_hash_map_are_noticed() {
 #[test]
 fn a_repro_file_holds_its_run() {
     let run = RunSpec::draw(3);
-    let mut outcome = cluster::run(&run, &Options::default());
+    let mut outcome = everything::run(&run, &Options::default());
     assert_eq!(Repro::new(run.clone(), &outcome, Vec::new()), None, "nothing is broken");
     let hash = outcome.trace_hash;
     outcome.violation = Some((Violation::new("acked", "lost", "made up"), 5));

@@ -12,23 +12,23 @@ use sierradb_io::sim::{SimHost, TraceLevel};
 use turmoil::Sim;
 
 use super::audit;
-use super::node::{Node, configure};
+use super::fleet::{Fleet, Standing};
+use super::node::Node;
 use super::strike::Nemesis;
 use super::tap::{Names, Tap};
 use crate::campaign::Tally;
 use crate::config::Trouble;
-use crate::disks::Disks;
+use crate::disks::{DIR, Device, Disks};
 use crate::net::WorldNet;
 use crate::oracle::{recovery, resources};
+use crate::roles::Seat;
+use crate::roles::table::Form;
 use crate::spec::{RunSpec, Settings};
 use crate::trace::{Actor, Event, Keep, Trace};
 use crate::violation::{Checked, Violation};
 use crate::workload::judge::World;
 use crate::workload::session::Session;
 use crate::workload::stage::{Phase, Stage};
-
-/// Where the store is on a simulated machine.
-const DIR: &str = "/data";
 
 /// What a server may take to be of service again once everything is healthy.
 const GRACE_MS: u64 = 4_000;
@@ -38,6 +38,9 @@ const CLUSTER_GRACE_MS: u64 = 12_000;
 
 /// How long clients may need beyond their plans, once everything is healthy.
 const QUIET_LIMIT_MS: u64 = 60_000;
+
+/// How much longer the roles may need.
+const ROLES_LIMIT_MS: u64 = 240_000;
 
 /// The same for each event that is there: a subscription, or a reply, may bring one per round trip. In a cluster the server
 /// may have to ask another one, which asks its followers.
@@ -81,6 +84,10 @@ pub struct Report {
     pub marks: BTreeMap<Site, u64>,
     /// Strikes of disk faults by class.
     pub faults: BTreeMap<&'static str, u64>,
+    /// What the roles have counted.
+    pub counts: BTreeMap<&'static str, u64>,
+    /// The commands, subcommands and options that were sent.
+    pub sent: BTreeSet<Form>,
 }
 
 impl Report {
@@ -94,8 +101,8 @@ impl Report {
             ("pushes", self.pushes),
             ("events", self.events),
         ];
-        let counts = counts.into_iter().chain(self.faults).collect();
-        Tally { counts, marks: self.marks }
+        let counts = counts.into_iter().chain(self.faults).chain(self.counts).collect();
+        Tally { counts, marks: self.marks, sent: self.sent }
     }
 }
 
@@ -114,20 +121,24 @@ pub struct Outcome {
 
 /// Runs `spec`.
 pub fn run(spec: &RunSpec, options: &Options) -> Outcome {
-    let clients: Vec<String> = (1..=spec.clients.len()).map(|it| format!("c{it}")).collect();
+    let actors = spec.clients.len() + spec.roles.len();
+    let clients: Vec<String> = (1..=actors).map(|it| format!("c{it}")).collect();
     let machine = |number| {
         let mut config = spec.machine.config(number);
         config.mutants = options.mutants.clone();
         if options.keeps_events {
             (config.trace, config.trace_lines) = (TraceLevel::Disk, HOST_LINES);
         }
-        let host = SimHost::new(spec.seed, config);
-        host.make_dir(DIR);
-        host
+        SimHost::new(spec.seed, config)
     };
-    let hosts: Vec<SimHost> = (1..=u64::from(spec.settings.nodes)).map(machine).collect();
+    let servers: Vec<SimHost> = (1..=u64::from(spec.machines())).map(machine).collect();
+    servers.iter().for_each(|host| host.make_dir(DIR));
+    // Each role has a machine of its own for tools.
+    let desks: Vec<SimHost> = (101..).take(spec.roles.len()).map(machine).collect();
+    let hosts = [servers.as_slice(), &desks].concat();
+    let fleet = Fleet::new(Rc::new(spec.clone()), &servers);
     let keep = if options.keeps_events { Keep::Events } else { Keep::Hash };
-    let stage = Rc::new(Stage::new(world(spec, &hosts), Trace::new(keep), clients.len()));
+    let stage = Rc::new(Stage::new(world(spec, &servers), fleet, Trace::new(keep), actors));
     let tap = options.keeps_events.then(Default::default);
     let mut course = Course {
         spec,
@@ -138,7 +149,7 @@ pub fn run(spec: &RunSpec, options: &Options) -> Outcome {
         acts: 0,
         tap,
     };
-    let result = catch_unwind(AssertUnwindSafe(|| course.go(&hosts)));
+    let result = catch_unwind(AssertUnwindSafe(|| course.go(&desks)));
     let now_us = course.now_ms * 1_000;
     let has_panicked = result.is_err();
     let panics: Vec<String> = hosts.iter().flat_map(SimHost::panics).collect();
@@ -149,13 +160,15 @@ pub fn run(spec: &RunSpec, options: &Options) -> Outcome {
     };
     let report = Report {
         simulated_ms: course.now_ms,
-        boots: hosts.iter().map(SimHost::boots).sum(),
+        boots: servers.iter().map(SimHost::boots).sum(),
         acts: course.acts,
         acks: stage.acks.get(),
         pushes: stage.pushes.get(),
         events: stage.world.ghost.borrow().events().len() as u64,
         marks: sums(hosts.iter().flat_map(SimHost::marks)),
         faults: sums(hosts.iter().flat_map(SimHost::faults_struck)),
+        counts: stage.counts.take(),
+        sent: stage.sent.take(),
     };
     let trace = stage.trace.borrow();
     let lines = |host: &SimHost| {
@@ -164,7 +177,7 @@ pub fn run(spec: &RunSpec, options: &Options) -> Outcome {
         drop(lines.pop_if(|it| it.kind == "host.kill"));
         lines
     };
-    let lines: Vec<_> = hosts.iter().map(lines).collect();
+    let lines: Vec<_> = servers.iter().map(lines).collect();
     let events = if options.keeps_events { trace.with_hosts(&lines) } else { Vec::new() };
     let hash = |hash: u128, host: &SimHost| hash.rotate_left(7) ^ host.trace_hash();
     let trace_hash = trace.hash() ^ hosts.iter().fold(0, hash);
@@ -185,7 +198,7 @@ fn world(spec: &RunSpec, hosts: &[SimHost]) -> World {
     let Settings { trouble, buckets, .. } = spec.settings;
     let first = hosts.first().expect("a run has a server").clone();
     let mut world = World::new(first, Path::new(DIR), trouble, buckets, spec.places());
-    world.disks = Disks::new(hosts.to_vec(), spec.settings.factor);
+    world.disks = Disks::new(hosts.to_vec(), spec.settings.nodes, spec.settings.factor);
     world
 }
 
@@ -221,21 +234,27 @@ pub(super) struct Course<'a> {
 }
 
 impl Course<'_> {
-    fn go(&mut self, hosts: &[SimHost]) -> Checked {
+    fn go(&mut self, desks: &[SimHost]) -> Checked {
         let mut sim = builder(self.spec).build();
-        let mut nodes = Vec::new();
-        for (index, host) in (0..).zip(hosts) {
-            let (name, config) = (format!("n{}", index + 1), configure(self.spec, index)?);
-            nodes.push(Node::start(&mut sim, &name, host.clone(), config, self.spec));
-        }
+        let add = |number| Node::add(&mut sim, &self.stage, number);
+        let mut nodes =
+            (0..self.stage.fleet.machines.len()).map(add).collect::<Result<Vec<_>, _>>()?;
         self.names = nodes.iter().map(|node| node.name.clone()).collect();
         self.names.extend(self.clients.iter().cloned());
         for (number, (name, plan)) in self.clients.iter().zip(&self.spec.clients).enumerate() {
             let net = WorldNet::new(self.spec.seed ^ (number as u64 + 1), 0);
-            let server = format!("n{}", number % hosts.len() + 1);
-            let session = Session::new(Rc::clone(&self.stage), number, plan.clone(), net, &server);
+            let session = Session::new(Rc::clone(&self.stage), number, plan.clone(), net);
             sim.client(name.as_str(), async move {
                 session.run().await;
+                Ok(())
+            });
+        }
+        let first = self.spec.clients.len();
+        for ((number, role), host) in (first..).zip(&self.spec.roles).zip(desks) {
+            let (seat, role) =
+                (Seat::new(Rc::clone(&self.stage), number, host.clone()), role.clone());
+            sim.client(seat.name(), async move {
+                seat.take(role.play(&seat)).await;
                 Ok(())
             });
         }
@@ -247,7 +266,7 @@ impl Course<'_> {
         }
         let result = self.phases(&mut sim, &mut nodes);
         // What is dropped with the world does not happen any more.
-        hosts.iter().for_each(SimHost::kill);
+        nodes.iter().map(|node| &node.host).chain(desks).for_each(SimHost::kill);
         result
     }
 
@@ -278,7 +297,7 @@ impl Course<'_> {
 
     /// Everything is healthy: what clients still have to do must get done.
     fn quiet(&mut self, sim: &mut Sim<'_>, nodes: &mut [Node], nemesis: &mut Nemesis) -> Checked {
-        nemesis.relent(sim, nodes, &self.stage);
+        nemesis.relent(sim, nodes, &self.stage, self.now_ms);
         for node in nodes.iter_mut() {
             if self.spec.settings.trouble == Trouble::Errors {
                 // A disk error makes a bucket read-only until the server starts again.
@@ -291,9 +310,19 @@ impl Course<'_> {
         sim.set_max_message_latency(Duration::from_millis(
             self.spec.settings.latency_min_ms.max(1),
         ));
-        self.until_done(sim, nodes, QUIET_LIMIT_MS)?;
+        let roles_ms = if self.spec.roles.is_empty() { 0 } else { ROLES_LIMIT_MS };
+        self.until_done(sim, nodes, QUIET_LIMIT_MS + roles_ms)?;
         // A store that was full looks for space from time to time only.
         while self.stage.phase.get() > Phase::Quiet(self.now_ms) {
+            self.step(sim, nodes)?;
+        }
+        // A role may have restarted a server since.
+        let (stage, until) = (Rc::clone(&self.stage), self.now_ms + 2 * grace_ms);
+        let is_recovering = |number: &usize, now_ms: u64| {
+            stage.fleet.machine(*number).down_until_ms.get() + grace_ms / 2 > now_ms
+        };
+        let members = stage.fleet.with_standing(Standing::Member);
+        while self.now_ms < until && members.iter().any(|it| is_recovering(it, self.now_ms)) {
             self.step(sim, nodes)?;
         }
         Ok(())
@@ -313,7 +342,7 @@ impl Course<'_> {
         for _ in 0..STEPS_AFTER_STOP {
             self.step(sim, nodes)?;
         }
-        nodes.iter().try_for_each(|node| resources::ended(&node.host))?;
+        nodes.iter().filter(|it| it.is_up()).try_for_each(|node| resources::ended(&node.host))?;
         let world = &self.stage.world;
         if world.trouble == Trouble::Lying {
             return Ok(());
@@ -335,8 +364,7 @@ impl Course<'_> {
         nodes: &mut [Node],
     ) -> Result<bool, Violation> {
         for node in nodes {
-            let ended = node.supervise(sim, self.now_ms, &self.names);
-            if let Some(error) = ended.filter(|error| !error.is_empty()) {
+            if let Some(error) = node.supervise(sim, self.now_ms, &self.names)? {
                 let is_healthy =
                     matches!(self.stage.world.trouble, Trouble::Crashes | Trouble::Derived);
                 if is_healthy {
@@ -351,6 +379,9 @@ impl Course<'_> {
         }
         if let Some((violation, _)) = self.stage.violation() {
             return Err(violation);
+        }
+        if self.stage.fleet.is_changing() {
+            self.stage.world.disks.refresh()?; // a replica's files may be deleted soon
         }
         is_over.map_err(|error| Violation::new("harness", "step", error.to_string()))
     }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use sierradb_protocol::command::{Command, EGet, EPScan, EPSeq, ESVer, EScan};
+use sierradb_protocol::command::{Auth, Command, EGet, EPScan, EPSeq, ESVer, EScan};
 use sierradb_protocol::{
     PartitionId, PartitionSelector, Range, RangeEnd, RangeStart, StreamId, Value,
 };
@@ -60,7 +60,7 @@ pub(super) fn run(course: &mut Course<'_>, sim: &mut Sim<'_>, nodes: &mut [Node]
     };
     let plan = ClientPlan { steps: keys.map(step).collect(), ..ClientPlan::default() };
     let net = WorldNet::new(0, 0);
-    let session = Session::new(Rc::clone(&stage), usize::from(AUDIT), plan, net, "n1");
+    let session = Session::new(Rc::clone(&stage), usize::from(AUDIT), plan, net);
     sim.client("audit", async move {
         let acks = stage.acks.get();
         session.run().await;
@@ -74,7 +74,9 @@ pub(super) fn run(course: &mut Course<'_>, sim: &mut Sim<'_>, nodes: &mut [Node]
         Ok(())
     });
     course.introduce(sim, "audit", Actor::Client(AUDIT));
-    sim.set_link_latency("audit", "n1", std::time::Duration::from_millis(1));
+    for node in nodes.iter() {
+        sim.set_link_latency("audit", node.name.as_str(), std::time::Duration::from_millis(1));
+    }
     course.until_done(sim, nodes, LIMIT_MS)
 }
 
@@ -147,11 +149,19 @@ fn whole(what: &str, partition: u16, (start, floor): (u64, u64)) -> Scan {
 }
 
 impl<'a> Reader<'a> {
-    /// A connection to the first server.
+    /// A connection to the first member.
     pub(super) async fn connect(stage: &'a Stage) -> Result<Self, Violation> {
-        let stream = within_ms(ANSWER_MS, WorldNet::new(1, 0).dial("n1", PORT)).await;
+        let name = &stage.fleet.machine(stage.fleet.member(0)).name;
+        let stream = within_ms(ANSWER_MS, WorldNet::new(1, 0).dial(name, PORT)).await;
         match stream {
-            Some(Ok(stream)) => Ok(Reader { stage, wire: Wire::new(stream) }),
+            Some(Ok(stream)) => {
+                let mut reader = Reader { stage, wire: Wire::new(stream) };
+                if let Some((user, password)) = stage.login.clone() {
+                    let auth = Auth { user: Some(user.into()), password: password.into() };
+                    reader.ask(Command::Auth(auth)).await?;
+                }
+                Ok(reader)
+            }
             other => {
                 let why = format!("{:?}", other.err_text());
                 Err(Violation::new("liveness", "no-connection", why))
@@ -165,7 +175,8 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) async fn send(&mut self, commands: &[Command]) -> Checked {
-        self.wire.send(commands).await.map_err(|error| unread(error.to_string()))
+        let requests: Vec<_> = commands.iter().map(Command::to_args).collect();
+        self.wire.send(&requests).await.map_err(|error| unread(error.to_string()))
     }
 
     /// The next reply or push.

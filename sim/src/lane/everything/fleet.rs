@@ -1,0 +1,297 @@
+//! The server machines, as clients and roles see them.
+//!
+//! Roles run inside the simulated world and cannot step it. They record here what they want, and the harness acts on it before
+//! the next step, as a service manager would. The harness in turn records which machines are up and free of faults.
+//!
+//! A role that stops, wipes or adds servers first takes [`Fleet::turn`], so that two roles never take a majority away together.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use sierradb_io::sim::SimHost;
+use tokio::sync::{Mutex, MutexGuard};
+
+use crate::disks::DIR;
+use crate::spec::RunSpec;
+use crate::workload::session::PORT;
+use crate::workload::stage::{now_ms, sleep_ms};
+
+/// How often a role checks whether the harness has done what it asked for.
+const POLL_MS: u64 = 10;
+
+/// The cluster settings on a server's command line.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Launch {
+    /// A single-node server.
+    Single,
+    /// The node with this index, of a cluster whose nodes start together.
+    Founder(usize),
+    /// A first node that lets others join, with this replication factor.
+    First(u8),
+    /// A node that joins through this machine.
+    Join(usize),
+}
+
+/// What a machine is to the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    /// It is not in use.
+    Spare,
+    /// It serves clients whenever it is up.
+    Member,
+    /// It is joining, waits to replace a member, or is being removed. It may serve, but clients do not rely on it.
+    Changing,
+    /// It runs on a disk that the cluster must refuse.
+    Impostor,
+}
+
+/// How a server is stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Halt {
+    /// It shuts down cleanly.
+    Shutdown,
+    /// Its process is killed.
+    Kill,
+}
+
+/// A server machine.
+#[derive(Debug)]
+pub struct Machine {
+    /// Its host name.
+    pub name: String,
+    /// Its disk, clock and tasks.
+    pub host: SimHost,
+    /// The cluster settings of its next start.
+    pub launch: Cell<Launch>,
+    /// Settings of its next start that only this machine has.
+    pub own_settings: RefCell<BTreeMap<String, String>>,
+    /// What it is to the cluster.
+    pub standing: Cell<Standing>,
+    /// How its server has ended by itself, in order: an error, or a clean exit.
+    pub exits: RefCell<Vec<Result<(), String>>>,
+    /// How often its data directory was replaced.
+    pub disk_changes: Cell<u32>,
+    /// Whether its log has suffered bit rot.
+    pub has_rot: Cell<bool>,
+    /// Whether the service manager keeps its server running.
+    pub(super) is_wanted: Cell<bool>,
+    pub(super) halt: Cell<Option<Halt>>,
+    pub(super) is_running: Cell<bool>,
+    pub(super) is_serving: Arc<AtomicBool>,
+    /// The last time at which it was not serving.
+    pub(super) down_until_ms: Cell<u64>,
+    /// The end of its last pause or disk fault.
+    pub(super) faulty_until_ms: Cell<u64>,
+}
+
+/// All server machines of a run.
+#[derive(Debug)]
+pub struct Fleet {
+    /// The run.
+    pub spec: Rc<RunSpec>,
+    /// The machines, of which the first `settings.nodes` start the database.
+    pub machines: Vec<Machine>,
+    /// The replication factor of the present cluster.
+    pub factor: Cell<u8>,
+    /// The end of the last fault on the link between two machines, the lower number first.
+    pub(super) parted_until_ms: RefCell<BTreeMap<(usize, usize), u64>>,
+    /// The end of the last fault on any link of a client or role.
+    pub(super) cut_until_ms: RefCell<BTreeMap<usize, u64>>,
+    /// When the last membership change was seen to be complete. It is `u64::MAX` during a change, and 0 before the first.
+    settled_ms: Cell<u64>,
+    turn: Mutex<()>,
+}
+
+impl Machine {
+    /// Whether its server accepts connections. A paused server counts as serving.
+    pub fn is_serving(&self) -> bool {
+        self.is_running.get() && self.host.is_up() && self.is_serving.load(Ordering::Relaxed)
+    }
+
+    /// Since when it has been serving without a restart, a pause or a disk fault. `None` if it is not now.
+    pub fn calm_since_ms(&self) -> Option<u64> {
+        let since = self.down_until_ms.get().max(self.faulty_until_ms.get());
+        (self.is_serving() && since <= now_ms()).then_some(since)
+    }
+
+    /// Its client address.
+    pub fn address(&self) -> String {
+        format!("{}:{PORT}", self.name)
+    }
+
+    /// Replaces its disk by an empty one. Its server must be stopped.
+    pub fn wipe(&self) {
+        self.host.wipe();
+        self.host.make_dir(DIR);
+        self.disk_changes.set(self.disk_changes.get() + 1);
+    }
+
+    /// Has its server started, and restarted after every crash.
+    pub fn start(&self) {
+        self.is_wanted.set(true);
+    }
+
+    /// Stops its server, which stays down until [`Machine::start`].
+    pub async fn stop(&self, how: Halt) {
+        self.ask_to_stop(how);
+        self.stopped().await;
+    }
+
+    fn ask_to_stop(&self, how: Halt) {
+        self.is_wanted.set(false);
+        self.halt.set(Some(how));
+    }
+
+    async fn stopped(&self) {
+        while self.halt.get().is_some() {
+            sleep_ms(POLL_MS).await;
+        }
+    }
+}
+
+impl Fleet {
+    /// The machines of `spec`, on these hosts.
+    pub fn new(spec: Rc<RunSpec>, hosts: &[SimHost]) -> Self {
+        let founders = usize::from(spec.settings.nodes);
+        let machine = |(number, host): (usize, &SimHost)| Machine {
+            name: format!("n{}", number + 1),
+            host: host.clone(),
+            launch: Cell::new(if founders > 1 { Launch::Founder(number) } else { Launch::Single }),
+            own_settings: RefCell::default(),
+            standing: Cell::new(if number < founders { Standing::Member } else { Standing::Spare }),
+            exits: RefCell::default(),
+            disk_changes: Cell::new(0),
+            has_rot: Cell::new(false),
+            is_wanted: Cell::new(number < founders),
+            halt: Cell::new(None),
+            is_running: Cell::new(false),
+            is_serving: Arc::default(),
+            down_until_ms: Cell::new(0),
+            faulty_until_ms: Cell::new(0),
+        };
+        let fleet = Self {
+            machines: hosts.iter().enumerate().map(machine).collect(),
+            factor: Cell::new(spec.settings.factor.min(spec.settings.nodes)),
+            spec,
+            parted_until_ms: RefCell::default(),
+            cut_until_ms: RefCell::default(),
+            settled_ms: Cell::new(0),
+            turn: Mutex::new(()),
+        };
+        (0..founders).for_each(|machine| fleet.put_files(machine));
+        fleet
+    }
+
+    /// Machine `number`, wrapping around.
+    ///
+    /// # Panics
+    /// If the run has no machine.
+    pub fn machine(&self, number: usize) -> &Machine {
+        self.machines.get(number % self.machines.len().max(1)).expect("a run has a machine")
+    }
+
+    /// The numbers of the machines with this standing.
+    pub fn with_standing(&self, standing: Standing) -> Vec<usize> {
+        let has_it = |number: &usize| self.machine(*number).standing.get() == standing;
+        (0..self.machines.len()).filter(has_it).collect()
+    }
+
+    /// The number of one of the members, wrapping around. It may be down.
+    pub fn member(&self, choice: u64) -> usize {
+        let members = self.with_standing(Standing::Member);
+        let at = usize::try_from(choice % members.len().max(1) as u64).unwrap_or(0);
+        members.get(at).copied().unwrap_or(0)
+    }
+
+    /// Waits until no other role is stopping, wiping or adding servers.
+    pub async fn turn(&self) -> MutexGuard<'_, ()> {
+        self.turn.lock().await
+    }
+
+    /// Whether any membership change was ever started, or the database was restored or recovered.
+    pub fn has_changed(&self) -> bool {
+        self.settled_ms.get() != 0
+    }
+
+    /// Whether replicas may be moving. After the faults, the role `members` waits for them to settle.
+    pub fn is_changing(&self) -> bool {
+        self.settled_ms.get() == u64::MAX
+    }
+
+    /// Records that replicas may move from now on, or that they have settled.
+    pub fn set_changing(&self, is_changing: bool) {
+        self.settled_ms.set(if is_changing { u64::MAX } else { now_ms().max(1) });
+    }
+
+    /// The end of the last fault on the link between two machines. It may be in the future.
+    pub fn parted_until_ms(&self, one: usize, other: usize) -> u64 {
+        self.parted_until_ms.borrow().get(&(one.min(other), one.max(other))).copied().unwrap_or(0)
+    }
+
+    /// The end of the last fault on any link of a client or role. It may be in the future.
+    pub fn cut_until_ms(&self, client: usize) -> u64 {
+        self.cut_until_ms.borrow().get(&client).copied().unwrap_or(0)
+    }
+
+    /// Since when all members have been calm and connected, without a membership change. `None` if they are not now.
+    ///
+    /// Elections and redials take a few seconds more. Bit rot is not included; see [`Machine::has_rot`].
+    pub fn calm_since_ms(&self) -> Option<u64> {
+        let mut since = self.parted_until_ms.borrow().values().copied().max().unwrap_or(0);
+        for number in self.with_standing(Standing::Member) {
+            since = since.max(self.machine(number).calm_since_ms()?);
+        }
+        Some(since.max(self.settled_ms.get())).filter(|since| *since <= now_ms())
+    }
+
+    /// Kills all servers. Returns the machines whose servers were meant to run.
+    pub(crate) async fn kill_all(&self) -> Vec<usize> {
+        let is_wanted = |number: &usize| self.machine(*number).is_wanted.get();
+        let wanted = (0..self.machines.len()).filter(is_wanted).collect();
+        self.machines.iter().for_each(|machine| machine.ask_to_stop(Halt::Kill));
+        for machine in &self.machines {
+            machine.stopped().await;
+        }
+        wanted
+    }
+
+    /// Gives a first node the files of the run's settings.
+    pub(crate) fn put_files(&self, machine: usize) {
+        for (path, text) in &self.spec.settings.files {
+            self.machine(machine).host.put_file(path, text.as_bytes());
+        }
+    }
+
+    /// The configuration file of a machine's next start.
+    pub fn server_toml(&self, number: usize) -> String {
+        let (machine, founders) = (self.machine(number), self.spec.settings.nodes);
+        let mut settings = self.spec.server_settings();
+        let mut set = |key: &str, value: String| settings.insert(key.to_owned(), value);
+        set("network.client_address", format!("'{}'", machine.address()));
+        match machine.launch.get() {
+            Launch::Single => drop(set("replication.factor", "1".to_owned())),
+            Launch::Founder(index) => {
+                // In some runs, the nodes know only the first one and learn of the others from it.
+                let known = if self.spec.seed.is_multiple_of(4) { 1 } else { founders };
+                let seed = |node| format!("'/dns4/n{node}/tcp/9191'");
+                let seeds: Vec<String> = (1..=known).map(seed).collect();
+                set("node.count", founders.to_string());
+                set("node.index", index.to_string());
+                set("cluster.seeds", format!("[{}]", seeds.join(", ")));
+                set("replication.factor", self.spec.settings.factor.min(founders).to_string());
+            }
+            Launch::First(factor) => {
+                set("cluster.allow_join", "true".to_owned());
+                set("replication.factor", factor.to_string());
+            }
+            Launch::Join(host) => {
+                set("cluster.join", format!("'{}'", self.machine(host).address()));
+            }
+        }
+        settings.extend(machine.own_settings.borrow().clone());
+        settings.iter().map(|(key, value)| format!("{key} = {value}\n")).collect()
+    }
+}

@@ -1,0 +1,14 @@
+//! The lane `everything`: real servers on simulated machines, with clients and [`roles`](crate::roles) over simulated TCP.
+//!
+//! A run has four phases: faults strike, everything heals and the clients finish, an audit reads all data back, and the
+//! servers shut down. [`fleet`] is what the clients and roles know of the machines, and how they stop and start servers.
+
+mod audit;
+pub mod fleet;
+mod leaks;
+mod node;
+mod run;
+mod strike;
+mod tap;
+
+pub use run::{Options, Outcome, Report, run};

@@ -1,0 +1,271 @@
+//! The service manager of one machine: starts its server, lets it crash, and starts it again.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use sierradb_io::Shutdown;
+use sierradb_io::sim::{CrashKind, SimHost};
+use sierradb_server::config::{self, Config, ConfigFile, Sources};
+use turmoil::Sim;
+
+use super::fleet::{Fleet, Halt, Launch, Machine, Standing};
+use crate::net::WorldNet;
+use crate::violation::Violation;
+use crate::workload::stage::Stage;
+
+/// How long a server that did not start waits for its next attempt.
+const START_AGAIN_MS: u64 = 200;
+
+/// A machine with its server.
+pub(super) struct Node {
+    pub(super) name: String,
+    pub(super) host: SimHost,
+    pub(super) number: usize,
+    stage: Rc<Stage>,
+    life: Rc<Life>,
+    /// When it may start again, if it is down.
+    up_at_ms: Option<u64>,
+    /// How a crash that waits for its moment ends it.
+    pub(super) armed: (CrashKind, u64),
+    /// Its connections hang: the power went.
+    hangs: bool,
+    /// It was stopped for the last time.
+    is_last: bool,
+}
+
+/// What the server's own host tells the harness.
+#[derive(Default)]
+struct Life {
+    /// The settings of the start that is due.
+    config: RefCell<Option<Config>>,
+    stop: RefCell<Shutdown>,
+    ended: RefCell<Option<Result<(), String>>>,
+    /// It has begun since it was started.
+    has_booted: Cell<bool>,
+}
+
+/// What a process leaves behind: dropped with its host's software, behind the runtime.
+struct Left(SimHost);
+
+impl Drop for Left {
+    fn drop(&mut self) {
+        self.0.drop_tasks();
+    }
+}
+
+/// Loads a server's settings as the binary does.
+fn configure(fleet: &Fleet, number: usize) -> Result<Config, Violation> {
+    let file = Some(ConfigFile { name: "sim.toml".to_owned(), text: fleet.server_toml(number) });
+    let sources = Sources { file, ..Sources::default() };
+    let machine = config::Machine { cores: 2, process_id: 1, ..config::Machine::default() };
+    let config = config::load(&sources).and_then(|loaded| config::check(loaded, &machine));
+    let mut config =
+        config.map_err(|error| Violation::new("workload", "config", error.to_string()))?;
+    if let Some(cluster) = &mut config.cluster {
+        cluster.transport = config::Transport::Tcp;
+        let machine = fleet.machine(number);
+        let is_first_disk = machine.disk_changes.get() == 0
+            && matches!(machine.launch.get(), Launch::Single | Launch::Founder(_));
+        if is_first_disk && !fleet.spec.settings.listens_at_first {
+            cluster.call_wait = Duration::ZERO;
+        }
+    }
+    Ok(config)
+}
+
+impl Node {
+    /// Adds a machine to the world. If its server is wanted, it starts with the first step.
+    pub(super) fn add(
+        sim: &mut Sim<'_>,
+        stage: &Rc<Stage>,
+        number: usize,
+    ) -> Result<Self, Violation> {
+        let (life, machine) = (Rc::new(Life::default()), stage.fleet.machine(number));
+        let (seed, chunk_bytes) = (stage.fleet.spec.seed, stage.fleet.spec.machine.chunk_bytes);
+        let software = {
+            let (host, life) = (machine.host.clone(), Rc::clone(&life));
+            let is_serving = Arc::clone(&machine.is_serving);
+            move || {
+                let (host, life, is_serving) = (host.clone(), Rc::clone(&life), is_serving.clone());
+                async move {
+                    let Some(config) = life.config.take() else { return Ok(()) };
+                    let _left = Left(host.clone());
+                    let elapsed = turmoil::sim_elapsed().unwrap_or_default();
+                    let io = host.boot_at(elapsed);
+                    life.has_booted.set(true);
+                    let net = WorldNet::new(seed ^ host.boots(), chunk_bytes);
+                    let io = io.with_net(Arc::new(net.reporting_to(is_serving)));
+                    let stop = life.stop.borrow().clone();
+                    let served = sierradb_server::run(io, config, stop);
+                    if let Some(result) = host.until_crash(served).await {
+                        let result = result.map_err(|error| error.to_string());
+                        *life.ended.borrow_mut() = Some(result);
+                    }
+                    // What it leaves behind goes when the harness says so: at once, or when the power is back.
+                    std::future::pending::<turmoil::Result>().await
+                }
+            }
+        };
+        let mut node = Self {
+            name: machine.name.clone(),
+            host: machine.host.clone(),
+            number,
+            stage: Rc::clone(stage),
+            life,
+            up_at_ms: Some(0),
+            armed: (CrashKind::Kill, 0),
+            hangs: false,
+            is_last: false,
+        };
+        if machine.is_wanted.get() {
+            node.prepare_start()?;
+        }
+        sim.host(node.name.as_str(), software);
+        Ok(node)
+    }
+
+    pub(super) fn machine(&self) -> &Machine {
+        self.stage.fleet.machine(self.number)
+    }
+
+    /// Whether its server runs, or is about to start.
+    pub(super) fn is_up(&self) -> bool {
+        self.up_at_ms.is_none()
+    }
+
+    /// The process dies, or the power goes.
+    pub(super) fn crash(&mut self, sim: &mut Sim<'_>, kind: CrashKind, up_at_ms: u64) {
+        if !self.is_up() {
+            return;
+        }
+        match kind {
+            CrashKind::Kill => {
+                self.host.kill();
+                sim.crash(self.name.as_str());
+            }
+            CrashKind::Power => {
+                self.host.power_loss();
+                self.hangs = true;
+            }
+        }
+        self.life.config.take();
+        self.set_down(up_at_ms);
+    }
+
+    fn set_down(&mut self, up_at_ms: u64) {
+        self.up_at_ms = Some(up_at_ms);
+        self.machine().is_running.set(false);
+    }
+
+    /// Asks the server to stop.
+    pub(super) fn stop(&mut self, down_ms: u64) {
+        self.armed.1 = down_ms;
+        self.machine().is_serving.store(false, Ordering::Relaxed);
+        self.life.stop.borrow().cancel();
+    }
+
+    /// The same for the last time: it does not start again, and what it leaves behind stays to be looked at.
+    pub(super) fn stop_for_good(&mut self) {
+        self.is_last = true;
+        self.stop(0);
+    }
+
+    /// Whether its server has ended by itself, or was not running.
+    pub(super) fn has_ended(&self) -> bool {
+        self.life.ended.borrow().is_some() || !self.is_up()
+    }
+
+    /// Notices what happened in the last step, does what the roles have asked for, and restarts the server when it is time.
+    /// Returns the error of a server that failed.
+    pub(super) fn supervise(
+        &mut self,
+        sim: &mut Sim<'_>,
+        now_ms: u64,
+        others: &[String],
+    ) -> Result<Option<String>, Violation> {
+        if self.is_last {
+            return Ok(None);
+        }
+        let failure = self.notice_end(sim, now_ms);
+        match self.machine().halt.get() {
+            Some(Halt::Shutdown) if self.is_up() => self.stop(0),
+            Some(_) => {
+                self.crash(sim, CrashKind::Kill, now_ms);
+                self.drop_sockets(sim, others);
+                self.host.resume();
+                self.hurry();
+                self.machine().halt.set(None);
+            }
+            None => {}
+        }
+        if self.up_at_ms.is_some_and(|at| now_ms >= at) && self.machine().is_wanted.get() {
+            self.drop_sockets(sim, others);
+            self.prepare_start()?;
+            sim.bounce(self.name.as_str());
+        }
+        if !self.machine().is_serving() || self.life.stop.borrow().is_cancelled() {
+            self.machine().is_serving.store(false, Ordering::Relaxed);
+            self.machine().down_until_ms.set(now_ms);
+        }
+        Ok(failure)
+    }
+
+    fn notice_end(&mut self, sim: &mut Sim<'_>, now_ms: u64) -> Option<String> {
+        if let Some(result) = self.life.ended.take() {
+            self.host.kill();
+            sim.crash(self.name.as_str());
+            self.set_down(now_ms + self.armed.1.max(START_AGAIN_MS));
+            let machine = self.machine();
+            if result.is_ok() && self.life.stop.borrow().is_cancelled() {
+                return None;
+            }
+            machine.exits.borrow_mut().push(result.clone());
+            // Only a removed node exits without an error, and a service manager does not restart it.
+            if result.is_ok() {
+                machine.is_wanted.set(false);
+            }
+            let failure = result.err().unwrap_or_else(|| "it exited as a removed node".to_owned());
+            return Some(failure).filter(|_| machine.standing.get() == Standing::Member);
+        }
+        if self.is_up() && self.life.has_booted.get() && !self.host.is_up() {
+            // A crash that waited for its moment has struck.
+            let (kind, down_ms) = self.armed;
+            match kind {
+                CrashKind::Kill => sim.crash(self.name.as_str()),
+                CrashKind::Power => self.hangs = true,
+            }
+            self.set_down(now_ms + down_ms);
+        }
+        None
+    }
+
+    /// Starts at the next look, if it is down.
+    pub(super) fn hurry(&mut self) {
+        if let Some(at) = &mut self.up_at_ms {
+            *at = 0;
+        }
+    }
+
+    /// Ends the process of a machine that lost power. What its sockets send while they are dropped is lost.
+    fn drop_sockets(&mut self, sim: &mut Sim<'_>, others: &[String]) {
+        if std::mem::take(&mut self.hangs) {
+            let others = || others.iter().filter(|other| **other != self.name);
+            others().for_each(|other| sim.partition_oneway(self.name.as_str(), other.as_str()));
+            sim.crash(self.name.as_str());
+            others().for_each(|other| sim.repair_oneway(self.name.as_str(), other.as_str()));
+        }
+    }
+
+    fn prepare_start(&mut self) -> Result<(), Violation> {
+        *self.life.config.borrow_mut() = Some(configure(&self.stage.fleet, self.number)?);
+        *self.life.stop.borrow_mut() = Shutdown::new();
+        self.life.has_booted.set(false);
+        self.up_at_ms = None;
+        self.machine().is_serving.store(false, Ordering::Relaxed);
+        self.machine().is_running.set(true);
+        Ok(())
+    }
+}

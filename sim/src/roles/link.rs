@@ -1,0 +1,99 @@
+//! A role's connection to a server.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use sierradb_protocol::Value;
+
+use super::table;
+use crate::violation::Violation;
+use crate::workload::stage::{Stage, now_ms, now_us, within_ms};
+use crate::workload::wire::{Broken, Wire};
+
+/// How long [`Link::ask`] waits while faults strike.
+const PATIENCE_MS: u64 = 2_000;
+
+/// How long it waits after the faults have ended.
+const CALM_PATIENCE_MS: u64 = 10_000;
+
+/// A connection. It counts as closed once a new era has begun.
+#[derive(Debug)]
+pub struct Link {
+    /// The machine that it leads to.
+    pub machine: usize,
+    /// When it was made.
+    pub since_ms: u64,
+    stage: Rc<Stage>,
+    era: usize,
+    /// `None` once the connection has ended.
+    wire: Option<Wire>,
+}
+
+/// The arguments of a request that has no space within an argument.
+pub fn words(line: &str) -> Vec<Bytes> {
+    line.split(' ').map(|word| word.to_owned().into()).collect()
+}
+
+impl Link {
+    pub(super) fn new(stage: Rc<Stage>, machine: usize, wire: Wire) -> Self {
+        Self { machine, since_ms: now_ms(), era: stage.era(), stage, wire: Some(wire) }
+    }
+
+    /// Whether it may still deliver replies.
+    pub fn is_open(&self) -> bool {
+        self.wire.is_some() && self.era == self.stage.era()
+    }
+
+    /// Closes it without reading the outstanding replies.
+    pub fn close(&mut self) {
+        self.wire = None;
+    }
+
+    /// Sends requests in one write. If that fails, the link is closed.
+    pub async fn send(&mut self, requests: &[Vec<Bytes>]) {
+        requests.iter().for_each(|it| table::record(&mut self.stage.sent.borrow_mut(), it));
+        if let Some(wire) = &mut self.wire
+            && wire.send(requests).await.is_err()
+        {
+            self.close();
+        }
+    }
+
+    /// Sends bytes that need not be a valid request.
+    pub async fn send_bytes(&mut self, bytes: &[u8]) {
+        if let Some(wire) = &mut self.wire
+            && wire.send_bytes(bytes).await.is_err()
+        {
+            self.close();
+        }
+    }
+
+    /// The next reply or push. `None` if none arrives within `ms`, or if the link is closed. Invalid RESP fails the run.
+    pub async fn next(&mut self, ms: u64) -> Option<Value> {
+        match within_ms(ms, self.wire.as_mut()?.next()).await? {
+            Ok(value) if self.is_open() => return Some(value),
+            Err(Broken::Malformed(text)) => {
+                self.stage.report(Violation::new("wire", "malformed", text), now_us());
+            }
+            Ok(_) | Err(Broken::Ended(_)) => {}
+        }
+        self.close();
+        None
+    }
+
+    /// Sends one request and returns the next value. If none arrives in time, the link is closed.
+    pub async fn ask(&mut self, request: Vec<Bytes>) -> Option<Value> {
+        self.send(&[request]).await;
+        let ms = if self.stage.is_quiet() { CALM_PATIENCE_MS } else { PATIENCE_MS };
+        let reply = self.next(ms).await;
+        if reply.is_none() {
+            self.close();
+        }
+        reply
+    }
+
+    /// The same for a request that is given as [`words`].
+    pub async fn ask_line(&mut self, line: &str) -> Option<Value> {
+        self.ask(words(line)).await
+    }
+}

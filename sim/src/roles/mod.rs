@@ -1,0 +1,140 @@
+//! The roles of the lane `everything`: applications and operators that act beside its clients, each on a host of its own.
+//!
+//! Each role is in half of the runs (swarm testing). Its module has:
+//!
+//! - `Step`, which is plain data. The shrinker may remove any step, so a step does nothing if it does not apply.
+//! - `draw`, which returns one [`Script`] for each actor of the role, and may add settings, machines and faults to the run.
+//! - `play`, which carries out a script on a [`Seat`] and judges every result against the model.
+//! - `BUGS`, the deliberate bugs that its checks must catch.
+
+mod backup;
+mod commands;
+mod link;
+mod members;
+mod monitor;
+mod offline;
+mod seat;
+mod service;
+pub mod table;
+mod users;
+
+use serde::{Deserialize, Serialize};
+use sierradb_io::Prng;
+use xxhash_rust::xxh3::xxh3_64;
+
+pub use self::link::{Link, words};
+pub use self::seat::{Halted, Seat};
+use crate::mutants::Mutant;
+use crate::spec::RunSpec;
+use crate::violation::Checked;
+
+/// A step and the time before which it does not start.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Timed<T> {
+    /// Milliseconds since the run began.
+    pub at_ms: u64,
+    /// What is done then.
+    pub step: T,
+}
+
+/// The steps of one actor, in order.
+pub type Script<T> = Vec<Timed<T>>;
+
+/// Declares the roles from one list.
+macro_rules! roles {
+    ($($(#[$doc:meta])* $name:ident in $module:ident,)*) => {
+        /// The name of a role.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+        pub enum RoleKind {
+            $($(#[$doc])* $name,)*
+        }
+
+        /// One actor of a role, with its script.
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(rename_all = "kebab-case")]
+        pub enum Role {
+            $($(#[$doc])* $name(Script<$module::Step>),)*
+        }
+
+        impl std::fmt::Display for RoleKind {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.pad(match self { $(Self::$name => stringify!($module),)* })
+            }
+        }
+
+        impl RoleKind {
+            const ALL: &[Self] = &[$(Self::$name),*];
+
+            fn draw(self, draw: &mut Prng, spec: &mut RunSpec) -> Vec<Role> {
+                match self {
+                    $(Self::$name => $module::draw(draw, spec).into_iter().map(Role::$name).collect(),)*
+                }
+            }
+        }
+
+        impl Role {
+            /// The length of its script.
+            pub fn step_count(&self) -> usize {
+                match self { $(Self::$name(script) => script.len(),)* }
+            }
+
+            /// The same role with only the steps at these positions.
+            #[must_use]
+            pub fn with_steps(&self, kept: &[usize]) -> Self {
+                match self {
+                    $(Self::$name(script) => {
+                        Self::$name(kept.iter().filter_map(|at| script.get(*at).cloned()).collect())
+                    })*
+                }
+            }
+
+            /// Carries out its script.
+            ///
+            /// # Errors
+            /// The first broken promise that it notices.
+            pub async fn play(&self, seat: &Seat) -> Checked {
+                match self { $(Self::$name(script) => Box::pin($module::play(seat, script)).await,)* }
+            }
+        }
+
+        /// The deliberate bugs of all roles.
+        pub fn bugs() -> impl Iterator<Item = &'static Mutant> {
+            [$($module::BUGS),*].into_iter().flatten()
+        }
+    };
+}
+
+roles! {
+    /// An application that sends every command of the command table.
+    Commands in commands,
+    /// An administrator who changes users, and the clients that log in as them.
+    Users in users,
+    /// An operator who adds, drains, removes and replaces nodes.
+    Members in members,
+    /// An application that needs appends to succeed while a majority is up.
+    Service in service,
+    /// An operator who backs up and restores.
+    Backup in backup,
+    /// An operator who verifies, repairs, exports and recovers data directories.
+    Offline in offline,
+    /// A monitoring system that compares what the servers report with the model.
+    Monitor in monitor,
+}
+
+/// Adds roles to a run: those of `only`, or else a random half.
+///
+/// Runs whose faults can destroy the only copy of an event get no roles, because no exact model holds there.
+pub fn draw(spec: &mut RunSpec, only: Option<&[RoleKind]>) {
+    if !spec.is_lossless() {
+        return;
+    }
+    for kind in RoleKind::ALL {
+        let mut draw = Prng::new(spec.seed ^ xxh3_64(kind.to_string().as_bytes()));
+        let is_drawn = draw.chance(1, 2);
+        if only.map_or(is_drawn, |only| only.contains(kind)) {
+            let actors = kind.draw(&mut draw, spec);
+            spec.roles.extend(actors);
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! What a role acts with: the model, connections, a machine for tools, and the steps of a restore or recovery.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use sierradb_io::Io;
+use sierradb_io::sim::SimHost;
+use sierradb_protocol::{ErrorCode, Value};
+use tokio::sync::MutexGuard;
+
+use super::link::{Link, words};
+use super::members;
+use crate::config::Trouble;
+use crate::history::Failure;
+use crate::lane::everything::fleet::{Fleet, Launch, Standing};
+use crate::net::WorldNet;
+use crate::spec::RunSpec;
+use crate::violation::{Checked, Violation};
+use crate::workload::answer::{self, Awaited};
+use crate::workload::ask::single_append;
+use crate::workload::plan::{EventPlan, Expect};
+use crate::workload::session::PORT;
+use crate::workload::stage::{Phase, Stage, now_ms, now_us, sleep_ms, within_ms};
+use crate::workload::wire::Wire;
+
+/// How long a role waits for a connection.
+const CONNECT_MS: u64 = 1_000;
+
+/// How often a role checks a condition that it waits for.
+const POLL_MS: u64 = 50;
+
+/// A cluster that has had no fault for this long has elected leaders and redialled its links.
+const SETTLE_MS: u64 = 6_000;
+
+/// The place of one actor in the run.
+#[derive(Debug)]
+pub struct Seat {
+    /// The model, the machines and the trace.
+    pub stage: Rc<Stage>,
+    /// Its number among the clients and roles.
+    pub number: usize,
+    /// Its own machine, whose disk no other actor and no act touches.
+    pub host: SimHost,
+    net: WorldNet,
+    appends: Cell<u32>,
+    /// Whether subscribers have to wait for its appends.
+    is_busy: Cell<bool>,
+}
+
+/// All servers are down, and no other role stops or starts any.
+#[derive(Debug)]
+pub struct Halted<'a> {
+    seat: &'a Seat,
+    wanted: Vec<usize>,
+    _turn: MutexGuard<'a, ()>,
+}
+
+impl Seat {
+    /// The seat of actor `number`.
+    pub fn new(stage: Rc<Stage>, number: usize, host: SimHost) -> Self {
+        let net = WorldNet::new(stage.fleet.spec.seed ^ (number as u64 + 1), 0);
+        Self { stage, number, host, net, appends: Cell::new(0), is_busy: Cell::new(true) }
+    }
+
+    /// Its host name.
+    pub fn name(&self) -> String {
+        format!("c{}", self.number + 1)
+    }
+
+    /// The run.
+    pub fn spec(&self) -> &RunSpec {
+        &self.stage.fleet.spec
+    }
+
+    /// The server machines.
+    pub fn fleet(&self) -> &Fleet {
+        &self.stage.fleet
+    }
+
+    /// Runs a role to its end.
+    pub async fn take(&self, role: impl Future<Output = Checked>) {
+        if let Err(violation) = role.await {
+            self.stage.report(violation, now_us());
+        }
+        self.does("done");
+        self.leave();
+    }
+
+    fn leave(&self) {
+        let Stage { busy, active, .. } = &*self.stage;
+        busy.set(busy.get().saturating_sub(self.is_busy.replace(false).into()));
+        active.set(active.get().saturating_sub(1));
+    }
+
+    /// Adds an event to the trace.
+    pub fn note(&self, kind: &str, fields: &[(&str, u64)]) {
+        self.stage.note(self.number, kind, fields);
+    }
+
+    /// Says what the role is doing, for the report of a run that does not end.
+    pub fn does(&self, what: impl std::fmt::Display) {
+        self.stage.does(self.number, || what.to_string());
+    }
+
+    /// Waits until `at_ms`, or until the faults have ended.
+    pub async fn at(&self, at_ms: u64) {
+        sleep_ms(at_ms.min(self.spec().settings.faults_ms).saturating_sub(now_ms())).await;
+    }
+
+    /// Whether the members have been up, connected and unchanged for long enough that every request must succeed.
+    pub fn is_calm(&self) -> bool {
+        let since = self.fleet().calm_since_ms();
+        since.is_some_and(|since| {
+            since.max(self.fleet().cut_until_ms(self.number)) + SETTLE_MS <= now_ms()
+        })
+    }
+
+    /// Waits until the faults have ended and the cluster [is calm](Seat::is_calm). Other roles may disturb it again.
+    pub async fn until_calm(&self) {
+        while self.stage.phase.get() == Phase::Faults || !self.is_calm() {
+            sleep_ms(POLL_MS).await;
+        }
+    }
+
+    /// Waits until the cluster is calm and all other clients and roles have ended or wait here too. Call it at most once.
+    pub async fn alone(&self) {
+        self.leave();
+        while self.stage.active.get() > 0 || !self.stage.is_quiet() || !self.is_calm() {
+            sleep_ms(POLL_MS).await;
+        }
+        self.stage.active.set(1);
+    }
+
+    /// Boots `host` for a tool: the role's own machine, or a server machine whose server is stopped. An earlier boot is killed.
+    ///
+    /// Run the tool within `host.until_crash`, and call [`Seat::shut_down`] afterwards.
+    pub fn boot(&self, host: &SimHost) -> Io {
+        let io = host.boot_at(turmoil::sim_elapsed().unwrap_or_default());
+        io.with_net(Arc::new(WorldNet::new(self.spec().seed ^ host.boots(), 0)))
+    }
+
+    /// Kills what [`Seat::boot`] has started.
+    pub fn shut_down(&self, host: &SimHost) {
+        host.kill();
+        host.drop_tasks();
+    }
+
+    /// A new connection to a machine's client port, on which nothing was sent.
+    pub async fn dial(&self, machine: usize) -> Option<Link> {
+        let name = &self.fleet().machine(machine).name;
+        let stream = within_ms(CONNECT_MS, self.net.dial(name, PORT)).await?.ok()?;
+        Some(Link::new(Rc::clone(&self.stage), machine, Wire::new(stream)))
+    }
+
+    /// A new RESP3 connection with all permissions.
+    pub async fn connect(&self, machine: usize) -> Option<Link> {
+        let mut link = self.dial(machine).await?;
+        let mut hello = words("HELLO 3");
+        if let Some((user, password)) = self.stage.login.clone() {
+            hello.extend(["AUTH".into(), user.into(), password.into()]);
+        }
+        matches!(link.ask(hello).await?, Value::Map(_)).then_some(link)
+    }
+
+    /// Appends a small event to a stream of the run, and passes the reply to the model. The link must have no subscription.
+    ///
+    /// # Errors
+    /// If the reply breaks a promise. `NOPERM` does not; it means that the event must never be stored.
+    pub async fn append(
+        &self,
+        link: &mut Link,
+        key: u32,
+        stream: u32,
+    ) -> Result<Option<Value>, Violation> {
+        let (world, step) = (&self.stage.world, self.appends.replace(self.appends.get() + 1));
+        let plan = EventPlan { stream, expect: Expect::Any, len: 30 };
+        let (command, awaited) = single_append(world, (self.number, step), key, plan)?;
+        let Awaited::Append { attempt, .. } = awaited else { return Ok(None) };
+        let reply = link.ask(command.to_args()).await;
+        let attempt = crate::workload::judge::Attempt { boot: world.disks.boots(), ..attempt };
+        match &reply {
+            None => world.refused(attempt, &Failure::Unknown, "no reply")?,
+            Some(Value::Error { code: ErrorCode::NoPerm | ErrorCode::NoAuth, text }) => {
+                world.refused(attempt, &Failure::Busy, text)?;
+            }
+            Some(reply) => answer::take(&self.stage, self.number, awaited, reply)?,
+        }
+        Ok(reply)
+    }
+
+    /// Kills all servers for a restore or a recovery. Until the result is used up, the model ignores their disks.
+    ///
+    /// Returns `None` if the faults have ended, or if the run has bit rot, which could hit the only copy afterwards.
+    ///
+    /// # Errors
+    /// If the logs break a promise.
+    pub async fn halt_all(&self) -> Result<Option<Halted<'_>>, Violation> {
+        let turn = self.fleet().turn().await;
+        if self.stage.is_quiet() || self.stage.world.trouble == Trouble::Rot {
+            return Ok(None);
+        }
+        self.note("op.halt_all", &[]);
+        let wanted = self.fleet().kill_all().await;
+        self.stage.world.advance()?;
+        self.stage.world.disks.freeze(true);
+        Ok(Some(Halted { seat: self, wanted, _turn: turn }))
+    }
+}
+
+impl Halted<'_> {
+    /// Starts the servers again. Their data directories must be unchanged.
+    pub fn resume(self) {
+        self.seat.stage.world.disks.freeze(false);
+        self.wanted.iter().for_each(|machine| self.seat.fleet().machine(*machine).start());
+    }
+
+    /// Starts a new era with the restored or recovered data directory of `machine`.
+    ///
+    /// That machine becomes the first node, the others are wiped, and up to `joiners` of them join it. This returns once the
+    /// faults have ended and the new cluster has settled.
+    ///
+    /// # Errors
+    /// If the directory contradicts what clients have seen, or the cluster does not form.
+    pub async fn refound(self, machine: usize, joiners: usize) -> Checked {
+        let Self { seat, _turn: turn, .. } = self;
+        let fleet = seat.fleet();
+        seat.note("op.refound", &[("n", machine as u64 + 1)]);
+        seat.stage.begin_era(machine)?;
+        seat.stage.count("eras");
+        for (number, other) in fleet.machines.iter().enumerate() {
+            other.own_settings.take();
+            if number != machine {
+                other.wipe();
+                other.standing.set(Standing::Spare);
+            }
+        }
+        let first = fleet.machine(machine);
+        fleet.factor.set(3);
+        fleet.put_files(machine);
+        first.disk_changes.set(first.disk_changes.get() + 1);
+        first.standing.set(Standing::Member);
+        first.launch.set(Launch::First(fleet.factor.get()));
+        first.start();
+        members::rebuild(seat, joiners, turn).await
+    }
+}

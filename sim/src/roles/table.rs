@@ -1,0 +1,137 @@
+//! Draws requests from the grammar of the command table, and records which parts of that grammar were sent.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use sierradb_io::Prng;
+use sierradb_protocol::command::table::{COMMANDS, find};
+use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind, Spec};
+
+/// The most repetitions of an argument that may be repeated.
+const MOST_REPETITIONS: u64 = 3;
+
+/// A command without subcommands, or one subcommand.
+#[derive(Debug, Clone, Copy)]
+pub struct Entry {
+    /// The command.
+    pub command: &'static Spec,
+    /// The subcommand, if the command has any.
+    pub subcommand: Option<&'static Spec>,
+}
+
+/// A command, its subcommand and one of its keywords. Absent parts are empty.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Form(pub &'static str, pub &'static str, pub &'static str);
+
+/// A source of values for the arguments of drawn requests.
+pub trait Values {
+    /// A value for an argument that is a string, a number, a time or a pattern.
+    fn value(&mut self, draw: &mut Prng, entry: Entry, argument: &Argument) -> Bytes;
+
+    /// Whether to send an optional argument.
+    fn includes(&mut self, draw: &mut Prng, _entry: Entry, _argument: &Argument) -> bool {
+        draw.chance(1, 2)
+    }
+}
+
+impl std::fmt::Display for Form {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let parts: Vec<_> =
+            [self.0, self.1, self.2].into_iter().filter(|it| !it.is_empty()).collect();
+        f.pad(&parts.join(" "))
+    }
+}
+
+/// All commands and subcommands.
+pub fn entries() -> impl Iterator<Item = Entry> {
+    COMMANDS.iter().flat_map(|command| {
+        let bare = (command.subcommands.is_empty() || command.arity == -1).then_some(None);
+        let subcommands = bare.into_iter().chain(command.subcommands.iter().map(Some));
+        subcommands.map(move |subcommand| Entry { command, subcommand })
+    })
+}
+
+impl Entry {
+    /// The entry that a request names.
+    pub fn of(request: &[Bytes]) -> Option<Self> {
+        let command = find(request.first()?)?;
+        let subcommand = request.get(1).and_then(|it| command.subcommand(&it.to_ascii_uppercase()));
+        Some(Self { command, subcommand })
+    }
+
+    /// The name of the command and that of the subcommand, which may be empty.
+    pub fn names(self) -> (&'static str, &'static str) {
+        (self.command.name, self.subcommand.map_or("", |it| it.name))
+    }
+
+    /// The table entry that holds its arguments and flags.
+    pub fn spec(self) -> &'static Spec {
+        self.subcommand.unwrap_or(self.command)
+    }
+
+    /// Draws a request that follows the grammar.
+    pub fn draw(self, draw: &mut Prng, values: &mut impl Values) -> Vec<Bytes> {
+        let names = [Some(self.command), self.subcommand].into_iter().flatten();
+        let mut request = names.map(|it| Bytes::from_static(it.name.as_bytes())).collect();
+        for argument in self.spec().arguments {
+            self.draw_argument(argument, draw, values, &mut request);
+        }
+        request
+    }
+
+    fn draw_argument(
+        self,
+        argument: &Argument,
+        draw: &mut Prng,
+        values: &mut impl Values,
+        request: &mut Vec<Bytes>,
+    ) {
+        if argument.optional && !values.includes(draw, self, argument) {
+            return;
+        }
+        request.extend(argument.token.map(|token| Bytes::from_static(token.as_bytes())));
+        let count = if argument.multiple { draw.between(1, MOST_REPETITIONS) } else { 1 };
+        for _ in 0..count {
+            let parts = match argument.kind {
+                ArgumentKind::PureToken => &[],
+                ArgumentKind::Block(parts) => parts,
+                ArgumentKind::OneOf(all) => draw.pick(all).map(std::slice::from_ref).unwrap_or(&[]),
+                ArgumentKind::String
+                | ArgumentKind::Integer
+                | ArgumentKind::UnixTime
+                | ArgumentKind::Pattern => {
+                    request.push(values.value(draw, self, argument));
+                    &[]
+                }
+            };
+            parts.iter().for_each(|part| self.draw_argument(part, draw, values, request));
+        }
+    }
+
+    /// The entry itself, and each of its keywords.
+    pub fn forms(self) -> impl Iterator<Item = Form> {
+        let ((command, subcommand), mut keywords) = (self.names(), vec![""]);
+        collect_keywords(self.spec().arguments, &mut keywords);
+        keywords.into_iter().map(move |keyword| Form(command, subcommand, keyword))
+    }
+}
+
+fn collect_keywords(arguments: &[Argument], keywords: &mut Vec<&'static str>) {
+    for argument in arguments {
+        keywords.extend(argument.token);
+        if let ArgumentKind::OneOf(parts) | ArgumentKind::Block(parts) = argument.kind {
+            collect_keywords(parts, keywords);
+        }
+    }
+}
+
+/// Adds the forms that a valid request uses to `sent`.
+pub fn record(sent: &mut BTreeSet<Form>, request: &[Bytes]) {
+    let Some(entry) = Entry::of(request) else { return };
+    let has = |keyword: &str| request.iter().any(|it| it.eq_ignore_ascii_case(keyword.as_bytes()));
+    let is_new = |form: &Form| !sent.contains(form) && (form.2.is_empty() || has(form.2));
+    let new: Vec<Form> = entry.forms().filter(is_new).collect();
+    if !new.is_empty() && AnyCommand::from_args(request).is_ok() {
+        sent.extend(new);
+    }
+}
