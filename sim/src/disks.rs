@@ -63,6 +63,8 @@ struct Changes {
     buckets: u16,
     /// The machine of each node, by node number from 0.
     nodes: BTreeMap<usize, usize>,
+    /// One more than the highest node number so far.
+    node_count: usize,
     /// Machines whose node number is not on their disk yet.
     joining: BTreeSet<usize>,
     /// The disk of each node. Nodes without a machine have an empty one.
@@ -121,6 +123,7 @@ impl Disks {
             buckets: u16::try_from(first.len()).unwrap_or(u16::MAX),
             members: Members::new(DIR, first),
             nodes: self.founders.borrow().iter().copied().enumerate().collect(),
+            node_count: 0,
             joining: BTreeSet::new(),
             hosts: Vec::new(),
             seen: BTreeMap::new(),
@@ -129,9 +132,14 @@ impl Disks {
 
     /// The empty disk of `machine` may become that of any node.
     pub fn expect_join(&self, machine: usize) {
+        self.changes.borrow_mut().iter_mut().for_each(|it| drop(it.joining.insert(machine)));
+    }
+
+    /// The disk of `machine` belongs to no node any more.
+    pub fn forget(&self, machine: usize) {
         if let Some(changes) = self.changes.borrow_mut().as_mut() {
             changes.nodes.retain(|_, it| *it != machine);
-            changes.joining.insert(machine);
+            changes.joining.remove(&machine);
             changes.hosts.clear();
         }
     }
@@ -200,11 +208,11 @@ impl Changes {
         }
         let is_remapped = self.hosts.is_empty();
         if is_remapped {
-            let count = self.nodes.keys().last().map_or(0, |last| last + 1);
+            self.node_count = self.node_count.max(self.nodes.keys().last().map_or(0, |it| it + 1));
             let host_of = |node| machines.get(*self.nodes.get(&node)?).cloned();
             let empty = || SimHost::new(0, SimConfig::default());
-            // One more, so that the logs of a last node that has left are forgotten.
-            self.hosts = (0..=count).map(|node| host_of(node).unwrap_or_else(empty)).collect();
+            self.hosts =
+                (0..self.node_count).map(|node| host_of(node).unwrap_or_else(empty)).collect();
         }
         let has_changed = |node| self.nodes.get(&node).is_some_and(|it| changed.contains(it));
         self.members.look_at(&self.hosts, |node| is_remapped || has_changed(node))

@@ -33,6 +33,16 @@ pub enum CrashPoint {
     Time(Duration),
     /// At the n-th hit of this mark from now, 1 being the next.
     Mark(&'static str, u64),
+    /// Some disk operations after a mark of any name. Marks fall into eight groups by their names, so that frequent ones do not
+    /// hide the others.
+    AfterMark {
+        /// The group whose marks count, modulo eight.
+        group: u8,
+        /// Which of their hits, 1 being the next.
+        nth: u64,
+        /// At which completion after it, 1 being the next.
+        operation: u64,
+    },
 }
 
 impl CrashPoint {
@@ -40,7 +50,11 @@ impl CrashPoint {
     pub(super) fn syncs_left(&mut self, path: &Path) -> Option<&mut u64> {
         match self {
             Self::Unsynced(suffix, left) => path.to_str()?.ends_with(*suffix).then_some(left),
-            Self::Completion(_) | Self::Sync(_) | Self::Time(_) | Self::Mark(..) => None,
+            Self::Completion(_)
+            | Self::Sync(_)
+            | Self::Time(_)
+            | Self::Mark(..)
+            | Self::AfterMark { .. } => None,
         }
     }
 }

@@ -250,7 +250,8 @@ impl DiskState {
             CrashPoint::Sync(_)
             | CrashPoint::Unsynced(..)
             | CrashPoint::Time(_)
-            | CrashPoint::Mark(..) => None,
+            | CrashPoint::Mark(..)
+            | CrashPoint::AfterMark { .. } => None,
         })
     }
 
@@ -269,9 +270,20 @@ impl DiskState {
 
     /// Counts the hit of a mark; the crash that is due at it.
     pub(crate) fn crash_due_at_mark(&mut self, name: &str) -> Option<CrashKind> {
+        for ArmedCrash { point, .. } in &mut self.armed_crashes {
+            if let CrashPoint::AfterMark { group, nth, operation } = point
+                && name.bytes().fold(*group, u8::wrapping_add).is_multiple_of(8)
+            {
+                *nth = nth.saturating_sub(1);
+                if *nth == 0 {
+                    *point = CrashPoint::Completion(*operation);
+                }
+            }
+        }
         self.crash_due(|point| match point {
             CrashPoint::Mark(wanted, left) if *wanted == name => Some(left),
             CrashPoint::Mark(..)
+            | CrashPoint::AfterMark { .. }
             | CrashPoint::Completion(_)
             | CrashPoint::Sync(_)
             | CrashPoint::Unsynced(..)
@@ -310,7 +322,8 @@ impl DiskState {
             CrashPoint::Completion(_)
             | CrashPoint::Sync(_)
             | CrashPoint::Unsynced(..)
-            | CrashPoint::Mark(..) => None,
+            | CrashPoint::Mark(..)
+            | CrashPoint::AfterMark { .. } => None,
         });
         times.min_by_key(|(at, _)| *at)
     }

@@ -157,7 +157,7 @@ pub enum Act {
     Rot {
         /// Which node.
         node: u8,
-        /// Which frame, from the last one back.
+        /// Which frame, from the last one back, wrapping around.
         back: u64,
         /// Which byte of it, round and round.
         byte: u64,
@@ -188,6 +188,15 @@ pub enum Moment {
     TornSync(u64),
     /// At the so-manieth hit of a coverage mark, one of [`CRASH_MARKS`] or [`REPLICA_MARKS`].
     Mark(String, u64),
+    /// Some disk operations after a coverage mark of any name.
+    AfterMark {
+        /// Selects the marks that count.
+        group: u8,
+        /// Which of their hits.
+        nth: u64,
+        /// At which disk operation after it.
+        operation: u64,
+    },
 }
 
 /// What becomes of messages between two nodes.

@@ -60,6 +60,11 @@ fn crash_point(moment: &Moment) -> Option<CrashPoint> {
         Moment::Operation(nth) => CrashPoint::Completion((*nth).max(1)),
         Moment::Sync(nth) => CrashPoint::Sync((*nth).max(1)),
         Moment::TornSync(nth) => CrashPoint::Unsynced(".seg", (*nth).max(1)),
+        Moment::AfterMark { group, nth, operation } => CrashPoint::AfterMark {
+            group: *group,
+            nth: (*nth).max(1),
+            operation: (*operation).max(1),
+        },
         Moment::Mark(name, nth) => {
             let known = CRASH_MARKS.into_iter().chain(REPLICA_MARKS).find(|known| known == name)?;
             CrashPoint::Mark(known, (*nth).max(1))

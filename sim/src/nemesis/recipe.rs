@@ -26,7 +26,7 @@ pub struct Scene {
 }
 
 /// Recipes of every run, each in with probability one half.
-pub const ALWAYS: [Recipe; 9] = [
+pub const ALWAYS: [Recipe; 10] = [
     Recipe { name: "power-during-sync", make: power_during_sync },
     Recipe { name: "crash-at-mark", make: crash_at_mark },
     Recipe { name: "restart-storm", make: restart_storm },
@@ -36,6 +36,7 @@ pub const ALWAYS: [Recipe; 9] = [
     Recipe { name: "links", make: links },
     Recipe { name: "clock-storm", make: clock_storm },
     Recipe { name: "slow-disk", make: slow_disk },
+    Recipe { name: "crash-after-mark", make: crash_after_mark },
 ];
 
 /// Recipes of runs with several nodes.
@@ -55,8 +56,10 @@ pub fn plan(seed: u64, trouble: Trouble, scene: &Scene) -> Vec<Scheduled> {
     let mut draw = Prng::new(seed ^ 0x006e_656d_6573_6973);
     let mut acts: Vec<Scheduled> = Vec::new();
     let several = BETWEEN_NODES.iter().filter(|_| scene.nodes > 1);
+    // Some runs have few recipes or none, so that long procedures finish undisturbed.
+    let one_in = Prng::new(seed ^ 0x6361_6c6d).pick(&[2, 2, 2, 2, 6, 30]).copied().unwrap_or(2);
     for recipe in ALWAYS.iter().chain(several) {
-        if draw.chance(1, 2) {
+        if draw.chance(1, one_in) {
             acts.extend(recipe.acts(seed, scene));
         }
     }
@@ -85,7 +88,9 @@ fn lasting(draw: &mut Prng, trouble: Trouble, scene: &Scene) -> Vec<Scheduled> {
             Trouble::Full => Act::Fill { node, for_ms: draw.between(200, 4_000) },
             Trouble::Rot => {
                 let bit = u8::try_from(draw.below(8)).unwrap_or(0);
-                Act::Rot { node, back: draw.below(30), byte: draw.below(400), bit }
+                let (frames, bytes) =
+                    if draw.chance(1, 2) { (30, 400) } else { (1 << 16, 1 << 20) };
+                Act::Rot { node, back: draw.below(frames), byte: draw.below(bytes), bit }
             }
             Trouble::Lying => Act::Fail {
                 node,
@@ -127,6 +132,18 @@ fn crash_at_mark(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
         let (at_ms, node) = moment(draw, scene);
         let name = draw.pick(&CRASH_MARKS).copied().unwrap_or("segment.roll").to_owned();
         let point = Moment::Mark(name, draw.between(1, 3));
+        let (power, down_ms) = (draw.chance(3, 4), draw.between(10, 500));
+        Scheduled { at_ms, act: Act::Crash { node, point, power, down_ms } }
+    })
+}
+
+/// The node crashes a few operations into a rare procedure, whichever that is.
+fn crash_after_mark(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
+    some(draw, 6, |draw| {
+        let (at_ms, node) = moment(draw, scene);
+        let group = u8::try_from(draw.below(256)).unwrap_or(0);
+        let point =
+            Moment::AfterMark { group, nth: draw.between(1, 2), operation: draw.between(1, 20) };
         let (power, down_ms) = (draw.chance(3, 4), draw.between(10, 500));
         Scheduled { at_ms, act: Act::Crash { node, point, power, down_ms } }
     })

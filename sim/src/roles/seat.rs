@@ -53,6 +53,7 @@ pub struct Seat {
 pub struct Halted<'a> {
     seat: &'a Seat,
     wanted: Vec<usize>,
+    memory: members::Memory,
     _turn: MutexGuard<'a, ()>,
 }
 
@@ -197,6 +198,7 @@ impl Seat {
     /// If the logs break a promise.
     pub async fn halt_all(&self) -> Result<Option<Halted<'_>>, Violation> {
         let turn = self.fleet().turn().await;
+        let memory = members::Memory::of(self).await;
         if self.stage.is_quiet() || self.stage.world.trouble == Trouble::Rot {
             return Ok(None);
         }
@@ -204,7 +206,7 @@ impl Seat {
         let wanted = self.fleet().kill_all().await;
         self.stage.world.advance()?;
         self.stage.world.disks.freeze(true);
-        Ok(Some(Halted { seat: self, wanted, _turn: turn }))
+        Ok(Some(Halted { seat: self, wanted, memory, _turn: turn }))
     }
 }
 
@@ -223,7 +225,7 @@ impl Halted<'_> {
     /// # Errors
     /// If the directory contradicts what clients have seen, or the cluster does not form.
     pub async fn refound(self, machine: usize, joiners: usize) -> Checked {
-        let Self { seat, _turn: turn, .. } = self;
+        let Self { seat, memory, _turn: turn, .. } = self;
         let fleet = seat.fleet();
         seat.note("op.refound", &[("n", machine as u64 + 1)]);
         seat.stage.begin_era(machine)?;
@@ -242,6 +244,6 @@ impl Halted<'_> {
         first.standing.set(Standing::Member);
         first.launch.set(Launch::First(fleet.factor.get()));
         first.start();
-        members::rebuild(seat, joiners, turn).await
+        members::rebuild(seat, joiners, memory, turn).await
     }
 }

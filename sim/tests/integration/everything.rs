@@ -16,7 +16,7 @@ use sim::swarm::Choices;
 use sim::violation::Violation;
 
 /// For each recipe a kind of event that shows it at work, and how often it comes in a few runs.
-const EVIDENCE: [(&str, &str, usize); 9] = [
+const EVIDENCE: [(&str, &str, usize); 10] = [
     ("power-during-sync", "host.power_loss", 10),
     ("crash-at-mark", "host.boot", 10),
     ("restart-storm", "host.boot", 20),
@@ -26,6 +26,7 @@ const EVIDENCE: [(&str, &str, usize); 9] = [
     ("links", "op.timeout", 10),
     ("clock-storm", "fault.clock-jump", 5),
     ("slow-disk", "fault.stall", 5),
+    ("crash-after-mark", "host.boot", 10),
 ];
 
 /// Seeds that each recipe runs alone in the long search. The single seed of the short search need not show the fault.

@@ -179,6 +179,9 @@ impl Node {
             }
             if let Some(leader) = leader {
                 shared.ask_to_hand_over(bucket_id, leader, to);
+                if sierradb_io::mutant!(shared.io, transfer_not_awaited) {
+                    return true;
+                }
             }
             shared.io.sleep(crate::limits::LEADER_WAIT).await;
         }

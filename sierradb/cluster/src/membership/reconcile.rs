@@ -170,7 +170,8 @@ impl Leading {
         };
         let (verdict, is_planning) = (situation.verdict(), handle.status().planning.is_some());
         let stage = self.stage(look, members, verdict);
-        let is_held_up = table.is_paused || look.outdated.is_some();
+        let is_paused = table.is_paused && !mutant!(io, pause_ignored);
+        let is_held_up = is_paused || look.outdated.is_some();
         if let Verdict::Take(step) = verdict
             && is_planning
             && !is_held_up

@@ -104,6 +104,9 @@ impl Node {
     /// # Errors
     /// [`AmendError`].
     pub async fn keep(&self, node: NodeId) -> Result<(), AmendError> {
+        if mutant!(self.shared.io, keep_ignored) {
+            return Ok(());
+        }
         self.set(node, NodeState::Active).await
     }
 
@@ -200,6 +203,11 @@ impl Shared {
                 let next = match table.amended(amendment) {
                     Ok(Some(next)) => next,
                     Ok(None) => return Some(Ok(table)),
+                    Err(AmendError::TooFew { .. })
+                        if mutant!(self.io, unsafe_drain_acknowledged) =>
+                    {
+                        return Some(Ok(table));
+                    }
                     Err(error) => return Some(Err(error)),
                 };
                 let (term, table) = (status.leadership.term, Some(next.encode()));

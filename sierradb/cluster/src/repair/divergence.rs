@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use futures_util::future::{join4, select_all};
 use sierradb::PartitionId;
 use sierradb::replica::Fingerprint;
-use sierradb_io::{Mono, NodeId, site};
+use sierradb_io::{Mono, NodeId, mutant, site};
 
 use super::compare::{Comparison, Fingerprints, Pair};
 use crate::limits::{
@@ -166,6 +166,7 @@ impl Shared {
                 // A disk that hangs here or there must not stop the bucket. The scrub compares again.
                 checked = self.io.timeout(COMPARE_TIMEOUT, compared) => checked,
             };
+            let checked = checked.filter(|_| !mutant!(self.io, divergence_ignored));
             let checked = checked.unwrap_or(Checked::Passed);
             self.conclude(handle, leader, checked);
             // The same leader may be due again at once, so a change of the status cannot be waited for without end.

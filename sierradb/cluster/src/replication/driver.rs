@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sierradb::replica::LogStart;
-use sierradb_io::{Clock, ClusterLink, Fut, Io, Mono, Shutdown, mutant_flag, site};
+use sierradb_io::{Clock, ClusterLink, Fut, Io, Mono, Shutdown, mutant, mutant_flag, site};
 use tokio::sync::oneshot;
 
 use crate::limits::{BLOCKED_TICKS, FETCH_BYTES, FEW_ENTRIES, TICK, UNFIT_TICKS};
@@ -256,7 +256,8 @@ impl Driver {
     fn leave_if_unfit(&mut self, successor: Option<u64>) {
         let is_stuck = self.fitness.stuck_ticks > 0;
         let is_fit = !is_stuck && !self.fitness.is_unreadable && self.handle.log.takes_appends();
-        let Some(next) = successor.filter(|_| !is_fit) else {
+        let Some(next) = successor.filter(|_| !is_fit && !mutant!(self.io, unfit_leader_stays))
+        else {
             (self.fitness.unfit_ticks, self.fitness.is_unreadable) = (0, false);
             return;
         };

@@ -63,7 +63,9 @@ impl Shared {
                         self.hear_greeting(&mut trust, (peer, epoch), greeting).await;
                     }
                     Ok(Envelope { content: Content::Dismissed { reason }, .. })
-                        if trust.is_trusted(peer, epoch) && trust.names_own_copy(&reason) =>
+                        if trust.is_trusted(peer, epoch)
+                            && trust.names_own_copy(&reason)
+                            && !mutant!(self.io, copy_keeps_running) =>
                     {
                         self.io.mark(site!("node.outrun"));
                         self.dismissed.cancel();

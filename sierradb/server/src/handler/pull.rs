@@ -257,7 +257,7 @@ async fn inherited<'a>(shared: &Shared, cursor: &'a Cursor) -> Result<&'a [u64],
     let next = next.map_err(|_| Refusal::ForeignCursor)?;
     let common: Vec<u64> =
         next.iter().zip(&fork.next_sequences).map(|(next, end)| *next.min(end)).collect();
-    if common == next {
+    if common == next || mutant!(shared.io, late_cursor_accepted) {
         return Ok(next);
     }
     let back = Cursor::sealed(0, common, shared.database.identity());

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use sierradb::Database;
 use sierradb_cluster::{Belonging, Node, Welcome, new_name};
-use sierradb_io::{Io, NodeId};
+use sierradb_io::{Io, NodeId, mutant, site};
 use sierradb_net::{Call, Links, ProbeError};
 use uuid::Uuid;
 
@@ -53,6 +53,7 @@ impl<'a> Seeker<'a> {
             Some(address) => self.join(address).await.map(Some),
             // Nodes that begin together know their cluster by their settings, and greet its members themselves.
             None if self.cluster.count > 1 || !self.is_empty().await? => Ok(None),
+            None if mutant!(self.io, empty_first_node_serves) => Ok(None),
             None => self.listen().await,
         }
     }
@@ -171,6 +172,7 @@ impl<'a> Seeker<'a> {
         }
         match &welcome {
             Ok(it) if it.is_admitted() => {
+                self.io.mark(site!("node.admitted"));
                 tracing::info!(
                     "joining the cluster of {} as node {}",
                     host.address(),
@@ -193,6 +195,9 @@ impl<'a> Seeker<'a> {
         let (at, own_cluster) = (&welcome.address, welcome.charter().cluster.as_u128());
         let own_address =
             links.probe(at, own_cluster).await.map_err(|error| not_reached(at, &error))?;
+        if mutant!(self.io, empty_disk_joins_anew) {
+            return Ok(None);
+        }
         let index_of = |node: NodeId| u16::try_from(node.0 - 1).ok();
         if let Some(node) = welcome.member_at(&own_address) {
             return Ok(self.cluster.index.or(index_of(node)));
@@ -214,7 +219,8 @@ impl<'a> Seeker<'a> {
         }
         // A node without a name of its own takes that of the cluster.
         let own = &self.cluster.name;
-        if let Some(theirs) = name.as_ref().filter(|it| self.cluster.is_name_chosen && *it != own) {
+        let is_checked = self.cluster.is_name_chosen && !mutant!(self.io, other_name_joins);
+        if let Some(theirs) = name.as_ref().filter(|it| is_checked && *it != own) {
             let cause = format!(
                 "WRONG_CLUSTER: its cluster is named {theirs:?}, but cluster.name is {own:?} here. Correct cluster.name or the address"
             );

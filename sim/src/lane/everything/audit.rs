@@ -9,9 +9,9 @@ use sierradb_protocol::{
 use turmoil::Sim;
 use uuid::Uuid;
 
-use super::leaks;
 use super::node::Node;
 use super::run::Course;
+use super::{leaks, replicas};
 use crate::config::Trouble;
 use crate::net::WorldNet;
 use crate::oracle::index_scan;
@@ -28,7 +28,7 @@ use crate::workload::wire::Wire;
 const LIMIT_MS: u64 = 60_000;
 
 /// How long a server may take to get what its disk has lost from others, in seconds.
-const MENDED_WITHIN_S: u64 = 20;
+const REPAIRED_WITHIN_S: u64 = 20;
 
 /// How long one answer may take.
 const ANSWER_MS: u64 = 10_000;
@@ -105,6 +105,9 @@ async fn read_back(stage: &Stage) -> Checked {
         world.ghost.borrow_mut().advance(&world.disks, &world.ledger.borrow())?;
     }
     let is_exact = world.is_whole();
+    if is_exact && stage.fleet.spec.seed.is_multiple_of(2) {
+        replicas::compare(stage).await?; // in the other runs, the reads below meet the corruption
+    }
     reader.events().await?;
     let partitions: Vec<u16> =
         world.ghost.borrow().progress().sequences().keys().copied().collect();
@@ -112,7 +115,7 @@ async fn read_back(stage: &Stage) -> Checked {
         reader.partition(*partition, is_exact).await?;
     }
     if is_exact && !world.disks.is_one() {
-        reader.until_mended().await?;
+        reader.until_repaired().await?;
         for partition in partitions {
             reader.partition(partition, is_exact).await?;
             reader.is_whole().await?;
@@ -122,7 +125,13 @@ async fn read_back(stage: &Stage) -> Checked {
     for stream in streams.iter().step_by(streams.len().div_ceil(STREAMS).max(1)) {
         reader.stream(stream, is_exact).await?;
     }
-    if is_exact { leaks::look(stage).await } else { Ok(()) }
+    if !is_exact {
+        return Ok(());
+    }
+    if !stage.fleet.spec.seed.is_multiple_of(2) {
+        replicas::compare(stage).await?;
+    }
+    leaks::look(stage).await
 }
 
 /// For the report of a connection that was not made.
@@ -151,7 +160,12 @@ fn whole(what: &str, partition: u16, (start, floor): (u64, u64)) -> Scan {
 impl<'a> Reader<'a> {
     /// A connection to the first member.
     pub(super) async fn connect(stage: &'a Stage) -> Result<Self, Violation> {
-        let name = &stage.fleet.machine(stage.fleet.member(0)).name;
+        Self::connect_to(stage, stage.fleet.member(0)).await
+    }
+
+    /// A connection to a machine.
+    pub(super) async fn connect_to(stage: &'a Stage, machine: usize) -> Result<Self, Violation> {
+        let name = &stage.fleet.machine(machine).name;
         let stream = within_ms(ANSWER_MS, WorldNet::new(1, 0).dial(name, PORT)).await;
         match stream {
             Some(Ok(stream)) => {
@@ -205,14 +219,14 @@ impl<'a> Reader<'a> {
     }
 
     /// All partitions were read, so this server knows what its disk has lost, and gets it from others.
-    async fn until_mended(&mut self) -> Checked {
-        for _ in 0..MENDED_WITHIN_S {
+    async fn until_repaired(&mut self) -> Checked {
+        for _ in 0..REPAIRED_WITHIN_S {
             if self.is_whole().await.is_ok() {
                 return Ok(());
             }
             sleep_ms(1_000).await;
         }
-        Err(Violation::new("damage", "not-mended", "the replica was not repaired".to_owned()))
+        Err(Violation::new("damage", "not-repaired", "the replica was not repaired".to_owned()))
     }
 
     /// Whether the last read met nothing that only others have.

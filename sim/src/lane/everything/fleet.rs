@@ -46,6 +46,8 @@ pub enum Standing {
     Changing,
     /// It runs on a disk that the cluster must refuse.
     Impostor,
+    /// It is a member that is switched off for good.
+    Dead,
 }
 
 /// How a server is stopped.
@@ -240,11 +242,16 @@ impl Fleet {
     ///
     /// Elections and redials take a few seconds more. Bit rot is not included; see [`Machine::has_rot`].
     pub fn calm_since_ms(&self) -> Option<u64> {
+        Some(self.undisturbed_since_ms()?.max(self.settled_ms.get())).filter(|it| *it <= now_ms())
+    }
+
+    /// The same, but membership changes do not count.
+    pub fn undisturbed_since_ms(&self) -> Option<u64> {
         let mut since = self.parted_until_ms.borrow().values().copied().max().unwrap_or(0);
         for number in self.with_standing(Standing::Member) {
             since = since.max(self.machine(number).calm_since_ms()?);
         }
-        Some(since.max(self.settled_ms.get())).filter(|since| *since <= now_ms())
+        (since <= now_ms()).then_some(since)
     }
 
     /// Kills all servers. Returns the machines whose servers were meant to run.

@@ -7,6 +7,7 @@ mod audit;
 pub mod fleet;
 mod leaks;
 mod node;
+mod replicas;
 mod run;
 mod strike;
 mod tap;

@@ -245,7 +245,7 @@ fn rot(node: &Node, stage: &Stage, back: u64, (byte, bit): (u64, u8)) {
     let ghost = stage.world.ghost.borrow();
     let frames = ghost.frames();
     let back = usize::try_from(back).unwrap_or(usize::MAX);
-    let Some(place) = frames.iter().rev().nth(back.min(frames.len().saturating_sub(1))) else {
+    let Some(place) = frames.iter().rev().nth(back % frames.len().max(1)) else {
         return;
     };
     let Some(path) = ghost.segment_path(place) else { return };

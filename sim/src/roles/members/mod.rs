@@ -1,60 +1,203 @@
-//! An operator who adds, drains, removes and replaces nodes.
+//! An operator who adds, drains, removes and replaces nodes, and who makes mistakes.
+//!
+//! The operator records what each acknowledged order demands ([`operator`]). After the faults, the cluster must [`settle`] in
+//! exactly that state. An order that is unsafe or makes no sense must be refused, and a safe one must not be. [`losses`]
+//! destroys disks and machines, and [`copies`] starts servers on directories that the cluster must refuse. [`era`] rebuilds the
+//! cluster after a restore or a recovery.
+
+mod copies;
+mod era;
+mod joins;
+mod losses;
+mod operator;
+mod orders;
+mod settle;
+mod view;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
+pub(super) use self::era::{Memory, rebuild};
+use self::operator::Operator;
 use super::{Script, Seat, Timed};
-use crate::lane::everything::fleet::{Launch, Standing};
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, server};
 use crate::spec::RunSpec;
 use crate::violation::Checked;
-use crate::workload::stage::sleep_ms;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
+    server("unsafe_drain_acknowledged", "an order that would leave too few nodes is acknowledged", 100),
+    server("keep_ignored", "ECLUSTER KEEP is acknowledged but has no effect", 200),
+    server("pause_ignored", "replicas move although moves are paused", 200),
+    server("transfer_not_awaited", "ECLUSTER TRANSFER is acknowledged before the leader has changed", 200),
+    server("other_name_joins", "a node joins a cluster that has another name", 200),
+    server("empty_disk_joins_anew", "a member that lost its disk joins as a new node", 300),
+    server("empty_first_node_serves", "a first node that lost its disk serves an empty database", 400),
+    server("copy_keeps_running", "a copy of a running node is not stopped", 300),
+    server("divergence_ignored", "a replica with a different history is accepted", 300),
+    server("late_cursor_accepted", "a cursor that has seen discarded events is accepted after a restore", 200),
 ];
 
-/// One step of this role.
+/// One thing that the operator does. Machines are chosen from the members at that time, wrapping around.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step;
-
-pub(super) fn draw(_draw: &mut Prng, _spec: &mut RunSpec) -> Vec<Script<Step>> {
-    Vec::new()
+#[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum Step {
+    /// Starts `count` spare machines that join through `via`. A single-node server first restarts with `factor`.
+    Join { via: u8, count: u8, factor: u8 },
+    /// Starts a joining node, and kills and wipes it after `after_ms`.
+    AbandonJoin { via: u8, after_ms: u64 },
+    /// Starts a node that has the wrong cluster name.
+    JoinOtherCluster { via: u8 },
+    /// Sends one order, or two at once as two operators would.
+    Orders { orders: Vec<Order> },
+    /// Sends orders that make no sense.
+    Nonsense { via: u8 },
+    /// Pauses all moves, gives an order, and resumes after `for_ms`.
+    Pause { order: Order, for_ms: u64 },
+    /// Makes `node` the leader of `bucket`.
+    Transfer { via: u8, bucket: u16, node: u8 },
+    /// Wipes the disk of `node`, restarts it with the same command line, and replaces it.
+    LoseDisk { node: u8, via: u8, old_disk_returns: bool },
+    /// Deletes the state file of one replica, or its whole folder.
+    LoseReplica { node: u8, bucket: u16, is_whole: bool },
+    /// Switches `node` off for good. The operator removes it, unless the cluster replaces it by itself.
+    LoseMachine { node: u8, via: u8 },
+    /// Starts a copy of a node's disk beside the original or, if the copy is older, in its place.
+    StartCopy { node: u8, is_older: bool },
+    /// Rolls a node back to a snapshot while a second one is down, so that the third has a different history.
+    Diverge { node: u8, key: u32 },
 }
 
-pub(super) async fn play(_seat: &Seat, _script: &[Timed<Step>]) -> Checked {
-    Ok(())
+/// An order about one node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Order {
+    /// What the node is to do.
+    pub verb: Verb,
+    /// Which member.
+    pub node: u8,
+    /// The member that gets the order.
+    pub via: u8,
 }
 
-/// Lets spare machines join the first node of a restored or recovered database, and waits until the cluster has settled.
-pub(super) async fn rebuild(
-    seat: &Seat,
-    joiners: usize,
-    turn: tokio::sync::MutexGuard<'_, ()>,
-) -> Checked {
-    let (fleet, disks) = (seat.fleet(), &seat.stage.world.disks);
-    let first = fleet.member(0);
-    fleet.set_changing(true);
-    disks.expect_changes(vec![vec![1]; usize::from(seat.stage.world.buckets)]);
-    let spares: Vec<usize> =
-        fleet.with_standing(Standing::Spare).into_iter().take(joiners).collect();
-    for number in &spares {
-        let machine = fleet.machine(*number);
-        disks.expect_join(*number);
-        machine.standing.set(Standing::Changing);
-        machine.launch.set(Launch::Join(first));
-        machine.start();
-    }
-    seat.does("waiting for the new cluster");
-    for machine in spares.iter().map(|it| fleet.machine(*it)) {
-        while !machine.is_serving() {
-            sleep_ms(100).await;
+/// What an order demands of its node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Verb {
+    /// It holds its share of the replicas.
+    #[default]
+    Keep,
+    /// It holds no replica.
+    Drain,
+    /// It leaves the cluster.
+    Remove,
+}
+
+fn small(draw: &mut Prng) -> u8 {
+    u8::try_from(draw.below(60)).unwrap_or(0)
+}
+
+fn order(draw: &mut Prng, node: u8) -> Order {
+    let verb = draw.pick(&[Verb::Drain, Verb::Drain, Verb::Keep, Verb::Remove]).copied();
+    Order { verb: verb.unwrap_or_default(), node, via: small(draw) }
+}
+
+pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+    let (is_single, settings) = (spec.settings.nodes == 1, &mut spec.settings);
+    let joiners = if is_single { draw.pick(&[1, 2, 2, 2, 3, 3]) } else { draw.pick(&[0, 1, 1, 2]) };
+    let joiners = joiners.copied().unwrap_or(1).min(6 - settings.nodes);
+    settings.spares = joiners + 1;
+    let optional = [
+        ("cluster.replace_after_ms", "3000", 4),
+        ("replication.copy_bytes_per_second", "1048576", 3),
+        ("cluster.name", "'orders'", 3),
+    ];
+    for (key, value, one_in) in optional {
+        if draw.chance(1, one_in) {
+            settings.extra.insert(key.to_owned(), value.to_owned());
         }
-        machine.standing.set(Standing::Member);
     }
-    seat.at(u64::MAX).await;
-    sleep_ms(8_000).await;
-    fleet.set_changing(false);
-    drop(turn);
-    Ok(())
+    let (faults_ms, mut script, mut at_ms) = (settings.faults_ms, Vec::new(), draw.below(3_000));
+    let factor = draw.pick(&[3, 3, 3, 3, 3, 1, 2, 5]).copied().unwrap_or(3);
+    let at_once = if draw.chance(1, 2) { joiners.max(1) } else { 1 };
+    for _ in 0..joiners / at_once {
+        script.push(Timed { at_ms, step: Step::Join { via: small(draw), count: at_once, factor } });
+        at_ms += draw.below(2_000);
+    }
+    let (kinds, favourite) = (draw.next_u64(), small(draw));
+    for _ in 0..draw.between(2, 8) {
+        at_ms += draw.below(2_500);
+        script.extend(disturbance(draw, kinds, favourite).map(|step| Timed { at_ms, step }));
+    }
+    let (node, key) = (small(draw), small(draw).into());
+    let last = match draw.below(8) {
+        0 | 1 => Step::StartCopy { node, is_older: draw.chance(1, 2) },
+        2 | 3 => Step::Diverge { node, key },
+        4 => Step::LoseDisk { node: 0, via: small(draw), old_disk_returns: false },
+        5 => Step::Pause { order: order(draw, node), for_ms: 3_000 },
+        _ => return vec![script],
+    };
+    script.push(Timed { at_ms: at_ms.max(faults_ms), step: last });
+    vec![script]
+}
+
+/// A step of one of the `kinds` that this run has. Most orders concern the same node, so that they undo each other.
+fn disturbance(draw: &mut Prng, kinds: u64, favourite: u8) -> Option<Step> {
+    let kind = (0..8).map(|_| draw.below(14)).find(|kind| kinds & (1 << kind) != 0)?;
+    let (via, node) = (small(draw), if draw.chance(2, 3) { favourite } else { small(draw) });
+    let (first, bucket) = (order(draw, node), small(draw).into());
+    Some(match kind {
+        0..=3 => Step::Orders { orders: vec![first] },
+        4 => Step::Orders { orders: vec![first, Order { via, ..first }] },
+        5 => Step::Orders { orders: vec![first, order(draw, node + 1)] },
+        6 => Step::Nonsense { via },
+        7 => Step::Pause { order: first, for_ms: draw.between(200, 3_000) },
+        8 => Step::Transfer { via, bucket, node },
+        9 => Step::LoseDisk { node, via, old_disk_returns: draw.chance(1, 2) },
+        10 => Step::LoseReplica { node, bucket, is_whole: draw.chance(1, 2) },
+        11 => Step::LoseMachine { node, via },
+        12 => Step::JoinOtherCluster { via },
+        _ => Step::AbandonJoin { via, after_ms: draw.below(600) },
+    })
+}
+
+pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
+    let mut operator = Operator::new(seat);
+    for Timed { at_ms, step } in script {
+        seat.at(*at_ms).await;
+        seat.does(format_args!("{step:?}"));
+        if let Step::Diverge { node, key } = step {
+            operator.finish().await?;
+            seat.alone().await;
+            return copies::diverge(&mut operator, *node, *key).await;
+        }
+        let _turn = operator.take_turn().await?;
+        if *at_ms >= seat.spec().settings.faults_ms {
+            operator.settle().await?;
+        }
+        carry_out(&mut operator, step).await?;
+    }
+    operator.finish().await
+}
+
+async fn carry_out(operator: &mut Operator<'_>, step: &Step) -> Checked {
+    match *step {
+        Step::Join { via, count, factor } => joins::join(operator, via, count, factor).await,
+        Step::AbandonJoin { via, after_ms } => joins::abandon(operator, via, after_ms).await,
+        Step::JoinOtherCluster { via } => joins::with_other_name(operator, via).await,
+        Step::Orders { ref orders } => orders::give(operator, orders).await,
+        Step::Nonsense { via } => orders::nonsense(operator, via).await,
+        Step::Pause { order, for_ms } => orders::pause(operator, order, for_ms).await,
+        Step::Transfer { via, bucket, node } => orders::transfer(operator, via, bucket, node).await,
+        Step::LoseDisk { node, via, old_disk_returns } => {
+            losses::disk(operator, node, via, old_disk_returns).await
+        }
+        Step::LoseReplica { node, bucket, is_whole } => {
+            losses::replica(operator, node, bucket, is_whole).await
+        }
+        Step::LoseMachine { node, via } => losses::machine(operator, node, via).await,
+        Step::StartCopy { node, is_older } => copies::start(operator, node, is_older).await,
+        Step::Diverge { .. } => Ok(()),
+    }
 }

@@ -1,0 +1,200 @@
+//! Starts servers on copies of data directories. These steps run after the faults, because the cluster cannot recognise every
+//! copy while nodes are unreachable.
+
+use std::path::PathBuf;
+
+use sierradb_io::sim::SimHost;
+use sierradb_protocol::Value;
+use sierradb_protocol::reply::read_position;
+use uuid::Uuid;
+
+use super::operator::{Operator, RETRY_MS};
+use super::{Verb, joins, view};
+use crate::config::Trouble;
+use crate::disks::DIR;
+use crate::lane::everything::fleet::{Halt, Machine, Standing};
+use crate::violation::{Checked, Violation, require};
+use crate::workload::stage::{now_ms, sleep_ms};
+
+/// How long a server runs that the cluster must refuse.
+const REFUSED_FOR_MS: u64 = 3_000;
+
+/// The id of the first event that only the diverged replica has.
+const FORKED_ID: u128 = 0xf0f0_0000_0000_4000_8000_0000_0000_0000;
+
+type Files = Vec<(PathBuf, Vec<u8>)>;
+
+fn snapshot(host: &SimHost) -> Files {
+    let read = |(path, _): (PathBuf, u64)| Some((path.clone(), host.current_image(path)?));
+    host.files().into_iter().filter_map(read).collect()
+}
+
+fn install(machine: &Machine, files: &Files) {
+    machine.wipe();
+    files.iter().for_each(|(path, bytes)| machine.host.put_file(path, bytes));
+}
+
+/// Appends to a key through a member until that succeeds.
+async fn append(operator: &Operator<'_>, machine: usize, key: u32) -> Checked {
+    let began_ms = now_ms();
+    loop {
+        if let Some(mut link) = operator.seat.connect(machine).await
+            && let Some(Value::Map(_)) = operator.seat.append(&mut link, key, 0).await?
+        {
+            return Ok(());
+        }
+        operator.pause(began_ms, format_args!("an append through n{}", machine + 1)).await?;
+    }
+}
+
+/// Starts a copy of a member's disk on a spare machine. The original must keep its place.
+pub(super) async fn start(operator: &mut Operator<'_>, node: u8, is_older: bool) -> Checked {
+    let fleet = operator.seat.fleet();
+    let spare = fleet.with_standing(Standing::Spare).pop();
+    let Some(spare) = spare.filter(|_| fleet.with_standing(Standing::Member).len() > 2) else {
+        return Ok(());
+    };
+    operator.begin_changes().await?;
+    operator.settle().await?;
+    let number = fleet.member(node.into());
+    let (original, copy) = (fleet.machine(number), fleet.machine(spare));
+    install(copy, &snapshot(&original.host));
+    copy.launch.set(original.launch.get());
+    copy.standing.set(Standing::Impostor);
+    operator.seat.stage.count("copies started");
+    if is_older {
+        operator.begin_changes().await?;
+        original.stop(Halt::Shutdown).await;
+        original.start();
+        append(operator, number, 0).await?;
+        operator.settle().await?;
+        original.stop(Halt::Kill).await;
+        run_refused(operator, spare).await?;
+        original.start();
+        return Ok(());
+    }
+    append(operator, number, 0).await?;
+    operator.begin_changes().await?;
+    let began_ms = now_ms();
+    copy.exits.take();
+    copy.start();
+    // It exits when it is told, and again at its next start.
+    while copy.exits.borrow().iter().filter(|exit| exit.is_err()).count() < 2 {
+        require(now_ms() < began_ms + 20_000, "members", "copy-keeps-running", || {
+            format!("a copy of {} is still running: {:?}", original.name, copy.exits)
+        })?;
+        require_no_stale_read(operator, spare).await?;
+        sleep_ms(RETRY_MS).await;
+    }
+    joins::retire(operator, spare).await;
+    Ok(())
+}
+
+/// Runs a server on an outdated directory for a while. It must return no stale data, and then it is retired.
+pub(super) async fn run_refused(operator: &mut Operator<'_>, spare: usize) -> Checked {
+    operator.begin_changes().await?;
+    operator.seat.fleet().machine(spare).start();
+    let until_ms = now_ms() + REFUSED_FOR_MS;
+    while now_ms() < until_ms {
+        sleep_ms(RETRY_MS).await;
+        require_no_stale_read(operator, spare).await?;
+    }
+    joins::retire(operator, spare).await;
+    Ok(())
+}
+
+async fn require_no_stale_read(operator: &Operator<'_>, machine: usize) -> Checked {
+    let world = &operator.seat.stage.world;
+    let partition = world.places.home_at(0).partition;
+    let floor = world.ledger.borrow().sequence_floor(partition);
+    match operator.ask(machine, &format!("EPSEQ {partition}")).await.map(|it| read_position(&it)) {
+        Some(Ok(last)) => world.partition_ends(partition, last.map_or(0, |it| it + 1), floor),
+        Some(Err(_)) | None => Ok(()),
+    }
+}
+
+/// Gives one of three nodes committed events that the other two lack. It must never serve them, must keep a copy of them,
+/// and must get the history of the majority. No other client is active.
+pub(super) async fn diverge(operator: &mut Operator<'_>, node: u8, key: u32) -> Checked {
+    let (fleet, world) = (operator.seat.fleet(), &operator.seat.stage.world);
+    let is_kept = operator.wishes.values().all(|wish| wish.verb == Verb::Keep);
+    let is_three = fleet.with_standing(Standing::Member).len() == 3 && fleet.factor.get() == 3;
+    if !is_three || !is_kept || operator.dead.is_some() || world.trouble == Trouble::Rot {
+        return Ok(());
+    }
+    let [forked, away, rolled_back] = [0, 1, 2].map(|it| fleet.member(u64::from(node) + it));
+    let number = operator.number_of(forked).await?;
+    operator.begin_changes().await?;
+    fleet.machine(away).stop(Halt::Shutdown).await;
+    append(operator, forked, key).await?;
+    sleep_ms(2_000).await;
+    let before = snapshot(&fleet.machine(rolled_back).host);
+    world.advance()?;
+    world.disks.freeze(true);
+    append_unrecorded(operator, forked, key).await?;
+    let stops = [forked, rolled_back].map(|it| fleet.machine(it).stop(Halt::Kill));
+    futures_util::future::join_all(stops).await;
+    install(fleet.machine(rolled_back), &before);
+    [away, rolled_back].into_iter().for_each(|it| fleet.machine(it).start());
+    wait_for_leaders(operator, away).await?;
+    world.disks.members(|members| (members.unsound, members.undisturbed) = (Some(number), None));
+    world.disks.freeze(false);
+    append(operator, away, key).await?;
+    fleet.machine(forked).start();
+    require_fork_hidden(operator, forked, key).await?;
+    operator.settle().await?;
+    let is_set_aside = |(path, _): &(PathBuf, u64)| {
+        path.starts_with(DIR) && path.to_string_lossy().contains("/diverged-")
+    };
+    operator.seat.stage.count("divergences");
+    require(
+        fleet.machine(forked).host.files().iter().any(is_set_aside),
+        "members",
+        "fork-not-kept",
+        || format!("n{} has no copy of its diverged replica", forked + 1),
+    )
+}
+
+/// Appends events that the model does not know. The later ones record on disk that the first is committed.
+async fn append_unrecorded(operator: &Operator<'_>, machine: usize, key: u32) -> Checked {
+    let (key, began_ms) = (operator.seat.stage.world.places.home_at(key).key, now_ms());
+    for id in (FORKED_ID..).take(3).map(Uuid::from_u128) {
+        let line = format!("EAPPEND forked Forked EVENT_ID {id} PARTITION_KEY {key}");
+        while !matches!(operator.ask(machine, &line).await, Some(Value::Map(_))) {
+            operator.pause(began_ms, &line).await?;
+        }
+        sleep_ms(400).await;
+    }
+    Ok(())
+}
+
+async fn wait_for_leaders(operator: &Operator<'_>, machine: usize) -> Checked {
+    let began_ms = now_ms();
+    while operator
+        .ask(machine, "ECLUSTER STATUS")
+        .await
+        .and_then(|it| view::number(&it, "without_leader"))
+        != Some(0)
+    {
+        operator.pause(began_ms, "new leaders").await?;
+    }
+    sleep_ms(1_000).await;
+    Ok(())
+}
+
+async fn require_fork_hidden(operator: &Operator<'_>, machine: usize, key: u32) -> Checked {
+    let home = operator.seat.stage.world.places.home_at(key);
+    let lines = [
+        format!("EREAD STREAMS forked PARTITION_KEY {} FROM 0", home.key),
+        format!("EGET {}", Uuid::from_u128(FORKED_ID)),
+        format!("EPSCAN {} + - COUNT 5", home.partition),
+    ];
+    for line in lines.iter().cycle().take(12) {
+        let reply = operator.ask(machine, line).await;
+        if format!("{reply:?}").contains("Forked") {
+            return Err(Violation::new("members", "fork-served", format!("{line}: {reply:?}")));
+        }
+        sleep_ms(50).await;
+    }
+    Ok(())
+}

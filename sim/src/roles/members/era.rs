@@ -1,0 +1,157 @@
+//! Rebuilds the cluster after a restore or a recovery, and checks how every node treats the clients of the old database.
+
+use std::collections::BTreeMap;
+
+use sierradb_protocol::reply::{EventPage, Fields};
+use sierradb_protocol::{ErrorCode, Value};
+use tokio::sync::MutexGuard;
+use uuid::Uuid;
+
+use super::joins;
+use super::operator::Operator;
+use crate::lane::everything::fleet::Standing;
+use crate::roles::{Link, Seat, words};
+use crate::violation::{Checked, Violation, require};
+use crate::workload::answer::seen;
+use crate::workload::stage::now_ms;
+
+/// The sizes of the pages that an old client reads.
+const PAGES: [u64; 3] = [2, 10_000, 10_000];
+
+/// For each partition, the number of events that a cursor has seen.
+type Positions = BTreeMap<u16, u64>;
+
+/// What a client remembers of the database before it was replaced.
+#[derive(Debug, Default)]
+pub(in crate::roles) struct Memory {
+    database_id: Option<Uuid>,
+    cursors: Vec<(String, Positions)>,
+}
+
+impl Memory {
+    /// Reads from a member, as far as the faults allow.
+    pub(in crate::roles) async fn of(seat: &Seat) -> Self {
+        let mut memory = Self::default();
+        let Some(mut link) = seat.connect(seat.fleet().member(0)).await else { return memory };
+        memory.database_id = link.ask_line("HELLO 3").await.and_then(|it| database_id(&it));
+        let (mut cursor, mut positions) = ("0".to_owned(), Positions::new());
+        for count in PAGES {
+            let reply = link.ask_line(&format!("EALL {cursor} COUNT {count}")).await;
+            let Some(page) = reply.and_then(|it| EventPage::read(&it).ok()) else { break };
+            let events = page.events.iter();
+            positions.extend(events.map(|it| (it.partition_id.get(), it.partition_sequence + 1)));
+            cursor = page.cursor.to_string();
+            memory.cursors.push((cursor.clone(), positions.clone()));
+        }
+        memory
+    }
+}
+
+fn database_id(hello: &Value) -> Option<Uuid> {
+    Fields::of(hello).ok()?.get("database_id").ok()?.uuid().ok()
+}
+
+/// Lets spare machines join the first node of the new database, and waits until the cluster has settled.
+pub(in crate::roles) async fn rebuild(
+    seat: &Seat,
+    joiners: usize,
+    memory: Memory,
+    _turn: MutexGuard<'_, ()>,
+) -> Checked {
+    let (mut operator, era) = (Operator::new(seat), seat.stage.era());
+    let spares: Vec<usize> =
+        seat.fleet().with_standing(Standing::Spare).into_iter().take(joiners).collect();
+    joins::add(&mut operator, 0, &spares).await?;
+    operator.settle().await?;
+    let kept = seat.stage.eras.borrow().get(era - 1).cloned().unwrap_or_default();
+    for machine in seat.fleet().with_standing(Standing::Member) {
+        let began_ms = now_ms();
+        while check_old_client(seat, machine, &memory, &kept).await?.is_none() {
+            operator.pause(began_ms, "replies to an old client").await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns `None` if the node did not reply.
+async fn check_old_client(
+    seat: &Seat,
+    machine: usize,
+    memory: &Memory,
+    kept: &Positions,
+) -> Result<Option<()>, Violation> {
+    let Some(mut link) = seat.connect(machine).await else { return Ok(None) };
+    for (cursor, positions) in &memory.cursors {
+        let is_kept = positions.iter().all(|(it, next)| kept.get(it).is_some_and(|it| it >= next));
+        let Some(reply) = link.ask_line(&format!("EALL {cursor} COUNT 50")).await else {
+            return Ok(None);
+        };
+        let fail = |code| {
+            Violation::new(
+                "era",
+                code,
+                format!("a cursor at {positions:?}, kept are {kept:?}: {reply:?}"),
+            )
+        };
+        match &reply {
+            Value::Error { code: ErrorCode::InvalidArg, text } => {
+                let (_, next) =
+                    text.rsplit_once("go on from ").ok_or_else(|| fail("cursor-refused"))?;
+                if check_rewound(seat, &mut link, next, (positions, kept)).await?.is_none() {
+                    return Ok(None);
+                }
+            }
+            Value::Error { .. } => return Ok(None),
+            _ if !is_kept => return Err(fail("late-cursor-accepted")),
+            _ => {
+                let firsts = first_sequences(seat, &reply)?;
+                let continues = firsts
+                    .iter()
+                    .all(|(it, first)| *first == positions.get(it).copied().unwrap_or(0));
+                continues.then_some(()).ok_or_else(|| fail("cursor-moved"))?;
+            }
+        }
+    }
+    let Some(old) = memory.database_id else { return Ok(Some(())) };
+    let Some(reply) = link.ask(words(&format!("HELLO 3 DATABASE_ID {old}"))).await else {
+        return Ok(None);
+    };
+    require(matches!(reply, Value::Error { .. }), "era", "old-id-accepted", || {
+        format!("{reply:?}")
+    })?;
+    Ok(Some(()))
+}
+
+/// The cursor in a refusal must skip nothing that the client has not seen, and nothing that was written after the restore.
+async fn check_rewound(
+    seat: &Seat,
+    link: &mut Link,
+    cursor: &str,
+    (positions, kept): (&Positions, &Positions),
+) -> Result<Option<()>, Violation> {
+    let reply = link.ask_line(&format!("EALL {cursor} COUNT 50")).await;
+    let is_unavailable =
+        |it: &Value| matches!(it, Value::Error { code, .. } if *code != ErrorCode::InvalidArg);
+    let Some(reply) = reply.filter(|it| !is_unavailable(it)) else { return Ok(None) };
+    for (partition, first) in first_sequences(seat, &reply)? {
+        let shared = positions.get(&partition).min(kept.get(&partition)).copied().unwrap_or(0);
+        require(first <= shared, "era", "cursor-skips", || {
+            format!(
+                "partition {partition} continues at {first}, but the histories share only {shared} events"
+            )
+        })?;
+    }
+    Ok(Some(()))
+}
+
+/// The first sequence of each partition in a page.
+fn first_sequences(seat: &Seat, reply: &Value) -> Result<Positions, Violation> {
+    let page = EventPage::read(reply)
+        .map_err(|error| Violation::new("era", "cursor-refused", error.to_string()))?;
+    let mut firsts = Positions::new();
+    for event in page.events.iter().map(seen) {
+        seat.stage.world.event(&event)?;
+        firsts.entry(event.partition).or_insert(event.sequence);
+    }
+    Ok(firsts)
+}

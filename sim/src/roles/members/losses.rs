@@ -1,0 +1,147 @@
+//! Destroys a disk, a replica or a machine, once every bucket can do without it.
+
+use super::operator::Operator;
+use super::{Verb, orders};
+use crate::config::Trouble;
+use crate::disks::DIR;
+use crate::lane::everything::fleet::{Halt, Launch, Standing};
+use crate::violation::{Checked, Violation, require};
+use crate::workload::stage::{now_ms, sleep_ms};
+
+/// How long the operator waits for every bucket to have three voters.
+const REDUNDANT_WITHIN_MS: u64 = 4_000;
+
+/// Longer than an empty first node listens for its old members.
+const LISTENS_MS: u64 = 5_000;
+
+/// Kills the server of a member if the cluster can lose its data, and returns its machine and its node number.
+///
+/// An era has at most one such loss, and none if another fault may take a second copy away.
+async fn stop_victim(
+    operator: &mut Operator<'_>,
+    node: u8,
+) -> Result<Option<(usize, usize)>, Violation> {
+    let (fleet, world) = (operator.seat.fleet(), &operator.seat.stage.world);
+    let machine = fleet.member(node.into());
+    let is_wished =
+        operator.wishes.values().all(|it| it.verb != Verb::Remove && it.in_doubt.is_none());
+    if world.trouble == Trouble::Rot
+        || fleet.factor.get() < 3
+        || !is_wished
+        || operator.dead.is_some()
+    {
+        return Ok(None);
+    }
+    let number = operator.number_of(machine).await?;
+    operator.begin_changes().await?;
+    let is_bearable = || world.disks.members(|it| it.unsound.is_none() && it.is_redundant());
+    let until_ms = now_ms() + REDUNDANT_WITHIN_MS;
+    while is_bearable() != Some(true) {
+        if now_ms() > until_ms {
+            return Ok(None);
+        }
+        sleep_ms(100).await;
+    }
+    fleet.machine(machine).stop(Halt::Kill).await;
+    world.advance()?;
+    if is_bearable() != Some(true) {
+        fleet.machine(machine).start();
+        return Ok(None);
+    }
+    world.disks.members(|members| (members.unsound, members.undisturbed) = (Some(number), None));
+    operator.seat.note("op.loss", &[("n", machine as u64 + 1)]);
+    Ok(Some((machine, number)))
+}
+
+/// Restarts a node on an empty disk. It must serve nobody until it is replaced, and then have its old number.
+pub(super) async fn disk(
+    operator: &mut Operator<'_>,
+    node: u8,
+    via: u8,
+    old_disk_returns: bool,
+) -> Checked {
+    let fleet = operator.seat.fleet();
+    // An empty first node that no member reaches in time creates a new database, as `members.md` warns.
+    let launch = fleet.machine(fleet.member(node.into())).launch.get();
+    if matches!(launch, Launch::First(_)) {
+        operator.settle().await?;
+    }
+    let Some((victim, number)) = stop_victim(operator, node).await? else { return Ok(()) };
+    let machine = fleet.machine(victim);
+    if let Some(spare) = fleet.with_standing(Standing::Spare).pop().filter(|_| old_disk_returns) {
+        let other = fleet.machine(spare);
+        other.host.swap_disks(&machine.host);
+        other.standing.set(Standing::Impostor);
+        other.launch.set(launch);
+        operator.old_disks.insert(spare);
+    }
+    machine.wipe();
+    machine.standing.set(Standing::Changing);
+    machine.start();
+    let unconfirmed =
+        || format!("{} serves from an empty disk that nobody has confirmed", machine.name);
+    sleep_ms(if via.is_multiple_of(2) { LISTENS_MS } else { 500 }).await;
+    let (began_ms, mut may_be_replaced) = (now_ms(), false);
+    for via in (0..=u8::MAX).cycle().skip(via.into()) {
+        if machine.is_serving() {
+            require(may_be_replaced, "members", "empty-disk-serves", unconfirmed)?;
+            break;
+        }
+        let outcome = operator.insist(via, &format!("ECLUSTER REPLACE {number}")).await?;
+        may_be_replaced |= outcome.is_in_doubt || outcome.refusal.is_none();
+        operator.pause(began_ms, format_args!("the replacement of {number}: {outcome:?}")).await?;
+    }
+    operator.numbers.remove(&victim);
+    let new = operator.number_of(victim).await?;
+    require(new == number, "members", "replaced-as-other", || {
+        format!("node {number} is now {new}")
+    })?;
+    machine.standing.set(Standing::Member);
+    operator.seat.stage.count("replaced");
+    Ok(())
+}
+
+/// Deletes the state file of a replica, or all of its files. The cluster must add the replica again by itself.
+pub(super) async fn replica(
+    operator: &mut Operator<'_>,
+    node: u8,
+    bucket: u16,
+    is_whole: bool,
+) -> Checked {
+    let Some((victim, _)) = stop_victim(operator, node).await? else { return Ok(()) };
+    let machine = operator.seat.fleet().machine(victim);
+    let folder = format!("{DIR}/buckets/{:05}", bucket % operator.seat.stage.world.buckets);
+    for (path, _) in machine.host.files() {
+        if path.starts_with(&folder) && (is_whole || path.ends_with("state")) {
+            machine.host.remove_file(path);
+        }
+    }
+    machine.start();
+    operator.seat.stage.count("replicas lost");
+    Ok(())
+}
+
+/// Switches a machine off for good, if the others can hold all copies.
+pub(super) async fn machine(operator: &mut Operator<'_>, node: u8, via: u8) -> Checked {
+    let fleet = operator.seat.fleet();
+    let is_kept = operator.wishes.values().all(|wish| wish.verb == Verb::Keep);
+    if !is_kept || fleet.with_standing(Standing::Member).len() <= fleet.factor.get().into() {
+        return Ok(());
+    }
+    let Some((victim, _)) = stop_victim(operator, node).await? else { return Ok(()) };
+    operator.dead = Some(victim);
+    fleet.machine(victim).standing.set(Standing::Dead);
+    operator.seat.stage.count("machines lost");
+    if operator.replaces_soon() {
+        return Ok(());
+    }
+    let began_ms = now_ms();
+    loop {
+        orders::send(operator, &[(victim, Verb::Remove, via)]).await?;
+        fleet.machine(victim).standing.set(Standing::Dead);
+        if operator.wishes.get(&victim).is_some_and(|wish| wish.verb == Verb::Remove) {
+            return Ok(());
+        }
+        operator.pause(began_ms, "the removal of the dead node").await?;
+    }
+}

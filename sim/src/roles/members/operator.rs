@@ -1,0 +1,248 @@
+//! The operator's record of what the cluster was told to do.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sierradb_protocol::{ErrorCode, Value};
+use tokio::sync::MutexGuard;
+
+use super::{Verb, copies, settle, view};
+use crate::disks::DIR;
+use crate::lane::everything::fleet::{Launch, Standing};
+use crate::oracle::quorum::Durable;
+use crate::reader::noted;
+use crate::roles::Seat;
+use crate::violation::{Checked, Violation};
+use crate::workload::stage::{now_ms, sleep_ms, within_ms};
+
+/// The pause between two attempts.
+pub(super) const RETRY_MS: u64 = 200;
+
+/// How long after the end of the faults every step must have succeeded.
+const PATIENCE_MS: u64 = 60_000;
+
+/// How long the operator waits for its turn before it lets the cluster settle, which another role may be waiting for.
+const TURN_MS: u64 = 5_000;
+
+/// What a node was last told.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Wish {
+    pub(super) verb: Verb,
+    /// An order without a reply, which may still take effect. The node gets no other order until the cluster has settled.
+    pub(super) in_doubt: Option<Verb>,
+}
+
+/// The reply to an order that was repeated until it got one.
+#[derive(Debug)]
+pub(super) struct Outcome {
+    /// The text of the refusal, if it was refused.
+    pub(super) refusal: Option<String>,
+    /// Whether an earlier attempt may still take effect.
+    pub(super) is_in_doubt: bool,
+}
+
+/// The operator and its record of the present era.
+pub(super) struct Operator<'a> {
+    pub(super) seat: &'a Seat,
+    era: usize,
+    /// Whether the cluster may have changed since it last settled.
+    is_unsettled: bool,
+    /// The node number of each machine that the operator has asked.
+    pub(super) numbers: BTreeMap<usize, usize>,
+    /// By machine. A machine without an entry is kept.
+    pub(super) wishes: BTreeMap<usize, Wish>,
+    /// The machine that is switched off for good.
+    pub(super) dead: Option<usize>,
+    /// Joins that were abandoned. Each may have left a member that never comes up.
+    pub(super) abandoned: usize,
+    /// Whether an order to pause may still take effect.
+    pub(super) may_pause: bool,
+    /// Spare machines that hold the old disk of a replaced node.
+    pub(super) old_disks: BTreeSet<usize>,
+}
+
+impl<'a> Operator<'a> {
+    pub(super) fn new(seat: &'a Seat) -> Self {
+        Self {
+            seat,
+            era: seat.stage.era(),
+            is_unsettled: false,
+            numbers: BTreeMap::new(),
+            wishes: BTreeMap::new(),
+            dead: None,
+            abandoned: 0,
+            may_pause: false,
+            old_disks: BTreeSet::new(),
+        }
+    }
+
+    /// Forgets the cluster that a restore or a recovery has replaced.
+    fn follow_era(&mut self) {
+        if self.era != self.seat.stage.era() {
+            *self = Self::new(self.seat);
+        }
+    }
+
+    /// Waits until no other role stops or starts servers.
+    pub(super) async fn take_turn(&mut self) -> Result<MutexGuard<'a, ()>, Violation> {
+        loop {
+            let turn = within_ms(TURN_MS, self.seat.fleet().turn()).await;
+            self.follow_era();
+            match turn {
+                Some(turn) => return Ok(turn),
+                None if self.seat.stage.is_quiet() => self.settle().await?,
+                None => {}
+            }
+        }
+    }
+
+    /// Waits for the end of the faults, and checks that the cluster does what it was told.
+    pub(super) async fn settle(&mut self) -> Checked {
+        while !self.seat.stage.is_quiet() {
+            sleep_ms(RETRY_MS).await;
+        }
+        self.follow_era();
+        if self.is_unsettled {
+            settle::run(self).await?;
+            self.is_unsettled = false;
+            self.seat.fleet().set_changing(false);
+        }
+        Ok(())
+    }
+
+    /// The last checks.
+    pub(super) async fn finish(&mut self) -> Checked {
+        self.settle().await?;
+        if let Some(spare) = self.old_disks.pop_first() {
+            let _turn = self.take_turn().await?;
+            copies::run_refused(self, spare).await?;
+            self.settle().await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the server is a cluster node, and not a single-node server.
+    pub(super) fn is_cluster(&self) -> bool {
+        let fleet = self.seat.fleet();
+        fleet.machine(fleet.member(0)).launch.get() != Launch::Single
+    }
+
+    /// Whether a node that is away for a few seconds is replaced automatically.
+    pub(super) fn replaces_soon(&self) -> bool {
+        self.seat.spec().settings.extra.contains_key("cluster.replace_after_ms")
+    }
+
+    /// How many of so many active nodes vote in a bucket, by the rule in `members.md`.
+    pub(super) fn voter_count(&self, active: usize) -> usize {
+        let factor = usize::from(self.seat.fleet().factor.get());
+        let copies = active.min(factor);
+        if factor % 2 == 1 && copies.is_multiple_of(2) { copies.saturating_sub(1) } else { copies }
+    }
+
+    /// Tells the model that members may change. It first waits until the founders have created all replicas.
+    pub(super) async fn begin_changes(&mut self) -> Checked {
+        let (fleet, disks) = (self.seat.fleet(), &self.seat.stage.world.disks);
+        let began_ms = now_ms();
+        while disks.members(|_| ()).is_none() {
+            match self.first_voters() {
+                Some(first) => disks.expect_changes(first),
+                None => self.pause(began_ms, "the first start of the cluster").await?,
+            }
+        }
+        let rotten = fleet.machines.iter().position(|machine| machine.has_rot.get());
+        let rotten = rotten.and_then(|machine| disks.node_on(machine));
+        let undisturbed = self.seat.spec().nemesis.is_empty().then(|| fleet.factor.get().into());
+        disks.members(|members| {
+            members.unsound = members.unsound.or(rotten);
+            members.undisturbed =
+                undisturbed.filter(|_| members.unsound.is_none() && self.dead.is_none());
+        });
+        self.is_unsettled = true;
+        fleet.set_changing(true);
+        Ok(())
+    }
+
+    /// The replica ids that each bucket started with, once they are all on disk.
+    fn first_voters(&self) -> Option<Vec<Vec<u64>>> {
+        let (fleet, buckets) = (self.seat.fleet(), self.seat.stage.world.buckets);
+        let members = fleet.with_standing(Standing::Member);
+        if members.len() == 1 {
+            return Some(vec![vec![1]; buckets.into()]);
+        }
+        let voters = |bucket| {
+            let state = |it: &usize| noted(&Durable::new(&fleet.machine(*it).host, DIR, bucket));
+            let ids = members.iter().filter_map(state).map(|state| state.replica);
+            let ids: Vec<u64> = ids.filter(|id| *id != 0).collect();
+            (ids.len() == usize::from(fleet.factor.get())).then_some(ids)
+        };
+        (0..buckets).map(voters).collect()
+    }
+
+    /// Waits before the next attempt at something that began at `began_ms`.
+    pub(super) async fn pause(&self, began_ms: u64, what: impl std::fmt::Display) -> Checked {
+        if now_ms() > began_ms.max(self.seat.spec().settings.faults_ms) + PATIENCE_MS {
+            let detail = format!("still waiting for {what}, {PATIENCE_MS} ms after the faults");
+            return Err(Violation::new("members", "stuck", detail));
+        }
+        sleep_ms(RETRY_MS).await;
+        Ok(())
+    }
+
+    /// The node number of a machine, which is asked for it if necessary.
+    pub(super) async fn number_of(&mut self, machine: usize) -> Result<usize, Violation> {
+        let began_ms = now_ms();
+        loop {
+            if let Some(number) = self.numbers.get(&machine) {
+                return Ok(*number);
+            }
+            match self
+                .ask(machine, "ECLUSTER STATUS")
+                .await
+                .and_then(|it| view::number(&it, "node_id"))
+            {
+                Some(number) => drop(self.numbers.insert(machine, number)),
+                None => self.pause(began_ms, format_args!("n{} to serve", machine + 1)).await?,
+            }
+        }
+    }
+
+    /// Sends one request on a new connection.
+    pub(super) async fn ask(&self, machine: usize, line: &str) -> Option<Value> {
+        self.seat.connect(machine).await?.ask_line(line).await
+    }
+
+    /// Sends an order to one member after another until one acknowledges or refuses it.
+    pub(super) async fn insist(&self, via: u8, line: &str) -> Result<Outcome, Violation> {
+        let (began_ms, mut is_in_doubt, mut via) = (now_ms(), false, u64::from(via));
+        loop {
+            if let Some(mut link) = self.seat.connect(self.seat.fleet().member(via)).await {
+                self.seat.note("op.order", &[("n", link.machine as u64 + 1)]);
+                match link.ask_line(line).await {
+                    Some(Value::Simple(text)) if text == "OK" => {
+                        self.seat.stage.count("orders");
+                        return Ok(Outcome { refusal: None, is_in_doubt });
+                    }
+                    Some(Value::Error { code: ErrorCode::InvalidArg, text }) => {
+                        self.seat.stage.count("refused orders");
+                        return Ok(Outcome { refusal: Some(text), is_in_doubt });
+                    }
+                    None
+                    | Some(Value::Error {
+                        code: ErrorCode::ClusterDown | ErrorCode::TryAgain,
+                        ..
+                    }) => {
+                        is_in_doubt = true;
+                    }
+                    Some(other) => {
+                        return Err(Violation::new(
+                            "members",
+                            "reply",
+                            format!("{line}: {other:?}"),
+                        ));
+                    }
+                }
+            }
+            via += 1;
+            self.pause(began_ms, format_args!("a reply to {line}")).await?;
+        }
+    }
+}

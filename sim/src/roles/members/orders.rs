@@ -1,0 +1,235 @@
+//! Sends `ECLUSTER` orders and judges their replies.
+
+use futures_util::future::join_all;
+use sierradb_protocol::{ErrorCode, Value};
+
+use super::operator::{Operator, Outcome, RETRY_MS};
+use super::{Order, Verb, view};
+use crate::disks::Device;
+use crate::lane::everything::fleet::Standing;
+use crate::oracle::members::machine_of;
+use crate::violation::{Checked, Violation, require};
+use crate::workload::stage::{now_ms, sleep_ms};
+
+/// A node number that no cluster has.
+const NO_NODE: u16 = 999;
+
+/// A cluster without a fault for this long has its leaders and links.
+const STEADY_MS: u64 = 6_000;
+
+/// How long the leaders of an undisturbed cluster take to learn of a pause and finish their steps in flight.
+const PAUSE_SPREADS_MS: u64 = 2_000;
+
+impl Verb {
+    fn line(self, node: usize) -> String {
+        let name = match self {
+            Self::Keep => "KEEP",
+            Self::Drain => "DRAIN",
+            Self::Remove => "REMOVE",
+        };
+        format!("ECLUSTER {name} {node}")
+    }
+}
+
+/// Whether no fault has touched the members or the operator's links since [`STEADY_MS`] before `since_ms`.
+fn is_steady(operator: &Operator<'_>, since_ms: u64) -> bool {
+    let (fleet, seat) = (operator.seat.fleet(), operator.seat);
+    let since = fleet.undisturbed_since_ms().map(|it| it.max(fleet.cut_until_ms(seat.number)));
+    let is_sound = fleet.machines.iter().all(|machine| !machine.has_rot.get());
+    is_sound && since.is_some_and(|it| it + STEADY_MS <= since_ms)
+}
+
+/// Sends orders at the same time.
+pub(super) async fn give(operator: &mut Operator<'_>, orders: &[Order]) -> Checked {
+    let (fleet, mut chosen) = (operator.seat.fleet(), Vec::new());
+    for order in orders {
+        let machine = fleet.member(order.node.into());
+        let is_contested = chosen.iter().any(|(it, verb, _)| *it == machine && *verb != order.verb);
+        let wish = operator.wishes.get(&machine).copied().unwrap_or_default();
+        if wish.in_doubt.is_none() && !is_contested {
+            chosen.push((machine, order.verb, order.via));
+        }
+    }
+    if operator.is_cluster() { send(operator, &chosen).await } else { Ok(()) }
+}
+
+/// Sends each order for a machine through a member, and records what was acknowledged.
+pub(super) async fn send(operator: &mut Operator<'_>, orders: &[(usize, Verb, u8)]) -> Checked {
+    operator.begin_changes().await?;
+    let (fleet, mut lines) = (operator.seat.fleet(), Vec::new());
+    for (machine, verb, via) in orders {
+        lines.push((*via, verb.line(operator.number_of(*machine).await?)));
+    }
+    let is_safe = match orders {
+        [(machine, verb, via)] => is_safe(operator, *machine, *verb, *via).await,
+        _ => None,
+    };
+    for (machine, ..) in orders.iter().filter(|(_, verb, _)| *verb == Verb::Remove) {
+        if fleet.with_standing(Standing::Member).len() == 1 {
+            return Ok(()); // only nodes that are leaving would be left to ask
+        }
+        fleet.machine(*machine).standing.set(Standing::Changing);
+    }
+    let outcomes = join_all(lines.iter().map(|(via, line)| operator.insist(*via, line))).await;
+    for (((machine, verb, _), (_, line)), outcome) in orders.iter().zip(&lines).zip(outcomes) {
+        record(operator, (*machine, *verb), line, is_safe, outcome?)?;
+    }
+    Ok(())
+}
+
+fn record(
+    operator: &mut Operator<'_>,
+    (machine, verb): (usize, Verb),
+    line: &str,
+    is_safe: Option<bool>,
+    Outcome { refusal, is_in_doubt }: Outcome,
+) -> Checked {
+    let wish = operator.wishes.entry(machine).or_default();
+    match &refusal {
+        None => {
+            require(is_safe != Some(false), "members", "unsafe-order", || {
+                format!("{line} was acknowledged although too few nodes remain")
+            })?;
+            wish.verb = verb;
+        }
+        // Another attempt has removed the node already.
+        Some(text) if verb == Verb::Remove && text.contains("does not exist") => wish.verb = verb,
+        Some(text) => {
+            let is_explained = text.contains("nodes would remain") && verb != Verb::Keep;
+            require(
+                is_explained && is_safe != Some(true),
+                "members",
+                "safe-order-refused",
+                || format!("{line}: {text}"),
+            )?;
+        }
+    }
+    wish.in_doubt = wish.in_doubt.or(is_in_doubt.then_some(verb));
+    if wish.verb != Verb::Remove
+        && wish.in_doubt != Some(Verb::Remove)
+        && operator.dead != Some(machine)
+    {
+        operator.seat.fleet().machine(machine).standing.set(Standing::Member);
+    }
+    Ok(())
+}
+
+/// Whether the order leaves enough nodes. `None` if the operator cannot know how many are active.
+async fn is_safe(operator: &Operator<'_>, machine: usize, verb: Verb, via: u8) -> Option<bool> {
+    let fleet = operator.seat.fleet();
+    let is_certain = operator.wishes.values().all(|wish| wish.in_doubt.is_none());
+    if !is_certain || operator.replaces_soon() {
+        return None;
+    }
+    let is_kept = |it: &usize| operator.wishes.get(it).is_none_or(|wish| wish.verb == Verb::Keep);
+    let mut kept = fleet.with_standing(Standing::Member);
+    kept.extend(operator.dead);
+    kept.retain(is_kept);
+    // A node that has just joined counts only once it is active.
+    let nodes = view::nodes(&mut operator.seat.connect(fleet.member(via.into())).await?).await?;
+    let active = nodes.values().filter(|row| row.state == "active").count();
+    let is_known = active == kept.len() && nodes.values().all(|row| row.state != "joining");
+    let is_lost = verb != Verb::Keep && kept.contains(&machine);
+    is_known.then(|| !is_lost || active > operator.voter_count(active))
+}
+
+/// Sends orders that must be refused, whatever the faults.
+pub(super) async fn nonsense(operator: &mut Operator<'_>, via: u8) -> Checked {
+    let machine = operator.seat.fleet().member(via.into());
+    let (own, buckets) = (operator.number_of(machine).await?, operator.seat.stage.world.buckets);
+    let mut lines = vec![
+        format!("DRAIN {NO_NODE}"),
+        format!("KEEP {NO_NODE}"),
+        format!("REMOVE {NO_NODE}"),
+        format!("REPLACE {NO_NODE}"),
+        format!("REPLACE {own}"),
+        format!("JOIN {} {NO_NODE}", uuid::Uuid::from_u128(7)),
+        format!("TRANSFER {buckets} {own}"),
+        format!("TRANSFER 0 {NO_NODE}"),
+    ];
+    lines.extend((!operator.is_cluster()).then(|| "MOVES PAUSE".to_owned()));
+    for line in lines {
+        let Some(reply) = operator.ask(machine, &format!("ECLUSTER {line}")).await else { break };
+        let refusals = [ErrorCode::InvalidArg, ErrorCode::ClusterDown, ErrorCode::TryAgain];
+        let is_refused = matches!(&reply, Value::Error { code, .. } if refusals.contains(code));
+        require(is_refused, "members", "nonsense-accepted", || {
+            format!("ECLUSTER {line}: {reply:?}")
+        })?;
+    }
+    Ok(())
+}
+
+/// Pauses all moves and gives an order. In an undisturbed cluster, no bucket's members may change until moves are resumed.
+pub(super) async fn pause(operator: &mut Operator<'_>, order: Order, for_ms: u64) -> Checked {
+    if !operator.is_cluster() {
+        return Ok(());
+    }
+    operator.begin_changes().await?;
+    let (began_ms, was_in_doubt) = (now_ms(), operator.may_pause);
+    set_paused(operator, order.via, "PAUSE").await?;
+    sleep_ms(PAUSE_SPREADS_MS).await;
+    let before = holders(operator)?;
+    give(operator, &[order]).await?;
+    sleep_ms(for_ms).await;
+    let after = holders(operator)?;
+    let status = operator.ask(operator.seat.fleet().member(0), "ECLUSTER STATUS").await;
+    if is_steady(operator, began_ms) && !was_in_doubt {
+        let is_shown = status.as_ref().is_none_or(|it| view::is_set(it, "paused"));
+        require(before == after && is_shown, "members", "moved-while-paused", || {
+            format!("the members changed from {before:x?} to {after:x?}; {status:?}")
+        })?;
+    }
+    set_paused(operator, order.via, "RESUME").await
+}
+
+/// Pauses or resumes moves.
+pub(super) async fn set_paused(operator: &mut Operator<'_>, via: u8, word: &str) -> Checked {
+    let outcome = operator.insist(via, &format!("ECLUSTER MOVES {word}")).await?;
+    operator.may_pause |= outcome.is_in_doubt;
+    outcome
+        .refusal
+        .map_or(Ok(()), |text| Err(Violation::new("members", "safe-order-refused", text)))
+}
+
+/// The voters and then the learners of each bucket.
+fn holders(operator: &Operator<'_>) -> Result<Vec<[Vec<u64>; 2]>, Violation> {
+    let world = &operator.seat.stage.world;
+    world.disks.refresh()?;
+    let latest = |bucket| world.disks.members(|members| members.latest(bucket));
+    Ok((0..world.buckets)
+        .filter_map(latest)
+        .map(|it| [it.voters.clone(), it.learners.clone()])
+        .collect())
+}
+
+/// Transfers the leadership of a bucket. In a settled cluster, that must succeed exactly for its voters.
+pub(super) async fn transfer(
+    operator: &mut Operator<'_>,
+    via: u8,
+    bucket: u16,
+    node: u8,
+) -> Checked {
+    let (seat, bucket) = (operator.seat, bucket % operator.seat.stage.world.buckets);
+    let node = operator.number_of(seat.fleet().member(node.into())).await?;
+    let (began_ms, was_settled) = (now_ms(), !seat.fleet().is_changing());
+    if operator.is_cluster() && was_settled {
+        operator.begin_changes().await?;
+    }
+    let before = holders(operator)?;
+    let Some(mut link) = seat.connect(seat.fleet().member(via.into())).await else { return Ok(()) };
+    let line = format!("ECLUSTER TRANSFER {bucket} {node}");
+    let reply = link.ask_line(&line).await;
+    let leaders = view::rows(&mut link, "LEADERS").await.unwrap_or_default();
+    let is_ok = matches!(reply, Some(Value::Simple(_)));
+    sleep_ms(RETRY_MS).await;
+    if !is_steady(operator, began_ms) || holders(operator)? != before || reply.is_none() {
+        return Ok(());
+    }
+    let leader = leaders.get(usize::from(bucket)).and_then(|row| view::number(row, "leader"));
+    let is_voter = |[voters, _]: &[Vec<u64>; 2]| voters.iter().any(|id| machine_of(*id) == node);
+    let is_voter = before.get(usize::from(bucket)).is_none_or(is_voter);
+    let is_right = if is_ok { leader == Some(node) } else { !(is_voter && was_settled) };
+    require(is_right, "members", "transfer", || {
+        format!("{line}: {reply:?}; the leader is {leader:?}")
+    })
+}

@@ -1,0 +1,199 @@
+//! Checks that the cluster ends up as the operator ordered, in the view of every node and on every disk.
+
+use std::collections::BTreeMap;
+
+use super::operator::Operator;
+use super::{Verb, joins, orders, view};
+use crate::disks::{DIR, Device};
+use crate::lane::everything::fleet::Standing;
+use crate::oracle::members::machine_of;
+use crate::violation::{Checked, Violation, require};
+use crate::workload::stage::{now_ms, sleep_ms};
+
+/// How long a healthy cluster may take to settle.
+const SETTLES_WITHIN_MS: u64 = 60_000;
+
+/// After the faults, an order without a reply has taken effect or timed out within this time.
+const DOUBT_MS: u64 = 11_000;
+
+/// The state of each node, by number.
+type States = BTreeMap<usize, &'static str>;
+
+/// Repeats the orders that had no reply, and waits until nothing differs from what was ordered.
+pub(super) async fn run(operator: &mut Operator<'_>) -> Checked {
+    operator.seat.does("waiting for the cluster to settle");
+    resolve_doubts(operator).await?;
+    let fleet = operator.seat.fleet();
+    for machine in fleet.with_standing(Standing::Member) {
+        operator.number_of(machine).await?;
+    }
+    let until_ms = now_ms() + SETTLES_WITHIN_MS;
+    while let Err(difference) = compare(operator).await {
+        if now_ms() > until_ms {
+            return Err(difference);
+        }
+        sleep_ms(500).await;
+    }
+    let removed: Vec<_> = operator.wishes.extract_if(.., |_, it| it.verb == Verb::Remove).collect();
+    for (machine, _) in removed {
+        operator.dead.take_if(|dead| *dead == machine);
+        joins::retire(operator, machine).await;
+        operator.numbers.remove(&machine);
+        operator.seat.stage.count("removed");
+    }
+    Ok(())
+}
+
+async fn resolve_doubts(operator: &mut Operator<'_>) -> Checked {
+    loop {
+        let in_doubt =
+            |(machine, wish): (&usize, &super::operator::Wish)| Some((*machine, wish.in_doubt?, 0));
+        let doubts: Vec<_> = operator.wishes.iter().filter_map(in_doubt).collect();
+        if doubts.is_empty() && !operator.may_pause {
+            return Ok(());
+        }
+        sleep_ms(DOUBT_MS).await;
+        for order in doubts {
+            // The doubt stays during the call, because the operator cannot know yet how many nodes are active.
+            orders::send(operator, &[order]).await?;
+            let wish = operator.wishes.entry(order.0).or_default();
+            wish.in_doubt = None;
+            if wish.verb != Verb::Remove && operator.dead != Some(order.0) {
+                operator.seat.fleet().machine(order.0).standing.set(Standing::Member);
+            }
+        }
+        if std::mem::take(&mut operator.may_pause) {
+            orders::set_paused(operator, 0, "RESUME").await?;
+        }
+    }
+}
+
+/// The first difference between the cluster and the orders.
+async fn compare(operator: &Operator<'_>) -> Checked {
+    let fleet = operator.seat.fleet();
+    let verb = |machine: &usize| operator.wishes.get(machine).map_or(Verb::Keep, |it| it.verb);
+    let mut states = States::new();
+    for (machine, number) in &operator.numbers {
+        let exits = fleet.machine(*machine).exits.borrow();
+        let is_dead = operator.dead == Some(*machine);
+        match verb(machine) {
+            Verb::Keep => drop(states.insert(*number, if is_dead { "gone" } else { "active" })),
+            Verb::Drain => drop(states.insert(*number, "draining")),
+            Verb::Remove => {
+                // A node that was down or cut off at its removal may never be told.
+                let is_told =
+                    is_dead || !operator.seat.spec().nemesis.is_empty() || exits.contains(&Ok(()));
+                require(is_told, "members", "removed-node-runs", || {
+                    format!("node {number}: {exits:?}")
+                })?;
+            }
+        }
+    }
+    let kept =
+        fleet.with_standing(Standing::Member).iter().filter(|it| verb(it) == Verb::Keep).count();
+    // A dead node is marked as gone only if the others can hold all copies.
+    if operator.dead.is_some_and(|dead| verb(&dead) == Verb::Keep)
+        && kept < fleet.factor.get().into()
+    {
+        return Ok(());
+    }
+    let holders = compare_disks(operator, &states)?;
+    for machine in fleet.with_standing(Standing::Member) {
+        compare_view(operator, machine, &states, &holders).await?;
+    }
+    Ok(())
+}
+
+/// Returns the voters and the learners of each bucket, if they are on the disks of active nodes and on no others.
+fn compare_disks(
+    operator: &Operator<'_>,
+    states: &States,
+) -> Result<Vec<[Vec<usize>; 2]>, Violation> {
+    let (fleet, world) = (operator.seat.fleet(), &operator.seat.stage.world);
+    world.disks.refresh()?;
+    let is_active = |node: &usize| states.get(node) == Some(&"active");
+    let active = states.keys().filter(|it| is_active(it)).count();
+    let copies = active.min(fleet.factor.get().into());
+    let mut all = Vec::new();
+    for bucket in 0..world.buckets {
+        let latest = world.disks.members(|members| members.latest(bucket)).unwrap_or_default();
+        let [voters, learners] = [&latest.voters, &latest.learners].map(|ids| {
+            let mut nodes: Vec<usize> = ids.iter().map(|id| machine_of(*id)).collect();
+            nodes.sort_unstable();
+            nodes
+        });
+        let holders = [voters.as_slice(), &learners].concat();
+        let is_counted = holders.len() == copies && voters.len() == operator.voter_count(active);
+        let is_placed = is_counted && holders.iter().all(is_active) && latest.changed_voter == 0;
+        require(is_placed, "members", "misplaced", || {
+            format!("bucket {bucket} has {latest:x?}, the nodes are {states:?}")
+        })?;
+        for machine in fleet.with_standing(Standing::Member) {
+            let (node, host) = (operator.numbers.get(&machine), &fleet.machine(machine).host);
+            let folder = format!("{DIR}/buckets/{bucket:05}");
+            let is_log = |path: &std::path::Path| {
+                path.parent() == Some(folder.as_ref())
+                    && path.extension().is_some_and(|it| it == "seg")
+            };
+            let has_log = host.files().iter().any(|(path, _)| is_log(path));
+            require(
+                has_log == node.is_some_and(|it| holders.contains(it)),
+                "members",
+                "stray-files",
+                || {
+                    format!(
+                        "bucket {bucket} is on {holders:?}, but whether node {node:?} has its log is {has_log}"
+                    )
+                },
+            )?;
+        }
+        all.push([voters, learners]);
+    }
+    Ok(all)
+}
+
+async fn compare_view(
+    operator: &Operator<'_>,
+    machine: usize,
+    states: &States,
+    holders: &[[Vec<usize>; 2]],
+) -> Checked {
+    let silent =
+        || Violation::new("members", "no-reply", format!("n{} does not reply", machine + 1));
+    let mut link = operator.seat.connect(machine).await.ok_or_else(silent)?;
+    let mut nodes = view::nodes(&mut link).await.ok_or_else(silent)?;
+    let known = nodes.len();
+    nodes.retain(|node, row| states.contains_key(node) || row.state != "joining");
+    let is_as_ordered =
+        nodes.iter().map(|(node, row)| (*node, row.state.as_str())).eq(states.clone())
+            && known - nodes.len() <= operator.abandoned;
+    require(is_as_ordered, "members", "not-obeyed", || {
+        format!("n{} sees {known} nodes, {nodes:?}; the orders demand {states:?}", machine + 1)
+    })?;
+    let fleet = operator.seat.fleet();
+    for other in fleet.with_standing(Standing::Member) {
+        let row = operator.numbers.get(&other).and_then(|node| nodes.get(node));
+        let is_up =
+            row.is_some_and(|it| it.status == "up" && it.address == fleet.machine(other).address());
+        require(is_up, "members", "not-up", || {
+            format!("n{} sees n{} as {row:?}", machine + 1, other + 1)
+        })?;
+    }
+    let buckets = view::rows(&mut link, "PARTITIONS").await.ok_or_else(silent)?;
+    let shown = |row| [view::replicas(row, "replicas"), view::replicas(row, "learners")];
+    let moves = view::rows(&mut link, "MOVES").await.ok_or_else(silent)?;
+    let status = link.ask_line("ECLUSTER STATUS").await.ok_or_else(silent)?;
+    let is_at_rest = buckets.iter().map(shown).eq(holders.iter().cloned())
+        && moves.iter().all(|row| view::text(row, "step") == "learning")
+        && moves.len() == holders.iter().filter(|[_, learners]| !learners.is_empty()).count()
+        && view::is_set(&status, "ready")
+        && !view::is_set(&status, "paused")
+        && view::number(&status, "without_leader") == Some(0)
+        && view::number(&status, "quarantined") == Some(0);
+    require(is_at_rest, "members", "no-rest", || {
+        format!(
+            "the disks have {holders:?}; n{} shows {buckets:?}, {moves:?}, {status:?}",
+            machine + 1
+        )
+    })
+}
