@@ -1,16 +1,19 @@
 //! The list of targets, and a mutator that derives inputs from a corpus.
 
 use crate::{
-    bundle_load, certificate_parse, checkpoint_decode, command_parse, config_load, disk_ops,
-    frame_decode, manifest_decode, message_decode, repro_load, resp_decode, sealed_index_decode,
+    acl_rules, bundle_load, catalog_decode, certificate_parse, checkpoint_decode, command_parse,
+    config_load, disk_ops, frame_decode, manifest_decode, message_decode, record_decode,
+    repro_load, resp_decode, sealed_index_decode, users_load,
 };
 
 /// A body with the name of its corpus.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All bodies.
-pub const TARGETS: [Target; 12] = [
+pub const TARGETS: [Target; 16] = [
+    ("acl_rules", acl_rules),
     ("bundle_load", bundle_load),
+    ("catalog_decode", catalog_decode),
     ("certificate_parse", certificate_parse),
     ("checkpoint_decode", checkpoint_decode),
     ("command_parse", command_parse),
@@ -19,9 +22,11 @@ pub const TARGETS: [Target; 12] = [
     ("frame_decode", frame_decode),
     ("manifest_decode", manifest_decode),
     ("message_decode", message_decode),
+    ("record_decode", record_decode),
     ("repro_load", repro_load),
     ("resp_decode", resp_decode),
     ("sealed_index_decode", sealed_index_decode),
+    ("users_load", users_load),
 ];
 
 /// Makes inputs out of others, the same ones for the same seed.

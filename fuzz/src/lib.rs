@@ -13,8 +13,10 @@
     reason = "what `Arbitrary` derives counts its own recursion in a thread-local, for one call"
 )]
 
+mod acl_rules;
 mod appends;
 mod bundle_load;
+mod catalog_decode;
 mod certificate_parse;
 mod checkpoint_decode;
 mod command_parse;
@@ -24,12 +26,16 @@ mod frame_decode;
 mod input;
 mod manifest_decode;
 mod message_decode;
+mod record_decode;
 mod repro_load;
 mod resp_decode;
 mod script;
 mod sealed_index_decode;
+mod users_load;
 
+pub use acl_rules::acl_rules;
 pub use bundle_load::bundle_load;
+pub use catalog_decode::catalog_decode;
 pub use certificate_parse::certificate_parse;
 pub use checkpoint_decode::checkpoint_decode;
 pub use command_parse::command_parse;
@@ -39,6 +45,8 @@ pub use frame_decode::frame_decode;
 pub use input::{Mutator, TARGETS, Target};
 pub use manifest_decode::manifest_decode;
 pub use message_decode::message_decode;
+pub use record_decode::record_decode;
 pub use repro_load::repro_load;
 pub use resp_decode::resp_decode;
 pub use sealed_index_decode::{pack_index, sealed_index_decode};
+pub use users_load::users_load;

@@ -1,9 +1,13 @@
 //! Entry points to the codecs for fuzzers. Not part of the stable API.
 
+mod record;
+
 use bytes::Bytes;
 use sierradb::codecs::replica_entry;
 use sierradb::{EventDraft, EventName, ExpectedVersion, IdOrigin, StreamId, Transaction};
 use uuid::Uuid;
+
+pub use record::{decode_record, decode_table, decode_welcome};
 
 use crate::message::raft::{append_frame, count_messages};
 use crate::message::rpc::{Content, Envelope, Refused};

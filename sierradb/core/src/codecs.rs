@@ -11,6 +11,7 @@ mod run;
 use bytes::Bytes;
 use uuid::Uuid;
 
+pub use crate::backup::fuzz::check_catalog;
 pub use checkpoint::{RecalledEvents, recall_checkpoint};
 pub use index_file::{IndexAnswers, IndexQuestions, ask_index, seal_index};
 pub use manifest::decode_manifest;

@@ -17,6 +17,8 @@
 mod cli;
 mod client_port;
 mod clients;
+#[doc(hidden)]
+pub mod codecs;
 mod compute;
 pub mod config;
 mod conn;

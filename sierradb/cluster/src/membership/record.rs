@@ -176,7 +176,7 @@ impl Record {
         Self::decode(&bytes).map(Some).map_err(|cause| RecordError::Damaged { cause })
     }
 
-    fn decode(bytes: &[u8]) -> Result<Self, String> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
         let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
         let (content, last) = text.trim_end().rsplit_once('\n').ok_or("the file is truncated")?;
         let actual = format!("# crc32c {:08x}", crc32c::crc32c(content.as_bytes()));
@@ -190,7 +190,7 @@ impl Record {
         Ok(record)
     }
 
-    fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let content = toml::to_string(self).expect("a record is plain data");
         let content = content.trim_end();
         Bytes::from(format!("{content}\n# crc32c {:08x}\n", crc32c::crc32c(content.as_bytes())))

@@ -34,6 +34,7 @@ mod copy;
 mod error;
 mod files;
 mod fork;
+pub(crate) mod fuzz;
 mod mirror;
 mod origin;
 mod report;

@@ -16,6 +16,7 @@ pub(crate) mod denials;
 mod document;
 mod error;
 mod file;
+mod fuzz;
 mod hasher;
 pub(crate) mod logins;
 mod marker;
@@ -27,6 +28,8 @@ mod user;
 
 pub(crate) use apply::{apply_change, reload_users};
 pub use error::UsersError;
+pub use fuzz::check_rules;
 pub(crate) use registry::Users;
+pub use sources::fuzz::{UsersInput, check_users_file};
 pub(crate) use sources::{Change, DEFAULT_USER, Edit};
 pub(crate) use user::{Access, User, find_category};

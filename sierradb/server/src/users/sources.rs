@@ -18,6 +18,8 @@ use super::{file, marker};
 use crate::config::Config;
 use crate::limits::MAX_RULES;
 
+pub(super) mod fuzz;
+
 /// Who a connection is before it logs in, if that needs no password; and who logs in without a name.
 pub(crate) const DEFAULT_USER: &str = "default";
 
@@ -149,7 +151,7 @@ impl Sources {
         let old = file::read_if_present(&self.io, &path).await?;
         let is_save = matches!(edit, Edit::Save);
         let mut stored = match &old {
-            Some(text) if is_save && text.trim().is_empty() => known.clone(),
+            Some(text) if is_save && is_blank(text) => known.clone(),
             Some(text) => self.parse(text, known)?,
             // Another node may have changed users that this one would bring back.
             None if self.is_named && !is_save => return Err(UsersError::Missing { path }),
@@ -171,7 +173,7 @@ impl Sources {
     }
 
     fn parse(&self, text: &str, known: &Document) -> Result<Document, UsersError> {
-        if text.trim().is_empty() {
+        if is_blank(text) {
             return Err(UsersError::Empty { path: self.path.clone() });
         }
         let path = self.path.display().to_string();
@@ -297,4 +299,9 @@ impl Sources {
         let cause = format!("user {name} is defined in auth.users; change it in the settings");
         Err(UsersError::refused(cause))
     }
+}
+
+/// Whether a file holds nothing but whitespace, after the byte order mark that some editors write.
+fn is_blank(text: &str) -> bool {
+    text.strip_prefix('\u{feff}').unwrap_or(text).trim().is_empty()
 }

@@ -1,0 +1,17 @@
+//! Fuzzes ACL rules. The input is a user name and its rules, separated by spaces.
+
+use bytes::Bytes;
+use sierradb_io::sim::run;
+use sierradb_server::codecs::check_rules;
+
+/// Takes the bytes as the arguments of `ACL SETUSER`.
+///
+/// # Panics
+///
+/// If a rejected rule changes the user, an accepted rule does not have its effect, or the listed user is another one.
+pub fn acl_rules(bytes: &[u8]) {
+    let mut words = bytes.split(|byte| *byte == b' ');
+    let name = words.next().unwrap_or_default();
+    let rules: Vec<Bytes> = words.map(Bytes::copy_from_slice).collect();
+    run(0, |host| async move { check_rules(&host.boot(), name, &rules) });
+}

@@ -1,0 +1,67 @@
+//! The entry point through which a fuzzer checks the reading and writing of a backup's catalog.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use sierradb_io::Io;
+
+use super::catalog::Catalog;
+use super::origin::Moment;
+use crate::base::lines;
+use crate::directory::data_dir::CATALOG_NAME;
+
+/// Reads the bytes as a catalog, and then as one without its checksum line. Returns whether the latter is accepted.
+/// `dir` must be an empty directory.
+///
+/// # Panics
+/// If the disk fails, or if an accepted catalog has invalid sizes, grows out of proportion to the input, changes when it
+/// is written and read again, or is used although its file is corrupt.
+pub async fn check_catalog(io: &Io, dir: &Path, bytes: &[u8]) -> bool {
+    drop(load(io, dir, Bytes::copy_from_slice(bytes)).await);
+    let Ok(text) = std::str::from_utf8(bytes) else { return false };
+    let Some(catalog) = load(io, dir, lines::encode(text)).await else { return false };
+    for moment in catalog.moments() {
+        assert!(moment.sizes().validate().is_ok() && catalog.is_of(&moment), "{moment:?}");
+        assert_eq!(moment.events.len(), catalog.logs.len());
+    }
+    let mut file = store(io, dir, &catalog).await;
+    assert!(file.len() <= 2 * bytes.len() + 64, "{} bytes became {}", bytes.len(), file.len());
+
+    let at = bytes.iter().map(|byte| usize::from(*byte)).sum::<usize>() % file.len();
+    file.get_mut(at).into_iter().for_each(|byte| *byte ^= 1);
+    let corrupt = Bytes::from(file);
+    assert_eq!(load(io, dir, corrupt.clone()).await, None, "byte {at} is corrupt");
+    catalog.store_spare(io, dir).await.expect("the disk works");
+    let mut spare = load(io, dir, corrupt).await.expect("the spare copy is used");
+    assert!(spare.fault.take().is_some(), "the corruption is reported");
+    assert_eq!(spare, catalog);
+
+    store(io, dir, &with_next_snapshot(&catalog)).await;
+    true
+}
+
+/// Replaces the catalog's file and reads it.
+async fn load(io: &Io, dir: &Path, file: Bytes) -> Option<Catalog> {
+    io.replace_file(dir, CATALOG_NAME, file).await.expect("the disk works");
+    Catalog::load(io, dir).await.ok().flatten()
+}
+
+/// Writes the catalog, checks that it is read back unchanged, and returns its file.
+async fn store(io: &Io, dir: &Path, catalog: &Catalog) -> Vec<u8> {
+    catalog.store(io, dir).await.expect("the disk works");
+    assert_eq!(Catalog::load(io, dir).await.ok().flatten().as_ref(), Some(catalog));
+    let file = lines::read(io, (dir, CATALOG_NAME), usize::MAX).await;
+    file.expect("the disk works").expect("the file was just written").to_vec()
+}
+
+/// The catalog after one more run, whose clock was set back.
+fn with_next_snapshot(catalog: &Catalog) -> Catalog {
+    let mut next = catalog.clone();
+    if let Some(newest) = catalog.moments().next_back() {
+        next.add(&Moment { time_ms: 0, ..newest.clone() });
+        assert_eq!(next.moments().next_back(), Some(newest), "time does not go back");
+        assert_eq!(next.moments().next(), catalog.moments().next(), "the oldest snapshot stays");
+        assert_eq!(next.logs, catalog.ends());
+    }
+    next
+}
