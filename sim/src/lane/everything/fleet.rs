@@ -265,6 +265,16 @@ impl Fleet {
         }
     }
 
+    /// Gives a machine the files of the run's settings that lie outside the data directory, as configuration management would.
+    pub(super) fn put_missing_settings_files(&self, machine: usize) {
+        let host = &self.machine(machine).host;
+        for (path, text) in &self.spec.settings.files {
+            if !path.starts_with(DIR) && host.current_image(path).is_none() {
+                host.put_file(path, text.as_bytes());
+            }
+        }
+    }
+
     /// The configuration file of a machine's next start.
     pub fn server_toml(&self, number: usize) -> String {
         let (machine, founders) = (self.machine(number), self.spec.settings.nodes);

@@ -260,6 +260,7 @@ impl Node {
     }
 
     fn prepare_start(&mut self) -> Result<(), Violation> {
+        self.stage.fleet.put_missing_settings_files(self.number);
         *self.life.config.borrow_mut() = Some(configure(&self.stage.fleet, self.number)?);
         *self.life.stop.borrow_mut() = Shutdown::new();
         self.life.has_booted.set(false);
