@@ -1,57 +1,92 @@
 //! P24: the model of each server's users and their permissions.
+//!
+//! Users are not replicated, so the model has a history for each machine. The history lists the users that may have been in effect,
+//! in order. A request is right if the users at some point between its sending and its reply explain that reply.
+//!
+//! - [`user`], [`rules`], [`needs`] and [`categories`] say what one user may do. They are written from section 5.7 of `wire.md`.
+//! - [`file`](mod@file) predicts the reply to a change and the next content of the users file, as `security.md` describes them.
+//! - `history` follows changes, restarts and new disks. After a restart, the users are those of the file on the simulated disk,
+//!   and that file must hold the last acknowledged change or a later one. A new disk must be as closed as its cluster.
+//! - `judge` compares replies with the history.
 
-use bytes::Bytes;
-use sierradb_protocol::Value;
+pub mod categories;
+pub mod file;
+mod history;
+mod judge;
+pub mod needs;
+pub mod passwords;
+mod pattern;
+pub mod rules;
+pub mod user;
 
-use crate::violation::Checked;
-use crate::workload::stage::Stage;
+use std::cell::RefCell;
+use std::rc::Rc;
+
+pub use self::history::{Ending, Pending, Watch};
+use self::history::{Model, Server};
+pub use self::judge::Ticket;
+use self::passwords::PASSWORDS;
+pub use self::pattern::Access;
+use self::user::User;
+
+/// The limited users that all roles may log in as.
+pub const SHARED_USERS: [&str; 2] = ["ann", "bob"];
 
 /// The users of all machines.
 #[derive(Debug, Default)]
-pub struct Rights {}
-
-/// A request of a limited user that is in flight.
-#[derive(Debug, Clone)]
-pub struct Ticket {}
+pub struct Rights {
+    /// `None` in a run without the role `users`.
+    model: RefCell<Option<Model>>,
+}
 
 impl Rights {
     /// The limited users that may exist on `machine`, each with a password to try.
-    pub fn logins(&self, _machine: usize) -> Vec<(String, String)> {
-        Vec::new()
-    }
-
-    /// Records that `user` sends `request` to `machine` now. The permissions may change before the reply arrives.
-    pub fn sent(&self, _stage: &Stage, _machine: usize, _user: &str, _request: &[Bytes]) -> Ticket {
-        Ticket {}
-    }
-
-    /// Judges the reply, which is `QUEUED` for a queued request. For EXEC, `queued` has the tickets of the queued requests.
-    ///
-    /// # Errors
-    /// If the request was denied although it was allowed throughout, or the reverse.
-    pub fn replied(
-        &self,
-        _stage: &Stage,
-        _ticket: &Ticket,
-        _queued: &[Ticket],
-        _reply: &Value,
-    ) -> Checked {
-        Ok(())
+    pub fn logins(&self, machine: usize) -> Vec<(String, String)> {
+        let Some(latest) = self.read(machine, Server::latest) else { return Vec::new() };
+        let login = |name: &str| {
+            let user = latest.as_ref().and_then(|users| users.get(name));
+            let mut texts = PASSWORDS.iter().map(|it| it.text);
+            let password = texts.find(|it| user.is_some_and(|user| user.admits(it.as_bytes())));
+            (name.to_owned(), password.unwrap_or("pw0").to_owned())
+        };
+        SHARED_USERS.map(login).into()
     }
 
     /// Whether `user` may have changed on `machine` since `since_ms`, which explains a closed connection or an ended subscription.
-    pub fn has_changed(&self, _machine: usize, _user: &str, _since_ms: u64) -> bool {
-        false
+    pub fn has_changed(&self, machine: usize, user: &str, since_ms: u64) -> bool {
+        self.model.borrow().is_some()
+            && self.constant(machine, user, since_ms, User::clone).is_none()
     }
 
     /// Whether `user` could read `stream` on `machine` at every time since `since_ms`, or at none. `None` if that is unknown.
     pub fn may_read(
         &self,
-        _machine: usize,
-        _user: &str,
-        _stream: &[u8],
-        _since_ms: u64,
+        machine: usize,
+        user: &str,
+        stream: &[u8],
+        since_ms: u64,
     ) -> Option<bool> {
-        Some(true)
+        if self.model.borrow().is_none() {
+            return Some(true);
+        }
+        self.constant(machine, user, since_ms, |user| user.may(Access::Read, stream))
+    }
+
+    /// A property of a user, if it has certainly had one value since `since_ms`.
+    fn constant<T: PartialEq>(
+        &self,
+        machine: usize,
+        user: &str,
+        since_ms: u64,
+        property: impl Fn(&User) -> T,
+    ) -> Option<T> {
+        let tables: Vec<Rc<file::Table>> = self.read(machine, |it| it.since(since_ms))??;
+        let mut values = tables.iter().map(|users| users.get(user).map(&property));
+        let first = values.next()??;
+        values.all(|it| it.as_ref() == Some(&first)).then_some(first)
+    }
+
+    fn read<T>(&self, machine: usize, look: impl FnOnce(&Server) -> T) -> Option<T> {
+        self.model.borrow().as_ref()?.servers.get(machine).map(look)
     }
 }

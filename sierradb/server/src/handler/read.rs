@@ -60,6 +60,9 @@ impl Find {
     /// Looks at all events with the id, in the order of [`sierradb::Database::read_event`].
     async fn find_another(&self, user: &User) -> Result<Option<EventRecord>, ReadError> {
         let Shared { io, database, denials, .. } = &*self.shared;
+        if mutant!(io, own_event_hidden) {
+            return Ok(None);
+        }
         let hinted = database.partition_of_key(self.command.event_id);
         let places = database.locate_events(self.command.event_id).await?;
         let readable = places.iter().filter(|place| user.may(Access::Read, &place.stream_id));

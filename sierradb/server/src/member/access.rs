@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use sierradb_cluster::{Access, AccessSource, Anonymous, Node, PeerAccess};
-use sierradb_io::{Io, NodeId};
+use sierradb_io::{Io, NodeId, mutant};
 
 use crate::cli::tool::is_open_to_anybody;
 use crate::config::Config;
@@ -58,7 +58,7 @@ pub(crate) async fn check_access(
     if node.is_founder() {
         node.publish_access(logins.clone());
     }
-    if node.is_access_unchecked() {
+    if node.is_access_unchecked() && !mutant!(io, new_node_open) {
         if let Some((peer, lines)) = closed_peer(io, node, logins.access().anonymous).await {
             let is_limited =
                 node.access_of(peer).is_some_and(|it| it.anonymous == Anonymous::Limited);

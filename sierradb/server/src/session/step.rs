@@ -293,7 +293,9 @@ impl Session {
         command: Option<&'static Spec>,
         now: Mono,
     ) {
-        if command.is_some_and(|spec| matches!(spec.name, "EXEC" | "DISCARD")) {
+        if command.is_some_and(|spec| matches!(spec.name, "EXEC" | "DISCARD"))
+            && !mutant!(self.shared.io, denied_exec_keeps_queue)
+        {
             // The client takes the transaction for ended. Its next append would be queued and never stored.
             self.state.multi = None;
         } else if let Some(multi) = &mut self.state.multi {
@@ -321,7 +323,8 @@ impl Session {
         let Some(waiting) = self.waiting.take_if(|it| order.admits(it.target.touches())) else {
             return false;
         };
-        let is_outdated = self.shared.users.generation() != self.state.generation;
+        let is_outdated = self.shared.users.generation() != self.state.generation
+            && !mutant!(self.shared.io, waiting_request_unchecked);
         match is_outdated.then(|| self.refuse(&waiting.command)).flatten() {
             Some(refusal) => self.reject(
                 (refusal.code(), refusal.to_string()),

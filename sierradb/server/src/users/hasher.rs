@@ -17,7 +17,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use sierradb_io::{Io, Mono, TaskName};
+use sierradb_io::{Io, Mono, TaskName, mutant};
 use tokio::sync::oneshot;
 
 use super::password::Guess;
@@ -84,7 +84,8 @@ impl Hasher {
         loop {
             if self.lock().has_just_failed(io.clock().now()) {
                 // A connection that sends its login and closes gets the time to be seen as closed.
-                io.sleep(LOGIN_GRACE).await;
+                let is_held = mutant!(io, right_login_waits);
+                io.sleep(if is_held { CLOSED_LOGIN_PAUSE } else { LOGIN_GRACE }).await;
             }
             let next = self.lock().next(io.clock().now());
             match next {

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::Io;
+use sierradb_io::{Io, mutant};
 
 use super::document::{Document, Table};
 use super::error::UsersError;
@@ -93,7 +93,7 @@ impl Sources {
         if self.defined_default(&stored).is_none()
             && marker::exists(&self.io, &self.dir).await.unwrap_or(false)
         {
-            if self.password.is_none() {
+            if self.password.is_none() && !mutant!(self.io, lost_users_start_open) {
                 return Err(UsersError::Vanished { path: self.path.clone() });
             }
             let path = self.path.display();
@@ -150,6 +150,7 @@ impl Sources {
         let is_save = matches!(edit, Edit::Save);
         let mut stored = match &old {
             Some(text) if is_save && text.trim().is_empty() => known.clone(),
+            Some(_) if mutant!(self.io, users_edit_lost) => known.clone(),
             Some(text) => self.parse(text, known)?,
             // Another node may have changed users that this one would bring back.
             None if self.is_named && !is_save => return Err(UsersError::Missing { path }),
@@ -163,6 +164,9 @@ impl Sources {
             Edit::Adopt(lines) => self.adopt(&mut stored, &lines, |_| false)?,
             Edit::AdoptLimited(lines) => {
                 self.adopt(&mut stored, &lines, |user| !user.is_unlimited())?
+            }
+            Edit::Save if mutant!(self.io, users_not_saved) => {
+                return Ok(Changed { stored, removed });
             }
             Edit::Save => {}
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sierradb_io::Io;
+use sierradb_io::{Io, mutant};
 use sierradb_protocol::command::{ALL_CATEGORIES, Entry};
 use sierradb_protocol::{Quoted, glob_matches_exactly};
 
@@ -118,6 +118,7 @@ impl User {
         for (at, rule) in rules.iter().enumerate() {
             let (earlier, rest) = rules.split_at(at);
             self.require_effect(rule, earlier, rest.get(1..).unwrap_or_default())
+                .or_else(|error| mutant!(io, idle_rule_accepted).then_some(()).ok_or(error))
                 .and_then(|()| self.apply(io, rule))
                 .map_err(|error| format!("rule {}: {error}", at + 1))?;
         }

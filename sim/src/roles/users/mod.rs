@@ -1,10 +1,41 @@
 //! An administrator who changes users, and the clients that log in as them.
+//!
+//! [`setup`] decides how the servers of a run are closed. Three actors then run at the same time, and the
+//! [model](crate::oracle::rights) judges their replies:
+//!
+//! - The administrator changes users by command ([`admin`], [`rules`]) and by hand ([`edits`]), and reads them back ([`inspect`]).
+//!   It sends requests as limited users ([`limited`]), revokes permissions that are in use ([`revoke`]), reads the log of denials
+//!   ([`denials`]), and starts servers on its own machine ([`scratch`]).
+//! - The visitor logs in with right and wrong passwords ([`logins`]).
+//! - The stranger sends requests without a login to every machine, including those that are still joining ([`stranger`]).
+//!
+//! No change touches the users of the trusted clients and joining nodes, or gives clients without a login more access.
+
+mod admin;
+mod connection;
+mod denials;
+mod edits;
+mod inspect;
+mod limited;
+mod logins;
+mod requests;
+mod revoke;
+mod rules;
+mod scratch;
+mod setup;
+mod stranger;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
+use self::admin::Admin;
+use self::connection::{Attempt, Stop};
+use self::logins::Visitor;
+use self::stranger::Stranger;
 use super::{Script, Seat, Timed};
+use crate::config::Trouble;
 use crate::mutants::{Mutant, server};
+use crate::nemesis::act::{Act, Failing, Moment, Scheduled};
 use crate::spec::RunSpec;
 use crate::violation::Checked;
 
@@ -15,16 +46,185 @@ pub(super) const BUGS: &[Mutant] = &[
     server("rights_of_login_kept", "a connection keeps the permissions that it had at login", 20),
     server("subscription_outlives_right", "a subscription continues after its permission is revoked", 20),
     server("users_not_synced", "a change to a user is acknowledged before it is durable", 20),
+    server("own_event_hidden", "EGET misses a readable event if an unreadable one has the same id", 100),
+    server("waiting_request_unchecked", "a request that waits in a pipeline keeps a permission that was revoked", 100),
+    server("denied_exec_keeps_queue", "a denied EXEC leaves the transaction open", 50),
+    server("idle_rule_accepted", "ACL SETUSER accepts a rule that has no effect", 20),
+    server("users_edit_lost", "a change to a user overwrites an edit of the users file", 30),
+    server("users_not_saved", "ACL SAVE does not write the users file", 30),
+    server("lost_users_start_open", "a server whose users have vanished starts without a login", 100),
+    server("right_login_waits", "wrong passwords hold up a login with the right one", 50),
+    server("new_node_open", "a new node serves without a login although its cluster requires one", 200),
 ];
+
+/// How often the stranger probes all machines.
+const PROBE_MS: u64 = 400;
 
 /// One step of this role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step;
-
-pub(super) fn draw(_draw: &mut Prng, _spec: &mut RunSpec) -> Vec<Script<Step>> {
-    Vec::new()
+#[serde(deny_unknown_fields)]
+pub struct Step {
+    kind: Kind,
+    /// The member that it concerns, wrapping around.
+    member: u64,
+    /// The seed of its details.
+    seed: u64,
 }
 
-pub(super) async fn play(_seat: &Seat, _script: &[Timed<Step>]) -> Checked {
-    Ok(())
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Kind {
+    /// Sends a change, which may be invalid.
+    Change,
+    /// Sends changes that reach a limit, and changes that exceed it.
+    Limits,
+    /// Restricts the user `default` on all members.
+    Close,
+    /// Edits the users file.
+    Edit,
+    /// Deletes or breaks the users file for the time of one change.
+    Break,
+    /// Sends the subcommands that do not depend on users.
+    Lookup,
+    /// Sends requests as a limited user.
+    Use,
+    /// Changes a user that has open connections.
+    Revoke,
+    /// Causes denials and finds them in `ACL LOG` and `INFO`.
+    Denials,
+    /// Logs in after many wrong passwords.
+    Flood,
+    /// Has a server hash a password.
+    Hash,
+    /// Starts a server with a broken copy of a member's users.
+    BrokenStart,
+    /// Reads an event id that several streams have.
+    SameId,
+    /// Checks all members after the faults.
+    Audit,
+    /// The visitor logs in.
+    Login,
+    /// The stranger probes all machines.
+    Probe,
+}
+
+/// The administrator's kinds of step: the chance in eighths that a run has any, and the most that it has.
+const MIX: [(Kind, u64, u64); 12] = [
+    (Kind::Change, 8, 20),
+    (Kind::Use, 8, 12),
+    (Kind::Revoke, 7, 8),
+    (Kind::Edit, 6, 6),
+    (Kind::Break, 6, 6),
+    (Kind::Denials, 5, 3),
+    (Kind::Lookup, 4, 2),
+    (Kind::BrokenStart, 6, 4),
+    (Kind::Flood, 4, 1),
+    (Kind::Limits, 3, 2),
+    (Kind::SameId, 3, 1),
+    (Kind::Hash, 1, 1),
+];
+
+pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+    let closes_later = setup::draw(draw, &mut spec.settings);
+    let (faults_ms, favourite) = (spec.settings.faults_ms, draw.below(60));
+    let step = |draw: &mut Prng, kind, at_ms| {
+        let member = if draw.chance(1, 2) { favourite } else { draw.below(60) };
+        Timed { at_ms, step: Step { kind, member, seed: draw.next_u64() >> 12 } }
+    };
+    let some = |draw: &mut Prng, kind, most, until_ms| -> Script<Step> {
+        let times: Vec<u64> = (0..draw.between(1, most)).map(|_| draw.below(until_ms)).collect();
+        times.into_iter().map(|at_ms| step(draw, kind, at_ms)).collect()
+    };
+    let mut admin = Vec::new();
+    for (kind, eighths, most) in MIX {
+        if draw.chance(eighths, 8) {
+            admin.extend(some(draw, kind, most, faults_ms));
+        }
+    }
+    if closes_later {
+        admin.extend(some(draw, Kind::Close, 3, faults_ms / 3 + 1));
+    }
+    admin.push(step(draw, Kind::Audit, faults_ms));
+    let visitor = some(draw, Kind::Login, 10, faults_ms);
+    let stranger = (0..faults_ms / PROBE_MS).map(|it| step(draw, Kind::Probe, it * PROBE_MS));
+    let mut scripts = vec![visitor, stranger.collect()];
+    aim_faults(draw, spec, &admin);
+    scripts.insert(0, admin);
+    scripts.iter_mut().for_each(|script| script.sort_by_key(|it| it.at_ms));
+    scripts
+}
+
+/// Adds crashes and disk errors that are likely to hit a change while it is written.
+fn aim_faults(draw: &mut Prng, spec: &mut RunSpec, script: &[Timed<Step>]) {
+    let crashes = draw.chance(1, 3);
+    for Timed { at_ms, step } in script.iter().filter(|it| it.step.kind == Kind::Change) {
+        let node = u8::try_from(step.member % u64::from(spec.settings.nodes)).unwrap_or(0);
+        let act = if spec.settings.trouble == Trouble::Errors && draw.chance(1, 4) {
+            let (how, suffix) = pick(draw, &DISK_ERRORS);
+            Act::Fail { node, how, suffix: suffix.to_owned(), after: draw.below(2) }
+        } else if crashes && draw.chance(1, 6) {
+            let point = Moment::Operation(draw.between(1, 16));
+            Act::Crash { node, point, power: draw.chance(2, 3), down_ms: draw.between(30, 300) }
+        } else {
+            continue;
+        };
+        spec.nemesis.push(Scheduled { at_ms: *at_ms, act });
+    }
+}
+
+const DISK_ERRORS: [(Failing, &str); 6] = [
+    (Failing::Write, "users.acl.tmp"),
+    (Failing::WriteSpace, "users.acl.tmp"),
+    (Failing::Sync, "users.acl.tmp"),
+    (Failing::Open, "users.acl"),
+    (Failing::Read, "users.acl"),
+    (Failing::Write, "users.required"),
+];
+
+pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
+    let admin = Admin::new(seat);
+    let (mut visitor, mut stranger) = (Visitor::new(seat), Stranger::new(seat));
+    for Timed { at_ms, step } in script {
+        seat.at(*at_ms).await;
+        let (machine, draw) = (seat.fleet().member(step.member), &mut Prng::new(step.seed));
+        seat.does(format_args!("users: {:?}", step.kind));
+        let result = match step.kind {
+            Kind::Probe => stranger.probe(draw).await.map_err(Stop::from),
+            Kind::Login => visitor.log_in(draw, machine).await,
+            kind => {
+                seat.note("users.step", &[("n", machine as u64 + 1), ("kind", kind as u64)]);
+                administer(&admin, kind, draw, machine).await
+            }
+        };
+        match result {
+            Ok(()) => seat.stage.count("users: steps"),
+            Err(Stop::Interrupted) => seat.stage.count("users: steps interrupted"),
+            Err(Stop::Violated(violation)) => return Err(violation),
+        }
+    }
+    stranger.finish().await
+}
+
+async fn administer(admin: &Admin<'_>, kind: Kind, draw: &mut Prng, machine: usize) -> Attempt {
+    match kind {
+        Kind::Change => admin.change_at_random(draw, machine).await,
+        Kind::Limits => admin.reach_limit(draw, machine).await,
+        Kind::Close => admin.close_all().await,
+        Kind::Edit => edits::edit(admin, draw, machine).await,
+        Kind::Break => edits::break_briefly(admin, draw, machine).await,
+        Kind::Lookup => inspect::look_up(admin, draw, machine).await,
+        Kind::Use => limited::run(admin, draw, machine).await,
+        Kind::Revoke => revoke::run(admin, draw, machine).await,
+        Kind::Denials => denials::run(admin, draw, machine).await,
+        Kind::Flood => logins::flood(admin, draw, machine).await,
+        Kind::Hash => logins::hash(admin, draw, machine).await,
+        Kind::BrokenStart => scratch::start_broken(admin, draw, machine).await,
+        Kind::SameId => scratch::read_same_id(admin.seat, draw).await,
+        Kind::Audit => inspect::audit(admin, draw).await,
+        Kind::Login | Kind::Probe => Ok(()),
+    }
+}
+
+fn pick<T: Copy>(draw: &mut Prng, items: &[T]) -> T {
+    *draw.pick(items).expect("a choice has items")
 }

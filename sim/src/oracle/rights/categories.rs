@@ -1,0 +1,99 @@
+//! The commands of each ACL category.
+//!
+//! The lists are written out because commands must never move between categories: stored users would gain or lose permissions.
+
+use sierradb_protocol::command::Entry;
+
+/// The categories that `ACL CAT` lists.
+pub const CATEGORIES: [&str; 12] = [
+    "read",
+    "write",
+    "pubsub",
+    "admin",
+    "dangerous",
+    "fast",
+    "slow",
+    "connection",
+    "transaction",
+    "keyspace",
+    "stream",
+    "blocking",
+];
+
+/// Categories of Redis that have no commands in SierraDB.
+pub const EMPTY_CATEGORIES: [&str; 10] = [
+    "array",
+    "bitmap",
+    "geo",
+    "hash",
+    "hyperloglog",
+    "list",
+    "scripting",
+    "set",
+    "sortedset",
+    "string",
+];
+
+/// Commands that need neither a login nor a permission.
+pub const ALWAYS_ALLOWED: [&str; 4] = ["auth", "hello", "quit", "reset"];
+
+const READS: &str = "dbsize eall eget epscan epseek epseq eread escan eseek esinfo estreams esver";
+
+/// `-@read` revokes these commands, but `+@read` does not grant them.
+const DELIVERIES: &str = "ebackup|read epsub esub psubscribe subscribe";
+
+const WRITES: &str = "eappend emappend";
+
+const SUBSCRIPTIONS: &str = "eack epsub esub eunsub";
+
+const CHANNELS: &str = "psubscribe punsubscribe subscribe unsubscribe";
+
+/// These commands are in `@admin` with all their subcommands except `HELP`.
+const ADMIN_FAMILIES: &str = "config ebackup ecluster latency memory module slowlog";
+
+const ADMIN: &str = "acl|deluser acl|dryrun acl|getuser acl|list acl|load acl|log acl|save acl|setuser acl|users \
+                     client|kill client|list client|no-evict";
+
+/// Every `HELP` subcommand is fast too.
+const FAST: &str = "acl|cat acl|whoami auth client|getname client|id client|info client|no-touch client|reply \
+                    client|setinfo client|setname cluster command|count discard echo hello multi ping pubsub|channels \
+                    pubsub|numpat pubsub|numsub quit readonly readwrite reset role select time unwatch watch";
+
+const CONNECTION: &str = "acl|whoami auth echo hello ping quit reset select";
+
+/// The names of all commands and subcommands, such as `client|list`.
+pub fn names() -> impl Iterator<Item = String> {
+    Entry::all().map(Entry::name)
+}
+
+/// Whether `category` contains the command or subcommand `name`.
+pub fn contains(category: &str, name: &str) -> bool {
+    let (command, subcommand) = name.split_once('|').unwrap_or((name, ""));
+    let is_in = |list| is_listed(list, name);
+    match category {
+        "all" => true,
+        "read" => is_in(READS) || is_in(DELIVERIES),
+        "write" => is_in(WRITES),
+        "pubsub" => is_in(SUBSCRIPTIONS) || is_in(CHANNELS) || command == "pubsub",
+        "admin" | "dangerous" => {
+            is_in(ADMIN) || (is_listed(ADMIN_FAMILIES, command) && subcommand != "help")
+        }
+        "fast" => is_in(FAST) || subcommand == "help",
+        "slow" => !contains("fast", name),
+        "connection" => is_in(CONNECTION) || (command == "client" && !is_in(ADMIN)),
+        "transaction" => is_in("discard exec multi unwatch watch"),
+        "keyspace" => is_in("dbsize estreams"),
+        "stream" => (is_in(READS) && name != "dbsize") || is_in(WRITES) || is_in(SUBSCRIPTIONS),
+        "blocking" => name == "eread",
+        _ => false,
+    }
+}
+
+/// Whether the rule `+@category` grants `name`.
+pub(super) fn grants(category: &str, name: &str) -> bool {
+    contains(category, name) && !(category == "read" && is_listed(DELIVERIES, name))
+}
+
+fn is_listed(list: &str, name: &str) -> bool {
+    list.split(' ').any(|listed| listed == name)
+}

@@ -1,0 +1,319 @@
+//! The users file and the settings, and what a change does to them.
+
+use std::collections::BTreeMap;
+
+use super::rules::{MAX_RULES, check_name};
+use super::user::User;
+use crate::disks::DIR;
+use crate::spec::Settings;
+
+/// The most users in a file.
+pub const MAX_USERS: usize = 1_000;
+
+/// The comment before a user that was copied from another node.
+pub const COPY_COMMENT: &str = "# The next user was copied from another node. A user with the same name in auth.users replaces it.";
+
+const FIRST_COMMENT: &str =
+    "# The users of SierraDB. After you have edited this file, send ACL LOAD.";
+
+const LOST_DEFAULT: &str = "this server used to restrict clients without a login";
+
+/// Users by name.
+pub type Table = BTreeMap<String, User>;
+
+/// What a client can do without a login, from open to closed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Anonymous {
+    /// Everything.
+    Unlimited,
+    /// Some commands or streams.
+    Limited,
+    /// Nothing.
+    Refused,
+}
+
+impl Anonymous {
+    /// The access that these users allow.
+    pub fn of(users: &Table) -> Self {
+        match users.get("default").filter(|user| user.is_open()) {
+            Some(user) if user.is_unlimited() => Self::Unlimited,
+            Some(_) => Self::Limited,
+            None => Self::Refused,
+        }
+    }
+}
+
+/// The reply to `ACL LIST`.
+pub fn list(users: &Table) -> Vec<String> {
+    users.iter().map(|(name, user)| user.line(name)).collect()
+}
+
+/// A request that changes users.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change {
+    /// `ACL SETUSER`.
+    Set(String, Vec<String>),
+    /// `ACL DELUSER`.
+    Delete(Vec<String>),
+    /// `ACL SAVE`.
+    Save,
+    /// `ACL LOAD`.
+    Load,
+}
+
+/// The lines of a users file.
+#[derive(Debug, Clone)]
+pub struct Document {
+    lines: Vec<Line>,
+}
+
+#[derive(Debug, Clone)]
+struct Line {
+    text: String,
+    user: Option<(String, User)>,
+    is_copy: bool,
+}
+
+impl Line {
+    fn comment(text: &str) -> Self {
+        Self { text: text.to_owned(), user: None, is_copy: false }
+    }
+
+    fn of(name: &str, user: User) -> Self {
+        Self { text: user.line(name), user: Some((name.to_owned(), user)), is_copy: false }
+    }
+
+    /// A line keeps its text unless it has a password in clear text.
+    fn parse(text: &str) -> Result<Self, String> {
+        let words: Vec<&str> = text.split_whitespace().collect();
+        let (name, rules) = match words.as_slice() {
+            [] => return Ok(Self::comment(text)),
+            [first, ..] if first.starts_with('#') => return Ok(Self::comment(text)),
+            [first, name, rules @ ..] if first.eq_ignore_ascii_case("user") => (name, rules),
+            _ => return Err("expected `user <name>".to_owned()),
+        };
+        check_name(name)?;
+        let mut user = User::default();
+        for (number, rule) in (1..).zip(rules) {
+            user.apply(rule).map_err(|cause| format!("rule {number}: {cause}"))?;
+        }
+        let line = Self::of(name, user);
+        let has_clear_text = rules.iter().any(|rule| rule.starts_with(['>', '<']));
+        Ok(if has_clear_text { line } else { Self { text: text.to_owned(), ..line } })
+    }
+
+    fn name(&self) -> Option<&str> {
+        self.user.as_ref().map(|(name, _)| name.as_str())
+    }
+}
+
+impl Document {
+    fn new() -> Self {
+        Self { lines: vec![Line::comment(FIRST_COMMENT)] }
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        let (mut lines, mut names, mut is_copy) = (Vec::new(), BTreeMap::new(), false);
+        for (number, text) in (1..).zip(text.lines()) {
+            if text == COPY_COMMENT {
+                is_copy = true;
+                continue;
+            }
+            let line = Line::parse(text).map_err(|cause| format!("line {number}: {cause}"))?;
+            if let Some(name) = line.name()
+                && names.insert(name.to_owned(), number).is_some()
+            {
+                return Err(format!("line {number}: user {name} is defined more than once"));
+            }
+            lines.push(Line {
+                is_copy: std::mem::take(&mut is_copy) && line.user.is_some(),
+                ..line
+            });
+        }
+        Self { lines }.within_limit()
+    }
+
+    fn within_limit(self) -> Result<Self, String> {
+        if self.users().count() > MAX_USERS { Err("too many users".to_owned()) } else { Ok(self) }
+    }
+
+    /// The content of the file after a server has written it.
+    pub fn text(&self) -> String {
+        let line = |line: &Line| match line.is_copy {
+            true => format!("{COPY_COMMENT}\n{}\n", line.text),
+            false => format!("{}\n", line.text),
+        };
+        let text: String = self.lines.iter().map(line).collect();
+        if text.trim().is_empty() { format!("{FIRST_COMMENT}\n") } else { text }
+    }
+
+    fn users(&self) -> impl Iterator<Item = &(String, User)> {
+        self.lines.iter().filter_map(|line| line.user.as_ref())
+    }
+
+    fn get(&self, name: &str) -> Option<&User> {
+        self.users().find(|(own, _)| own == name).map(|(_, user)| user)
+    }
+}
+
+/// The settings that concern users. All machines of a run have the same.
+#[derive(Debug, Clone)]
+pub struct Setup {
+    /// The path of the users file.
+    pub path: String,
+    /// Whether `auth.users_file` names that path.
+    pub is_named: bool,
+    /// The users of `auth.users`.
+    pub fixed: Table,
+    /// `auth.password`.
+    pub password: Option<String>,
+}
+
+impl Setup {
+    /// Reads the settings of a run.
+    pub fn of(settings: &Settings) -> Self {
+        let get = |key: &str| settings.extra.get(key).map(|it| it.trim_matches('\'').to_owned());
+        let fixed = get("auth.users").and_then(|text| Document::parse(&text).ok());
+        Self {
+            path: get("auth.users_file").unwrap_or_else(|| format!("{DIR}/users.acl")),
+            is_named: get("auth.users_file").is_some(),
+            fixed: fixed.iter().flat_map(Document::users).cloned().collect(),
+            password: get("auth.password"),
+        }
+    }
+
+    /// The file as a server reads it at startup.
+    ///
+    /// # Errors
+    /// A part of the error that the server must report.
+    pub fn read(&self, file: Option<&[u8]>) -> Result<Document, String> {
+        match file {
+            Some(bytes) => self.parse(bytes),
+            None if self.is_named => Err(self.path.clone()),
+            None => Ok(Document::new()),
+        }
+    }
+
+    fn parse(&self, bytes: &[u8]) -> Result<Document, String> {
+        let text = std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+        let text = text.ok_or("is not UTF-8")?;
+        if text.trim().is_empty() {
+            return Err("is empty".to_owned());
+        }
+        let mut stored = Document::parse(text)?;
+        let is_fixed = |line: &Line| line.name().is_some_and(|name| self.fixed.contains_key(name));
+        stored.lines.retain(|line| !(line.is_copy && is_fixed(line)));
+        match stored.lines.iter().find(|line| is_fixed(line)).and_then(Line::name) {
+            Some(name) => Err(format!("user {name} is defined in both auth.users and")),
+            None => Ok(stored),
+        }
+    }
+
+    /// The users of a server whose file holds `stored`.
+    pub fn users(&self, stored: &Document) -> Table {
+        let mut users: Table = stored.users().cloned().chain(self.fixed.clone()).collect();
+        let default = users.entry("default".to_owned()).or_insert_with(|| self.first_default());
+        if self.password.is_some() {
+            (default.hashes, default.has_nopass) = (Vec::new(), false);
+            default.setting.clone_from(&self.password);
+        }
+        users
+    }
+
+    fn first_default(&self) -> User {
+        let mut user = User { is_on: true, has_nopass: self.password.is_none(), ..User::default() };
+        ["~*", "+@all"].into_iter().for_each(|rule| user.apply(rule).unwrap_or_default());
+        user
+    }
+
+    fn default_line<'a>(&'a self, stored: &'a Document) -> Option<&'a User> {
+        self.fixed.get("default").or_else(|| stored.get("default"))
+    }
+
+    /// Whether a line restricts `default`. The data directory then has the file `users.required`.
+    pub fn is_restricted(&self, stored: &Document) -> bool {
+        self.default_line(stored).is_some_and(|user| !user.is_open() || !user.is_unlimited())
+    }
+
+    /// Whether a server that has read `before` would be open only because `after` has lost the line of `default`.
+    pub fn has_lost_default(&self, before: &Document, after: &Document) -> bool {
+        self.is_restricted(before) && self.default_line(after).is_none() && self.password.is_none()
+    }
+
+    /// The document after `change`, and the number of deleted users. The server has last read `known`, and finds `file`.
+    ///
+    /// # Errors
+    /// A part of the error that the server must report.
+    pub fn apply(
+        &self,
+        known: &Document,
+        file: Option<&[u8]>,
+        change: &Change,
+    ) -> Result<(Document, usize), String> {
+        let mut stored = match (file, change) {
+            (Some(bytes), Change::Save) if bytes.trim_ascii().is_empty() => known.clone(),
+            (Some(bytes), _) => self.parse(bytes)?,
+            (None, Change::Load) => return Err(self.path.clone()),
+            (None, Change::Set(..) | Change::Delete(_)) if self.is_named => {
+                return Err("is missing".to_owned());
+            }
+            (None, _) => known.clone(),
+        };
+        let may_open = *change == Change::Load && stored.users().next().is_some();
+        if self.has_lost_default(known, &stored) && !may_open {
+            return Err(LOST_DEFAULT.to_owned());
+        }
+        let count = stored.lines.len();
+        match change {
+            Change::Set(name, rules) => self.set(&mut stored, name, rules)?,
+            Change::Delete(names) => {
+                names.iter().try_for_each(|it| self.delete(&mut stored, it))?
+            }
+            Change::Save | Change::Load => {}
+        }
+        let deleted = count.saturating_sub(stored.lines.len());
+        Ok((stored.within_limit()?, deleted))
+    }
+
+    fn set(&self, stored: &mut Document, name: &str, rules: &[String]) -> Result<(), String> {
+        check_name(name)?;
+        self.check_changeable(name)?;
+        if rules.len() > MAX_RULES {
+            return Err("too many rules".to_owned());
+        }
+        let has_setting = name == "default" && self.password.is_some();
+        let has = |keyword: &str| rules.iter().any(|rule| rule.eq_ignore_ascii_case(keyword));
+        let has_password = rules.iter().any(|rule| rule.starts_with(['>', '<', '#', '!']));
+        if has_setting && (has_password || has("nopass") || has("resetpass")) {
+            return Err("the password of the default user is set by auth.password".to_owned());
+        }
+        let new = || if name == "default" { self.first_default() } else { User::default() };
+        let mut user = stored.get(name).cloned().unwrap_or_else(new);
+        user.apply_request(rules)?;
+        if has_setting && has("reset") && user.is_on {
+            return Err("reset cannot remove the password".to_owned());
+        }
+        match stored.lines.iter_mut().find(|line| line.name() == Some(name)) {
+            Some(line) => *line = Line::of(name, user),
+            None => stored.lines.push(Line::of(name, user)),
+        }
+        Ok(())
+    }
+
+    fn delete(&self, stored: &mut Document, name: &str) -> Result<(), String> {
+        self.check_changeable(name)?;
+        if name == "default" {
+            return Err("the default user cannot be removed".to_owned());
+        }
+        stored.lines.retain(|line| line.name() != Some(name));
+        Ok(())
+    }
+
+    fn check_changeable(&self, name: &str) -> Result<(), String> {
+        match self.fixed.contains_key(name) {
+            true => Err(format!("user {name} is defined in auth.users")),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,347 @@
+//! Follows the users of each machine through changes, restarts and new disks.
+//!
+//! The model notices a restart when it is next asked about the machine. The administrator asks before it touches the users file, so
+//! the file is then still the one that the server read at startup.
+
+use std::rc::Rc;
+
+use super::Rights;
+use super::file::{Anonymous, Change, Document, Setup, Table, list};
+use super::passwords::without_salts;
+use crate::lane::everything::fleet::{Machine, Standing};
+use crate::violation::{Checked, Violation, require};
+use crate::workload::stage::{Stage, now_ms, now_us};
+
+/// The clocks of two simulated hosts differ by less than this.
+const SKEW_MS: u64 = 20;
+
+#[derive(Debug)]
+pub(super) struct Model {
+    setup: Rc<Setup>,
+    pub(super) servers: Vec<Server>,
+    /// All users that any machine may have had, as lists. A new node can copy only these. `None` if they are unknown.
+    sources: Option<Vec<Vec<String>>>,
+    /// The access that the settings of the run allow.
+    first_access: Anonymous,
+    /// An era, and the most open access on any of its machines. Users are only ever changed towards less access.
+    floor: (usize, Anonymous),
+}
+
+/// The history of one machine.
+#[derive(Debug, Default)]
+pub(super) struct Server {
+    /// The boot that the end of the history belongs to.
+    boot: u64,
+    disk: Option<u32>,
+    /// The file as the server last read or wrote it. `None` if a change has an unknown outcome.
+    stored: Option<Document>,
+    /// The users that the file may hold after a crash. `None` if they are unknown.
+    durable: Option<Vec<Rc<Table>>>,
+    spans: Vec<Span>,
+    /// The spans from this one on may be in effect now.
+    current: usize,
+}
+
+/// Users that may have been in effect. `None` stands for any users.
+#[derive(Debug)]
+struct Span {
+    users: Option<Rc<Table>>,
+    until_ms: u64,
+}
+
+/// A point in the history of a machine.
+#[derive(Debug, Clone, Copy)]
+pub struct Watch {
+    machine: usize,
+    boot: u64,
+    first: usize,
+}
+
+/// A change that has been sent.
+#[derive(Debug)]
+pub struct Pending {
+    machine: usize,
+    boot: u64,
+    before: (Document, Rc<Table>),
+    writes: bool,
+    /// The next document and the number of deleted users, or a part of the error.
+    pub expected: Result<(Document, usize), String>,
+}
+
+/// How a change has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    /// The server has acknowledged it.
+    Acknowledged,
+    /// The server has refused it. After a disk error, the file may hold the change although the server does not apply it.
+    Refused,
+    /// No reply has arrived.
+    Unknown,
+}
+
+impl Server {
+    /// The users of the last span that has any.
+    pub(super) fn latest(&self) -> Option<Rc<Table>> {
+        self.spans.iter().rev().find_map(|span| span.users.clone())
+    }
+
+    /// All users that may have been in effect since `since_ms`.
+    pub(super) fn since(&self, since_ms: u64) -> Option<Vec<Rc<Table>>> {
+        let spans = self.spans.iter().filter(|it| it.until_ms.saturating_add(SKEW_MS) >= since_ms);
+        spans.map(|span| span.users.clone()).collect()
+    }
+
+    /// The users that are certainly in effect.
+    fn certain(&self) -> Option<Rc<Table>> {
+        let [span] = self.spans.get(self.current..)? else { return None };
+        span.users.clone()
+    }
+
+    /// Ends the current spans, and starts one with `users`.
+    fn replace(&mut self, users: Option<Rc<Table>>) {
+        self.spans.iter_mut().skip(self.current).for_each(|span| span.until_ms = now_ms());
+        self.current = self.spans.len();
+        self.spans.push(Span { users, until_ms: u64::MAX });
+    }
+}
+
+impl Model {
+    fn add_source(&mut self, users: &Table) {
+        let users = list(users);
+        if let Some(sources) = self.sources.as_mut().filter(|it| !it.contains(&users)) {
+            sources.push(users);
+        }
+    }
+
+    fn floor(&self, stage: &Stage) -> Anonymous {
+        if self.floor.0 == stage.era() { self.floor.1 } else { self.first_access }
+    }
+
+    /// Takes the users of a serving machine from its file, and checks that the file may hold them.
+    fn load(&mut self, stage: &Stage, number: usize) -> Checked {
+        let (machine, floor) = (stage.fleet.machine(number), self.floor(stage));
+        let stored = self.setup.read(machine.host.current_image(&self.setup.path).as_deref());
+        let stored = stored.map_err(|cause| {
+            Violation::new("rights", "invalid-file", format!("{} serves: {cause}", machine.name))
+        })?;
+        let users = Rc::new(self.setup.users(&stored));
+        let Some(server) = self.servers.get_mut(number) else { return Ok(()) };
+        let is_new_disk =
+            server.disk.replace(machine.disk_changes.get()) != Some(machine.disk_changes.get());
+        (server.boot, server.stored) = (machine.host.boots(), Some(stored));
+        server.replace(Some(Rc::clone(&users)));
+        let lines = list(&users);
+        if !is_new_disk {
+            let is_expected = |all: &Vec<Rc<Table>>| all.iter().any(|it| list(it) == lines);
+            return require(
+                server.durable.as_ref().is_none_or(is_expected),
+                "rights",
+                "lost",
+                || {
+                    format!(
+                        "{} has the users {lines:?}, not the last acknowledged ones",
+                        machine.name
+                    )
+                },
+            );
+        }
+        server.durable = Some(vec![Rc::clone(&users)]);
+        if machine.standing.get() == Standing::Impostor {
+            return Ok(());
+        }
+        stage.count("users: new disks");
+        require(Anonymous::of(&users) >= floor, "rights", "new-node-open", || {
+            format!(
+                "{} serves with {lines:?}, but its cluster has the access {floor:?}",
+                machine.name
+            )
+        })?;
+        require(
+            self.sources.as_ref().is_none_or(|it| it.contains(&lines)),
+            "rights",
+            "copy",
+            || format!("the new node {} has the users {lines:?}, which no node had", machine.name),
+        )
+    }
+
+    /// Follows a restart. Returns whether the history ends in the machine's latest boot.
+    fn refresh(&mut self, stage: &Stage, number: usize) -> bool {
+        let machine = stage.fleet.machine(number);
+        let is_current = |model: &Self| {
+            model
+                .servers
+                .get(number)
+                .is_some_and(|it| it.disk.is_some() && it.boot == machine.host.boots())
+        };
+        if !is_current(self)
+            && machine.is_serving()
+            && let Err(violation) = self.load(stage, number)
+        {
+            stage.report(violation, now_us());
+        }
+        is_current(self)
+    }
+
+    /// Raises the floor if the access of every machine in use is known.
+    fn raise_floor(&mut self, stage: &Stage) -> Option<()> {
+        let mut lowest = Anonymous::Refused;
+        for (number, machine) in stage.fleet.machines.iter().enumerate() {
+            if machine.standing.get() != Standing::Spare || machine.host.is_up() {
+                (machine.is_serving() && self.refresh(stage, number)).then_some(())?;
+                let server = self.servers.get(number)?;
+                let all = server.durable.clone()?.into_iter().chain([server.certain()?]);
+                lowest = all.map(|users| Anonymous::of(&users)).fold(lowest, Ord::min);
+            }
+        }
+        self.floor = (stage.era(), lowest.max(self.floor(stage)));
+        Some(())
+    }
+}
+
+impl Rights {
+    /// Starts the model if it has not started, and returns the settings.
+    pub fn begin(&self, stage: &Stage) -> Rc<Setup> {
+        let new = || {
+            let settings = &stage.fleet.spec.settings;
+            let setup = Rc::new(Setup::of(settings));
+            let files = [settings.files.get(&setup.path).map(String::as_bytes), None];
+            let tables: Vec<Table> =
+                files.iter().filter_map(|it| Some(setup.users(&setup.read(*it).ok()?))).collect();
+            let first_access = tables.first().map_or(Anonymous::Unlimited, Anonymous::of);
+            Model {
+                servers: stage.fleet.machines.iter().map(|_| Server::default()).collect(),
+                sources: Some(tables.iter().map(list).collect()),
+                floor: (0, first_access),
+                first_access,
+                setup,
+            }
+        };
+        Rc::clone(&self.model.borrow_mut().get_or_insert_with(new).setup)
+    }
+
+    /// Runs `work` if the history of `machine` is up to date.
+    fn with<T>(
+        &self,
+        stage: &Stage,
+        machine: usize,
+        work: impl FnOnce(&mut Model) -> Option<T>,
+    ) -> Option<T> {
+        let mut model = self.model.borrow_mut();
+        let model = model.as_mut()?;
+        model.refresh(stage, machine).then(|| work(model))?
+    }
+
+    /// The users of `machine`, unless a change is in flight or has an unknown outcome.
+    pub fn users(&self, stage: &Stage, machine: usize) -> Option<Rc<Table>> {
+        self.with(stage, machine, |model| model.servers.get(machine)?.certain())
+    }
+
+    /// The file as `machine` has last read or written it.
+    pub fn stored(&self, stage: &Stage, machine: usize) -> Option<Document> {
+        self.with(stage, machine, |model| model.servers.get(machine)?.stored.clone())
+    }
+
+    /// The present point in the history of `machine`.
+    pub fn watch(&self, stage: &Stage, machine: usize) -> Watch {
+        let current = self.with(stage, machine, |it| Some(it.servers.get(machine)?.current));
+        let first = current.or_else(|| self.read(machine, |it| it.spans.len())).unwrap_or(0);
+        Watch { machine, boot: stage.fleet.machine(machine).host.boots(), first }
+    }
+
+    /// All users that may have been in effect since `watch`. `None` if they are unknown, or the machine has restarted.
+    pub fn candidates(&self, stage: &Stage, watch: Watch) -> Option<Vec<Rc<Table>>> {
+        self.with(stage, watch.machine, |model| {
+            let server = model.servers.get(watch.machine).filter(|it| it.boot == watch.boot)?;
+            server.spans.iter().skip(watch.first).map(|span| span.users.clone()).collect()
+        })
+    }
+
+    /// Records that `change` is sent to `machine` now, and predicts its result. `None` if the machine's users are unknown.
+    pub fn changing(&self, stage: &Stage, machine: usize, change: &Change) -> Option<Pending> {
+        self.with(stage, machine, |model| {
+            let file = stage.fleet.machine(machine).host.current_image(&model.setup.path);
+            let server = model.servers.get_mut(machine)?;
+            let (boot, before) = (server.boot, (server.stored.clone()?, server.certain()?));
+            let expected = model.setup.apply(&before.0, file.as_deref(), change);
+            if let Ok((stored, _)) = &expected {
+                let users = Rc::new(model.setup.users(stored));
+                server.spans.push(Span { users: Some(Rc::clone(&users)), until_ms: u64::MAX });
+                server.durable.iter_mut().for_each(|all| all.push(Rc::clone(&users)));
+                model.add_source(&users);
+            }
+            Some(Pending { machine, boot, before, writes: *change != Change::Load, expected })
+        })
+    }
+
+    /// Records how a change has ended.
+    ///
+    /// # Errors
+    /// If an acknowledged change is not durable.
+    pub fn changed(&self, stage: &Stage, pending: Pending, ending: Ending) -> Checked {
+        let mut model = self.model.borrow_mut();
+        let Some(model) = model.as_mut() else { return Ok(()) };
+        let server = model.servers.get_mut(pending.machine).filter(|it| it.boot == pending.boot);
+        let Some(server) = server else { return Ok(()) };
+        let (Ending::Acknowledged, Ok((stored, _))) = (ending, pending.expected) else {
+            let (stored, users) = (ending == Ending::Refused).then_some(pending.before).unzip();
+            server.stored = stored;
+            server.replace(users);
+            return Ok(());
+        };
+        let users = Rc::new(model.setup.users(&stored));
+        server.stored = Some(stored.clone());
+        server.replace(Some(Rc::clone(&users)));
+        let machine = stage.fleet.machine(pending.machine);
+        if pending.writes {
+            server.durable = Some(vec![users]);
+            if machine.is_serving() && machine.host.boots() == pending.boot {
+                check_durable(&model.setup, machine, &stored)?;
+            }
+        }
+        if model.floor(stage) < Anonymous::Refused {
+            model.raise_floor(stage);
+        }
+        Ok(())
+    }
+
+    /// Records that the file of `machine` was edited by hand, durably. `is_racing` means that a change may be in flight.
+    pub fn edited(&self, stage: &Stage, machine: usize, is_racing: bool) {
+        let mut model = self.model.borrow_mut();
+        let Some(model) = model.as_mut() else { return };
+        let file = stage.fleet.machine(machine).host.current_image(&model.setup.path);
+        let stored = model.setup.read(file.as_deref()).ok().filter(|_| !is_racing);
+        let users = stored.map(|stored| Rc::new(model.setup.users(&stored)));
+        match &users {
+            Some(users) => model.add_source(users),
+            None => model.sources = None,
+        }
+        if let Some(server) = model.servers.get_mut(machine) {
+            server.durable = users.map(|users| vec![users]);
+            if is_racing {
+                server.stored = None;
+                server.replace(None);
+            }
+        }
+    }
+
+    /// Records that the users of `machine` are those of its file, and that no change is in flight.
+    ///
+    /// # Errors
+    /// If the file holds neither the users before an unacknowledged change nor those after it.
+    pub fn saved(&self, stage: &Stage, machine: usize) -> Checked {
+        self.with(stage, machine, |model| Some(model.load(stage, machine))).unwrap_or(Ok(()))
+    }
+}
+
+fn check_durable(setup: &Setup, machine: &Machine, stored: &Document) -> Checked {
+    let durable = machine.host.durable_image(&setup.path);
+    let found = durable.map(|bytes| without_salts(&String::from_utf8_lossy(&bytes)));
+    let expected = without_salts(&stored.text());
+    require(found.as_ref() == Some(&expected), "rights", "file", || {
+        let path = &setup.path;
+        format!(
+            "after a change, {path} of {} durably holds {found:?}, not {expected:?}",
+            machine.name
+        )
+    })
+}

@@ -1,0 +1,209 @@
+//! Compares replies with the users that may have been in effect while their requests were in flight.
+
+use bytes::Bytes;
+use sierradb_protocol::{ErrorCode, Value};
+
+use super::categories::ALWAYS_ALLOWED;
+use super::needs::{Need, needs};
+use super::user::User;
+use super::{Access, Rights, Watch};
+use crate::violation::{Checked, require};
+use crate::workload::stage::Stage;
+
+/// A request of a limited user that is in flight.
+#[derive(Debug, Clone)]
+pub struct Ticket {
+    watch: Watch,
+    user: String,
+    request: Vec<Bytes>,
+    /// `None` if the request is invalid.
+    needs: Option<Vec<Need>>,
+}
+
+impl Ticket {
+    fn name(&self) -> &str {
+        match self.needs.as_deref() {
+            Some([Need::Command(name), ..]) => name,
+            _ => "",
+        }
+    }
+
+    /// The text of the denial that `user` gets.
+    fn denial(&self, user: &User) -> Option<String> {
+        user.lacks(self.needs.as_deref()?).map(|need| need.denial(&self.user))
+    }
+
+    fn describe(&self, users: &[&User], reply: &Value) -> String {
+        let lines: Vec<String> = users.iter().map(|user| user.line(&self.user)).collect();
+        format!("{:.600}", format!("{lines:?} sent {:?} and got {reply:?}", self.request))
+    }
+}
+
+impl Rights {
+    /// Records that `user` sends `request` to `machine` now. The permissions may change before the reply arrives.
+    pub fn sent(&self, stage: &Stage, machine: usize, user: &str, request: &[Bytes]) -> Ticket {
+        let watch = self.watch(stage, machine);
+        Ticket { watch, user: user.to_owned(), request: request.to_vec(), needs: needs(request) }
+    }
+
+    /// Judges the reply, which is `QUEUED` for a queued request. For EXEC, `queued` has the tickets of the queued requests.
+    ///
+    /// # Errors
+    /// If the request was denied although it was allowed throughout, or the reverse.
+    pub fn replied(
+        &self,
+        stage: &Stage,
+        ticket: &Ticket,
+        queued: &[Ticket],
+        reply: &Value,
+    ) -> Checked {
+        let tables = self.candidates(stage, ticket.watch).filter(|_| ticket.needs.is_some());
+        let Some(tables) = tables else { return Ok(()) };
+        let users: Vec<&User> = tables.iter().filter_map(|it| it.get(&ticket.user)).collect();
+        let describe = || ticket.describe(&users, reply);
+        if let Value::Error { code, text } = reply {
+            if text.starts_with("Protocol error") {
+                return Ok(());
+            }
+            if *code == ErrorCode::NoAuth || text.contains("because of: NOAUTH") {
+                return require(users.len() < tables.len(), "rights", "logged-out", describe);
+            }
+        }
+        if let Some(text) = denial_in(reply) {
+            stage.count("users: denied");
+            let is_explained = users.iter().any(|it| ticket.denial(it).as_deref() == Some(text));
+            return require(is_explained, "rights", "denied", describe);
+        }
+        stage.count("users: allowed");
+        // A connection with a transaction is closed when its user loses a permission.
+        let executed = if matches!(reply, Value::Array(_)) { queued } else { &[] };
+        let allows =
+            |user: &&&User| executed.iter().chain([ticket]).all(|it| it.denial(user).is_none());
+        let allowed: Vec<&User> = users.iter().filter(allows).copied().collect();
+        require(
+            !allowed.is_empty() || ALWAYS_ALLOWED.contains(&ticket.name()),
+            "rights",
+            "allowed",
+            describe,
+        )?;
+        let is_readable = |stream: &&[u8]| users.iter().any(|user| user.may(Access::Read, stream));
+        require(
+            revealed(ticket.name(), reply).iter().all(is_readable),
+            "rights",
+            "revealed",
+            describe,
+        )
+    }
+
+    /// Judges the reply to a request on a connection that was made after `watch` and has not logged in.
+    ///
+    /// # Errors
+    /// If the request was served although a login was required, or the reverse.
+    pub fn replied_without_login(
+        &self,
+        stage: &Stage,
+        watch: Watch,
+        request: &[Bytes],
+        reply: &Value,
+    ) -> Checked {
+        let tables = self.candidates(stage, watch).filter(|_| !is_overload(reply));
+        let Some(tables) = tables else { return Ok(()) };
+        let (user, needs) = ("default".to_owned(), needs(request));
+        let ticket = Ticket { watch, user, request: request.to_vec(), needs };
+        let users: Vec<&User> = tables.iter().filter_map(|it| it.get("default")).collect();
+        let describe = || ticket.describe(&users, reply);
+        if matches!(reply, Value::Error { code: ErrorCode::NoAuth, .. }) {
+            stage.count("users: strangers refused");
+            return require(users.iter().any(|it| !it.is_open()), "rights", "closed", describe);
+        }
+        require(users.iter().any(|it| it.is_open()), "rights", "open", describe)?;
+        self.replied(stage, &ticket, &[], reply)
+    }
+
+    /// Judges the reply to a login that was sent after `watch`. `name` is `None` for the short form of AUTH.
+    ///
+    /// # Errors
+    /// If a right login was refused, or a wrong one accepted.
+    pub fn logged_in(
+        &self,
+        stage: &Stage,
+        watch: Watch,
+        (name, password): (Option<&str>, &str),
+        reply: &Value,
+    ) -> Checked {
+        let Some(tables) = self.candidates(stage, watch) else { return Ok(()) };
+        let users: Vec<_> = tables.iter().map(|it| it.get(name.unwrap_or("default"))).collect();
+        let explains = |user: &Option<&User>| {
+            let needs_none = name.is_none() && user.is_some_and(User::is_open);
+            let is_right = user.is_some_and(|user| user.admits(password.as_bytes()));
+            match reply {
+                Value::Error { code: ErrorCode::WrongPass, .. } => !is_right,
+                _ if is_overload(reply) => true,
+                Value::Error { text, .. } => needs_none && text.contains("without any password"),
+                _ => is_right && !needs_none,
+            }
+        };
+        stage.count("users: logins");
+        require(users.iter().any(explains), "rights", "login", || {
+            format!(
+                "the login as {name:?} with {password:.40} got {reply:?}; the user is {users:?}"
+            )
+        })
+    }
+}
+
+/// Whether the server has refused the connection itself.
+fn is_overload(reply: &Value) -> bool {
+    matches!(reply, Value::Error { text, .. } if text.contains("max number of clients"))
+}
+
+/// The text of a denial. A denied EXEC reports it within `EXECABORT`.
+fn denial_in(reply: &Value) -> Option<&str> {
+    match reply {
+        Value::Error { code: ErrorCode::NoPerm, text } => Some(text),
+        Value::Error { code: ErrorCode::ExecAbort, text } => {
+            text.strip_prefix("Transaction discarded because of: NOPERM ")
+        }
+        _ => None,
+    }
+}
+
+/// The streams that a reply tells something about, unless the request has appended to them.
+fn revealed<'a>(name: &str, reply: &'a Value) -> Vec<&'a [u8]> {
+    let mut streams = Vec::new();
+    match (name, reply) {
+        ("eappend" | "emappend" | "exec", _) => {}
+        ("slowlog|get", Value::Array(entries)) => {
+            for entry in entries {
+                if let Value::Array(fields) = entry
+                    && let Some(Value::Array(arguments)) = fields.get(3)
+                    && let Some(Value::Bulk(stream)) = arguments.get(1)
+                    && stream.len() < 64
+                {
+                    streams.push(stream.as_ref());
+                }
+            }
+        }
+        _ if super::categories::contains("read", name) => collect_stream_ids(reply, &mut streams),
+        _ => {}
+    }
+    streams
+}
+
+fn collect_stream_ids<'a>(value: &'a Value, streams: &mut Vec<&'a [u8]>) {
+    match value {
+        Value::Array(items) => items.iter().for_each(|item| collect_stream_ids(item, streams)),
+        Value::Map(entries) => {
+            for entry in entries {
+                match entry {
+                    (Value::Simple(key), Value::Bulk(id)) if key == "stream_id" => streams.push(id),
+                    (Value::Simple(key), Value::Simple(id)) if key == "stream_id" => {
+                        streams.push(id.as_bytes());
+                    }
+                    (_, value) => collect_stream_ids(value, streams),
+                }
+            }
+        }
+        _ => {}
+    }
+}

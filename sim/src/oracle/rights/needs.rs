@@ -1,0 +1,111 @@
+//! The permissions that a request needs, from the tables in section 5.7 of `wire.md`, and the error for a missing one.
+
+use bytes::Bytes;
+use sierradb_protocol::command::{
+    AnyCommand, Command, ESub, Entry, Memory, Pattern, ReadSources, Topic,
+};
+use sierradb_protocol::{Quoted, StreamId};
+
+use super::pattern::{Access, literal_head};
+use super::user::User;
+
+/// Commands that need read access through the pattern `*`.
+const NEED_ALL_STREAMS: [&str; 7] = [
+    "eall",
+    "ebackup|moment",
+    "ebackup|read",
+    "epscan",
+    "epsub",
+    "pubsub|channels",
+    "pubsub|numsub",
+];
+
+/// A permission that a request needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Need {
+    /// Permission to run this command or subcommand.
+    Command(String),
+    /// Access to one stream.
+    Stream(Access, Vec<u8>),
+    /// Read access to all streams with this prefix.
+    Prefix(Vec<u8>),
+}
+
+impl Need {
+    /// The text of the `NOPERM` error for a user that lacks this permission.
+    pub fn denial(&self, user: &str) -> String {
+        let what = match self {
+            Self::Command(name) => format!("run the '{name}' command"),
+            Self::Stream(Access::Read, id) => format!("read the stream {}", Quoted::new(id)),
+            Self::Stream(Access::Append, id) => format!("append to the stream {}", Quoted::new(id)),
+            Self::Prefix(_) => "read all streams that this request can return: name specific streams, or grant the user ~*".to_owned(),
+        };
+        format!("User {user} has no permissions to {what}")
+    }
+}
+
+/// The name of the command or subcommand of a request, such as `client|list`, if there is such a command.
+pub fn name_of(request: &[Bytes]) -> Option<String> {
+    let command = request.first()?;
+    let subcommand = request.get(1).and_then(|it| Entry::find(&[command, &b"|"[..], it].concat()));
+    subcommand.or_else(|| Entry::find(command)).map(Entry::name)
+}
+
+/// The permissions that a request needs, in the order in which they are checked. `None` if it cannot be parsed.
+pub fn needs(request: &[Bytes]) -> Option<Vec<Need>> {
+    let (command, name) = (AnyCommand::from_args(request).ok()?, name_of(request)?);
+    let streams = match NEED_ALL_STREAMS.contains(&name.as_str()) {
+        true => vec![Need::Prefix(Vec::new())],
+        false => command.as_base().map(stream_needs).unwrap_or_default(),
+    };
+    Some([vec![Need::Command(name)], streams].concat())
+}
+
+fn stream_needs(command: &Command) -> Vec<Need> {
+    let read = |id: &StreamId| Need::Stream(Access::Read, id.as_bytes().to_vec());
+    let append = |id: &StreamId| Need::Stream(Access::Append, id.as_bytes().to_vec());
+    let read_each = |it: &ESub| it.sources.iter().map(|source| read(&source.stream_id)).collect();
+    match command {
+        Command::EAppend(it) => vec![append(&it.event.stream_id)],
+        Command::EMAppend(it) => it.events.iter().map(|event| append(&event.stream_id)).collect(),
+        Command::EScan(it) => vec![read(&it.stream_id)],
+        Command::ESVer(it) => vec![read(&it.stream_id)],
+        Command::ESInfo(it) => vec![read(&it.stream_id)],
+        Command::ESeek(it) => vec![read(&it.stream_id)],
+        Command::Memory(Memory::Usage { stream_id, .. }) => vec![read(stream_id)],
+        Command::ESub(it) => read_each(it),
+        Command::ERead(it) => match &it.sources {
+            ReadSources::Streams(streams) => read_each(streams),
+            ReadSources::Partitions(_) => vec![Need::Prefix(Vec::new())],
+        },
+        Command::EStreams(it) => {
+            vec![Need::Prefix(it.prefix.as_deref().unwrap_or_default().into())]
+        }
+        Command::Subscribe(channels) => {
+            let need = |topic: &Topic| match topic {
+                Topic::Stream(id, _) => read(id),
+                Topic::Partition(_) | Topic::All => Need::Prefix(Vec::new()),
+            };
+            channels.iter().map(|channel| need(&channel.topic)).collect()
+        }
+        Command::PSubscribe(globs) => globs.iter().map(channel_pattern_need).collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn channel_pattern_need(glob: &Bytes) -> Need {
+    let is_valid = Pattern::from_word(glob.clone()).is_ok();
+    let streams = glob.strip_prefix(b"es:stream:").filter(|_| is_valid);
+    Need::Prefix(literal_head(streams.unwrap_or_default()).to_vec())
+}
+
+impl User {
+    /// The first of `needs` that this user lacks.
+    pub fn lacks<'a>(&self, needs: &'a [Need]) -> Option<&'a Need> {
+        needs.iter().find(|need| !match need {
+            Need::Command(name) => self.may_run(name),
+            Need::Stream(access, stream) => self.may(*access, stream),
+            Need::Prefix(prefix) => self.may_read_all_from(prefix),
+        })
+    }
+}

@@ -1,0 +1,83 @@
+//! The passwords of a run, with their hashes.
+//!
+//! Hashing a password with the server's Argon2id parameters takes tens of milliseconds of real time. Users therefore get their
+//! passwords as hashes, either SHA-256 or Argon2id with the smallest parameters. Only [`TYPED`] is ever hashed by a server.
+
+/// A password and two hashes of it.
+#[derive(Debug, Clone, Copy)]
+pub struct Password {
+    /// The clear text.
+    pub text: &'static str,
+    /// Its SHA-256.
+    pub sha256: &'static str,
+    /// An Argon2id hash that is cheap to verify.
+    pub argon2: &'static str,
+}
+
+/// The passwords of limited users.
+pub const PASSWORDS: [Password; 4] = [
+    Password {
+        text: "pw0",
+        sha256: "8316ad00aebd455110fe3f1dce778727919bef11a22a115a419c56e38e31b9f0",
+        argon2: "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$m125PN7RS3hh227JUG6/9A",
+    },
+    Password {
+        text: "pw1",
+        sha256: "c592df4a86933b92addc9842402ddf198c638ea9be58916ee6e3734e1e3152f8",
+        argon2: "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$d+2HTAKXWEsq0yxqfCt2Ig",
+    },
+    Password {
+        text: "pw2",
+        sha256: "93915a0a4bf8f634cb1856494dd4304472ad46b9827f541f76b6761c49cc55b0",
+        argon2: "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$x6eIFgZvSE8ISTAX9BECWA",
+    },
+    Password {
+        text: "pw3",
+        sha256: "072aa9e9fb9d5162e465d3321530463caecd59b156676fe3071997cdc1017816",
+        argon2: "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$NsSD0Nva88g4F0RPcTmT+A",
+    },
+];
+
+/// The password of the trusted clients, and its SHA-256.
+pub const TRUSTED: (&str, &str) =
+    ("root-pw", "37df4ff1aa9108a45787bfde74cd7fc43677a98e212bde574d43bd8ace225e9f");
+
+/// The password of joining nodes, and its SHA-256.
+pub const JOINING: (&str, &str) =
+    ("join-pw", "bb6c8e4cf586c31348b1484464b80a06b3a1cab882cc4c85455ec9fef2448f5a");
+
+/// The only password that is given to a server in clear text.
+pub const TYPED: &str = "typed-secret";
+
+/// The start of a hash that a server has made. The model keeps only this part, because the salt is random.
+pub(super) const TYPED_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
+
+/// Whether `hash` is a hash of `text`.
+pub(super) fn verifies(hash: &str, text: &[u8]) -> bool {
+    let limited = PASSWORDS.iter().flat_map(|it| [(it.text, it.sha256), (it.text, it.argon2)]);
+    let mut all = limited.chain([TRUSTED, JOINING, (TYPED, TYPED_HASH)]);
+    all.any(|(own_text, own_hash)| own_hash == hash && own_text.as_bytes() == text)
+}
+
+/// The form in which a server stores `hash`, or `None` if it refuses the hash.
+pub(super) fn stored(hash: &str) -> Option<String> {
+    if hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Some(hash.to_ascii_lowercase());
+    }
+    if hash.starts_with(TYPED_HASH) {
+        return Some(TYPED_HASH.to_owned());
+    }
+    let parts: Vec<&str> = hash.strip_prefix("$argon2id$v=19$m=")?.split(['$', ',']).collect();
+    let [kib, passes, _lanes, _salt, _digest] = parts.as_slice() else { return None };
+    let (kib, passes) = (kib.parse::<u32>().ok()?, passes.strip_prefix("t=")?.parse::<u32>().ok()?);
+    (kib <= 256 << 10 && passes <= 16).then(|| hash.to_owned())
+}
+
+/// Removes the salt and the digest from each hash in `text` that a server has made.
+pub fn without_salts(text: &str) -> String {
+    let mut parts = text.split(TYPED_HASH);
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |all, part| {
+        all + TYPED_HASH + part.trim_start_matches(|it: char| !it.is_whitespace())
+    })
+}

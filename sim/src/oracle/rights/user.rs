@@ -1,0 +1,134 @@
+//! A user as section 5.7 of `wire.md` describes it: what it may do, and how `ACL LIST` shows it.
+
+use super::categories::{self, ALWAYS_ALLOWED};
+use super::passwords;
+use super::pattern::{Access, Pattern};
+
+/// One user. The default value is a new user, which is off and has no permissions.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct User {
+    /// Whether it may log in.
+    pub is_on: bool,
+    /// Whether it accepts any password.
+    pub has_nopass: bool,
+    /// The hashes of its passwords.
+    pub hashes: Vec<String>,
+    /// `auth.password`, which replaces the other passwords of `default`.
+    pub(super) setting: Option<String>,
+    pub(super) patterns: Vec<Pattern>,
+    /// Rules such as `+@read` and `-eget`, with at most one for each command or category.
+    pub(super) command_rules: Vec<String>,
+}
+
+impl User {
+    /// Whether it accepts a connection that has not logged in.
+    pub fn is_open(&self) -> bool {
+        self.is_on && self.has_nopass
+    }
+
+    /// Whether a login with `password` succeeds.
+    pub fn admits(&self, password: &[u8]) -> bool {
+        let is_setting = self.setting.as_ref().is_some_and(|it| it.as_bytes() == password);
+        self.is_on && (self.has_nopass || is_setting || self.has_password(password))
+    }
+
+    /// Whether one of its hashes is a hash of `password`.
+    pub fn has_password(&self, password: &[u8]) -> bool {
+        self.hashes.iter().any(|hash| passwords::verifies(hash, password))
+    }
+
+    /// Whether it may run the command or subcommand `name`.
+    pub fn may_run(&self, name: &str) -> bool {
+        ALWAYS_ALLOWED.contains(&name) || self.is_granted(name)
+    }
+
+    /// The last rule that covers a command decides.
+    fn is_granted(&self, name: &str) -> bool {
+        let decides = |rule: &&String| {
+            let (sign, target) = rule.split_at(1);
+            match target.strip_prefix('@') {
+                Some(category) if sign == "+" => categories::grants(category, name),
+                Some(category) => categories::contains(category, name),
+                None => name == target || name.split('|').next() == Some(target),
+            }
+        };
+        self.command_rules.iter().rev().find(decides).is_some_and(|rule| rule.starts_with('+'))
+    }
+
+    /// Whether it has `access` to `stream`.
+    pub fn may(&self, access: Access, stream: &[u8]) -> bool {
+        self.patterns.iter().any(|it| it.grants(access) && it.matches(stream))
+    }
+
+    /// Whether it may read all streams that start with `prefix`, through one pattern.
+    pub fn may_read_all_from(&self, prefix: &[u8]) -> bool {
+        self.patterns.iter().any(|it| it.reads && it.matches_all_from(prefix))
+    }
+
+    /// Whether it may do everything.
+    pub fn is_unlimited(&self) -> bool {
+        let has_all = |access| self.patterns.iter().any(|it| it.grants(access) && it.glob == "*");
+        has_all(Access::Read)
+            && has_all(Access::Append)
+            && categories::names().all(|name| self.is_granted(&name))
+    }
+
+    /// Whether it evidently has every permission that `before` had.
+    pub fn keeps(&self, before: &Self) -> bool {
+        let keeps_pattern = |old: &Pattern| {
+            let has = |access| self.patterns.iter().any(|it| it.grants(access) && it.spans(old));
+            [Access::Read, Access::Append].into_iter().all(|it| !old.grants(it) || has(it))
+        };
+        (self.is_on || !before.is_on)
+            && before.patterns.iter().all(keeps_pattern)
+            && categories::names().all(|name| self.is_granted(&name) || !before.is_granted(&name))
+    }
+
+    /// Whether it was disabled, or has lost a command or its access to one of `streams`.
+    pub fn has_lost(&self, before: &Self, streams: &[&str]) -> bool {
+        let has_lost_stream = |stream: &&str| {
+            let has_lost =
+                |it| before.may(it, stream.as_bytes()) && !self.may(it, stream.as_bytes());
+            has_lost(Access::Read) || has_lost(Access::Append)
+        };
+        (before.is_on && !self.is_on)
+            || streams.iter().any(has_lost_stream)
+            || categories::names().any(|name| before.may_run(&name) && !self.may_run(&name))
+    }
+
+    /// The field `flags` of `ACL GETUSER`.
+    pub fn flags(&self) -> Vec<&'static str> {
+        let state = if self.is_on { "on" } else { "off" };
+        if self.has_nopass { vec![state, "nopass"] } else { vec![state] }
+    }
+
+    /// The field `keys` of `ACL GETUSER`.
+    pub fn keys(&self) -> String {
+        self.patterns.iter().map(Pattern::to_string).collect::<Vec<_>>().join(" ")
+    }
+
+    /// The field `commands` of `ACL GETUSER`.
+    pub fn commands(&self) -> String {
+        let rules = self.command_rules.join(" ");
+        match self.command_rules.first().map(String::as_str) {
+            Some("+@all" | "-@all") => rules,
+            _ => format!("-@all {rules}").trim_end().to_owned(),
+        }
+    }
+
+    /// Its line in `ACL LIST` and in the users file.
+    pub fn line(&self, name: &str) -> String {
+        let hashes: String = self.hashes.iter().map(|hash| format!(" #{hash}")).collect();
+        let permissions = format!("{} {}", self.keys(), self.commands());
+        format!("user {name} {}{hashes} {}", self.flags().join(" "), permissions.trim_start())
+    }
+
+    /// Everything that `users_digest` covers: neither the passwords themselves nor the order of the rules.
+    pub fn summary(&self) -> String {
+        let mut patterns = self.patterns.clone();
+        patterns.sort();
+        let granted: Vec<String> = categories::names().filter(|it| self.is_granted(it)).collect();
+        let passwords = self.hashes.len() + usize::from(self.setting.is_some());
+        format!("{:?} {passwords} {patterns:?} {granted:?}", self.flags())
+    }
+}

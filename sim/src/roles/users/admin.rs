@@ -1,0 +1,249 @@
+//! Sends changes of users, and compares their replies and the files that they leave with the model.
+//!
+//! Only one change is in flight at a time. If its reply is lost, the next visit to the machine closes that connection and sends
+//! `ACL SAVE`. After that the change has either happened or can no longer happen, and the users file says which.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use sierradb_io::Prng;
+use sierradb_protocol::{ErrorCode, Value};
+
+use super::connection::{Abandoned, Attempt, Connection, Stop, ok};
+use super::setup::{JOINER, LIMITED_DEFAULT, ROOT};
+use super::{inspect, rules};
+use crate::config::Trouble;
+use crate::disks::DIR;
+use crate::lane::everything::fleet::Standing;
+use crate::oracle::rights::file::{Anonymous, Change, Document, Setup, Table};
+use crate::oracle::rights::passwords::PASSWORDS;
+use crate::oracle::rights::{Ending, Pending};
+use crate::roles::{Seat, words};
+use crate::violation::{Checked, Violation, require};
+use crate::workload::stage::now_ms;
+
+/// The administrator of all machines.
+#[derive(Debug)]
+pub(super) struct Admin<'a> {
+    pub(super) seat: &'a Seat,
+    pub(super) setup: Rc<Setup>,
+    abandoned: Abandoned,
+}
+
+/// The path of the file which records that a server requires a login.
+pub(super) fn marker_path() -> String {
+    format!("{DIR}/users.required")
+}
+
+impl<'a> Admin<'a> {
+    pub(super) fn new(seat: &'a Seat) -> Self {
+        Self { seat, setup: seat.stage.rights.begin(&seat.stage), abandoned: Rc::default() }
+    }
+
+    /// A connection with all permissions to a machine whose users are known, and on which no earlier request can still run.
+    pub(super) async fn visit(&self, machine: usize) -> Attempt<Connection> {
+        let (stage, login) = (&self.seat.stage, self.seat.stage.login.as_ref());
+        if !self.seat.fleet().machine(machine).is_serving() {
+            return Err(Stop::Interrupted);
+        }
+        let login = login.map(|(user, password)| (user.as_str(), password.as_str()));
+        let mut connection = Connection::open(self.seat, machine, login, &self.abandoned).await?;
+        let abandoned = self.abandoned.borrow().clone();
+        for old in abandoned.into_iter().filter(|it| it.machine == machine) {
+            if old.boot == connection.client.boot {
+                connection.ask(&format!("CLIENT KILL ID {}", old.id)).await?;
+            }
+            self.abandoned.borrow_mut().retain(|it| *it != old);
+        }
+        if stage.rights.users(stage, machine).is_none() {
+            if connection.ask("ACL SAVE").await? != ok() || !self.is_current(&connection) {
+                return Err(Stop::Interrupted);
+            }
+            stage.count("users: unknown outcomes resolved");
+            stage.rights.saved(stage, machine)?;
+        }
+        Ok(connection)
+    }
+
+    /// Logs in as a limited user, if it has a known password.
+    pub(super) async fn log_in(&self, visit: &Connection, name: &str) -> Attempt<Connection> {
+        let users = self.users(visit)?;
+        let admits =
+            |password: &&str| users.get(name).is_some_and(|it| it.admits(password.as_bytes()));
+        let password = PASSWORDS.iter().map(|it| it.text).find(admits).ok_or(Stop::Interrupted)?;
+        self.log_in_with(visit, name, password).await
+    }
+
+    pub(super) async fn log_in_with(
+        &self,
+        visit: &Connection,
+        name: &str,
+        password: &str,
+    ) -> Attempt<Connection> {
+        Connection::open(self.seat, visit.client.machine, Some((name, password)), &self.abandoned)
+            .await
+    }
+
+    /// Whether the server of a connection still runs.
+    fn is_current(&self, connection: &Connection) -> bool {
+        let machine = self.seat.fleet().machine(connection.client.machine);
+        machine.is_serving() && machine.host.boots() == connection.client.boot
+    }
+
+    /// The users of a connection's server.
+    pub(super) fn users(&self, connection: &Connection) -> Attempt<Rc<Table>> {
+        let stage = &self.seat.stage;
+        let users = stage.rights.users(stage, connection.client.machine);
+        users.filter(|_| self.is_current(connection)).ok_or(Stop::Interrupted)
+    }
+
+    /// The users file of a connection's server as it is now.
+    pub(super) fn file(&self, connection: &Connection) -> Option<Vec<u8>> {
+        self.seat.fleet().machine(connection.client.machine).host.current_image(&self.setup.path)
+    }
+
+    /// Whether the other roles could go on if `change` were applied to `file`.
+    pub(super) fn is_safe(&self, visit: &Connection, file: Option<&[u8]>, change: &Change) -> bool {
+        let stage = &self.seat.stage;
+        let Some(known) = stage.rights.stored(stage, visit.client.machine) else { return false };
+        let Ok((stored, _)) = self.setup.apply(&known, file, change) else { return true };
+        let (before, after) = (self.setup.users(&known), self.setup.users(&stored));
+        let trusted = stage.login.as_ref().map_or("default", |(user, _)| user);
+        after.get(trusted).is_some_and(|it| it.is_on && it.is_unlimited())
+            && [ROOT, JOINER].iter().all(|name| before.get(*name) == after.get(*name))
+            && Anonymous::of(&before) == Anonymous::of(&after)
+    }
+
+    pub(super) async fn change_at_random(&self, draw: &mut Prng, machine: usize) -> Attempt {
+        let mut visit = self.visit(machine).await?;
+        for _ in 0..draw.between(1, 3) {
+            let change = rules::change(draw);
+            if self.is_safe(&visit, self.file(&visit).as_deref(), &change) {
+                self.change(&mut visit, &change).await?;
+            }
+        }
+        inspect::compare(self, &mut visit, draw).await
+    }
+
+    pub(super) async fn reach_limit(&self, draw: &mut Prng, machine: usize) -> Attempt {
+        let mut visit = self.visit(machine).await?;
+        for change in rules::around_limit(draw) {
+            self.change(&mut visit, &change).await?;
+        }
+        Ok(())
+    }
+
+    /// Restricts `default` on every member where it is unlimited, in the same way throughout a run.
+    pub(super) async fn close_all(&self) -> Attempt {
+        let rules = if self.seat.spec().seed.is_multiple_of(3) { LIMITED_DEFAULT } else { "off" };
+        for machine in self.seat.fleet().with_standing(Standing::Member) {
+            let mut visit = self.visit(machine).await?;
+            if Anonymous::of(&*self.users(&visit)?) == Anonymous::Unlimited {
+                self.change(&mut visit, &rules::set("default", rules)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a change that must be valid.
+    pub(super) async fn set(&self, visit: &mut Connection, name: &str, rules: &str) -> Attempt {
+        let is_done = self.change(visit, &rules::set(name, rules)).await?;
+        if is_done { Ok(()) } else { Err(Stop::Interrupted) }
+    }
+
+    /// Sends a change and judges its reply. Returns whether it was acknowledged.
+    pub(super) async fn change(
+        &self,
+        connection: &mut Connection,
+        change: &Change,
+    ) -> Attempt<bool> {
+        let (stage, number) = (&self.seat.stage, connection.client.machine);
+        self.users(connection)?;
+        let pending = stage.rights.changing(stage, number, change).ok_or(Stop::Interrupted)?;
+        let (machine, sent_ms) = (stage.fleet.machine(number), now_ms());
+        let had_marker = machine.host.current_image(marker_path()).is_some();
+        connection.send(&[request(change)]).await;
+        let reply = connection.reply().await.ok();
+        let is_calm = machine.calm_since_ms().is_some_and(|since| since < sent_ms);
+        let ending = match &reply {
+            Some(reply) => self.judge(change, &pending, reply, is_calm)?,
+            None => Ending::Unknown,
+        };
+        if let (Ending::Acknowledged, Ok((stored, _))) = (ending, &pending.expected) {
+            stage.count("users: changes");
+            if is_calm && self.is_current(connection) {
+                self.check_marker(number, stored, had_marker)?;
+            }
+        }
+        stage.rights.changed(stage, pending, ending)?;
+        match ending {
+            Ending::Unknown => Err(Stop::Interrupted),
+            ending => Ok(ending == Ending::Acknowledged),
+        }
+    }
+
+    fn judge(
+        &self,
+        change: &Change,
+        pending: &Pending,
+        reply: &Value,
+        is_calm: bool,
+    ) -> Result<Ending, Violation> {
+        let stage = &self.seat.stage;
+        let cause = match reply {
+            Value::Error { code: ErrorCode::Err, text } => {
+                text.strip_prefix("no user was changed: ")
+            }
+            _ => None,
+        };
+        let may_fail = !is_calm && matches!(stage.world.trouble, Trouble::Errors | Trouble::Full);
+        match (&pending.expected, cause) {
+            (Ok((_, count)), None) if *reply == success(change, *count) => Ok(Ending::Acknowledged),
+            (Err(part), Some(cause)) if cause.contains(part) && !cause.contains("pw") => {
+                stage.count("users: changes refused");
+                Ok(Ending::Refused)
+            }
+            (_, Some("the server is shutting down")) if !is_calm => Ok(Ending::Unknown),
+            (_, Some(cause)) if may_fail && cause.contains("users.acl") => {
+                stage.count("users: disk errors");
+                Ok(Ending::Refused)
+            }
+            (expected, _) => {
+                let expected = expected.as_ref().map(|(_, deleted)| deleted);
+                let change = format!("{change:?}");
+                let detail = format!("{change:.400} got {reply:?}, but the model has {expected:?}");
+                Err(Violation::new("rights", "change", detail))
+            }
+        }
+    }
+
+    /// The marker must exist exactly if a line restricts `default`. A change that creates or removes it must sync that.
+    fn check_marker(&self, number: usize, stored: &Document, had_marker: bool) -> Checked {
+        let (host, is_due) =
+            (&self.seat.fleet().machine(number).host, self.setup.is_restricted(stored));
+        let image = match had_marker == is_due {
+            true => host.current_image(marker_path()),
+            false => host.durable_image(marker_path()),
+        };
+        require(image.is_some() == is_due, "rights", "marker", || {
+            format!("users.required must exist: {is_due}; the users are {:?}", stored.text())
+        })
+    }
+}
+
+fn request(change: &Change) -> Vec<Bytes> {
+    let (command, arguments) = match change {
+        Change::Set(name, rules) => ("ACL SETUSER", [std::slice::from_ref(name), rules].concat()),
+        Change::Delete(names) => ("ACL DELUSER", names.clone()),
+        Change::Save => ("ACL SAVE", Vec::new()),
+        Change::Load => ("ACL LOAD", Vec::new()),
+    };
+    words(command).into_iter().chain(arguments.into_iter().map(Bytes::from)).collect()
+}
+
+fn success(change: &Change, deleted: usize) -> Value {
+    match change {
+        Change::Delete(_) => Value::Integer(i64::try_from(deleted).unwrap_or(i64::MAX)),
+        _ => ok(),
+    }
+}

@@ -1,0 +1,166 @@
+//! A connection of the administrator or of a limited user, and helpers for its replies.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use sierradb_protocol::Value;
+
+use crate::roles::{Link, Seat, words};
+use crate::violation::Violation;
+
+/// How long a reply may take. It exceeds the longest delay of a wrong password.
+pub(super) const PATIENCE_MS: u64 = 2_800;
+
+/// Why a step has ended early.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// A fault got in the way, or the step does not apply.
+    Interrupted,
+    /// A promise is broken.
+    Violated(Violation),
+}
+
+impl From<Violation> for Stop {
+    fn from(violation: Violation) -> Self {
+        Self::Violated(violation)
+    }
+}
+
+/// The result of a step, or of a part of one.
+pub(super) type Attempt<T = ()> = Result<T, Stop>;
+
+/// Identifies a connection among those of all servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ClientId {
+    pub(super) machine: usize,
+    pub(super) boot: u64,
+    pub(super) id: i64,
+}
+
+/// Connections that were dropped with requests in flight. A server may still receive those requests.
+pub(super) type Abandoned = Rc<RefCell<Vec<ClientId>>>;
+
+/// A RESP3 connection that has logged in.
+#[derive(Debug)]
+pub(super) struct Connection {
+    pub(super) link: Link,
+    pub(super) client: ClientId,
+    pub(super) user: String,
+    unanswered: usize,
+    abandoned: Abandoned,
+}
+
+impl Connection {
+    /// Connects, and logs in unless `login` is `None`. The model judges the login.
+    pub(super) async fn open(
+        seat: &Seat,
+        machine: usize,
+        login: Option<(&str, &str)>,
+        abandoned: &Abandoned,
+    ) -> Attempt<Self> {
+        let (stage, host) = (&seat.stage, &seat.fleet().machine(machine).host);
+        let (boot, watch) = (host.boots(), stage.rights.watch(stage, machine));
+        let mut link = seat.dial(machine).await.ok_or(Stop::Interrupted)?;
+        let auth = login.map(|(user, password)| format!(" AUTH {user} {password}"));
+        link.send(&[words(&format!("HELLO 3{}", auth.unwrap_or_default()))]).await;
+        let reply = link.next(PATIENCE_MS).await.ok_or(Stop::Interrupted)?;
+        if let Some((user, password)) = login {
+            stage.rights.logged_in(stage, watch, (Some(user), password), &reply)?;
+        }
+        let id = number(&reply, "id").filter(|_| host.boots() == boot).ok_or(Stop::Interrupted)?;
+        Ok(Self {
+            link,
+            client: ClientId { machine, boot, id },
+            user: login.map_or("default", |(user, _)| user).to_owned(),
+            unanswered: 0,
+            abandoned: Rc::clone(abandoned),
+        })
+    }
+
+    pub(super) async fn send(&mut self, requests: &[Vec<Bytes>]) {
+        self.unanswered += requests.len();
+        self.link.send(requests).await;
+    }
+
+    /// The next reply. Pushes are skipped.
+    pub(super) async fn reply(&mut self) -> Attempt<Value> {
+        loop {
+            let value = self.link.next(PATIENCE_MS).await.ok_or(Stop::Interrupted)?;
+            if !matches!(value, Value::Push(_)) {
+                self.unanswered = self.unanswered.saturating_sub(1);
+                return Ok(value);
+            }
+        }
+    }
+
+    pub(super) async fn ask(&mut self, line: &str) -> Attempt<Value> {
+        self.send(&[words(line)]).await;
+        self.reply().await
+    }
+
+    /// Sends requests as one pipeline and returns their replies.
+    pub(super) async fn ask_all<const N: usize>(
+        &mut self,
+        lines: [&str; N],
+    ) -> Attempt<[Value; N]> {
+        self.send(&lines.map(words)).await;
+        let mut replies = [const { Value::Null }; N];
+        for reply in &mut replies {
+            *reply = self.reply().await?;
+        }
+        Ok(replies)
+    }
+
+    /// Whether no fault has hit its server or its network link since it was made.
+    pub(super) fn is_undisturbed(&self, seat: &Seat) -> bool {
+        is_undisturbed(seat, self.client.machine, self.link.since_ms)
+            && seat.fleet().machine(self.client.machine).host.boots() == self.client.boot
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if self.unanswered > 0 {
+            self.abandoned.borrow_mut().push(self.client);
+        }
+    }
+}
+
+/// Whether no fault has hit `machine` or the network links of `seat` since `since_ms`.
+pub(super) fn is_undisturbed(seat: &Seat, machine: usize, since_ms: u64) -> bool {
+    let calm_ms = seat.fleet().machine(machine).calm_since_ms();
+    calm_ms.is_some_and(|it| it.max(seat.fleet().cut_until_ms(seat.number)) < since_ms)
+}
+
+pub(super) fn ok() -> Value {
+    Value::Simple("OK".to_owned())
+}
+
+pub(super) fn bulk(text: impl Into<String>) -> Value {
+    Value::Bulk(text.into().into())
+}
+
+/// The text of a string, or of an error without its code. It is empty for other values.
+pub(super) fn text(value: &Value) -> String {
+    match value {
+        Value::Simple(text) | Value::Error { text, .. } => text.clone(),
+        Value::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        _ => String::new(),
+    }
+}
+
+/// The items of an array.
+pub(super) fn items(value: &Value) -> &[Value] {
+    if let Value::Array(items) = value { items } else { &[] }
+}
+
+/// The value of a key in a map, or null.
+pub(super) fn field<'a>(map: &'a Value, key: &str) -> &'a Value {
+    let Value::Map(entries) = map else { return &Value::Null };
+    entries.iter().find(|(own, _)| text(own) == key).map_or(&Value::Null, |(_, value)| value)
+}
+
+pub(super) fn number(map: &Value, key: &str) -> Option<i64> {
+    if let Value::Integer(number) = field(map, key) { Some(*number) } else { None }
+}

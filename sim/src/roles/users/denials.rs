@@ -1,0 +1,230 @@
+//! Causes denials, and checks that `ACL LOG` and the counters of `INFO` record exactly those.
+//!
+//! Other actors cause denials at the same time, so the entries of two users are compared that nobody else uses.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sierradb_io::Prng;
+use sierradb_protocol::Value;
+
+use super::admin::Admin;
+use super::connection::{Attempt, Connection, field, items, number, ok, text};
+use super::limited::{ask_judged, stored_event};
+use super::pick;
+use crate::nemesis::act::Act;
+use crate::roles::words;
+use crate::violation::{Checked, require};
+use crate::workload::stage::now_ms;
+
+const USER: &str = "dee";
+const RULES: &str = "reset on nopass %R~log-* +acl|log +esver +eappend +epscan +eget +@transaction";
+
+/// A user that does not exist.
+const GHOST: &str = "ghost";
+
+/// The number of entries that the log keeps.
+const KEPT: usize = 128;
+
+/// Similar denials are grouped for a minute, so they are always grouped during this first part of a run.
+const GROUPED_MS: u64 = 55_000;
+
+/// Denied requests, with the reason and the object of their entries.
+const DENIED: [(&str, &str, &str); 6] = [
+    ("PING", "command", "ping"),
+    ("CLIENT LIST", "command", "client|list"),
+    ("ESVER hidden-1", "key", "hidden-1"),
+    ("ESVER hidden-2", "key", "hidden-2"),
+    ("EAPPEND log-1 Denied", "key", "log-1"),
+    ("EPSCAN 0 - +", "key", "EPSCAN"),
+];
+
+const COUNTERS: [(&str, &str); 3] = [
+    ("auth", "acl_access_denied_auth:"),
+    ("command", "acl_access_denied_cmd:"),
+    ("key", "acl_access_denied_key:"),
+];
+
+/// The user, reason, context and object of an entry.
+type Key = [String; 4];
+
+fn key_of(entry: &Value) -> Key {
+    ["username", "reason", "context", "object"].map(|name| text(field(entry, name)))
+}
+
+fn own_entries(log: &Value) -> impl Iterator<Item = &Value> {
+    items(log)
+        .iter()
+        .filter(|entry| [USER, GHOST].contains(&text(field(entry, "username")).as_str()))
+}
+
+/// The log, and for each reason the number of denials that `INFO` counts but the log does not.
+struct Snapshot {
+    log: Value,
+    /// `None` if a denial came between the requests.
+    unlogged: Option<[i64; 3]>,
+}
+
+async fn snapshot(visit: &mut Connection) -> Attempt<Snapshot> {
+    let [earlier, info, log] = visit.ask_all(["ACL LOG 200", "INFO stats", "ACL LOG 200"]).await?;
+    let logged = |log: &Value, reason: &str| -> i64 {
+        let entries = items(log).iter().filter(|entry| text(field(entry, "reason")) == reason);
+        entries.filter_map(|entry| number(entry, "count")).sum()
+    };
+    let counted = |name| text(&info).lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
+    let is_still =
+        COUNTERS.iter().all(|(reason, _)| logged(&earlier, reason) == logged(&log, reason));
+    let unlogged =
+        COUNTERS.map(|(reason, name)| counted(name).unwrap_or(0_i64) - logged(&log, reason));
+    Ok(Snapshot { log, unlogged: is_still.then_some(unlogged) })
+}
+
+pub(super) async fn run(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
+    let mut visit = admin.visit(machine).await?;
+    admin.set(&mut visit, USER, RULES).await?;
+    let mut connection = admin.log_in(&visit, USER).await?;
+    let before = snapshot(&mut visit).await?;
+    let Some(caused) = cause(admin, draw, &mut connection).await? else { return Ok(()) };
+    // A dry run is not logged.
+    visit.ask(&format!("ACL DRYRUN {USER} PING")).await?;
+    let after = snapshot(&mut visit).await?;
+    if items(&after.log).len() < KEPT && connection.client.boot == visit.client.boot {
+        admin.seat.stage.count("users: logs compared");
+        check_counts(&before, &after, &caused)?;
+        let jumps =
+            admin.seat.spec().nemesis.iter().any(|it| matches!(it.act, Act::ClockJump { .. }));
+        if !jumps && now_ms() < GROUPED_MS {
+            check_entries(&before.log, &after.log, &caused, connection.client.id)?;
+        }
+        check_redaction(&connection.ask("ACL LOG 200").await?, &after.log)?;
+    }
+    if draw.chance(1, 3) {
+        fill_and_reset(admin, &mut visit, &mut connection).await
+    } else {
+        Ok(())
+    }
+}
+
+/// Causes denials and returns their keys in order. `None` if a failed read leaves it open whether it was logged.
+async fn cause(
+    admin: &Admin<'_>,
+    draw: &mut Prng,
+    connection: &mut Connection,
+) -> Attempt<Option<Vec<Key>>> {
+    let (mut lines, mut keys) = (Vec::new(), Vec::new());
+    for _ in 0..draw.between(2, 6) {
+        let (line, reason, object) = pick(draw, &DENIED);
+        let is_queued = draw.chance(1, 4);
+        lines.extend(if is_queued { vec!["MULTI", line, "DISCARD"] } else { vec![line] });
+        keys.push([USER, reason, if is_queued { "multi" } else { "toplevel" }, object]);
+    }
+    ask_judged(admin, connection, &lines.into_iter().map(words).collect::<Vec<_>>()).await?;
+    if let Some(event) = stored_event(admin.seat, draw).filter(|_| draw.chance(1, 2)) {
+        if connection.ask(&format!("EGET {}", event.id)).await? != Value::Null {
+            return Ok(None);
+        }
+        keys.push([USER, "key", "toplevel", "EGET"]);
+    }
+    if draw.chance(1, 4) {
+        let (command, start) = pick(draw, &[("AUTH", "AUTH"), ("HELLO", "HELLO 3 AUTH")]);
+        connection.ask(&format!("{start} {GHOST} wrong")).await?;
+        keys.push([GHOST, "auth", "toplevel", command]);
+    }
+    Ok(Some(keys.into_iter().map(|key| key.map(str::to_owned)).collect()))
+}
+
+fn check_counts(before: &Snapshot, after: &Snapshot, caused: &[Key]) -> Checked {
+    let counts = |log: &Value, more: &[Key]| {
+        let logged = own_entries(log).map(|it| (key_of(it), number(it, "count").unwrap_or(0)));
+        let mut counts: BTreeMap<Key, i64> = BTreeMap::new();
+        for (key, count) in logged.chain(more.iter().map(|key| (key.clone(), 1))) {
+            *counts.entry(key).or_default() += count;
+        }
+        counts
+    };
+    let (expected, found) = (counts(&before.log, caused), counts(&after.log, &[]));
+    require(found == expected, "rights", "acl-log", || {
+        format!("the log has {found:?}, not {expected:?}")
+    })?;
+    let unlogged = before.unlogged.zip(after.unlogged);
+    require(
+        unlogged.is_none_or(|(before, after)| before == after),
+        "rights",
+        "denial-counters",
+        || {
+            format!(
+                "the counters of INFO minus the counts of the log went from and to {unlogged:?}"
+            )
+        },
+    )
+}
+
+/// Each key has one entry, which keeps its id and creation time. The entry of the latest denial comes first.
+fn check_entries(before: &Value, after: &Value, caused: &[Key], client: i64) -> Checked {
+    let mut order: Vec<Key> = Vec::new();
+    for key in caused.iter().rev().cloned().chain(own_entries(before).map(key_of)) {
+        if !order.contains(&key) {
+            order.push(key);
+        }
+    }
+    let ids: BTreeSet<_> = items(after).iter().map(|entry| number(entry, "entry-id")).collect();
+    let newest = |log, name| items(log).iter().filter_map(|entry| number(entry, name)).max();
+    let is_right = |entry: &Value| {
+        let (created, updated) =
+            (number(entry, "timestamp-created"), number(entry, "timestamp-last-updated"));
+        let has_origin = match own_entries(before).find(|old| key_of(old) == key_of(entry)) {
+            Some(old) => ["entry-id", "timestamp-created"]
+                .iter()
+                .all(|it| field(old, it) == field(entry, it)),
+            None => number(entry, "entry-id") > newest(before, "entry-id"),
+        };
+        let is_updated = text(field(entry, "client-info")).starts_with(&format!("id={client} "))
+            && updated >= newest(before, "timestamp-last-updated");
+        let age = text(field(entry, "age-seconds"));
+        let age_ms = age
+            .split_once('.')
+            .filter(|(_, ms)| ms.len() == 3)
+            .and(age.replace('.', "").parse().ok());
+        has_origin
+            && created <= updated
+            && age_ms.is_some_and(|age_ms: u64| age_ms < GROUPED_MS)
+            && (is_updated || !caused.contains(&key_of(entry)))
+    };
+    let is_ordered = own_entries(after).map(key_of).eq(order) && ids.len() == items(after).len();
+    require(is_ordered && own_entries(after).all(is_right), "rights", "acl-log-entries", || {
+        format!("after the denials {caused:?}, {before:?} became {after:?}")
+    })
+}
+
+/// A limited user sees the same entries, but only the ids of streams that it may read.
+fn check_redaction(seen: &Value, log: &Value) -> Checked {
+    let redacted = |entry| {
+        let [user, reason, context, object] = key_of(entry);
+        [
+            user,
+            reason,
+            context,
+            if object.starts_with("hidden-") { "(redacted)".to_owned() } else { object },
+        ]
+    };
+    let is_right = own_entries(seen).map(key_of).eq(own_entries(log).map(redacted));
+    require(is_right || items(seen).len() == KEPT, "rights", "revealed", || {
+        format!("{USER} sees {seen:?} of {log:?}")
+    })
+}
+
+async fn fill_and_reset(
+    admin: &Admin<'_>,
+    visit: &mut Connection,
+    connection: &mut Connection,
+) -> Attempt {
+    let requests: Vec<_> = (0..KEPT + 2).map(|it| words(&format!("ESVER hidden-{it}"))).collect();
+    ask_judged(admin, connection, &requests).await?;
+    let lines =
+        ["ACL LOG 200", "ACL LOG", "ACL LOG 3", "ACL LOG -1", "ACL LOG RESET", "ACL LOG 200"];
+    let [all, usual, three, none, reset, rest] = visit.ask_all(lines).await?;
+    let lengths = [all, usual, three, none].map(|log| items(&log).len());
+    let is_right = lengths == [KEPT, 10, 3, 0] && reset == ok() && own_entries(&rest).count() == 0;
+    Ok(require(is_right, "rights", "acl-log-length", || {
+        format!("the logs have {lengths:?} entries, and after {reset:?} the log is {rest:?}")
+    })?)
+}

@@ -1,0 +1,220 @@
+//! Reads users back with the subcommands that change nothing, and compares the replies with the model.
+
+use bytes::Bytes;
+use sierradb_io::Prng;
+use sierradb_protocol::command::AnyCommand;
+use sierradb_protocol::{ErrorCode, ParseError, Quoted, Value};
+
+use super::admin::Admin;
+use super::connection::{Attempt, Connection, bulk, field, items, number, ok, text};
+use super::rules::{self, OWN_USER, USERS};
+use super::setup::VIEWER;
+use super::{edits, pick, requests};
+use crate::lane::everything::fleet::Standing;
+use crate::oracle::rights::categories::{self, CATEGORIES, EMPTY_CATEGORIES};
+use crate::oracle::rights::file::{Anonymous, Change, Table, list};
+use crate::oracle::rights::needs::{Need, name_of, needs};
+use crate::oracle::rights::passwords::without_salts;
+use crate::oracle::rights::user::User;
+use crate::roles::words;
+use crate::violation::{Checked, require};
+use crate::workload::stage::sleep_ms;
+
+const DRY_RUNS: usize = 12;
+
+/// A node tells the others of a change within a second.
+const PUBLISH_MS: u64 = 1_500;
+
+/// Checks `ACL LIST`, `USERS`, `GETUSER`, `WHOAMI` and some `DRYRUN`s.
+pub(super) async fn compare(admin: &Admin<'_>, visit: &mut Connection, draw: &mut Prng) -> Attempt {
+    let users = admin.users(visit)?;
+    let some_name = |draw: &mut Prng| match draw.chance(1, 5) {
+        true => pick(draw, &["default", VIEWER, "nobody"]),
+        false => pick(draw, &USERS),
+    };
+    let name = some_name(draw);
+    let mut checks = vec![
+        (words("ACL LIST"), texts(list(&users))),
+        (words("ACL USERS"), texts(users.keys())),
+        (words("ACL WHOAMI"), bulk(&visit.user)),
+        (words(&format!("ACL GETUSER {name}")), users.get(name).map_or(Value::Null, described)),
+    ];
+    for _ in 0..DRY_RUNS {
+        let (name, mut request) = (some_name(draw), requests::draw(draw));
+        match draw.below(24) {
+            0 => request = words(pick(draw, &["GET k", "CLIENT NOTHING", "ESVER", "ACL LOG many"])),
+            1 => request.push("surplus".into()),
+            _ => {}
+        }
+        let expected = dry_run(&users, name, &request);
+        checks.push(([words(&format!("ACL DRYRUN {name}")), request].concat(), expected));
+    }
+    expect_all(visit, checks).await
+}
+
+async fn expect_all(visit: &mut Connection, checks: Vec<(Vec<Bytes>, Value)>) -> Attempt {
+    let (requests, expected): (Vec<_>, Vec<_>) = checks.into_iter().unzip();
+    visit.send(&requests).await;
+    for (request, expected) in requests.iter().zip(expected) {
+        let reply = unsalted(visit.reply().await?);
+        let code = name_of(request).unwrap_or_default().replace('|', "-");
+        require(reply == expected, "rights", &code, || {
+            format!("{request:?} got {reply:?}, but the model has {expected:?}")
+        })?;
+    }
+    Ok(())
+}
+
+fn unsalted(value: Value) -> Value {
+    match value {
+        Value::Bulk(_) => bulk(without_salts(&text(&value))),
+        Value::Array(items) => Value::Array(items.into_iter().map(unsalted).collect()),
+        Value::Map(all) => {
+            Value::Map(all.into_iter().map(|(key, it)| (key, unsalted(it))).collect())
+        }
+        other => other,
+    }
+}
+
+fn texts(all: impl IntoIterator<Item = impl Into<String>>) -> Value {
+    Value::Array(all.into_iter().map(bulk).collect())
+}
+
+fn error(text: impl Into<String>) -> Value {
+    Value::Error { code: ErrorCode::Err, text: text.into() }
+}
+
+fn described(user: &User) -> Value {
+    let fields = [
+        ("flags", texts(user.flags())),
+        ("passwords", texts(&user.hashes)),
+        ("commands", bulk(user.commands())),
+        ("keys", bulk(user.keys())),
+        ("channels", bulk("")),
+        ("selectors", Value::Array(Vec::new())),
+    ];
+    Value::Map(fields.map(|(key, value)| (bulk(key), value)).into())
+}
+
+/// The reply to `ACL DRYRUN`.
+fn dry_run(users: &Table, name: &str, request: &[Bytes]) -> Value {
+    let Some(user) = users.get(name) else { return error(format!("User '{name}' not found")) };
+    let denial = |needs: &[Need]| user.lacks(needs).map(|need| bulk(need.denial(name)));
+    let invalid = |it: &ParseError| Value::Error { code: it.code(), text: it.to_string() };
+    match AnyCommand::from_args(request) {
+        Ok(_) => denial(&needs(request).unwrap_or_default()).unwrap_or_else(ok),
+        Err(ParseError::UnknownCommand { .. } | ParseError::UnknownSubcommand { .. }) => {
+            let command = Quoted::new(request.first().map_or(&[], |it| it));
+            error(format!("Command {command} not found"))
+        }
+        Err(cause @ ParseError::WrongArity { .. }) => invalid(&cause),
+        Err(cause) => {
+            let command = Need::Command(name_of(request).unwrap_or_default());
+            denial(&[command]).unwrap_or_else(|| invalid(&cause))
+        }
+    }
+}
+
+/// Checks `ACL CAT`, `HELP` and `GENPASS`.
+pub(super) async fn look_up(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
+    let mut visit = admin.visit(machine).await?;
+    let bad_bits = "ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096";
+    let unknown = "Unknown category 'nothing': run ACL CAT to list the categories";
+    let mut checks = vec![
+        (words("ACL CAT"), texts(CATEGORIES)),
+        (words("ACL CAT nothing"), error(unknown)),
+        (
+            words(pick(draw, &["ACL GENPASS 0", "ACL GENPASS 4097", "ACL GENPASS -8"])),
+            error(bad_bits),
+        ),
+    ];
+    for category in CATEGORIES.into_iter().chain([pick(draw, &EMPTY_CATEGORIES)]) {
+        let spelled = [category.to_owned(), category.to_ascii_uppercase(), format!("@{category}")];
+        let request = format!("ACL CAT {}", pick(draw, &spelled.each_ref()));
+        let names = categories::names().filter(|name| categories::contains(category, name));
+        checks.push((words(&request), texts(names)));
+    }
+    expect_all(&mut visit, checks).await?;
+    let bits = draw.between(1, 300);
+    let some = format!("ACL GENPASS {bits}");
+    let lines = ["ACL GENPASS", "ACL GENPASS", &some, "ACL GENPASS 4096", "ACL HELP"];
+    let [first, second, some, most, help] = visit.ask_all(lines).await?;
+    let has_digits = |reply: &Value, count: u64| {
+        let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+        text(reply).len() as u64 == count && text(reply).bytes().all(is_digit)
+    };
+    let is_random =
+        first != second && "0123456789abcdef".chars().all(|it| text(&most).contains(it));
+    let has_lengths =
+        has_digits(&first, 64) && has_digits(&some, bits.div_ceil(4)) && has_digits(&most, 1_024);
+    require(is_random && has_lengths, "rights", "acl-genpass", || {
+        format!("the passwords are {first:?}, {second:?}, {some:?} for {bits} bits, and {most:?}")
+    })?;
+    let has_line = items(&help).iter().any(|line| text(line) == "SETUSER");
+    Ok(require(has_line, "rights", "acl-help", || format!("{help:?}"))?)
+}
+
+/// After the faults, checks the users of every member, and what `ECLUSTER NODES` says about them.
+pub(super) async fn audit(admin: &Admin<'_>, draw: &mut Prng) -> Attempt {
+    admin.seat.alone().await;
+    let mut visits = Vec::new();
+    for machine in admin.seat.fleet().with_standing(Standing::Member) {
+        let mut visit = admin.visit(machine).await?;
+        compare(admin, &mut visit, draw).await?;
+        visits.push(visit);
+    }
+    let [first, second, ..] = visits.as_mut_slice() else { return Ok(()) };
+    make_similar(admin, draw, first, second).await?;
+    sleep_ms(PUBLISH_MS).await;
+    let nodes = first.ask("ECLUSTER NODES").await?;
+    let mut rows = Vec::new();
+    for visit in &visits {
+        let address = admin.seat.fleet().machine(visit.client.machine).address();
+        let is_it = |row: &&Value| {
+            text(field(row, "client_address")) == address && text(field(row, "status")) == "up"
+        };
+        let users = admin.users(visit)?;
+        rows.extend(items(&nodes).iter().find(is_it).map(|row| (row, users)));
+    }
+    if admin.seat.is_calm() {
+        admin.seat.stage.count("users: digests compared");
+        rows.iter().try_for_each(|(row, users)| check_row(row, users, &rows))?;
+    }
+    Ok(())
+}
+
+/// Gives two machines the same users, and then changes one of them a little or not at all.
+async fn make_similar(
+    admin: &Admin<'_>,
+    draw: &mut Prng,
+    first: &mut Connection,
+    second: &mut Connection,
+) -> Attempt {
+    admin.set(first, OWN_USER, "reset on nopass ~k1-* %R~k0-* +@read").await?;
+    let file = admin.file(first);
+    if admin.is_safe(second, file.as_deref(), &Change::Load) {
+        edits::put(admin, second, &file.unwrap_or_default())?;
+        admin.change(second, &Change::Load).await?;
+    }
+    let reordered = "reset +@read %R~k0-* ~k1-* nopass on";
+    let difference =
+        pick(draw, &[reordered, "off", "resetpass", "%W~k0-*", "~shared", "+ping", "-eget"]);
+    admin.change(second, &rules::set(OWN_USER, difference)).await.map(drop)
+}
+
+fn check_row(row: &Value, users: &Table, rows: &[(&Value, std::rc::Rc<Table>)]) -> Checked {
+    let anonymous = format!("{:?}", Anonymous::of(users)).to_lowercase();
+    require(text(field(row, "anonymous")) == anonymous, "rights", "anonymous", || {
+        format!("a node with the access {anonymous} is shown as {row:?}")
+    })?;
+    let summary = |users: &Table| -> Vec<String> {
+        users.iter().map(|(name, user)| format!("{name} {}", user.summary())).collect()
+    };
+    let (digest, own) = (number(row, "users_digest"), summary(users));
+    rows.iter().try_for_each(|(other_row, other)| {
+        let is_right = (digest == number(other_row, "users_digest")) == (own == summary(other));
+        require(digest.is_some() && is_right, "rights", "digest", || {
+            format!("{row:?} has {:?}; {other_row:?} has {:?}", list(users), list(other))
+        })
+    })
+}

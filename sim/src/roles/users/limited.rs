@@ -1,0 +1,172 @@
+//! Sends requests as a limited user. Each must be denied exactly if the model says so, and none may reveal an unreadable stream.
+
+use bytes::Bytes;
+use sierradb_io::Prng;
+use sierradb_protocol::{ErrorCode, Value};
+use uuid::Uuid;
+
+use super::admin::Admin;
+use super::connection::{Attempt, Connection, Stop, field, ok, text};
+use super::pick;
+use super::requests::{self, STREAMS};
+use super::rules::{self, USERS};
+use super::setup::VIEWER;
+use crate::oracle::rights::Access;
+use crate::oracle::rights::file::Change;
+use crate::oracle::rights::needs::needs;
+use crate::oracle::rights::user::User;
+use crate::roles::{Seat, words};
+use crate::violation::require;
+
+/// The requests that are drawn for one pipeline.
+const PIPELINE: usize = 12;
+
+/// An event that has been acknowledged or read.
+pub(super) struct Stored {
+    pub(super) id: Uuid,
+    pub(super) stream: String,
+    partition_key: Uuid,
+}
+
+/// Any event that is known to be stored.
+pub(super) fn stored_event(seat: &Seat, draw: &mut Prng) -> Option<Stored> {
+    let ledger = seat.stage.world.ledger.borrow();
+    let id = *draw.pick(ledger.ids())?;
+    let place = ledger.place(id)?;
+    let submission = &ledger.op(place.op).submission;
+    let stream = submission.events.get(place.nth)?.stream.clone();
+    let partition_key = Uuid::from_u128(submission.partition_key);
+    Some(Stored { id: Uuid::from_u128(id), stream, partition_key })
+}
+
+pub(super) async fn run(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
+    let mut visit = admin.visit(machine).await?;
+    let name = if draw.chance(1, 8) { VIEWER } else { pick(draw, &USERS) };
+    let can_log_in = |user: &User| user.is_on && (user.has_nopass || !user.hashes.is_empty());
+    if name != VIEWER && !admin.users(&visit)?.get(name).is_some_and(can_log_in) {
+        admin.change(&mut visit, &Change::Set(name.to_owned(), rules::definition(draw))).await?;
+    }
+    let mut connection = admin.log_in(&visit, name).await?;
+    let user = user_of(admin, &connection)?;
+    run_transaction(admin, draw, &mut connection, &user).await?;
+    send_drawn(admin, draw, &mut connection).await?;
+    get_events(admin, draw, &mut connection, &user).await?;
+    reuse_event_id(admin, draw, &mut connection, &user).await?;
+    append(admin, draw, &mut connection).await
+}
+
+fn user_of(admin: &Admin<'_>, connection: &Connection) -> Attempt<User> {
+    admin.users(connection)?.get(&connection.user).cloned().ok_or(Stop::Interrupted)
+}
+
+/// Sends a pipeline, has the model judge it, and returns the replies.
+pub(super) async fn ask_judged(
+    admin: &Admin<'_>,
+    connection: &mut Connection,
+    requests: &[Vec<Bytes>],
+) -> Attempt<Vec<Value>> {
+    let (stage, machine) = (&admin.seat.stage, connection.client.machine);
+    let sent = |request: &Vec<Bytes>| stage.rights.sent(stage, machine, &connection.user, request);
+    let tickets: Vec<_> = requests.iter().map(sent).collect();
+    connection.send(requests).await;
+    let mut replies = Vec::new();
+    for ticket in &tickets {
+        let reply = connection.reply().await?;
+        stage.rights.replied(stage, ticket, &[], &reply)?;
+        replies.push(reply);
+    }
+    Ok(replies)
+}
+
+/// Sends requests from the command table: any that must be denied, and those that are harmless if they are allowed.
+pub(super) async fn send_drawn(
+    admin: &Admin<'_>,
+    draw: &mut Prng,
+    connection: &mut Connection,
+) -> Attempt {
+    let user = user_of(admin, connection)?;
+    let may_send = |request: &Vec<Bytes>| {
+        needs(request).is_some_and(|it| user.lacks(&it).is_some() || requests::is_harmless(request))
+    };
+    let mut drawn: Vec<_> = (0..PIPELINE).map(|_| requests::draw(draw)).filter(may_send).collect();
+    drawn.push(words(pick(draw, &["SLOWLOG GET", "ACL WHOAMI", "ROLE"])));
+    ask_judged(admin, connection, &drawn).await.map(drop)
+}
+
+/// A denied request must abort its transaction, and EXEC and DISCARD must end the transaction even if they are denied.
+async fn run_transaction(
+    admin: &Admin<'_>,
+    draw: &mut Prng,
+    connection: &mut Connection,
+    user: &User,
+) -> Attempt {
+    let stream = pick(draw, &STREAMS);
+    let is_append = !user.may(Access::Append, stream.as_bytes()) && draw.chance(1, 2);
+    let queued = if is_append { format!("EAPPEND {stream} Denied") } else { "ECHO x".to_owned() };
+    let lines = ["MULTI", &queued, pick(draw, &["EXEC", "EXEC", "DISCARD"]), "HELLO"];
+    let replies = ask_judged(admin, connection, &lines.map(words)).await?;
+    let [multi, queued, end, hello] = replies.as_slice() else { return Ok(()) };
+    let is_spoiled = *multi == ok() && matches!(queued, Value::Error { .. });
+    let is_right =
+        matches!(hello, Value::Map(_)) && !(is_spoiled && matches!(end, Value::Array(_)));
+    Ok(require(is_right, "rights", "transaction", || format!("{lines:?} got {replies:?}"))?)
+}
+
+/// EGET must find a stored event exactly if the user may read it.
+async fn get_events(
+    admin: &Admin<'_>,
+    draw: &mut Prng,
+    connection: &mut Connection,
+    user: &User,
+) -> Attempt {
+    let events: Vec<Stored> = (0..3).filter_map(|_| stored_event(admin.seat, draw)).collect();
+    let requests: Vec<_> = events.iter().map(|it| words(&format!("EGET {}", it.id))).collect();
+    for (event, reply) in events.iter().zip(ask_judged(admin, connection, &requests).await?) {
+        let is_right = match (&reply, user.may(Access::Read, event.stream.as_bytes())) {
+            (Value::Error { .. }, _) => true,
+            (found, true) => text(field(found, "event_id")) == event.id.to_string(),
+            (found, false) => *found == Value::Null,
+        };
+        require(is_right, "rights", "found", || {
+            let found = field(&reply, "stream_id");
+            format!(
+                "{} got {found:?} for an event of {}",
+                user.line(&connection.user),
+                event.stream
+            )
+        })?;
+    }
+    Ok(())
+}
+
+/// DUPEVENT must not describe an event that the user may not read. The id is in use, so the append cannot be stored.
+async fn reuse_event_id(
+    admin: &Admin<'_>,
+    draw: &mut Prng,
+    connection: &mut Connection,
+    user: &User,
+) -> Attempt {
+    let Some(Stored { id, stream, partition_key }) = stored_event(admin.seat, draw) else {
+        return Ok(());
+    };
+    let line = format!("EAPPEND {stream} Duplicate EVENT_ID {id} PARTITION_KEY {partition_key}");
+    let replies = ask_judged(admin, connection, &[words(&line)]).await?;
+    let [Value::Error { code: ErrorCode::DupEvent, text }] = replies.as_slice() else {
+        return Ok(());
+    };
+    let may_tell = user.may(Access::Read, stream.as_bytes());
+    Ok(require(may_tell || text.ends_with("a different event"), "rights", "revealed", || {
+        format!("{} was told: {text}", user.line(&connection.user))
+    })?)
+}
+
+/// Appends to a stream of the run. The ledger checks that a denied append is never stored.
+async fn append(admin: &Admin<'_>, draw: &mut Prng, connection: &mut Connection) -> Attempt {
+    let stage = &admin.seat.stage;
+    let (key, nth) = (pick(draw, &[0, 0, 1, 2, 5]), pick(draw, &[0, 1, 2]));
+    let request = words(&format!("EAPPEND {} Event", stage.world.places.stream_at(key, nth).1));
+    let ticket = stage.rights.sent(stage, connection.client.machine, &connection.user, &request);
+    let reply =
+        admin.seat.append(&mut connection.link, key, nth).await?.ok_or(Stop::Interrupted)?;
+    Ok(stage.rights.replied(stage, &ticket, &[], &reply)?)
+}

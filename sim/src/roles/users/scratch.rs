@@ -1,0 +1,151 @@
+//! Starts a single-node server on the administrator's own machine, for checks that would disturb the other roles.
+//!
+//! A server must refuse to start with a broken users file, or if losing its users would open it. Of several events with one id,
+//! EGET must return one that the user may read; the ledger of the shared database knows only one event for each id.
+
+use sierradb_io::{Io, Prng, Stream};
+use sierradb_protocol::Value;
+use sierradb_server::Server;
+use sierradb_server::config::{self, Config, ConfigFile, Machine, Sources};
+use uuid::Uuid;
+
+use super::admin::{Admin, marker_path};
+use super::connection::{Attempt, Stop, field, ok, text};
+use super::edits;
+use crate::disks::DIR;
+use crate::roles::{Seat, words};
+use crate::violation::{Violation, require};
+use crate::workload::session::PORT;
+use crate::workload::wire::Wire;
+
+const SETTINGS: &str = "network.client_address = '127.0.0.1:9090'\nbucket.count = 1\npartition.count = 4\n\
+                        segment.size_bytes = 131072\nstorage.min_free_bytes = 0\n";
+
+fn configure(more: &str) -> Result<Config, Violation> {
+    let text = format!("dir = '{DIR}'\n{SETTINGS}{more}");
+    let file = Some(ConfigFile { name: "sim.toml".to_owned(), text });
+    let machine = Machine { cores: 2, process_id: 1, ..Machine::default() };
+    let config = config::load(&Sources { file, ..Sources::default() });
+    let config = config.and_then(|loaded| config::check(loaded, &machine));
+    config.map_err(|error| Violation::new("workload", "config", error.to_string()))
+}
+
+/// Boots the role's machine with an empty disk, and with sockets that only this machine can reach.
+fn boot(seat: &Seat) -> Io {
+    seat.host.wipe();
+    seat.host.make_dir(DIR);
+    seat.host.boot_at(turmoil::sim_elapsed().unwrap_or_default())
+}
+
+/// Starts a server with a member's settings and marker file, and with a broken copy of its users file.
+pub(super) async fn start_broken(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
+    let (seat, setup) = (admin.seat, &admin.setup);
+    let member = &seat.fleet().machine(machine).host;
+    let known = seat.stage.rights.stored(&seat.stage, machine).ok_or(Stop::Interrupted)?;
+    let marker = member.current_image(marker_path());
+    let file = edits::broken(draw, setup, member.current_image(&setup.path).as_deref());
+    let expected = match setup.read(file.as_deref()) {
+        Err(part) => part,
+        Ok(stored) if marker.is_some() && setup.has_lost_default(&known, &stored) => {
+            "this server used to restrict clients without a login".to_owned()
+        }
+        Ok(_) => return Ok(()),
+    };
+    let settings = seat.spec().settings.extra.iter().filter(|(key, _)| key.starts_with("auth."));
+    let config =
+        configure(&settings.map(|(key, value)| format!("{key} = {value}\n")).collect::<String>())?;
+    let io = boot(seat);
+    for (path, bytes) in [(marker_path(), marker), (setup.path.clone(), file)] {
+        bytes.iter().for_each(|bytes| seat.host.put_file(&path, bytes));
+    }
+    let started = seat.host.until_crash(Server::start(io, config)).await;
+    let error = started.and_then(Result::err).map(|error| error.to_string());
+    seat.shut_down(&seat.host);
+    seat.stage.count("users: startups refused");
+    Ok(require(
+        error.as_ref().is_some_and(|it| it.contains(&expected)),
+        "rights",
+        "started",
+        || format!("startup must fail with `{expected}`, but its error is {error:?}"),
+    )?)
+}
+
+/// Stores one event id in several partitions, and reads it as users that may read some of them.
+pub(super) async fn read_same_id(seat: &Seat, draw: &mut Prng) -> Attempt {
+    let (io, config) = (boot(seat), configure("")?);
+    let body = async {
+        let _server = Server::start(io.clone(), config).await.map_err(failed)?;
+        let mut client = Client::connect(&io).await?;
+        check_same_id(draw, &mut client).await?;
+        check_opening(seat, &io, &mut client).await
+    };
+    let result = seat.host.until_crash(body).await;
+    seat.shut_down(&seat.host);
+    result.unwrap_or(Err(Stop::Interrupted))
+}
+
+async fn check_same_id(draw: &mut Prng, client: &mut Client) -> Attempt {
+    let (id, mut streams) = (Uuid::from_u64_pair(draw.next_u64(), draw.next_u64()), Vec::new());
+    client.ask("HELLO 3").await?;
+    for stream in (0..4).map(|_| format!("s{}", draw.below(1_000))) {
+        if matches!(
+            client.ask(&format!("EAPPEND {stream} Event EVENT_ID {id}")).await?,
+            Value::Map(_)
+        ) {
+            streams.push(stream);
+        }
+    }
+    for _ in 0..4 {
+        let readable: Vec<&String> = streams.iter().filter(|_| draw.chance(2, 5)).collect();
+        let patterns: String = readable.iter().map(|stream| format!(" %R~{stream}")).collect();
+        client.ask("AUTH default any").await?;
+        client.ask(&format!("ACL SETUSER reader reset on nopass +eget{patterns}")).await?;
+        client.ask("AUTH reader any").await?;
+        let reply = client.ask(&format!("EGET {id}")).await?;
+        let is_found = readable.contains(&&text(field(&reply, "stream_id")));
+        require(
+            is_found || (readable.is_empty() && reply == Value::Null),
+            "rights",
+            "found",
+            || {
+                format!(
+                    "{streams:?} have the event id, and a user that may read {readable:?} got {reply:?}"
+                )
+            },
+        )?;
+    }
+    Ok(())
+}
+
+/// As in Redis, `ACL LOAD` opens the server if the file has other users but not `default`.
+async fn check_opening(seat: &Seat, io: &Io, client: &mut Client) -> Attempt {
+    client.ask("AUTH default any").await?;
+    client.ask("ACL SETUSER default off").await?;
+    seat.host.put_file(format!("{DIR}/users.acl"), b"user reader off\n");
+    let loaded = client.ask("ACL LOAD").await?;
+    let pong = Client::connect(io).await?.ask("PING").await?;
+    let marker = seat.host.durable_image(marker_path());
+    Ok(require(
+        loaded == ok() && text(&pong) == "PONG" && marker.is_none(),
+        "rights",
+        "reopened",
+        || format!("ACL LOAD got {loaded:?}, PING got {pong:?}; marker: {}", marker.is_some()),
+    )?)
+}
+
+struct Client(Wire<Box<dyn Stream>>);
+
+impl Client {
+    async fn connect(io: &Io) -> Attempt<Self> {
+        Ok(Self(Wire::new(io.net().connect("127.0.0.1", PORT).await.map_err(failed)?)))
+    }
+
+    async fn ask(&mut self, line: &str) -> Attempt<Value> {
+        self.0.send(&[words(line)]).await.map_err(failed)?;
+        self.0.next().await.map_err(failed)
+    }
+}
+
+fn failed(error: impl std::fmt::Display) -> Stop {
+    Violation::new("liveness", "own-server", error.to_string()).into()
+}

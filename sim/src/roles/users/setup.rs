@@ -1,0 +1,101 @@
+//! Draws how the servers of a run are closed, and their first users.
+
+use sierradb_io::Prng;
+
+use super::pick;
+use super::rules::{self, USERS};
+use crate::disks::DIR;
+use crate::oracle::rights::passwords::{JOINING, PASSWORDS, TRUSTED};
+use crate::spec::Settings;
+
+/// The user of the trusted clients, unless they use `default`.
+pub(super) const ROOT: &str = "root";
+
+/// The user of joining nodes.
+pub(super) const JOINER: &str = "joiner";
+
+/// A limited user in `auth.users`.
+pub(super) const VIEWER: &str = "viewer";
+
+/// The rules of a `default` that needs no login but may do little.
+pub(super) const LIMITED_DEFAULT: &str = "reset on nopass %R~k0-* +ping +esver +escan +acl|whoami";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// Nobody needs a login.
+    Open,
+    /// `auth.password` is set.
+    Password,
+    /// `users.acl` restricts `default`, so new nodes must copy the users.
+    DataFile,
+    /// `auth.users` restricts `default`.
+    Fixed,
+    /// The file of `auth.users_file` restricts `default`.
+    NamedFile,
+    /// The administrator restricts `default` during the run.
+    Later,
+}
+
+const MODES: [Mode; 9] = [
+    Mode::Open,
+    Mode::Password,
+    Mode::DataFile,
+    Mode::DataFile,
+    Mode::DataFile,
+    Mode::Fixed,
+    Mode::NamedFile,
+    Mode::Later,
+    Mode::Later,
+];
+
+/// Adds the settings and files. Returns whether the administrator must restrict `default` later.
+pub(super) fn draw(draw: &mut Prng, settings: &mut Settings) -> bool {
+    let mode = pick(draw, &MODES);
+    let trusted = format!(
+        "user {ROOT} on #{} ~* +@all\nuser {JOINER} on #{} +ecluster\n",
+        TRUSTED.1, JOINING.1
+    );
+    let with_password = format!("on #{} ~* +@all", pick(draw, &PASSWORDS).sha256);
+    let default = pick(draw, &["off", "off", &with_password, LIMITED_DEFAULT]);
+    let closed = format!("{trusted}user default {default}\n");
+    let (mut fixed, mut file) = match mode {
+        Mode::Open | Mode::Password => (String::new(), String::new()),
+        Mode::DataFile | Mode::NamedFile => (String::new(), closed),
+        Mode::Fixed => (closed, String::new()),
+        Mode::Later => (trusted, "user default on nopass ~* +@all\n".to_owned()),
+    };
+    if draw.chance(1, 2) {
+        fixed += &format!("user {VIEWER} {}\n", rules::definition(draw).join(" "));
+    }
+    let has_users = draw.chance(4, 5);
+    for name in USERS.iter().filter(|_| has_users) {
+        file += &format!("user {name} {}\n", rules::definition(draw).join(" "));
+    }
+    let mut set =
+        |key: &str, text: &str| settings.extra.insert(key.to_owned(), format!("'''{text}'''"));
+    if !fixed.is_empty() {
+        set("auth.users", &fixed);
+    }
+    let dir = if mode == Mode::NamedFile { "/etc/sierradb" } else { DIR };
+    let path = format!("{dir}/users.acl");
+    if mode == Mode::NamedFile {
+        set("auth.users_file", &path);
+    }
+    let login = match mode {
+        Mode::Open => None,
+        Mode::Password => {
+            set("auth.password", TRUSTED.0);
+            Some("default".to_owned())
+        }
+        _ => {
+            set("cluster.join_user", JOINER);
+            set("cluster.join_password", JOINING.0);
+            Some(ROOT.to_owned())
+        }
+    };
+    settings.login = login.map(|user| (user, TRUSTED.0.to_owned()));
+    if !file.is_empty() {
+        settings.files.insert(path, file);
+    }
+    mode == Mode::Later
+}
