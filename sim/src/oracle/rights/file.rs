@@ -113,9 +113,9 @@ impl Document {
     }
 
     fn parse(text: &str) -> Result<Self, String> {
-        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        let texts = text.trim_start_matches('\u{feff}').lines().flat_map(|it| it.split('\r'));
         let (mut lines, mut names, mut is_copy) = (Vec::new(), BTreeMap::new(), false);
-        for (number, text) in (1..).zip(text.lines()) {
+        for (number, text) in (1..).zip(texts) {
             if text == COPY_COMMENT {
                 is_copy = true;
                 continue;

@@ -204,7 +204,7 @@ impl<'a> Admin<'a> {
                 Ok(Ending::Refused)
             }
             (_, Some("the server is shutting down")) if !is_calm => Ok(Ending::Unknown),
-            (_, Some(cause)) if may_fail && cause.contains("users.acl") => {
+            (_, Some(cause)) if may_fail && cause.contains('/') => {
                 stage.count("users: disk errors");
                 Ok(Ending::Refused)
             }

@@ -96,7 +96,9 @@ pub(super) fn broken(draw: &mut Prng, setup: &Setup, file: Option<&[u8]>) -> Opt
         9..11 => lines = vec!["# No users yet.".to_owned()],
         11..15 => remove_user(&mut lines, "default"),
         15 => {
-            return Some([file.unwrap_or_default(), pick(draw, &[b"\n# \xe9", b"\n# \0"])].concat());
+            return Some(
+                [file.unwrap_or_default(), pick(draw, &[b"\n# \xe9", b"\n# \0"])].concat(),
+            );
         }
         16 => lines.push(pick(draw, &["user", "users eve on", "eve on nopass"]).to_owned()),
         17 => lines.extend(["user eve on".to_owned(), "user eve off".to_owned()]),

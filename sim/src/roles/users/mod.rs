@@ -100,6 +100,8 @@ enum Kind {
     BrokenStart,
     /// Reads an event id that several streams have.
     SameId,
+    /// Changes a users file together with a server.
+    Share,
     /// Checks all members after the faults.
     Audit,
     /// The visitor logs in.
@@ -109,7 +111,7 @@ enum Kind {
 }
 
 /// The administrator's kinds of step: the chance in eighths that a run has any, and the most that it has.
-const MIX: [(Kind, u64, u64); 12] = [
+const MIX: [(Kind, u64, u64); 13] = [
     (Kind::Change, 8, 20),
     (Kind::Use, 8, 12),
     (Kind::Revoke, 7, 8),
@@ -121,6 +123,7 @@ const MIX: [(Kind, u64, u64); 12] = [
     (Kind::Flood, 4, 1),
     (Kind::Limits, 3, 2),
     (Kind::SameId, 3, 1),
+    (Kind::Share, 2, 1),
     (Kind::Hash, 1, 1),
 ];
 
@@ -220,6 +223,7 @@ async fn administer(admin: &Admin<'_>, kind: Kind, draw: &mut Prng, machine: usi
         Kind::Hash => logins::hash(admin, draw, machine).await,
         Kind::BrokenStart => scratch::start_broken(admin, draw, machine).await,
         Kind::SameId => scratch::read_same_id(admin.seat, draw).await,
+        Kind::Share => scratch::share_file(admin.seat, draw).await,
         Kind::Audit => inspect::audit(admin, draw).await,
         Kind::Login | Kind::Probe => Ok(()),
     }

@@ -1,9 +1,14 @@
 //! Starts a single-node server on the administrator's own machine, for checks that would disturb the other roles.
 //!
 //! A server must refuse to start with a broken users file, or if losing its users would open it. Of several events with one id,
-//! EGET must return one that the user may read; the ledger of the shared database knows only one event for each id.
+//! EGET must return one that the user may read; the ledger of the shared database knows only one event for each id. A change must
+//! not undo what another process writes to the users file at the same time.
 
-use sierradb_io::{Io, Prng, Stream};
+use std::path::Path;
+use std::time::Duration;
+
+use sierradb_io::sim::{Fault, OpFault, Target};
+use sierradb_io::{DiskOp, Io, Prng, Stream};
 use sierradb_protocol::Value;
 use sierradb_server::Server;
 use sierradb_server::config::{self, Config, ConfigFile, Machine, Sources};
@@ -16,10 +21,16 @@ use crate::disks::DIR;
 use crate::roles::{Seat, words};
 use crate::violation::{Violation, require};
 use crate::workload::session::PORT;
+use crate::workload::stage::sleep_ms;
 use crate::workload::wire::Wire;
 
 const SETTINGS: &str = "network.client_address = '127.0.0.1:9090'\nbucket.count = 1\npartition.count = 4\n\
                         segment.size_bytes = 131072\nstorage.min_free_bytes = 0\n";
+
+const SHARED_FILE: &str = "/shared/users.acl";
+
+/// How long a server waits for the lock of a shared users file.
+const LOCK_TIMEOUT_MS: u64 = 10_000;
 
 fn configure(more: &str) -> Result<Config, Violation> {
     let text = format!("dir = '{DIR}'\n{SETTINGS}{more}");
@@ -131,6 +142,65 @@ async fn check_opening(seat: &Seat, io: &Io, client: &mut Client) -> Attempt {
         "reopened",
         || format!("ACL LOAD got {loaded:?}, PING got {pong:?}; marker: {}", marker.is_some()),
     )?)
+}
+
+/// Acts as a second node that shares the users file, and then as an editor that ignores the lock.
+pub(super) async fn share_file(seat: &Seat, draw: &mut Prng) -> Attempt {
+    let (io, config) = (boot(seat), configure(&format!("auth.users_file = '{SHARED_FILE}'"))?);
+    seat.host.put_file(SHARED_FILE, b"user first\n");
+    let held_ms = if draw.chance(1, 8) { LOCK_TIMEOUT_MS + 1_000 } else { 300 };
+    let body = async {
+        let _server = Server::start(io.clone(), config).await.map_err(failed)?;
+        let mut client = Client::connect(&io).await?;
+        check_lock(seat, &io, &mut client, held_ms).await?;
+        check_editor(seat, &mut client).await
+    };
+    let result = seat.host.until_crash(body).await;
+    seat.shut_down(&seat.host);
+    result.unwrap_or(Err(Stop::Interrupted))
+}
+
+/// A change waits for the lock and then starts from the other node's file, or gives up.
+async fn check_lock(seat: &Seat, io: &Io, client: &mut Client, held_ms: u64) -> Attempt {
+    let lock = io.disk().lock(Path::new(&format!("{SHARED_FILE}.lock"))).await.map_err(failed)?;
+    let other_node = async {
+        sleep_ms(held_ms).await;
+        seat.host.put_file(SHARED_FILE, b"user other\n");
+        drop(lock);
+    };
+    let (reply, ()) = futures_util::future::join(client.ask("ACL SETUSER own"), other_node).await;
+    match held_ms < LOCK_TIMEOUT_MS {
+        true => expect_file(seat, &reply?, "OK", "user other\nuser own off -@all\n"),
+        false => expect_file(seat, &reply?, "another process is changing", "user other\n"),
+    }
+}
+
+/// A change is refused if the file is edited before its replacement is ready.
+async fn check_editor(seat: &Seat, client: &mut Client) -> Attempt {
+    let temporary = format!("{SHARED_FILE}.tmp");
+    let (target, fault) =
+        (Target::Suffix(temporary.clone()), OpFault::Stall(Duration::from_millis(200)));
+    seat.host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault });
+    let editor = async {
+        for _ in 0..LOCK_TIMEOUT_MS {
+            if seat.host.current_image(&temporary).is_some() {
+                return seat.host.put_file(SHARED_FILE, b"user edited\n");
+            }
+            sleep_ms(1).await;
+        }
+    };
+    let (reply, ()) = futures_util::future::join(client.ask("ACL SETUSER late"), editor).await;
+    expect_file(seat, &reply?, "another process is changing", "user edited\n")
+}
+
+fn expect_file(seat: &Seat, reply: &Value, part: &str, expected: &str) -> Attempt {
+    let file = seat.host.durable_image(SHARED_FILE).unwrap_or_default();
+    let found = String::from_utf8_lossy(&file);
+    Ok(require(text(reply).contains(part) && found == expected, "rights", "shared-file", || {
+        format!(
+            "the change got {reply:?} and left {found:?}; expected are `{part}` and {expected:?}"
+        )
+    })?)
 }
 
 struct Client(Wire<Box<dyn Stream>>);
