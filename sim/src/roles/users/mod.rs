@@ -41,19 +41,19 @@ use crate::violation::Checked;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    server("later_streams_unjudged", "permissions are checked only for the first stream of a transaction", 20),
+    server("later_streams_unjudged", "permissions are checked only for the first stream of a transaction", 40),
     server("event_unjudged", "EGET returns an event without checking permissions for its stream", 20),
     server("rights_of_login_kept", "a connection keeps the permissions that it had at login", 20),
     server("subscription_outlives_right", "a subscription continues after its permission is revoked", 20),
     server("users_not_synced", "a change to a user is acknowledged before it is durable", 20),
-    server("own_event_hidden", "EGET misses a readable event if an unreadable one has the same id", 100),
+    server("own_event_hidden", "EGET misses a readable event if an unreadable one has the same id", 40),
     server("waiting_request_unchecked", "a request that waits in a pipeline keeps a permission that was revoked", 100),
-    server("denied_exec_keeps_queue", "a denied EXEC leaves the transaction open", 50),
+    server("denied_exec_keeps_queue", "a denied EXEC leaves the transaction open", 30),
     server("idle_rule_accepted", "ACL SETUSER accepts a rule that has no effect", 20),
     server("users_edit_lost", "a change to a user overwrites an edit of the users file", 30),
     server("users_not_saved", "ACL SAVE does not write the users file", 30),
-    server("lost_users_start_open", "a server whose users have vanished starts without a login", 100),
-    server("right_login_waits", "wrong passwords hold up a login with the right one", 50),
+    server("lost_users_start_open", "a server whose users have vanished starts without a login", 60),
+    server("right_login_waits", "wrong passwords hold up a login with the right one", 30),
     server("new_node_open", "a new node serves without a login although its cluster requires one", 200),
 ];
 
