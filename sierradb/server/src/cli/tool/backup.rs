@@ -1,5 +1,6 @@
 //! `sierradb backup` and `sierradb restore`.
 
+mod console;
 mod meter;
 mod remote;
 
@@ -15,6 +16,8 @@ use sierradb::backup::{
 use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, LostPartition};
 use sierradb_io::Io;
 
+pub use self::console::Console;
+use self::console::Stdio;
 use self::meter::Meter;
 use self::remote::Remote;
 use crate::cli::output::{DAMAGED, FAILED};
@@ -61,11 +64,27 @@ pub struct RestoreArgs {
 /// # Errors
 /// If stdout or stderr takes no more.
 pub async fn run_backup(io: &Io, args: &BackupArgs) -> std::io::Result<u8> {
-    let mut meter = Meter::new(io);
+    run_backup_on(io, args, &Stdio).await
+}
+
+/// Like [`run_backup`], but prints to `console`.
+///
+/// # Errors
+/// If writing to the console fails.
+#[doc(hidden)]
+pub async fn run_backup_on(
+    io: &Io,
+    args: &BackupArgs,
+    console: &dyn Console,
+) -> std::io::Result<u8> {
+    let mut meter = Meter::new(io, console);
     if args.check {
         let inspected = backup::inspect(io, &args.target, &mut |it| meter.show(it)).await;
         drop(meter);
-        return inspected.map_or_else(|error| fail(&error, ""), |it| print_inspection(args, &it));
+        return inspected.map_or_else(
+            |error| fail(console, &error, ""),
+            |it| print_inspection(console, args, &it),
+        );
     }
     let (warn, pace) = (meter.printer(), Pace { bytes_per_second: args.rate << 20 });
     let done = async {
@@ -78,15 +97,16 @@ pub async fn run_backup(io: &Io, args: &BackupArgs) -> std::io::Result<u8> {
         Ok(done) => {
             let (events, bytes) = (HumanCount(done.added.events), HumanBytes(done.added.bytes));
             let (target, snapshot) = (args.target.display(), describe(&done.moment));
-            let mut out = std::io::stdout();
+            let mut out = console.out();
             writeln!(out, "{target} holds the snapshot {snapshot}; {events} are new ({bytes})")?;
             Ok(0)
         }
         Err(error @ BackupError::NoFrame { .. }) => fail(
+            console,
             &error,
             "The server's log is corrupt at that position, or has been repaired since the last backup. Once the server is repaired, back up into a new directory.",
         ),
-        Err(error) => fail(&error, ""),
+        Err(error) => fail(console, &error, ""),
     }
 }
 
@@ -95,15 +115,25 @@ pub async fn run_backup(io: &Io, args: &BackupArgs) -> std::io::Result<u8> {
 /// # Errors
 /// If stdout or stderr takes no more.
 pub async fn run_restore(io: &Io, args: &RestoreArgs) -> std::io::Result<u8> {
+    run_restore_on(io, args, &Stdio).await
+}
+
+/// Like [`run_restore`], but prints to `console`.
+///
+/// # Errors
+/// If writing to the console fails.
+#[doc(hidden)]
+pub async fn run_restore_on(
+    io: &Io,
+    args: &RestoreArgs,
+    console: &dyn Console,
+) -> std::io::Result<u8> {
     let mut options = RestoreOptions::default();
     (options.until_ms, options.accept_holes) = (args.until, args.accept_hole);
     if let Some(until) = args.until.map(format_time) {
-        writeln!(
-            std::io::stderr(),
-            "restoring the newest snapshot taken at or before {until} (UTC)"
-        )?;
+        writeln!(console.err(), "restoring the newest snapshot taken at or before {until} (UTC)")?;
     }
-    let mut meter = Meter::new(io);
+    let mut meter = Meter::new(io, console);
     let mut has_begun = false;
     let on_report = &mut |report| {
         has_begun |= matches!(report, Report::Copying(_));
@@ -112,10 +142,12 @@ pub async fn run_restore(io: &Io, args: &RestoreArgs) -> std::io::Result<u8> {
     let restored = backup::restore_with(io, &args.target, &args.dir, options, on_report).await;
     drop(meter);
     match restored {
-        Ok(restored) => print_restored(args, &restored).map(|()| 0),
-        Err(error @ BackupError::TooEarly { first_ms }) => {
-            fail(&error, &format!("The oldest snapshot was taken at {}.", format_time(first_ms)))
-        }
+        Ok(restored) => print_restored(console, args, &restored).map(|()| 0),
+        Err(error @ BackupError::TooEarly { first_ms }) => fail(
+            console,
+            &error,
+            &format!("The oldest snapshot was taken at {}.", format_time(first_ms)),
+        ),
         // Once the copy has begun, the catalog has been read, and both remedies apply.
         Err(error @ BackupError::Damaged { .. }) if has_begun && !args.accept_hole => {
             let advice = format!(
@@ -123,22 +155,26 @@ pub async fn run_restore(io: &Io, args: &RestoreArgs) -> std::io::Result<u8> {
                  --accept-hole to keep all readable events.",
                 args.target.display()
             );
-            fail(&error, &advice)
+            fail(console, &error, &advice)
         }
-        Err(error) => fail(&error, ""),
+        Err(error) => fail(console, &error, ""),
     }
 }
 
-fn print_inspection(args: &BackupArgs, inspection: &Inspection) -> std::io::Result<u8> {
+fn print_inspection(
+    console: &dyn Console,
+    args: &BackupArgs,
+    inspection: &Inspection,
+) -> std::io::Result<u8> {
     let Inspection { good, bad, corrupt, mark_error, .. } = inspection;
-    let mut out = std::io::stdout().lock();
+    let mut out = console.out();
     good.iter().try_for_each(|it| writeln!(out, "{}, good", describe(it)))?;
     bad.iter().try_for_each(|it| writeln!(out, "{}, bad", describe(it)))?;
     if corrupt.is_empty() {
         return writeln!(out, "sound: each of these snapshots can be restored").map(|()| 0);
     }
     corrupt.iter().try_for_each(|fault| writeln!(out, "corrupt: {fault}"))?;
-    let mut err = std::io::stderr().lock();
+    let mut err = console.err();
     let (target, count) = (args.target.display(), good.len() + bad.len());
     writeln!(
         err,
@@ -162,9 +198,13 @@ fn print_inspection(args: &BackupArgs, inspection: &Inspection) -> std::io::Resu
     Ok(DAMAGED)
 }
 
-fn print_restored(args: &RestoreArgs, restored: &Restored) -> std::io::Result<()> {
+fn print_restored(
+    console: &dyn Console,
+    args: &RestoreArgs,
+    restored: &Restored,
+) -> std::io::Result<()> {
     let Restored { moment, holes, missing_events, .. } = restored;
-    let mut out = std::io::stdout().lock();
+    let mut out = console.out();
     let mut lost_events = *missing_events;
     for HoleLoss { bucket_id, segment, offset, cause, partitions, unknown_streams, .. } in holes {
         writeln!(
@@ -213,8 +253,8 @@ fn print_restored(args: &RestoreArgs, restored: &Restored) -> std::io::Result<()
 }
 
 /// Prints an error, and `advice` unless it is empty. Returns the exit code.
-fn fail(error: &BackupError, advice: &str) -> std::io::Result<u8> {
-    writeln!(std::io::stderr(), "{}", format!("error: {error}\n{advice}").trim_end())?;
+fn fail(console: &dyn Console, error: &BackupError, advice: &str) -> std::io::Result<u8> {
+    writeln!(console.err(), "{}", format!("error: {error}\n{advice}").trim_end())?;
     Ok(if matches!(error, BackupError::Damaged { .. }) { DAMAGED } else { FAILED })
 }
 

@@ -26,7 +26,9 @@ mod time;
 mod verdict;
 
 pub use args::{BenchArgs, DumpFilter, ImportArgs, PingArgs, ServerArgs};
-pub use backup::{BackupArgs, RestoreArgs, run_backup, run_restore};
+pub use backup::{
+    BackupArgs, Console, RestoreArgs, run_backup, run_backup_on, run_restore, run_restore_on,
+};
 pub use bench::run_bench;
 pub use cluster::{ClusterAction, ClusterArgs, NodeArgs, run_cluster};
 pub use dump::run_dump_events;

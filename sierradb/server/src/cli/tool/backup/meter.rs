@@ -1,12 +1,13 @@
 //! Shows the progress of a backup, a check or a restore: as a bar on a terminal, and otherwise as a line every few seconds.
 
+use std::io::Write;
 use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
 use sierradb::backup::Report;
 use sierradb_io::{Io, Mono};
 
-use crate::cli::output::{print_above, progress_bar};
+use super::console::Console;
 
 /// Without a terminal, the first line comes after this time, so that short runs print none.
 const FIRST_LINE_AFTER: Duration = Duration::from_secs(1);
@@ -15,6 +16,7 @@ const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// The progress display on stderr.
 pub(super) struct Meter<'a> {
     io: &'a Io,
+    console: &'a dyn Console,
     bar: ProgressBar,
     /// The current stage, when it began, and when its last report came.
     stage: (&'static str, Mono, Mono),
@@ -31,19 +33,19 @@ struct Reading {
 }
 
 impl<'a> Meter<'a> {
-    pub(super) fn new(io: &'a Io) -> Self {
-        let bar = progress_bar(100, "{bar:20} {wide_msg}");
-        let now = io.clock().now();
-        Self { io, bar, stage: ("", now, now), next_line_at: now + FIRST_LINE_AFTER }
+    pub(super) fn new(io: &'a Io, console: &'a dyn Console) -> Self {
+        let (bar, now) = (console.bar(), io.clock().now());
+        Self { io, console, bar, stage: ("", now, now), next_line_at: now + FIRST_LINE_AFTER }
     }
 
-    /// A function that prints a line above the bar.
-    pub(super) fn printer(&self) -> impl Fn(&str) + Sync + use<> {
-        let bar = self.bar.clone();
-        move |text| print_above(&bar, text)
+    /// A function that prints a line above the bar. A closed stderr is ignored, so that it does not stop the work.
+    pub(super) fn printer(&self) -> impl Fn(&str) + Sync + use<'a> {
+        let (bar, console) = (self.bar.clone(), self.console);
+        move |text| bar.suspend(|| writeln!(console.err(), "{text}").unwrap_or_default())
     }
 
     pub(super) fn show(&mut self, report: Report) {
+        self.console.observe(&report);
         let text = match report {
             Report::Copying(it) => {
                 let (bytes, done, total) = (it.bytes, it.events, it.total_events);
@@ -71,7 +73,7 @@ impl<'a> Meter<'a> {
             }
             _ => return,
         };
-        print_above(&self.bar, &text);
+        self.printer()(&text);
     }
 
     fn update(&mut self, reading: &Reading) {
@@ -84,7 +86,7 @@ impl<'a> Meter<'a> {
             self.bar.set_position(reading.percent());
         } else if now >= self.next_line_at {
             self.next_line_at = now + LINE_INTERVAL;
-            print_above(&self.bar, &reading.text(now.since(began)));
+            self.printer()(&reading.text(now.since(began)));
         }
     }
 }
