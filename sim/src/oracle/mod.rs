@@ -20,7 +20,6 @@ pub mod index_scan;
 pub mod invention;
 pub mod ledger;
 pub mod members;
-pub mod moment;
 pub mod poison;
 pub mod quorum;
 pub mod recovery;

@@ -8,7 +8,7 @@
 
 use std::path::Path;
 
-use sierradb_io::{Io, Mono};
+use sierradb_io::{Io, Mono, mutant};
 
 use super::catalog::Catalog;
 use super::copy::{Copied, LogWriter, Pace, Paced};
@@ -167,7 +167,7 @@ impl<O: Origin> Run<'_, O> {
                     self.catalog.set_length(place);
                 }
                 (self.on_report)(Report::Copying(progress));
-                if self.is_save_due() {
+                if self.is_save_due() && !mutant!(self.io, resume_point_not_saved) {
                     writer.sync().await?;
                     self.catalog.set_resume_point(writer.log);
                     self.save().await?;

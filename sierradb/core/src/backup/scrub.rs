@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use sierradb_io::site;
+use sierradb_io::{mutant, site};
 
 use super::copy::{Copied, FileWriter};
 use super::error::BackupError;
@@ -47,6 +47,8 @@ impl<O: Origin> Run<'_, O> {
                     true => *len >= end.offset,
                     false => expected.is_none_or(|expected| *len == expected),
                 });
+                let has_right_length = has_right_length
+                    || (len.is_some() && mutant!(self.io, mirror_lengths_not_compared));
                 if !has_right_length || listing.marked.contains(&number) {
                     jobs.push(Job { log, number, len: *len.unwrap_or(&0), is_in_turn: false });
                 }
@@ -188,7 +190,9 @@ impl<O: Origin> Run<'_, O> {
                 return Err(BackupError::Damaged { dir: self.dir.to_owned(), cause });
             }
         };
-        file.sync().await?;
+        if !mutant!(io, mirror_repair_not_synced) {
+            file.sync().await?;
+        }
         io.disk().rename(&temporary, &files.path(number)).await?;
         io.disk().sync_dir(&files.dir).await?;
         Ok(end)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use sierradb_io::{
-    DirLock, Disk, DiskError, DiskFut, Entry, EntryKind, File, Io, OpenOptions, Space,
+    DirLock, Disk, DiskError, DiskFut, Entry, EntryKind, File, Io, OpenOptions, Space, mutant,
 };
 
 use super::error::BackupError;
@@ -43,7 +43,10 @@ impl Disk for TargetDisk {
     fn sync_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, ()> {
         Box::pin(async move {
             match self.io.disk().sync_dir(dir).await {
-                Err(error) if error.cannot_sync_directories() => {
+                Err(error)
+                    if error.cannot_sync_directories()
+                        && !mutant!(self.io, directory_sync_required) =>
+                {
                     self.has_skipped_sync.store(true, Ordering::Relaxed);
                     Ok(())
                 }
@@ -100,6 +103,7 @@ pub(super) async fn require_empty(
     dir: &Path,
     allowed: &[&str],
 ) -> Result<(), BackupError> {
+    let is_foreign = |name: &str| is_foreign(name) && !mutant!(io, foreign_names_refused);
     let is_harmless = |name: &str| name == LOCK_NAME || allowed.contains(&name) || is_foreign(name);
     match files_of(io, dir).await?.into_iter().find(|entry| !is_harmless(&entry.name)) {
         Some(entry) => Err(BackupError::NotEmpty { dir: dir.to_owned(), name: entry.name }),

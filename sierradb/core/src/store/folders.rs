@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use sierradb_io::{DirLock, DiskErrorKind, Entry, Io};
+use sierradb_io::{DirLock, DiskErrorKind, Entry, Io, mutant};
 
 use crate::base::error::OpenError;
 use crate::base::limits::{LOCK_AGAIN, LOCK_PATIENCE};
@@ -31,7 +31,9 @@ pub(super) async fn create(
             return Err(OpenError::Manifest { dir: dir.to_owned(), cause });
         }
     }
-    if io.disk().list(dir).await?.iter().any(|entry| entry.name == STAGING_NAME) {
+    if io.disk().list(dir).await?.iter().any(|entry| entry.name == STAGING_NAME)
+        && !mutant!(io, staging_directory_ignored)
+    {
         return Err(OpenError::Restoring { dir: dir.to_owned() });
     }
     if log_ends::has_notes(io, dir).await? {

@@ -1,12 +1,38 @@
-//! An operator who backs up and restores.
+//! P23: an operator who backs up, checks and restores with the real tools, on a machine of its own.
+//!
+//! The operator's machine crashes, has disk errors and fills up, and its mirror is corrupted between commands. Before each
+//! command, the role compares the mirror with a [`reference`] copy of the logs. From the difference it predicts the exit
+//! code, the output and the files that the command must leave. [`snapshot`] compares every snapshot with the model.
+//!
+//! A second task sends `EBACKUP MOMENT` while a client appends to one bucket after the other ([`wire`]).
+
+mod back_up;
+mod catalog;
+mod check;
+mod console;
+mod corrupt;
+mod embedded;
+mod files;
+mod machine;
+mod mistakes;
+mod operator;
+mod reference;
+mod restore;
+mod salvage;
+mod snapshot;
+mod wire;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
+use self::corrupt::Change;
+use self::machine::Mishap;
+use self::operator::Operator;
 use super::{Script, Seat, Timed};
 use crate::mutants::{Mutant, server};
 use crate::spec::RunSpec;
 use crate::violation::Checked;
+use crate::workload::stage::now_ms;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
@@ -15,16 +41,141 @@ pub(super) const BUGS: &[Mutant] = &[
     server("copy_not_synced", "a backup completes before its files are synced", 20),
     server("manifest_before_logs", "a partly restored directory can be opened", 20),
     server("history_kept", "a restored database keeps the identity of the original", 5),
+    server("mirror_lengths_not_compared", "a backup does not notice a truncated segment in its mirror", 750),
+    server("mirror_repair_not_synced", "a repaired segment of a backup is not synced", 60),
+    server("resume_point_not_saved", "an interrupted backup starts from the beginning", 750),
+    server("foreign_names_refused", "a backup refuses a target that contains `.snapshot`", 30),
+    server("directory_sync_required", "a backup fails where directories cannot be synced", 100),
+    server("staging_directory_ignored", "a server creates an empty database where a restore has just begun", 150),
 ];
+
+/// Steps that would begin this long after the faults have ended are skipped, so that a slow machine does not prolong the run.
+const OVERTIME_MS: u64 = 8_000;
 
 /// One step of this role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step;
-
-pub(super) fn draw(_draw: &mut Prng, _spec: &mut RunSpec) -> Vec<Script<Step>> {
-    Vec::new()
+#[serde(deny_unknown_fields)]
+pub struct Step {
+    action: Action,
+    /// The source of all its details.
+    seed: u64,
 }
 
-pub(super) async fn play(_seat: &Seat, _script: &[Timed<Step>]) -> Checked {
-    Ok(())
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Action {
+    /// Runs `sierradb backup`.
+    BackUp(Mishap),
+    /// Runs `sierradb backup --check`.
+    Check(Mishap),
+    /// Runs `sierradb restore`, and again if it was interrupted.
+    Restore(Mishap),
+    /// Corrupts the mirror or rewrites its catalog.
+    Change(Change),
+    /// Runs a tool on a directory that it must refuse.
+    Mistake,
+    /// Runs two backups and a check at the same time.
+    Overlap,
+    /// Repairs a copy of the mirror from an embedded database that is corrupt too.
+    Embedded,
+    /// Sends `EBACKUP READ` with good and bad arguments.
+    Read,
+    /// Sends `EBACKUP MOMENT` while a client appends. It runs beside the other steps.
+    Race,
+    /// Replaces the database with a restored one.
+    Refound,
+}
+
+pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+    let faults_ms = spec.settings.faults_ms;
+    let mut timed = Vec::new();
+    let actions = draw_actions(draw);
+    let gap_ms = faults_ms / actions.len() as u64;
+    let times = (1..).map(|nth| nth * gap_ms);
+    timed.extend(times.zip(actions));
+    if spec.settings.buckets > 1 || draw.chance(1, 4) {
+        timed.extend((0..3).map(|_| (draw.below(faults_ms), Action::Race)));
+    }
+    if draw.chance(1, 5) {
+        timed.push((draw.between(faults_ms / 4, faults_ms * 3 / 4), Action::Refound));
+    }
+    timed.sort_by_key(|(at_ms, _)| *at_ms);
+    let step = |(at_ms, action)| Timed { at_ms, step: Step { action, seed: draw.next_u64() } };
+    vec![timed.into_iter().map(step).collect()]
+}
+
+/// Draws rounds that each begin with a backup. Each run uses a random subset of the mishaps and the changes.
+fn draw_actions(draw: &mut Prng) -> Vec<Action> {
+    let mishaps: Vec<_> = Mishap::ALL.into_iter().filter(|_| draw.chance(2, 3)).collect();
+    let changes: Vec<_> = Change::ALL.into_iter().filter(|_| draw.chance(1, 2)).collect();
+    let mishap = |draw: &mut Prng, one_in| match draw.chance(1, one_in) {
+        true => draw.pick(&mishaps).copied().unwrap_or_default(),
+        false => Mishap::None,
+    };
+    let mut actions = Vec::new();
+    for round in 0..draw.between(3, 5) {
+        if draw.chance(1, 2) {
+            actions.push(Action::BackUp(mishap(draw, 1)));
+        }
+        actions.push(Action::BackUp(Mishap::None));
+        let others =
+            [Action::Mistake, Action::Mistake, Action::Overlap, Action::Embedded, Action::Read];
+        actions.extend(draw.pick(&others).copied());
+        if round > 0 {
+            for _ in 0..draw.below(4) {
+                actions.extend(draw.pick(&changes).copied().map(Action::Change));
+            }
+        }
+        if draw.chance(1, 2) {
+            actions.push(Action::Check(mishap(draw, 5)));
+        }
+        if draw.chance(3, 4) {
+            actions.push(Action::Restore(mishap(draw, 2)));
+        }
+    }
+    actions
+}
+
+pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
+    let mut operator = Operator::new(seat);
+    let mut moments = Vec::new();
+    let races = async {
+        for Timed { at_ms, step } in script.iter().filter(|it| it.step.action == Action::Race) {
+            seat.at(*at_ms).await;
+            moments.extend(wire::race(seat, &mut Prng::new(step.seed)).await?);
+        }
+        Ok(())
+    };
+    let steps = async {
+        for Timed { at_ms, step } in script {
+            seat.at(*at_ms).await;
+            if now_ms() < seat.spec().settings.faults_ms + OVERTIME_MS {
+                seat.does(format_args!("{:?}", step.action));
+                perform(&mut operator, step.action, &mut Prng::new(step.seed)).await?;
+            }
+        }
+        Ok(())
+    };
+    futures_util::future::try_join(steps, races).await?;
+    seat.does("taking the last backup");
+    operator.back_up_at_last().await?;
+    moments.iter().try_for_each(|moment| operator.check_moment(moment))
+}
+
+async fn perform(operator: &mut Operator<'_>, action: Action, draw: &mut Prng) -> Checked {
+    match action {
+        Action::BackUp(mishap) => Box::pin(operator.back_up(mishap, draw)).await.map(drop),
+        Action::Check(mishap) => Box::pin(operator.check(mishap, draw)).await,
+        Action::Restore(mishap) => Box::pin(operator.restore(mishap, draw)).await,
+        Action::Change(change) => {
+            operator.change(change, draw);
+            Ok(())
+        }
+        Action::Mistake => Box::pin(operator.make_mistake(draw)).await,
+        Action::Overlap => Box::pin(operator.overlap(draw)).await,
+        Action::Embedded => Box::pin(operator.repair_from_embedded(draw)).await,
+        Action::Read => Box::pin(operator.read_frames(draw)).await,
+        Action::Refound => Box::pin(operator.refound(draw)).await,
+        Action::Race => Ok(()),
+    }
 }

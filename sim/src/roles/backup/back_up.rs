@@ -1,0 +1,347 @@
+//! Runs `sierradb backup`, and judges its output and the mirror that it leaves.
+//!
+//! However a run ends, it loses no snapshot and corrupts nothing, and the durable catalog refers only to durable data. A
+//! successful run adds one snapshot, and repairs exactly the segments that it has to read.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use indicatif::{HumanBytes, HumanCount};
+use sierradb::backup::Report;
+use sierradb_io::{Io, Prng};
+use sierradb_server::tool::run_backup_on;
+
+use super::catalog::{Catalog, MAIN, MAX_SNAPSHOTS, SPARE, Snapshot, segments};
+use super::console::{Capture, Output, describes, split_time};
+use super::corrupt::add_foreign_entries;
+use super::machine::{self, Conditions, Mishap, Run};
+use super::operator::{Operator, Start, Survey, has_bad_disks};
+use super::snapshot;
+use crate::violation::{Checked, Violation, require};
+
+/// How long the operator usually waits for a backup while the servers have faults.
+const PATIENCE_MS: u64 = 4_000;
+
+/// What was known before a run.
+struct Before {
+    start: Start,
+    floors: Vec<u64>,
+    survey: Survey,
+    /// The segments that were corrupt, in the page cache or on the device.
+    corrupt: BTreeSet<(u16, u64)>,
+    marked: BTreeSet<(u16, u64)>,
+    /// The exit code and the error with which the tool must refuse the directory.
+    refusal: Option<(u8, &'static str)>,
+}
+
+impl Operator<'_> {
+    /// Runs one backup. Returns whether it has succeeded.
+    pub(super) async fn back_up(
+        &mut self,
+        mishap: Mishap,
+        draw: &mut Prng,
+    ) -> Result<bool, Violation> {
+        let (seat, mirror) = (self.seat, self.mirror.clone());
+        if mirror.names().is_empty() && draw.chance(1, 3) {
+            add_foreign_entries(&mirror, draw);
+        }
+        let before = self.look_before().await;
+        let (args, completions) = (self.backup_args(&mirror, draw), seat.host.completions());
+        let conditions = Conditions {
+            mishap,
+            operations: self.operations.0,
+            reread_bytes: draw.pick(&[None, Some(1), Some(1), Some(150_000)]).copied().flatten(),
+            patience_ms: (!before.start.was_calm && draw.chance(49, 50)).then_some(PATIENCE_MS),
+        };
+        let tool = async |io: &Io, console: &Capture| run_backup_on(io, &args, console).await;
+        let run = machine::run((seat, &mirror), conditions, draw, tool).await?;
+        let (output, is_same_era) = (&run.output, before.start.era == seat.stage.era());
+        self.extend_reference()?;
+        self.check_nothing_lost(&before, &run)?;
+        check_pace(&run, args.rate)?;
+        let is_refused = before.refusal.is_some_and(|(code, text)| output.failed_with(code, text));
+        if output.is_success() && is_same_era {
+            output.require(before.refusal.is_none(), "not-refused", || {
+                format!("{:?}", before.refusal)
+            })?;
+            self.operations.0 = seat.host.completions() - completions;
+            self.check_success(&before, &run, conditions.reread_bytes)?;
+            seat.stage.count("backups");
+        } else if is_same_era && !is_refused && !run.is_disturbed() {
+            let is_explained = before.start.explains_failure(seat, output);
+            output
+                .require(is_explained, "failed", || format!("success or {:?}", before.refusal))?;
+        }
+        if is_refused || !is_same_era {
+            self.replace_mirror();
+        } else if run.struck == Mishap::NoDirectorySync {
+            seat.host.power_loss(); // the next run must cope with whatever this removes
+        }
+        Ok(output.is_success() && is_same_era)
+    }
+
+    /// Once the faults have ended, a backup must succeed.
+    pub(super) async fn back_up_at_last(&mut self) -> Checked {
+        let mut draw = Prng::new(self.seat.spec().seed);
+        for _ in 0..8 {
+            self.seat.until_calm().await;
+            if Box::pin(self.back_up(Mishap::None, &mut draw)).await? {
+                return Ok(());
+            }
+        }
+        require(has_bad_disks(self.seat), "liveness", "no-backup", || {
+            "no backup succeeded after the faults had ended".to_owned()
+        })
+    }
+
+    async fn look_before(&self) -> Before {
+        let (seat, mirror) = (self.seat, &self.mirror);
+        let (survey, durable) = (self.survey(mirror), self.survey(&mirror.durable()));
+        let has_buckets = async |io: &Io| io.disk().list(&mirror.dir.join("buckets")).await.is_ok();
+        let is_old =
+            |it: &Catalog| self.eras.get(&it.database).is_some_and(|it| *it < seat.stage.era());
+        let refusal = if survey.catalogs.are_lost() {
+            Some((2, "is corrupt"))
+        } else if survey.catalogs.usable.is_none() {
+            let is_used =
+                mirror.has("backup.spare.tmp") || machine::with_io(seat, has_buckets).await;
+            is_used.then_some((3, "is not empty"))
+        } else {
+            survey.catalogs.finished().is_some_and(is_old).then_some((3, "of another database"))
+        };
+        let files = survey.catalogs.usable.iter().flat_map(|catalog| segments(&catalog.ends));
+        let is_marked = |file: &_| mirror.has(mirror.segment_path(*file).with_extension("corrupt"));
+        Before {
+            start: Start::now(seat),
+            floors: snapshot::floors(&seat.stage.world),
+            corrupt: survey
+                .all_corrupt
+                .iter()
+                .chain(&durable.all_corrupt)
+                .map(|it| it.file)
+                .collect(),
+            marked: files.filter(is_marked).collect(),
+            survey,
+            refusal,
+        }
+    }
+
+    /// Checks what must hold however the run has ended.
+    fn check_nothing_lost(&mut self, before: &Before, run: &Run) -> Checked {
+        let (old, now) = (&before.survey.catalogs, self.survey(&self.mirror));
+        // After a failed read of the catalog, the tool rightly falls back to the spare copy.
+        if let Some(old) = old.finished().filter(|_| run.struck != Mishap::ReadError) {
+            let kept = now.catalogs.finished().map_or(&[][..], |it| &it.snapshots);
+            let lost = old.snapshots.iter().filter(|it| !kept.contains(it)).count();
+            // A power loss may undo the last rename of an earlier run that was killed.
+            let allowed = usize::from(kept.len() == MAX_SNAPSHOTS || run.output.code.is_none());
+            require(lost <= allowed, "backup", "lost", || {
+                format!("{lost} snapshots have disappeared")
+            })?;
+        }
+        let mut surveys = vec![now];
+        if run.struck != Mishap::NoDirectorySync {
+            surveys.push(self.survey(&self.mirror.durable()));
+        }
+        for survey in &surveys {
+            let new = survey.all_corrupt.iter().find(|it| !before.corrupt.contains(&it.file));
+            let has_bad_catalog =
+                survey.catalogs.corrupt.iter().any(|it| !old.corrupt.contains(it));
+            run.output.require(new.is_none() && !has_bad_catalog, "unsound", || {
+                format!("a sound and durable mirror, not {new:?} and {:?}", survey.catalogs.corrupt)
+            })?;
+        }
+        let catalog = surveys.first().and_then(|now| now.catalogs.usable.as_ref());
+        let is_new =
+            |it: &&Catalog| old.usable.as_ref().is_none_or(|old| old.database != it.database);
+        match catalog.filter(is_new) {
+            Some(new) if before.start.era == self.seat.stage.era() => self.identify(&new.database),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_success(&mut self, before: &Before, run: &Run, reread_bytes: Option<u64>) -> Checked {
+        let (output, mirror, world) = (&run.output, self.mirror.clone(), &self.seat.stage.world);
+        let is_synced = run.struck != Mishap::NoDirectorySync;
+        let device = if is_synced { mirror.durable() } else { mirror.clone() };
+        let copies = [(&mirror, MAIN), (&device, MAIN), (&device, SPARE)];
+        let [Some(catalog), Some(durable), Some(spare)] =
+            copies.map(|(it, name)| Catalog::read(it, name))
+        else {
+            return Err(output.violation("not-durable", "two durable catalogs"));
+        };
+        let is_durable = durable == catalog && spare.snapshots == catalog.snapshots;
+        output.require(is_durable, "not-durable", || "the snapshot in both catalogs".to_owned())?;
+        self.identify(&catalog.database)?;
+        let (reference, settings) = (self.reference(&catalog.database), &self.seat.spec().settings);
+        let counts: Vec<u64> = catalog.logs.iter().map(|end| end.events).collect();
+        let is_complete = catalog.ends == catalog.logs
+            && catalog.snapshots.last().is_some_and(|it| it.events == counts)
+            && catalog.number("partition_count") == u64::from(settings.partitions)
+            && catalog.number("segment_size_bytes") == settings.segment_size_bytes
+            && segments(&catalog.logs).filter(|it| catalog.length(*it).is_none()).count()
+                == catalog.logs.iter().filter(|end| end.start > 0).count();
+        require(is_complete, "backup", "catalog/fields", || format!("{:?}", catalog.fields))?;
+        snapshot::check_floors(&counts, &before.floors)?;
+        snapshot::check(world, reference, &counts, &before.start)?;
+        reference.events(&counts).try_for_each(|seen| snapshot::pin(world, seen))?;
+        let has_warned = output.has_report(|it| *it == Report::DirectoriesNotSynced);
+        output.require(has_warned != is_synced, "warning", || format!("synced: {is_synced}"))?;
+        // A failed read, here or at the server, makes the tool fetch more than it otherwise needs.
+        if run.struck == Mishap::ReadError
+            || (has_bad_disks(self.seat) && !self.has_resumed_fully(before, output))
+        {
+            return Ok(());
+        }
+        self.check_output(before, output, &catalog)?;
+        self.check_repairs(before, output, &catalog, reread_bytes)
+    }
+
+    /// Whether the run has reported exactly the events that an interrupted run had copied.
+    fn has_resumed_fully(&self, before: &Before, output: &Output) -> bool {
+        let old = before.survey.catalogs.usable.as_ref().filter(|it| self.is_current(it));
+        let listed = |it: &Catalog| it.logs.iter().map(|end| end.events).sum::<u64>();
+        let events = old.map_or(0, |it| it.copied_events() - listed(it));
+        match events {
+            0 => !output.has_report(|it| matches!(it, Report::Resumed { .. })),
+            events => output.has_report(|it| *it == Report::Resumed { events }),
+        }
+    }
+
+    fn check_output(&self, before: &Before, output: &Output, catalog: &Catalog) -> Checked {
+        let old =
+            before.survey.catalogs.usable.as_ref().filter(|it| it.database == catalog.database);
+        output.require(self.has_resumed_fully(before, output), "resumed", || format!("{old:?}"))?;
+        let used_spare = output.has_report(|it| matches!(it, Report::SpareCatalogUsed(_)));
+        let is_spare = before.survey.catalogs.is_spare;
+        output
+            .require(used_spare == is_spare, "warning", || format!("spare catalog: {is_spare}"))?;
+        let counts: Vec<u64> = catalog.logs.iter().map(|end| end.events).collect();
+        let steps =
+            self.reference(&catalog.database).steps(old.map_or(&[], |it| &it.ends), &counts);
+        output.check_copying(&steps)?;
+        let (events, bytes) = steps.last().copied().unwrap_or_default();
+        let prefix = format!("{} holds the snapshot ", self.mirror.dir.display());
+        let text = output.out.strip_prefix(&prefix).unwrap_or_default();
+        let mut added = Snapshot { time_ms: split_time(text).map_or(0, |it| it.0), events: counts };
+        let suffix = format!("; {} are new ({})\n", HumanCount(events), HumanBytes(bytes));
+        output.require(describes(text, &added, &suffix), "output/backup", || {
+            format!("{added:?}{suffix}")
+        })?;
+        let mut expected = old.map(|it| it.snapshots.clone()).unwrap_or_default();
+        added.time_ms = added.time_ms.max(expected.last().map_or(0, |it| it.time_ms));
+        expected.push(added);
+        require(is_thinned(&expected, &catalog.snapshots), "backup", "catalog/snapshots", || {
+            format!("expected {expected:?}, found {:?}", catalog.snapshots)
+        })
+    }
+
+    /// Checks that the run has re-read its share, and has repaired and reported what it had to find.
+    fn check_repairs(
+        &self,
+        before: &Before,
+        output: &Output,
+        catalog: &Catalog,
+        reread_bytes: Option<u64>,
+    ) -> Checked {
+        let old =
+            before.survey.catalogs.usable.as_ref().filter(|it| it.database == catalog.database);
+        let Some(old) = old else { return Ok(()) };
+        let (mirror, reference) = (&self.mirror, self.reference(&catalog.database));
+        let (corrupt, left) = (&before.survey.all_corrupt, self.survey(mirror).all_corrupt);
+        let is_known = |it: &(u16, u64)| {
+            old.length(*it).is_some()
+                || old.ends.get(usize::from(it.0)).is_some_and(|end| end.segment == it.1)
+        };
+        let (mut turn, mut due): (Vec<_>, Vec<_>) = segments(&old.ends).partition(is_known);
+        // A repair of a segment of unknown length records that length, and so changes the turn.
+        let is_turn_known = due.is_empty();
+        let next = turn.partition_point(|it| *it <= old.last_reread());
+        turn.rotate_left(next);
+        let (mut bytes, mut last) = (0, old.last_reread());
+        for file in turn.into_iter().filter(|_| is_turn_known || reread_bytes.is_none()) {
+            if reread_bytes.is_none_or(|share| bytes < share) {
+                let end = catalog.logs.get(usize::from(file.0)).filter(|end| end.segment == file.1);
+                bytes += end.map_or(reference.segment(file).len() as u64, |end| end.end);
+                last = file;
+                due.push(file);
+            }
+        }
+        // A segment whose first frame is corrupt produces no report.
+        let has_reread = last == catalog.last_reread()
+            && (output.verified().map_or(0, |it| it.1) == bytes || !corrupt.is_empty());
+        output.require(has_reread || !is_turn_known, "reread", || {
+            format!(
+                "{bytes} bytes to be re-read up to {last:?}, not {:?} up to {:?}",
+                output.verified(),
+                catalog.last_reread()
+            )
+        })?;
+        due.extend(corrupt.iter().filter(|it| it.has_wrong_length).map(|it| it.file));
+        due.extend(&before.marked);
+        let is_marked =
+            |it: &&(u16, u64)| mirror.has(mirror.segment_path(**it).with_extension("corrupt"));
+        let missed = left
+            .iter()
+            .map(|it| &it.file)
+            .find(|it| due.contains(it))
+            .or(due.iter().find(is_marked));
+        output.require(missed.is_none(), "not-repaired", || format!("a repair of {missed:?}"))?;
+        let repaired = corrupt.iter().filter(|it| left.iter().all(|left| left.file != it.file));
+        let repaired: BTreeSet<_> = repaired.map(|it| mirror.segment_path(it.file)).collect();
+        let reported = output.reports.iter().filter_map(|it| match &it.report {
+            Report::Repaired(fault) => Some(fault.path.clone()),
+            _ => None,
+        });
+        let reported: BTreeSet<_> = reported.collect();
+        let is_exact =
+            reported == repaired || (has_bad_disks(self.seat) && reported.is_superset(&repaired));
+        output.require(is_exact, "repairs", || format!("warnings for {repaired:?}"))?;
+        let durable = self.survey(&mirror.durable()).all_corrupt;
+        let is_durable =
+            durable == left || output.has_report(|it| *it == Report::DirectoriesNotSynced);
+        output.require(is_durable, "not-durable", || format!("a durable repair of {durable:?}"))?;
+        repaired.iter().for_each(|_| self.seat.stage.count("backup repairs"));
+        Ok(())
+    }
+}
+
+/// Checks that the copy kept to its rate, and that it had always saved what was more than a second old.
+fn check_pace(run: &Run, rate: u64) -> Checked {
+    let reports = run.output.copying();
+    for (nth, pair) in reports.windows(2).enumerate() {
+        let [(previous, copied), (next, _)] = pair else { continue };
+        let least_us = (copied.bytes * 1_000_000).checked_div(rate << 20).unwrap_or(0);
+        require(next.at >= Duration::from_micros(least_us), "backup", "rate", || {
+            format!("{} bytes took only {:?} at {rate} MiB/s", copied.bytes, next.at)
+        })?;
+        let mut earlier = reports.iter().take(nth).rev();
+        let old = earlier.find(|(it, _)| it.at + Duration::from_secs(1) <= previous.at);
+        let Some(((first, _), (_, old))) = reports.first().zip(old) else { continue };
+        let is_saved = next.saved_events >= first.saved_events + old.events;
+        require(
+            is_saved || run.struck == Mishap::NoDirectorySync,
+            "backup",
+            "no-resume-point",
+            || format!("{old:?} was not saved after more than a second"),
+        )?;
+    }
+    Ok(())
+}
+
+/// Whether `kept` is `all`, or, if that is too long, lacks the snapshot whose removal leaves the smallest gap for its age.
+fn is_thinned(all: &[Snapshot], kept: &[Snapshot]) -> bool {
+    if all.len() <= MAX_SNAPSHOTS {
+        return all == kept;
+    }
+    let now_ms = all.last().map_or(0, |it| it.time_ms);
+    let gap = |(before, after): (&Snapshot, &Snapshot)| {
+        (u128::from(after.time_ms - before.time_ms) << 64) / u128::from(now_ms - before.time_ms + 1)
+    };
+    let gaps: Vec<u128> = all.iter().zip(all.iter().skip(2)).map(gap).collect();
+    let least = gaps.iter().min();
+    (1..)
+        .zip(&gaps)
+        .filter(|(_, gap)| Some(*gap) == least)
+        .any(|(removed, _)| all.iter().take(removed).chain(all.iter().skip(removed + 1)).eq(kept))
+}

@@ -1,0 +1,141 @@
+//! An independent parser of a mirror's catalog.
+
+use super::files::{Fields, View, decode, numbers};
+
+pub(super) const MAIN: &str = "backup";
+pub(super) const SPARE: &str = "backup.spare";
+
+/// The number of snapshots that a catalog keeps.
+pub(super) const MAX_SNAPSHOTS: usize = 256;
+
+/// A time, and the number of events in each bucket.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Snapshot {
+    pub(super) time_ms: u64,
+    pub(super) events: Vec<u64>,
+}
+
+/// The position after a frame.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Position {
+    pub(super) segment: u64,
+    /// The offset of the frame, or 0 if the log is empty.
+    pub(super) start: u64,
+    pub(super) end: u64,
+    pub(super) next_index: u64,
+    pub(super) term: u64,
+    pub(super) checksum: u64,
+    /// The number of events up to here.
+    pub(super) events: u64,
+}
+
+/// A catalog file with a valid checksum.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Catalog {
+    pub(super) fields: Fields,
+    pub(super) database: String,
+    /// Where each log ends at the newest snapshot.
+    pub(super) logs: Vec<Position>,
+    /// Where each log ends, including what an unfinished run has copied.
+    pub(super) ends: Vec<Position>,
+    pub(super) snapshots: Vec<Snapshot>,
+}
+
+/// The two catalog files of a mirror.
+#[derive(Debug, Clone)]
+pub(super) struct Catalogs {
+    /// The catalog that the tools must use.
+    pub(super) usable: Option<Catalog>,
+    /// Whether that is the spare copy.
+    pub(super) is_spare: bool,
+    /// The files that exist but are corrupt.
+    pub(super) corrupt: Vec<&'static str>,
+}
+
+impl Snapshot {
+    pub(super) fn total(&self) -> u64 {
+        self.events.iter().sum()
+    }
+}
+
+impl Position {
+    /// The number of the last segment file, or 0 if there is none.
+    pub(super) fn last_segment(&self) -> u64 {
+        if self.start == 0 { 0 } else { self.segment }
+    }
+
+    fn parse(fields: &Fields, key: &str) -> Option<Self> {
+        let [segment, start, end, next_index, term, checksum, events] =
+            numbers(fields, key)?.try_into().ok()?;
+        Some(Self { segment, start, end, next_index, term, checksum, events })
+    }
+}
+
+impl Catalog {
+    pub(super) fn read(mirror: &View, name: &str) -> Option<Self> {
+        let fields = decode(&mirror.file(name)?)?;
+        let (mut logs, mut ends, mut snapshots) = (Vec::new(), Vec::new(), Vec::new());
+        for bucket in 0..fields.get("bucket_count")?.parse::<u16>().ok()? {
+            let log = Position::parse(&fields, &format!("bucket.{bucket}"))?;
+            logs.push(log);
+            ends.push(Position::parse(&fields, &format!("resume.{bucket}")).unwrap_or(log));
+        }
+        while let Some(line) = numbers(&fields, &format!("moment.{}", snapshots.len())) {
+            let (time_ms, events) = line.split_first()?;
+            snapshots.push(Snapshot { time_ms: *time_ms, events: events.to_vec() });
+        }
+        Some(Self { database: fields.get("database")?.clone(), fields, logs, ends, snapshots })
+    }
+
+    /// The value of a key that holds one number, or 0.
+    pub(super) fn number(&self, key: &str) -> u64 {
+        self.fields.get(key).and_then(|value| value.parse().ok()).unwrap_or(0)
+    }
+
+    /// The recorded length of a full segment.
+    pub(super) fn length(&self, (bucket, segment): (u16, u64)) -> Option<u64> {
+        let lengths = numbers(&self.fields, &format!("lengths.{bucket}"))?;
+        lengths.get(usize::try_from(segment - 1).ok()?).copied().filter(|len| *len > 0)
+    }
+
+    /// The bucket and the segment that were re-read last.
+    pub(super) fn last_reread(&self) -> (u16, u64) {
+        match numbers(&self.fields, "reread").as_deref() {
+            Some(&[bucket, segment]) => (u16::try_from(bucket).unwrap_or(0), segment),
+            _ => (0, 0),
+        }
+    }
+
+    /// The number of events that have been copied, including those of an unfinished run.
+    pub(super) fn copied_events(&self) -> u64 {
+        self.ends.iter().map(|end| end.events).sum()
+    }
+}
+
+impl Catalogs {
+    pub(super) fn read(mirror: &View) -> Self {
+        let (main, spare) = (Catalog::read(mirror, MAIN), Catalog::read(mirror, SPARE));
+        let files = [(MAIN, main.is_none()), (SPARE, spare.is_none())].into_iter();
+        let corrupt = files.filter(|(name, is_invalid)| *is_invalid && mirror.has(name));
+        Self {
+            is_spare: main.is_none() && spare.is_some(),
+            corrupt: corrupt.map(|(name, _)| name).collect(),
+            usable: main.or(spare),
+        }
+    }
+
+    /// Whether there are catalog files, but all of them are corrupt.
+    pub(super) fn are_lost(&self) -> bool {
+        self.usable.is_none() && !self.corrupt.is_empty()
+    }
+
+    /// The usable catalog, if it lists a snapshot.
+    pub(super) fn finished(&self) -> Option<&Catalog> {
+        self.usable.as_ref().filter(|catalog| !catalog.snapshots.is_empty())
+    }
+}
+
+/// The segments of logs that end at `ends`, in order.
+pub(super) fn segments(ends: &[Position]) -> impl Iterator<Item = (u16, u64)> + '_ {
+    (0..).zip(ends).flat_map(|(bucket, end)| (1..=end.last_segment()).map(move |it| (bucket, it)))
+}

@@ -1,0 +1,152 @@
+//! Runs `sierradb backup --check`. It must name exactly the corrupt files and the good and bad snapshots, and write nothing
+//! but a mark beside each corrupt segment.
+
+use std::path::PathBuf;
+
+use sierradb_io::{Io, Prng};
+use sierradb_server::tool::{BackupArgs, ServerArgs, parse_time, run_backup_on};
+
+use super::catalog::{Catalog, MAIN, segments};
+use super::console::{Capture, Output, describes};
+use super::files::{Contents, View};
+use super::machine::{self, Conditions, Mishap};
+use super::operator::{Operator, Survey};
+use super::reference::{Corrupt, HEADER_LEN};
+use crate::violation::Checked;
+
+pub(super) fn check_args(mirror: &View) -> BackupArgs {
+    BackupArgs { target: mirror.dir.clone(), rate: 32, check: true, server: ServerArgs::default() }
+}
+
+/// Checks the refusal of a mirror that has no usable snapshot.
+pub(super) fn require_no_backup(survey: &Survey, output: &Output) -> Checked {
+    let (code, text) = match survey.catalogs.are_lost() {
+        true => (2, "is corrupt"),
+        false => (3, "contains no completed backup"),
+    };
+    output.require(output.failed_with(code, text), "no-backup", || format!("{code} and {text:?}"))
+}
+
+impl Operator<'_> {
+    pub(super) async fn check(&self, mishap: Mishap, draw: &mut Prng) -> Checked {
+        let (mirror, args) = (&self.mirror, check_args(&self.mirror));
+        let (survey, contents) = (self.survey(mirror), mirror.contents());
+        let mishap = if mishap == Mishap::NoDirectorySync { Mishap::None } else { mishap };
+        let conditions = Conditions { mishap, operations: 40, ..Conditions::default() };
+        let tool = async |io: &Io, console: &Capture| run_backup_on(io, &args, console).await;
+        let run = machine::run((self.seat, mirror), conditions, draw, tool).await?;
+        let output = &run.output;
+        let is_corrupt = !survey.corrupt.is_empty() || survey.catalogs.is_spare;
+        if run.is_disturbed() && !(output.is_success() && is_corrupt) {
+            return Ok(());
+        }
+        let Some(catalog) = survey.catalogs.finished() else {
+            return require_no_backup(&survey, output);
+        };
+        self.seat.stage.count("backup checks");
+        let named = self.check_listing((&survey, catalog), output)?;
+        self.check_marks(contents, &named, output)?;
+        let reference = self.reference(&catalog.database);
+        let (mut frame_bytes, mut total_bytes) = (0, 0);
+        for file in segments(&catalog.logs) {
+            let end = catalog.logs.get(usize::from(file.0)).filter(|end| end.segment == file.1);
+            let len = end.map_or(reference.segment(file).len() as u64, |end| end.end);
+            (frame_bytes, total_bytes) = (frame_bytes + len - HEADER_LEN, total_bytes + len);
+        }
+        let expected = (total_bytes > 0).then_some((frame_bytes, total_bytes));
+        output.require(output.verified() == expected || is_corrupt, "progress", || {
+            format!("{expected:?} bytes to be verified, not {:?}", output.verified())
+        })
+    }
+
+    /// Checks the output, and returns the corrupt segments that it names.
+    fn check_listing(
+        &self,
+        (survey, catalog): (&Survey, &Catalog),
+        output: &Output,
+    ) -> Result<Vec<PathBuf>, crate::violation::Violation> {
+        let (reference, mut lines) =
+            (self.reference(&catalog.database), output.out.lines().peekable());
+        let mut good = Vec::new();
+        for snapshot in &catalog.snapshots {
+            let is_good = reference.obstacle(&survey.corrupt, &snapshot.events).is_none();
+            let (line, verdict) =
+                (lines.next().unwrap_or_default(), if is_good { ", good" } else { ", bad" });
+            output.require(describes(line, snapshot, verdict), "check/snapshots", || {
+                format!("{snapshot:?}{verdict} with {:?}", survey.corrupt)
+            })?;
+            good.extend(is_good.then_some(snapshot.time_ms));
+        }
+        let catalogs =
+            if survey.catalogs.is_spare { &[MAIN][..] } else { &survey.catalogs.corrupt };
+        if catalogs.is_empty() && survey.corrupt.is_empty() {
+            let is_sound =
+                output.is_success() && lines.eq(["sound: each of these snapshots can be restored"]);
+            return output
+                .require(is_sound, "check/false-alarm", || "sound".to_owned())
+                .map(|()| Vec::new());
+        }
+        let expected = || format!("exit code 2 for {catalogs:?} and {:?}", survey.corrupt);
+        for name in catalogs {
+            let prefix = format!("corrupt: {}: ", self.mirror.dir.join(name).display());
+            output.require(
+                lines.next().is_some_and(|it| it.starts_with(&prefix)),
+                "check/files",
+                expected,
+            )?;
+        }
+        let (mut named, mut previous) = (Vec::new(), None);
+        for fault in &survey.corrupt {
+            let path = self.mirror.segment_path(fault.file);
+            let is_first = previous.replace(fault.file.0) != Some(fault.file.0);
+            let place = match fault.offset {
+                _ if !is_first || (fault.has_bad_header && is_end_unknown(fault, survey)) => {
+                    String::new()
+                }
+                Some(0) | None => ": ".to_owned(),
+                Some(offset) => format!(" at offset {offset}: "),
+            };
+            let prefix = format!("corrupt: {}{place}", path.display());
+            let is_named = lines.next_if(|line| line.starts_with(&prefix)).is_some();
+            output.require(is_named || is_end_unknown(fault, survey), "check/files", expected)?;
+            named.extend(is_named.then_some(path));
+        }
+        let summary =
+            format!("{} of its {} snapshots can be restored", good.len(), catalog.snapshots.len());
+        let has_bad = good.len() < catalog.snapshots.len();
+        let advised = output
+            .err
+            .split_once("--until ")
+            .and_then(|(_, it)| parse_time(it.split('`').next()?).ok());
+        let is_exact = lines.next().is_none()
+            && output.failed_with(2, &summary)
+            && output.err.contains("The next backup into this directory repairs it")
+            && output.err.contains("--accept-hole") == has_bad
+            && advised == good.last().copied().filter(|_| has_bad);
+        output.require(is_exact, "check/files", expected).map(|()| named)
+    }
+
+    fn check_marks(&self, mut expected: Contents, named: &[PathBuf], output: &Output) -> Checked {
+        let (mirror, found) = (&self.mirror, self.mirror.contents());
+        for path in named {
+            let mark = path.strip_prefix(&mirror.dir).unwrap_or(path).with_extension("corrupt");
+            let is_in_bucket = |name: &PathBuf| name.parent() == mark.parent();
+            // The directory of a bucket without files may be gone.
+            if found.keys().any(is_in_bucket) {
+                output
+                    .require(mirror.durable().has(&mark), "check/marks", || format!("{mark:?}"))?;
+                expected.insert(mark, Vec::new());
+            }
+        }
+        output.require(found == expected, "check/marks", || {
+            format!("the files {:?}, not {:?}", expected.keys(), found.keys())
+        })
+    }
+}
+
+/// Whether a segment lacks only whole frames, and the header that would show it is corrupt too.
+fn is_end_unknown(fault: &Corrupt, survey: &Survey) -> bool {
+    let next = (fault.file.0, fault.file.1 + 1);
+    (fault.is_cut_cleanly || fault.has_bad_header)
+        && survey.corrupt.iter().any(|it| it.file == next && it.has_bad_header)
+}

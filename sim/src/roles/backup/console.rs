@@ -1,0 +1,215 @@
+//! Captures the output of a tool, and checks its progress reports and warnings.
+
+use std::io::Write;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use indicatif::{HumanBytes, HumanCount, HumanDuration};
+use sierradb::backup::{Progress, Report};
+use sierradb_io::{Io, Mono};
+use sierradb_server::tool::{Console, parse_time};
+
+use super::catalog::{Catalog, MAIN, Snapshot};
+use super::files::View;
+use crate::violation::{Checked, Violation, require};
+
+/// A report of a tool.
+#[derive(Debug, Clone)]
+pub(super) struct Observed {
+    /// The time since the tool started.
+    pub(super) at: Duration,
+    pub(super) report: Report,
+    /// The number of events that the durable catalog covered at that time.
+    pub(super) saved_events: u64,
+}
+
+/// Everything that one run of a tool has told the operator.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Output {
+    /// The exit code, or `None` if the tool crashed.
+    pub(super) code: Option<u8>,
+    pub(super) out: String,
+    pub(super) err: String,
+    pub(super) reports: Vec<Observed>,
+}
+
+/// The console of one run.
+pub(super) struct Capture {
+    io: Io,
+    began: Mono,
+    mirror: View,
+    output: Mutex<Output>,
+}
+
+/// The stdout or stderr of a [`Capture`].
+struct Stream<'a>(&'a Capture, fn(&mut Output) -> &mut String);
+
+impl Capture {
+    pub(super) fn new(io: &Io, mirror: &View) -> Self {
+        let (began, mirror) = (io.clock().now(), mirror.durable());
+        Self { io: io.clone(), began, mirror, output: Mutex::default() }
+    }
+
+    pub(super) fn finish(self, code: Option<u8>) -> Output {
+        Output { code, ..std::mem::take(&mut *self.output()) }
+    }
+
+    fn output(&self) -> MutexGuard<'_, Output> {
+        self.output.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Console for Capture {
+    fn out(&self) -> Box<dyn Write + '_> {
+        Box::new(Stream(self, |output| &mut output.out))
+    }
+
+    fn err(&self) -> Box<dyn Write + '_> {
+        Box::new(Stream(self, |output| &mut output.err))
+    }
+
+    fn observe(&self, report: &Report) {
+        let at = self.io.clock().now().since(self.began);
+        let catalog =
+            matches!(report, Report::Copying(_)).then(|| Catalog::read(&self.mirror, MAIN));
+        let saved_events = catalog.flatten().map_or(0, |catalog| catalog.copied_events());
+        self.output().reports.push(Observed { at, report: report.clone(), saved_events });
+    }
+}
+
+impl Write for Stream<'_> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        (self.1)(&mut self.0.output()).push_str(&String::from_utf8_lossy(bytes));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Output {
+    pub(super) fn is_success(&self) -> bool {
+        self.code == Some(0)
+    }
+
+    /// Whether the tool exited with `code`, and its error contains `text`.
+    pub(super) fn failed_with(&self, code: u8, text: &str) -> bool {
+        let error = self.err.split_once("error: ");
+        self.code == Some(code) && error.is_some_and(|(_, error)| error.contains(text))
+    }
+
+    /// A violation that quotes this output.
+    pub(super) fn violation(&self, code: &str, expected: &str) -> Violation {
+        let Self { code: exit, out, err, .. } = self;
+        let detail =
+            format!("expected {expected}; got exit code {exit:?}, stdout {out:?}, stderr {err:?}");
+        Violation::new("backup", code, detail)
+    }
+
+    pub(super) fn require(
+        &self,
+        holds: bool,
+        code: &str,
+        expected: impl FnOnce() -> String,
+    ) -> Checked {
+        if holds { Ok(()) } else { Err(self.violation(code, &expected())) }
+    }
+
+    pub(super) fn has_report(&self, is_wanted: impl Fn(&Report) -> bool) -> bool {
+        self.reports.iter().any(|it| is_wanted(&it.report))
+    }
+
+    /// The progress reports of the copy.
+    pub(super) fn copying(&self) -> Vec<(&Observed, Progress)> {
+        let progress =
+            |it: &Observed| if let Report::Copying(it) = it.report { Some(it) } else { None };
+        self.reports.iter().filter_map(|it| Some((it, progress(it)?))).collect()
+    }
+
+    /// The last progress report of a verification: the bytes that were read, and the total.
+    pub(super) fn verified(&self) -> Option<(u64, u64)> {
+        self.reports.iter().rev().find_map(|it| match it.report {
+            Report::Verifying { bytes, total_bytes } => Some((bytes, total_bytes)),
+            _ => None,
+        })
+    }
+
+    /// Checks that the reports of a finished copy follow `steps`, the events and bytes after each frame, to their end.
+    pub(super) fn check_copying(&self, steps: &[(u64, u64)]) -> Checked {
+        let (last, mut left) = (steps.last().copied().unwrap_or_default(), steps.iter());
+        let reports: Vec<_> = self.copying().into_iter().map(|(_, progress)| progress).collect();
+        let is_step = |it: &Progress| {
+            it.total_events == last.0 && left.any(|step| *step == (it.events, it.bytes))
+        };
+        let is_exact = reports.iter().all(is_step) && left.next().is_none();
+        require(is_exact, "backup", "progress", || {
+            format!("a copy of {last:?} events and bytes reported {reports:?}")
+        })
+    }
+
+    /// Checks that every warning was printed, and a progress line after the first second and then every five seconds.
+    pub(super) fn check_stderr(&self) -> Checked {
+        let (mut expected, mut due) = (String::new(), Duration::from_secs(1));
+        let (mut stage, mut began, mut last) = ("", Duration::ZERO, Duration::ZERO);
+        for Observed { at, report, .. } in &self.reports {
+            let (name, bytes, done, total) = match *report {
+                Report::Copying(it) => ("copying", it.bytes, it.events, it.total_events),
+                Report::Verifying { bytes, total_bytes } => {
+                    ("verifying", bytes, bytes, total_bytes)
+                }
+                Report::Indexing { bytes, total_bytes } => ("indexing", bytes, bytes, total_bytes),
+                _ => {
+                    let text = warning(report);
+                    self.require(self.err.contains(&text), "output/warning", || text.clone())?;
+                    continue;
+                }
+            };
+            self.require(done <= total, "progress", || format!("no report such as {report:?}"))?;
+            began = if stage == name { began } else { last };
+            (stage, last) = (name, *at);
+            if *at >= due {
+                due = *at + Duration::from_secs(5);
+                expected += &progress_line((name, bytes), (done, total), at.saturating_sub(began));
+            }
+        }
+        let lines: String =
+            self.err.split_inclusive('\n').filter(|it| it.ends_with(" left\n")).collect();
+        self.require(lines == expected, "output/progress", || format!("the lines {expected:?}"))
+    }
+}
+
+fn progress_line(
+    (stage, bytes): (&str, u64),
+    (done, total): (u64, u64),
+    elapsed: Duration,
+) -> String {
+    let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(0);
+    let left = (elapsed_ms * (total - done)).checked_div(done).map(Duration::from_millis);
+    let left = left.map_or("unknown time".to_owned(), |left| HumanDuration(left).to_string());
+    let percent = (done * 100).checked_div(total).unwrap_or(100);
+    format!("{stage}: {}, {percent} %, {left} left\n", HumanBytes(bytes))
+}
+
+/// A part of the line that a report must produce.
+fn warning(report: &Report) -> String {
+    match report {
+        Report::Resumed { events } => format!("which has copied {} events", HumanCount(*events)),
+        Report::Repaired(fault) => format!("check the backup's disk: {}", fault.path.display()),
+        Report::SpareCatalogUsed(_) => "using its spare copy".to_owned(),
+        Report::DirectoriesNotSynced => "cannot sync directories".to_owned(),
+        _ => String::new(),
+    }
+}
+
+/// Splits the description of a snapshot at the start of `text` into its time and the rest.
+pub(super) fn split_time(text: &str) -> Option<(u64, &str)> {
+    let (time, rest) = text.split_once(": ")?;
+    Some((parse_time(time).ok()?, rest))
+}
+
+/// Whether `text` is the description of `snapshot`, followed by `suffix`.
+pub(super) fn describes(text: &str, snapshot: &Snapshot, suffix: &str) -> bool {
+    let rest = format!("{} events{suffix}", HumanCount(snapshot.total()));
+    split_time(text) == Some((snapshot.time_ms, &rest))
+}

@@ -1,0 +1,187 @@
+//! Changes a mirror between two commands: corrupts it anywhere, or rewrites its catalog into a rare but valid state.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use sierradb_io::Prng;
+
+use super::catalog::{Catalog, MAIN, MAX_SNAPSHOTS, SPARE, Snapshot, segments};
+use super::files::{View, encode, joined};
+use super::reference::{FRAME_HEADER_LEN, HEADER_LEN, Reference};
+
+/// A change to a mirror.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Change {
+    /// One bit of a segment flips.
+    Flip,
+    /// A range of a segment is overwritten with zeros or random bytes.
+    Overwrite,
+    /// A segment loses its end.
+    Truncate,
+    /// A segment gets extra bytes at its end.
+    Extend,
+    /// A segment disappears.
+    Remove,
+    /// The directory of a bucket disappears.
+    RemoveBucket,
+    /// The catalog or its spare copy is corrupted or removed.
+    Catalog,
+    /// The file system adds entries of its own.
+    Foreign,
+    /// The catalog becomes what version 0.5.0 writes.
+    OldRelease,
+    /// The catalog gets so many old snapshots that it must soon be thinned out.
+    ManySnapshots,
+    /// The newest snapshot moves into the future, as if the server's clock had been set back.
+    FutureSnapshot,
+}
+
+impl Change {
+    /// All changes. The more interesting ones are listed twice.
+    pub(super) const ALL: [Self; 14] = [
+        Self::Flip,
+        Self::Flip,
+        Self::Overwrite,
+        Self::Overwrite,
+        Self::Truncate,
+        Self::Truncate,
+        Self::Extend,
+        Self::Remove,
+        Self::RemoveBucket,
+        Self::Catalog,
+        Self::Foreign,
+        Self::OldRelease,
+        Self::ManySnapshots,
+        Self::FutureSnapshot,
+    ];
+
+    /// Applies the change to a mirror that has no unsynced data.
+    pub(super) fn apply(
+        self,
+        mirror: &View,
+        (catalog, reference): (&Catalog, &Reference),
+        draw: &mut Prng,
+    ) {
+        let host = &mirror.host;
+        let place = draw_place(mirror, (catalog, reference), draw);
+        match (self, place) {
+            (Self::Flip, Some((path, offset))) => {
+                host.flip_bit(path, offset, u8::try_from(draw.below(8)).unwrap_or(0));
+            }
+            (Self::Overwrite, Some((path, offset))) => {
+                let left = len_of(mirror, &path).saturating_sub(offset);
+                let len = draw.pick(&[2, 64, 512, 4_096, 20_000]).map_or(2, |len| left.min(*len));
+                let mut bytes = vec![0; usize::try_from(len).unwrap_or(0)];
+                if draw.chance(1, 2) {
+                    draw.fill(&mut bytes);
+                }
+                host.overwrite(path, offset, &bytes);
+            }
+            (Self::Truncate, Some((path, offset))) => {
+                host.truncate_file(&path, offset.min(len_of(mirror, &path)));
+            }
+            (Self::Extend, Some((path, _))) => {
+                host.truncate_file(&path, len_of(mirror, &path) + draw.between(1, 600));
+            }
+            (Self::Remove, Some((path, _))) => {
+                host.remove_file(path);
+            }
+            (Self::RemoveBucket, Some((path, _))) => {
+                let bucket = View::new(host, path.parent().unwrap_or(&path));
+                bucket.remove_files();
+                host.remove_file(&bucket.dir);
+            }
+            (Self::Catalog, _) => corrupt_catalog(mirror, draw),
+            (Self::Foreign, _) => {
+                add_foreign_entries(mirror, draw);
+                add_foreign_entries(&mirror.bucket(0), draw);
+            }
+            (Self::OldRelease | Self::ManySnapshots | Self::FutureSnapshot, _) => {
+                self.rewrite_catalog(mirror, catalog.clone(), draw);
+            }
+            (_, None) => {}
+        }
+    }
+
+    fn rewrite_catalog(self, mirror: &View, mut catalog: Catalog, draw: &mut Prng) {
+        let (snapshots, fields) = (&mut catalog.snapshots, &mut catalog.fields);
+        let Some(first) = snapshots.first().cloned() else { return };
+        if self == Self::OldRelease {
+            fields.retain(|key, _| {
+                !["resume", "lengths", "reread"].iter().any(|it| key.starts_with(it))
+            });
+        } else if self == Self::ManySnapshots {
+            let mut older = Snapshot { events: vec![0; first.events.len()], ..first };
+            for _ in snapshots.len()..MAX_SNAPSHOTS - usize::from(draw.chance(1, 2)) {
+                older.time_ms -= draw.between(1, 100_000);
+                snapshots.insert(0, older.clone());
+            }
+        } else if let Some(newest) = snapshots.last_mut() {
+            newest.time_ms += 3_600_000;
+        }
+        for (number, Snapshot { time_ms, events }) in snapshots.iter().enumerate() {
+            fields.insert(format!("moment.{number}"), format!("{time_ms} {}", joined(events)));
+        }
+        mirror.put(MAIN, &encode(fields));
+        mirror.host.remove_file(mirror.dir.join(SPARE));
+    }
+}
+
+/// Draws a segment and an offset in it. Headers and frame boundaries are more likely than their share of the bytes.
+fn draw_place(
+    mirror: &View,
+    (catalog, reference): (&Catalog, &Reference),
+    draw: &mut Prng,
+) -> Option<(PathBuf, u64)> {
+    let file = *draw.pick(&segments(&catalog.ends).collect::<Vec<_>>())?;
+    let frames = reference.logs.get(usize::from(file.0))?.frames.iter();
+    let frames: Vec<_> = frames.filter(|frame| frame.at.segment == file.1).collect();
+    let frame = if draw.chance(1, 5) { frames.last()? } else { draw.pick(&frames)? };
+    let offset = match draw.below(10) {
+        0 => draw.below(FRAME_HEADER_LEN),
+        1 => draw.below(HEADER_LEN),
+        2 | 3 => frame.at.start,
+        4 => frame.at.start + draw.below(FRAME_HEADER_LEN),
+        5 => frame.at.end - 1,
+        _ => frame.at.start + draw.below(frame.len()),
+    };
+    Some((mirror.segment_path(file), offset))
+}
+
+fn corrupt_catalog(mirror: &View, draw: &mut Prng) {
+    let names: &[&str] = match draw.below(8) {
+        0 => &[MAIN, SPARE],
+        1 | 2 => &[SPARE],
+        _ => &[MAIN],
+    };
+    for path in names.iter().map(|name| mirror.dir.join(name)) {
+        let offset = draw.below(len_of(mirror, &path).max(1));
+        match draw.below(3) {
+            0 => mirror.host.remove_file(path),
+            1 => mirror.host.truncate_file(path, offset),
+            _ => mirror.host.flip_bit(path, offset, u8::try_from(draw.below(8)).unwrap_or(0)),
+        };
+    }
+}
+
+fn len_of(mirror: &View, path: &std::path::Path) -> u64 {
+    mirror.host.read_current(path, 0, &mut []).unwrap_or(0)
+}
+
+/// Files that file systems and file managers create, and that the tools must ignore and keep.
+pub(super) const FOREIGN: [&str; 7] = [
+    ".snapshot/hourly.0",
+    ".DS_Store",
+    "@eaDir/index",
+    "~snapshot/daily",
+    "lost+found/#17",
+    "#recycle/old",
+    "THUMBS.DB",
+];
+
+pub(super) fn add_foreign_entries(dir: &View, draw: &mut Prng) {
+    for name in FOREIGN.into_iter().filter(|_| draw.chance(1, 2)) {
+        dir.put(name, b"not a part of the backup");
+    }
+}

@@ -1,0 +1,79 @@
+//! Uses the backup functions of the library, with an embedded database as the origin.
+//!
+//! Unlike a cluster, that origin has one copy, which the role can corrupt. A repair then has to combine the good frames of
+//! both sides, or to fail and keep failing if both have lost the same frame.
+
+use sierradb::Database;
+use sierradb::backup::{BackupError, Pace, back_up, check, restore};
+use sierradb_io::{Io, Prng};
+
+use super::files::{decode, encode};
+use super::machine;
+use super::operator::Operator;
+use super::restore::options_of;
+use crate::violation::{Checked, Violation, require};
+
+impl Operator<'_> {
+    pub(super) async fn repair_from_embedded(&mut self, draw: &mut Prng) -> Checked {
+        let (data, mirror) = (self.new_directory("other"), self.new_directory("other"));
+        let survey = self.survey(&self.mirror);
+        let Some(catalog) = survey.sound().filter(|it| it.ends == it.logs) else { return Ok(()) };
+        let mut frames = Vec::new();
+        for ((bucket, log), end) in
+            (0..).zip(&self.reference(&catalog.database).logs).zip(&catalog.logs)
+        {
+            // The last frame stays intact, because it proves that the origin continues the mirror.
+            frames.extend(
+                log.up_to(end.events)
+                    .rev()
+                    .skip(1)
+                    .map(|it| ((bucket, it.at.segment), it.at.end - 1)),
+            );
+        }
+        let Some(&(file, ours)) = draw.pick(&frames) else { return Ok(()) };
+        frames.retain(|it| it.0 == file);
+        let theirs = draw.pick(&frames).filter(|_| draw.chance(1, 2)).map_or(ours, |it| it.1);
+        self.mirror.copy_to(&mirror);
+        let failed =
+            |error: &dyn std::error::Error| Violation::new("backup", "embedded", error.to_string());
+        let repairs = machine::with_io(self.seat, async |io: &Io| {
+            restore(io, &mirror.dir, &data.dir, None, &mut |_| {})
+                .await
+                .map_err(|it| failed(&it))?;
+            // With the id of the original, the restored directory is like a file copy of it.
+            let mut manifest = data.file("manifest").and_then(|it| decode(&it)).unwrap_or_default();
+            manifest.insert("incarnation".to_owned(), catalog.database.clone());
+            data.put("manifest", &encode(&manifest));
+            let opened = Database::open_with(io.clone(), &data.dir, options_of(catalog)).await;
+            let mut database = opened.map_err(|it| failed(&it))?;
+            mirror.host.flip_bit(mirror.segment_path(file), ours, 7);
+            data.host.flip_bit(data.segment_path(file), theirs, 7);
+            let repaired =
+                back_up(io, &mut database, &mirror.dir, Pace::default(), &mut |_| {}).await;
+            let checked = check(io, &mirror.dir, &mut |_| {}).await;
+            Ok::<_, Violation>((repaired, checked.map(drop)))
+        });
+        let (results, now) = (repairs.await?, self.survey(&mirror));
+        let is_right = match &results {
+            (Ok(done), Ok(())) => {
+                ours != theirs
+                    && now.sound().is_some()
+                    && done.added.events == 0
+                    && catalog.snapshots.last().is_some_and(|it| it.events == done.moment.events)
+            }
+            (Err(BackupError::Damaged { .. }), Err(BackupError::Damaged { .. })) => {
+                let has =
+                    |extension| mirror.has(mirror.segment_path(file).with_extension(extension));
+                ours == theirs && now.all_corrupt.len() == 1 && has("corrupt") && !has("tmp")
+            }
+            _ => false,
+        };
+        data.remove_files();
+        mirror.remove_files();
+        require(is_right, "backup", "embedded", || {
+            format!(
+                "{file:?} is corrupt at {ours} in the mirror and at {theirs} in the origin: {results:?}"
+            )
+        })
+    }
+}

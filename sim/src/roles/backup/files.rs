@@ -1,0 +1,118 @@
+//! Reads the directories of the operator's machine directly, without the product's code and without disk faults.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use sierradb_io::sim::SimHost;
+
+use crate::reader::{Image, segment_name};
+
+/// A directory, either as processes see it or as it would survive a power loss.
+#[derive(Clone)]
+pub(super) struct View {
+    pub(super) host: SimHost,
+    pub(super) dir: PathBuf,
+    is_durable: bool,
+}
+
+/// The contents of all files below a directory, by relative path.
+pub(super) type Contents = BTreeMap<PathBuf, Vec<u8>>;
+
+/// The values of a small text file such as a catalog or a manifest, by key.
+pub(super) type Fields = BTreeMap<String, String>;
+
+impl View {
+    /// The directory as processes see it.
+    pub(super) fn new(host: &SimHost, dir: impl Into<PathBuf>) -> Self {
+        Self { host: host.clone(), dir: dir.into(), is_durable: false }
+    }
+
+    /// The same directory with only its durable names and bytes.
+    pub(super) fn durable(&self) -> Self {
+        Self { is_durable: true, ..self.clone() }
+    }
+
+    pub(super) fn bucket(&self, bucket: u16) -> Self {
+        Self { dir: self.dir.join(format!("buckets/{bucket:05}")), ..self.clone() }
+    }
+
+    pub(super) fn segment_path(&self, (bucket, segment): (u16, u64)) -> PathBuf {
+        self.bucket(bucket).dir.join(segment_name(segment))
+    }
+
+    pub(super) fn file(&self, name: impl AsRef<Path>) -> Option<Vec<u8>> {
+        match self.is_durable {
+            true => self.host.durable_image(self.dir.join(name)),
+            false => self.host.current_image(self.dir.join(name)),
+        }
+    }
+
+    pub(super) fn has(&self, name: impl AsRef<Path>) -> bool {
+        self.read(&name.as_ref().to_string_lossy(), 0, &mut []).is_some()
+    }
+
+    /// The relative paths of all files that processes see.
+    pub(super) fn names(&self) -> Vec<PathBuf> {
+        let relative = |(path, _): (PathBuf, u64)| Some(path.strip_prefix(&self.dir).ok()?.into());
+        self.host.files().into_iter().filter_map(relative).collect()
+    }
+
+    /// All files except the lock file, which even a refused command may create.
+    pub(super) fn contents(&self) -> Contents {
+        let names = self.names().into_iter().filter(|name| name != Path::new("LOCK"));
+        names.filter_map(|name| Some((name.clone(), self.file(name)?))).collect()
+    }
+
+    pub(super) fn put(&self, name: impl AsRef<Path>, bytes: &[u8]) {
+        self.host.put_file(self.dir.join(name), bytes);
+    }
+
+    /// Copies all files into the directory of `other`.
+    pub(super) fn copy_to(&self, other: &Self) {
+        self.contents().iter().for_each(|(name, bytes)| other.put(name, bytes));
+    }
+
+    pub(super) fn remove_files(&self) {
+        for name in self.names() {
+            self.host.remove_file(self.dir.join(name));
+        }
+    }
+}
+
+impl Image for View {
+    fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64> {
+        match self.is_durable {
+            true => self.host.read_durable(self.dir.join(file), offset, buf),
+            false => self.host.read_current(self.dir.join(file), offset, buf),
+        }
+    }
+}
+
+/// Parses lines of the form `key = value`. Returns `None` unless the last line is the checksum of the others.
+pub(super) fn decode(bytes: &[u8]) -> Option<Fields> {
+    let (body, checksum) = std::str::from_utf8(bytes).ok()?.rsplit_once("crc32c = ")?;
+    (checksum == format!("{:08x}\n", crc32c::crc32c(body.as_bytes()))).then_some(())?;
+    let pair = |(key, value): (&str, &str)| (key.trim().to_owned(), value.trim().to_owned());
+    body.lines().map(|line| line.split_once('=').map(pair)).collect()
+}
+
+/// The inverse of [`decode`].
+pub(super) fn encode(fields: &Fields) -> Vec<u8> {
+    let body: String = fields.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
+    format!("{body}crc32c = {:08x}\n", crc32c::crc32c(body.as_bytes())).into_bytes()
+}
+
+/// Parses a value that is a list of numbers.
+pub(super) fn numbers(fields: &Fields, key: &str) -> Option<Vec<u64>> {
+    fields.get(key)?.split(' ').map(|number| number.parse().ok()).collect()
+}
+
+/// The inverse of [`numbers`].
+pub(super) fn joined(numbers: &[u64]) -> String {
+    numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(" ")
+}
+
+/// The `len` bytes at `offset`, if all of them exist.
+pub(super) fn range(bytes: &[u8], offset: u64, len: u64) -> Option<&[u8]> {
+    bytes.get(usize::try_from(offset).ok()?..usize::try_from(offset + len).ok()?)
+}

@@ -1,0 +1,190 @@
+//! Runs a tool as a process on the operator's machine, and lets a mishap strike it at any disk operation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use sierradb_io::sim::{CrashKind, CrashPoint, Fault, OpFault, SimHost, Target};
+use sierradb_io::{DiskOp, Fut, Io, Prng, Probe, Site};
+
+use super::console::{Capture, Output};
+use super::files::View;
+use crate::roles::Seat;
+use crate::violation::Violation;
+use crate::workload::stage::within_ms;
+
+/// A tool that runs for longer than this hangs.
+const LIMIT_MS: u64 = 100_000;
+
+/// What goes wrong on the operator's machine while a tool runs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Mishap {
+    #[default]
+    None,
+    PowerLoss,
+    Kill,
+    /// An operation takes more than a second, so that the tool saves and prints its progress.
+    Stall,
+    /// The same, and then the power fails.
+    StallAndPowerLoss,
+    /// An operation other than a read fails.
+    DiskError,
+    ReadError,
+    FullDisk,
+    /// The file system cannot sync directories.
+    NoDirectorySync,
+}
+
+/// The conditions of one run of a tool.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Conditions {
+    pub(super) mishap: Mishap,
+    /// About how many disk operations the tool performs.
+    pub(super) operations: u64,
+    /// How many old bytes a backup re-reads, instead of the usual 64 MiB.
+    pub(super) reread_bytes: Option<u64>,
+    /// When the operator kills the tool.
+    pub(super) patience_ms: Option<u64>,
+}
+
+/// How a run of a tool went.
+pub(super) struct Run {
+    pub(super) output: Output,
+    /// The mishap that really struck.
+    pub(super) struck: Mishap,
+}
+
+impl Mishap {
+    pub(super) const ALL: [Self; 11] = [
+        Self::PowerLoss,
+        Self::PowerLoss,
+        Self::Kill,
+        Self::Kill,
+        Self::Stall,
+        Self::StallAndPowerLoss,
+        Self::DiskError,
+        Self::DiskError,
+        Self::ReadError,
+        Self::FullDisk,
+        Self::NoDirectorySync,
+    ];
+
+    fn arm(self, host: &SimHost, operations: u64, draw: &mut Prng) {
+        let nth = match draw.below(4) {
+            0 => draw.between(1, 24),
+            1 => operations.saturating_sub(draw.below(24)).max(1),
+            _ => draw.between(1, operations.max(1)),
+        };
+        let on = |op, target, after, fault| host.inject(Fault::On { op, target, after, fault });
+        let segments = Target::Suffix(".seg".to_owned());
+        match self {
+            Self::None => {}
+            Self::PowerLoss => host.crash_at(CrashPoint::Completion(nth), CrashKind::Power),
+            Self::Kill => host.crash_at(CrashPoint::Completion(nth), CrashKind::Kill),
+            Self::Stall | Self::StallAndPowerLoss => {
+                let stall = OpFault::Stall(Duration::from_millis(1_100));
+                on(DiskOp::Write, segments.clone(), draw.below(5), stall.clone());
+                on(DiskOp::Read, segments, draw.below(nth / 4 + 1), stall);
+                if self == Self::StallAndPowerLoss {
+                    let nth = draw.between(operations / 3, operations);
+                    host.crash_at(CrashPoint::Completion(nth.max(1)), CrashKind::Power);
+                }
+            }
+            Self::DiskError => {
+                use DiskOp::{
+                    CreateDir, Len, List, Open, Remove, Rename, SetLen, Sync, SyncDir, Write,
+                };
+                let ops =
+                    [Open, List, CreateDir, SyncDir, Rename, Remove, Write, Sync, Len, SetLen];
+                let op = draw.pick(&ops).copied().unwrap_or(Write);
+                on(op, Target::Any, draw.below(nth / 8 + 2), OpFault::Eio);
+            }
+            Self::ReadError => on(DiskOp::Read, Target::Any, draw.below(nth / 4 + 1), OpFault::Eio),
+            Self::FullDisk => {
+                let most = 1 << draw.between(6, 21);
+                host.inject(Fault::Fill { free_bytes: draw.below(most) });
+            }
+            Self::NoDirectorySync => {
+                const EINVAL: i32 = 22;
+                (0..400).for_each(|_| on(DiskOp::SyncDir, Target::Any, 0, OpFault::Errno(EINVAL)));
+            }
+        }
+    }
+}
+
+impl Run {
+    /// Whether the tool crashed, or met a disk fault that excuses a failure.
+    pub(super) fn is_disturbed(&self) -> bool {
+        self.output.code.is_none()
+            || matches!(self.struck, Mishap::DiskError | Mishap::ReadError | Mishap::FullDisk)
+    }
+}
+
+/// Runs `tool` as a new process. Afterwards the machine is healthy again, but may have unsynced data.
+pub(super) async fn run(
+    (seat, mirror): (&Seat, &View),
+    conditions: Conditions,
+    draw: &mut Prng,
+    tool: impl AsyncFnOnce(&Io, &Capture) -> std::io::Result<u8>,
+) -> Result<Run, Violation> {
+    let Conditions { mishap, operations, reread_bytes, patience_ms } = conditions;
+    let (host, io) = (&seat.host, seat.boot(&seat.host));
+    let io = io.clone().with_probe(Arc::new(Knobs { io, reread_bytes }));
+    let faults = host.faults_struck();
+    mishap.arm(host, operations, draw);
+    let capture = Capture::new(&io, mirror);
+    let running = Box::pin(host.until_crash(tool(&io, &capture)));
+    let ended = within_ms(patience_ms.unwrap_or(LIMIT_MS), running).await;
+    seat.shut_down(host);
+    host.heal();
+    let is_overdue = ended.is_none() && patience_ms.is_none();
+    let output = capture.finish(ended.flatten().and_then(Result::ok));
+    seat.note("backup.exit", &[("code", output.code.map_or(255, u64::from))]);
+    output.require(!is_overdue, "hangs", || format!("the tool to end despite {mishap:?}"))?;
+    let struck = if host.faults_struck() == faults { Mishap::None } else { mishap };
+    if output.code.is_some() {
+        output.check_stderr()?;
+    }
+    Ok(Run { output, struck })
+}
+
+/// Runs `body` as a new process on a healthy machine.
+pub(super) async fn with_io<T>(seat: &Seat, body: impl AsyncFnOnce(&Io) -> T) -> T {
+    let io = seat.boot(&seat.host);
+    let io = io.clone().with_probe(Arc::new(Knobs { io, reread_bytes: None }));
+    let result = Box::pin(body(&io)).await;
+    seat.shut_down(&seat.host);
+    result
+}
+
+/// The probe of a machine, except that the role chooses how much a backup re-reads.
+struct Knobs {
+    io: Io,
+    reread_bytes: Option<u64>,
+}
+
+impl Probe for Knobs {
+    fn mark(&self, site: Site) {
+        self.io.mark(site);
+    }
+
+    fn chaos(&self, site: Site) -> Fut<'_, ()> {
+        Box::pin(self.io.chaos(site))
+    }
+
+    fn knob(&self, site: Site, usual: u64, min: u64) -> u64 {
+        match site.name() {
+            "backup.reread_bytes" => self.reread_bytes.unwrap_or(usual),
+            _ => self.io.knob(site, usual, min),
+        }
+    }
+
+    fn mutant(&self, name: &'static str) -> bool {
+        self.io.mutant(name)
+    }
+
+    fn event(&self, kind: &'static str, fields: &[(&'static str, u64)]) {
+        self.io.event(kind, fields);
+    }
+}

@@ -1,0 +1,229 @@
+//! The reference copy of a database's logs, and the comparison of a mirror with it.
+//!
+//! After each backup run, the independent reader parses the frames that the run has added, and their bytes are kept here.
+//! Committed frames never change, so any later difference between a mirror and the reference is corruption. This predicts
+//! exactly what a check, a repair or a restore must find.
+
+use std::collections::BTreeMap;
+
+use super::catalog::{Catalog, Position, segments};
+use super::files::{View, range};
+use crate::history::Seen;
+use crate::reader::{Image, LogReader, segment_name};
+use crate::violation::{Checked, Violation, require};
+
+pub(super) const HEADER_LEN: u64 = 4_096;
+pub(super) const FRAME_HEADER_LEN: u64 = 64;
+
+/// One frame of a log.
+pub(super) struct Frame {
+    pub(super) at: Position,
+    pub(super) events: Vec<Seen>,
+}
+
+/// The known part of one log.
+pub(super) struct Log {
+    reader: LogReader,
+    pub(super) frames: Vec<Frame>,
+    segments: BTreeMap<u64, Vec<u8>>,
+}
+
+/// The known parts of all logs of a database.
+pub(super) struct Reference {
+    /// The logs, by bucket.
+    pub(super) logs: Vec<Log>,
+}
+
+/// A segment file of a mirror that differs from the reference.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Corrupt {
+    /// The bucket and the segment number.
+    pub(super) file: (u16, u64),
+    /// The offset of the first bad frame, or 0 if the file is missing. `None` if only the header is corrupt.
+    pub(super) offset: Option<u64>,
+    pub(super) has_bad_header: bool,
+    /// Whether the length of the file shows the corruption.
+    pub(super) has_wrong_length: bool,
+    /// Whether the file only lacks whole frames at its end. Only the header of the next segment shows that.
+    pub(super) is_cut_cleanly: bool,
+}
+
+impl Frame {
+    pub(super) fn len(&self) -> u64 {
+        self.at.end - self.at.start
+    }
+
+    /// The number of events in the log before this frame.
+    pub(super) fn events_before(&self) -> u64 {
+        self.at.events - self.events.len() as u64
+    }
+}
+
+impl Log {
+    /// The frames that a copy needs in order to have `events`.
+    pub(super) fn up_to(&self, events: u64) -> impl DoubleEndedIterator<Item = &Frame> {
+        self.frames.iter().filter(move |frame| frame.events_before() < events)
+    }
+
+    pub(super) fn event_count(&self) -> u64 {
+        self.frames.last().map_or(0, |frame| frame.at.events)
+    }
+
+    /// The known bytes of a segment file.
+    pub(super) fn segment(&self, number: u64) -> &[u8] {
+        self.segments.get(&number).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn bytes_of(&self, frame: &Frame) -> &[u8] {
+        range(self.segment(frame.at.segment), frame.at.start, frame.len()).unwrap_or_default()
+    }
+
+    /// The bytes of a segment file in a copy of this log that ends at `end`.
+    pub(super) fn segment_up_to(&self, number: u64, end: &Position) -> &[u8] {
+        let bytes = self.segment(number);
+        if number == end.segment { range(bytes, 0, end.end).unwrap_or(bytes) } else { bytes }
+    }
+
+    /// Reads on until `end`, which must be the position after a frame.
+    fn extend(&mut self, files: &View, end: &Position) -> Checked {
+        if end.start == 0 {
+            return Ok(());
+        }
+        while (self.reader.segment(), self.reader.offset()) < (end.segment, end.end) {
+            let frame = self.reader.next_frame(files).map_err(|cause| {
+                let (dir, at) =
+                    (files.dir.display(), (self.reader.segment(), self.reader.offset()));
+                let detail = format!("{dir} must reach {end:?} but ends at {at:?}: {cause:?}");
+                Violation::new("backup", "incomplete", detail)
+            })?;
+            let (segment, start, end) = (frame.segment, frame.offset, frame.offset + frame.len);
+            let events = self.event_count() + frame.events.len() as u64;
+            let bytes = self.segments.entry(segment).or_default();
+            let known = bytes.len();
+            bytes.resize(usize::try_from(end).unwrap_or(known), 0);
+            let added = bytes.get_mut(known..).unwrap_or_default();
+            files.read(&segment_name(segment), known as u64, added);
+            let field = |at: u64| {
+                let field = range(bytes, start + at, 8).and_then(|it| it.try_into().ok());
+                field.map_or(0, u64::from_le_bytes)
+            };
+            let (next_index, term, checksum) =
+                (field(40) + 1, field(48), self.reader.chain().into());
+            let at = Position { segment, start, end, next_index, term, checksum, events };
+            self.frames.push(Frame { at, events: frame.events });
+        }
+        require(self.frames.iter().any(|frame| frame.at == *end), "backup", "catalog/end", || {
+            format!("no frame of {} ends at {end:?}", files.dir.display())
+        })
+    }
+
+    fn compare(&self, mirror: &View, file: (u16, u64), end: &Position) -> Option<Corrupt> {
+        let (good, is_last) = (self.segment_up_to(file.1, end), file.1 == end.segment);
+        let Some(mut found) = mirror.file(mirror.segment_path(file)) else {
+            let (has_bad_header, has_wrong_length, is_cut_cleanly) = (true, true, false);
+            let offset = Some(0);
+            return Some(Corrupt {
+                file,
+                offset,
+                has_bad_header,
+                has_wrong_length,
+                is_cut_cleanly,
+            });
+        };
+        if is_last {
+            found.truncate(good.len()); // an interrupted run may have left more
+        }
+        if found == good {
+            return None;
+        }
+        let differs = |offset, len| range(&found, offset, len) != range(good, offset, len);
+        let mut frames = self.frames.iter().filter(|frame| frame.at.segment == file.1);
+        let bad_frame = frames.find(|frame| differs(frame.at.start, frame.len()));
+        let excess = (found.len() > good.len()).then_some(good.len() as u64);
+        let offset = bad_frame.map(|frame| frame.at.start).or(excess);
+        Some(Corrupt {
+            file,
+            offset,
+            has_bad_header: differs(0, HEADER_LEN),
+            has_wrong_length: found.len() != good.len(),
+            is_cut_cleanly: offset == Some(found.len() as u64) && good.starts_with(&found),
+        })
+    }
+}
+
+impl Reference {
+    pub(super) fn new(buckets: u16) -> Self {
+        let log = |bucket| Log {
+            reader: LogReader::new(bucket),
+            frames: Vec::new(),
+            segments: BTreeMap::new(),
+        };
+        Self { logs: (0..buckets).map(log).collect() }
+    }
+
+    /// Adds the frames that are new in a mirror, and checks the positions and lengths in its catalog.
+    pub(super) fn extend(&mut self, mirror: &View, catalog: &Catalog) -> Checked {
+        for ends in [&catalog.logs, &catalog.ends] {
+            for ((bucket, log), end) in (0..).zip(&mut self.logs).zip(ends) {
+                log.extend(&mirror.bucket(bucket), end)?;
+            }
+        }
+        for file in segments(&catalog.ends) {
+            let (recorded, len) = (catalog.length(file), self.segment(file).len() as u64);
+            require(recorded.is_none_or(|it| it == len), "backup", "catalog/length", || {
+                format!("segment {file:?} has {len} bytes, but the catalog says {recorded:?}")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// The known bytes of a segment file.
+    pub(super) fn segment(&self, (bucket, number): (u16, u64)) -> &[u8] {
+        self.logs.get(usize::from(bucket)).map_or(&[], |log| log.segment(number))
+    }
+
+    /// The corrupt segments of a mirror whose logs end at `ends`, in order.
+    pub(super) fn corrupt_files(&self, mirror: &View, ends: &[Position]) -> Vec<Corrupt> {
+        let compare = |file: (u16, u64)| {
+            let bucket = usize::from(file.0);
+            self.logs.get(bucket)?.compare(mirror, file, ends.get(bucket)?)
+        };
+        segments(ends).filter_map(compare).collect()
+    }
+
+    /// The first corrupt segment that keeps a snapshot with `events` from being restored.
+    pub(super) fn obstacle<'a>(
+        &self,
+        corrupt: &'a [Corrupt],
+        events: &[u64],
+    ) -> Option<&'a Corrupt> {
+        corrupt.iter().find(|it| {
+            let bucket = usize::from(it.file.0);
+            let log = self.logs.get(bucket).zip(events.get(bucket));
+            let last = log.and_then(|(log, events)| log.up_to(*events).next_back());
+            let place = last.zip(it.offset);
+            place.is_some_and(|(last, offset)| {
+                (it.file.1, offset) <= (last.at.segment, last.at.start)
+            })
+        })
+    }
+
+    /// The events of a snapshot, bucket by bucket.
+    pub(super) fn events<'a>(&'a self, counts: &'a [u64]) -> impl Iterator<Item = &'a Seen> {
+        let frames = self.logs.iter().zip(counts).flat_map(|(log, events)| log.up_to(*events));
+        frames.flat_map(|frame| &frame.events)
+    }
+
+    /// The events and bytes that a copy from `starts` to `counts` has copied after each frame.
+    pub(super) fn steps(&self, starts: &[Position], counts: &[u64]) -> Vec<(u64, u64)> {
+        let (mut steps, mut done) = (Vec::new(), (0, 0));
+        for (bucket, (log, events)) in self.logs.iter().zip(counts).enumerate() {
+            let first_index = starts.get(bucket).map_or(0, |start| start.next_index);
+            for frame in log.up_to(*events).filter(|frame| frame.at.next_index > first_index) {
+                done = (done.0 + frame.events.len() as u64, done.1 + frame.len());
+                steps.push(done);
+            }
+        }
+        steps
+    }
+}

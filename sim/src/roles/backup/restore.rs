@@ -1,0 +1,389 @@
+//! Runs `sierradb restore`, and judges the directory that it leaves.
+//!
+//! A complete directory has the bytes of the snapshot, a new identity and a correct `history` file. It is durable and
+//! verifies. An incomplete one never opens as a database, and the same command completes it.
+
+use sierradb::backup::Report;
+use sierradb::{Database, DatabaseOptions, OpenError, Soundness, VerifyOptions, verify};
+use sierradb_io::{Io, Prng};
+use sierradb_server::tool::{RestoreArgs, parse_time, run_restore_on};
+
+use super::catalog::{Catalog, Snapshot};
+use super::check::require_no_backup;
+use super::console::{Capture, Output, describes};
+use super::corrupt::{FOREIGN, add_foreign_entries};
+use super::files::{View, decode, numbers};
+use super::machine::{self, Conditions, Mishap, Run};
+use super::operator::{Operator, Survey};
+use super::reference::Reference;
+use super::salvage;
+use crate::disks::DIR;
+use crate::reader::{noted, segment_name};
+use crate::violation::{Checked, Violation, require};
+
+const STAGING: &str = "restore.partial";
+
+/// One restore, and the state of the mirror that it reads.
+pub(super) struct Job<'a> {
+    pub(super) args: &'a RestoreArgs,
+    pub(super) target: &'a View,
+    pub(super) survey: &'a Survey,
+    pub(super) catalog: &'a Catalog,
+    pub(super) snapshot: &'a Snapshot,
+}
+
+impl Operator<'_> {
+    pub(super) async fn restore(&mut self, mishap: Mishap, draw: &mut Prng) -> Checked {
+        let (target, survey) = (self.new_directory("restored"), self.survey(&self.mirror));
+        if draw.chance(1, 4) {
+            add_foreign_entries(&target, draw);
+        }
+        let snapshots = survey.catalogs.finished().map_or(&[][..], |it| &it.snapshots);
+        let recent = snapshots.get(snapshots.len().saturating_sub(5)..).unwrap_or_default();
+        let until = draw.pick(recent).map(|it| it.time_ms + 1 - draw.below(3));
+        let args = RestoreArgs {
+            target: self.mirror.dir.clone(),
+            dir: target.dir.clone(),
+            until: until.filter(|_| draw.chance(3, 5)),
+            accept_hole: draw.chance(if survey.corrupt.is_empty() { 1 } else { 3 }, 4),
+        };
+        // A database cannot be built where no directory can be synced.
+        let mishap = if mishap == Mishap::NoDirectorySync { Mishap::Kill } else { mishap };
+        let foreign = target.contents();
+        let is_complete = self.restore_until_done(&args, &target, (mishap, draw)).await?;
+        let kept = FOREIGN.iter().filter(|name| target.has(name)).count();
+        require(kept == foreign.len(), "backup", "foreign-files", || {
+            format!("{:?}", target.names())
+        })?;
+        if is_complete && survey.corrupt.is_empty() && draw.chance(1, 3) {
+            self.restore_over(args, (&target, snapshots), draw).await?;
+        }
+        target.remove_files();
+        Ok(())
+    }
+
+    /// Restores the newest good snapshot, and continues the run with that database.
+    pub(super) async fn refound(&mut self, draw: &mut Prng) -> Checked {
+        let (seat, survey) = (self.seat, self.survey(&self.mirror));
+        let Some(catalog) = survey.catalogs.finished().filter(|it| self.is_current(it)) else {
+            return Ok(());
+        };
+        let (target, mirror) = (self.new_directory("restored"), self.mirror.dir.clone());
+        let args = RestoreArgs {
+            target: mirror,
+            dir: target.dir.clone(),
+            until: None,
+            accept_hole: false,
+        };
+        if !self.restore_until_done(&args, &target, (Mishap::None, draw)).await? {
+            return Ok(());
+        }
+        let Some(halted) = seat.halt_all().await? else { return Ok(()) };
+        if !self.is_current(catalog) {
+            halted.resume();
+            return Ok(());
+        }
+        let first = seat.fleet().member(draw.next_u64());
+        seat.fleet().machine(first).wipe();
+        target.copy_to(&View::new(&seat.fleet().machine(first).host, DIR));
+        target.remove_files();
+        halted.refound(first, if draw.chance(1, 3) { 0 } else { 2 }).await
+    }
+
+    async fn run_restore(
+        &self,
+        args: &RestoreArgs,
+        mishap: Mishap,
+        draw: &mut Prng,
+    ) -> Result<Run, Violation> {
+        let conditions =
+            Conditions { mishap, operations: self.operations.1, ..Conditions::default() };
+        let tool = async |io: &Io, console: &Capture| run_restore_on(io, args, console).await;
+        machine::run((self.seat, &View::new(&self.seat.host, "/none")), conditions, draw, tool)
+            .await
+    }
+
+    /// Runs a restore, and repeats it if the mishap interrupts it. Returns whether the target is complete.
+    async fn restore_until_done(
+        &mut self,
+        args: &RestoreArgs,
+        target: &View,
+        (mut mishap, draw): (Mishap, &mut Prng),
+    ) -> Result<bool, Violation> {
+        loop {
+            let (survey, contents) = (self.survey(&self.mirror), self.mirror.contents());
+            let completions = self.seat.host.completions();
+            let run = self.run_restore(args, std::mem::take(&mut mishap), draw).await?;
+            let (output, operations) = (&run.output, self.seat.host.completions() - completions);
+            let is_unchanged = output.code.is_none() || self.mirror.contents() == contents;
+            output.require(is_unchanged, "mirror-changed", || "an unchanged mirror".to_owned())?;
+            if run.struck == Mishap::ReadError && (args.accept_hole || output.has_report(is_spare))
+            {
+                return Ok(false); // unreadable data counts as corrupt, so any part may be lost
+            }
+            let is_early = |it: &&Snapshot| args.until.is_none_or(|until| it.time_ms <= until);
+            let chosen = survey
+                .catalogs
+                .finished()
+                .and_then(|it| Some((it, it.snapshots.iter().rfind(is_early)?)));
+            let Some((catalog, snapshot)) = chosen else {
+                return if run.is_disturbed() {
+                    Ok(false)
+                } else {
+                    require_no_snapshot(&survey, output).map(|()| false)
+                };
+            };
+            let job = Job { args, target, survey: &survey, catalog, snapshot };
+            if output.is_success() {
+                self.operations.1 = operations;
+                self.check_restored(&job, Some(&run)).await?;
+                return Ok(true);
+            }
+            if is_committed(target) {
+                output.require(run.is_disturbed(), "not-restored", || "success".to_owned())?;
+                self.check_restored(&job, None).await?;
+                return Ok(false);
+            }
+            self.require_closed(&job, output.code.is_some()).await?;
+            if !run.is_disturbed() {
+                return self.check_failure(&job, output).map(|()| false);
+            }
+            self.seat.stage.count("restores repeated");
+        }
+    }
+
+    /// Checks that an unfinished target does not open as a database.
+    async fn require_closed(&self, job: &Job<'_>, has_exited: bool) -> Checked {
+        let (dir, options) = (&job.target.dir, options_of(job.catalog));
+        let opened = machine::with_io(self.seat, async |io: &Io| {
+            let has_begun = io.disk().list(&dir.join(STAGING)).await.is_ok()
+                || io.disk().list(&dir.join("buckets")).await.is_ok()
+                || job.target.has("manifest")
+                || (has_exited && job.target.has("LOCK"));
+            if has_begun {
+                Some(Database::open_with(io.clone(), dir, options).await.map(drop))
+            } else {
+                None
+            }
+        });
+        let opened = opened.await;
+        require(
+            matches!(opened, None | Some(Err(OpenError::Restoring { .. }))),
+            "backup",
+            "half-restored",
+            || format!("opening an unfinished restore gave {opened:?}"),
+        )
+    }
+
+    /// Checks a failure that no mishap explains.
+    fn check_failure(&self, job: &Job<'_>, output: &Output) -> Checked {
+        let reference = self.reference(&job.catalog.database);
+        let Some(fault) = reference.obstacle(&job.survey.corrupt, &job.snapshot.events) else {
+            return Err(output.violation("not-restored", "success"));
+        };
+        let is_right = match job.args.accept_hole {
+            true => {
+                output.failed_with(2, "cannot be located")
+                    && salvage::may_be_unlocatable(job, reference)
+            }
+            false => {
+                let next = (fault.file.0, fault.file.1 + 1);
+                let is_next_bad =
+                    job.survey.corrupt.iter().any(|it| it.file == next && it.has_bad_header);
+                let is_named =
+                    |file| output.failed_with(2, &self.mirror.segment_path(file).to_string_lossy());
+                (is_named(fault.file) || (is_next_bad && is_named(next)))
+                    && output.err.contains("--accept-hole")
+            }
+        };
+        output.require(is_right, "not-restored", || {
+            format!("{:?} of {:?}", job.snapshot, job.survey.corrupt)
+        })
+    }
+
+    /// Checks a target that has its final manifest, and the output of the run if it has succeeded.
+    async fn check_restored(&mut self, job: &Job<'_>, run: Option<&Run>) -> Checked {
+        let Job { catalog, snapshot, survey, .. } = *job;
+        let target = if run.is_some() { job.target.durable() } else { job.target.clone() };
+        let reference = self.reference(&catalog.database);
+        let is_bad = reference.obstacle(&survey.corrupt, &snapshot.events).is_some();
+        require(!is_bad || job.args.accept_hole, "backup", "corruption-restored", || {
+            format!("{:?}", survey.corrupt)
+        })?;
+        let loss = if is_bad {
+            self.seat.stage.count("salvages");
+            salvage::check(job, (&self.mirror, &target), reference)?
+        } else {
+            check_logs(job, &target, reference)?;
+            salvage::Loss::none(job, reference)
+        };
+        if let Some(run) = run {
+            check_output(job, &run.output, &loss)?;
+            if !is_bad {
+                let steps = [&[(0, 0)], reference.steps(&[], &snapshot.events).as_slice()].concat();
+                run.output.check_copying(&steps)?;
+            }
+            let is_tidy =
+                run.is_disturbed() || !job.target.names().iter().any(|it| it.starts_with(STAGING));
+            run.output.require(is_tidy, "staging-left", || "no staging directory".to_owned())?;
+        }
+        let history = target.file("history").and_then(|it| decode(&it)).unwrap_or_default();
+        let is_right = history.get("parent") == Some(&catalog.database)
+            && numbers(&history, "next").as_ref() == Some(&loss.next_sequences);
+        require(is_right, "backup", "history", || {
+            format!("expected {:?}, found {history:?}", loss.next_sequences)
+        })?;
+        self.check_manifest(catalog, &target)?;
+        let dir = &target.dir;
+        let verified = async |io: &Io| verify(io, dir, VerifyOptions::default(), &mut |_| {}).await;
+        let report = machine::with_io(self.seat, verified).await;
+        let is_disturbed = run.is_none_or(Run::is_disturbed);
+        let is_sound =
+            |it: Soundness| it == Soundness::Sound || (is_disturbed && it == Soundness::Repairable);
+        self.seat.stage.count("restores");
+        require(
+            report.as_ref().is_ok_and(|it| is_sound(it.soundness)),
+            "backup",
+            "unverified",
+            || format!("{report:?}"),
+        )
+    }
+
+    fn check_manifest(&mut self, catalog: &Catalog, target: &View) -> Checked {
+        let manifest = target.file("manifest").and_then(|it| decode(&it)).unwrap_or_default();
+        let sizes =
+            ["partition_count", "bucket_count", "segment_size_bytes", "max_transaction_bytes"];
+        let has_sizes = sizes.iter().all(|key| manifest.get(*key) == catalog.fields.get(*key));
+        require(has_sizes, "backup", "manifest", || {
+            format!("{manifest:?} from {:?}", catalog.fields)
+        })?;
+        let id = manifest.get("incarnation").cloned().unwrap_or_default();
+        require(
+            id != catalog.database && self.restored_ids.insert(id),
+            "backup",
+            "same-history",
+            || "a restored database has the identity of another one".to_owned(),
+        )
+    }
+
+    /// Restores into a complete target. That only finishes a restore of the same snapshot that was interrupted at its end.
+    async fn restore_over(
+        &self,
+        mut args: RestoreArgs,
+        (target, snapshots): (&View, &[Snapshot]),
+        draw: &mut Prng,
+    ) -> Checked {
+        let chosen = |until: Option<u64>| {
+            snapshots.iter().rfind(|it| until.is_none_or(|until| it.time_ms <= until))
+        };
+        let (first, is_unfinished) = (chosen(args.until), draw.chance(3, 4));
+        if !is_unfinished && target.names().iter().any(|it| it.starts_with(STAGING)) {
+            return Ok(());
+        }
+        if is_unfinished {
+            target.put(format!("{STAGING}/manifest.tmp"), b"");
+            args.until = draw.pick(snapshots).map(|it| it.time_ms).filter(|_| draw.chance(1, 2));
+        } else {
+            target.host.remove_file(target.dir.join(STAGING));
+        }
+        let identity = || (target.file("manifest"), target.file("history"));
+        let (before, second) = (identity(), chosen(args.until));
+        let output = self.run_restore(&args, Mishap::None, draw).await?.output;
+        let is_right =
+            match is_unfinished && first.map(|it| &it.events) == second.map(|it| &it.events) {
+                true => output.is_success() && !target.has(format!("{STAGING}/manifest.tmp")),
+                false => output.failed_with(3, "is not empty"),
+            };
+        output.require(is_right && identity() == before, "restored-twice", || {
+            format!("{second:?} over {first:?}; unfinished: {is_unfinished}")
+        })
+    }
+}
+
+pub(super) fn options_of(catalog: &Catalog) -> DatabaseOptions {
+    let count = |key| u16::try_from(catalog.number(key)).unwrap_or(0);
+    DatabaseOptions {
+        partition_count: count("partition_count"),
+        bucket_count: count("bucket_count"),
+        segment_size_bytes: catalog.number("segment_size_bytes"),
+        min_free_bytes: 0,
+        ..DatabaseOptions::default()
+    }
+}
+
+fn is_spare(report: &Report) -> bool {
+    matches!(report, Report::SpareCatalogUsed(_))
+}
+
+/// Whether a directory has a manifest that a server accepts.
+fn is_committed(target: &View) -> bool {
+    let manifest = target.file("manifest").and_then(|it| decode(&it));
+    manifest.is_some_and(|it| it.get("requires").is_some_and(String::is_empty))
+}
+
+fn require_no_snapshot(survey: &Survey, output: &Output) -> Checked {
+    let Some(first) = survey.catalogs.finished().and_then(|it| it.snapshots.first()) else {
+        return require_no_backup(survey, output);
+    };
+    let told = output
+        .err
+        .split_once("was taken at ")
+        .map(|(_, it)| parse_time(it.trim_end_matches(['.', '\n'])));
+    let is_right =
+        output.failed_with(3, "no snapshot at or before") && told == Some(Ok(first.time_ms));
+    output.require(is_right, "too-early", || format!("the time of {first:?}"))
+}
+
+/// Checks that each log has exactly the bytes of the snapshot, and a single voter.
+fn check_logs(job: &Job<'_>, target: &View, reference: &Reference) -> Checked {
+    for ((bucket, log), events) in (0..).zip(&reference.logs).zip(&job.snapshot.events) {
+        let (files, end) = (target.bucket(bucket), log.up_to(*events).next_back().map(|it| it.at));
+        for (number, end) in end.iter().flat_map(|end| (1..=end.segment).map(move |it| (it, end))) {
+            let found = files.file(segment_name(number)).unwrap_or_default();
+            let rest = found.strip_prefix(log.segment_up_to(number, end));
+            let is_equal = rest.is_some_and(|rest| rest == vec![0; rest.len()]);
+            require(is_equal, "backup", "half-restored", || {
+                format!(
+                    "segment {number} of bucket {bucket} differs from the snapshot {:?}",
+                    job.snapshot
+                )
+            })?;
+        }
+        let next =
+            files.file(segment_name(end.map_or(1, |end| end.segment + 1))).unwrap_or_default();
+        let has_more = next.get(4_096..4_100) == Some(b"SFR1");
+        let (state, last_index) = (noted(&files), end.map_or(1, |end| end.next_index - 1));
+        let is_alone = state.is_some_and(|it| (it.replica, it.members_index) == (1, last_index));
+        require(!has_more && is_alone, "backup", "restored-end", || {
+            format!(
+                "bucket {bucket} must end at {end:?}; it has more: {has_more}; its state is {state:?}"
+            )
+        })?;
+    }
+    Ok(())
+}
+
+fn check_output(job: &Job<'_>, output: &Output, loss: &salvage::Loss) -> Checked {
+    let prefix = format!("{} holds the snapshot ", job.target.dir.display());
+    let (losses, rest) = output.out.split_once(&prefix).unwrap_or_default();
+    let line = rest.lines().next().unwrap_or_default();
+    let suffix = loss.check_output(losses, output)?;
+    let DatabaseOptions { partition_count, bucket_count, .. } = options_of(job.catalog);
+    let (settings, usual) = (
+        format!("partition.count = {partition_count} and bucket.count = {bucket_count}."),
+        DatabaseOptions::default(),
+    );
+    let until = output
+        .err
+        .split_once("at or before ")
+        .and_then(|(_, it)| parse_time(it.split(' ').next()?).ok());
+    let is_right = describes(line, job.snapshot, &suffix)
+        && rest.contains(&settings)
+            == ((partition_count, bucket_count) != (usual.partition_count, usual.bucket_count))
+        && until == job.args.until
+        && output.has_report(is_spare) == job.survey.catalogs.is_spare
+        && !output.has_report(|it| *it == Report::DirectoriesNotSynced);
+    output.require(is_right, "output/restore", || {
+        format!("{:?}{suffix} for {:?}", job.snapshot, job.args)
+    })
+}

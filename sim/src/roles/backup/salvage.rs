@@ -1,0 +1,155 @@
+//! Judges the result of `restore --accept-hole` on a corrupt snapshot.
+//!
+//! Every readable event of the snapshot keeps its place, and a single flipped bit in a small transaction is corrected. All
+//! other events are placeholders, none is from after the snapshot, and the output states the losses exactly.
+
+use std::collections::BTreeMap;
+
+use indicatif::HumanCount;
+use sierradb::repair::LOST_EVENT_NAME;
+
+use super::console::Output;
+use super::files::{View, range};
+use super::reference::{FRAME_HEADER_LEN, Frame, Log, Reference};
+use super::restore::Job;
+use crate::history::Seen;
+use crate::reader::{LogReader, segment_name};
+use crate::violation::{Violation, require};
+
+/// A flipped bit is corrected in frames whose body has at most this size.
+const MAX_CORRECTED_BYTES: u64 = 4 << 10;
+
+/// What a restored directory lacks.
+pub(super) struct Loss {
+    /// The next sequence of each partition.
+    pub(super) next_sequences: Vec<u64>,
+    /// The sequences of the placeholder events, by partition.
+    placeholders: BTreeMap<u16, Vec<u64>>,
+    /// The number of lost events without a placeholder.
+    missing: u64,
+}
+
+impl Loss {
+    /// The figures of a restore that has lost nothing.
+    pub(super) fn none(job: &Job<'_>, reference: &Reference) -> Self {
+        let mut next_sequences =
+            vec![0; usize::try_from(job.catalog.number("partition_count")).unwrap_or(0)];
+        for seen in reference.events(&job.snapshot.events) {
+            next_sequences.get_mut(usize::from(seen.partition)).into_iter().for_each(|it| *it += 1);
+        }
+        Self { next_sequences, placeholders: BTreeMap::new(), missing: 0 }
+    }
+
+    /// Checks the `lines` that list the losses. Returns what the summary must say about them.
+    pub(super) fn check_output(&self, lines: &str, output: &Output) -> Result<String, Violation> {
+        let (mut expected, mut lost) = (Vec::new(), self.missing);
+        for (partition, sequences) in &self.placeholders {
+            let (first, last) = (sequences.first().unwrap_or(&0), sequences.last().unwrap_or(&0));
+            lost += sequences.len() as u64;
+            expected.push(format!(
+                "partition {partition} has lost {} events between sequences {first} and {last};",
+                sequences.len()
+            ));
+        }
+        if self.missing > 0 {
+            expected
+                .push(format!("{} events at the ends of their partitions are lost", self.missing));
+        }
+        let is_loss = |line: &&str| line.starts_with("partition ") || line.contains("at the ends");
+        let is_exact = lines.lines().filter(is_loss).count() == expected.len()
+            && expected.iter().all(|text| lines.lines().any(|line| line.starts_with(text)));
+        output.require(is_exact, "output/losses", || format!("{expected:?}"))?;
+        Ok(if lost == 0 {
+            String::new()
+        } else {
+            format!(", of which {} are lost", HumanCount(lost))
+        })
+    }
+}
+
+/// Whether the restore may be unable to find the end of its snapshot. It always finds that of the newest one.
+pub(super) fn may_be_unlocatable(job: &Job<'_>, reference: &Reference) -> bool {
+    let ends = job.catalog.logs.iter().zip(&job.snapshot.events);
+    (0..).zip(ends).any(|(bucket, (end, events))| {
+        let corrupt: Vec<_> =
+            job.survey.corrupt.iter().filter(|it| it.file.0 == bucket).cloned().collect();
+        *events < end.events && reference.obstacle(&corrupt, &job.snapshot.events).is_some()
+    })
+}
+
+/// Compares the restored logs with the snapshot and with what was readable in the mirror.
+pub(super) fn check(
+    job: &Job<'_>,
+    (mirror, target): (&View, &View),
+    reference: &Reference,
+) -> Result<Loss, Violation> {
+    let place = |seen: &Seen| (seen.partition, seen.sequence);
+    let originals: BTreeMap<_, _> =
+        reference.events(&job.snapshot.events).map(|it| (place(it), it)).collect();
+    let mut loss = Loss::none(job, reference);
+    loss.next_sequences.fill(0);
+    let context = || format!("{:?} with {:?}", job.snapshot, job.survey.corrupt);
+    for ((bucket, log), events) in (0..).zip(&reference.logs).zip(&job.snapshot.events) {
+        let (files, mut reader) = (target.bucket(bucket), LogReader::new(bucket));
+        let frames = std::iter::from_fn(|| reader.next_frame(&files).ok());
+        for seen in frames.flat_map(|frame| frame.events) {
+            let (original, is_placeholder) =
+                (originals.get(&place(&seen)), seen.name == LOST_EVENT_NAME);
+            let next = loss.next_sequences.get_mut(usize::from(seen.partition));
+            let is_next = next
+                .is_some_and(|next| std::mem::replace(next, seen.sequence + 1) == seen.sequence);
+            require(
+                is_next && original.is_some_and(|it| is_placeholder || **it == seen),
+                "backup",
+                "salvage/invented",
+                || format!("the event at {:?} is not in {}", place(&seen), context()),
+            )?;
+            if is_placeholder {
+                loss.placeholders.entry(seen.partition).or_default().push(seen.sequence);
+            }
+        }
+        let is_kept = |seen: &Seen| {
+            loss.next_sequences
+                .get(usize::from(seen.partition))
+                .is_some_and(|next| seen.sequence < *next)
+                && loss
+                    .placeholders
+                    .get(&seen.partition)
+                    .is_none_or(|it| !it.contains(&seen.sequence))
+        };
+        let readable = readable(log, &mirror.bucket(bucket), *events);
+        let dropped = readable.iter().find(|frame| !frame.events.iter().all(is_kept));
+        require(dropped.is_none(), "backup", "salvage/dropped", || {
+            format!(
+                "the readable frame at {:?} of bucket {bucket} is lost from {}",
+                dropped.map(|it| it.at),
+                context()
+            )
+        })?;
+    }
+    loss.missing = job.snapshot.total() - loss.next_sequences.iter().sum::<u64>();
+    Ok(loss)
+}
+
+/// The frames of a snapshot that are intact in the mirror, or have a flipped bit that can be corrected.
+fn readable<'a>(log: &'a Log, mirror: &View, events: u64) -> Vec<&'a Frame> {
+    let (mut files, mut readable, mut follows_intact) = (BTreeMap::new(), Vec::new(), true);
+    for frame in log.up_to(events) {
+        let number = frame.at.segment;
+        let file = files
+            .entry(number)
+            .or_insert_with(|| mirror.file(segment_name(number)).unwrap_or_default());
+        let found = range(file, frame.at.start, frame.len());
+        let is_intact = found == Some(log.bytes_of(frame));
+        let has_one_flip = || {
+            let pairs = found.unwrap_or_default().iter().zip(log.bytes_of(frame));
+            pairs.map(|(one, other)| (one ^ other).count_ones()).sum::<u32>() == 1
+        };
+        let is_small = frame.len() <= FRAME_HEADER_LEN + MAX_CORRECTED_BYTES;
+        if is_intact || (follows_intact && is_small && has_one_flip()) {
+            readable.push(frame);
+        }
+        follows_intact = is_intact;
+    }
+    readable
+}

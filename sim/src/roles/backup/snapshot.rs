@@ -1,0 +1,64 @@
+//! Compares a snapshot with the model.
+//!
+//! A snapshot has every event that was acknowledged before it began. If it has an event, it also has every event that was
+//! acknowledged before that one was sent. It ends between transactions.
+
+use super::operator::Start;
+use super::reference::Reference;
+use crate::history::Seen;
+use crate::oracle::invention;
+use crate::violation::{Checked, require};
+use crate::workload::judge::World;
+
+/// The least number of events in each bucket that a snapshot must have if it begins now.
+pub(super) fn floors(world: &World) -> Vec<u64> {
+    let ledger = world.ledger.borrow();
+    let partitions = |bucket| (bucket..world.partitions).step_by(world.buckets.into());
+    let floor = |bucket| partitions(bucket).map(|it| ledger.sequence_floor(it)).sum();
+    (0..world.buckets).map(floor).collect()
+}
+
+/// Checks the event counts of a snapshot against the [`floors`] from before it began.
+pub(super) fn check_floors(counts: &[u64], floors: &[u64]) -> Checked {
+    let is_enough = counts.iter().zip(floors).all(|(count, floor)| count >= floor);
+    require(is_enough && counts.len() == floors.len(), "backup", "stale", || {
+        format!("a snapshot has {counts:?} events, but clients had seen {floors:?} before it began")
+    })
+}
+
+/// Passes an event of a backup to the model, which knows times only to the millisecond, as clients do.
+pub(super) fn pin(world: &World, seen: &Seen) -> Checked {
+    let timestamp_ns = seen.timestamp_ns - seen.timestamp_ns % 1_000_000;
+    world.event(&Seen { timestamp_ns, ..seen.clone() }).map(drop)
+}
+
+/// Checks a snapshot whose events are all in `reference`.
+pub(super) fn check(
+    world: &World,
+    reference: &Reference,
+    counts: &[u64],
+    start: &Start,
+) -> Checked {
+    let ledger = world.ledger.borrow();
+    let (mut kept, mut latest) = (vec![0; world.partitions.into()], start.tick);
+    for seen in reference.events(counts) {
+        latest = latest.max(ledger.op(invention::origin(&ledger, seen)?.0).sent_at);
+        kept.get_mut(usize::from(seen.partition)).into_iter().for_each(|count| *count += 1);
+    }
+    require(
+        kept.iter().sum::<u64>() == counts.iter().sum::<u64>(),
+        "backup",
+        "inside-transaction",
+        || format!("a snapshot with {counts:?} events ends inside a transaction"),
+    )?;
+    for (id, place) in ledger.places() {
+        let is_kept = kept.get(usize::from(place.partition)).is_some_and(|it| place.sequence < *it);
+        let acked_at = ledger.op(place.op).acked_at.unwrap_or(u64::MAX);
+        require(is_kept || acked_at > latest, "backup", "no-moment", || {
+            format!(
+                "the snapshot {counts:?} lacks event {id:032x} at {place:?}, which was acknowledged before the snapshot began or before one of its events was sent"
+            )
+        })?;
+    }
+    Ok(())
+}

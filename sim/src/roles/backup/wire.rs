@@ -1,0 +1,198 @@
+//! Sends `EBACKUP` without the tool: snapshots during a chain of appends, and reads with good and bad arguments.
+
+use std::cell::Cell;
+
+use sierradb_io::Prng;
+use sierradb_protocol::reply::{Fields, ReplyError};
+use sierradb_protocol::{ErrorCode, Value};
+
+use super::operator::{Operator, Start, draw_member};
+use super::reference::{Frame, HEADER_LEN, Log};
+use super::snapshot;
+use crate::roles::{Link, Seat};
+use crate::violation::{Checked, Violation, require};
+use crate::workload::stage::{now_ms, sleep_ms};
+
+/// A race ends after this time, or after this many appends.
+const RACE: (u64, u32) = (1_500, 40);
+
+/// The largest reply of `EBACKUP READ` that has more than one frame.
+const MAX_READ_BYTES: usize = 512 << 10;
+
+/// A reply to `EBACKUP MOMENT`. It is judged once a backup has shown the order of the events.
+pub(super) struct Moment {
+    start: Start,
+    database: String,
+    counts: Vec<u64>,
+}
+
+/// Takes snapshots while a client appends to the buckets in turn, each time after the previous acknowledgement.
+pub(super) async fn race(seat: &Seat, draw: &mut Prng) -> Result<Vec<Moment>, Violation> {
+    let (world, is_over) = (&seat.stage.world, Cell::new(false));
+    let bucket_of = |key: &u32| world.places.home_at(*key).partition % world.buckets;
+    let mut keys: Vec<u32> = (0..seat.spec().settings.keys).collect();
+    keys.sort_by_key(bucket_of);
+    keys.dedup_by_key(|key| bucket_of(key));
+    let (writer, reader) = (draw_member(seat, draw), draw_member(seat, draw));
+    let (Some(mut writer), Some(mut reader)) =
+        (seat.connect(writer).await, seat.connect(reader).await)
+    else {
+        return Ok(Vec::new());
+    };
+    let (end_ms, mut moments) = (now_ms() + RACE.0, Vec::new());
+    let appends = async {
+        for (_, key) in (0..RACE.1).zip(keys.iter().cycle()) {
+            if now_ms() < end_ms && writer.is_open() && !is_over.get() {
+                seat.append(&mut writer, *key, 0).await?;
+            }
+        }
+        is_over.set(true);
+        Ok(())
+    };
+    let snapshots = async {
+        while !is_over.get() && reader.is_open() && moments.len() < 40 {
+            moments.extend(ask_moment(seat, &mut reader).await?);
+            sleep_ms(draw.below(20)).await;
+        }
+        is_over.set(true);
+        Ok::<_, Violation>(())
+    };
+    futures_util::future::try_join(appends, snapshots).await?;
+    Ok(moments)
+}
+
+async fn ask_moment(seat: &Seat, link: &mut Link) -> Result<Option<Moment>, Violation> {
+    let (start, floors) = (Start::now(seat), snapshot::floors(&seat.stage.world));
+    let Some(reply) = ask(seat, link, "EBACKUP MOMENT").await else { return Ok(None) };
+    let settings = &seat.spec().settings;
+    let read = || {
+        let fields = Fields::of(&reply)?;
+        let number = |name| fields.get(name)?.number::<u64>();
+        let is_right = number("partition_count")? == u64::from(settings.partitions)
+            && number("segment_size_bytes")? == settings.segment_size_bytes
+            && (1..=settings.segment_size_bytes / 4).contains(&number("max_transaction_bytes")?)
+            && number("time")? > 0;
+        let counts =
+            fields.get("events")?.items()?.iter().map(Value::number).collect::<Result<_, _>>()?;
+        let database = fields.get("database")?.uuid()?.to_string();
+        Ok::<_, ReplyError>(is_right.then_some(Moment { start, database, counts }))
+    };
+    let moment = read().ok().flatten().ok_or_else(|| wrong("EBACKUP MOMENT", &reply))?;
+    seat.stage.count("moments");
+    snapshot::check_floors(&moment.counts, &floors).map(|()| Some(moment))
+}
+
+/// Sends a request. Returns `None` if there is no reply, or an error that faults of the servers explain.
+async fn ask(seat: &Seat, link: &mut Link, request: &str) -> Option<Value> {
+    let start = Start::now(seat);
+    link.ask_line(request).await.filter(|reply| {
+        !matches!(reply, Value::Error { code, text } if start.explains(seat, &format!("{code} {text}")))
+    })
+}
+
+fn wrong(request: &str, reply: &Value) -> Violation {
+    let reply: String = format!("{reply:?}").chars().take(400).collect();
+    Violation::new("backup", "reply", format!("{request} got {reply}"))
+}
+
+impl Operator<'_> {
+    /// Judges a snapshot of the present era, if a backup has copied all of its events.
+    pub(super) fn check_moment(&mut self, moment: &Moment) -> Checked {
+        if moment.start.era != self.seat.stage.era() {
+            return Ok(());
+        }
+        self.identify(&moment.database)?;
+        let reference = self.reference(&moment.database);
+        let known =
+            reference.logs.iter().zip(&moment.counts).filter(|(log, it)| log.event_count() >= **it);
+        match known.count() == moment.counts.len() {
+            true => {
+                snapshot::check(&self.seat.stage.world, reference, &moment.counts, &moment.start)
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// Sends `EBACKUP READ` for known frames, for positions that have none, and with invalid arguments.
+    pub(super) async fn read_frames(&self, draw: &mut Prng) -> Checked {
+        let (seat, buckets) = (self.seat, self.seat.stage.world.buckets);
+        let Some(mut link) = seat.connect(draw_member(seat, draw)).await else { return Ok(()) };
+        let mut refused = vec![
+            (format!("EBACKUP READ {buckets} 1 4096 2"), ErrorCode::InvalidArg),
+            (format!("EBACKUP READ 0 {} 4096 2", i64::MAX), ErrorCode::ReadErr),
+            (format!("EBACKUP READ 0 1 {} 2", i64::MAX), ErrorCode::ReadErr),
+        ];
+        for words in [
+            "READ 65536 1 4096 2",
+            "READ 0 -1 4096 2",
+            "READ 0 1 x 2",
+            "READ 0 1 4096",
+            "MOMENT 1",
+            "COPY",
+        ] {
+            refused.push((format!("EBACKUP {words}"), ErrorCode::Err));
+        }
+        let database = self.eras.iter().find(|(_, era)| **era == seat.stage.era());
+        let logs = database.map_or(&[][..], |(id, _)| &self.reference(id).logs);
+        for (bucket, log) in logs.iter().enumerate() {
+            // The second frame begins a segment, and is asked for at the end of the previous one.
+            let rolled = log.frames.iter().rposition(|it| it.at.start == HEADER_LEN).unwrap_or(0);
+            for nth in
+                [usize::try_from(draw.below(log.frames.len().max(1) as u64)).unwrap_or(0), rolled]
+            {
+                let Some(frame) = log.frames.get(nth) else { continue };
+                let previous = nth.checked_sub(1).and_then(|it| log.frames.get(it));
+                let (segment, offset) =
+                    previous.map_or((1, HEADER_LEN), |it| (it.at.segment, it.at.end));
+                let read =
+                    |offset, index| format!("EBACKUP READ {bucket} {segment} {offset} {index}");
+                let request = read(offset, frame.at.next_index - 1);
+                if let Some(reply) = ask(seat, &mut link, &request).await {
+                    has_frames(&reply, log, frame)
+                        .then_some(())
+                        .ok_or_else(|| wrong(&request, &reply))?;
+                }
+                refused.push((read(offset, frame.at.next_index), ErrorCode::ReadErr));
+                refused.push((read(offset + 8, frame.at.next_index - 1), ErrorCode::ReadErr));
+            }
+        }
+        for (request, expected) in (0..4).filter_map(|_| draw.pick(&refused)) {
+            match ask(seat, &mut link, request).await {
+                Some(Value::Error { code, .. }) if code == *expected => {}
+                // A node without a replica cannot tell a missing entry from an unreachable replica.
+                Some(Value::Error { code: ErrorCode::ClusterDown, .. })
+                    if *expected == ErrorCode::ReadErr && may_lack_replicas(seat) =>
+                {
+                    seat.stage.count("misleading EBACKUP errors")
+                }
+                Some(reply) => return Err(wrong(request, &reply)),
+                None => {}
+            }
+        }
+        let help = ask(seat, &mut link, "EBACKUP HELP").await.map(|it| format!("{it:?}"));
+        require(
+            help.as_ref().is_none_or(|it| it.contains("MOMENT") && it.contains("READ")),
+            "backup",
+            "reply",
+            || format!("EBACKUP HELP got {help:?}"),
+        )
+    }
+}
+
+fn may_lack_replicas(seat: &Seat) -> bool {
+    let fleet = seat.fleet();
+    fleet.has_changed() || fleet.factor.get() < seat.spec().settings.nodes
+}
+
+/// Whether a reply has whole frames of `log` from `first` on, as far as they are known.
+fn has_frames(reply: &Value, log: &Log, first: &Frame) -> bool {
+    let Ok([segment, Value::Bulk(bytes)]) = reply.items() else { return false };
+    let start = usize::try_from(first.at.start).unwrap_or(0);
+    let known = log.segment(first.at.segment).get(start..).unwrap_or_default();
+    let end = (first.at.segment, first.at.start + bytes.len() as u64);
+    let is_whole = log.frames.iter().any(|it| (it.at.segment, it.at.end) == end);
+    segment.number::<u64>().ok() == Some(first.at.segment)
+        && bytes.len() as u64 >= first.len()
+        && (bytes.len() <= MAX_READ_BYTES || bytes.len() as u64 == first.len())
+        && (bytes.starts_with(known) || (known.starts_with(bytes) && is_whole))
+}
