@@ -12,7 +12,7 @@ use sierradb::backup::Fork;
 use sierradb::repair::{RepairError, renew_identity};
 use sierradb::replica::{LogStart, Membership, Order, ReplicaEntry, ReplicaLog, Standing};
 use sierradb::{OpenError, PartitionId, ReadError, VerifyError};
-use sierradb_io::{DiskError, Io};
+use sierradb_io::{DiskError, Io, mutant};
 use uuid::Uuid;
 
 use super::inputs::{Input, term_of};
@@ -186,6 +186,7 @@ impl Recovery {
                         |offset| Corruption { dir: own.dir.clone(), bucket, segment, offset };
                     match scanned {
                         Scanned::Intact => {}
+                        _ if mutant!(self.io, recover_keeps_corruption) => {}
                         Scanned::Repaired(offset) => integrity.repairable.push(place(offset)),
                         Scanned::Unrepairable(offset) => integrity.unrepairable.push(place(offset)),
                     }
@@ -217,7 +218,10 @@ impl Recovery {
         self.close().await;
         done?;
         let dir = dir.unwrap_or_default();
-        let identity = renew_identity(&io, &dir).await?;
+        let identity = match mutant!(io, recover_keeps_identity) {
+            true => Uuid::nil(),
+            false => renew_identity(&io, &dir).await?,
+        };
         Record::remove(&io, &dir).await?;
         Ok(identity)
     }

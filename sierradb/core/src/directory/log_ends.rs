@@ -203,9 +203,12 @@ pub(crate) async fn has_notes(io: &Io, dir: &Path) -> Result<bool, DiskError> {
 /// # Errors
 /// The disk's.
 pub(crate) async fn forget(io: &Io, dir: &Path, bucket_id: u16) -> Result<(), DiskError> {
-    let Some(bytes) = lines::read(io, (dir, ENDS_NAME), MAX_NOTE_BYTES).await? else {
-        return Ok(());
+    let read = match lines::read(io, (dir, ENDS_NAME), MAX_NOTE_BYTES).await {
+        // The file may become readable again, so it must not keep the old end.
+        Err(error) if error.is_unreadable() => return Ends::default().store(io, dir).await,
+        read => read?,
     };
+    let Some(bytes) = read else { return Ok(()) };
     // Damaged notes say nothing, also of this bucket.
     let Ok(mut ends) = Ends::decode(&bytes) else { return Ok(()) };
     match ends.by_bucket.remove(&bucket_id) {
@@ -287,6 +290,18 @@ mod tests {
         let encoded = sample().encode();
         assert!(encoded.starts_with(expected.as_bytes()), "{encoded:?}");
         assert_eq!(Ends::decode(&encoded), Ok(sample()));
+    }
+
+    #[test]
+    fn an_unreadable_file_does_not_stop_a_repair() {
+        sierradb_io::sim::run(1, |host| async move {
+            let (io, dir) = (host.boot(), Path::new("/data"));
+            host.put_file(dir.join(ENDS_NAME), &sample().encode());
+            let path = dir.join(ENDS_NAME);
+            host.inject(sierradb_io::sim::Fault::LatentSector { path, offset: 0 });
+            assert_eq!(forget(&io, dir, 0).await, Ok(()));
+            assert_eq!(has_notes(&io, dir).await, Ok(false));
+        });
     }
 
     #[test]

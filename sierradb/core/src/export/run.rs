@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use sierradb_io::{DiskError, File, Io, OpenOptions};
+use sierradb_io::{DiskError, File, Io, OpenOptions, mutant};
 
 use super::checkpoint::Checkpoint;
 use super::filler::Filler;
@@ -190,7 +190,7 @@ impl Export {
             (Some(filler), Take::Frames) => {
                 Body::frames(Rewriter::open(file, (0, end), filler, self.last, links).await?)
             }
-            (Some(filler), Take::Damaged { offset }) => {
+            (Some(filler), Take::Damaged { offset }) if !mutant!(self.io, export_leaks_copies) => {
                 Body::frames(Rewriter::open(file, (offset, end), filler, None, links).await?)
             }
             (Some(_), Take::Index) if len >= page => {

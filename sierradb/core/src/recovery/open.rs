@@ -262,7 +262,7 @@ pub(super) async fn list_segments(
 ) -> Result<Vec<FoundSegment>, OpenError> {
     let dir = bucket_dir(&settings.dir, bucket_id);
     let entries = files_of(io, &dir).await?;
-    if entries.iter().any(|entry| entry.name == REPLACING_NAME) {
+    if entries.iter().any(|entry| entry.name == REPLACING_NAME) && !mutant!(io, half_repair_opens) {
         return Err(OpenError::Repairing { dir: settings.dir.clone(), bucket_id });
     }
     Ok(find_segments(io, (&dir, &entries), Purpose::Serve, unreadable).await?)

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use sierradb_io::{Io, OpenOptions};
+use sierradb_io::{Io, OpenOptions, mutant};
 
 use super::error::{RepairError, lock};
 use super::gaps::{AT_END, Ledger};
@@ -23,6 +23,7 @@ use crate::recovery::diagnosis::{self, Before};
 use crate::segment::event_codec::EVENT_HEADER_LEN;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
 use crate::segment::reader::read_segment_header;
+use crate::store::folders::create_dirs;
 
 /// An event takes more than this.
 const MIN_EVENT_BYTES: u64 = EVENT_HEADER_LEN as u64;
@@ -96,6 +97,9 @@ pub async fn accept_hole(io: &Io, dir: &Path, accepted: &HoleLoss) -> Result<(),
     }
     if case.loss() != *accepted {
         return Err(RepairError::Changed);
+    }
+    if case.segments.is_empty() {
+        create_dirs(io, &case.dir).await?; // the bucket's directory may be missing too
     }
     replace::clear_new(io, &case.dir).await?;
     let last = match case.write(io).await {
@@ -269,7 +273,7 @@ impl<'a> Case<'a> {
         {
             return Err(RepairError::Changed); // the disk reads less than before
         }
-        for gap in gaps {
+        for gap in gaps.filter(|_| !mutant!(io, repair_omits_last_gap)) {
             log.fill(gap).await?;
         }
         log.pad_before(self.before.members_index + 1).await?;

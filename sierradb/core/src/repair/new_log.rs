@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{DiskError, File, Io, OpenOptions};
+use sierradb_io::{DiskError, File, Io, OpenOptions, mutant};
 use uuid::Uuid;
 
 use super::gaps::{Gap, LostRun};
@@ -124,7 +124,9 @@ impl<'a> NewLog<'a> {
     /// Writes what is left; all is durable on return, but for the names. Returns the number of the last segment.
     pub(super) async fn finish(mut self) -> Result<u64, DiskError> {
         self.flush().await?;
-        self.file.sync_data().await?;
+        if !mutant!(self.io, repair_not_synced) {
+            self.file.sync_data().await?;
+        }
         Ok(self.active.header().number)
     }
 

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use sierradb_io::{DiskErrorKind, Io, OpenOptions};
+use sierradb_io::{DiskErrorKind, Io, OpenOptions, mutant};
 
 use super::error::{RepairError, lock};
 use super::keep;
@@ -17,6 +17,7 @@ use crate::recovery::diagnosis::{self, Diagnosis};
 use crate::recovery::open::RecoverySettings;
 use crate::segment::around::Unreadable;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
+use crate::store::folders::create_dirs;
 
 /// What accepting the loss of a log's tail means. Whatever is named here was acknowledged, or may have been.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -249,10 +250,8 @@ pub(super) async fn segments_from(
 /// A crash in between leaves a bucket with the same damage, or less behind it: it stays read-only, or this is done.
 async fn cut(io: &Io, case: &Case) -> Result<(), RepairError> {
     let Case { loss, dir, diagnosis, nonzero_end } = case;
-    match io.disk().create_dir(dir).await {
-        Ok(()) => {} // all of it was missing
-        Err(error) if error.kind == DiskErrorKind::Exists => {}
-        Err(error) => return Err(error.into()),
+    if nonzero_end.is_none() {
+        create_dirs(io, dir).await?; // the bucket's directory may be missing too
     }
     damage_notes::forget_from(io, dir, (loss.segment, loss.offset)).await?;
     let path = dir.join(SegmentFile::Log.name(loss.segment));
@@ -260,7 +259,9 @@ async fn cut(io: &Io, case: &Case) -> Result<(), RepairError> {
         Some(_) => Some(io.disk().open(&path, OpenOptions::WRITE).await?),
         None => None,
     };
-    if let (Some(file), Some(end)) = (&file, nonzero_end) {
+    if let (Some(file), Some(end)) = (&file, nonzero_end)
+        && !mutant!(io, repair_keeps_no_copy)
+    {
         keep::copy(io, dir, (loss.segment, file), (loss.offset, *end)).await?;
     }
     for segment in loss.later_segments.iter().rev() {

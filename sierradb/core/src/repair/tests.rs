@@ -210,3 +210,30 @@ fn a_lost_manifest_is_rebuilt_from_the_segments() {
         os::wait(db.close());
     }
 }
+
+#[test]
+fn a_bucket_without_its_directory_is_repaired_durably() {
+    for (seed, cuts_tail) in (0..8).zip([true, false].into_iter().cycle()) {
+        sierradb_io::sim::run(seed, |host| async move {
+            let (io, dir) = (host.boot(), Path::new("/data"));
+            let db = Database::open_with(io.clone(), dir, options()).await.unwrap();
+            let stream = StreamId::new("s").unwrap();
+            db.append(&stream, crate::EventData::new("E", "lost")).await.unwrap();
+            db.close().await;
+            for (path, _) in host.files() {
+                assert!(!path.starts_with(file(dir, "")) || host.remove_file(path));
+            }
+            assert!(host.remove_file(file(dir, "")));
+
+            if cuts_tail {
+                let loss = find_tail_loss(&io, dir, 0).await.unwrap();
+                accept_tail_loss(&io, dir, &loss).await.unwrap();
+            } else {
+                let loss = find_hole_loss(&io, dir, 0).await.unwrap();
+                accept_hole(&io, dir, &loss).await.unwrap();
+            }
+            host.power_loss();
+            assert!(!host.boot().disk().list(&file(dir, "")).await.unwrap().is_empty());
+        });
+    }
+}

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, File, Io};
+use sierradb_io::{DiskError, File, Io, mutant};
 
 use super::continuity::Continuity;
 use super::indexes;
@@ -22,6 +22,7 @@ use crate::recovery::found_segments::{
     Evidence, FoundSegment, Purpose, find_segments, recall_without_header,
 };
 use crate::recovery::tail_scan::TailScan;
+use crate::recovery::terms::BASE_INDEX;
 use crate::recovery::verdict::{NextGood, Verdict};
 use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
@@ -119,7 +120,14 @@ impl<'a> BucketCheck<'a> {
         let first_number = state.map_or(1, |state| state.first_segment);
         let found = self.list().await?;
         self.walk(&found, first_number, on_progress).await?;
-        self.compare_end(&found);
+        if !mutant!(self.io, verify_ignores_ends) {
+            self.compare_end(&found);
+        }
+        if found.is_empty() && self.noted.is_none() && self.durable_index > BASE_INDEX {
+            // Only the state file tells that the log had entries.
+            self.findings.damage(Place::segment(first_number), Problem::MissingSegment);
+            self.end(LogEnding::Damaged);
+        }
         if self.depth != VerifyDepth::Quick {
             runs::check(self.io, &self.dir, &found, self.findings).await?;
         }

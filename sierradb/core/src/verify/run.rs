@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use sierradb_io::{DiskErrorKind, Io};
+use sierradb_io::{DiskErrorKind, Io, site};
 
 use super::bucket::BucketCheck;
 use super::report::{
@@ -43,7 +43,9 @@ pub async fn verify(
     let Some(manifest) = Manifest::load(io, dir).await? else {
         return Err(VerifyError::NoDatabase { dir: dir.to_owned() });
     };
-    verify_with_budget(io, (dir, &manifest), options, on_progress, VERIFY_ENTRIES_PER_PASS).await
+    let budget = io.knob(site!("verify.entries_per_pass"), VERIFY_ENTRIES_PER_PASS as u64, 100);
+    let budget = usize::try_from(budget).unwrap_or(usize::MAX);
+    verify_with_budget(io, (dir, &manifest), options, on_progress, budget).await
 }
 
 /// The same, once the directory is locked, with another limit of entries in memory.

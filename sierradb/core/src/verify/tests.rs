@@ -306,6 +306,21 @@ fn each_proof_alone_tells_a_lost_segment_from_one_never_used_to_checks_and_to_st
 }
 
 #[test]
+fn a_missing_log_is_reported_if_only_the_state_file_knows_of_it() {
+    run(9, |host| async move {
+        let io = filled(&host).await;
+        for (path, _) in host.files() {
+            if !path.ends_with("manifest") && !path.ends_with("state") {
+                assert!(host.remove_file(path));
+            }
+        }
+        let report = check(&io, VerifyDepth::Full).await;
+        assert_eq!(problems(&report), ["bucket 0 segment 1: the segment file is missing"]);
+        assert_eq!(report.buckets[0].ending, LogEnding::Damaged);
+    });
+}
+
+#[test]
 fn one_bad_state_slot_is_repairable() {
     run(9, |host| async move {
         let io = filled(&host).await;

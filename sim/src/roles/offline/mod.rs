@@ -1,25 +1,229 @@
 //! An operator who verifies, repairs, exports and recovers data directories.
+//!
+//! The operator copies the directory of a server, or those of a cluster, to another machine (`bench`). The tools must raise no
+//! false alarm there (`node`), and `recover` must turn the directories of a cluster into a single server (`recover`,
+//! `mistakes`). The operator then adds events to the copy (`database`) and drills with it: each round corrupts it anywhere
+//! (`corrupt`), and a model that knows the corrupt bytes (`case`, `findings`) predicts what each tool reports and does.
+//!
+//! In some runs the recovery is real: all servers stop, some are lost, and the others join the recovered one.
+
+mod bench;
+mod case;
+mod check;
+mod corrupt;
+mod database;
+mod directory;
+mod drill;
+mod export;
+mod findings;
+mod forge;
+mod formats;
+mod manifest;
+mod mistakes;
+mod node;
+mod preview;
+mod recover;
+mod refusals;
+mod repair;
+mod salvage;
+mod verify;
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
+use self::bench::Bench;
+use self::directory::{Directory, narrow, wide};
+use self::formats::Log;
+use self::node::{Node, Record};
 use super::{Script, Seat, Timed};
-use crate::mutants::Mutant;
+use crate::config::Trouble;
+use crate::disks::DIR;
+use crate::lane::everything::fleet::{Halt, Standing};
+use crate::mutants::{Mutant, server};
+use crate::oracle::ledger::Fate;
 use crate::spec::RunSpec;
-use crate::violation::Checked;
+use crate::violation::{Checked, Violation};
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
+    server("verify_ignores_ends", "`verify` does not notice that the end of a log is missing", 40),
+    server("repair_not_synced", "a repair replaces segments before the new ones are synced", 40),
+    server("repair_omits_last_gap", "a repair writes no placeholder events at the end of a partition", 60),
+    server("repair_keeps_no_copy", "a repair truncates a log without saving the discarded bytes", 400),
+    server("half_repair_opens", "a bucket opens although a repair has replaced only some segments", 100),
+    server("export_leaks_copies", "a redacted export has the files in `damaged/` unredacted", 100),
+    server("recover_keeps_corruption", "`recover` does not verify the entries that it keeps", 250),
+    server("recover_keeps_identity", "`recover` leaves the database id unchanged", 40),
 ];
+
+/// Directories with more bytes than this are too expensive to copy.
+const MAX_DIRECTORY_BYTES: usize = 3 << 20;
+
+/// The most older copies that the operator keeps.
+const MAX_OLDER_COPIES: usize = 5;
 
 /// One step of this role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step;
-
-pub(super) fn draw(_draw: &mut Prng, _spec: &mut RunSpec) -> Vec<Script<Step>> {
-    Vec::new()
+#[serde(rename_all = "kebab-case")]
+pub enum Step {
+    /// Copies the directories of all servers, to pass them to `recover` later as outdated copies.
+    KeepCopies,
+    /// Copies the directories of some servers, and drills with the copies.
+    Drill {
+        /// Draws the servers and all details.
+        seed: u64,
+        /// Whether the first server is shut down for the copy. Otherwise it is copied as a crash would leave it.
+        stops: bool,
+        /// How often the copy is corrupted and repaired.
+        rounds: u8,
+    },
+    /// Stops all servers, loses some of them, and recovers the cluster from the others.
+    Recover {
+        /// Draws the survivors and all details.
+        seed: u64,
+    },
 }
 
-pub(super) async fn play(_seat: &Seat, _script: &[Timed<Step>]) -> Checked {
+pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+    let faults_ms = spec.settings.faults_ms;
+    let mut script = vec![Timed { at_ms: draw.below(faults_ms / 2 + 1), step: Step::KeepCopies }];
+    for rounds in [0, 8] {
+        let step = Step::Drill { seed: draw.next_u64(), stops: draw.chance(1, 4), rounds };
+        script.push(Timed { at_ms: draw.between(faults_ms / 4, faults_ms), step });
+    }
+    if draw.chance(1, 4) {
+        let step = Step::Recover { seed: draw.next_u64() };
+        script.push(Timed { at_ms: draw.between(faults_ms / 4, faults_ms * 3 / 4), step });
+    }
+    script.sort_by_key(|timed| timed.at_ms);
+    vec![script]
+}
+
+pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
+    let mut older = Vec::new();
+    for Timed { at_ms, step } in script {
+        seat.at(*at_ms).await;
+        seat.does(format_args!("{step:?}"));
+        match *step {
+            Step::KeepCopies => {
+                let members = seat.fleet().with_standing(Standing::Member).into_iter();
+                let copies = members.filter_map(|machine| copy(seat, machine));
+                older = copies.take(MAX_OLDER_COPIES).map(|node| node.directory).collect();
+            }
+            Step::Drill { seed, stops, rounds } => {
+                let nodes = copy_some(seat, &mut Prng::new(seed), stops).await;
+                let older = older.as_slice();
+                on_bench(seat, seed, async |bench| {
+                    drill::run(bench, (&nodes, older), rounds).await
+                })?;
+            }
+            Step::Recover { seed } => recover_cluster(seat, seed).await?,
+        }
+    }
     Ok(())
+}
+
+/// Runs tools on the operator's machine, and adds what happened there to the trace and the report of the run.
+fn on_bench<T: Send>(
+    seat: &Seat,
+    seed: u64,
+    work: impl AsyncFnOnce(&mut Bench) -> Result<T, Violation> + Send,
+) -> Result<T, Violation> {
+    let finished = bench::run(seed, &enabled_bugs(seat), work);
+    for (name, count) in finished.counts {
+        (0..count).for_each(|_| seat.stage.count(name));
+    }
+    let hash = u64::try_from(finished.trace_hash >> 64).unwrap_or(0);
+    seat.note("op.offline", &[("hash", hash)]);
+    finished.result
+}
+
+/// Returns the deliberate bugs of this run, as the role's own machine knows them.
+#[cfg(feature = "mutants")]
+fn enabled_bugs(seat: &Seat) -> BTreeSet<String> {
+    let io = seat.boot(&seat.host);
+    let names = crate::mutants::all().map(|bug| bug.name);
+    let enabled = names.filter(|name| io.mutant(name)).map(str::to_owned).collect();
+    seat.shut_down(&seat.host);
+    enabled
+}
+
+#[cfg(not(feature = "mutants"))]
+fn enabled_bugs(_seat: &Seat) -> BTreeSet<String> {
+    BTreeSet::new()
+}
+
+/// Copies the data directory of a machine, if it has a database that is not too large.
+fn copy(seat: &Seat, machine: usize) -> Option<Node> {
+    let machine = seat.fleet().machine(machine);
+    let directory = Directory::read(&machine.host, DIR);
+    let may_be_corrupt = seat.spec().settings.trouble == Trouble::Rot || machine.has_rot.get();
+    let is_usable =
+        formats::Sizes::of(&directory).buckets > 0 && directory.size() <= MAX_DIRECTORY_BYTES;
+    is_usable.then_some(Node { directory, may_be_corrupt })
+}
+
+/// Returns a random subset of the members in random order. It is empty only if there are none.
+fn some_members(seat: &Seat, draw: &mut Prng) -> Vec<usize> {
+    let mut members = seat.fleet().with_standing(Standing::Member);
+    members.sort_by_cached_key(|_| draw.next_u64());
+    members.truncate(narrow(draw.pick(&[1, 2, 2, 3, 3]).copied().unwrap_or(1)));
+    members
+}
+
+async fn copy_some(seat: &Seat, draw: &mut Prng, stops: bool) -> Vec<Node> {
+    let members = some_members(seat, draw);
+    let copy_all = || members.iter().filter_map(|machine| copy(seat, *machine)).collect();
+    let Some(first) = members.first().map(|it| seat.fleet().machine(*it)).filter(|_| stops) else {
+        return copy_all();
+    };
+    let _turn = seat.fleet().turn().await;
+    if seat.stage.is_quiet() || !first.is_serving() || first.standing.get() != Standing::Member {
+        return copy_all();
+    }
+    first.stop(Halt::Shutdown).await;
+    let nodes = copy_all();
+    first.start();
+    nodes
+}
+
+/// Recovers the cluster from some of its members. The others are lost.
+async fn recover_cluster(seat: &Seat, seed: u64) -> Checked {
+    let is_member = |node: Node| Record::read(&node.directory).is_some();
+    if !copy(seat, seat.fleet().member(0)).is_some_and(is_member) {
+        return Ok(());
+    }
+    let Some(halted) = seat.halt_all().await? else { return Ok(()) };
+    let mut draw = Prng::new(seed);
+    let survivors = some_members(seat, &mut draw);
+    let nodes: Vec<Node> = survivors.iter().filter_map(|machine| copy(seat, *machine)).collect();
+    let recovered = on_bench(seat, seed, async |bench| drill::recover(bench, &nodes, false).await)?;
+    let recovered = recovered.filter(|directory| agrees_with_clients(seat, directory));
+    let (Some(directory), Some(first)) = (recovered, survivors.first()) else {
+        halted.resume();
+        return Ok(());
+    };
+    let machine = seat.fleet().machine(*first);
+    machine.wipe();
+    directory.write(&machine.host, DIR);
+    seat.stage.count("offline-real-recoveries");
+    let others = wide(seat.fleet().machines.len()) - 1;
+    halted.refound(*first, narrow(draw.between(others.min(1), others.min(3)))).await
+}
+
+/// A recovery keeps entries that are not known to be committed. The lost nodes may have replaced them, and then rejected their
+/// events or stored them elsewhere. The model of the clients cannot follow that.
+fn agrees_with_clients(seat: &Seat, directory: &Directory) -> bool {
+    let ledger = seat.stage.world.ledger.borrow();
+    Log::read_all(directory).iter().flat_map(Log::events).all(|event| {
+        match ledger.place(event.id) {
+            Some(place) => (place.sequence, place.version) == (event.sequence, event.version),
+            None => ledger
+                .submissions_of(event.id)
+                .iter()
+                .all(|(op, _)| ledger.op(*op).fate != Fate::Refused),
+        }
+    })
 }

@@ -1,0 +1,131 @@
+//! The operator's machine, on which the tools run.
+//!
+//! It has its own runtime and clock. The tools pause for seconds and lose power, and none of that takes time in the world of
+//! the servers, whose idle seconds would cost more CPU than the tools do.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use sierradb_io::sim::{
+    CrashKind, CrashPoint, Fault, Metadata, OpFault, SimConfig, SimHost, Target, run_with,
+};
+use sierradb_io::{DiskOp, Io, Prng};
+
+use super::check::{same, violation};
+use super::directory::Directory;
+use crate::violation::{Checked, Violation};
+
+/// Where the directory is that the tools work on.
+pub(super) const DIR: &str = "/copy";
+
+/// Choices of the tunables that have their least value: few index files per merge, few ids per pass of `verify`.
+const KNOBS: [&[&str]; 4] = [
+    &[],
+    &["index.run_inputs"],
+    &["index.run_inputs"],
+    &["index.run_inputs", "verify.entries_per_pass"],
+];
+
+pub(super) fn dir() -> &'static Path {
+    Path::new(DIR)
+}
+
+/// A machine with the state of the drill that runs on it.
+pub(super) struct Bench {
+    pub(super) host: SimHost,
+    pub(super) io: Io,
+    pub(super) draw: Prng,
+    /// What was done to the current copy. A violation lists it.
+    pub(super) actions: Vec<String>,
+    counts: BTreeMap<&'static str, u64>,
+}
+
+/// The result of the work on a bench.
+pub(super) struct Finished<T> {
+    pub(super) result: Result<T, Violation>,
+    pub(super) counts: BTreeMap<&'static str, u64>,
+    pub(super) trace_hash: u128,
+}
+
+/// Runs `work` on a new machine, and returns when it has ended.
+#[expect(clippy::disallowed_methods, reason = "runtimes cannot nest; the caller waits meanwhile")]
+pub(super) fn run<T: Send>(
+    seed: u64,
+    mutants: &BTreeSet<String>,
+    work: impl AsyncFnOnce(&mut Bench) -> Result<T, Violation> + Send,
+) -> Finished<T> {
+    let mut draw = Prng::new(seed);
+    let config = SimConfig {
+        sector_bytes: if draw.chance(1, 2) { 512 } else { 4_096 },
+        metadata: if draw.chance(1, 2) { Metadata::Journal } else { Metadata::Loose },
+        least_knobs: draw.pick(&KNOBS).copied().unwrap_or_default(),
+        mutants: mutants.clone(),
+        ..SimConfig::default()
+    };
+    let body = |host: SimHost| async move {
+        let (io, actions, counts) = (host.boot(), Vec::new(), BTreeMap::new());
+        let mut bench = Bench { host, io, draw, actions, counts };
+        let result = Box::pin(work(&mut bench)).await.map_err(|mut found| {
+            found.detail = format!("{}; after: {}", found.detail, bench.actions.join("; "));
+            found
+        });
+        Finished { result, counts: bench.counts, trace_hash: bench.host.trace_hash() }
+    };
+    let joined = std::thread::scope(|scope| scope.spawn(|| run_with(seed, config, body)).join());
+    joined.unwrap_or_else(|payload| Finished {
+        result: Err(violation("panic", crate::campaign::panic_text(payload.as_ref()))),
+        counts: BTreeMap::new(),
+        trace_hash: 0,
+    })
+}
+
+impl Bench {
+    pub(super) fn count(&mut self, name: &'static str) {
+        *self.counts.entry(name).or_default() += 1;
+    }
+
+    /// Empties the disk, and puts `directory` at [`DIR`].
+    pub(super) fn load(&mut self, directory: &Directory) {
+        self.host.heal();
+        self.host.wipe();
+        self.io = self.host.boot();
+        directory.write(&self.host, DIR);
+    }
+
+    pub(super) fn snapshot(&self) -> Directory {
+        Directory::read(&self.host, DIR)
+    }
+
+    /// Requires that the files at [`DIR`] are still those of `directory`.
+    pub(super) fn require_unchanged(&self, code: &str, directory: &Directory) -> Checked {
+        same(code, self.snapshot().differences(directory), Vec::new())
+    }
+
+    /// Cuts the power, and boots again.
+    pub(super) fn power_cycle(&mut self) {
+        self.host.heal();
+        self.host.power_loss();
+        self.io = self.host.boot();
+    }
+
+    /// Arranges a power loss or a disk error during work that takes `operations` disk operations. The tools read much before
+    /// they write, so the last operations are chosen more often.
+    pub(super) fn arm_interruption(&mut self, operations: u64) {
+        let draw = &mut self.draw;
+        let point = match draw.below(6) {
+            0 => CrashPoint::Completion(draw.between(1, operations.max(1))),
+            1 => CrashPoint::Sync(draw.between(1, 6)),
+            2..5 => CrashPoint::Completion(operations.saturating_sub(draw.below(60)).max(1)),
+            _ => {
+                let ops = [DiskOp::Write, DiskOp::Sync, DiskOp::Rename, DiskOp::SyncDir];
+                let op = draw.pick(&ops).copied().unwrap_or(DiskOp::Write);
+                let fault = if op == DiskOp::Write { OpFault::NoSpace } else { OpFault::Eio };
+                let fault = Fault::On { op, target: Target::Any, after: draw.below(4), fault };
+                self.actions.push(format!("{fault:?}"));
+                return self.host.inject(fault);
+            }
+        };
+        self.actions.push(format!("power loss at {point:?} of {operations}"));
+        self.host.crash_at(point, CrashKind::Power);
+    }
+}

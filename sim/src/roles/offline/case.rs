@@ -1,0 +1,269 @@
+//! The model of one bucket of a corrupt copy. It compares the copy with the original, so it knows which frames are intact,
+//! where startup must stop, and what a repair can save.
+
+use super::directory::{Directory, PAGE, narrow, number, segment_file, span, used_len, wide};
+use super::formats::{Checkpoint, FRAME_HEADER, Frame, Log, State, recorded_end};
+
+/// A repair corrects one flipped bit in a body up to this length.
+const MAX_CORRECTED_BYTES: u64 = 4_096;
+
+/// The CRC-32C polynomial, with its bits reversed.
+const POLYNOMIAL: u32 = 0x82f6_3b78;
+
+/// One bucket of a copy, and of the intact directory that it was made from.
+#[derive(Clone, Copy)]
+pub(super) struct Case<'a> {
+    pub(super) original: &'a Directory,
+    pub(super) copy: &'a Directory,
+    /// The log in the original.
+    pub(super) log: &'a Log,
+}
+
+/// The next segment file that is not all zero.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Later {
+    Nothing,
+    Segment(u64),
+    CorruptHeader,
+}
+
+/// The corruption at which startup ends the readable log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Stop {
+    pub(super) segment: u64,
+    pub(super) offset: u64,
+    /// The index of the frame before it.
+    pub(super) last_index: u64,
+}
+
+/// What `--accept-hole` makes of a frame.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// The frame is intact or can be corrected.
+    Kept,
+    /// Its events are lost, but its header tells which they were.
+    Identified,
+    Unidentified,
+}
+
+impl<'a> Case<'a> {
+    pub(super) fn new(original: &'a Directory, copy: &'a Directory, log: &'a Log) -> Self {
+        Self { original, copy, log }
+    }
+
+    pub(super) fn name(&self, segment: u64, extension: &str) -> String {
+        segment_file(self.log.bucket, segment, extension)
+    }
+
+    pub(super) fn file(&self, segment: u64) -> &'a [u8] {
+        self.copy.bytes(&self.name(segment, "seg"))
+    }
+
+    pub(super) fn segments(&self) -> Vec<u64> {
+        self.copy.numbers(self.log.bucket, "seg")
+    }
+
+    pub(super) fn is_changed(&self, name: &str) -> bool {
+        self.copy.files.get(name) != self.original.files.get(name)
+    }
+
+    /// Returns a range of a segment in the copy and in the original.
+    fn both(&self, segment: u64, offset: u64, len: u64) -> (&'a [u8], &'a [u8]) {
+        let name = self.name(segment, "seg");
+        (span(self.copy.bytes(&name), offset, len), span(self.original.bytes(&name), offset, len))
+    }
+
+    /// Returns how many bits of a range differ, or `u32::MAX` if the file ends before the range does.
+    fn flipped_bits(&self, segment: u64, offset: u64, len: u64) -> u32 {
+        match self.both(segment, offset, len) {
+            (found, _) if wide(found.len()) < len => u32::MAX,
+            (found, original) if found == original => 0,
+            (found, original) => {
+                found.iter().zip(original).map(|(a, b)| (a ^ b).count_ones()).sum()
+            }
+        }
+    }
+
+    pub(super) fn header_flips(&self, frame: &Frame) -> u32 {
+        self.flipped_bits(frame.segment, frame.offset, FRAME_HEADER)
+    }
+
+    pub(super) fn is_intact(&self, frame: &Frame) -> bool {
+        self.flipped_bits(frame.segment, frame.offset, frame.len) == 0
+    }
+
+    pub(super) fn is_body_intact(&self, frame: &Frame) -> bool {
+        self.flipped_bits(frame.segment, frame.offset + FRAME_HEADER, frame.len - FRAME_HEADER) == 0
+    }
+
+    pub(super) fn has_header(&self, segment: u64) -> bool {
+        segment <= self.log.last_segment() && self.flipped_bits(segment, 0, PAGE) == 0
+    }
+
+    pub(super) fn is_zero_from(&self, segment: u64, offset: u64) -> bool {
+        used_len(self.file(segment)) <= offset
+    }
+
+    pub(super) fn later(&self, segment: u64) -> Later {
+        let mut later = segment + 1..=self.log.last_segment();
+        match later.find(|it| !self.is_zero_from(*it, 0)) {
+            None => Later::Nothing,
+            Some(next) if self.has_header(next) => Later::Segment(next),
+            Some(_) => Later::CorruptHeader,
+        }
+    }
+
+    /// Returns the last stretch of intact frames among `frames`.
+    pub(super) fn last_run<'f>(&self, frames: &'f [Frame]) -> Option<&'f [Frame]> {
+        frames.rsplit(|frame| !self.is_intact(frame)).find(|run| !run.is_empty())
+    }
+
+    /// Whether startup takes a segment's index file in place of its frames.
+    pub(super) fn is_sealed(&self, segment: u64) -> bool {
+        let name = self.name(segment, "idx");
+        let (index, original) = (self.copy.bytes(&name), self.original.bytes(&name));
+        let footer = wide(original.len()).saturating_sub(PAGE);
+        let end = self.log.segment(segment).last().map_or(0, Frame::end);
+        self.copy.has(&name)
+            && span(index, footer, u64::MAX) == span(original, footer, u64::MAX)
+            && wide(self.file(segment).len()) == end
+            && self.has_header(segment + 1)
+    }
+
+    pub(super) fn checkpoint(&self, segment: u64) -> Checkpoint {
+        Checkpoint::read(self.copy, self.log.bucket, segment)
+    }
+
+    /// Returns how many frames of a segment startup does not read.
+    fn skipped_frames(&self, segment: u64) -> usize {
+        let frames = self.log.segment(segment);
+        if self.is_sealed(segment) {
+            return frames.len();
+        }
+        let covered = self.checkpoint(segment).covered;
+        let count = frames.partition_point(|frame| frame.end() <= covered);
+        let mut around_end = frames.iter().skip(count.saturating_sub(1)).take(2);
+        let is_before_sealed = (self.segments().into_iter())
+            .any(|later| later > segment && self.copy.has(&self.name(later, "idx")));
+        if !is_before_sealed && around_end.any(|frame| self.is_intact(frame)) { count } else { 0 }
+    }
+
+    /// Returns where startup meets corruption. This holds if the case [is proven](Self::is_proven).
+    pub(super) fn stop(&self) -> Option<Stop> {
+        if !self.has_header(1) {
+            return Some(Stop { segment: 1, offset: 0, last_index: 1 });
+        }
+        for segment in 1..=self.log.last_segment() {
+            let frames = self.log.segment(segment);
+            let mut read = frames.iter().skip(self.skipped_frames(segment));
+            let (offset, last_index) = match read.find(|frame| !self.is_intact(frame)) {
+                Some(corrupt) => (corrupt.offset, corrupt.index - 1),
+                None if segment == self.log.last_segment() || self.has_header(segment + 1) => {
+                    continue;
+                }
+                None => frames.last().map(|last| (last.end(), last.index))?,
+            };
+            if self.is_zero_from(segment, offset) && self.later(segment) == Later::CorruptHeader {
+                let next = self.segments().into_iter().find(|it| *it > segment)?;
+                return Some(Stop { segment: next, offset: 0, last_index });
+            }
+            return Some(Stop { segment, offset, last_index });
+        }
+        None
+    }
+
+    /// Returns the frames that are corrupt, missing, or in a segment with a corrupt header.
+    pub(super) fn affected(&self) -> impl Iterator<Item = &'a Frame> {
+        let headers: Vec<bool> =
+            (0..=self.log.last_segment()).map(|it| self.has_header(it)).collect();
+        let case = *self;
+        self.log.frames.iter().filter(move |frame| {
+            headers.get(narrow(frame.segment)) != Some(&true) || !case.is_intact(frame)
+        })
+    }
+
+    fn durable_index(&self) -> u64 {
+        State::read(self.copy, self.log.bucket).map_or(1, |state| state.durable_index)
+    }
+
+    /// Whether the state file says that the whole log was durable.
+    pub(super) fn is_recorded(&self) -> bool {
+        self.durable_index() >= self.log.last_index()
+    }
+
+    /// Whether the copy still proves that every affected frame was durable. Otherwise corruption may pass for a torn write.
+    pub(super) fn is_proven(&self) -> bool {
+        let (durable_index, end) = (self.durable_index(), recorded_end(self.copy, self.log.bucket));
+        let is_proven_in_segment = |frame: &Frame| {
+            let checkpoint = self.checkpoint(frame.segment);
+            let mut hints = self.log.segment(frame.segment).iter();
+            checkpoint.synced_index >= frame.index
+                || checkpoint.covered > frame.offset
+                || hints.any(|it| it.commit_hint >= frame.index && self.is_intact(it))
+        };
+        self.affected().all(|frame| {
+            frame.index <= durable_index
+                || end > Some((frame.segment, frame.offset))
+                || self.later(frame.segment) != Later::Nothing
+                || (self.has_header(frame.segment) && is_proven_in_segment(frame))
+        })
+    }
+
+    /// Returns the fate of each frame, or `None` if it depends on more than the corrupt bytes.
+    pub(super) fn fates(&self) -> Option<Vec<Fate>> {
+        let mut fates: Vec<Fate> = Vec::new();
+        for (nth, frame) in self.log.frames.iter().enumerate() {
+            let follows = fates.last() != Some(&Fate::Unidentified);
+            let next = self.log.frames.get(nth + 1).filter(|next| next.segment == frame.segment);
+            let is_identified = match self.header_flips(frame) {
+                _ if self.is_intact(frame) => true,
+                // The previous frame does not matter if the repair begins with this segment.
+                0 | 1 if frame.offset == PAGE && !follows => return None,
+                0 => follows || next.is_some_and(|next| self.header_flips(next) == 0),
+                1 => follows,
+                _ => false,
+            };
+            let body = frame.offset + FRAME_HEADER;
+            let is_readable = wide(self.file(frame.segment).len()) >= frame.end()
+                && self.flipped_bits(frame.segment, body, frame.body_len)
+                    <= u32::from(frame.body_len <= MAX_CORRECTED_BYTES);
+            fates.push(match (is_identified, is_readable) {
+                (true, true) => Fate::Kept,
+                (true, false) => Fate::Identified,
+                (false, _) => Fate::Unidentified,
+            });
+        }
+        self.is_recorded().then_some(fates)
+    }
+
+    /// Whether a body with several wrong bits has the checksum of a body with one. A repair then corrects the wrong bit, as
+    /// `storage.md` says that it does about once in 100,000 cases.
+    pub(super) fn invites_miscorrection(&self) -> bool {
+        self.affected().filter(|frame| self.header_flips(frame) <= 1).any(|frame| {
+            let (segment, body) = (frame.segment, frame.offset + FRAME_HEADER);
+            let (found, original) = self.both(segment, body, frame.body_len);
+            let difference = crc32c::crc32c(found) ^ crc32c::crc32c(original);
+            let shifted = |it: &u32| Some((it >> 1) ^ ((it & 1) * POLYNOMIAL));
+            let single_flips = std::iter::successors(Some(POLYNOMIAL), shifted);
+            self.flipped_bits(segment, body, frame.body_len) > 1
+                && single_flips.take(8 * original.len()).any(|it| it == difference)
+        })
+    }
+
+    /// Whether the index files and checkpoints that a repair finds know the end of every partition.
+    pub(super) fn knows_all_sequences(&self) -> bool {
+        self.stop().is_none_or(|stop| stop.segment == self.log.last_segment() && self.is_covered())
+    }
+
+    /// Whether a checkpoint covers all of the last segment, and that segment has its header.
+    pub(super) fn is_covered(&self) -> bool {
+        self.log.frames.last().is_some_and(|last| {
+            self.has_header(last.segment) && self.checkpoint(last.segment).covered == last.end()
+        })
+    }
+
+    /// Returns a field of a segment header in the original.
+    pub(super) fn header_field(&self, segment: u64, at: u64, len: u64) -> u64 {
+        number(self.original.bytes(&self.name(segment, "seg")), at, len)
+    }
+}

@@ -1,0 +1,52 @@
+//! Short forms for the checks of this role. All violations belong to the checker `offline`.
+
+use std::fmt::Debug;
+
+use crate::violation::{Checked, Violation};
+
+/// The most characters of one value in a violation.
+const MAX_VALUE_CHARS: usize = 1_500;
+
+/// Returns a violation with this code and message unless the condition holds.
+macro_rules! ensure {
+    ($holds:expr, $code:expr, $($detail:tt)+) => {
+        $crate::violation::require($holds, "offline", $code, || format!($($detail)+))?
+    };
+}
+pub(super) use ensure;
+
+pub(super) fn violation(code: &str, detail: impl Into<String>) -> Violation {
+    Violation::new("offline", code, detail)
+}
+
+/// Requires that two values are equal.
+pub(super) fn same<T: PartialEq + Debug>(code: &str, found: T, expected: T) -> Checked {
+    ensure!(found == expected, code, "found {}, expected {}", brief(&found), brief(&expected));
+    Ok(())
+}
+
+/// Requires that two lists are equal, and names the first difference.
+pub(super) fn same_items<T: PartialEq + Debug>(code: &str, found: &[T], expected: &[T]) -> Checked {
+    let equal = found.iter().zip(expected).take_while(|(one, other)| one == other).count();
+    same(code, (equal, found.get(equal)), (equal, expected.get(equal)))
+}
+
+/// Requires that a call has succeeded.
+pub(super) fn succeeds<T, E: Debug>(code: &str, result: Result<T, E>) -> Result<T, Violation> {
+    result.map_err(|error| violation(code, brief(&error)))
+}
+
+/// Requires that a call has failed with the error that `is_expected` accepts.
+pub(super) fn fails<T, E: Debug>(
+    code: &str,
+    result: Result<T, E>,
+    is_expected: impl FnOnce(&E) -> bool,
+) -> Checked {
+    let error = result.err();
+    ensure!(error.as_ref().is_some_and(is_expected), code, "the error is {}", brief(&error));
+    Ok(())
+}
+
+fn brief(value: &impl Debug) -> String {
+    format!("{value:?}").chars().take(MAX_VALUE_CHARS).collect()
+}

@@ -1,0 +1,190 @@
+//! Opens the copy as an embedded database, to add events to it or to read it back.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use sierradb::id::{default_partition_key, uuid_v7_with_partition_hash_in};
+use sierradb::{
+    Database, DatabaseOptions, EventRecord, ExpectedVersion, Extension, NewEvent, OpenError,
+    PartitionId, Preallocate, ReadRange, StreamId, Transaction,
+};
+use uuid::Uuid;
+
+use super::bench::{Bench, dir};
+use super::check::{same, same_items, succeeds};
+use super::directory::{Directory, narrow, wide};
+use super::formats::{Log, Sizes};
+use crate::history::Seen;
+use crate::violation::{Checked, Violation};
+
+/// The payloads, metadata and tags of this role's events contain this text. A redacted export must not.
+pub(super) const SECRET: &str = "top secret!";
+
+/// Time for the store to seal its segments and merge their index files.
+const SETTLE: Duration = Duration::from_millis(300);
+
+/// An idle store writes its checkpoints and the file `ends` within this time.
+const IDLE: Duration = Duration::from_secs(6);
+
+/// The most streams of a bucket that are read one by one.
+const CHECKED_STREAMS: usize = 12;
+
+pub(super) fn options(sizes: Sizes) -> DatabaseOptions {
+    DatabaseOptions {
+        partition_count: sizes.partitions,
+        bucket_count: sizes.buckets,
+        segment_size_bytes: sizes.segment_bytes,
+        min_free_bytes: 0,
+        preallocate: Preallocate::Reserve,
+        ..DatabaseOptions::default()
+    }
+}
+
+pub(super) async fn open(bench: &Bench, sizes: Sizes) -> Result<Database, OpenError> {
+    Database::open_with(bench.io.clone(), dir(), options(sizes)).await
+}
+
+/// Appends to every bucket, and enough to one of them that it has several segments. Then closes or kills the database, and
+/// returns its files.
+pub(super) async fn grow(bench: &mut Bench, sizes: Sizes) -> Result<Directory, Violation> {
+    let database = succeeds("open/failed", open(bench, sizes).await)?;
+    let key = |partition| uuid_v7_with_partition_hash_in(&bench.io, partition);
+    let keys: Vec<Uuid> = (0..sizes.partitions).map(key).collect();
+    let buckets = usize::from(sizes.buckets);
+    for key in keys.iter().take(buckets) {
+        append(bench, &database, *key, 100).await?;
+    }
+    let bucket = narrow(bench.draw.below(wide(buckets)));
+    let busy: Vec<Uuid> = keys.into_iter().skip(bucket).step_by(buckets).collect();
+    let loads = [(5, 100), (30, 300), (40, 4_500), (70, 4_500), (110, 4_500)];
+    let (count, max_len) = bench.draw.pick(&loads).copied().unwrap_or_default();
+    let is_killed = bench.draw.chance(1, 4);
+    for left in (0..count).rev() {
+        if is_killed && left == 3 {
+            bench.io.sleep(IDLE).await;
+        }
+        let key = bench.draw.pick(&busy).copied().unwrap_or_default();
+        append(bench, &database, key, max_len).await?;
+    }
+    bench.io.sleep(SETTLE).await;
+    if !is_killed {
+        database.close().await;
+    }
+    bench.host.kill();
+    Ok(bench.snapshot())
+}
+
+/// Appends a transaction to streams of `key`, or sometimes to a new stream with its default key.
+async fn append(bench: &mut Bench, database: &Database, key: Uuid, max_len: u64) -> Checked {
+    let draw = &mut bench.draw;
+    let single = format!("offline-{:x}", draw.next_u64());
+    let default_key = default_partition_key(single.as_bytes());
+    let is_single = database.partition_of_key(default_key) == database.partition_of_key(key)
+        && draw.chance(1, 3);
+    let mut events = Vec::new();
+    for _ in 0..draw.between(1, 3) {
+        let stream = if is_single { single.clone() } else { format!("{key}-{}", draw.below(4)) };
+        let len = narrow(draw.below(max_len));
+        let payload = match draw.below(8) {
+            0 => vec![0; len],
+            _ => SECRET.bytes().cycle().take(len).collect(),
+        };
+        let metadata = if draw.chance(1, 3) { SECRET.into() } else { Vec::new() };
+        let event_id = Uuid::from_u64_pair(draw.next_u64(), draw.next_u64());
+        events.push(NewEvent { metadata, ..new_event(event_id, &stream, payload)? });
+    }
+    let key = if is_single { default_key } else { key };
+    let mut transaction = Transaction::new(key, key, events);
+    if draw.chance(1, 4) {
+        let tag = Extension::Tag(SECRET.to_owned());
+        transaction = transaction.and_then(|it| it.with_extension(0, &tag));
+    }
+    let transaction = succeeds("append/invalid", transaction)?;
+    succeeds("append/refused", database.append_events(transaction).await).map(drop)
+}
+
+fn new_event(event_id: Uuid, stream: &str, payload: Vec<u8>) -> Result<NewEvent, Violation> {
+    Ok(NewEvent {
+        event_id,
+        stream_id: succeeds("append/invalid", StreamId::new(stream))?,
+        stream_version: ExpectedVersion::Any,
+        event_name: "Offline".to_owned(),
+        timestamp: 1,
+        payload,
+        metadata: Vec::new(),
+    })
+}
+
+/// Opens the copy, and requires that it serves exactly the events of `logs` and continues after them. Returns its id.
+pub(super) async fn read_back(
+    bench: &mut Bench,
+    sizes: Sizes,
+    logs: &[Log],
+) -> Result<Uuid, Violation> {
+    let database = succeeds("read-back/open", open(bench, sizes).await)?;
+    for log in logs {
+        let mut next_sequence = 0;
+        for partition in (log.bucket..sizes.partitions).step_by(sizes.buckets.into()).rev() {
+            let stored: Vec<Seen> =
+                log.events().filter(|it| it.partition == partition).cloned().collect();
+            let found = read_partition(&database, partition).await?;
+            same_items("read-back/events", &found, &stored)?;
+            next_sequence = wide(stored.len());
+        }
+        read_streams(&database, log).await?;
+        let key = uuid_v7_with_partition_hash_in(&bench.io, log.bucket);
+        let event = new_event(key, &key.to_string(), Vec::new())?;
+        let transaction = succeeds("append/invalid", Transaction::new(key, key, [event]))?;
+        let appended = succeeds("read-back/append", database.append_events(transaction).await)?;
+        same("read-back/next-sequence", appended.first_partition_sequence, next_sequence)?;
+    }
+    database.close().await;
+    Ok(database.identity())
+}
+
+/// Reads a whole partition. A batch may end early at a corrupt index page, which the next read rebuilds.
+async fn read_partition(database: &Database, partition: u16) -> Result<Vec<Seen>, Violation> {
+    let mut events = Vec::new();
+    loop {
+        let rest = ReadRange::from(wide(events.len()), usize::MAX);
+        let batch = database.read_partition(PartitionId::new(partition), rest).await;
+        let batch = succeeds("read-back/partition", batch)?;
+        let is_last = !batch.has_more || batch.events.is_empty();
+        events.extend(batch.events.into_iter().map(seen));
+        if is_last {
+            return Ok(events);
+        }
+    }
+}
+
+/// Looks up the last events of some streams, by version and by id.
+async fn read_streams(database: &Database, log: &Log) -> Checked {
+    let heads: BTreeMap<_, _> = log.events().map(|it| ((it.partition, &it.stream), it)).collect();
+    for head in heads.values().step_by(heads.len().div_ceil(CHECKED_STREAMS).max(1)) {
+        let Ok(stream) = StreamId::from_bytes(head.stream.clone()) else { continue };
+        let version = database.stream_version(PartitionId::new(head.partition), &stream).await;
+        same("read-back/version", version, Ok(Some(head.version)))?;
+        let places = database.locate_events(Uuid::from_u128(head.id)).await;
+        let places = succeeds("read-back/by-id", places)?;
+        let place = places.iter().find(|it| it.partition_id.get() == head.partition);
+        same("read-back/by-id", place.map(|it| it.partition_sequence), Some(head.sequence))?;
+    }
+    Ok(())
+}
+
+/// Returns an event as the independent reader would.
+pub(super) fn seen(event: EventRecord) -> Seen {
+    Seen {
+        id: event.event_id.as_u128(),
+        partition: event.partition_id.get(),
+        sequence: event.partition_sequence,
+        version: event.stream_version,
+        partition_key: event.partition_key.as_u128(),
+        transaction_id: None,
+        timestamp_ns: event.timestamp_ns,
+        stream: event.stream_id,
+        name: event.event_name,
+        metadata: event.metadata,
+        payload: event.payload,
+    }
+}

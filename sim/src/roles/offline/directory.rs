@@ -1,0 +1,166 @@
+//! A data directory as plain bytes, which can be copied, corrupted and compared.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use bytes::Bytes;
+use sierradb_io::sim::{Fault, SimHost};
+
+use crate::reader::Image;
+
+pub(super) const PAGE: u64 = 4_096;
+
+/// The simulated disk puts this byte into a page that it makes unreadable.
+pub(super) const UNREADABLE_BYTE: u8 = 0x5a;
+
+/// A copy keeps this much of the preallocated space after the contents of a segment.
+const KEPT_ZEROS: u64 = 2 * PAGE;
+
+/// The files of a data directory, by their paths inside it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Directory {
+    pub(super) files: BTreeMap<String, Bytes>,
+    /// For each file with an unreadable page, the offset of that page.
+    pub(super) unreadable: BTreeMap<String, u64>,
+}
+
+impl Directory {
+    /// Copies the directory at `path` as the processes of `host` see it, without the lock file and the debug records.
+    pub(super) fn read(host: &SimHost, path: &str) -> Self {
+        let mut files = BTreeMap::new();
+        for (file, _) in host.files() {
+            let Some(name) = file.strip_prefix(path).ok().and_then(Path::to_str) else { continue };
+            if name == "LOCK" || name.starts_with("debug/") {
+                continue;
+            }
+            let mut bytes = host.current_image(&file).unwrap_or_default();
+            if name.ends_with(".seg") {
+                bytes.truncate(narrow(used_len(&bytes).next_multiple_of(PAGE) + KEPT_ZEROS));
+                bytes.shrink_to_fit();
+            }
+            files.insert(name.to_owned(), bytes.into());
+        }
+        Self { files, unreadable: BTreeMap::new() }
+    }
+
+    /// Puts the files on the disk of `host`, durably.
+    pub(super) fn write(&self, host: &SimHost, path: &str) {
+        let path = Path::new(path);
+        host.make_dir(path.join("buckets"));
+        self.files.iter().for_each(|(name, bytes)| host.put_file(path.join(name), bytes));
+        for (name, offset) in &self.unreadable {
+            host.inject(Fault::LatentSector { path: path.join(name), offset: *offset });
+        }
+    }
+
+    /// Returns the bytes of a file, or no bytes if it is missing.
+    pub(super) fn bytes(&self, name: &str) -> &[u8] {
+        self.files.get(name).map_or(&[], |bytes| bytes)
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.files.contains_key(name)
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.files.values().map(Bytes::len).sum()
+    }
+
+    /// Changes a file, if it exists.
+    pub(super) fn edit(&mut self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
+        if let Some(file) = self.files.get_mut(name) {
+            let mut bytes = file.to_vec();
+            change(&mut bytes);
+            *file = bytes.into();
+        }
+    }
+
+    /// Removes the files whose names `is_removed` accepts.
+    pub(super) fn remove(&mut self, is_removed: impl Fn(&str) -> bool) {
+        self.files.retain(|name, _| !is_removed(name));
+        self.unreadable.retain(|name, _| !is_removed(name));
+    }
+
+    /// Returns the names of the files of a bucket, relative to its directory.
+    pub(super) fn names_in(&self, bucket: u16) -> impl Iterator<Item = &str> {
+        let prefix = bucket_file(bucket, "");
+        self.files.keys().filter_map(move |name| name.strip_prefix(&prefix))
+    }
+
+    /// Returns the numbers of the segments of a bucket that have a file with this extension.
+    pub(super) fn numbers(&self, bucket: u16, extension: &str) -> Vec<u64> {
+        let number = |name: &str| name.strip_suffix(extension)?.strip_suffix('.')?.parse().ok();
+        self.names_in(bucket).filter_map(number).collect()
+    }
+
+    /// Returns the names of the files that differ from those of `other`, apart from preallocated space.
+    pub(super) fn differences<'a>(&'a self, other: &'a Self) -> Vec<&'a str> {
+        let names: BTreeSet<&String> = self.files.keys().chain(other.files.keys()).collect();
+        let content = |dir: &'a Self, name: &str| {
+            let bytes = dir.files.get(name)?;
+            Some(if name.ends_with(".seg") { span(bytes, 0, used_len(bytes)) } else { bytes })
+        };
+        let differs = |name: &&str| content(self, name) != content(other, name);
+        names.into_iter().map(String::as_str).filter(differs).collect()
+    }
+
+    /// Returns the files of a bucket for the independent reader.
+    pub(super) fn image(&self, bucket: u16) -> impl Image {
+        BucketImage { directory: self, bucket }
+    }
+}
+
+struct BucketImage<'a> {
+    directory: &'a Directory,
+    bucket: u16,
+}
+
+impl Image for BucketImage<'_> {
+    fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64> {
+        let bytes = self.directory.files.get(&bucket_file(self.bucket, file))?;
+        buf.fill(0);
+        put(buf, 0, span(bytes, offset, wide(buf.len())));
+        Some(wide(bytes.len()))
+    }
+}
+
+pub(super) fn bucket_file(bucket: u16, name: &str) -> String {
+    format!("buckets/{bucket:05}/{name}")
+}
+
+pub(super) fn segment_file(bucket: u16, segment: u64, extension: &str) -> String {
+    format!("buckets/{bucket:05}/{segment:010}.{extension}")
+}
+
+/// Returns as much of a range as `bytes` has.
+pub(super) fn span(bytes: &[u8], offset: u64, len: u64) -> &[u8] {
+    let rest = bytes.get(narrow(offset)..).unwrap_or_default();
+    rest.get(..narrow(len)).unwrap_or(rest)
+}
+
+/// Overwrites as much of a range as `bytes` has.
+pub(super) fn put(bytes: &mut [u8], offset: u64, new: &[u8]) {
+    let rest = bytes.get_mut(narrow(offset)..).unwrap_or_default();
+    let new = span(new, 0, wide(rest.len()));
+    rest.split_at_mut(new.len()).0.copy_from_slice(new);
+}
+
+/// Reads a little-endian number of `len` bytes.
+pub(super) fn number(bytes: &[u8], offset: u64, len: u64) -> u64 {
+    span(bytes, offset, len).iter().rev().fold(0, |value, byte| (value << 8) | u64::from(*byte))
+}
+
+/// Returns the offset after the last byte that is not zero.
+pub(super) fn used_len(bytes: &[u8]) -> u64 {
+    let zero_blocks = bytes.rchunks_exact(512).take_while(|block| **block == [0; 512]).count();
+    let rest = span(bytes, 0, wide(bytes.len() - 512 * zero_blocks));
+    rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| wide(last) + 1)
+}
+
+pub(super) fn wide(len: usize) -> u64 {
+    len as u64
+}
+
+pub(super) fn narrow(len: u64) -> usize {
+    usize::try_from(len).unwrap_or(usize::MAX)
+}

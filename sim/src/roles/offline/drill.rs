@@ -1,0 +1,132 @@
+//! The order of a drill: inspect the copies, recover them if they are of a cluster, and then corrupt and repair the result.
+
+use super::bench::Bench;
+use super::case::Case;
+use super::corrupt::corrupt;
+use super::directory::Directory;
+use super::formats::{Log, Sizes, State};
+use super::node::{Node, Record};
+use super::{database, export, forge, manifest, mistakes, preview, refusals, repair, verify};
+use crate::violation::{Checked, Violation};
+
+/// The segment size of a new database. A few appends fill such a segment.
+const SMALL_SEGMENT_BYTES: u64 = 64 << 10;
+
+/// The rounds start from a new database if the copy has more bytes than this.
+const MAX_BYTES: usize = 400 << 10;
+
+/// Drills with copies of the directories of servers. `older` has earlier copies of them.
+pub(super) async fn run(
+    bench: &mut Bench,
+    (nodes, older): (&[Node], &[Directory]),
+    rounds: u8,
+) -> Checked {
+    let mut single = None;
+    if let Some(first) = nodes.first()
+        && first.verify(bench).await?
+    {
+        first.inspect(bench).await?;
+        let sizes = Sizes::of(&first.directory);
+        let is_alone = |it| State::read(&first.directory, it).is_some_and(|state| state.is_alone());
+        if Record::read(&first.directory).is_some_and(|record| !record.is_marked) {
+            mistakes::drill(bench, first, older).await?;
+            let corrupts = bench.draw.chance(1, 2);
+            single = recover(bench, nodes, corrupts).await?;
+        } else if !first.directory.has("cluster") && (0..sizes.buckets).all(is_alone) {
+            single = Some(first.directory.clone());
+        }
+    }
+    if rounds == 0 {
+        return Ok(());
+    }
+    // An index file that was built during bit rot differs from a rebuilt one.
+    let is_wanted = bench.draw.chance(2, 3) && nodes.iter().all(|node| !node.may_be_corrupt);
+    let single = single.filter(|it| is_wanted && it.size() <= MAX_BYTES);
+    let buckets = bench.draw.pick(&[1, 2, 3]).copied().unwrap_or(1);
+    let new = Sizes { partitions: 3 * buckets, buckets, segment_bytes: SMALL_SEGMENT_BYTES };
+    let sizes = single.as_ref().map_or(new, Sizes::of);
+    let mut start = single.unwrap_or_default();
+    // The checks of a repair look for its copies there.
+    start.remove(|name| name.contains("/damaged/"));
+    bench.load(&start);
+    let original = database::grow(bench, sizes).await?;
+    let logs = Log::read_all(&original);
+    for _ in 0..rounds {
+        bench.actions.clear();
+        round(bench, &original, &logs).await?;
+    }
+    Ok(())
+}
+
+/// Recovers the first of `nodes` with those others that are intact and of the same cluster. Returns the result, if any.
+pub(super) async fn recover(
+    bench: &mut Bench,
+    nodes: &[Node],
+    corrupts: bool,
+) -> Result<Option<Directory>, Violation> {
+    let cluster = |node: &Node| {
+        Record::read(&node.directory).filter(|it| !it.is_marked).map(|it| (it.cluster, it.database))
+    };
+    let Some(own) = nodes.first().and_then(cluster) else { return Ok(None) };
+    let mut inputs = Vec::new();
+    for node in nodes.iter().filter(|node| cluster(node) == Some(own)) {
+        if node.verify(bench).await? {
+            inputs.push(node.clone());
+        } else if inputs.is_empty() {
+            return Ok(None);
+        }
+    }
+    super::recover::drill(bench, &inputs, corrupts).await
+}
+
+async fn round(bench: &mut Bench, original: &Directory, logs: &[Log]) -> Checked {
+    let longest = logs.iter().max_by_key(|log| log.frames.len());
+    let log = if bench.draw.chance(3, 4) { longest } else { bench.draw.pick(logs) };
+    let Some(log) = log else { return Ok(()) };
+    match bench.draw.below(12) {
+        0 => manifest::drill(bench, original, logs).await,
+        1 | 2 => refusals::drill(bench, original).await,
+        3 | 4 => {
+            let mut copy = original.clone();
+            forge::check(bench, &mut copy, log).await?;
+            if bench.draw.chance(1, 3) { export::check(bench, &copy).await } else { Ok(()) }
+        }
+        _ => corrupt_and_repair(bench, original, (logs, log)).await,
+    }
+}
+
+async fn corrupt_and_repair(
+    bench: &mut Bench,
+    original: &Directory,
+    (logs, log): (&[Log], &Log),
+) -> Checked {
+    let copy = corrupt(&mut bench.draw, (original, log), &mut bench.actions);
+    let case = Case::new(original, &copy, log);
+    if case.invites_miscorrection() {
+        return Ok(());
+    }
+    bench.load(&copy);
+    verify::check(bench, (original, &copy), (logs, log.bucket)).await?;
+    let any = bench.draw.between(1, log.last_segment());
+    verify::check_dump(bench, case, case.affected().next().map_or(any, |it| it.segment)).await?;
+    if case.is_proven() {
+        preview::check(bench, case).await?;
+    }
+    bench.require_unchanged("preview/changed", &copy)?;
+    match bench.draw.below(5) {
+        0 => export::check(bench, &copy).await?,
+        1 if case.is_proven() => preview::check_startup(bench, case).await?,
+        _ => {}
+    }
+    // Startup does not notice that the last segment is gone if the records of it are gone too.
+    if !case.has_header(log.last_segment()) && !case.is_proven() {
+        return Ok(());
+    }
+    bench.load(&copy);
+    let repaired = repair::drill(bench, case).await?;
+    if bench.draw.chance(1, 6) {
+        bench.load(&repaired);
+        export::check(bench, &repaired).await?;
+    }
+    Ok(())
+}

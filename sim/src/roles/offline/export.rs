@@ -1,0 +1,229 @@
+//! Exports a directory as `sierradb debug-bundle` does, and checks the export.
+//!
+//! It holds exactly the documented files. Without redaction they have their original bytes. With redaction they hold no
+//! payload, and `verify` finds in them what it finds in the directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sierradb::export::{Export, ExportDepth, ExportOptions, ExportedPart, Filler};
+use sierradb::{BucketReport, Finding, PartitionReport, Problem, VerifyOptions, VerifyReport};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::bench::{Bench, dir};
+use super::check::{ensure, same, same_items, succeeds};
+use super::database::SECRET;
+use super::directory::{Directory, PAGE, narrow, put, span, used_len, wide};
+use super::findings::{Item, item};
+use super::formats::{Checkpoint, Log, Sizes};
+use super::verify;
+use crate::history::Seen;
+use crate::violation::{Checked, Violation};
+
+/// An exported part with its bytes.
+type Part = (ExportedPart, Vec<u8>);
+
+/// The bytes of a file that an export takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Share {
+    All,
+    FirstPage,
+    LastPage,
+}
+
+/// Exports the loaded `source` with random options. Afterwards the disk may hold the export instead.
+pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
+    let depths = [ExportDepth::Meta, ExportDepth::Tail, ExportDepth::Full, ExportDepth::Full];
+    let depth = bench.draw.pick(&depths).copied().unwrap_or(ExportDepth::Full);
+    let filler = bench.draw.chance(2, 3).then(|| Filler::new(bench.draw.next_u64()));
+    bench.actions.push(format!("export {depth:?}, redacted: {}", filler.is_some()));
+    let (parts, failed) = run(bench, ExportOptions { depth, filler }).await?;
+    bench.require_unchanged("export/changed", source)?;
+    let unexplained = failed.iter().find(|name| !explains_failure(source, name));
+    same("export/failed", unexplained, None)?;
+
+    let mut expected = expected_files(source, depth);
+    let mut export = Directory::default();
+    for (part, bytes) in parts.iter().filter(|(part, _)| !failed.contains(&part.file)) {
+        let share = expected.remove(&part.file);
+        ensure!(share.is_some(), "export/extra-file", "{part:?}");
+        check_part(source, (part, bytes), share.unwrap_or(Share::All), filler.is_some())?;
+        let mut file = vec![0; narrow(part.file_len)];
+        put(&mut file, part.offset, bytes);
+        export.files.insert(part.file.clone(), file.into());
+    }
+    same("export/missing-file", expected.keys().find(|name| !failed.contains(*name)), None)?;
+    bench.count("offline-exports");
+    match filler.filter(|_| depth == ExportDepth::Full && source.unreadable.is_empty()) {
+        Some(filler) => check_redacted(bench, (source, &export), filler).await,
+        None => Ok(()),
+    }
+}
+
+/// Returns the parts with their bytes, and the names of the files that could not be read.
+async fn run(
+    bench: &Bench,
+    options: ExportOptions,
+) -> Result<(Vec<Part>, BTreeSet<String>), Violation> {
+    let (mut export, unlisted) =
+        succeeds("export/open", Export::open(&bench.io, dir(), options).await)?;
+    same("export/open", unlisted, Vec::new())?;
+    let (mut parts, mut failed) = (Vec::new(), BTreeSet::new());
+    while let Some(next) = export.next().await.transpose() {
+        let part = match next {
+            Ok(part) => part,
+            Err(error) => {
+                failed.insert(error.file);
+                continue;
+            }
+        };
+        let mut bytes = Vec::new();
+        while let Some(piece) = export.read().await.transpose() {
+            let Ok(piece) = piece else {
+                failed.insert(part.file.clone());
+                break;
+            };
+            bytes.extend_from_slice(&piece);
+        }
+        parts.push((part, bytes));
+    }
+    Ok((parts, failed))
+}
+
+/// Whether a file has an unreadable page, or is an index file whose segment has one.
+fn explains_failure(source: &Directory, name: &str) -> bool {
+    [name, &name.replace(".idx", ".seg")].iter().any(|it| source.unreadable.contains_key(*it))
+}
+
+fn expected_files(source: &Directory, depth: ExportDepth) -> BTreeMap<String, Share> {
+    let share = |name: &str| {
+        let (stem, extension) = name.rsplit_once('.').unwrap_or((name, ""));
+        let has = |extension| source.has(&format!("{stem}.{extension}"));
+        let has_frames = depth == ExportDepth::Full || (depth == ExportDepth::Tail && !has("idx"));
+        match name.split('/').collect::<Vec<_>>().as_slice() {
+            [top] => (top.starts_with("manifest") || *top == "ends").then_some(Share::All),
+            ["buckets", _, "state" | "damage.list"] => Some(Share::All),
+            ["buckets", _, "damaged", _] => (depth != ExportDepth::Meta).then_some(Share::All),
+            ["buckets", _, _] if has("seg") => match extension {
+                "seg" | "idx" | "ckp" if has_frames => Some(Share::All),
+                "seg" => Some(Share::FirstPage),
+                "idx" => Some(Share::LastPage),
+                _ => None,
+            },
+            _ => None,
+        }
+    };
+    source.files.keys().filter_map(|name| Some((name.clone(), share(name)?))).collect()
+}
+
+fn check_part(
+    source: &Directory,
+    (part, bytes): (&ExportedPart, &[u8]),
+    share: Share,
+    is_redacted: bool,
+) -> Checked {
+    let (name, file) = (&part.file, source.bytes(&part.file));
+    let (file_len, has_frames) = (wide(file.len()), name.contains(".seg") || name.contains(".bin"));
+    let (offset, len) = match share {
+        Share::All if has_frames => (0, used_len(file).next_multiple_of(PAGE).min(file_len)),
+        Share::All => (0, file_len),
+        Share::FirstPage => (0, PAGE.min(file_len)),
+        Share::LastPage => (file_len.saturating_sub(PAGE), PAGE.min(file_len)),
+    };
+    let is_complete = share == Share::All;
+    same(
+        "export/part",
+        part,
+        &ExportedPart { file: name.clone(), offset, len, file_len, is_complete },
+    )?;
+    same("export/length", (name, wide(bytes.len())), (name, len))?;
+    let is_rewritten = has_frames || name.ends_with(".idx") || name.ends_with(".ckp");
+    if is_redacted && is_complete && is_rewritten {
+        let has_secret = String::from_utf8_lossy(bytes).contains(SECRET);
+        ensure!(!has_secret, "export/leak", "{name} holds a payload, metadata or a tag");
+    } else {
+        ensure!(bytes == span(file, offset, len), "export/bytes", "{name} differs");
+    }
+    Ok(())
+}
+
+/// Compares a full redacted export with its source.
+async fn check_redacted(
+    bench: &mut Bench,
+    (source, export): (&Directory, &Directory),
+    filler: Filler,
+) -> Checked {
+    for bucket in 0..Sizes::of(source).buckets {
+        let (plain, redacted) = (Log::read(source, bucket), Log::read(export, bucket));
+        let shape = |log: &Log| -> Vec<_> {
+            log.frames.iter().map(|it| (it.segment, it.offset, it.len, it.term, it.kind)).collect()
+        };
+        same_items("export/frames", &shape(&redacted), &shape(&plain))?;
+        plain.events().zip(redacted.events()).try_for_each(|it| check_event(it, filler))?;
+        for segment in export.numbers(bucket, "ckp") {
+            // For each record of the checkpoint: whether it names the checksum of its frame.
+            let matches = |directory, log: &Log| -> Vec<bool> {
+                let links = Checkpoint::read(directory, bucket, segment).links;
+                let frames = log.segment(segment);
+                let fits = |link| frames.iter().any(|it| (it.end(), it.header_crc) == link);
+                links.into_iter().map(fits).collect()
+            };
+            same("export/checkpoint", matches(export, &redacted), matches(source, &plain))?;
+        }
+    }
+    let mut reports = Vec::new();
+    for directory in [source, export] {
+        // Neither merged indexes nor the markers of unfinished work are exported.
+        let mut comparable = directory.clone();
+        comparable.remove(|name| name.starts_with("buckets/") && !export.has(name));
+        bench.load(&comparable);
+        let report = verify::run(bench, VerifyOptions::default()).await?;
+        reports.push(comparable_parts(report));
+    }
+    same("export/verify", reports.last(), reports.first())
+}
+
+/// Returns what a report has in common with that of a redacted export.
+fn comparable_parts(
+    mut report: VerifyReport,
+) -> (BTreeSet<(u16, Item)>, Vec<BucketReport>, Vec<PartitionReport>) {
+    let mut findings = BTreeSet::new();
+    for finding in &report.findings {
+        let is_too_long = |other: &Finding| {
+            (other.bucket_id, other.segment) == (finding.bucket_id, finding.segment)
+                && matches!(other.problem, Problem::Length { .. })
+        };
+        match finding.problem {
+            // The export takes the digest of the whole file, and `verify` that of its frames.
+            Problem::IndexContent { .. } if report.findings.iter().any(is_too_long) => {}
+            // All events of a malformed transaction are overwritten.
+            Problem::Transaction { .. } => {
+                findings
+                    .insert((finding.bucket_id, (finding.segment, finding.offset, String::new())));
+                report.buckets.clear();
+            }
+            _ => findings.extend([(finding.bucket_id, item(finding).0)]),
+        }
+    }
+    (findings, report.buckets, report.partitions)
+}
+
+fn check_event((plain, redacted): (&Seen, &Seen), filler: Filler) -> Checked {
+    let (payload, metadata) = (redacted.payload.clone(), redacted.metadata.clone());
+    same("export/event", redacted, &Seen { payload, metadata, ..plain.clone() })?;
+    for (plain, redacted) in
+        [(&plain.payload, &redacted.payload), (&plain.metadata, &redacted.metadata)]
+    {
+        let is_filler = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
+        let is_replaced = match used_len(plain) {
+            0 => plain == redacted,
+            _ => redacted.iter().all(is_filler) && (plain.len() < 8 || plain != redacted),
+        };
+        let is_equal_for_equal = xxh3_64(redacted) == filler.hash_of(xxh3_64(plain), plain.len());
+        ensure!(
+            is_replaced && is_equal_for_equal,
+            "export/filler",
+            "{plain:?} became {redacted:?}"
+        );
+    }
+    Ok(())
+}

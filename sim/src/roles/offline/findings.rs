@@ -1,0 +1,306 @@
+//! Predicts the report of `verify` for one bucket of a corrupt copy.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use sierradb::{BucketReport, Finding, LogEnding, PartitionReport, Problem, VerifyDepth};
+
+use super::case::{Case, Later};
+use super::directory::{bucket_file, used_len, wide};
+use super::formats::{Frame, is_valid_slot, recorded_end, slots};
+
+/// The two newest rolled segments need no index file.
+const MAX_ROLLED_SEGMENTS: usize = 2;
+
+/// A finding without its cause: the segment, the offset, and the problem with its numbers.
+pub(super) type Item = (Option<u64>, Option<u64>, String);
+
+/// Returns a finding in the form that is predicted, and whether it is of a kind that means corruption.
+pub(super) fn item(finding: &Finding) -> (Item, bool) {
+    let (text, is_corruption) = match &finding.problem {
+        Problem::StateSlot { slot, .. } => (format!("state slot {slot}"), false),
+        Problem::TornEnd { bytes } => (format!("torn {bytes}"), false),
+        Problem::Garbage { end_offset } => (format!("garbage {end_offset}"), false),
+        Problem::Index { .. } => ("index".to_owned(), false),
+        Problem::IndexContent { .. } => ("index content".to_owned(), false),
+        Problem::MergedIndex { file, .. } => (format!("merged {file}"), false),
+        Problem::Length { expected, found } => (format!("length {expected} {found}"), false),
+        Problem::State => ("state".to_owned(), false),
+        Problem::MissingState => ("missing state".to_owned(), false),
+        Problem::MissingIndex => ("missing index".to_owned(), false),
+        Problem::MissingSegment => ("missing segment".to_owned(), true),
+        Problem::SegmentHeader { .. } => ("header".to_owned(), true),
+        Problem::Shortened { .. } => ("shortened".to_owned(), true),
+        Problem::LostTail { first_index, .. } => (format!("lost {first_index}.."), true),
+        Problem::LostFrames { first_index, last_index, .. } => {
+            (format!("lost {first_index}..={last_index}"), true)
+        }
+        Problem::Sequence { partition_id, expected, found } => {
+            (format!("sequence {partition_id} {expected} {found}"), true)
+        }
+        Problem::Version { partition_id, expected, found, .. } => {
+            (format!("version {partition_id} {expected} {found}"), true)
+        }
+        other => (format!("{other:?}"), true),
+    };
+    ((finding.segment, finding.offset, text), is_corruption)
+}
+
+/// What `verify` must report for a bucket.
+pub(super) struct Prediction<'a> {
+    case: Case<'a>,
+    depth: VerifyDepth,
+    pub(super) report: BucketReport,
+    pub(super) partitions: BTreeMap<u16, PartitionReport>,
+    pub(super) required: BTreeSet<Item>,
+    pub(super) optional: BTreeSet<Item>,
+    /// The log cannot be followed to its end, so there may be further findings and the counts are unknown.
+    pub(super) is_partial: bool,
+    next_versions: BTreeMap<(u16, Bytes), u64>,
+    /// The segment and offset after the last frame that was read.
+    reached: (u64, u64),
+}
+
+/// How the frames of a segment end.
+#[derive(PartialEq, Eq)]
+enum Ending {
+    Intact,
+    /// The last frame is intact, but an earlier one is not.
+    Resumed,
+    /// The last frames are lost, or the next segment is.
+    Broken,
+    /// Nothing after this segment is read.
+    Last,
+}
+
+impl<'a> Prediction<'a> {
+    pub(super) fn of(case: Case<'a>, depth: VerifyDepth) -> Self {
+        let report = BucketReport {
+            bucket_id: case.log.bucket,
+            segments: 0,
+            frames: 0,
+            events: 0,
+            frame_bytes: 0,
+            last_index: 1,
+            ending: LogEnding::Clean,
+        };
+        let mut prediction = Self {
+            case,
+            depth,
+            report,
+            partitions: BTreeMap::new(),
+            required: BTreeSet::new(),
+            optional: BTreeSet::new(),
+            is_partial: false,
+            next_versions: BTreeMap::new(),
+            reached: (0, 0),
+        };
+        prediction.state();
+        prediction.walk();
+        if !prediction.is_partial {
+            prediction.recorded_end();
+        }
+        prediction.merged_indexes();
+        if case.affected().next().is_some() {
+            let is_passed = case.stop().is_none();
+            prediction.report.ending =
+                if is_passed { LogEnding::Holed } else { LogEnding::Damaged };
+        }
+        prediction
+    }
+
+    fn add(&mut self, segment: impl Into<Option<u64>>, offset: impl Into<Option<u64>>, text: &str) {
+        self.required.insert((segment.into(), offset.into(), text.to_owned()));
+    }
+
+    fn state(&mut self) {
+        let (copy, bucket) = (self.case.copy, self.case.log.bucket);
+        if !copy.has(&bucket_file(bucket, "state")) && !self.case.segments().is_empty() {
+            self.add(None, None, "missing state");
+        }
+        let has_valid_slot = slots(copy, bucket).any(is_valid_slot);
+        for (nth, slot) in slots(copy, bucket).enumerate() {
+            if !is_valid_slot(slot) && used_len(slot) > 0 {
+                let text = format!("state slot {nth}");
+                self.add(None, None, if has_valid_slot { &text } else { "state" });
+            }
+        }
+    }
+
+    fn walk(&mut self) {
+        let case = self.case;
+        let (mut next, mut is_linked) = (1, true);
+        if case.segments().is_empty() {
+            self.add(1, None, "missing segment");
+        }
+        for segment in case.segments() {
+            for missing in next..segment {
+                self.add(missing, None, "missing segment");
+                is_linked = false;
+            }
+            next = segment + 1;
+            if segment > case.log.last_segment() {
+                self.is_partial = !is_linked;
+                return;
+            }
+            if !case.has_header(segment) {
+                self.add(segment, 0, "header");
+                if !is_linked {
+                    self.is_partial = true;
+                    return;
+                }
+            }
+            self.report.segments += 1;
+            match self.segment(segment) {
+                Ending::Last => return,
+                ending => is_linked = ending != Ending::Broken,
+            }
+        }
+    }
+
+    fn segment(&mut self, segment: u64) -> Ending {
+        let case = self.case;
+        let (index, frames) = (case.name(segment, "idx"), case.log.segment(segment));
+        let later: Vec<u64> = case.segments().into_iter().filter(|it| *it > segment).collect();
+        let has_successor = later.first().is_some_and(|next| case.has_header(*next));
+        if case.is_changed(&index) || case.is_changed(&case.name(segment, "seg")) {
+            let texts = ["index", "index content"].map(|text| (Some(segment), None, text.into()));
+            self.optional.extend(texts);
+        }
+        if self.depth == VerifyDepth::Quick && case.copy.has(&index) && has_successor {
+            if case.is_sealed(segment) {
+                self.take(frames);
+                return Ending::Intact;
+            }
+            self.add(segment, None, "index");
+        }
+        let ending = self.frames(segment);
+        if ending != Ending::Intact || !has_successor {
+            return ending;
+        }
+        let (end, len) = (frames.last().map_or(0, Frame::end), wide(case.file(segment).len()));
+        if !case.copy.has(&index) {
+            if later.len() > MAX_ROLLED_SEGMENTS {
+                self.add(segment, None, "missing index");
+            }
+        } else if len != end {
+            self.add(segment, None, &format!("length {end} {len}"));
+        } else if case.is_changed(&index) {
+            self.add(segment, None, "index");
+        }
+        ending
+    }
+
+    /// Reads up to the first corrupt frame, and again from the last stretch of intact frames.
+    fn frames(&mut self, segment: u64) -> Ending {
+        let case = self.case;
+        let (mut left, mut ending) = (case.log.segment(segment), Ending::Intact);
+        let Some(last) = left.last() else { return Ending::Last };
+        let (is_last, later) = (segment == case.log.last_segment(), case.later(segment));
+        loop {
+            let (read, rest) =
+                left.split_at(left.iter().take_while(|it| case.is_intact(it)).count());
+            self.take(read);
+            let (offset, index) =
+                rest.first().map_or((last.end(), last.index + 1), |it| (it.offset, it.index));
+            self.reached = (segment, offset);
+            if rest.is_empty() && (is_last || case.has_header(segment + 1)) {
+                self.stray_bytes(segment, offset, is_last);
+                return ending;
+            }
+            if case.is_zero_from(segment, offset) && later == Later::CorruptHeader {
+                let is_next = case.copy.has(&case.name(segment + 1, "seg"));
+                return if rest.is_empty() && is_next { Ending::Resumed } else { Ending::Broken };
+            }
+            let run = case.last_run(rest).filter(|run| match later {
+                Later::Segment(next) => next == segment + 1 && run.last() == Some(last),
+                Later::Nothing | Later::CorruptHeader => true,
+            });
+            let (next_index, is_resumed) = match (run.and_then(<[_]>::first), later) {
+                (Some(first), _) => (first.index, true),
+                (None, Later::Segment(next)) => (case.header_field(next, 24, 8), false),
+                (None, _) => {
+                    self.add(segment, offset, &format!("lost {index}.."));
+                    return Ending::Last;
+                }
+            };
+            self.add(segment, offset, &format!("lost {index}..={}", next_index - 1));
+            if !is_resumed {
+                return Ending::Broken;
+            }
+            left = rest.split_at(rest.partition_point(|it| it.index < next_index)).1;
+            ending = Ending::Resumed;
+        }
+    }
+
+    fn stray_bytes(&mut self, segment: u64, offset: u64, is_last: bool) {
+        let end = used_len(self.case.file(segment)).next_multiple_of(8);
+        if end > offset && is_last {
+            self.add(segment, offset, &format!("torn {}", end - offset));
+            self.report.ending = LogEnding::Torn;
+        } else if end > offset {
+            self.add(segment, offset, &format!("garbage {end}"));
+        }
+    }
+
+    /// Counts frames, and adds the gaps that skipped frames have left before them.
+    fn take(&mut self, frames: &[Frame]) {
+        for frame in frames {
+            self.report.frames += 1;
+            self.report.events += wide(frame.events.len());
+            self.report.frame_bytes += frame.len;
+            self.report.last_index = frame.index;
+            self.reached = (frame.segment, frame.end());
+            for event in &frame.events {
+                let (partition_id, found) = (event.partition, event.sequence);
+                let seen = self.partitions.entry(partition_id).or_insert(PartitionReport {
+                    partition_id,
+                    events: 0,
+                    first_sequence: found,
+                    last_sequence: 0,
+                });
+                let expected = if seen.events == 0 { 0 } else { seen.last_sequence + 1 };
+                (seen.events, seen.last_sequence) = (seen.events + 1, found);
+                if found != expected {
+                    let text = format!("sequence {partition_id} {expected} {found}");
+                    self.add(frame.segment, frame.offset, &text);
+                }
+                let (stream, found) = ((partition_id, event.stream.clone()), event.version);
+                let expected = self.next_versions.insert(stream, found + 1).unwrap_or(0);
+                if found != expected {
+                    let text = format!("version {partition_id} {expected} {found}");
+                    self.add(frame.segment, frame.offset, &text);
+                }
+            }
+        }
+    }
+
+    fn recorded_end(&mut self) {
+        let end = recorded_end(self.case.copy, self.case.log.bucket);
+        let Some((segment, _)) = end.filter(|end| *end > self.reached) else { return };
+        let last = self.case.segments().into_iter().filter(|it| *it <= segment).max();
+        for missing in last.unwrap_or(0) + 1..=segment {
+            self.add(missing, None, "missing segment");
+        }
+        self.add(None, None, "shortened");
+    }
+
+    /// A corrupt merged index must be reported if it can be rebuilt from intact index files.
+    fn merged_indexes(&mut self) {
+        let (case, bucket) = (self.case, self.case.log.bucket);
+        let is_input_intact = |segment| {
+            !case.is_changed(&case.name(segment, "idx"))
+                && case.copy.has(&case.name(segment, "seg"))
+        };
+        for name in case.copy.names_in(bucket) {
+            let span = name.strip_suffix(".idx").and_then(|it| it.split_once('-'));
+            let span = span.and_then(|(a, b)| Some(a.parse::<u64>().ok()?..=b.parse().ok()?));
+            let Some(mut span) = span else { continue };
+            if self.depth == VerifyDepth::Full && case.is_changed(&bucket_file(bucket, name)) {
+                let is_required = span.all(is_input_intact);
+                let items = if is_required { &mut self.required } else { &mut self.optional };
+                items.insert((None, None, format!("merged {name}")));
+            }
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Gives a copy wrong contents with correct checksums, as a bug or a misplaced file would. `verify` must name each.
+
+use sierradb::{DumpItem, Finding, Problem, VerifyOptions};
+use uuid::Uuid;
+
+use super::bench::Bench;
+use super::check::ensure;
+use super::directory::{Directory, PAGE, number, put, segment_file, span, wide};
+use super::formats::{FRAME_HEADER, Frame, Log, Sizes, flip, forge_frame, forge_header};
+use super::verify;
+use crate::violation::Checked;
+
+/// The offset in a frame of the first event of its transaction.
+const EVENT: u64 = FRAME_HEADER + 24;
+
+/// The length of the fixed fields of an event.
+const EVENT_FIELDS: u64 = 46;
+
+/// The names, offsets and lengths of the fields of a segment header that follow from the rest of the directory.
+const HEADER_FIELDS: [(&str, u64, u64); 7] = [
+    ("group", 12, 2),
+    ("number", 16, 8),
+    ("first index", 24, 8),
+    ("previous term", 32, 8),
+    ("checksum chain", 40, 4),
+    ("segment size", 48, 8),
+    ("partition count", 56, 4),
+];
+
+/// A problem and its place. The cause of a malformed transaction is left out.
+type Expected = (Option<u64>, Option<u64>, Problem);
+
+/// Forges a frame, a segment header or an index page of `copy`, loads it, and verifies it.
+pub(super) async fn check(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Checked {
+    let expected = match bench.draw.below(6) {
+        0 | 1 => header(bench, copy, log),
+        2 => index_page(bench, copy, log),
+        _ => last_frame(bench, copy, log),
+    };
+    bench.load(copy);
+    let Some(expected) = expected else { return Ok(()) };
+    bench.actions.push(format!("forged {expected:?}"));
+    let options = VerifyOptions { bucket_id: Some(log.bucket), ..VerifyOptions::default() };
+    let report = verify::run(bench, options).await?;
+    let is_expected = |finding: &Finding| {
+        let problem = match (finding.problem.clone(), &expected.2) {
+            (Problem::Transaction { index, .. }, _) => malformed(index),
+            // The checks of the file's own structure may notice the change first.
+            (Problem::Index { .. }, Problem::IndexContent { .. }) => expected.2.clone(),
+            (problem, _) => problem,
+        };
+        (finding.segment, finding.offset, problem) == expected
+    };
+    ensure!(report.findings.iter().any(is_expected), "verify/forgery", "{:?}", report.findings);
+    if let (Some(segment), Problem::Transaction { .. }) = (expected.0, &expected.2) {
+        let items = verify::dump(bench, &segment_file(log.bucket, segment, "seg")).await?;
+        let is_end = matches!(items.last(), Some(DumpItem::End { .. }));
+        ensure!(is_end, "dump/malformed", "the dump ends with {:?}", items.last());
+    }
+    bench.count("offline-forgeries");
+    Ok(())
+}
+
+fn malformed(index: u64) -> Problem {
+    Problem::Transaction { index, cause: String::new() }
+}
+
+fn header(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expected> {
+    let (field, at, len) = *bench.draw.pick(&HEADER_FIELDS)?;
+    // A later segment that does not continue the log is reported as frames that are missing before it.
+    let is_link = matches!(field, "first index" | "checksum chain");
+    let segment = if is_link { 1 } else { bench.draw.between(1, log.last_segment()) };
+    let name = segment_file(log.bucket, segment, "seg");
+    let expected = number(copy.bytes(&name), at, len);
+    // The second byte keeps every field within its valid range.
+    forge_header(copy, (log.bucket, segment), at + 1);
+    let problem = Problem::HeaderField { field, expected, found: expected ^ 0x100 };
+    Some((Some(segment), Some(0), problem))
+}
+
+fn index_page(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expected> {
+    let segment = *bench.draw.pick(&copy.numbers(log.bucket, "idx"))?;
+    let name = segment_file(log.bucket, segment, "idx");
+    let page = bench.draw.below((wide(copy.bytes(&name).len()) / PAGE).checked_sub(1)?);
+    let place = [segment.to_le_bytes().as_slice(), span(&page.to_le_bytes(), 0, 4)].concat();
+    copy.edit(&name, |file| {
+        flip(file, page * PAGE + bench.draw.between(8, PAGE - 1), 0);
+        let checksum = crc32c::crc32c(&[&place, span(file, page * PAGE + 4, PAGE - 4)].concat());
+        put(file, page * PAGE, &checksum.to_le_bytes());
+    });
+    (segment < log.last_segment()).then_some((Some(segment), None, Problem::IndexContent { page }))
+}
+
+/// Forges the last frame, which no other frame is chained to.
+fn last_frame(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expected> {
+    let (frame, earlier) = log.frames.split_last().filter(|(frame, _)| frame.mask == 0)?;
+    let (at, bytes, problem) = draw_change(bench, (copy, log.bucket), frame, earlier)?;
+    forge_frame(copy, (log.bucket, frame), (at, &bytes));
+    Some(match problem {
+        Problem::RepeatedId { .. } => (None, None, problem),
+        _ => (Some(frame.segment), Some(frame.offset), problem),
+    })
+}
+
+/// Returns an offset in the frame, new bytes for it, and the problem that they cause.
+fn draw_change(
+    bench: &mut Bench,
+    (copy, bucket): (&Directory, u16),
+    frame: &Frame,
+    earlier: &[Frame],
+) -> Option<(u64, Vec<u8>, Problem)> {
+    let event = frame.events.first()?;
+    let (partition_id, stream_id) =
+        (event.partition, String::from_utf8_lossy(&event.stream).into());
+    let bytes = |number: u64| number.to_le_bytes().to_vec();
+    let wrong = |bench: &mut Bench, right: u64| match bench.draw.chance(1, 2) {
+        true => right.checked_sub(1).unwrap_or(1),
+        false => right + 1,
+    };
+    Some(match bench.draw.below(10) {
+        0 => {
+            let (expected, found) = (event.sequence, wrong(bench, event.sequence));
+            (24, bytes(found), Problem::Sequence { partition_id, expected, found })
+        }
+        1 => {
+            let (expected, found) = (event.version, wrong(bench, event.version));
+            (
+                EVENT + 16,
+                bytes(found),
+                Problem::Version { partition_id, stream_id, expected, found },
+            )
+        }
+        2 if event.version > 0 => {
+            let [expected, found] = [0, 1].map(|it| Uuid::from_u128(event.partition_key ^ it));
+            let problem = Problem::StreamKey { partition_id, stream_id, expected, found };
+            (FRAME_HEADER, found.as_bytes().to_vec(), problem)
+        }
+        3 => {
+            let before =
+                earlier.iter().rfind(|it| !it.events.is_empty()).filter(|it| it.mask == 0)?;
+            let file = copy.bytes(&segment_file(bucket, before.segment, "seg"));
+            let last = number(file, before.offset + FRAME_HEADER + 16, 8);
+            let found = last.checked_sub(1)?;
+            (FRAME_HEADER + 16, bytes(found), Problem::AppendTime { last, found })
+        }
+        4 | 5 => {
+            let other = bench.draw.pick(earlier)?.events.first()?;
+            let event_id = (other.partition == partition_id).then(|| Uuid::from_u128(other.id))?;
+            (EVENT, event_id.as_bytes().to_vec(), Problem::RepeatedId { partition_id, event_id })
+        }
+        6 if Sizes::of(copy).buckets > 1 => {
+            let partition_id = partition_id + 1;
+            (20, partition_id.to_le_bytes().to_vec(), Problem::ForeignPartition { partition_id })
+        }
+        7 => (EVENT + EVENT_FIELDS, vec![*bench.draw.pick(&[0, 0xff])?], malformed(frame.index)),
+        8 => (EVENT + EVENT_FIELDS + wide(event.stream.len()), vec![0xff], malformed(frame.index)),
+        _ => (22, vec![u8::try_from(frame.events.len() + 1).ok()?], malformed(frame.index)),
+    })
+}

@@ -1,0 +1,265 @@
+//! Reads the files of a [`Directory`] by the tables in `storage.md`, without any code of the store.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use super::directory::{
+    Directory, PAGE, bucket_file, number, put, segment_file, span, used_len, wide,
+};
+use crate::history::Seen;
+use crate::reader::LogReader;
+
+pub(super) const FRAME_HEADER: u64 = 64;
+
+/// A valid frame of a log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Frame {
+    pub(super) segment: u64,
+    pub(super) offset: u64,
+    pub(super) len: u64,
+    pub(super) body_len: u64,
+    pub(super) index: u64,
+    pub(super) term: u64,
+    pub(super) kind: u64,
+    pub(super) mask: u64,
+    pub(super) commit_hint: u64,
+    pub(super) header_crc: u64,
+    pub(super) events: Vec<Seen>,
+}
+
+impl Frame {
+    pub(super) fn end(&self) -> u64 {
+        self.offset + self.len
+    }
+
+    /// Returns the partition and the first sequence, which are 0 in a frame without events.
+    pub(super) fn position(&self) -> (u16, u64) {
+        self.events.first().map_or((0, 0), |event| (event.partition, event.sequence))
+    }
+}
+
+/// The frames of a bucket up to the first position that holds none.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Log {
+    pub(super) bucket: u16,
+    pub(super) frames: Vec<Frame>,
+}
+
+impl Log {
+    pub(super) fn read(directory: &Directory, bucket: u16) -> Self {
+        let (image, mut reader) = (directory.image(bucket), LogReader::new(bucket));
+        let mut frames = Vec::new();
+        while let Ok(stored) = reader.next_frame(&image) {
+            let file = directory.bytes(&segment_file(bucket, stored.segment, "seg"));
+            if stored.offset == PAGE && used_len(span(file, 0, PAGE)) > 64 {
+                break; // the rest of a segment header must be zero
+            }
+            let field = |at, len| number(file, stored.offset + at, len);
+            frames.push(Frame {
+                segment: stored.segment,
+                offset: stored.offset,
+                len: stored.len,
+                body_len: field(12, 4),
+                index: field(40, 8),
+                term: field(48, 8),
+                kind: field(62, 1),
+                mask: field(61, 1),
+                commit_hint: field(32, 8),
+                header_crc: field(4, 4),
+                events: stored.events,
+            });
+        }
+        Self { bucket, frames }
+    }
+
+    pub(super) fn read_all(directory: &Directory) -> Vec<Self> {
+        (0..Sizes::of(directory).buckets).map(|bucket| Self::read(directory, bucket)).collect()
+    }
+
+    pub(super) fn segment(&self, segment: u64) -> &[Frame] {
+        let start = self.frames.partition_point(|frame| frame.segment < segment);
+        let end = self.frames.partition_point(|frame| frame.segment <= segment);
+        self.frames.get(start..end).unwrap_or_default()
+    }
+
+    pub(super) fn last_segment(&self) -> u64 {
+        self.frames.last().map_or(0, |frame| frame.segment)
+    }
+
+    pub(super) fn last_index(&self) -> u64 {
+        self.frames.last().map_or(1, |frame| frame.index)
+    }
+
+    pub(super) fn events(&self) -> impl Iterator<Item = &Seen> {
+        self.frames.iter().flat_map(|frame| &frame.events)
+    }
+}
+
+/// The fixed sizes in a manifest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Sizes {
+    pub(super) partitions: u16,
+    pub(super) buckets: u16,
+    pub(super) segment_bytes: u64,
+}
+
+impl Sizes {
+    pub(super) fn of(directory: &Directory) -> Self {
+        Self {
+            partitions: manifest_value(directory, "partition_count").unwrap_or(0),
+            buckets: manifest_value(directory, "bucket_count").unwrap_or(0),
+            segment_bytes: manifest_value(directory, "segment_size_bytes").unwrap_or(0),
+        }
+    }
+}
+
+pub(super) fn manifest_value<T: std::str::FromStr>(directory: &Directory, key: &str) -> Option<T> {
+    lines(directory.bytes("manifest"))?.get(key)?.parse().ok()
+}
+
+/// Returns the values of a text file by key, or `None` if its checksum is wrong.
+pub(super) fn lines(bytes: &[u8]) -> Option<BTreeMap<&str, &str>> {
+    let (body, _) = std::str::from_utf8(bytes).ok()?.rsplit_once("crc32c = ")?;
+    let pairs = body.lines().filter_map(|line| line.split_once('='));
+    let values = pairs.map(|(key, value)| (key.trim(), value.trim()));
+    (with_checksum(body) == bytes).then(|| values.collect())
+}
+
+/// Returns a text file with these lines.
+pub(super) fn with_checksum(body: &str) -> Bytes {
+    format!("{body}crc32c = {:08x}\n", crc32c::crc32c(body.as_bytes())).into()
+}
+
+/// Returns the segment and offset that the file `ends` records for a bucket.
+pub(super) fn recorded_end(directory: &Directory, bucket: u16) -> Option<(u64, u64)> {
+    let values = lines(directory.bytes("ends"))?;
+    let mut numbers = values.get(format!("bucket.{bucket}").as_str())?.split(' ');
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
+/// The newer valid slot of a state file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct State {
+    /// The replica has lost its votes, or is being repaired.
+    pub(super) is_suspended: bool,
+    pub(super) durable_index: u64,
+    pub(super) replica: u64,
+    pub(super) incarnation: Uuid,
+    pub(super) members_index: u64,
+    pub(super) voters: Vec<u64>,
+    /// The voters before a change of members that may not be committed.
+    pub(super) earlier_voters: Vec<u64>,
+    pub(super) has_learners: bool,
+}
+
+impl State {
+    pub(super) fn read(directory: &Directory, bucket: u16) -> Option<Self> {
+        let slots = slots(directory, bucket).filter(|slot| is_valid_slot(slot));
+        let slot = slots.max_by_key(|slot| number(slot, 16, 8))?;
+        let (voters, earlier) = (number(slot, 104, 1), number(slot, 105, 1));
+        let id = |nth| number(slot, 112 + 8 * nth, 8);
+        Some(Self {
+            is_suspended: number(slot, 14, 2) & 3 != 0,
+            durable_index: number(slot, 40, 8),
+            replica: number(slot, 48, 8),
+            incarnation: Uuid::from_slice(span(slot, 56, 16)).ok()?,
+            members_index: number(slot, 72, 8),
+            voters: (0..voters).map(id).collect(),
+            earlier_voters: (voters..voters + earlier).map(id).collect(),
+            has_learners: number(slot, 106, 2) != 0,
+        })
+    }
+
+    pub(super) fn is_sole_voter(&self) -> bool {
+        let own = [self.replica];
+        self.voters == own && (self.earlier_voters.is_empty() || self.earlier_voters == own)
+    }
+
+    pub(super) fn is_alone(&self) -> bool {
+        self.is_sole_voter() && !self.has_learners
+    }
+}
+
+pub(super) fn slots(directory: &Directory, bucket: u16) -> impl Iterator<Item = &[u8]> {
+    directory.bytes(&bucket_file(bucket, "state")).chunks(4_096).take(2)
+}
+
+pub(super) fn is_valid_slot(slot: &[u8]) -> bool {
+    slot.starts_with(b"SIERSTAT") && ends_in_checksum(slot, PAGE)
+}
+
+/// Whether the first `len` bytes end with the checksum of the bytes before it.
+fn ends_in_checksum(bytes: &[u8], len: u64) -> bool {
+    let actual = crc32c::crc32c(span(bytes, 0, len - 4));
+    wide(bytes.len()) >= len && number(bytes, len - 4, 4) == u64::from(actual)
+}
+
+/// The valid records of a checkpoint file.
+#[derive(Debug, Default)]
+pub(super) struct Checkpoint {
+    /// The highest log index in a sync marker, or 0.
+    pub(super) synced_index: u64,
+    /// The offset up to which the deltas cover the segment, or 0.
+    pub(super) covered: u64,
+    /// The end offset and the header checksum of the frame that each marker and delta names.
+    pub(super) links: Vec<(u64, u64)>,
+}
+
+impl Checkpoint {
+    pub(super) fn read(directory: &Directory, bucket: u16, segment: u64) -> Self {
+        let name = segment_file(bucket, segment, "ckp");
+        let (bytes, mut found) = (directory.bytes(&name), Self::default());
+        let has_header = ends_in_checksum(bytes, 64) && used_len(span(bytes, 0, PAGE)) <= 64;
+        if directory.unreadable.contains_key(&name) || !has_header {
+            return found;
+        }
+        for marker in span(bytes, PAGE, PAGE).chunks(32).filter(|it| ends_in_checksum(it, 32)) {
+            found.synced_index = found.synced_index.max(number(marker, 0, 8));
+            found.links.push((number(marker, 8, 8), number(marker, 16, 4)));
+        }
+        let mut offset = 2 * PAGE;
+        loop {
+            let len = 28 + number(bytes, offset, 4);
+            let delta = span(bytes, offset, len);
+            let actual = crc32c::crc32c(&[span(delta, 0, 4), span(delta, 8, len)].concat());
+            if wide(delta.len()) < len || number(delta, 4, 4) != u64::from(actual) {
+                return found;
+            }
+            found.covered = 8 * number(delta, 16, 4);
+            found.links.push((found.covered, number(delta, 20, 4)));
+            offset += len;
+        }
+    }
+}
+
+/// Changes the bytes of a frame without a mask, and gives it correct checksums again.
+pub(super) fn forge_frame(
+    directory: &mut Directory,
+    (bucket, frame): (u16, &Frame),
+    (at, new): (u64, &[u8]),
+) {
+    directory.remove(|name| name == segment_file(bucket, frame.segment, "ckp"));
+    directory.edit(&segment_file(bucket, frame.segment, "seg"), |file| {
+        put(file, frame.offset + at, new);
+        let body = crc32c::crc32c(span(file, frame.offset + FRAME_HEADER, frame.body_len));
+        put(file, frame.offset + 8, &body.to_le_bytes());
+        let header = crc32c::crc32c(span(file, frame.offset + 8, FRAME_HEADER - 8));
+        put(file, frame.offset + 4, &header.to_le_bytes());
+    });
+}
+
+/// Flips the lowest bit at `at` in a segment header, and gives it a correct checksum again.
+pub(super) fn forge_header(directory: &mut Directory, (bucket, segment): (u16, u64), at: u64) {
+    directory.edit(&segment_file(bucket, segment, "seg"), |file| {
+        flip(file, at, 0);
+        let checksum = crc32c::crc32c(span(file, 0, 60));
+        put(file, 60, &checksum.to_le_bytes());
+    });
+}
+
+pub(super) fn flip(bytes: &mut [u8], at: u64, bit: u64) {
+    let flipped = (number(bytes, at, 1) ^ (1 << bit)).to_le_bytes();
+    put(bytes, at, span(&flipped, 0, 1));
+}

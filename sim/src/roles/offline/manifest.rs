@@ -1,0 +1,144 @@
+//! Corrupts or removes the manifest, and rebuilds it with `sierradb repair --manifest`.
+
+use sierradb::repair::{
+    ManifestPlan, RepairError, find_manifest, find_tail_loss, rebuild_manifest,
+};
+use sierradb::{OpenError, VerifyError, VerifyOptions, verify};
+use uuid::Uuid;
+
+use super::bench::{Bench, dir};
+use super::check::{ensure, fails, same, succeeds};
+use super::corrupt::corrupt_at;
+use super::database;
+use super::directory::{Directory, bucket_file, segment_file, wide};
+use super::formats::{Log, Sizes, State, flip, forge_header, lines, manifest_value};
+use crate::violation::Checked;
+
+/// A rebuild takes about this many disk operations after it has read the directory.
+const WRITE_OPERATIONS: u64 = 8;
+
+pub(super) async fn drill(bench: &mut Bench, original: &Directory, logs: &[Log]) -> Checked {
+    let mut copy = original.clone();
+    let at = bench.draw.below(wide(copy.bytes("manifest").len()));
+    bench.actions.extend(corrupt_at(&mut bench.draw, &mut copy, "manifest", at));
+    if lines(copy.bytes("manifest")).is_some() {
+        return Ok(());
+    }
+    if bench.draw.chance(1, 4) {
+        return check_contradiction(bench, copy, logs).await;
+    }
+    for suffix in [".idx", ".ckp", "state", "00000/state"] {
+        if bench.draw.chance(1, 3) {
+            copy.remove(|name| name.ends_with(suffix));
+            bench.actions.push(format!("removed *{suffix}"));
+        }
+    }
+    let sizes = Sizes::of(original);
+    bench.load(&copy);
+    check_refused(bench, &copy, sizes).await?;
+    let before = bench.host.completions();
+    let plan = succeeds("manifest/preview", find_manifest(&bench.io, dir()).await)?;
+    let operations = bench.host.completions() - before + WRITE_OPERATIONS;
+    same("manifest/plan", &plan, &expected_plan(original, &copy, logs))?;
+    let other = ManifestPlan { headers: plan.headers + 1, ..plan.clone() };
+    let altered = rebuild_manifest(&bench.io, dir(), &other).await;
+    fails("manifest/altered", altered, |it| matches!(it, RepairError::Changed))?;
+    bench.require_unchanged("manifest/preview-changed", &copy)?;
+
+    if bench.draw.chance(1, 2) {
+        bench.arm_interruption(operations);
+        bench.host.until_crash(rebuild_manifest(&bench.io, dir(), &plan)).await;
+        bench.power_cycle();
+    }
+    if lines(bench.snapshot().bytes("manifest")).is_none() {
+        succeeds("manifest/rebuild", rebuild_manifest(&bench.io, dir(), &plan).await)?;
+        bench.power_cycle();
+    }
+    let rebuilt = bench.snapshot();
+    same("manifest/sizes", Sizes::of(&rebuilt), sizes)?;
+    let ids = [original, &rebuilt].map(|it| manifest_value::<Uuid>(it, "database_uuid"));
+    ensure!(ids.first() != ids.last(), "manifest/id", "the database_uuid is unchanged");
+    let seed = manifest_value(&rebuilt, "hash_seed");
+    same("manifest/seed", seed, plan.hash_seed.or(seed))?;
+    let kept = rebuilt.files.get("manifest.damaged");
+    same("manifest/not-kept", kept, copy.files.get("manifest").or(kept))?;
+    let identity = database::read_back(bench, sizes, logs).await?;
+    same("manifest/identity", identity, plan.incarnation.unwrap_or(identity))?;
+    bench.count("offline-manifests");
+    Ok(())
+}
+
+fn expected_plan(original: &Directory, copy: &Directory, logs: &[Log]) -> ManifestPlan {
+    let sizes = Sizes::of(original);
+    let has_seed = |log: &Log| {
+        let checkpoints = copy.numbers(log.bucket, "ckp").into_iter();
+        let mut checkpoints = checkpoints.map(|it| segment_file(log.bucket, it, "ckp"));
+        !copy.numbers(log.bucket, "idx").is_empty()
+            || checkpoints.any(|name| copy.bytes(&name).starts_with(b"SIERRCKP"))
+    };
+    ManifestPlan {
+        partition_count: sizes.partitions,
+        bucket_count: sizes.buckets,
+        segment_size_bytes: sizes.segment_bytes,
+        headers: logs.iter().map(Log::last_segment).sum(),
+        hash_seed: manifest_value(original, "hash_seed").filter(|_| logs.iter().any(has_seed)),
+        incarnation: logs
+            .iter()
+            .find_map(|it| State::read(copy, it.bucket))
+            .map(|it| it.incarnation),
+    }
+}
+
+/// Nothing else works on a directory without a valid manifest, and startup creates no database over it.
+async fn check_refused(bench: &Bench, copy: &Directory, sizes: Sizes) -> Checked {
+    let is_corrupt = |error: &OpenError| matches!(error, OpenError::Manifest { .. });
+    fails("manifest/opens", database::open(bench, sizes).await, is_corrupt)?;
+    let verified = verify(&bench.io, dir(), VerifyOptions::default(), &mut |_| {}).await;
+    fails("manifest/verifies", verified, |error| match error {
+        VerifyError::Open(error) => is_corrupt(error) && copy.has("manifest"),
+        other => matches!(other, VerifyError::NoDatabase { .. }) && !copy.has("manifest"),
+    })?;
+    fails("manifest/repairs", find_tail_loss(&bench.io, dir(), 0).await, |error| match error {
+        RepairError::Open(error) => is_corrupt(error) && copy.has("manifest"),
+        other => matches!(other, RepairError::NoDatabase { .. }) && !copy.has("manifest"),
+    })
+}
+
+/// No manifest is rebuilt from segments that contradict each other or tell nothing.
+async fn check_contradiction(bench: &mut Bench, mut copy: Directory, logs: &[Log]) -> Checked {
+    let Some(log) = bench.draw.pick(logs) else { return Ok(()) };
+    let place = (log.bucket, bench.draw.between(1, log.last_segment()));
+    let has_others = logs.iter().map(Log::last_segment).sum::<u64>() > 1;
+    let expected = match bench.draw.below(6) {
+        0 if usize::from(log.bucket) + 1 < logs.len() => {
+            copy.remove(|name| name.starts_with(&bucket_file(log.bucket, "")));
+            format!("the directory of bucket {} is missing", log.bucket)
+        }
+        1 if has_others => {
+            forge_header(&mut copy, place, 49);
+            "disagree about the segment size".to_owned()
+        }
+        2 if has_others => {
+            forge_header(&mut copy, place, 57);
+            "disagree about the number of partitions".to_owned()
+        }
+        3 => {
+            forge_header(&mut copy, place, 13);
+            "disagree about the bucket".to_owned()
+        }
+        4 => {
+            copy.files.insert("backup".to_owned(), "format = 1\n".into());
+            "is a backup".to_owned()
+        }
+        _ => {
+            let names: Vec<String> = copy.files.keys().cloned().collect();
+            for name in names.iter().filter(|name| name.ends_with(".seg")) {
+                copy.edit(name, |file| flip(file, 0, 0));
+            }
+            "no segment header is readable".to_owned()
+        }
+    };
+    bench.load(&copy);
+    let found = find_manifest(&bench.io, dir()).await;
+    fails("manifest/contradiction", found, |error| error.to_string().contains(&expected))
+}

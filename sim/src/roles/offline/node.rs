@@ -1,0 +1,194 @@
+//! The directory of a server as the operator finds it, and the checks that apply to it without any added corruption.
+
+use sierradb::repair::{RepairError, find_hole_loss, find_tail_loss, is_sole_voter};
+use sierradb::{LogEnding, OpenError, Soundness, VerifyDepth, VerifyOptions, VerifyReport};
+use uuid::Uuid;
+
+use super::bench::{Bench, dir};
+use super::check::{ensure, fails, same, same_items};
+use super::directory::{Directory, PAGE, segment_file, used_len};
+use super::formats::{Checkpoint, Log, Sizes, State, recorded_end};
+use super::{database, export, verify};
+use crate::violation::{Checked, Violation};
+
+/// A copy of a server's directory.
+#[derive(Clone)]
+pub(super) struct Node {
+    pub(super) directory: Directory,
+    /// A fault of the run may have corrupted it.
+    pub(super) may_be_corrupt: bool,
+}
+
+/// The log of a bucket in a directory.
+pub(super) struct Replica {
+    pub(super) log: Log,
+    pub(super) state: Option<State>,
+    /// The directory proves that the entries up to this one are committed.
+    pub(super) committed: u64,
+}
+
+/// What the file `cluster` says about a member of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Record {
+    pub(super) cluster: Uuid,
+    pub(super) database: Uuid,
+    pub(super) incarnation: Uuid,
+    pub(super) boot: i64,
+    /// The directory is marked as unusable or as a substitute.
+    pub(super) is_marked: bool,
+}
+
+impl Record {
+    pub(super) fn read(directory: &Directory) -> Option<Self> {
+        let file: toml::Table =
+            std::str::from_utf8(directory.bytes("cluster")).ok()?.parse().ok()?;
+        file.get("members")?.as_table().filter(|members| !members.is_empty())?;
+        let charter = file.get("table")?.get("charter")?;
+        let id = |value: Option<&toml::Value>| value?.as_str()?.parse().ok();
+        let marks = ["is_recovering", "is_outrun", "is_stand_in"];
+        Some(Self {
+            cluster: id(charter.get("cluster"))?,
+            database: id(charter.get("identity"))?,
+            incarnation: id(file.get("incarnation"))?,
+            boot: file.get("boot")?.as_integer()?,
+            is_marked: marks.iter().any(|mark| file.contains_key(*mark)),
+        })
+    }
+}
+
+impl Replica {
+    /// Returns `None` if the directory has no replica of the bucket, or only the remains of one that is being removed.
+    pub(super) fn read(directory: &Directory, bucket: u16) -> Option<Self> {
+        let names = || directory.names_in(bucket).filter(|name| !name.contains('/'));
+        let is_leaving = names().any(|name| name == "removed" || name.starts_with("diverged-"));
+        if is_leaving || !names().any(|name| name == "state" || name.ends_with(".seg")) {
+            return None;
+        }
+        let (log, state) = (Log::read(directory, bucket), State::read(directory, bucket));
+        let indexed = (1..=log.last_segment()).filter_map(|segment| {
+            let successor = directory.bytes(&segment_file(bucket, segment + 1, "seg"));
+            if directory.has(&segment_file(bucket, segment, "idx"))
+                && successor.starts_with(b"SIERRSEG")
+            {
+                return Some(log.segment(segment).last()?.index);
+            }
+            let covered = Checkpoint::read(directory, bucket, segment).covered;
+            Some(log.segment(segment).iter().find(|frame| frame.end() == covered)?.index)
+        });
+        let hints = log.frames.iter().map(|frame| frame.commit_hint);
+        let known = hints.chain(indexed).chain(state.as_ref().map(|it| it.durable_index));
+        let committed = known.max().unwrap_or(1).clamp(1, log.last_index());
+        Some(Self { log, state, committed })
+    }
+
+    /// Whether the replica is neither being created nor waiting for a repair.
+    pub(super) fn is_in_service(&self) -> bool {
+        self.state.as_ref().is_some_and(|state| !state.is_suspended)
+    }
+}
+
+impl Node {
+    pub(super) fn replicas(&self) -> Vec<Option<Replica>> {
+        let buckets = 0..Sizes::of(&self.directory).buckets;
+        buckets.map(|bucket| Replica::read(&self.directory, bucket)).collect()
+    }
+
+    /// Loads and verifies the directory. Returns whether all of its replicas are intact and in service.
+    pub(super) async fn verify(&self, bench: &mut Bench) -> Result<bool, Violation> {
+        bench.load(&self.directory);
+        let is_quick = !self.may_be_corrupt && bench.draw.chance(1, 3);
+        let depth = if is_quick { VerifyDepth::Quick } else { VerifyDepth::Full };
+        let report = verify::run(bench, VerifyOptions { bucket_id: None, depth }).await?;
+        let (mut is_intact, replicas) = (true, self.replicas());
+        self.check_other_buckets(&report, &replicas)?;
+        for replica in replicas.into_iter().flatten() {
+            let bucket = replica.log.bucket;
+            let mut findings = report.findings.iter().filter(|it| it.bucket_id == bucket);
+            let corruption = findings.find(|it| it.soundness == Soundness::Damaged);
+            if !replica.is_in_service() || (self.may_be_corrupt && corruption.is_some()) {
+                is_intact = false;
+                continue;
+            }
+            same("verify/false-alarm/server", corruption, None)?;
+            verify::check_counts(&report, &replica.log)?;
+            let ending = report.buckets.get(usize::from(bucket)).map(|it| it.ending);
+            let expected =
+                if self.is_torn(&replica.log) { LogEnding::Torn } else { LogEnding::Clean };
+            same("verify/ending/server", ending, Some(expected))?;
+        }
+        bench.count("offline-inspections");
+        Ok(is_intact)
+    }
+
+    /// A directory that shows that it has peers may lack the buckets that they hold.
+    fn check_other_buckets(&self, report: &VerifyReport, replicas: &[Option<Replica>]) -> Checked {
+        let mut states = replicas.iter().flatten().filter_map(|it| it.state.as_ref());
+        let has_peers = states.any(|state| !state.is_alone());
+        let is_elsewhere = |bucket| {
+            has_peers
+                && self.directory.names_in(bucket).next().is_none()
+                && recorded_end(&self.directory, bucket).is_none()
+        };
+        same(
+            "verify/false-alarm/not-held",
+            report.findings.iter().find(|it| is_elsewhere(it.bucket_id)),
+            None,
+        )
+    }
+
+    /// Whether any segment has bytes after the last frame of the log.
+    fn is_torn(&self, log: &Log) -> bool {
+        let end = log.frames.last().map_or((1, PAGE), |last| (last.segment, last.end()));
+        self.directory.numbers(log.bucket, "seg").into_iter().any(|segment| {
+            let used = used_len(self.directory.bytes(&segment_file(log.bucket, segment, "seg")));
+            used > PAGE && (segment, used) > end
+        })
+    }
+
+    /// Runs the tools that only read on the loaded directory, which is intact.
+    pub(super) async fn inspect(&self, bench: &mut Bench) -> Checked {
+        let replicas: Vec<Replica> = self.replicas().into_iter().flatten().collect();
+        if let Some(Replica { log, state: Some(state), .. }) = bench.draw.pick(&replicas) {
+            if let Some(frame) = bench.draw.pick(&log.frames) {
+                let name = segment_file(log.bucket, frame.segment, "seg");
+                let expected: Vec<_> =
+                    log.segment(frame.segment).iter().flat_map(verify::frame_items).collect();
+                let items = verify::dump(bench, &name).await?;
+                let items: Vec<_> = items.into_iter().skip(1).take(expected.len()).collect();
+                same_items("dump/items/server", &items, &expected)?;
+            }
+            check_voters(bench, log.bucket, state).await?;
+        }
+        bench.require_unchanged("verify/changed", &self.directory)?;
+        export::check(bench, &self.directory).await?;
+        if replicas.iter().filter_map(|it| it.state.as_ref()).any(|state| !state.is_alone()) {
+            bench.load(&self.directory);
+            // Startup may first notice the buckets that other nodes hold.
+            let lacks_buckets = replicas.len() < Sizes::of(&self.directory).buckets.into();
+            let opened = database::open(bench, Sizes::of(&self.directory)).await;
+            fails("refusal/clustered", opened, |error| match error {
+                OpenError::Incomplete { .. } => lacks_buckets,
+                other => matches!(other, OpenError::Clustered { .. }),
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// A repair refuses a bucket with other voters, and finds nothing to do in any other.
+async fn check_voters(bench: &Bench, bucket: u16, state: &State) -> Checked {
+    let is_sole = is_sole_voter(&bench.io, dir(), bucket).await;
+    ensure!(
+        matches!(is_sole, Ok(it) if it == state.is_sole_voter()),
+        "repair/voters",
+        "{is_sole:?} of {state:?}"
+    );
+    let is_expected = |error: &RepairError| match error {
+        RepairError::Open(OpenError::Clustered { bucket_id, voters, .. }) => {
+            !state.is_sole_voter() && (*bucket_id, *voters) == (bucket, state.voters.len())
+        }
+        other => state.is_sole_voter() && matches!(other, RepairError::LogSound { .. }),
+    };
+    fails("repair/voters", find_tail_loss(&bench.io, dir(), bucket).await, is_expected)?;
+    fails("repair/voters", find_hole_loss(&bench.io, dir(), bucket).await, is_expected)
+}

@@ -1,0 +1,207 @@
+//! Checks what `repair` reports before the operator accepts a loss, and what startup makes of the same corruption.
+
+use std::collections::BTreeMap;
+
+use sierradb::repair::{
+    HoleLoss, LostFrame, LostPartition, RepairError, TailLoss, accept_hole, accept_tail_loss,
+    find_hole_loss, find_holes, find_tail_loss,
+};
+use sierradb::{OpenError, PartitionId, ReadRange};
+
+use super::bench::{Bench, dir};
+use super::case::{Case, Fate, Stop};
+use super::check::{ensure, fails, same, same_items, succeeds};
+use super::database;
+use super::directory::{PAGE, span, wide};
+use super::formats::{Frame, Sizes, recorded_end};
+use crate::violation::Checked;
+
+/// Runs the three previews on a case that is proven. A report that the operator has altered must not be accepted.
+pub(super) async fn check(bench: &mut Bench, case: Case<'_>) -> Checked {
+    let (io, bucket, stop) = (bench.io.clone(), case.log.bucket, case.stop());
+    let is_sound = |error: &RepairError| match error {
+        RepairError::LogSound { bucket_id } => *bucket_id == bucket,
+        _ => false,
+    };
+    let is_changed = |error: &RepairError| matches!(error, RepairError::Changed);
+    let tail = find_tail_loss(&io, dir(), bucket).await;
+    if let Some(stop) = stop {
+        let loss = succeeds("preview/tail", tail)?;
+        check_tail(case, stop, &loss)?;
+        if bench.draw.chance(1, 4) {
+            let other = TailLoss { unnamed_bytes: loss.unnamed_bytes + 8, ..loss };
+            fails("preview/altered", accept_tail_loss(&io, dir(), &other).await, is_changed)?;
+        }
+    } else {
+        fails("preview/tail", tail, is_sound)?;
+    }
+
+    let holes = succeeds("preview/holes", find_holes(&io, dir(), bucket).await)?;
+    let passed = holes_before(case, stop.map_or(u64::MAX, |stop| stop.last_index));
+    let place = |hole: &[Frame]| {
+        let (first, last) = (hole.first()?, hole.last()?);
+        Some((first.segment, first.offset, first.index, last.index))
+    };
+    let expected: Vec<_> = passed.iter().filter_map(|hole| place(hole)).collect();
+    let found = holes.holes.iter().map(|it| (it.segment, it.offset, it.first_index, it.last_index));
+    same_items("preview/holes", &found.collect::<Vec<_>>(), &expected)?;
+    same("preview/holes", (holes.bucket_id, holes.hole_count), (bucket, wide(expected.len())))?;
+    let lost = passed.into_iter().flatten().map(|frame| (frame, false));
+    same_items("preview/hole-partitions", &holes.partitions, &by_partition(lost))?;
+
+    let first_hole = expected.first().map(|(segment, offset, ..)| (*segment, *offset));
+    match find_hole_loss(&io, dir(), bucket).await {
+        found if stop.is_none() && first_hole.is_none() => fails("preview/hole", found, is_sound),
+        Err(error) if lacks_index(case, &error) => Ok(()),
+        found => {
+            let loss = succeeds("preview/hole", found)?;
+            let places = [stop.map(|stop| (stop.segment, stop.offset)), first_hole];
+            let is_placed = places.contains(&Some((loss.segment, loss.offset)));
+            ensure!(is_placed, "preview/hole-place", "{loss:?} is at none of {places:?}");
+            check_hole(case, stop, &loss)?;
+            if bench.draw.chance(3, 4) {
+                return Ok(());
+            }
+            let other = HoleLoss { kept_events: loss.kept_events + 1, ..loss };
+            fails("preview/altered", accept_hole(&io, dir(), &other).await, is_changed)
+        }
+    }
+}
+
+/// Whether the error says that the repair needs an index file which is missing or unusable.
+pub(super) fn lacks_index(case: Case<'_>, error: &RepairError) -> bool {
+    let is_unusable = |segment| {
+        let name = case.name(segment, "idx");
+        !case.is_sealed(segment) || case.is_changed(&name)
+    };
+    match error {
+        RepairError::Unindexed { segment, .. } => is_unusable(*segment),
+        RepairError::Read(_) => (1..case.log.last_segment()).any(is_unusable),
+        _ => false,
+    }
+}
+
+/// Returns the stretches of corrupt frames in each segment, up to the frame `last_index`.
+fn holes_before<'a>(case: Case<'a>, last_index: u64) -> Vec<&'a [Frame]> {
+    let frames = &case.log.frames;
+    let (read, _) = frames.split_at(frames.partition_point(|frame| frame.index <= last_index));
+    let segments = read.chunk_by(|one, other| one.segment == other.segment);
+    let holes = segments.flat_map(|frames| frames.split(move |frame| case.is_intact(frame)));
+    holes.filter(|hole| !hole.is_empty()).collect()
+}
+
+/// Sums up the events of frames, each of which is readable or not.
+fn by_partition<'a>(frames: impl Iterator<Item = (&'a Frame, bool)>) -> Vec<LostPartition> {
+    let mut partitions = BTreeMap::new();
+    for (frame, is_readable) in frames {
+        for event in &frame.events {
+            let lost = partitions.entry(event.partition).or_insert(LostPartition {
+                partition_id: event.partition,
+                first_sequence: event.sequence,
+                last_sequence: 0,
+                events: 0,
+                readable_events: 0,
+            });
+            lost.last_sequence = event.sequence;
+            lost.events += 1;
+            lost.readable_events += u64::from(is_readable);
+        }
+    }
+    partitions.into_values().collect()
+}
+
+fn check_tail(case: Case<'_>, stop: Stop, loss: &TailLoss) -> Checked {
+    let found = Stop { segment: loss.segment, offset: loss.offset, last_index: loss.last_index };
+    same("preview/tail-place", (loss.bucket_id, found), (case.log.bucket, stop))?;
+    let later: Vec<u64> = case.segments().into_iter().filter(|it| *it > stop.segment).collect();
+    same("preview/later-segments", &loss.later_segments, &later)?;
+    // A header with one flipped bit is named if the chain confirms it.
+    let is_named = |frame: &&Frame| match case.header_flips(frame) {
+        1 => loss.frames.iter().any(|it| it.index == frame.index),
+        flips => flips == 0,
+    };
+    let lost = case.log.frames.iter().filter(|frame| frame.index > stop.last_index);
+    let named: Vec<&Frame> = lost.filter(is_named).collect();
+    // The header may have been corrected, which leaves the frame readable.
+    let is_readable = |frame: &Frame| case.is_body_intact(frame);
+    let expected = named.iter().map(|frame| LostFrame {
+        segment: frame.segment,
+        offset: frame.offset,
+        index: frame.index,
+        partition_id: frame.position().0,
+        first_sequence: frame.position().1,
+        events: u16::try_from(frame.events.len()).unwrap_or(u16::MAX),
+        is_readable: is_readable(frame),
+    });
+    same_items("preview/tail-frames", &loss.frames, &expected.collect::<Vec<_>>())?;
+    same("preview/tail-frames", loss.frame_count, wide(named.len()))?;
+    let partitions = by_partition(named.iter().map(|frame| (*frame, is_readable(frame))));
+    same_items("preview/tail-partitions", &loss.partitions, &partitions)?;
+
+    let written =
+        |bytes: &[u8]| 8 * bytes.chunks(8).filter(|it| it.iter().any(|b| *b != 0)).count();
+    let mut unnamed = 0;
+    for segment in [stop.segment].into_iter().chain(later) {
+        let file = case.file(segment);
+        let mut offset = if segment == stop.segment { stop.offset.max(PAGE) } else { PAGE };
+        for frame in named.iter().filter(|frame| frame.segment == segment) {
+            unnamed += written(span(file, offset, frame.offset.saturating_sub(offset)));
+            offset = frame.end();
+        }
+        unnamed += written(span(file, offset, u64::MAX));
+    }
+    same("preview/unnamed-bytes", loss.unnamed_bytes, wide(unnamed))
+}
+
+fn check_hole(case: Case<'_>, stop: Option<Stop>, loss: &HoleLoss) -> Checked {
+    let Some(fates) = case.fates() else { return Ok(()) };
+    let is_rewritten = |frame: &Frame| match stop.filter(|_| loss.offset == 0) {
+        Some(stop) => frame.index > stop.last_index,
+        None => frame.segment >= loss.segment,
+    };
+    let frames = || case.log.frames.iter().zip(&fates).filter(|(frame, _)| is_rewritten(frame));
+    let kept = frames().filter(|(_, fate)| **fate == Fate::Kept).map(|(it, _)| it.events.len());
+    let unnamed = frames().filter(|(_, fate)| **fate == Fate::Unidentified).count();
+    let found = (loss.kept_events, loss.unnamed_frames, loss.refused_frames);
+    same("preview/hole-counts", found, (wide(kept.sum()), wide(unnamed), 0))?;
+    // Lost events at the end of a partition are counted only if some file still knows of them.
+    let is_reported = |frame: &Frame| {
+        let (partition, sequence) = frame.position();
+        loss.partitions
+            .iter()
+            .any(|it| it.partition_id == partition && sequence <= it.last_sequence)
+    };
+    let lost = frames().filter(|(frame, fate)| match fate {
+        Fate::Kept => false,
+        Fate::Identified => true,
+        Fate::Unidentified => case.knows_all_sequences() || is_reported(frame),
+    });
+    let expected = by_partition(lost.map(|(frame, _)| (frame, false)));
+    same_items("preview/lost-partitions", &loss.partitions, &expected)
+}
+
+/// Opens the corrupt copy. It must refuse appends exactly if startup meets the corruption, and serve only intact events.
+pub(super) async fn check_startup(bench: &mut Bench, case: Case<'_>) -> Checked {
+    let (bucket, stop) = (case.log.bucket, case.stop());
+    let opened = database::open(bench, Sizes::of(case.original)).await;
+    let end = recorded_end(case.copy, bucket);
+    if end.is_some_and(|(segment, _)| !case.copy.has(&case.name(segment, "seg"))) {
+        let is_incomplete = |error: &OpenError| matches!(error, OpenError::Incomplete { bucket_id, .. } if *bucket_id == bucket);
+        fails("startup/incomplete", opened, is_incomplete)?;
+        return bench.require_unchanged("startup/changed", case.copy);
+    }
+    let database = succeeds("startup/failed", opened)?;
+    let refusal = database.refusal(bucket);
+    ensure!(refusal.is_some() == stop.is_some(), "startup/refusal", "{refusal:?} with {stop:?}");
+    let any = (0..8).filter_map(|_| bench.draw.pick(&case.log.frames));
+    for frame in any.chain(case.affected().take(4)).filter(|it| !it.events.is_empty()) {
+        let (partition, sequence) = frame.position();
+        let range = ReadRange::from(sequence, frame.events.len());
+        let read = database.read_partition(PartitionId::new(partition), range).await;
+        let found = read.ok().map(|it| it.events.into_iter().map(database::seen).collect());
+        let is_served = case.is_intact(frame) && stop.is_none_or(|it| frame.index <= it.last_index);
+        same("startup/read", found, is_served.then(|| frame.events.clone()))?;
+    }
+    database.close().await;
+    Ok(())
+}

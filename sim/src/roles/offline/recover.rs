@@ -1,0 +1,201 @@
+//! Runs `sierradb recover` on copies of the directories of a cluster, and checks its report and its result.
+//!
+//! The result has the most advanced log of each bucket, and with it all that any directory knew to be committed. It has a new
+//! id, and a file `history` with the old id and the committed sequences. Corruption is repaired if another directory has the
+//! entry, and is reported otherwise. An interrupted recovery keeps servers from starting, and gives the same result when it is
+//! repeated.
+
+use std::path::PathBuf;
+
+use sierradb::backup::Fork;
+use sierradb_cluster::{Integrity, Recovery, RecoveryError, RecoveryProgress, Salvage};
+use sierradb_io::Io;
+use uuid::Uuid;
+
+use super::bench::{Bench, DIR, dir};
+use super::check::{ensure, same, succeeds};
+use super::directory::{Directory, segment_file};
+use super::formats::{Log, Sizes, flip, manifest_value};
+use super::node::{Node, Record, Replica};
+use super::repair::{self, Operator};
+use super::salvage::{Model, Victim, frame};
+use super::{database, verify};
+use crate::violation::Violation;
+
+/// What `recover` has printed.
+#[derive(Debug)]
+pub(super) struct Report {
+    pub(super) warnings: Vec<String>,
+    pub(super) salvage: Vec<Salvage>,
+    pub(super) integrity: Integrity,
+    /// The new database id, unless this was a preview.
+    identity: Option<Uuid>,
+    pub(super) is_progress_valid: bool,
+}
+
+impl Report {
+    /// Whether the log of a bucket is kept in full. Otherwise the operator must accept a loss.
+    pub(super) fn is_complete(&self, bucket: u16) -> bool {
+        let salvage = self.salvage.get(usize::from(bucket));
+        salvage.is_some_and(|it| it.source.is_some() && it.reached.is_none())
+            && self.integrity.unrepairable.iter().all(|it| it.bucket != bucket)
+    }
+}
+
+pub(super) fn path(nth: usize) -> String {
+    if nth == 0 { DIR.to_owned() } else { format!("/with-{nth}") }
+}
+
+pub(super) fn load(bench: &mut Bench, directories: &[Directory]) -> Vec<PathBuf> {
+    bench.load(&Directory::default());
+    for (nth, directory) in directories.iter().enumerate() {
+        directory.write(&bench.host, &path(nth));
+    }
+    (1..directories.len()).map(|nth| path(nth).into()).collect()
+}
+
+/// Does what the command does, as a preview unless `is_accepted`.
+pub(super) async fn run(
+    io: &Io,
+    others: &[PathBuf],
+    is_accepted: bool,
+) -> Result<Report, RecoveryError> {
+    let recovery = Recovery::open(io, dir(), others).await?;
+    let (warnings, salvage) = (recovery.warnings(), recovery.salvage());
+    let (mut done_bytes, mut is_progress_valid) = (0, true);
+    let mut on_progress = |now: RecoveryProgress| {
+        is_progress_valid &= (done_bytes..=now.total_bytes).contains(&now.done_bytes);
+        done_bytes = now.done_bytes;
+    };
+    let (integrity, identity) = match recovery.verify(&mut on_progress).await {
+        Ok(integrity) if is_accepted => {
+            let identity = recovery.carry_out(&integrity, &mut |_| {}).await?;
+            (integrity, Some(identity))
+        }
+        verified => {
+            recovery.close().await;
+            (verified?, None)
+        }
+    };
+    Ok(Report { warnings, salvage, integrity, identity, is_progress_valid })
+}
+
+/// Recovers the first of `nodes`, which are intact, with the others. Returns `None` if the recovery was rightly refused.
+pub(super) async fn drill(
+    bench: &mut Bench,
+    nodes: &[Node],
+    corrupts: bool,
+) -> Result<Option<Directory>, Violation> {
+    let mut directories: Vec<Directory> = nodes.iter().map(|it| it.directory.clone()).collect();
+    let mut model = Model { replicas: nodes.iter().map(Node::replicas).collect(), victim: None };
+    if corrupts {
+        model.victim = corrupt(bench, &model, &mut directories);
+    }
+    bench.actions.push(format!("recover {} directories with {:?}", nodes.len(), model.victim));
+    let Some(first) = directories.first() else { return Ok(None) };
+    let others = load(bench, &directories);
+    let before = bench.host.completions();
+    let mut report = match run(&bench.io, &others, true).await {
+        Err(error) if model.explains(&error) => return Ok(None),
+        outcome => succeeds("recover/failed", outcome)?,
+    };
+    let operations = bench.host.completions() - before;
+    bench.power_cycle();
+    model.check_report(&report)?;
+    let fork = model.check_history(bench, first, &report).await?;
+    let is_complete = (0..Sizes::of(first).buckets).all(|bucket| report.is_complete(bucket));
+    if (is_complete || model.victim.is_none()) && bench.draw.chance(1, 2) {
+        model.check_logs(&bench.snapshot(), &report)?;
+        load(bench, &directories);
+        report.identity = interrupt(bench, (first, &others), operations).await?;
+        same("recover/history-differs", Fork::load(&bench.io, dir()).await, Some(fork))?;
+    }
+    for (nth, directory) in directories.iter().enumerate().skip(1) {
+        let after = Directory::read(&bench.host, &path(nth));
+        let mut held = (0..Sizes::of(first).buckets).filter_map(|it| Replica::read(directory, it));
+        let is_same = held.all(|it| it.log == Log::read(&after, it.log.bucket));
+        ensure!(is_same && after.has("cluster"), "recover/input-changed", "{}", path(nth));
+    }
+    let directory = check_result(bench, (&model, first), &report).await?;
+    bench.count("offline-recoveries");
+    Ok(Some(directory))
+}
+
+/// Corrupts one committed frame in the first directory, in another one, or in all.
+fn corrupt(bench: &mut Bench, model: &Model, directories: &mut [Directory]) -> Option<Victim> {
+    let nth = if bench.draw.chance(2, 3) { 0 } else { directories.len() - 1 };
+    let replica = bench.draw.pick(model.replicas.get(nth)?)?.as_ref()?;
+    let frames = &replica.log.frames;
+    let (committed, _) =
+        frames.split_at(frames.partition_point(|it| it.index <= replica.committed));
+    let chosen = bench.draw.pick(committed)?;
+    let (bucket, at, is_everywhere) =
+        (replica.log.bucket, bench.draw.below(chosen.len), bench.draw.chance(1, 4));
+    let mut places = Vec::new();
+    for (holder, replica) in model.holders(bucket).filter(|(it, _)| is_everywhere || *it == nth) {
+        let Some(frame) = frame(replica, chosen.index).filter(|it| it.term == chosen.term) else {
+            continue;
+        };
+        directories.get_mut(holder)?.edit(&segment_file(bucket, frame.segment, "seg"), |file| {
+            (0..8).for_each(|bit| flip(file, frame.offset + at, bit));
+        });
+        places.push((holder, frame.segment, frame.offset));
+    }
+    Some(Victim { bucket, index: chosen.index, places })
+}
+
+/// Interrupts a recovery and repeats it. Returns the new database id, if a run has printed it.
+async fn interrupt(
+    bench: &mut Bench,
+    (first, others): (&Directory, &[PathBuf]),
+    operations: u64,
+) -> Result<Option<Uuid>, Violation> {
+    let end = operations - bench.draw.below(operations / 2 + 1);
+    bench.arm_interruption(end);
+    let outcome = bench.host.until_crash(run(&bench.io, others, true)).await;
+    bench.power_cycle();
+    if let Some(Ok(report)) = outcome {
+        return Ok(report.identity);
+    }
+    let left = bench.snapshot();
+    if !left.has("cluster") {
+        return Ok(None);
+    }
+    let is_closed = sierradb_cluster::Node::belonging(&bench.io, dir()).await.is_err();
+    let voters = |directory: &Directory, bucket| {
+        Replica::read(directory, bucket).map(|it| it.state.map(|state| state.replica))
+    };
+    let is_untouched = left.files.get("history") == first.files.get("history")
+        && (0..Sizes::of(first).buckets).all(|it| voters(&left, it) == voters(first, it));
+    ensure!(is_closed || is_untouched, "recover/half-done-starts", "a server would start");
+    let report = succeeds("recover/repeat", run(&bench.io, others, true).await)?;
+    let is_warned =
+        report.warnings.iter().any(|it| it.contains("was interrupted") && it.contains("recovery"));
+    ensure!(is_warned == is_closed, "recover/warning/interrupted", "{:?}", report.warnings);
+    bench.power_cycle();
+    bench.count("offline-resumed");
+    Ok(report.identity)
+}
+
+/// Runs the repairs that `recover` has asked for, and checks the recovered directory as a database.
+async fn check_result(
+    bench: &mut Bench,
+    (model, first): (&Model, &Directory),
+    report: &Report,
+) -> Result<Directory, Violation> {
+    let sizes = Sizes::of(first);
+    model.check_logs(&bench.snapshot(), report)?;
+    let cut_short = report.salvage.iter().filter(|it| it.ends_in_corruption).map(|it| it.bucket);
+    for bucket in cut_short.chain(report.integrity.unrepairable.iter().map(|it| it.bucket)) {
+        repair::finish(bench, &mut Operator::new(bucket, sizes, false)).await?;
+    }
+    let directory = bench.snapshot();
+    ensure!(!directory.has("cluster"), "recover/still-member", "the file `cluster` exists");
+    let logs = Log::read_all(&directory);
+    verify::check_result(bench, "recover/corrupt-result", &logs).await?;
+    let identity = database::read_back(bench, sizes, &logs).await?;
+    same("recover/identity", identity, report.identity.unwrap_or(identity))?;
+    let old = [Record::read(first).map(|it| it.database), manifest_value(first, "incarnation")];
+    ensure!(!old.contains(&Some(identity)), "recover/old-identity", "{identity}");
+    Ok(directory)
+}

@@ -1,0 +1,270 @@
+//! Repairs a corrupt bucket as an operator would, and checks the result.
+//!
+//! Every intact event keeps its position, unless the operator has cut the log before it. Placeholder events stand only where
+//! events were lost, and are those that the repair has announced. Removed bytes are in `damaged/`. A finished repair survives
+//! a power loss, and an interrupted one keeps the directory closed or leaves it as it was.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sierradb::repair::{
+    HoleLoss, LOST_EVENT_NAME, LOST_STREAM_PREFIX, RepairError, accept_hole, accept_tail_loss,
+    find_hole_loss, find_tail_loss, finish_repair,
+};
+use sierradb::{Database, OpenError, Problem, VerifyOptions};
+use sierradb_io::Io;
+
+use super::bench::{Bench, DIR, dir};
+use super::case::{Case, Fate};
+use super::check::{ensure, fails, same, succeeds, violation};
+use super::directory::{Directory, bucket_file, segment_file, span, used_len, wide};
+use super::formats::{Frame, Log, Sizes};
+use super::{database, verify};
+use crate::history::Seen;
+use crate::violation::{Checked, Violation};
+
+/// One repair may uncover corruption that an index file or a checkpoint has hidden, but never this often.
+const MAX_REPAIRS: usize = 12;
+
+/// An operator who repairs one bucket, and the losses that were accepted so far.
+pub(super) struct Operator {
+    bucket: u16,
+    sizes: Sizes,
+    cuts_tail: bool,
+    /// The index of the last frame that `--accept-tail-loss` has kept.
+    cut: Option<u64>,
+    holes: Vec<HoleLoss>,
+    has_started_server: bool,
+    is_interrupted: bool,
+}
+
+impl Operator {
+    pub(super) fn new(bucket: u16, sizes: Sizes, cuts_tail: bool) -> Self {
+        let (cut, holes) = (None, Vec::new());
+        Self {
+            bucket,
+            sizes,
+            cuts_tail,
+            cut,
+            holes,
+            has_started_server: false,
+            is_interrupted: false,
+        }
+    }
+
+    /// Repeats `sierradb repair` until it finds nothing. Returns whether it did.
+    pub(super) async fn repair(&mut self, io: &Io) -> Result<bool, RepairError> {
+        finish_repair(io, dir(), self.bucket).await?;
+        for _ in 0..MAX_REPAIRS {
+            if self.cuts_tail && self.holes.is_empty() {
+                match find_tail_loss(io, dir(), self.bucket).await {
+                    Err(RepairError::LogSound { .. }) => {}
+                    found => {
+                        let loss = found?;
+                        self.cut = Some(loss.last_index.min(self.cut.unwrap_or(u64::MAX)));
+                        accept_tail_loss(io, dir(), &loss).await?;
+                        continue;
+                    }
+                }
+            }
+            match find_hole_loss(io, dir(), self.bucket).await {
+                Err(RepairError::LogSound { .. }) => return Ok(true),
+                Err(RepairError::Unindexed { .. } | RepairError::Read(_)) => {
+                    self.rebuild_indexes(io).await?;
+                }
+                found => {
+                    let loss = found?;
+                    self.holes.push(loss.clone());
+                    accept_hole(io, dir(), &loss).await?;
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Follows the advice of the tools: deletes unusable index files, and starts the server once.
+    async fn rebuild_indexes(&mut self, io: &Io) -> Result<(), RepairError> {
+        let options = VerifyOptions { bucket_id: Some(self.bucket), ..Default::default() };
+        let report = sierradb::verify(io, dir(), options, &mut |_| {}).await;
+        for finding in report.iter().flat_map(|report| &report.findings) {
+            if let (Problem::Index { .. }, Some(segment)) = (&finding.problem, finding.segment) {
+                let name = segment_file(self.bucket, segment, "idx");
+                io.remove_if_present(&dir().join(name)).await?;
+            }
+        }
+        self.has_started_server = true;
+        match Database::open_with(io.clone(), dir(), database::options(self.sizes)).await {
+            Err(OpenError::Incomplete { .. }) => self.cuts_tail = true,
+            opened => opened?.close().await,
+        }
+        Ok(())
+    }
+}
+
+/// Repairs the loaded copy. Sometimes does it again from the start, with an interruption. Returns the repaired directory.
+pub(super) async fn drill(bench: &mut Bench, case: Case<'_>) -> Result<Directory, Violation> {
+    let (bucket, sizes) = (case.log.bucket, Sizes::of(case.original));
+    let cuts_tail = bench.draw.chance(1, 3);
+    bench.actions.push(format!("repair of bucket {bucket}, cutting the tail: {cuts_tail}"));
+    let mut operator = Operator::new(bucket, sizes, cuts_tail);
+    let before = bench.host.completions();
+    finish(bench, &mut operator).await?;
+    let operations = bench.host.completions() - before;
+    let has_repaired = operator.cut.is_some() || !operator.holes.is_empty();
+    if has_repaired && bench.draw.chance(1, 2) {
+        check_files(bench, case, &operator)?;
+        // The last run only finds that nothing is left to repair.
+        let last_run = bench.host.completions();
+        succeeds("repair/failed", Operator::new(bucket, sizes, cuts_tail).repair(&bench.io).await)?;
+        let operations = operations.saturating_sub(bench.host.completions() - last_run);
+        bench.load(case.copy);
+        operator = Operator { is_interrupted: true, ..Operator::new(bucket, sizes, cuts_tail) };
+        interrupt(bench, &mut operator, operations).await?;
+    }
+    let repaired = check_files(bench, case, &operator)?;
+    let logs = Log::read_all(&repaired);
+    verify::check_result(bench, "repair/still-corrupt", &logs).await?;
+    database::read_back(bench, sizes, &logs).await?;
+    verify::check_settled(bench, &case.copy.differences(case.original)).await?;
+    bench.count(if operator.cut.is_some() { "offline-cuts" } else { "offline-repairs" });
+    Ok(repaired)
+}
+
+/// Repairs without faults, and then cuts the power.
+pub(super) async fn finish(bench: &mut Bench, operator: &mut Operator) -> Checked {
+    let is_done = succeeds("repair/failed", operator.repair(&bench.io).await)?;
+    ensure!(is_done, "repair/endless", "the bucket is corrupt after {MAX_REPAIRS} repairs");
+    bench.power_cycle();
+    Ok(())
+}
+
+async fn interrupt(bench: &mut Bench, operator: &mut Operator, operations: u64) -> Checked {
+    bench.arm_interruption(operations);
+    let outcome = bench.host.until_crash(operator.repair(&bench.io)).await;
+    bench.power_cycle();
+    match outcome {
+        Some(Ok(true)) => return Ok(()),
+        None | Some(Err(RepairError::Disk(_) | RepairError::Open(OpenError::Disk(_)))) => {}
+        Some(other) => return Err(violation("repair/failed", format!("{other:?}"))),
+    }
+    let marker = format!("{DIR}/{}", bucket_file(operator.bucket, "replacing"));
+    if bench.host.read_current(marker, 0, &mut []).is_some() {
+        let opened = database::open(bench, operator.sizes).await;
+        fails("repair/half-done-opens", opened, |it| matches!(it, OpenError::Repairing { .. }))?;
+        operator.has_started_server = true;
+        let finished = finish_repair(&bench.io, dir(), operator.bucket).await;
+        same("repair/not-resumed", succeeds("repair/resume", finished)?, true)?;
+        bench.count("offline-resumed");
+    }
+    finish(bench, operator).await
+}
+
+/// Compares the files of the repaired directory with the model, and returns them.
+fn check_files(bench: &Bench, case: Case<'_>, operator: &Operator) -> Result<Directory, Violation> {
+    let (repaired, prefix) = (bench.snapshot(), bucket_file(operator.bucket, ""));
+    if !operator.has_started_server {
+        let is_foreign = |name: &&str| !name.starts_with(&prefix) && !name.starts_with("ends");
+        let changed = repaired.differences(case.copy).into_iter().find(is_foreign);
+        same("repair/other-file-changed", changed, None)?;
+    }
+    // A repair removes the evidence outside the state file, so a second run may take corruption for a torn write.
+    let is_one_run = operator.cut.is_none() && !operator.is_interrupted;
+    let is_proven = case.is_recorded() || (is_one_run && case.is_proven());
+    let log = Log::read(&repaired, operator.bucket);
+    let placeholders = check_events(case, (operator, is_proven), &log)?;
+    if !operator.is_interrupted {
+        check_announced(operator, &placeholders)?;
+    }
+    if is_proven {
+        check_saved(case, operator, &repaired)?;
+    }
+    Ok(repaired)
+}
+
+/// Requires the right events at the right positions, and returns the new placeholder events.
+fn check_events<'a>(
+    case: Case<'_>,
+    (operator, is_proven): (&Operator, bool),
+    log: &'a Log,
+) -> Result<Vec<&'a Seen>, Violation> {
+    let cut = operator.cut.unwrap_or(u64::MAX);
+    let fates = case.fates().filter(|_| operator.cut.is_none());
+    let first_affected = case.affected().next().map_or(u64::MAX, |frame| frame.index);
+    let mut found: BTreeMap<(u16, u64), &Seen> =
+        log.events().map(|it| ((it.partition, it.sequence), it)).collect();
+    let (mut placeholders, mut lost) = (Vec::new(), BTreeSet::new());
+    for (nth, frame) in case.log.frames.iter().enumerate().take_while(|(_, it)| it.index <= cut) {
+        if frame.index < first_affected {
+            same("repair/earlier-frame-changed", log.frames.get(nth), Some(frame))?;
+        }
+        let fate = fates.as_ref().and_then(|fates| fates.get(nth).copied());
+        let is_kept = fate == Some(Fate::Kept) || (is_proven && case.is_intact(frame));
+        let is_counted =
+            fate.is_some_and(|it| it == Fate::Identified || case.knows_all_sequences());
+        for event in &frame.events {
+            let now = found.remove(&(event.partition, event.sequence));
+            if now == Some(event) {
+                ensure!(fate.is_none() || is_kept, "repair/invented", "{event:?} was lost");
+                continue;
+            }
+            ensure!(!is_kept, "repair/intact-event-lost", "{:?} became {now:?}", frame.position());
+            ensure!(
+                now.is_some() || !is_counted,
+                "repair/no-placeholder",
+                "{:?}",
+                frame.position()
+            );
+            lost.insert((event.partition, event.partition_key, &event.stream, event.version));
+            placeholders.extend(now);
+        }
+    }
+    same("repair/extra-event", found.first_key_value(), None)?;
+    let is_checkpointed = fates.is_some()
+        && case.is_covered()
+        && case.affected().all(|frame| frame.segment == case.log.last_segment());
+    for it in &placeholders {
+        let is_empty =
+            it.name == LOST_EVENT_NAME && it.payload.is_empty() && it.metadata.is_empty();
+        let own_stream = format!("{LOST_STREAM_PREFIX}{}", uuid::Uuid::from_u128(it.partition_key));
+        let is_placed = lost.contains(&(it.partition, it.partition_key, &it.stream, it.version))
+            || (it.stream == own_stream && !is_checkpointed);
+        ensure!(is_empty && is_placed, "repair/wrong-placeholder", "{it:?}");
+    }
+    Ok(placeholders)
+}
+
+/// Requires that the accepted reports have counted exactly the placeholder events.
+fn check_announced(operator: &Operator, placeholders: &[&Seen]) -> Checked {
+    let (mut announced, mut written) = (BTreeMap::new(), BTreeMap::new());
+    for lost in operator.holes.iter().flat_map(|loss| &loss.partitions) {
+        *announced.entry(lost.partition_id).or_insert(0) += lost.events;
+    }
+    placeholders.iter().for_each(|it| *written.entry(it.partition).or_insert(0) += 1);
+    same("repair/announced", written, announced)?;
+    let unknown =
+        placeholders.iter().filter(|it| it.stream.starts_with(LOST_STREAM_PREFIX.as_bytes()));
+    let announced = operator.holes.iter().map(|loss| loss.unknown_streams).sum();
+    same("repair/announced-streams", wide(unknown.count()), announced)
+}
+
+/// Requires that `damaged/` has what was left of each frame that is corrupt or was cut off.
+fn check_saved(case: Case<'_>, operator: &Operator, repaired: &Directory) -> Checked {
+    let cut = operator.cut.unwrap_or(u64::MAX);
+    let is_removed = |frame: &&Frame| frame.index > cut || !case.is_intact(frame);
+    for frame in case.log.frames.iter().filter(is_removed) {
+        let remains = span(case.file(frame.segment), frame.offset, frame.len);
+        let remains = span(remains, 0, used_len(remains));
+        if remains.is_empty() || case.copy.unreadable.contains_key(&case.name(frame.segment, "seg"))
+        {
+            continue;
+        }
+        let prefix = bucket_file(operator.bucket, &format!("damaged/{:010}", frame.segment));
+        let is_saved = repaired.files.iter().any(|(name, bytes)| {
+            let Some(rest) = name.strip_prefix(&prefix) else { return false };
+            let start = rest.strip_prefix('-').and_then(|it| it.split('.').next()?.parse().ok());
+            let offset = frame.offset.checked_sub(start.unwrap_or(0));
+            offset.is_some_and(|offset| span(bytes, offset, frame.len).starts_with(remains))
+        });
+        ensure!(is_saved, "repair/not-saved", "frame {} is not in damaged/", frame.index);
+    }
+    Ok(())
+}

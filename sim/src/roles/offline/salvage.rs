@@ -1,0 +1,204 @@
+//! The model of a recovery: what `recover` must report and keep, given the logs in its directories.
+
+use sierradb::backup::Fork;
+use sierradb_cluster::{Corruption, RecoveryError, Salvage};
+
+use super::bench::{Bench, DIR, dir};
+use super::check::{ensure, same, same_items, violation};
+use super::directory::{Directory, wide};
+use super::formats::{Frame, Log, Sizes};
+use super::node::{Record, Replica};
+use super::recover::{Report, path};
+use crate::violation::{Checked, Violation};
+
+/// One frame that is corrupt in some of the directories.
+#[derive(Debug)]
+pub(super) struct Victim {
+    pub(super) bucket: u16,
+    pub(super) index: u64,
+    /// The directories that have it corrupt, each with its segment and offset there.
+    pub(super) places: Vec<(usize, u64, u64)>,
+}
+
+/// The intact directories, by which a recovery is judged.
+pub(super) struct Model {
+    /// By directory and bucket.
+    pub(super) replicas: Vec<Vec<Option<Replica>>>,
+    pub(super) victim: Option<Victim>,
+}
+
+pub(super) fn frame(replica: &Replica, index: u64) -> Option<&Frame> {
+    replica.log.frames.iter().find(|frame| frame.index == index)
+}
+
+impl Model {
+    pub(super) fn holders(&self, bucket: u16) -> impl Iterator<Item = (usize, &Replica)> {
+        let replicas = self.replicas.iter().map(move |it| it.get(usize::from(bucket))?.as_ref());
+        replicas.enumerate().filter_map(|(nth, replica)| Some((nth, replica?)))
+    }
+
+    fn victim_in(&self, bucket: u16) -> Option<&Victim> {
+        self.victim.as_ref().filter(|it| it.bucket == bucket)
+    }
+
+    /// Returns the directories that have the corrupt frame intact, and know that it is committed.
+    fn donors(&self, victim: &Victim) -> impl Iterator<Item = &Replica> {
+        let is_donor = |(nth, replica): &(usize, &Replica)| {
+            replica.committed >= victim.index && victim.places.iter().all(|it| it.0 != *nth)
+        };
+        self.holders(victim.bucket).filter(is_donor).map(|(_, replica)| replica)
+    }
+
+    pub(super) fn explains(&self, error: &RecoveryError) -> bool {
+        match error {
+            RecoveryError::CorruptSource { .. } => {
+                self.victim.as_ref().is_some_and(|it| self.donors(it).next().is_none())
+            }
+            RecoveryError::Diverged { bucket, index, .. } => {
+                let frames = || self.holders(*bucket).filter_map(|(_, it)| frame(it, *index));
+                frames().any(|one| frames().any(|other| one.events != other.events))
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the most advanced log of those that have the entry `committed`; of equal ones the first.
+    fn best(&self, bucket: u16, committed: u64) -> Option<(usize, &Replica)> {
+        let surest = self.holders(bucket).max_by_key(|(_, it)| it.committed)?.1;
+        let term = |replica| frame(replica, surest.committed).map(|it| it.term);
+        let holders = self.holders(bucket);
+        let complete =
+            holders.filter(|(_, it)| it.log.last_index() >= committed && term(it) == term(surest));
+        complete.max_by_key(|(nth, it)| {
+            let last_term = it.log.frames.last().map_or(1, |last| last.term);
+            (last_term, it.log.last_index(), std::cmp::Reverse(*nth))
+        })
+    }
+
+    pub(super) fn check_report(&self, report: &Report) -> Checked {
+        ensure!(report.is_progress_valid, "recover/progress", "the progress went back or too far");
+        let buckets = self.replicas.first().map_or(0, Vec::len);
+        same("recover/buckets", report.salvage.len(), buckets)?;
+        for (bucket, salvage) in (0..).zip(&report.salvage) {
+            match self.victim_in(bucket) {
+                None => self.check_salvage(bucket, salvage)?,
+                Some(victim) => self.check_corruption(victim, report)?,
+            }
+        }
+        let own = self.victim.iter().flat_map(|victim| {
+            let places = victim.places.iter().filter(|(nth, ..)| *nth == 0);
+            places.map(|(_, segment, offset)| Corruption {
+                dir: DIR.into(),
+                bucket: victim.bucket,
+                segment: *segment,
+                offset: *offset,
+            })
+        });
+        let own: Vec<Corruption> = own.collect();
+        let mut listed = report.integrity.repairable.iter().chain(&report.integrity.unrepairable);
+        same("recover/false-corruption", listed.find(|it| !own.contains(it)), None)?;
+        let is_false = |warning: &&String| {
+            let texts = ["no readable state", "recovery of", "was refused"];
+            texts.iter().any(|text| warning.contains(text))
+                || (self.victim.is_none() && warning.contains("unreadable after"))
+        };
+        same("recover/warning/false", report.warnings.iter().find(is_false), None)
+    }
+
+    fn check_salvage(&self, bucket: u16, found: &Salvage) -> Checked {
+        let committed = self.holders(bucket).map(|(_, it)| it.committed).max().unwrap_or(1);
+        let best = self.best(bucket, committed);
+        let last = best.map_or(1, |(_, it)| it.log.last_index());
+        let states = || self.holders(bucket).filter_map(|(_, it)| it.state.as_ref());
+        let members = states().max_by_key(|it| it.members_index);
+        let mut expected = Salvage {
+            bucket,
+            source: best.map(|(nth, _)| path(nth).into()),
+            last,
+            committed,
+            reached: members.map(|it| it.members_index).filter(|index| *index > last),
+            is_bystander: (best.and_then(|(_, it)| it.state.as_ref()).zip(members))
+                .is_some_and(|(own, members)| !members.voters.contains(&own.replica)),
+            ends_in_corruption: false,
+        };
+        // A change of members may or may not be known to be committed.
+        if states().any(|state| !state.earlier_voters.is_empty()) {
+            expected.is_bystander = found.is_bystander;
+            expected.reached = found.reached.filter(|it| Some(*it) <= expected.reached);
+        }
+        same("recover/salvage", found, &expected)
+    }
+
+    /// A bucket must be complete if the most advanced log is intact, and must not if no directory has the corrupt frame.
+    fn check_corruption(&self, victim: &Victim, report: &Report) -> Checked {
+        let holders = || self.holders(victim.bucket);
+        let longest = holders().map(|(_, it)| it.log.last_index()).max();
+        let last_term = |it: &Replica| it.log.frames.last().map(|last| last.term);
+        let is_repairable = self.donors(victim).any(|donor| {
+            Some(donor.log.last_index()) == longest
+                && holders().all(|(_, it)| last_term(it) <= last_term(donor))
+                && holders()
+                    .filter_map(|(_, it)| it.state.as_ref())
+                    .all(|it| Some(it.members_index) <= longest)
+        });
+        let is_lost = holders().filter(|(_, it)| frame(it, victim.index).is_some()).count()
+            == victim.places.len();
+        let is_complete = report.is_complete(victim.bucket);
+        ensure!(is_complete || !is_repairable, "recover/not-repaired", "{report:?}");
+        ensure!(!is_complete || !is_lost, "recover/loss-not-reported", "{report:?}");
+        Ok(())
+    }
+
+    /// Requires that each complete bucket has the entries of the log that the report has named.
+    pub(super) fn check_logs(&self, result: &Directory, report: &Report) -> Checked {
+        for (bucket, salvage) in (0..).zip(&report.salvage) {
+            if self.victim_in(bucket).is_some() && !report.is_complete(bucket) {
+                continue;
+            }
+            let entries = |log: &Log, last: u64| -> Vec<_> {
+                let frames = log.frames.iter().take_while(|it| it.index <= last);
+                frames.map(|it| (it.index, it.term, it.kind, it.events.clone())).collect()
+            };
+            let log = Log::read(result, bucket);
+            same("recover/last-entry", (bucket, log.last_index()), (bucket, salvage.last))?;
+            for (nth, replica) in self.holders(bucket) {
+                let is_source = salvage.source == Some(path(nth).into());
+                let last = if is_source { salvage.last } else { replica.committed };
+                same_items("recover/entries", &entries(&log, last), &entries(&replica.log, last))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn check_history(
+        &self,
+        bench: &Bench,
+        first: &Directory,
+        report: &Report,
+    ) -> Result<Fork, Violation> {
+        let fork = Fork::load(&bench.io, dir()).await;
+        let fork =
+            fork.ok_or_else(|| violation("recover/history", "there is no file `history`"))?;
+        let sizes = Sizes::of(first);
+        same("recover/history", Some(fork.parent), Record::read(first).map(|it| it.database))?;
+        same("recover/history", fork.next_sequences.len(), sizes.partitions.into())?;
+        for (partition, next) in (0..).zip(&fork.next_sequences) {
+            let bucket = partition % sizes.buckets;
+            let count = |replica: &Replica| {
+                let frames = replica.log.frames.iter().filter(|it| it.index <= replica.committed);
+                let events = frames.flat_map(|frame| &frame.events);
+                wide(events.filter(|event| event.partition == partition).count())
+            };
+            let committed = self.holders(bucket).map(|(_, it)| count(it)).max().unwrap_or(0);
+            // Corruption may hide that some entries were committed.
+            let is_right =
+                *next == committed || (*next < committed && self.victim_in(bucket).is_some());
+            ensure!(
+                is_right,
+                "recover/history",
+                "partition {partition} has {committed} committed events, but {fork:?} after {report:?}"
+            );
+        }
+        Ok(fork)
+    }
+}

@@ -1,0 +1,227 @@
+//! Runs `verify` and `dump`, and compares their output with the model.
+
+use std::collections::BTreeSet;
+
+use sierradb::{
+    DumpItem, LogEnding, Problem, Soundness, VerifyDepth, VerifyOptions, VerifyReport,
+    dump_segment, verify,
+};
+use uuid::Uuid;
+
+use super::bench::{Bench, dir};
+use super::case::Case;
+use super::check::{ensure, same, same_items, succeeds};
+use super::directory::{Directory, PAGE, wide};
+use super::findings::{Item, Prediction, item};
+use super::formats::{Frame, Log};
+use crate::violation::{Checked, Violation};
+
+/// Runs `verify`, and checks that the report is consistent in itself.
+pub(super) async fn run(bench: &Bench, options: VerifyOptions) -> Result<VerifyReport, Violation> {
+    let mut told = BTreeSet::new();
+    let mut on_progress = |at: sierradb::VerifyProgress| {
+        told.insert(at.bucket_id);
+    };
+    let report =
+        succeeds("verify/failed", verify(&bench.io, dir(), options, &mut on_progress).await)?;
+    for finding in &report.findings {
+        let soundness = if item(finding).1 { Soundness::Damaged } else { Soundness::Repairable };
+        ensure!(finding.soundness == soundness, "verify/soundness", "{finding:?}");
+        let place = format!("bucket {}", finding.bucket_id);
+        ensure!(finding.to_string().starts_with(&place), "verify/text", "{finding}");
+    }
+    if report.unlisted_findings == 0 {
+        let worst = report.findings.iter().map(|it| it.soundness).max();
+        same("verify/soundness", report.soundness, worst.unwrap_or(Soundness::Sound))?;
+    }
+    if options.depth == VerifyDepth::Full {
+        let read = report.buckets.iter().filter(|it| it.frames > 0).map(|it| it.bucket_id);
+        same("verify/progress", told, read.collect())?;
+    }
+    ensure!(report.partitions.is_sorted_by_key(|it| it.partition_id), "verify/order", "{report:?}");
+    Ok(report)
+}
+
+/// Verifies the loaded `copy` of `original` with random options, and requires the predicted report.
+pub(super) async fn check(
+    bench: &mut Bench,
+    (original, copy): (&Directory, &Directory),
+    (logs, bucket): (&[Log], u16),
+) -> Checked {
+    let depth = if bench.draw.chance(1, 3) { VerifyDepth::Quick } else { VerifyDepth::Full };
+    let bucket_id = bench.draw.chance(1, 3).then_some(bucket);
+    let options = VerifyOptions { bucket_id, depth };
+    bench.actions.push(format!("{options:?}"));
+    let report = run(bench, options).await?;
+    let checked = || logs.iter().filter(|log| bucket_id.is_none_or(|it| it == log.bucket));
+    let listed: Vec<u16> = report.buckets.iter().map(|it| it.bucket_id).collect();
+    same("verify/buckets", listed, checked().map(|log| log.bucket).collect())?;
+    for case in checked().map(|log| Case::new(original, copy, log)).filter(Case::is_proven) {
+        check_bucket(&report, (case, depth), logs.len())?;
+        bench.count("offline-verified");
+    }
+    Ok(())
+}
+
+fn check_bucket(
+    report: &VerifyReport,
+    (case, depth): (Case<'_>, VerifyDepth),
+    buckets: usize,
+) -> Checked {
+    let (predicted, bucket) = (Prediction::of(case, depth), case.log.bucket);
+    // A quick check takes events from index files, which know neither their frames nor their versions.
+    let comparable = |(segment, offset, text): Item| match depth {
+        VerifyDepth::Quick if text.starts_with("version") => None,
+        VerifyDepth::Quick if text.starts_with("sequence") => Some((segment, None, text)),
+        VerifyDepth::Quick | VerifyDepth::Full => Some((segment, offset, text)),
+    };
+    let findings = report.findings.iter().filter(|it| it.bucket_id == bucket);
+    let found: BTreeSet<Item> = findings.map(|it| item(it).0).filter_map(comparable).collect();
+    let required: BTreeSet<Item> = predicted.required.into_iter().filter_map(comparable).collect();
+    if report.unlisted_findings == 0 {
+        let missed: Vec<_> = required.difference(&found).collect();
+        ensure!(missed.is_empty(), "verify/missed", "{missed:?} is not among {found:?}");
+    }
+    let counts = report.buckets.iter().find(|it| it.bucket_id == bucket);
+    // An index file hides corrupt frames from a quick check.
+    let is_hidden = depth == VerifyDepth::Quick
+        && predicted.report.ending == LogEnding::Holed
+        && case.affected().all(|frame| case.is_sealed(frame.segment));
+    let is_torn = required.iter().any(|(_, _, text)| text.starts_with("torn"));
+    let ending = match (is_hidden, is_torn) {
+        (true, true) => LogEnding::Torn,
+        (true, false) => LogEnding::Clean,
+        (false, _) => predicted.report.ending,
+    };
+    same("verify/ending", counts.map(|it| it.ending), Some(ending))?;
+    if predicted.is_partial {
+        return Ok(());
+    }
+    let extra = found.iter().find(|it| !required.contains(it) && !predicted.optional.contains(it));
+    ensure!(extra.is_none(), "verify/false-alarm", "{extra:?} is not among {required:?}");
+    same("verify/counts", counts, Some(&sierradb::BucketReport { ending, ..predicted.report }))?;
+    let partitions = report.partitions.iter();
+    let partitions =
+        partitions.filter(|it| usize::from(it.partition_id) % buckets == usize::from(bucket));
+    same(
+        "verify/partitions",
+        partitions.collect::<Vec<_>>(),
+        predicted.partitions.values().collect(),
+    )
+}
+
+/// Verifies a directory that a tool has produced. Its logs must be intact and be those of `logs`.
+pub(super) async fn check_result(bench: &Bench, code: &str, logs: &[Log]) -> Checked {
+    let report = run(bench, VerifyOptions::default()).await?;
+    ensure!(report.soundness != Soundness::Damaged, code, "{:?}", report.findings);
+    logs.iter().try_for_each(|log| check_counts(&report, log))
+}
+
+/// Requires that the counts of a bucket are those of the independent reader.
+pub(super) fn check_counts(report: &VerifyReport, log: &Log) -> Checked {
+    let found = report.buckets.iter().find(|it| it.bucket_id == log.bucket);
+    let found = found.map(|it| (it.frames, it.events, it.frame_bytes, it.last_index));
+    let (frames, bytes) = (wide(log.frames.len()), log.frames.iter().map(|it| it.len).sum());
+    same(
+        "verify/counts",
+        found,
+        Some((frames, wide(log.events().count()), bytes, log.last_index())),
+    )
+}
+
+/// Requires that a directory which a database has opened and closed has no findings, except in files that are only
+/// rebuilt when they are used or written.
+pub(super) async fn check_settled(bench: &Bench, corrupt_files: &[&str]) -> Checked {
+    let report = run(bench, VerifyOptions::default()).await?;
+    let was_corrupt = |suffix| corrupt_files.iter().any(|name| name.ends_with(suffix));
+    let left = report.findings.iter().find(|finding| match finding.problem {
+        Problem::Index { .. } | Problem::MergedIndex { .. } => !was_corrupt(".idx"),
+        Problem::StateSlot { .. } => !was_corrupt("state"),
+        Problem::Garbage { .. } => !was_corrupt(".idx"),
+        _ => true,
+    });
+    same("verify/after-startup", left, None)
+}
+
+/// Runs `dump` on a segment. Causes are left out.
+pub(super) async fn dump(bench: &Bench, name: &str) -> Result<Vec<DumpItem>, Violation> {
+    let mut items = Vec::new();
+    let dumped = dump_segment(&bench.io, &dir().join(name), &mut |it| items.push(it)).await;
+    succeeds("dump/failed", dumped)?;
+    for it in &mut items {
+        let line = it.to_string();
+        ensure!(!line.contains('\n'), "dump/text", "{line:?} is more than one line");
+        if let DumpItem::Bad { cause, .. } = it {
+            cause.clear();
+        }
+    }
+    Ok(items)
+}
+
+/// Dumps a segment, and requires exactly its intact frames and their events.
+pub(super) async fn check_dump(bench: &Bench, case: Case<'_>, segment: u64) -> Checked {
+    let name = case.name(segment, "seg");
+    if !case.copy.has(&name) || case.copy.unreadable.get(&name) == Some(&0) {
+        let dumped = dump_segment(&bench.io, &dir().join(name), &mut |_| {}).await;
+        ensure!(dumped.is_err(), "dump/unreadable", "the dump of segment {segment} succeeded");
+        return Ok(());
+    }
+    same_items("dump/items", &dump(bench, &name).await?, &expected_dump(case, segment))
+}
+
+fn expected_dump(case: Case<'_>, segment: u64) -> Vec<DumpItem> {
+    let bad = |offset| DumpItem::Bad { offset, cause: String::new() };
+    if !case.has_header(segment) {
+        return vec![bad(0)];
+    }
+    let mut items = vec![DumpItem::Header {
+        group: case.log.bucket + 1,
+        number: segment,
+        first_index: case.header_field(segment, 24, 8),
+        chain: u32::try_from(case.header_field(segment, 40, 4)).unwrap_or(0),
+        segment_size_bytes: case.header_field(segment, 48, 8),
+    }];
+    let (mut left, mut offset) = (case.log.segment(segment), PAGE);
+    loop {
+        let (read, rest) = left.split_at(left.iter().take_while(|it| case.is_intact(it)).count());
+        items.extend(read.iter().flat_map(frame_items));
+        offset = read.last().map_or(offset, Frame::end);
+        if case.is_zero_from(segment, offset) {
+            items.push(DumpItem::End { offset, file_len: wide(case.file(segment).len()) });
+            return items;
+        }
+        items.push(bad(offset));
+        let Some(run) = case.last_run(rest) else { return items };
+        left = run;
+    }
+}
+
+/// Returns the items of an intact frame.
+pub(super) fn frame_items(frame: &Frame) -> impl Iterator<Item = DumpItem> {
+    let kind = match frame.kind {
+        1 => "NoOp",
+        2 => "Transaction",
+        _ => "Membership",
+    };
+    let header = DumpItem::Frame {
+        offset: frame.offset,
+        len: frame.len,
+        index: frame.index,
+        term: frame.term,
+        kind: kind.to_owned(),
+        partition_id: frame.position().0,
+        commit_hint: frame.commit_hint,
+        chain: u32::try_from(frame.header_crc).unwrap_or(0),
+        mask: u8::try_from(frame.mask).unwrap_or(0),
+    };
+    std::iter::once(header).chain(frame.events.iter().map(|event| DumpItem::Event {
+        sequence: event.sequence,
+        event_id: Uuid::from_u128(event.id),
+        stream_id: String::from_utf8_lossy(&event.stream).into_owned(),
+        stream_version: event.version,
+        name: String::from_utf8_lossy(&event.name).into_owned(),
+        timestamp_ns: event.timestamp_ns,
+        payload_len: event.payload.len(),
+        metadata_len: event.metadata.len(),
+    }))
+}
