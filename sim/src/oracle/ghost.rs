@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use sierradb_io::sim::SimHost;
 
 use super::gapless::Progress;
@@ -69,6 +70,10 @@ pub struct Ghost {
     readers: Vec<(PathBuf, LogReader)>,
     progress: Progress,
     events: BTreeMap<u128, Seen>,
+    /// The event ids of each partition (without a stream id) and of each stream, in order.
+    ids: BTreeMap<(u16, Option<Bytes>), Vec<u128>>,
+    /// Events whose id the server has generated, until the ledger is told of them.
+    generated: Vec<u128>,
     frames: Vec<FramePlace>,
     /// Per bucket and segment the end of its last frame, and that frame's length.
     tips: BTreeMap<(usize, u64), (u64, u64)>,
@@ -115,6 +120,8 @@ impl Ghost {
             reopened: BTreeSet::new(),
             progress: Progress::default(),
             events: BTreeMap::new(),
+            ids: BTreeMap::new(),
+            generated: Vec::new(),
             frames: Vec::new(),
             steps: BTreeMap::new(),
             times: BTreeMap::new(),
@@ -165,6 +172,9 @@ impl Ghost {
                 })?;
                 if let Some(seen) = self.events.remove(id) {
                     self.progress.take_back(&seen);
+                    for stream in [None, Some(seen.stream)] {
+                        self.ids.entry((seen.partition, stream)).or_default().pop();
+                    }
                 }
             }
             *reader = step.before;
@@ -221,6 +231,12 @@ impl Ghost {
                 *last = seen.timestamp_ns;
             }
             let id = seen.id;
+            if draft.is_some_and(|draft| draft.id != id) {
+                self.generated.push(id);
+            }
+            for stream in [None, Some(seen.stream.clone())] {
+                self.ids.entry((seen.partition, stream)).or_default().push(id);
+            }
             let before = self.events.insert(id, seen);
             require(before.is_none(), "idempotent", "log/stored-twice", || {
                 format!("event {id:032x} is in the log twice")
@@ -294,6 +310,18 @@ impl Ghost {
     /// Everything durable, by event id.
     pub fn events(&self) -> &BTreeMap<u128, Seen> {
         &self.events
+    }
+
+    /// The ids of the durable events of a partition, or of one stream in it, in order.
+    pub fn ids_of(&self, partition: u16, stream: Option<&Bytes>) -> &[u128] {
+        self.ids.get(&(partition, stream.cloned())).map_or(&[], Vec::as_slice)
+    }
+
+    /// Tells the ledger the ids that the server has generated for durable events.
+    pub fn name_events(&mut self, ledger: &mut Ledger) {
+        for seen in self.generated.drain(..).filter_map(|id| self.events.get(&id)) {
+            ledger.name(&seen.metadata, seen.id);
+        }
     }
 
     /// Frames of transactions, in the order they were found.

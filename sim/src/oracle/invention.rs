@@ -11,7 +11,8 @@ use crate::violation::Violation;
 pub fn origin(ledger: &Ledger, seen: &Seen) -> Result<(OpId, usize), Violation> {
     let candidates = ledger.submissions_of(seen.id);
     let mut difference = "no client submitted this event id".to_owned();
-    for (op, nth) in candidates {
+    let unnamed = ledger.unnamed(&seen.metadata).filter(|_| candidates.is_empty());
+    for (op, nth) in candidates.iter().chain(&unnamed) {
         let known = ledger.op(*op);
         let Some(draft) = known.submission.events.get(*nth) else { continue };
         match differing(&known.submission, draft, seen) {

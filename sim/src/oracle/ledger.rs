@@ -6,8 +6,13 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use bytes::Bytes;
+
 use crate::history::{StreamKey, Submission};
 use crate::violation::{Checked, require};
+
+/// The placeholder id of an event that is submitted without `EVENT_ID`. Such an event must have unique metadata.
+pub const GENERATED_ID: u128 = u128::MAX - 1;
 
 /// Number of a submitted transaction.
 pub type OpId = usize;
@@ -76,6 +81,8 @@ pub struct Ledger {
     sequence_floors: BTreeMap<u16, u64>,
     version_floors: BTreeMap<StreamKey, u64>,
     ticks: u64,
+    /// Events whose id the server generates and has not shown yet, by their metadata.
+    unnamed: BTreeMap<Bytes, (OpId, usize)>,
     /// Answered appends.
     pub acks: u64,
 }
@@ -85,6 +92,10 @@ impl Ledger {
     pub fn submit(&mut self, submission: Submission) -> OpId {
         let op = self.ops.len();
         for (nth, draft) in submission.events.iter().enumerate() {
+            if draft.id == GENERATED_ID {
+                self.unnamed.insert(draft.metadata.clone(), (op, nth));
+                continue;
+            }
             self.ids.push(draft.id);
             self.by_id.entry(draft.id).or_default().push((op, nth));
         }
@@ -130,6 +141,21 @@ impl Ledger {
                 (op.fate, op.acked_at, op.transaction_id) = (Fate::Refused, None, None);
             }
         }
+    }
+
+    /// The submitted event with this metadata, if the id that the server generates for it is not known yet.
+    pub fn unnamed(&self, metadata: &[u8]) -> Option<(OpId, usize)> {
+        self.unnamed.get(metadata).copied()
+    }
+
+    /// Records the id that the server has generated for the event with this metadata. The first id is final.
+    pub fn name(&mut self, metadata: &[u8], id: u128) {
+        let Some((op, nth)) = self.unnamed.remove(metadata) else { return };
+        if let Some(draft) = Rc::make_mut(&mut self.op_mut(op).submission).events.get_mut(nth) {
+            draft.id = id;
+        }
+        self.ids.push(id);
+        self.by_id.entry(id).or_default().push((op, nth));
     }
 
     /// Notes that an attempt begins.

@@ -105,7 +105,10 @@ impl World {
         if self.trouble == Trouble::Lying {
             return Ok(());
         }
-        self.ghost.borrow_mut().advance(&self.disks, &self.ledger.borrow())
+        let (mut ghost, mut ledger) = (self.ghost.borrow_mut(), self.ledger.borrow_mut());
+        ghost.advance(&self.disks, &ledger)?;
+        ghost.name_events(&mut ledger);
+        Ok(())
     }
 
     /// Continues with the restored or recovered log on `machine`, and forgets the events that it lacks.
@@ -228,6 +231,9 @@ impl World {
     /// # Errors
     /// If nobody submitted it, it was elsewhere before, or the device does not have it.
     pub fn event(&self, seen: &Seen) -> Result<OpId, Violation> {
+        if self.ledger.borrow().submissions_of(seen.id).is_empty() {
+            self.advance()?; // the server may have generated the id
+        }
         let mut ledger = self.ledger.borrow_mut();
         match self.trouble {
             Trouble::Lying => invention::origin(&ledger, seen).map(|(op, _)| op),

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use sierradb_protocol::Cursor;
 use sierradb_protocol::reply::{EventPage, ListedStream, StreamPage};
+use sierradb_protocol::{Cursor, PartitionId};
 use uuid::Uuid;
 
 use super::answer::seen;
@@ -116,9 +116,10 @@ fn stream(world: &World, id: &Bytes, key: Uuid) -> Result<StreamKey, Violation> 
     let name = String::from_utf8_lossy(id).into_owned();
     let mut ghost = world.ghost.borrow_mut();
     ghost.advance(&world.disks, &world.ledger.borrow())?;
-    let homes = world.places.homes.iter().filter(|home| home.key == key);
-    let mut streams = homes.map(|home| (home.partition, name.clone()));
-    let known = streams.find(|it| ghost.progress().versions().contains_key(it));
+    let partition = PartitionId::of_key(key, world.partitions).get();
+    let first = ghost.ids_of(partition, Some(id)).first().and_then(|id| ghost.events().get(id));
+    let known =
+        first.filter(|it| it.partition_key == key.as_u128()).map(|_| (partition, name.clone()));
     let unknown = || Violation::new("invention", "stream", format!("{name:?} with the key {key}"));
     known.ok_or_else(unknown)
 }
