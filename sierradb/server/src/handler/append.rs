@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sierradb::{Arrival, DefaultKey, EventDraft, IdOrigin, InvalidTransaction, Transaction};
-use sierradb_io::{MutantFlag, mutant_flag};
+use sierradb_io::{MutantFlag, mutant, mutant_flag};
 use sierradb_protocol::command::{AppendEvent, EAppend, EMAppend};
 use sierradb_protocol::{ExpectedVersion, PartitionId, Refusal, id};
 use uuid::Uuid;
@@ -126,7 +126,8 @@ impl Drafting {
         let Config { strict_versioning: is_strict, require_event_id: needs_id, .. } = shared.config;
         Self {
             arrival,
-            partition_hash: id::uuid_to_partition_hash(key.partition_key()),
+            partition_hash: id::uuid_to_partition_hash(key.partition_key())
+                ^ u16::from(mutant!(shared.io, generated_id_misplaced)),
             is_strict,
             needs_id,
             forgets_ids: mutant_flag!(shared.io, new_event_id),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use sierradb::EventRecord;
+use sierradb_io::mutant;
 use sierradb_protocol::command::AppendEvent;
 use sierradb_protocol::{FirstEvent, PartitionId, Quoted, Refusal};
 use uuid::Uuid;
@@ -44,6 +45,7 @@ impl Given {
         let stored = stored.filter(|event| event.partition_id == partition);
         let stored = stored.filter(|event| self.user.may(Access::Read, &event.stream_id));
         let sent = self.events.iter().find(|event| event.event_id == Some(event_id));
+        let sent = sent.filter(|_| !mutant!(self.shared.io, duplicate_unexplained));
         let first = stored.zip(sent).map(|(stored, sent)| {
             Box::new(FirstEvent {
                 differs: differences(&stored, sent, self.partition_key),

@@ -153,6 +153,7 @@ async fn pull(
     let room = Room::new(count, max_bytes.min(reply_max));
     let begun: Vec<u64> = sources.iter().map(|source| source.next).collect();
     learn_ends(shared, &mut sources).await;
+    let wait = wait.map(|ms| if mutant!(io, block_ends_early) { ms.div_ceil(2) } else { ms });
     let _blocked = wait.map(|_| shared.metrics.block());
     let mut is_first = true;
     loop {
@@ -374,7 +375,8 @@ async fn list(
     let sources = sources_at(shared, &command.cursor).await?;
     refuse_ahead(shared, &sources).await?;
     let mut next: Vec<u64> = sources.iter().map(|source| source.next).collect();
-    let mut listing = Listing::new(command.prefix.clone().unwrap_or_default(), count, page);
+    let prefix = command.prefix.clone().filter(|_| !mutant!(shared.io, prefix_ignored));
+    let mut listing = Listing::new(prefix.unwrap_or_default(), count, page);
     listing.passes_over = mutant_flag!(shared.io, listed_stream_lost);
     let mut cut = None;
     for (turn, next) in next.iter_mut().enumerate().skip(first) {

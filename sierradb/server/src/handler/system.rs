@@ -1,6 +1,7 @@
 //! PING, AUTH, RESET, TIME and the like: commands about the connection and the server as such.
 
 use bytes::Bytes;
+use sierradb_io::mutant;
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{Auth, Hello, RespVersion};
 use sierradb_protocol::reply::HelloReply;
@@ -77,7 +78,7 @@ pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello, expected: Option<Uui
     }
     let found = caller.shared.database.identity();
     if let Some(expected) = expected.filter(|expected| *expected != found) {
-        caller.asks_close = true;
+        caller.asks_close = !mutant!(caller.shared.io, wrong_database_served);
         return Work::Done(Refusal::WrongDatabaseId { expected, found }.into());
     }
     if let Some(version) = hello.version {
@@ -110,7 +111,9 @@ pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello, expected: Option<Uui
 
 /// RESET: as after connecting. Subscriptions end without a frame.
 pub(crate) fn reset(caller: &mut Caller<'_>) -> Reply {
-    caller.subscriptions.end_all();
+    if !mutant!(caller.shared.io, reset_keeps_subscriptions) {
+        caller.subscriptions.end_all();
+    }
     *caller.state = State::new(caller.shared);
     caller.subscriptions.lane().set_dialect(caller.state.dialect);
     let resp = caller.state.dialect.version();

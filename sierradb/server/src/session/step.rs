@@ -293,7 +293,9 @@ impl Session {
         command: Option<&'static Spec>,
         now: Mono,
     ) {
-        if command.is_some_and(|spec| matches!(spec.name, "EXEC" | "DISCARD")) {
+        if command.is_some_and(|spec| matches!(spec.name, "EXEC" | "DISCARD"))
+            && !mutant!(self.shared.io, refused_exec_stays_open)
+        {
             // The client takes the transaction for ended. Its next append would be queued and never stored.
             self.state.multi = None;
         } else if let Some(multi) = &mut self.state.multi {

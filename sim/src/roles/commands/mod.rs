@@ -1,25 +1,164 @@
-//! An application that sends every command of the command table.
+//! An application that sends every command of the command table, and judges each reply against a model.
+//!
+//! Requests are drawn from the grammar of the table with the sample [`values`], so a new command or option is sent without a
+//! change here. The [`client`] pipelines them. The [`session`] is the model of its connection, and passes the replies on to
+//! [`appends`], [`reads`], [`pages`] and [`subscriptions`], which compare them with the durable [`log`]. The [`steps`] add
+//! what a single request cannot show, and the [`finale`] what would disturb other clients.
+//!
+//! The model uses the parser and the error texts of the protocol crate, but no code of the server.
+
+mod appends;
+mod client;
+mod encoding;
+mod finale;
+mod log;
+mod others;
+mod pages;
+mod reads;
+mod replies;
+mod session;
+mod steps;
+mod subscriptions;
+pub(super) mod values;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
+use self::client::Client;
 use super::{Script, Seat, Timed};
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, server};
 use crate::spec::RunSpec;
 use crate::violation::Checked;
+use crate::workload::stage::now_ms;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
+    server("refused_exec_stays_open", "a refused EXEC leaves the transaction open", 100),
+    server("wrong_database_served", "a client that expects another database stays connected", 100),
+    server("reset_keeps_subscriptions", "subscriptions continue after RESET", 100),
+    server("prefix_ignored", "ESTREAMS lists streams that do not have the prefix", 100),
+    server("block_ends_early", "EREAD waits for half of the time that BLOCK gives", 100),
+    server("duplicate_unexplained", "DUPEVENT does not describe the stored event", 100),
+    server("generated_id_misplaced", "a generated event id has the hash of another partition key", 100),
+    server("pattern_skips_first", "a pattern with from=0 starts at the second event", 100),
 ];
 
 /// One step of this role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step;
-
-pub(super) fn draw(_draw: &mut Prng, _spec: &mut RunSpec) -> Vec<Script<Step>> {
-    Vec::new()
+#[serde(deny_unknown_fields)]
+pub struct Step {
+    kind: Kind,
+    /// The seed of its details.
+    seed: u32,
 }
 
-pub(super) async fn play(_seat: &Seat, _script: &[Timed<Step>]) -> Checked {
-    Ok(())
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Kind {
+    /// A pipeline of any commands.
+    Any,
+    /// A pipeline of appends and reads.
+    Events,
+    /// A pipeline of commands for subscriptions and channels.
+    Subscriptions,
+    /// `MULTI`, and what follows up to the end of the transaction.
+    Transaction,
+    /// An earlier append again, or a stored event id with other content.
+    Duplicate,
+    /// Requests after `CLIENT REPLY OFF` or `SKIP`.
+    Muted,
+    /// A blocking read, and an append through another connection.
+    Wake,
+    /// Acknowledges events until all subscriptions have caught up.
+    CatchUp,
+    /// A request or a pipeline at one of the server's limits.
+    Large,
+    /// Bytes that are not a request.
+    Garbage,
+    /// A new connection, without waiting for the replies on the old one.
+    Reconnect,
+    /// Restarts a server with other settings, once all other clients have ended.
+    Settings,
+    /// Stalls in the middle of large requests, once all other clients have ended.
+    Uploads,
+}
+
+/// The kinds that a run may leave out, with their weights.
+const WEIGHTS: [(Kind, usize); 10] = [
+    (Kind::Events, 8),
+    (Kind::Subscriptions, 5),
+    (Kind::Transaction, 4),
+    (Kind::Duplicate, 2),
+    (Kind::Muted, 1),
+    (Kind::Wake, 1),
+    (Kind::CatchUp, 2),
+    (Kind::Large, 1),
+    (Kind::Garbage, 1),
+    (Kind::Reconnect, 1),
+];
+
+/// Steps while faults strike, and after they have ended.
+const STEPS: (u64, u64) = (30, 30);
+
+pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+    let mut kinds = vec![Kind::Any; 5];
+    for (kind, weight) in WEIGHTS {
+        if draw.chance(3, 4) {
+            kinds.extend(std::iter::repeat_n(kind, weight));
+        }
+    }
+    let (faults_ms, mut script) = (spec.settings.faults_ms, Vec::new());
+    let mut add = |draw: &mut Prng, at_ms, kind| {
+        let seed = u32::try_from(draw.below(1 << 32)).unwrap_or(0);
+        script.push(Timed { at_ms, step: Step { kind, seed } });
+    };
+    for nth in 0..STEPS.0 + STEPS.1 {
+        let kind = pick(draw, &kinds);
+        add(draw, faults_ms.min(faults_ms * nth / STEPS.0), kind);
+    }
+    for (kind, one_in) in [(Kind::CatchUp, 1), (Kind::Uploads, 8), (Kind::Settings, 6)] {
+        if draw.chance(1, one_in) {
+            add(draw, faults_ms, kind);
+        }
+    }
+    vec![script]
+}
+
+pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
+    let (mut client, faults_ms) = (Client::new(seat), seat.spec().settings.faults_ms);
+    let (mut has_waited, mut is_alone) = (false, false);
+    for Timed { at_ms, step } in script {
+        seat.does(format_args!("{step:?}"));
+        if *at_ms < faults_ms {
+            if now_ms() >= faults_ms {
+                continue;
+            }
+            client.listen(at_ms.saturating_sub(now_ms())).await?;
+        } else if !std::mem::replace(&mut has_waited, true) {
+            client.hang_up()?;
+            seat.until_calm().await;
+        }
+        let is_final = matches!(step.kind, Kind::Settings | Kind::Uploads);
+        if is_final && !std::mem::replace(&mut is_alone, true) {
+            client.hang_up()?;
+            seat.alone().await;
+        }
+        let draw = &mut Prng::new(seat.spec().seed ^ (u64::from(step.seed) << 16));
+        match step.kind {
+            Kind::Settings => client.with_other_settings(draw).await?,
+            Kind::Uploads => finale::stall_uploads(seat, draw).await?,
+            kind => client.step(kind, draw).await?,
+        }
+    }
+    client.hang_up()
+}
+
+/// One of `items`, which must not be empty.
+fn pick<T: Clone>(draw: &mut Prng, items: &[T]) -> T {
+    draw.pick(items).cloned().expect("a choice has items")
+}
+
+/// A number for an index or a length.
+fn size(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
 }

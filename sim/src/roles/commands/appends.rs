@@ -1,0 +1,355 @@
+//! Registers drawn appends in the ledger, and judges their replies and the reasons for their refusal.
+
+use std::collections::BTreeSet;
+
+use sierradb_protocol::command::{AppendEvent, Command};
+use sierradb_protocol::id::{default_partition_key, uuid_to_partition_hash};
+use sierradb_protocol::{
+    CurrentVersion, ErrorCode, ExpectedVersion, FirstEvent, PartitionId, Quoted, Refusal, Value,
+};
+use uuid::Uuid;
+
+use super::client::{Client, Pending};
+use super::log::{self, MS, Source};
+use super::replies::{
+    Reply, bulk, ensure, map, number, number_after, refused, shown, simple, uuid,
+};
+use crate::history::{Acked, Draft, Expected, Failure, Seen, Submission};
+use crate::oracle::ledger::GENERATED_ID;
+use crate::violation::{Checked, Violation};
+use crate::workload::judge::{Attempt, World};
+
+/// The default of `append.max_transaction_bytes`, if the segments are large enough.
+const TRANSACTION_BYTES: u64 = 16 << 20;
+
+/// An attempt to store a transaction.
+#[derive(Debug, Clone)]
+pub(super) struct Append {
+    attempt: Attempt,
+    key: Uuid,
+    events: Vec<AppendEvent>,
+    /// Whether no earlier request had any of its event ids.
+    is_new: bool,
+}
+
+/// The partition key and the events of an append.
+pub(super) fn events_of(command: &Command) -> Option<(Uuid, &[AppendEvent])> {
+    match command {
+        Command::EAppend(it) => {
+            let default = || default_partition_key(it.event.stream_id.as_bytes());
+            Some((it.partition_key.unwrap_or_else(default), std::slice::from_ref(&it.event)))
+        }
+        Command::EMAppend(it) => Some((it.partition_key, &it.events)),
+        _ => None,
+    }
+}
+
+impl Append {
+    /// Registers the first attempt. Ids that the ledger knows must belong to stored events with other content.
+    pub(super) fn begin(world: &World, key: Uuid, events: Vec<AppendEvent>) -> Self {
+        let partition = PartitionId::of_key(key, world.partitions).get();
+        let drafts = events.iter().map(draft).collect();
+        let submission = Submission { partition, partition_key: key.as_u128(), events: drafts };
+        let mut ledger = world.ledger.borrow_mut();
+        let mut ids = events.iter().filter_map(|it| it.event_id);
+        let is_new = ids.all(|id| ledger.submissions_of(id.as_u128()).is_empty());
+        let op = if is_new { ledger.submit(submission) } else { ledger.submit_in_vain(submission) };
+        drop(ledger);
+        Self { attempt: world.begin(op, world.disks.boots()), key, events, is_new }
+    }
+
+    pub(super) fn is_safe_to_retry(&self) -> bool {
+        self.is_new && self.events.iter().all(|it| it.event_id.is_some())
+    }
+
+    /// Registers a further attempt.
+    pub(super) fn retry(&self, world: &World) -> Self {
+        let attempt = world.begin(self.attempt.op, world.disks.boots());
+        Self { attempt, is_new: false, ..self.clone() }
+    }
+
+    /// Its first event, if this very attempt has made it durable.
+    pub(super) fn first_stored(&self, world: &World) -> Option<Seen> {
+        let id = world.ledger.borrow().op(self.attempt.op).submission.events.first()?.id;
+        world.ghost.borrow().events().get(&id).filter(|_| self.is_new).cloned()
+    }
+
+    fn ended(&self, world: &World) -> Attempt {
+        Attempt { boot: world.disks.boots(), ..self.attempt }
+    }
+}
+
+fn draft(event: &AppendEvent) -> Draft {
+    Draft {
+        id: event.event_id.map_or(GENERATED_ID, |it| it.as_u128()),
+        stream: event.stream_id.as_str().to_owned(),
+        expected: match event.expected_version {
+            ExpectedVersion::Any => Expected::Any,
+            ExpectedVersion::Exists => Expected::Exists,
+            ExpectedVersion::Empty => Expected::Empty,
+            ExpectedVersion::Exact(version) => Expected::Exact(version),
+        },
+        name: String::from_utf8_lossy(event.event_name.as_bytes()).into_owned(),
+        timestamp_ns: event.timestamp_ms.map(|ms| ms * MS),
+        payload: event.payload.clone(),
+        metadata: event.metadata.clone(),
+    }
+}
+
+/// Compares the reply to one append with its stored events, which it takes from the front of `events`.
+pub(super) fn check_reply(command: &Command, events: &mut &[Seen], reply: Reply<'_>) -> Checked {
+    let count = events_of(command).map_or(0, |(_, events)| events.len());
+    let own = events.split_off(..count).unwrap_or_default();
+    let (Some(first), Some(last)) = (own.first(), own.last()) else {
+        return Err(reply.malformed());
+    };
+    let key = ("partition_key", uuid(first.partition_key));
+    let partition = ("partition_id", number(first.partition.into()));
+    let id = |it: &Seen| ("event_id", uuid(it.id));
+    let version = |it: &Seen| ("stream_version", number(it.version));
+    let time = |it: &Seen| ("timestamp", number(it.timestamp_ns / MS));
+    if matches!(command, Command::EAppend(_)) {
+        let sequence = ("partition_sequence", number(first.sequence));
+        return reply
+            .is("append", map([id(first), key, partition, sequence, version(first), time(first)]));
+    }
+    let stream = |it: &Seen| match it.stream.iter().any(u8::is_ascii_control) {
+        true => ("stream_id", bulk(&it.stream)),
+        false => ("stream_id", simple(&String::from_utf8_lossy(&it.stream))),
+    };
+    let each = own.iter().map(|it| map([id(it), stream(it), version(it), time(it)]));
+    let fields = [
+        key,
+        partition,
+        ("first_partition_sequence", number(first.sequence)),
+        ("last_partition_sequence", number(last.sequence)),
+        ("events", Value::Array(each.collect())),
+    ];
+    reply.is("append", map(fields))
+}
+
+impl Client<'_> {
+    pub(super) fn transaction_limit(&self) -> u64 {
+        let default = TRANSACTION_BYTES.min(self.seat.spec().settings.segment_size_bytes / 4);
+        self.setting("append.max_transaction_bytes").unwrap_or(default)
+    }
+
+    /// Whether the other clients can still find and use the streams if these events are stored.
+    pub(super) fn is_harmless(&self, key: Uuid, events: &[AppendEvent]) -> bool {
+        let partition = PartitionId::of_key(key, self.world.partitions).get();
+        events.iter().all(|event| {
+            let stream = (partition, event.stream_id.as_str().to_owned());
+            let is_own = stream.1.starts_with(&self.samples.own_prefix());
+            let own_key = is_own.then(|| default_partition_key(stream.1.as_bytes()));
+            own_key.or_else(|| self.world.places.key_of(&stream)) == Some(key)
+                || self.world.ledger.borrow().version_floor(&stream) > 0
+        })
+    }
+
+    /// The outcome of an append is unknown.
+    pub(super) fn abandon(&self, append: Option<Append>) -> Checked {
+        append.map_or(Ok(()), |it| {
+            self.world.refused(it.ended(self.world), &Failure::Unknown, "no reply")
+        })
+    }
+
+    /// An append was refused before it reached the store.
+    pub(super) fn not_stored(&self, append: Option<Append>) -> Checked {
+        append.map_or(Ok(()), |it| {
+            self.world.refused(it.ended(self.world), &Failure::Busy, "refused")
+        })
+    }
+
+    /// Judges whether the append was stored or refused. Returns its events if it was stored.
+    pub(super) fn judge_outcome(
+        &mut self,
+        pending: &mut Pending,
+        reply: Reply<'_>,
+    ) -> Result<Option<Vec<Seen>>, Violation> {
+        let Some(append) = pending.append.take() else { return Ok(Some(Vec::new())) };
+        self.world.advance()?;
+        if let Some(refusal) = self.broken_rule(&append) {
+            reply.is_refusal(&refusal)?;
+            return self.not_stored(Some(append)).map(|()| None);
+        }
+        if let Value::Error { code, text } = reply.value {
+            let failure = self.explain(pending, &append, *code, reply.value)?;
+            let failure = failure
+                .ok_or_else(|| Violation::new("commands", "append-refused", shown(reply.value)))?;
+            return self.world.refused(append.ended(self.world), &failure, text).map(|()| None);
+        }
+        self.acknowledge(&append).map(Some)
+    }
+
+    fn acknowledge(&mut self, append: &Append) -> Result<Vec<Seen>, Violation> {
+        let (world, op) = (self.world, self.world.ledger.borrow().op(append.attempt.op).clone());
+        let stored = |it: &Draft| world.ghost.borrow().events().get(&it.id).cloned();
+        let events: Option<Vec<_>> = op.submission.events.iter().map(stored).collect();
+        let events = events.ok_or_else(|| {
+            Violation::new("ghost-local", "not-durable", "an acknowledged event is not in the log")
+        })?;
+        for (sent, seen) in append.events.iter().zip(&events) {
+            let id = Uuid::from_u128(seen.id);
+            let is_valid = id.get_version_num() == 7
+                && uuid_to_partition_hash(id) == uuid_to_partition_hash(append.key);
+            ensure(sent.event_id.is_some() || is_valid, "generated-id", || {
+                format!("{id} for the key {}", append.key)
+            })?;
+        }
+        let given =
+            append.events.iter().zip(&events).filter(|(sent, _)| sent.timestamp_ms.is_none());
+        let times: BTreeSet<_> = given.map(|(_, seen)| seen.timestamp_ns).collect();
+        ensure(times.len() <= 1, "timestamps", || {
+            format!("one transaction got the times {times:?}")
+        })?;
+        let (partition, first) =
+            (op.submission.partition, events.first().map_or(0, |it| it.sequence));
+        let acked = Acked {
+            sequences: first..first + events.len() as u64,
+            events: events
+                .iter()
+                .map(|it| (it.id, it.version, it.timestamp_ns / MS * MS))
+                .collect(),
+            is_duplicate: op.attempts > 1,
+        };
+        world.appended(append.ended(world), partition, &acked)?;
+        if !acked.is_duplicate {
+            self.seat.stage.in_order((self.seat.number, partition), first)?;
+        }
+        for later in &mut self.pending {
+            let floor = later.floors.entry(partition).or_default();
+            *floor = acked.sequences.end.max(*floor);
+        }
+        self.seat.stage.count("drawn-appends");
+        Ok(events)
+    }
+
+    /// The first rule that the append breaks, whatever is stored.
+    fn broken_rule(&self, append: &Append) -> Option<Refusal> {
+        for event in &append.events {
+            let expected = event.expected_version;
+            if self.is_on("append.strict_versioning")
+                && matches!(expected, ExpectedVersion::Any | ExpectedVersion::Exists)
+            {
+                return Some(Refusal::StrictVersioning { expected });
+            }
+            if self.is_on("append.require_event_id") && event.event_id.is_none() {
+                return Some(Refusal::NoEventId);
+            }
+        }
+        let (mut ids, mut given) =
+            (BTreeSet::new(), append.events.iter().filter_map(|it| it.event_id));
+        if let Some(event_id) = given.find(|id| !ids.insert(*id)) {
+            return Some(Refusal::RepeatedEvent { event_id });
+        }
+        let size_bytes = append.events.iter().map(|it| it.size_bytes() as u64).sum();
+        let limit_bytes = self.transaction_limit();
+        (size_bytes > limit_bytes)
+            .then_some(Refusal::TransactionTooLarge { size_bytes, limit_bytes })
+    }
+
+    /// The kind of an error, if the log or a fault explains it.
+    fn explain(
+        &self,
+        pending: &Pending,
+        append: &Append,
+        code: ErrorCode,
+        error: &Value,
+    ) -> Result<Option<Failure>, Violation> {
+        Ok(match code {
+            ErrorCode::WrongVer => self.explain_version(pending, append, error),
+            ErrorCode::DupEvent => {
+                let is_described = self.bounds(pending)?.is_complete
+                    && self.is_undisturbed()
+                    && self.session.user.is_none();
+                let mut errors = append
+                    .events
+                    .iter()
+                    .flat_map(|it| self.duplicate_errors(append.key, it, is_described));
+                errors.any(|it| it == *error).then_some(Failure::Duplicate)
+            }
+            ErrorCode::InvalidArg => {
+                let is_it = |event: &AppendEvent| {
+                    let source = Source::stream(self.world, &event.stream_id, Some(append.key));
+                    match source
+                        .at(self.world, 0)
+                        .filter(|_| source.end(self.world, &pending.floors) > 0)
+                    {
+                        Some(first) => {
+                            let (expected, got) =
+                                (Uuid::from_u128(first.partition_key), append.key);
+                            expected != got
+                                && *error == refused(&Refusal::OtherPartitionKey { expected, got })
+                        }
+                        // An append that is not committed yet may have started the stream.
+                        None => shown(error).contains("partition key must be the same"),
+                    }
+                };
+                append.events.iter().any(is_it).then_some(Failure::KeyMismatch)
+            }
+            ErrorCode::TryAgain | ErrorCode::ClusterDown => Some(Failure::Busy),
+            ErrorCode::MisConf | ErrorCode::WriteErr => Some(Failure::Unavailable),
+            ErrorCode::ReadErr => Some(Failure::Unreadable),
+            ErrorCode::Timeout => Some(Failure::Unknown),
+            _ => None,
+        })
+    }
+
+    fn explain_version(
+        &self,
+        pending: &Pending,
+        append: &Append,
+        error: &Value,
+    ) -> Option<Failure> {
+        let current = CurrentVersion::from(number_after(error, "current stream version is "));
+        let (next, ceilings) = (current.next()?, log::ceilings(self.world));
+        let is_it = |(nth, event): &(usize, &AppendEvent)| {
+            let (expected, stream_id) = (event.expected_version, event.stream_id.clone());
+            let source = Source::stream(self.world, &stream_id, Some(append.key));
+            let earlier = || {
+                append.events.iter().take(*nth).filter(|it| it.stream_id == event.stream_id).count()
+                    as u64
+            };
+            !expected.is_met_by(current)
+                && *error
+                    == refused(&Refusal::WrongVersion {
+                        current,
+                        expected,
+                        partition_key: append.key,
+                        stream_id,
+                    })
+                && (source.end(self.world, &pending.floors)
+                    ..=source.end(self.world, &ceilings) + earlier())
+                    .contains(&next)
+        };
+        let (_, event) = append.events.iter().enumerate().find(is_it)?;
+        Some(Failure::WrongVersion { stream: event.stream_id.as_str().to_owned(), next })
+    }
+
+    /// The errors that `sent` may get because its id is taken.
+    fn duplicate_errors(&self, key: Uuid, sent: &AppendEvent, is_described: bool) -> Vec<Value> {
+        let ghost = self.world.ghost.borrow();
+        let Some(stored) = sent.event_id.and_then(|id| ghost.events().get(&id.as_u128())) else {
+            return Vec::new();
+        };
+        let fields = [
+            ("partition key", stored.partition_key == key.as_u128()),
+            ("stream id", stored.stream == sent.stream_id.as_bytes()),
+            ("event name", stored.name == sent.event_name.as_bytes()),
+            ("timestamp", sent.timestamp_ms.is_none_or(|ms| ms == stored.timestamp_ns / MS)),
+            ("payload", stored.payload == sent.payload),
+            ("metadata", stored.metadata == sent.metadata),
+        ];
+        let first = FirstEvent {
+            differs: fields.iter().filter(|(_, is_same)| !is_same).map(|(name, _)| *name).collect(),
+            stream_id: Quoted::new(&stored.stream),
+            stream_version: stored.version,
+            partition_sequence: stored.sequence,
+        };
+        let described =
+            (self.may_read(&stored.stream) != Some(false)).then(|| Some(Box::new(first)));
+        let (event_id, partition) = (Uuid::from_u128(stored.id), PartitionId(stored.partition));
+        let all = described.into_iter().chain((!is_described).then_some(None));
+        all.map(|first| refused(&Refusal::DuplicateEvent { event_id, partition, first })).collect()
+    }
+}

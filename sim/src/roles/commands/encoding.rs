@@ -1,0 +1,101 @@
+//! The ways to write a request, and bytes that are not one.
+
+use bytes::Bytes;
+use sierradb_io::Prng;
+use sierradb_protocol::{ErrorCode, Value};
+
+use super::pick;
+use super::replies::error;
+
+/// The longest request that is written inline.
+const INLINE_BYTES: usize = 2_000;
+
+/// The longest line that a server accepts.
+const LINE_BYTES: usize = 64 << 10;
+
+/// Writes a request as an array of bulk strings.
+pub(super) fn write_array(request: &[Bytes], to: &mut Vec<u8>) {
+    to.extend(format!("*{}\r\n", request.len()).bytes());
+    request.iter().for_each(|argument| write_bulk(argument, to));
+}
+
+/// Writes a request in any of the forms that a server accepts, sometimes after an empty request.
+pub(super) fn write(draw: &mut Prng, request: &[Bytes], to: &mut Vec<u8>) {
+    if draw.chance(1, 30) {
+        to.extend(pick(draw, &["\r\n", "*0\r\n", "*-1\r\n", "\n"]).bytes());
+    }
+    match draw.below(12) {
+        0 if request.iter().map(|it| it.len() + 3).sum::<usize>() < INLINE_BYTES => {
+            request.iter().for_each(|argument| write_inline(argument, to));
+            to.extend(pick(draw, &["\r\n", "\n"]).bytes());
+        }
+        1 => {
+            to.extend(format!("*{}\r\n", request.len()).bytes());
+            request.iter().for_each(|argument| write_typed(argument, to));
+        }
+        _ => write_array(request, to),
+    }
+}
+
+fn write_bulk(argument: &[u8], to: &mut Vec<u8>) {
+    to.extend(format!("${}\r\n", argument.len()).bytes());
+    to.extend_from_slice(argument);
+    to.extend(b"\r\n");
+}
+
+fn is_plain(argument: &[u8]) -> bool {
+    (1..100).contains(&argument.len()) && argument.iter().all(u8::is_ascii_alphanumeric)
+}
+
+fn write_typed(argument: &[u8], to: &mut Vec<u8>) {
+    if !is_plain(argument) {
+        return write_bulk(argument, to);
+    }
+    to.push(if matches!(argument, [b'0'..=b'9']) { b':' } else { b'+' });
+    to.extend_from_slice(argument);
+    to.extend(b"\r\n");
+}
+
+fn write_inline(argument: &[u8], to: &mut Vec<u8>) {
+    if is_plain(argument) {
+        to.extend_from_slice(argument);
+    } else {
+        let escaped = argument.iter().map(|byte| format!("\\x{byte:02x}"));
+        to.extend(format!("\"{}\"", escaped.collect::<String>()).bytes());
+    }
+    to.push(b' ');
+}
+
+/// Bytes after which the server closes the connection, and its reply to them. `limit` is `network.max_request_bytes`.
+pub(super) fn garbage(draw: &mut Prng, limit: u64) -> (Vec<u8>, Option<Value>) {
+    let length = limit + 1;
+    let too_large = format!(
+        "invalid bulk length: {length} bytes, but the request limit is {limit} (network.max_request_bytes). Store large data elsewhere and put a reference in the event"
+    );
+    let (bytes, text) = match draw.below(30) {
+        0..4 => ("*1\r\n*1\r\n".to_owned(), "expected '$', got '*'"),
+        4..7 => ("*1048577\r\n".to_owned(), "invalid multibulk length"),
+        7..10 => ("*x\r\n".to_owned(), "invalid multibulk length"),
+        10..14 => ("*1\r\n$-5\r\n".to_owned(), "invalid bulk length"),
+        14..18 => ("*1\r\n$3\r\nPING\r\n".to_owned(), "invalid bulk terminator"),
+        18..22 => ("ECHO \"open\r\n".to_owned(), "unbalanced quotes in request"),
+        22..26 => (format!("*2\r\n$4\r\nECHO\r\n${length}\r\n"), too_large.as_str()),
+        26 => ("a".repeat(LINE_BYTES + 10), "too big inline request"),
+        _ => return (b"POST / HTTP/1.1\r\n".to_vec(), None),
+    };
+    (bytes.into_bytes(), Some(error(ErrorCode::Err, &format!("Protocol error: {text}"))))
+}
+
+/// Makes a mistake in a request: an argument is missing, repeated, superfluous or invalid.
+pub(super) fn garble(draw: &mut Prng, request: &mut Vec<Bytes>) {
+    let at = super::size(draw.below(request.len() as u64));
+    let long = "x".repeat(256);
+    let words = ["", "-1", "x", "GET", "COUNT", "a\r\n+OK", "18446744073709551616", "\0", &long];
+    let word = Bytes::from(pick(draw, &words).to_owned());
+    match draw.below(4) {
+        0 if request.len() > 1 => drop(request.remove(at.max(1))),
+        1 => request.extend_from_within(request.len().saturating_sub(2)..),
+        2 => request.push(word),
+        _ => drop(request.splice(at..=at, [word])),
+    }
+}

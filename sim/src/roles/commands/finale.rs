@@ -1,0 +1,86 @@
+//! Steps that would disturb other clients, and therefore run after those have ended.
+
+use sierradb_io::Prng;
+
+use super::client::Client;
+use super::replies::{bulk, ensure};
+use super::steps::REQUEST_BYTES;
+use super::{Kind, pick};
+use crate::lane::everything::fleet::Halt;
+use crate::roles::Seat;
+use crate::violation::Checked;
+use crate::workload::stage::{now_ms, sleep_ms};
+
+/// The memory for requests of more than 1 MiB that are being received.
+const UPLOAD_BYTES: u64 = 512 << 20;
+
+/// How long a client may stall in the middle of a large request while others wait.
+const UPLOAD_PATIENCE_MS: u64 = 10_000;
+
+/// Settings that the other clients could not work with.
+const SETTINGS: [(&str, &str); 4] = [
+    ("append.strict_versioning", "true"),
+    ("append.require_event_id", "true"),
+    ("network.default_protocol", "3"),
+    ("network.reply_max_bytes", "400"),
+];
+
+impl Client<'_> {
+    /// Restarts a server with some of [`SETTINGS`], sends it requests, and restarts it as it was.
+    pub(super) async fn with_other_settings(&mut self, draw: &mut Prng) -> Checked {
+        let fleet = self.seat.fleet();
+        let (_turn, number) = (fleet.turn().await, fleet.member(draw.next_u64()));
+        let usual = fleet.machine(number).own_settings.borrow().clone();
+        let mut other = usual.clone();
+        let chosen = SETTINGS.into_iter().filter(|_| draw.chance(1, 2));
+        other.extend(chosen.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        self.machine = Some(number);
+        for (settings, steps) in [(other, 15), (usual, 0)] {
+            self.hang_up()?;
+            fleet.machine(number).stop(Halt::Shutdown).await;
+            *fleet.machine(number).own_settings.borrow_mut() = settings;
+            fleet.machine(number).start();
+            self.seat.until_calm().await;
+            for _ in 0..steps {
+                let kind = pick(draw, &[Kind::Events, Kind::Events, Kind::Transaction, Kind::Any]);
+                self.step(kind, draw).await?;
+            }
+        }
+        self.machine = None;
+        Ok(())
+    }
+}
+
+/// Stalled clients take all slots for large requests. A further request must wait until the server disconnects them.
+pub(super) async fn stall_uploads(seat: &Seat, draw: &mut Prng) -> Checked {
+    let (spec, machine) = (seat.spec(), seat.fleet().member(draw.next_u64()));
+    if spec.machine.has_knobs || spec.server_settings().contains_key("network.max_request_bytes") {
+        return Ok(());
+    }
+    let mut links = Vec::new();
+    for _ in 0..=UPLOAD_BYTES / REQUEST_BYTES {
+        let Some(link) = seat.connect(machine).await else { return Ok(()) };
+        links.push(link);
+    }
+    let (Some(mut last), began_ms) = (links.pop(), now_ms()) else { return Ok(()) };
+    for link in &mut links {
+        link.send_bytes(b"*2\r\n$4\r\nECHO\r\n$2000000\r\nstalled").await;
+    }
+    sleep_ms(1_000).await;
+    let message = vec![7; (1 << 20) + (64 << 10)];
+    last.send(&[vec!["ECHO".into(), message.clone().into()]]).await;
+    let is_echoed = last.next(2 * UPLOAD_PATIENCE_MS).await == Some(bulk(message));
+    let (waited_ms, mut closed) = (now_ms() - began_ms, 0);
+    for link in &mut links {
+        closed += usize::from(link.next(50).await.is_none() && !link.is_open());
+    }
+    ensure(
+        (is_echoed && waited_ms >= UPLOAD_PATIENCE_MS && closed > 0) || !seat.is_calm(),
+        "uploads",
+        || {
+            format!(
+                "after {waited_ms} ms, {closed} stalled clients are closed; the request was served: {is_echoed}"
+            )
+        },
+    )
+}

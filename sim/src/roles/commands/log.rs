@@ -1,0 +1,123 @@
+//! The durable log as requests address it, and the states of it that a reply may show.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use sierradb_protocol::command::{EPSub, ESub};
+use sierradb_protocol::id::default_partition_key;
+use sierradb_protocol::limits::POSITION_MAX;
+use sierradb_protocol::{NoSuchPartition, PartitionId, StreamId};
+use uuid::Uuid;
+
+use super::size;
+use crate::history::Seen;
+use crate::workload::judge::World;
+
+/// Nanoseconds in a millisecond.
+pub(super) const MS: u64 = 1_000_000;
+
+/// What an event counts towards the size of a reply, besides its texts and data.
+const FIXED_BYTES: usize = 136;
+
+/// The number of events in each partition.
+pub(super) type Ends = BTreeMap<u16, u64>;
+
+/// A partition, or a stream in it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Source {
+    pub(super) partition: u16,
+    pub(super) stream: Option<Bytes>,
+}
+
+/// Sources with their start positions. `None` is `LATEST`.
+pub(super) type Starts = Vec<(Source, Option<u64>)>;
+
+/// The states of the log that a reply may show.
+#[derive(Debug)]
+pub(super) struct Bounds {
+    /// What any client had seen when the request was sent, and the earlier appends of the same pipeline.
+    pub(super) floors: Ends,
+    /// What is durable now, up to the first later append of the same pipeline.
+    pub(super) ceilings: Ends,
+    /// Whether no fault can have kept the server from reading a source.
+    pub(super) is_complete: bool,
+}
+
+impl Bounds {
+    /// The least and the greatest number of events that `source` may have had.
+    pub(super) fn of(&self, world: &World, source: &Source) -> (u64, u64) {
+        (source.end(world, &self.floors), source.end(world, &self.ceilings))
+    }
+}
+
+impl Source {
+    pub(super) fn partition(partition: u16) -> Self {
+        Self { partition, stream: None }
+    }
+
+    pub(super) fn stream(world: &World, id: &StreamId, key: Option<Uuid>) -> Self {
+        let key = key.unwrap_or_else(|| default_partition_key(id.as_bytes()));
+        let partition = PartitionId::of_key(key, world.partitions).get();
+        Self { partition, stream: Some(id.to_bytes()) }
+    }
+
+    /// Its name in `FROM MAP` and in replies.
+    pub(super) fn name(&self) -> Bytes {
+        self.stream.clone().unwrap_or_else(|| self.partition.to_string().into())
+    }
+
+    /// Its durable event at `position`.
+    pub(super) fn at(&self, world: &World, position: u64) -> Option<Seen> {
+        let ghost = world.ghost.borrow();
+        let id = ghost.ids_of(self.partition, self.stream.as_ref()).get(size(position))?;
+        ghost.events().get(id).cloned()
+    }
+
+    /// Its number of events when the partitions have these ends.
+    pub(super) fn end(&self, world: &World, ends: &Ends) -> u64 {
+        let (ghost, end) = (world.ghost.borrow(), ends.get(&self.partition).copied().unwrap_or(0));
+        let is_before = |id: &u128| ghost.events().get(id).is_some_and(|it| it.sequence < end);
+        ghost.ids_of(self.partition, self.stream.as_ref()).partition_point(is_before) as u64
+    }
+
+    /// The position of an event, if the event belongs to this source.
+    pub(super) fn position(&self, seen: &Seen) -> Option<u64> {
+        match &self.stream {
+            _ if seen.partition != self.partition => None,
+            Some(stream) => (*stream == seen.stream).then_some(seen.version),
+            None => Some(seen.sequence),
+        }
+    }
+}
+
+/// The ends that clients have seen.
+pub(super) fn floors(world: &World) -> Ends {
+    world.ledger.borrow().partitions().collect()
+}
+
+/// The ends of the durable log, as far as it has been read.
+pub(super) fn ceilings(world: &World) -> Ends {
+    world.ghost.borrow().progress().sequences().clone()
+}
+
+/// What an event counts towards `network.reply_max_bytes`.
+pub(super) fn data_bytes(seen: &Seen) -> u64 {
+    let parts = [&seen.stream, &seen.name, &seen.metadata, &seen.payload];
+    parts.iter().fold(FIXED_BYTES, |sum, part| sum + part.len()) as u64
+}
+
+pub(super) fn stream_starts(world: &World, command: &ESub) -> Starts {
+    let starts = command.starts().map(|(it, start)| {
+        (Source::stream(world, &it.stream_id, it.partition_key), start.map(clamped))
+    });
+    starts.collect()
+}
+
+pub(super) fn partition_starts(world: &World, command: &EPSub) -> Result<Starts, NoSuchPartition> {
+    let starts = command.starts(world.partitions)?.into_iter();
+    Ok(starts.map(|(it, start)| (Source::partition(it.get()), start.map(clamped))).collect())
+}
+
+pub(super) fn clamped(position: u64) -> u64 {
+    position.min(POSITION_MAX)
+}

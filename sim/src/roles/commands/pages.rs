@@ -1,0 +1,260 @@
+//! Judges `EREAD`, `EALL` and `ESTREAMS`: a reply holds exactly what lies between the old and the new positions, and it ends
+//! early only at one of its limits.
+
+use bytes::Bytes;
+use sierradb_protocol::command::{EAll, ERead, EStreams, ReadSources};
+use sierradb_protocol::{Cursor, CursorFault, Refusal, Value};
+
+use super::client::{Client, Pending};
+use super::log::{self, Bounds, Source, Starts, data_bytes};
+use super::replies::{
+    Reply, bulk, ensure, map, number_after, position_map, positions, shown, simple, uuid,
+};
+use crate::history::Seen;
+use crate::violation::{Checked, Violation};
+use crate::workload::stage::now_ms;
+
+/// The longest wait of a read whose position is ahead.
+const AHEAD_WAIT_MS: u64 = 1_000;
+
+/// Checks the limits of a reply, and returns whether it has reached one. Its last event may cross the limit on bytes.
+fn is_full(events: &[Seen], count: u64, max_bytes: u64) -> Result<bool, Violation> {
+    let (len, bytes) = (events.len() as u64, events.iter().map(data_bytes).sum::<u64>());
+    let before_last = bytes - events.last().map_or(0, data_bytes);
+    ensure(len <= count && before_last < max_bytes.max(1), "page-size", || {
+        format!("got {len} events with {bytes} bytes; the limits are {count} and {max_bytes}")
+    })?;
+    Ok(len == count || bytes >= max_bytes.max(1))
+}
+
+impl Client<'_> {
+    /// Checks that `events` are those from each source's start to its position in `next`. Returns whether all sources have
+    /// reached their floors.
+    fn check_progress(
+        &self,
+        starts: &Starts,
+        next: &[u64],
+        events: &[Seen],
+        bounds: &Bounds,
+    ) -> Result<bool, Violation> {
+        let (mut total, mut has_all) = (0, true);
+        for ((source, start), next) in starts.iter().zip(next) {
+            let (least, most) = bounds.of(self.world, source);
+            let found: Vec<_> = events.iter().filter_map(|it| source.position(it)).collect();
+            let first = next.saturating_sub(found.len() as u64);
+            let is_right = start.map_or((least..=most).contains(&first), |it| it == first)
+                && found.iter().copied().eq(first..*next)
+                && (found.is_empty() || *next <= most);
+            // A stream that is listed with two keys of one partition is delivered twice.
+            let is_repeated = starts.iter().filter(|it| it.0 == *source).count() > 1;
+            if is_repeated {
+                return Ok(true);
+            }
+            ensure(is_right, "page", || {
+                format!(
+                    "{source:?} from {start:?}, with {least} to {most} events: got {} and the position {next}",
+                    shown(&found)
+                )
+            })?;
+            total += found.len();
+            has_all &= *next >= least;
+        }
+        ensure(total == events.len() && next.len() == starts.len(), "page", || {
+            format!("{total} of {} events belong to the {} sources", events.len(), starts.len())
+        })?;
+        Ok(has_all)
+    }
+
+    /// Checks the sources that a reply or a frame reports as ahead.
+    pub(super) fn check_ahead(
+        &self,
+        starts: &Starts,
+        ahead: &[(Bytes, u64)],
+        bounds: &Bounds,
+    ) -> Checked {
+        let is_true = |(name, end): &(Bytes, u64)| {
+            starts.iter().any(|(source, start)| {
+                let (least, most) = bounds.of(self.world, source);
+                source.name() == name && Some(*end) < *start && (least..=most).contains(end)
+            })
+        };
+        let is_missing = |(source, start): &(Source, Option<u64>)| {
+            *start > Some(bounds.of(self.world, source).1)
+                && !ahead.iter().any(|it| it.0 == source.name())
+        };
+        let is_right =
+            ahead.iter().all(is_true) && !(bounds.is_complete && starts.iter().any(is_missing));
+        ensure(is_right, "ahead", || format!("got {ahead:?} for {starts:?} within {bounds:?}"))
+    }
+
+    pub(super) fn judge_pull(
+        &self,
+        pending: &Pending,
+        command: &ERead,
+        reply: Reply<'_>,
+    ) -> Checked {
+        let starts = match &command.sources {
+            ReadSources::Streams(it) => log::stream_starts(self.world, it),
+            ReadSources::Partitions(it) => match log::partition_starts(self.world, it) {
+                Ok(starts) => starts,
+                Err(error) => return reply.is_refusal(&error.into()),
+            },
+        };
+        let ((events, field), bounds) = (reply.events(self.world)?, self.bounds(pending)?);
+        let next: Vec<_> =
+            reply.read("next", |it| positions(it).ok_or(()))?.into_iter().map(|it| it.1).collect();
+        let ahead = reply.field("ahead").and_then(positions).unwrap_or_default();
+        let named: Vec<_> = starts.iter().map(|it| it.0.name()).zip(next.iter().copied()).collect();
+        let fields = [("events", field), ("next", position_map(&named))];
+        let extra = (!ahead.is_empty()).then(|| ("ahead", position_map(&ahead)));
+        reply.is("page", map(fields.into_iter().chain(extra)))?;
+        let has_all = self.check_progress(&starts, &next, &events, &bounds)?;
+        let is_full = is_full(
+            &events,
+            command.count(),
+            command.bytes.unwrap_or(u64::MAX).min(self.reply_limit()),
+        )?;
+        ensure(
+            has_all || is_full || !(bounds.is_complete || events.is_empty()),
+            "page-short",
+            || format!("the reply ends at {next:?}, within {bounds:?}"),
+        )?;
+        self.check_ahead(&starts, &ahead, &bounds)?;
+        let Some(block_ms) = command.block_ms.filter(|_| events.is_empty() && !is_full) else {
+            return Ok(());
+        };
+        let block_ms = if block_ms == 0 { u64::MAX } else { block_ms };
+        let due_ms = if ahead.is_empty() { block_ms } else { block_ms.min(AHEAD_WAIT_MS) };
+        let waited_ms = now_ms() - pending.sent_ms;
+        // A server that shuts down replies early, and the clocks tick and drift.
+        let slack_ms = 2 * self.seat.spec().settings.tick_ms + 2;
+        ensure(waited_ms + slack_ms >= due_ms || !self.is_undisturbed(), "block", || {
+            format!("the reply is empty after {waited_ms} of {due_ms} ms")
+        })
+    }
+
+    /// The positions of a request's cursor. `None` if the server has rightly refused it.
+    fn cursor_starts(
+        &self,
+        cursor: &Cursor,
+        bounds: &Bounds,
+        reply: Reply<'_>,
+    ) -> Result<Option<Starts>, Violation> {
+        let (count, id) = (self.world.partitions, self.samples.database_id.unwrap_or_default());
+        let next = match cursor.positions(id, count) {
+            Ok(next) => next.iter().copied().chain(std::iter::repeat(0)),
+            Err(fault) => {
+                let refusal = match fault {
+                    CursorFault::Partitions(cursor) => Refusal::OtherDatabase { cursor, count },
+                    CursorFault::Database => Refusal::ForeignCursor,
+                    CursorFault::Changed => Refusal::ChangedCursor,
+                };
+                return reply.is_refusal(&refusal).map(|()| None);
+            }
+        };
+        let starts: Starts = (0..count).map(Source::partition).zip(next.map(Some)).collect();
+        let marked =
+            ["of partition ", "at sequence ", "has only "].map(|it| number_after(reply.value, it));
+        let [Some(partition), Some(next), Some(end)] = marked else {
+            return self.check_ahead(&starts, &[], bounds).map(|()| Some(starts));
+        };
+        let partition = partition.to_string();
+        let named = starts
+            .into_iter()
+            .filter(|it| it.0.name() == partition && it.1 == Some(next))
+            .collect();
+        self.check_ahead(&named, &[(partition.clone().into(), end)], bounds)?;
+        reply.is_refusal(&Refusal::CursorAhead { partition, next, end }).map(|()| None)
+    }
+
+    /// Checks the form of a page with `items`. Returns its cursor without the seal, and `has_more`.
+    fn read_page(
+        &mut self,
+        reply: Reply<'_>,
+        items: impl FnOnce(&Self, &[u64]) -> (&'static str, Value),
+    ) -> Result<(Cursor, bool), Violation> {
+        let (text, has_more) =
+            (reply.read("cursor", Value::text)?, reply.read("has_more", Value::boolean)?);
+        let cursor = Cursor::from_word(text.as_bytes()).ok_or_else(|| reply.malformed())?;
+        let id = self.samples.database_id.unwrap_or_default();
+        let next =
+            cursor.positions(id, self.world.partitions).map_err(|_| reply.malformed())?.to_vec();
+        let sealed = Cursor::sealed(cursor.turn, next.clone(), id).to_string();
+        reply.is(
+            "page",
+            map([
+                ("cursor", simple(&sealed)),
+                ("has_more", Value::Boolean(has_more)),
+                items(self, &next),
+            ]),
+        )?;
+        let turn = cursor.turn;
+        self.samples.cursors = vec![cursor];
+        Ok((Cursor { turn, next }, has_more))
+    }
+
+    pub(super) fn judge_all(
+        &mut self,
+        pending: &Pending,
+        command: &EAll,
+        reply: Reply<'_>,
+    ) -> Checked {
+        let bounds = self.bounds(pending)?;
+        let Some(starts) = self.cursor_starts(&command.cursor, &bounds, reply)? else {
+            return Ok(());
+        };
+        let (events, field) = reply.events(self.world)?;
+        let (Cursor { next, .. }, has_more) = self.read_page(reply, |_, _| ("events", field))?;
+        let has_all = self.check_progress(&starts, &next, &events, &bounds)?;
+        let is_full = is_full(&events, command.count(), self.reply_limit())?;
+        let has_rest =
+            starts.iter().zip(&next).any(|(it, next)| *next < bounds.of(self.world, &it.0).1);
+        let is_right = match has_more {
+            true => !bounds.is_complete || (has_rest && (is_full || has_all)),
+            false => has_all,
+        };
+        ensure(is_right, "has-more", || {
+            format!("has_more is {has_more} at {next:?}, within {bounds:?}")
+        })
+    }
+
+    pub(super) fn judge_streams(
+        &mut self,
+        pending: &Pending,
+        command: &EStreams,
+        reply: Reply<'_>,
+    ) -> Checked {
+        let bounds = self.bounds(pending)?;
+        let Some(starts) = self.cursor_starts(&command.cursor, &bounds, reply)? else {
+            return Ok(());
+        };
+        let prefix = command.prefix.clone().unwrap_or_default();
+        let (cursor, has_more) = self.read_page(reply, |client, next| {
+            let passed = starts.iter().zip(next).flat_map(|((source, start), next)| {
+                (start.unwrap_or(0)..*next).map_while(|it| source.at(client.world, it))
+            });
+            let listed = passed.filter(|it| it.version == 0 && it.stream.starts_with(&prefix));
+            let listed = listed.map(|it| {
+                map([("stream_id", bulk(&it.stream)), ("partition_key", uuid(it.partition_key))])
+            });
+            ("streams", Value::Array(listed.collect()))
+        })?;
+        let len = reply.read("streams", Value::items)?.len() as u64;
+        let finished = command.cursor.turn..if has_more { cursor.turn } else { u16::MAX };
+        let is_placed = |((source, start), next): (&(Source, Option<u64>), &u64)| {
+            let ((least, most), start) = (bounds.of(self.world, source), start.unwrap_or(0));
+            (start..=most.max(start)).contains(next)
+                && (*next >= least || !finished.contains(&source.partition))
+        };
+        let is_right = len <= command.count()
+            && starts.iter().zip(&cursor.next).all(is_placed)
+            && if has_more {
+                len == command.count() || !bounds.is_complete
+            } else {
+                cursor.turn == 0
+            };
+        ensure(is_right, "streams", || {
+            format!("{len} streams up to {cursor:?}, has_more {has_more}, within {bounds:?}")
+        })
+    }
+}

@@ -1,0 +1,173 @@
+//! Judges the reads of one stream, partition or event. Each reply must be exact for some state of the log within its bounds.
+
+use sierradb_protocol::command::{Command, MEMORY_SAMPLES, Memory};
+use sierradb_protocol::{PartitionSelector, Range, Value};
+
+use super::client::{Client, Pending};
+use super::log::{Bounds, MS, Source, data_bytes};
+use super::replies::{Reply, bulk, ensure, map, number, shown, uuid};
+use crate::history::Seen;
+use crate::violation::Checked;
+
+/// What a scan asks for.
+#[derive(Debug, Clone, Copy)]
+struct Scan {
+    range: Range,
+    is_reversed: bool,
+    count: u64,
+}
+
+impl Client<'_> {
+    /// Whether the user could read a stream throughout the connection. `None` if that is unknown.
+    pub(super) fn may_read(&self, stream: &[u8]) -> Option<bool> {
+        let (Some(user), Some(link)) = (&self.session.user, &self.link) else { return Some(true) };
+        self.seat.stage.rights.may_read(link.machine, user, stream, link.since_ms)
+    }
+
+    pub(super) fn reply_limit(&self) -> u64 {
+        self.setting("network.reply_max_bytes").unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn judge_read(
+        &self,
+        pending: &Pending,
+        command: &Command,
+        reply: Reply<'_>,
+    ) -> Checked {
+        let (world, bounds) = (self.world, &self.bounds(pending)?);
+        let stream = |id, key| Ok(Source::stream(world, id, key));
+        let partition = |it: PartitionSelector| {
+            it.resolve(world.partitions).map(|it| Source::partition(it.get()))
+        };
+        let source = match command {
+            Command::EGet(it) => return self.judge_get(it.event_id.as_u128(), bounds, reply),
+            Command::EScan(it) => stream(&it.stream_id, it.partition_key),
+            Command::ESVer(it) => stream(&it.stream_id, it.partition_key),
+            Command::ESInfo(it) => stream(&it.stream_id, it.partition_key),
+            Command::ESeek(it) => stream(&it.stream_id, it.partition_key),
+            Command::Memory(Memory::Usage { stream_id, .. }) => stream(stream_id, None),
+            Command::EPScan(it) => partition(it.partition),
+            Command::EPSeq(it) => partition(it.partition),
+            Command::EPSeek(it) => partition(it.partition),
+            _ => return Ok(()),
+        };
+        let source = &match source {
+            Ok(source) => source,
+            Err(error) => return reply.is_refusal(&error.into()),
+        };
+        let scan = match command {
+            Command::EScan(it) => {
+                Scan { range: it.range, is_reversed: it.is_reversed, count: it.count() }
+            }
+            Command::EPScan(it) => {
+                Scan { range: it.range, is_reversed: it.is_reversed, count: it.count() }
+            }
+            _ => {
+                let (least, most) = bounds.of(world, source);
+                let is_right = |end| reply.is("", self.expected(command, source, end)).is_ok();
+                if is_right(most) || (least..most).any(is_right) {
+                    return Ok(());
+                }
+                return reply.is("read", self.expected(command, source, most));
+            }
+        };
+        self.judge_scan(source, scan, bounds, reply)
+    }
+
+    /// The reply to a read that returns no events, if `source` has `end` events.
+    fn expected(&self, command: &Command, source: &Source, end: u64) -> Value {
+        let at = |position| source.at(self.world, position);
+        let seek = |ms| (0..end).find(|it| at(*it).is_some_and(|it| it.timestamp_ns / MS >= ms));
+        let Some(last) = end.checked_sub(1) else { return Value::Null };
+        let value = match command {
+            Command::ESeek(it) => seek(it.timestamp_ms).map(number),
+            Command::EPSeek(it) => seek(it.timestamp_ms).map(number),
+            Command::ESInfo(_) => {
+                at(0).zip(at(last)).map(|(first, last)| description(&first, &last))
+            }
+            Command::Memory(Memory::Usage { samples, .. }) => {
+                let samples = match samples.unwrap_or(MEMORY_SAMPLES) {
+                    0 => end,
+                    samples => samples.min(end),
+                };
+                let bytes: u64 =
+                    (end - samples..end).filter_map(at).map(|it| data_bytes(&it)).sum();
+                Some(number(bytes / samples * end))
+            }
+            _ => Some(number(last)),
+        };
+        value.unwrap_or(Value::Null)
+    }
+
+    fn judge_get(&self, id: u128, bounds: &Bounds, reply: Reply<'_>) -> Checked {
+        if *reply.value != Value::Null {
+            let seen = reply.event(self.world)?;
+            let is_right = seen.id == id && self.may_read(&seen.stream) != Some(false);
+            return ensure(is_right, "get", || format!("got {}", shown(&seen)));
+        }
+        let stored = self.world.ghost.borrow().events().get(&id).cloned();
+        let is_due = |it: &Seen| {
+            bounds.floors.get(&it.partition).is_some_and(|floor| it.sequence < *floor)
+                && self.may_read(&it.stream) == Some(true)
+        };
+        ensure(!stored.as_ref().is_some_and(is_due), "get", || {
+            format!("got null for {}", shown(&stored))
+        })
+    }
+
+    fn judge_scan(
+        &self,
+        source: &Source,
+        scan: Scan,
+        bounds: &Bounds,
+        reply: Reply<'_>,
+    ) -> Checked {
+        let (events, field) = reply.events(self.world)?;
+        let has_more = reply.read("has_more", Value::boolean)?;
+        let ahead = reply.field("ahead").and_then(|it| it.number::<u64>().ok());
+        let fields = [("has_more", Value::Boolean(has_more)), ("events", field)];
+        reply.is("scan", map(fields.into_iter().chain(ahead.map(|it| ("ahead", number(it))))))?;
+        let found =
+            (events.iter().map(|it| source.position(it).unwrap_or(u64::MAX)).collect(), has_more);
+        let (least, most) = bounds.of(self.world, source);
+        let is_right = |end| self.scanned(source, scan, end) == found;
+        ensure(is_right(most) || (least..most).any(is_right), "scan", || {
+            format!("got {} of {least} to {most} events", shown(&found))
+        })?;
+        let (start, is_empty) = (scan.range.first(), scan.range.is_empty());
+        let is_right = match ahead {
+            Some(end) => (least..=most).contains(&end) && end < start && !is_empty,
+            None => start <= most || is_empty || !bounds.is_complete,
+        };
+        ensure(is_right, "ahead", || format!("ahead is {ahead:?} with {least} to {most} events"))
+    }
+
+    /// The positions that a scan returns if `source` has `end` events, and whether there are more.
+    fn scanned(&self, source: &Source, scan: Scan, end: u64) -> (Vec<u64>, bool) {
+        let mut left = scan.range.first()..end.min(scan.range.last().saturating_add(1));
+        let (mut positions, mut bytes, limit) = (Vec::new(), 0, self.reply_limit());
+        while let Some(position) = if scan.is_reversed { left.next_back() } else { left.next() } {
+            bytes += source.at(self.world, position).map_or(0, |it| data_bytes(&it));
+            if positions.len() as u64 == scan.count || (bytes > limit && !positions.is_empty()) {
+                return (positions, true);
+            }
+            positions.push(position);
+        }
+        (positions, false)
+    }
+}
+
+/// The reply to `ESINFO`.
+fn description(first: &Seen, last: &Seen) -> Value {
+    map([
+        ("stream_id", bulk(&last.stream)),
+        ("partition_key", uuid(first.partition_key)),
+        ("partition_id", number(last.partition.into())),
+        ("stream_version", number(last.version)),
+        ("first_timestamp", number(first.timestamp_ns / MS)),
+        ("last_timestamp", number(last.timestamp_ns / MS)),
+        ("last_event_id", uuid(last.id)),
+        ("last_event_name", bulk(&last.name)),
+        ("last_partition_sequence", number(last.sequence)),
+    ])
+}

@@ -1,0 +1,180 @@
+//! Builds expected replies, and compares a reply with one, including the types of all its parts.
+
+use bytes::Bytes;
+use sierradb_protocol::reply::{Event, Fields};
+use sierradb_protocol::{ErrorCode, Refusal, Value};
+use uuid::Uuid;
+
+use super::log::MS;
+use crate::history::Seen;
+use crate::violation::{Checked, Violation, require};
+use crate::workload::answer;
+use crate::workload::judge::World;
+
+/// The protocol of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dialect {
+    /// RESP2 without a `HELLO 2`.
+    Unasked,
+    Resp2,
+    Resp3,
+}
+
+/// A reply and the protocol that it must have.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Reply<'a> {
+    pub(super) value: &'a Value,
+    pub(super) dialect: Dialect,
+}
+
+impl<'a> Reply<'a> {
+    /// Requires that the reply is `expected`, which is given in RESP3.
+    pub(super) fn is(self, code: &str, expected: Value) -> Checked {
+        let expected = if self.dialect == Dialect::Resp3 { expected } else { resp2(expected) };
+        ensure(*self.value == expected, code, || {
+            format!("expected {}, got {}", shown(&expected), shown(self.value))
+        })
+    }
+
+    pub(super) fn is_refusal(self, refusal: &Refusal) -> Checked {
+        self.is("refusal", refused(refusal))
+    }
+
+    /// A value inside the reply.
+    pub(super) fn part(self, value: &'a Value) -> Self {
+        Self { value, ..self }
+    }
+
+    pub(super) fn field(self, name: &'static str) -> Option<&'a Value> {
+        Fields::of(self.value).ok()?.get(name).ok()
+    }
+
+    /// The field `name`, as `read` understands it.
+    pub(super) fn read<T, E>(
+        self,
+        name: &'static str,
+        read: impl FnOnce(&'a Value) -> Result<T, E>,
+    ) -> Result<T, Violation> {
+        self.field(name).and_then(|it| read(it).ok()).ok_or_else(|| self.malformed())
+    }
+
+    pub(super) fn malformed(self) -> Violation {
+        Violation::new("commands", "malformed", shown(self.value))
+    }
+
+    /// Reads an event map, and checks it against the ledger and the log.
+    pub(super) fn event(self, world: &World) -> Result<Seen, Violation> {
+        let seen = answer::seen(&Event::read(self.value).map_err(|_| self.malformed())?);
+        self.is("event", event_map(&seen))?;
+        check_event(world, &seen)?;
+        Ok(seen)
+    }
+
+    /// The events in the field `events`, and that field.
+    pub(super) fn events(self, world: &World) -> Result<(Vec<Seen>, Value), Violation> {
+        let items = self.read("events", Value::items)?;
+        let events = items.iter().map(|it| self.part(it).event(world)).collect::<Result<_, _>>()?;
+        Ok((events, Value::Array(items.to_vec())))
+    }
+}
+
+/// Requires that an event is stored exactly as a client sees it.
+pub(super) fn check_event(world: &World, seen: &Seen) -> Checked {
+    world.event(seen)?;
+    let stored = world.ghost.borrow().events().get(&seen.id).cloned().map(|it| Seen {
+        transaction_id: seen.transaction_id,
+        timestamp_ns: it.timestamp_ns / MS * MS,
+        ..it
+    });
+    ensure(stored.as_ref() == Some(seen), "event", || {
+        format!("got {}, but the log has {}", shown(seen), shown(&stored))
+    })
+}
+
+fn event_map(seen: &Seen) -> Value {
+    map([
+        ("event_id", uuid(seen.id)),
+        ("partition_key", uuid(seen.partition_key)),
+        ("partition_id", number(seen.partition.into())),
+        ("transaction_id", uuid(seen.transaction_id.unwrap_or(0))),
+        ("partition_sequence", number(seen.sequence)),
+        ("stream_version", number(seen.version)),
+        ("timestamp", number(seen.timestamp_ns / MS)),
+        ("stream_id", bulk(&seen.stream)),
+        ("event_name", bulk(&seen.name)),
+        ("metadata", bulk(&seen.metadata)),
+        ("payload", bulk(&seen.payload)),
+    ])
+}
+
+fn resp2(value: Value) -> Value {
+    match value {
+        Value::Map(entries) => Value::Array(
+            entries.into_iter().flat_map(|(key, value)| [resp2(key), resp2(value)]).collect(),
+        ),
+        Value::Array(items) | Value::Push(items) => {
+            Value::Array(items.into_iter().map(resp2).collect())
+        }
+        Value::Boolean(value) => Value::Integer(value.into()),
+        other => other,
+    }
+}
+
+/// The entries of a map from names to positions, in either protocol.
+pub(super) fn positions(value: &Value) -> Option<Vec<(Bytes, u64)>> {
+    let entry =
+        |name: &Value, position: &Value| Some((name.bytes().ok()?, position.number().ok()?));
+    match value {
+        Value::Map(entries) => entries.iter().map(|(name, it)| entry(name, it)).collect(),
+        Value::Array(items) => items.chunks(2).map(|it| entry(it.first()?, it.get(1)?)).collect(),
+        _ => None,
+    }
+}
+
+pub(super) fn position_map(entries: &[(Bytes, u64)]) -> Value {
+    Value::Map(entries.iter().map(|(name, it)| (bulk(name), number(*it))).collect())
+}
+
+pub(super) fn map<'k>(entries: impl IntoIterator<Item = (&'k str, Value)>) -> Value {
+    Value::Map(entries.into_iter().map(|(key, value)| (simple(key), value)).collect())
+}
+
+pub(super) fn simple(text: &str) -> Value {
+    Value::Simple(text.to_owned())
+}
+
+pub(super) fn bulk(bytes: impl AsRef<[u8]>) -> Value {
+    Value::Bulk(Bytes::copy_from_slice(bytes.as_ref()))
+}
+
+pub(super) fn number(number: u64) -> Value {
+    Value::Integer(i64::try_from(number).unwrap_or(i64::MAX))
+}
+
+pub(super) fn uuid(id: u128) -> Value {
+    Value::Simple(Uuid::from_u128(id).to_string())
+}
+
+/// An error reply. The server replaces control characters in its text.
+pub(super) fn error(code: ErrorCode, text: &str) -> Value {
+    Value::Error { code, text: text.replace(|it: char| it.is_ascii_control(), " ") }
+}
+
+pub(super) fn refused(refusal: &Refusal) -> Value {
+    error(refusal.code(), &refusal.to_string())
+}
+
+/// The number that follows `marker` in the text of an error.
+pub(super) fn number_after(value: &Value, marker: &str) -> Option<u64> {
+    let Value::Error { text, .. } = value else { return None };
+    text.split_once(marker)?.1.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok()
+}
+
+/// The start of a value's debug text.
+pub(super) fn shown(value: &impl std::fmt::Debug) -> String {
+    format!("{value:?}").chars().take(500).collect()
+}
+
+pub(super) fn ensure(holds: bool, code: &str, detail: impl FnOnce() -> String) -> Checked {
+    require(holds, "commands", code, detail)
+}

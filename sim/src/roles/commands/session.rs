@@ -1,0 +1,295 @@
+//! The model of a connection: its protocol, its transaction and its subscriber mode decide which requests run.
+
+use bytes::Bytes;
+use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, Memory, table};
+use sierradb_protocol::{ErrorCode, Refusal, Value};
+use uuid::Uuid;
+
+use super::appends::events_of;
+use super::client::{Client, Pending};
+use super::log::Ends;
+use super::replies::{Dialect, Reply, ensure, error, refused, simple};
+use super::subscriptions::Subscription;
+use crate::oracle::rights::Ticket;
+use crate::violation::{Checked, Violation};
+
+/// What a queued command that is not an append counts towards the size of its transaction, besides its arguments.
+const QUEUED_COMMAND_BYTES: usize = 128;
+
+/// The state of a connection after the requests whose replies have been judged.
+#[derive(Debug)]
+pub(super) struct Session {
+    pub(super) dialect: Dialect,
+    /// The ends of the log at the last change of protocol. Earlier events may be framed in the old protocol.
+    pub(super) switched_at: Ends,
+    /// The user, unless it has all permissions.
+    pub(super) user: Option<String>,
+    pub(super) id: Option<u64>,
+    pub(super) name: Bytes,
+    pub(super) library: (Bytes, Bytes),
+    pub(super) transaction: Option<Transaction>,
+    pub(super) subscriptions: Vec<Subscription>,
+    pub(super) is_closing: bool,
+}
+
+/// The commands between `MULTI` and `EXEC`.
+#[derive(Debug, Default)]
+pub(super) struct Transaction {
+    commands: Vec<Command>,
+    tickets: Vec<Ticket>,
+    key: Option<Uuid>,
+    bytes: u64,
+    /// The reply to `EXEC`, if a command was refused.
+    fault: Option<Refusal>,
+}
+
+impl Session {
+    pub(super) fn new(dialect: Dialect) -> Self {
+        Self {
+            dialect,
+            switched_at: Ends::new(),
+            user: None,
+            id: None,
+            name: Bytes::new(),
+            library: Default::default(),
+            transaction: None,
+            subscriptions: Vec::new(),
+            is_closing: false,
+        }
+    }
+
+    pub(super) fn is_subscriber(&self) -> bool {
+        match self.dialect {
+            Dialect::Resp2 => !self.subscriptions.is_empty(),
+            Dialect::Unasked => self.channel_count() > 0,
+            Dialect::Resp3 => false,
+        }
+    }
+
+    /// A request was refused without running. That ends or spoils an open transaction.
+    fn reject(&mut self, name: Option<&str>) {
+        if matches!(name, Some("EXEC" | "DISCARD")) {
+            self.transaction = None;
+        } else if let Some(transaction) = &mut self.transaction {
+            transaction.fault.get_or_insert(Refusal::Discarded);
+        }
+    }
+}
+
+impl Transaction {
+    /// Queues a command, or says why the server must refuse it.
+    fn add(&mut self, command: &AnyCommand, limit_bytes: u64) -> Result<(), Refusal> {
+        let command = command.as_base().ok_or(Refusal::NotInTransaction)?;
+        let bytes = match (events_of(command), command) {
+            (Some((key, events)), _) if *self.key.get_or_insert(key) == key => {
+                events.iter().map(AppendEvent::size_bytes).sum()
+            }
+            (
+                _,
+                Command::Ping(_)
+                | Command::Echo(_)
+                | Command::Time
+                | Command::Select(_)
+                | Command::Unwatch,
+            ) => command.to_args().iter().map(Bytes::len).sum::<usize>() + QUEUED_COMMAND_BYTES,
+            _ => return Err(Refusal::NotInTransaction),
+        };
+        self.bytes += bytes as u64;
+        if self.bytes > limit_bytes {
+            return Err(Refusal::TransactionTooLarge { size_bytes: self.bytes, limit_bytes });
+        }
+        self.commands.push(command.clone());
+        Ok(())
+    }
+}
+
+impl Client<'_> {
+    /// Judges the next reply. Returns false if more values belong to the same request.
+    pub(super) fn judge(
+        &mut self,
+        pending: &mut Pending,
+        reply: Reply<'_>,
+    ) -> Result<bool, Violation> {
+        let name = pending.request.first().and_then(|it| table::find(it)).map(|it| it.name);
+        if self.is_rejected(pending, name, reply)? {
+            self.session.reject(name);
+            return self.not_stored(pending.append.take()).map(|()| true);
+        }
+        let Ok(command) = pending.command.clone() else { return Ok(true) };
+        let runs_at_once =
+            matches!(name, Some("MULTI" | "EXEC" | "DISCARD" | "WATCH" | "QUIT" | "RESET"));
+        if self.session.transaction.is_some() && !runs_at_once {
+            return self.queue(pending, &command, reply).map(|()| true);
+        }
+        match &command {
+            AnyCommand::Base(
+                command @ (Command::Subscribe(_)
+                | Command::PSubscribe(_)
+                | Command::Unsubscribe(_)
+                | Command::PUnsubscribe(_)),
+            ) => return self.judge_channels(pending, command, reply),
+            AnyCommand::Base(command) => self.run(pending, command, reply)?,
+            AnyCommand::CheckedHello(it) => {
+                self.judge_hello(&it.hello, Some(it.database_id), reply)?
+            }
+            _ => self.judge_unmodelled(pending, reply)?,
+        }
+        Ok(true)
+    }
+
+    /// Whether the request did not run, because of its syntax, the user's permissions or the subscriber mode.
+    fn is_rejected(
+        &mut self,
+        pending: &mut Pending,
+        name: Option<&str>,
+        reply: Reply<'_>,
+    ) -> Result<bool, Violation> {
+        let spec = match &pending.command {
+            Ok(command) => command.spec(),
+            Err(_) if self.has_lost_login(reply) => return Ok(true),
+            Err(cause) if name == Some("EXEC") => {
+                reply.is_refusal(&Refusal::DiscardedFor { cause: cause.to_string() })?;
+                return Ok(true);
+            }
+            Err(cause) => {
+                return reply.is("syntax", error(cause.code(), &cause.to_string())).map(|()| true);
+            }
+        };
+        if self.has_lost_login(reply) {
+            return Ok(true);
+        }
+        if let Some(ticket) = pending.ticket.as_ref().filter(|_| pending.confirmations.is_empty()) {
+            let transaction = self.session.transaction.as_ref().filter(|_| name == Some("EXEC"));
+            let queued = transaction.map_or(&[][..], |it| &it.tickets);
+            self.seat.stage.rights.replied(&self.seat.stage, ticket, queued, reply.value)?;
+            if let Value::Error { code, text } = reply.value
+                && (*code == ErrorCode::NoPerm || text.contains("because of: NOPERM"))
+            {
+                return Ok(true);
+            }
+        }
+        if self.session.is_subscriber() && !spec.runs_in_subscriber_mode() {
+            return reply
+                .is_refusal(&Refusal::SubscriberMode { command: spec.name })
+                .map(|()| true);
+        }
+        Ok(false)
+    }
+
+    /// Whether the reply says that the user was deleted, and that may be true.
+    fn has_lost_login(&self, reply: Reply<'_>) -> bool {
+        let (Some(user), Some(link)) = (&self.session.user, &self.link) else { return false };
+        matches!(reply.value, Value::Error { code, text } if *code == ErrorCode::NoAuth || text.contains("because of: NOAUTH"))
+            && self.seat.stage.rights.has_changed(link.machine, user, link.since_ms)
+    }
+
+    fn queue(&mut self, pending: &Pending, command: &AnyCommand, reply: Reply<'_>) -> Checked {
+        let (limit_bytes, has_knobs) =
+            (self.transaction_limit(), self.seat.spec().machine.has_knobs);
+        let Some(transaction) = &mut self.session.transaction else { return Ok(()) };
+        let added = match transaction.fault {
+            Some(_) => return reply.is("queued", simple("QUEUED")),
+            None => transaction.add(command, limit_bytes),
+        };
+        let refusal = match added {
+            // Only a lowered memory limit can be reached.
+            Ok(()) if has_knobs && *reply.value == refused(&Refusal::TooManyQueued) => {
+                Refusal::TooManyQueued
+            }
+            Ok(()) => {
+                transaction.tickets.extend(pending.ticket.clone());
+                return reply.is("queued", simple("QUEUED"));
+            }
+            Err(refusal) => refusal,
+        };
+        transaction.fault = Some(Refusal::DiscardedFor { cause: refusal.to_string() });
+        reply.is_refusal(&refusal)
+    }
+
+    fn execute(&mut self, pending: &mut Pending, reply: Reply<'_>) -> Checked {
+        let refusal = match self.session.transaction.take() {
+            None => Refusal::WithoutMulti { command: "EXEC" },
+            Some(Transaction { fault: Some(fault), .. }) => fault,
+            Some(Transaction { commands, .. }) => {
+                let Some(events) = self.judge_outcome(pending, reply)? else { return Ok(()) };
+                let (items, mut events) =
+                    (reply.value.items().unwrap_or_default(), events.as_slice());
+                let is_array =
+                    matches!(reply.value, Value::Array(_)) && items.len() == commands.len();
+                ensure(is_array, "exec", || {
+                    format!("{} replies for {} commands", items.len(), commands.len())
+                })?;
+                for (command, item) in commands.iter().zip(items) {
+                    match events_of(command) {
+                        Some(_) => {
+                            super::appends::check_reply(command, &mut events, reply.part(item))?
+                        }
+                        None => self.judge_other(pending, command, reply.part(item))?,
+                    }
+                }
+                return Ok(());
+            }
+        };
+        reply.is_refusal(&refusal)?;
+        self.not_stored(pending.append.take())
+    }
+
+    fn run(&mut self, pending: &mut Pending, command: &Command, reply: Reply<'_>) -> Checked {
+        match command {
+            Command::Multi if self.session.transaction.is_some() => {
+                reply.is_refusal(&Refusal::NestedMulti)
+            }
+            Command::Multi => {
+                self.session.transaction = Some(Transaction::default());
+                reply.is("multi", simple("OK"))
+            }
+            Command::Discard => match self.session.transaction.take() {
+                Some(_) => reply.is("multi", simple("OK")),
+                None => reply.is_refusal(&Refusal::WithoutMulti { command: "DISCARD" }),
+            },
+            Command::Exec => self.execute(pending, reply),
+            Command::EAppend(_) | Command::EMAppend(_) => match self
+                .judge_outcome(pending, reply)?
+            {
+                Some(events) => super::appends::check_reply(command, &mut events.as_slice(), reply),
+                None => Ok(()),
+            },
+            _ if self.is_excused(pending, reply)? => Ok(()),
+            Command::EGet(_)
+            | Command::EScan(_)
+            | Command::EPScan(_)
+            | Command::ESVer(_)
+            | Command::EPSeq(_)
+            | Command::ESInfo(_)
+            | Command::ESeek(_)
+            | Command::EPSeek(_)
+            | Command::Memory(Memory::Usage { .. }) => self.judge_read(pending, command, reply),
+            Command::ERead(read) => self.judge_pull(pending, read, reply),
+            Command::EAll(all) => self.judge_all(pending, all, reply),
+            Command::EStreams(streams) => self.judge_streams(pending, streams, reply),
+            Command::ESub(_) | Command::EPSub(_) => self.judge_subscribe(pending, command, reply),
+            Command::EAck(ack) => self.judge_ack(*ack, pending.received, reply),
+            Command::EUnsub(it) => self.judge_unsubscribe(it.subscription_id, reply),
+            Command::PubSub(query) => self.judge_pubsub(query, reply),
+            _ => self.judge_other(pending, command, reply),
+        }
+    }
+
+    /// Whether the reply is an error that a fault explains.
+    pub(super) fn is_excused(
+        &self,
+        pending: &Pending,
+        reply: Reply<'_>,
+    ) -> Result<bool, Violation> {
+        let Value::Error { code, text } = reply.value else { return Ok(false) };
+        let is_backup = pending.command.as_ref().is_ok_and(|it| it.spec().name == "EBACKUP");
+        match code {
+            ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::ReadErr if is_backup => {
+                Ok(true)
+            }
+            ErrorCode::TryAgain | ErrorCode::ClusterDown => Ok(!self.bounds(pending)?.is_complete),
+            ErrorCode::ReadErr => self.world.read_failed(None, text).map(|()| true),
+            _ => Ok(false),
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! Judges the commands that start, acknowledge, count and end subscriptions.
+
+use bytes::Bytes;
+use sierradb_protocol::command::{
+    AnyCommand, Channel, Command, EAck, Pattern, PubSub, PushKind, Topic,
+};
+use sierradb_protocol::{Quoted, Refusal, Value, glob_matches_exactly};
+use uuid::Uuid;
+
+use super::{Form, Subscription, confirmation};
+use crate::roles::commands::client::{Client, Pending};
+use crate::roles::commands::log::{self, Source, Starts};
+use crate::roles::commands::replies::{
+    Reply, bulk, ensure, number, number_after, refused, shown, simple,
+};
+use crate::violation::{Checked, Violation};
+
+/// The most subscriptions of one connection.
+const LIMIT: usize = 1_024;
+
+impl Client<'_> {
+    /// Records the channels that a request names. For `EACK`, returns the number of events received so far.
+    pub(in crate::roles::commands) fn before_sending(&mut self, command: &AnyCommand) -> u64 {
+        match command.as_base() {
+            Some(Command::EAck(ack)) => {
+                return self.session.with_id(ack.subscription_id).map_or(0, |it| it.received);
+            }
+            Some(Command::Subscribe(channels)) => {
+                for channel in channels {
+                    self.first_named.entry(channel.name.clone()).or_insert(self.connections);
+                }
+            }
+            _ => {}
+        }
+        0
+    }
+
+    pub(in crate::roles::commands) fn judge_subscribe(
+        &mut self,
+        pending: &Pending,
+        command: &Command,
+        reply: Reply<'_>,
+    ) -> Checked {
+        let (starts, window, push) = match command {
+            Command::ESub(it) => (Ok(log::stream_starts(self.world, it)), it.window, it.push),
+            Command::EPSub(it) => (log::partition_starts(self.world, it), it.window, it.push),
+            _ => return Ok(()),
+        };
+        let count = self.session.subscriptions.len();
+        let starts = match starts {
+            _ if count >= LIMIT => {
+                return reply.is_refusal(&Refusal::TooManySubscriptions { limit: LIMIT });
+            }
+            Ok(starts) => starts,
+            Err(error) => return reply.is_refusal(&error.into()),
+        };
+        let id = reply.value.uuid().map_err(|_| reply.malformed())?;
+        reply.is("subscribe", simple(&id.to_string()))?;
+        ensure(self.session.with_id(id).is_none(), "subscribe", || format!("{id} is in use"))?;
+        let needs_events =
+            |name: &Bytes| name.starts_with(b"node-redis") || name.starts_with(b"ioredis");
+        let push = match push {
+            PushKind::Suited
+                if needs_events(&self.session.name) || needs_events(&self.session.library.0) =>
+            {
+                PushKind::Event
+            }
+            PushKind::Suited => PushKind::Message,
+            push => push,
+        };
+        self.session.subscriptions.push(Subscription {
+            id: Some(id),
+            window: window.map(|it| it.get().into()),
+            greeting: (push == PushKind::Message).then_some(count as u64 + 1),
+            ..Subscription::new(self.world, Form::Frames(push), starts, self.bounds(pending)?)
+        });
+        Ok(())
+    }
+
+    /// `received` is the number of events that had arrived when the request was sent.
+    pub(in crate::roles::commands) fn judge_ack(
+        &mut self,
+        ack: EAck,
+        received: u64,
+        reply: Reply<'_>,
+    ) -> Checked {
+        self.world.advance()?;
+        let (cursor, stored) = (ack.cursor, self.world.ghost.borrow().events().len() as u64);
+        let Some(subscription) = self.session.with_id(ack.subscription_id) else {
+            return reply.is_refusal(&Refusal::NoSuchSubscription);
+        };
+        if cursor.saturating_add(1) < subscription.acknowledged {
+            return reply.is_refusal(&Refusal::CursorBehind {
+                cursor,
+                acknowledged: subscription.acknowledged - 1,
+            });
+        }
+        let last_sent = number_after(reply.value, "the last cursor sent is ");
+        let sent = last_sent.map_or(0, |it| it + 1);
+        if *reply.value == refused(&Refusal::CursorNotSent { cursor, last_sent })
+            && (received..=cursor).contains(&sent)
+        {
+            return Ok(());
+        }
+        // A subscription that is ending no longer takes acknowledgements.
+        let is_gone = *reply.value == refused(&Refusal::NoSuchSubscription);
+        let most = (stored * subscription.positions.len() as u64)
+            .min(subscription.window.map_or(u64::MAX, |it| subscription.acknowledged + it));
+        subscription.acknowledged = cursor.saturating_add(1);
+        if is_gone && !self.is_undisturbed() {
+            return self.hang_up();
+        }
+        reply.is("ack", simple("OK"))?;
+        ensure(cursor < most, "ack", || format!("at most {most} events can have been sent"))
+    }
+
+    pub(in crate::roles::commands) fn judge_unsubscribe(
+        &mut self,
+        id: Uuid,
+        reply: Reply<'_>,
+    ) -> Checked {
+        let is_gone = *reply.value == refused(&Refusal::NoSuchSubscription);
+        match self.session.with_id(id).map(|it| it.received) {
+            None => return reply.is_refusal(&Refusal::NoSuchSubscription),
+            Some(_) if is_gone && !self.is_undisturbed() => return self.hang_up(),
+            Some(_) => self.session.subscriptions.retain(|it| it.id != Some(id)),
+        }
+        reply.is("unsubscribe", simple("OK"))
+    }
+
+    /// Judges one value of the reply to a request for channels or patterns. Returns whether it was the last one.
+    pub(in crate::roles::commands) fn judge_channels(
+        &mut self,
+        pending: &mut Pending,
+        command: &Command,
+        reply: Reply<'_>,
+    ) -> Result<bool, Violation> {
+        if self.is_excused(pending, reply)? {
+            return Ok(true);
+        }
+        let wanted = match command {
+            Command::Unsubscribe(names) => return self.judge_leave(pending, names, false, reply),
+            Command::PUnsubscribe(names) => return self.judge_leave(pending, names, true, reply),
+            Command::Subscribe(channels) => {
+                Ok(channels.iter().map(|it| (Form::Channel(it.name.clone()), it.clone())).collect())
+            }
+            Command::PSubscribe(names) => names.iter().map(pattern).collect(),
+            _ => Ok(Vec::new()),
+        };
+        let wanted: Vec<_> = match wanted {
+            Ok(wanted) => wanted,
+            Err(refusal) => return reply.is_refusal(&refusal).map(|()| true),
+        };
+        let nth = pending.confirmations.len();
+        if nth == 0 && self.is_join_refused(pending, &wanted, reply)? {
+            return Ok(true);
+        }
+        let (form, channel) = wanted.get(nth).ok_or_else(|| reply.malformed())?;
+        if self.session.find_channel(&channel.name, form.is_pattern()).is_none() {
+            let starts = self.channel_starts(channel).map_err(|_| reply.malformed())?;
+            self.session.subscriptions.push(Subscription {
+                window: channel.window.map(|it| it.get().into()),
+                ..Subscription::new(self.world, form.clone(), starts, self.bounds(pending)?)
+            });
+        }
+        let kind = if form.is_pattern() { "psubscribe" } else { "subscribe" };
+        reply.is(
+            "confirmation",
+            confirmation(kind, Some(&channel.name), self.session.channel_count()),
+        )?;
+        pending.confirmations.push(reply.value.clone());
+        Ok(nth + 1 == wanted.len())
+    }
+
+    /// Checks that the request is refused as a whole exactly if one of its channels must be.
+    fn is_join_refused(
+        &self,
+        pending: &Pending,
+        wanted: &[(Form, Channel)],
+        reply: Reply<'_>,
+    ) -> Result<bool, Violation> {
+        let is_new = |it: &&(Form, Channel)| {
+            self.session.find_channel(&it.1.name, it.0.is_pattern()).is_none()
+        };
+        let names: std::collections::BTreeSet<_> =
+            wanted.iter().filter(is_new).map(|it| &it.1.name).collect();
+        if self.session.subscriptions.len() + names.len() > LIMIT {
+            return reply
+                .is_refusal(&Refusal::TooManySubscriptions { limit: LIMIT })
+                .map(|()| true);
+        }
+        let bounds = self.bounds(pending)?;
+        for (_, channel) in wanted.iter().filter(is_new) {
+            let starts = match self.channel_starts(channel) {
+                Ok(starts) => starts,
+                Err(refusal) => return reply.is_refusal(&refusal).map(|()| true),
+            };
+            let next = channel.from.map_or(0, log::clamped);
+            if let Some(end) = number_after(reply.value, "the next event will be ")
+                && *reply.value
+                    == refused(&Refusal::ChannelAhead {
+                        channel: Quoted::new(&channel.name),
+                        next,
+                        end,
+                    })
+            {
+                let mut ranges = starts.iter().map(|it| bounds.of(self.world, &it.0));
+                if end < next && ranges.any(|(least, most)| (least..=most).contains(&end)) {
+                    return Ok(true);
+                }
+            }
+            self.check_ahead(&starts, &[], &bounds)?;
+        }
+        Ok(false)
+    }
+
+    fn channel_starts(&self, channel: &Channel) -> Result<Starts, Refusal> {
+        let sources = match &channel.topic {
+            Topic::Stream(id, key) => vec![Source::stream(self.world, id, Some(*key))],
+            Topic::Partition(it) => {
+                vec![Source::partition(it.resolve(self.world.partitions)?.get())]
+            }
+            Topic::All => (0..self.world.partitions).map(Source::partition).collect(),
+        };
+        Ok(sources.into_iter().map(|it| (it, channel.from.map(log::clamped))).collect())
+    }
+
+    fn judge_leave(
+        &mut self,
+        pending: &mut Pending,
+        names: &[Bytes],
+        is_pattern: bool,
+        reply: Reply<'_>,
+    ) -> Result<bool, Violation> {
+        let any_left = |client: &Self| {
+            let mut all =
+                client.session.subscriptions.iter().filter(|it| it.form.is_pattern() == is_pattern);
+            all.find_map(|it| it.name().cloned())
+        };
+        // Without names, the server chooses the order.
+        let told = reply.value.items().ok().and_then(|it| it.get(1)?.bytes().ok());
+        let told = told.filter(|it| self.session.find_channel(it, is_pattern).is_some());
+        let name =
+            names.get(pending.confirmations.len()).cloned().or(told).or_else(|| any_left(self));
+        if let Some(at) = name.as_ref().and_then(|it| self.session.find_channel(it, is_pattern)) {
+            self.session.subscriptions.remove(at);
+        }
+        let kind = if is_pattern { "punsubscribe" } else { "unsubscribe" };
+        reply
+            .is("confirmation", confirmation(kind, name.as_ref(), self.session.channel_count()))?;
+        pending.confirmations.push(reply.value.clone());
+        Ok(if names.is_empty() {
+            any_left(self).is_none()
+        } else {
+            pending.confirmations.len() == names.len()
+        })
+    }
+
+    /// Other connections have channels too, so the counts are exact only for channels that no other connection has named.
+    pub(in crate::roles::commands) fn judge_pubsub(
+        &self,
+        query: &PubSub,
+        reply: Reply<'_>,
+    ) -> Checked {
+        let (items, prefix) = (
+            reply.value.items().unwrap_or_default(),
+            format!("es:stream:{}", self.samples.own_prefix()),
+        );
+        let has = |name: &Bytes| self.session.find_channel(name, false).is_some();
+        let is_private = |name: &Bytes| {
+            name.starts_with(prefix.as_bytes())
+                && self.first_named.get(name).is_none_or(|it| *it == self.connections)
+        };
+        let is_right = match query {
+            PubSub::Channels(glob) => {
+                let is_wanted = |name: &Bytes| {
+                    glob.as_ref().is_none_or(|glob| glob_matches_exactly(glob, name))
+                };
+                let mut own = self
+                    .session
+                    .subscriptions
+                    .iter()
+                    .filter(|it| it.is_channel())
+                    .filter_map(Subscription::name);
+                let is_possible = |it: &Value| matches!(it, Value::Bulk(name) if is_wanted(name) && !name.starts_with(b"*") && (has(name) || !is_private(name)));
+                own.all(|name| !is_wanted(name) || items.contains(&bulk(name)))
+                    && items.iter().all(is_possible)
+            }
+            PubSub::NumSub(names) => {
+                let counts =
+                    items.iter().skip(1).step_by(2).map(|it| it.number::<u64>().unwrap_or(0));
+                let expected = names.iter().zip(counts.chain(std::iter::repeat(0))).flat_map(
+                    |(name, count)| {
+                        let own = u64::from(has(name));
+                        [bulk(name), number(if is_private(name) { own } else { count.max(own) })]
+                    },
+                );
+                return reply.is("pubsub", Value::Array(expected.collect()));
+            }
+            PubSub::NumPat => {
+                reply.value.number::<usize>().is_ok_and(|it| it >= self.session.pattern_count())
+            }
+            PubSub::Help => items.len() > 1,
+        };
+        ensure(is_right, "pubsub", || shown(reply.value))
+    }
+}
+
+/// A pattern follows all partitions.
+fn pattern(name: &Bytes) -> Result<(Form, Channel), Refusal> {
+    let Pattern { name, glob, from_start } = Pattern::from_word(name.clone())?;
+    let all = Channel {
+        name: name.clone(),
+        topic: Topic::All,
+        from: from_start.then_some(0),
+        window: None,
+    };
+    Ok((Form::Pattern { name, glob }, all))
+}

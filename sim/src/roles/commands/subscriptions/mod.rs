@@ -1,0 +1,344 @@
+//! The model of a connection's subscriptions, channels and patterns, and the checks of their frames.
+//!
+//! Each source delivers its events in order, once each, from its start position and within the window. No frame arrives before
+//! the reply that starts a subscription, or after the one that ends it.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use sierradb_protocol::command::{AnyCommand, Command, PushKind};
+use sierradb_protocol::{Value, glob_matches_exactly};
+use uuid::Uuid;
+
+use super::client::Client;
+use super::log::{self, Bounds, Ends, Source, Starts};
+use super::replies::{
+    Dialect, Reply, bulk, check_event, ensure, number, positions, shown, simple, uuid,
+};
+use super::session::Session;
+use crate::history::Seen;
+use crate::violation::{Checked, Violation};
+use crate::workload::judge::World;
+use crate::workload::message::{self, Message};
+
+mod commands;
+
+/// The name and the form of a subscription's frames.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Form {
+    Frames(PushKind),
+    Channel(Bytes),
+    Pattern { name: Bytes, glob: Bytes },
+}
+
+/// Where a source continues: not before `least`, and without skipping an event from `most` on.
+#[derive(Debug)]
+struct Position {
+    source: Source,
+    least: u64,
+    most: u64,
+}
+
+/// One subscription, channel or pattern.
+#[derive(Debug)]
+pub(super) struct Subscription {
+    /// A channel shows its id only in its messages, and only if it has a window.
+    pub(super) id: Option<Uuid>,
+    pub(super) received: u64,
+    pub(super) acknowledged: u64,
+    form: Form,
+    window: Option<u64>,
+    positions: Vec<Position>,
+    /// The count in the `subscribe` frame, until that frame has arrived.
+    greeting: Option<u64>,
+    has_told_ahead: bool,
+    /// The further messages of a pattern for its last event, as channels and event ids.
+    repeats: VecDeque<(Bytes, u128)>,
+    starts: Starts,
+    /// The bounds of the request that started it.
+    bounds: Bounds,
+}
+
+impl Form {
+    fn name(&self) -> Option<&Bytes> {
+        match self {
+            Self::Frames(_) => None,
+            Self::Channel(name) | Self::Pattern { name, .. } => Some(name),
+        }
+    }
+
+    fn is_pattern(&self) -> bool {
+        matches!(self, Self::Pattern { .. })
+    }
+
+    /// The channels on which a pattern delivers an event. `None` for the other forms.
+    fn matches(&self, seen: &Seen) -> Option<Vec<Bytes>> {
+        let Self::Pattern { glob, .. } = self else { return None };
+        let stream = [b"es:stream:".as_slice(), &seen.stream].concat();
+        let all: [Bytes; 3] =
+            [stream.into(), format!("es:partition:{}", seen.partition).into(), "es:all".into()];
+        Some(all.into_iter().filter(|it| glob_matches_exactly(glob, it)).collect())
+    }
+
+    /// Whether an event of `position` before `end` is still to be delivered.
+    fn owes(&self, world: &World, position: &Position, end: u64) -> bool {
+        let mut events = (position.most..end).map_while(|it| position.source.at(world, it));
+        events.any(|it| self.matches(&it).is_none_or(|channels| !channels.is_empty()))
+    }
+}
+
+impl Subscription {
+    fn new(world: &World, form: Form, starts: Starts, bounds: Bounds) -> Self {
+        let position = |(source, start): &(Source, Option<u64>)| {
+            let (least, most) = start.map_or_else(|| bounds.of(world, source), |it| (it, it));
+            Position { source: source.clone(), least, most }
+        };
+        Self {
+            id: None,
+            received: 0,
+            acknowledged: 0,
+            form,
+            window: None,
+            positions: starts.iter().map(position).collect(),
+            greeting: None,
+            has_told_ahead: false,
+            repeats: VecDeque::new(),
+            starts,
+            bounds,
+        }
+    }
+
+    pub(super) fn name(&self) -> Option<&Bytes> {
+        self.form.name()
+    }
+
+    pub(super) fn is_channel(&self) -> bool {
+        matches!(self.form, Form::Channel(_))
+    }
+
+    pub(super) fn is_window_full(&self) -> bool {
+        self.window.is_some_and(|window| self.received >= self.acknowledged + window)
+    }
+
+    /// Whether a frame is due when the log has at least these ends.
+    pub(super) fn is_behind(&self, world: &World, floors: &Ends) -> bool {
+        let ceilings = log::ceilings(world);
+        let is_ahead = |(source, start): &(Source, Option<u64>)| {
+            *start > Some(source.end(world, &ceilings) + 100)
+        };
+        let owes_ahead = self.name().is_none() && self.bounds.is_complete && !self.has_told_ahead;
+        self.greeting.is_some()
+            || !self.repeats.is_empty()
+            || (owes_ahead && self.starts.iter().any(is_ahead))
+            || self
+                .positions
+                .iter()
+                .any(|it| self.form.owes(world, it, it.source.end(world, floors)))
+    }
+
+    /// Takes in the next event. The client may have acknowledged the cursors below `permitted`.
+    fn deliver(&mut self, world: &World, seen: &Seen, permitted: u64) -> Checked {
+        let form = &self.form;
+        let fitting = self.positions.iter_mut().filter_map(|it| {
+            let at = it.source.position(seen)?;
+            (at >= it.least && !form.owes(world, it, at)).then_some((at, it))
+        });
+        let Some((at, position)) = fitting.max_by_key(|(_, it)| it.least) else {
+            let (partition, sequence, version) = (seen.partition, seen.sequence, seen.version);
+            let detail = format!(
+                "{:?}: got {partition}/{sequence}, version {version}, at {:?}",
+                self.form, self.positions
+            );
+            return Err(Violation::new("commands", "subscription-order", detail));
+        };
+        (position.least, position.most) = (at + 1, at + 1);
+        self.received += 1;
+        let permitted = permitted.max(self.acknowledged);
+        ensure(
+            self.window.is_none_or(|it| self.received <= permitted.saturating_add(it)),
+            "window",
+            || {
+                format!(
+                    "{} events with {permitted} acknowledged and a window of {:?}",
+                    self.received, self.window
+                )
+            },
+        )
+    }
+}
+
+impl Session {
+    /// The number of its channels and patterns.
+    pub(super) fn channel_count(&self) -> usize {
+        self.subscriptions.iter().filter(|it| it.name().is_some()).count()
+    }
+
+    pub(super) fn pattern_count(&self) -> usize {
+        self.subscriptions.iter().filter(|it| it.form.is_pattern()).count()
+    }
+
+    fn with_id(&mut self, id: Uuid) -> Option<&mut Subscription> {
+        self.subscriptions.iter_mut().find(|it| it.id == Some(id))
+    }
+
+    fn find_channel(&self, name: &Bytes, is_pattern: bool) -> Option<usize> {
+        self.subscriptions
+            .iter()
+            .position(|it| it.name() == Some(name) && it.form.is_pattern() == is_pattern)
+    }
+}
+
+impl Client<'_> {
+    /// Checks a value if it is a frame of a subscription, and returns whether it is one.
+    pub(super) fn take_frame(&mut self, value: &Value) -> Result<bool, Violation> {
+        let judged = match value.items().unwrap_or_default() {
+            [Value::Simple(kind), Value::Simple(id), Value::Integer(_), rest @ ..]
+                if rest.len() <= 1 =>
+            {
+                let Ok(id) = id.parse() else { return Ok(false) };
+                self.take_event_frame(kind, id, value, rest.first())
+            }
+            [Value::Bulk(kind), Value::Bulk(name), Value::Bulk(text)] if kind == "message" => {
+                self.take_message(name, None, text, value)
+            }
+            [Value::Bulk(kind), Value::Bulk(name), Value::Bulk(channel), Value::Bulk(text)]
+                if kind == "pmessage" =>
+            {
+                self.take_message(name, Some(channel), text, value)
+            }
+            _ => return Ok(false),
+        };
+        self.seat.stage.count("drawn-frames");
+        judged.map(|()| true)
+    }
+
+    /// The cursors that requests in flight may have acknowledged.
+    fn permitted(&self, id: Option<Uuid>) -> u64 {
+        let acks = self.pending.iter().filter_map(|it| match &it.command {
+            Ok(AnyCommand::Base(Command::EAck(ack))) if Some(ack.subscription_id) == id => {
+                Some(ack.cursor.saturating_add(1))
+            }
+            _ => None,
+        });
+        acks.max().unwrap_or(0)
+    }
+
+    /// Whether the frame of an event must be in the present protocol.
+    fn has_fixed_dialect(&self, seen: &Seen) -> bool {
+        let switches = |it: &AnyCommand| matches!(it.spec().name, "HELLO" | "RESET");
+        self.session.switched_at.get(&seen.partition).is_none_or(|end| seen.sequence >= *end)
+            && !self.pending.iter().any(|it| it.command.as_ref().is_ok_and(switches))
+    }
+
+    fn take_event_frame(
+        &mut self,
+        kind: &str,
+        id: Uuid,
+        frame: &Value,
+        body: Option<&Value>,
+    ) -> Checked {
+        let (world, permitted) = (self.world, self.permitted(Some(id)));
+        let stray = || Violation::new("commands", "stray-frame", shown(frame));
+        let subscription = self.session.with_id(id).ok_or_else(stray)?;
+        let head = frame.items().unwrap_or_default().get(..3).unwrap_or_default();
+        let (due_kind, count) = match (subscription.greeting.take(), kind, &subscription.form) {
+            (_, "end" | "error", _) => (kind, subscription.received),
+            (Some(count), ..) => ("subscribe", count),
+            (None, "ahead", _) if !subscription.has_told_ahead => (kind, subscription.received),
+            (None, _, Form::Frames(PushKind::Event)) => ("event", subscription.received),
+            (None, ..) => ("message", subscription.received),
+        };
+        let expected = [simple(due_kind), uuid(id.as_u128()), number(count)];
+        ensure(head == expected, "frame", || {
+            format!("expected {expected:?}, got {}", shown(frame))
+        })?;
+        match (kind, body) {
+            ("subscribe", None) => Ok(()),
+            ("ahead", Some(body)) => {
+                subscription.has_told_ahead = true;
+                world.advance()?;
+                let (starts, floors) =
+                    (subscription.starts.clone(), subscription.bounds.floors.clone());
+                let bounds = Bounds { floors, ceilings: log::ceilings(world), is_complete: false };
+                self.check_ahead(
+                    &starts,
+                    &positions(body).filter(|it| !it.is_empty()).ok_or_else(stray)?,
+                    &bounds,
+                )
+            }
+            ("end" | "error", Some(Value::Bulk(text))) => {
+                self.take_end(kind, &String::from_utf8_lossy(text))
+            }
+            ("event" | "message", Some(body)) => {
+                let is_map = matches!(body, Value::Map(_));
+                let seen = Reply {
+                    value: body,
+                    dialect: if is_map { Dialect::Resp3 } else { Dialect::Resp2 },
+                }
+                .event(world)?;
+                subscription.deliver(world, &seen, permitted)?;
+                let dialect = self.session.dialect;
+                let is_right = (matches!(frame, Value::Push(_)), is_map)
+                    == (dialect != Dialect::Resp2, dialect == Dialect::Resp3);
+                ensure(is_right || !self.has_fixed_dialect(&seen), "frame-protocol", || {
+                    format!("{dialect:?}: {}", shown(frame))
+                })
+            }
+            _ => Err(stray()),
+        }
+    }
+
+    /// The server has ended a subscription. The client then gives the connection up.
+    fn take_end(&mut self, kind: &str, text: &str) -> Checked {
+        if kind == "error" {
+            self.world.read_failed(None, text)?;
+        } else {
+            let is_right = text == "TRYAGAIN server is shutting down";
+            ensure(is_right, "ended", || text.to_owned())?;
+        }
+        self.hang_up()
+    }
+
+    fn take_message(
+        &mut self,
+        name: &Bytes,
+        channel: Option<&Bytes>,
+        text: &[u8],
+        frame: &Value,
+    ) -> Checked {
+        let stray = || Violation::new("commands", "stray-frame", shown(frame));
+        let at = self.session.find_channel(name, channel.is_some()).ok_or_else(stray)?;
+        let seen = match message::read(text)? {
+            Message::Event(seen) => *seen,
+            Message::Error(why) => return self.take_end("error", &why),
+        };
+        check_event(self.world, &seen)?;
+        let is_right = matches!(frame, Value::Push(_)) == (self.session.dialect == Dialect::Resp3);
+        ensure(is_right || !self.has_fixed_dialect(&seen), "frame-protocol", || shown(frame))?;
+        let permitted = self.permitted(self.session.subscriptions.get(at).and_then(|it| it.id));
+        let subscription = self.session.subscriptions.get_mut(at).ok_or_else(stray)?;
+        let fields: serde_json::Value = serde_json::from_slice(text).unwrap_or_default();
+        let id = fields.get("subscription_id").and_then(|it| it.as_str()?.parse().ok());
+        let cursor = fields.get("cursor").and_then(serde_json::Value::as_u64);
+        subscription.id = subscription.id.or(id);
+        let is_right = cursor == subscription.window.map(|_| subscription.received)
+            && id == subscription.id
+            && id.is_some() == cursor.is_some()
+            && fields.get("payload").is_some() == std::str::from_utf8(&seen.payload).is_ok();
+        ensure(is_right, "message", || shown(frame))?;
+        if subscription.repeats.is_empty() {
+            subscription.deliver(self.world, &seen, permitted)?;
+            let channels = subscription.form.matches(&seen).unwrap_or_default();
+            subscription.repeats = channels.into_iter().map(|it| (it, seen.id)).collect();
+        }
+        let expected = subscription.repeats.pop_front();
+        ensure(expected == channel.map(|it| (it.clone(), seen.id)), "message", || {
+            format!("expected {expected:?}, got {}", shown(frame))
+        })
+    }
+}
+
+/// The confirmation of a request for a channel or a pattern.
+fn confirmation(kind: &str, name: Option<&Bytes>, count: usize) -> Value {
+    Value::Push(vec![bulk(kind), name.map_or(Value::Null, bulk), number(count as u64)])
+}

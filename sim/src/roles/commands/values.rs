@@ -1,0 +1,389 @@
+//! Sample values for drawn requests. Most name what exists in the run, and some lie just beyond it or are invalid.
+
+use bytes::Bytes;
+use sierradb_io::Prng;
+use sierradb_protocol::command::{Argument, ArgumentKind};
+use sierradb_protocol::id::default_partition_key;
+use sierradb_protocol::limits::TIMESTAMP_MAX_MS;
+use sierradb_protocol::{Cursor, PartitionId};
+use uuid::Uuid;
+
+use super::log::{self, MS, Source};
+use super::{pick, size};
+use crate::history::Seen;
+use crate::roles::Seat;
+use crate::roles::table::{Entry, Values};
+use crate::workload::payload::payload;
+
+/// With more events than this, requests do not ask for all of them.
+pub(super) const MANY_EVENTS: usize = 1_000;
+
+/// A time that is earlier than the clocks of the servers.
+const EARLY_MS: u64 = 1_700_000_000_000;
+
+/// The values of one actor. A drawn append must be registered in the ledger before it is sent.
+#[derive(Debug)]
+pub(in crate::roles) struct Samples<'a> {
+    seat: &'a Seat,
+    pub(super) database_id: Option<Uuid>,
+    /// Cursors from earlier replies.
+    pub(super) cursors: Vec<Cursor>,
+    /// The ids of subscriptions, each with its number of received events.
+    pub(super) subscriptions: Vec<(Uuid, u64)>,
+    /// Channels and patterns that the connection has.
+    pub(super) channels: Vec<Bytes>,
+    /// Whether the next requests keep the partition key, as those of a transaction must.
+    pub(super) keeps_key: bool,
+    serial: u64,
+    key: Uuid,
+    /// The streams of `key`, and the one that was drawn last.
+    streams: Vec<String>,
+    stream: String,
+    /// The sources that the request has named so far.
+    sources: Vec<Source>,
+    received: u64,
+    has_event_id: bool,
+}
+
+impl<'a> Samples<'a> {
+    pub(in crate::roles) fn new(seat: &'a Seat) -> Self {
+        Self {
+            seat,
+            database_id: None,
+            cursors: Vec::new(),
+            subscriptions: Vec::new(),
+            channels: Vec::new(),
+            keeps_key: false,
+            serial: 0,
+            key: Uuid::nil(),
+            streams: Vec::new(),
+            stream: String::new(),
+            sources: Vec::new(),
+            received: 0,
+            has_event_id: false,
+        }
+    }
+
+    /// Draws a request for `entry`.
+    pub(in crate::roles) fn request(&mut self, draw: &mut Prng, entry: Entry) -> Vec<Bytes> {
+        self.sources.clear();
+        if !self.keeps_key {
+            self.choose_key(draw);
+        }
+        entry.draw(draw, self)
+    }
+
+    /// The start of the ids of the streams that only this actor uses. They have their default keys.
+    pub(super) fn own_prefix(&self) -> String {
+        format!("app{}-", self.seat.number)
+    }
+
+    pub(super) fn choose_key(&mut self, draw: &mut Prng) -> Uuid {
+        let places = &self.seat.stage.world.places;
+        if draw.chance(1, 3) {
+            let name = format!("{}{}", self.own_prefix(), draw.below(4));
+            (self.key, self.streams) = (default_partition_key(name.as_bytes()), vec![name]);
+        } else {
+            let number = u32::try_from(draw.below(16)).unwrap_or(0);
+            let home = places.home_at(number);
+            (self.key, self.streams) = (home.key, home.streams.clone());
+            if draw.chance(1, 4) {
+                let (_, name) = places.single_stream(number, 0);
+                let long = "x".repeat(255 - name.len());
+                self.streams.push(name + pick(draw, &["é", "\r\n", "=1", "?", "\"\\", &long]));
+            }
+        }
+        self.stream = pick(draw, &self.streams);
+        self.key
+    }
+
+    /// A stream of the chosen key.
+    pub(super) fn stream(&self) -> String {
+        self.stream.clone()
+    }
+
+    /// A text that no other call returns.
+    pub(super) fn tag(&mut self) -> String {
+        self.serial += 1;
+        format!("tag-{}-{}", self.seat.number, self.serial)
+    }
+
+    pub(super) fn new_event_id(&mut self, draw: &mut Prng) -> Uuid {
+        self.serial += 1;
+        Uuid::from_u64_pair(draw.next_u64(), ((self.seat.number as u64) << 32) | self.serial)
+    }
+
+    /// An event that a client has seen.
+    pub(super) fn stored(&self, draw: &mut Prng) -> Option<Seen> {
+        let world = &self.seat.stage.world;
+        let floors: Vec<_> = log::floors(world).into_iter().filter(|it| it.1 > 0).collect();
+        let (partition, floor) = *draw.pick(&floors)?;
+        Source::partition(partition).at(world, draw.below(floor))
+    }
+
+    pub(super) fn is_crowded(&self) -> bool {
+        self.seat.stage.world.ghost.borrow().events().len() > MANY_EVENTS
+    }
+
+    fn partition(&self) -> u16 {
+        PartitionId::of_key(self.key, self.seat.stage.world.partitions).get()
+    }
+
+    fn next_stream(&mut self, draw: &mut Prng, entry: Entry) -> String {
+        if matches!(entry.command.name, "ESUB" | "EREAD" | "SUBSCRIBE") && draw.chance(1, 2) {
+            self.choose_key(draw);
+        }
+        self.stream = pick(draw, &self.streams);
+        let stream = Some(self.stream.clone().into());
+        self.sources.push(Source { partition: self.partition(), stream });
+        self.stream.clone()
+    }
+
+    fn next_partition(&mut self, draw: &mut Prng) -> String {
+        let count = self.seat.stage.world.partitions;
+        let (partition, text) = match draw.below(16) {
+            0 => (count, count.to_string()),
+            1..4 => (self.partition(), self.key.to_string()),
+            _ => {
+                let partition = u16::try_from(draw.below(count.into())).unwrap_or(0);
+                (partition, partition.to_string())
+            }
+        };
+        self.sources.push(Source::partition(partition));
+        text
+    }
+
+    fn partitions(&mut self, draw: &mut Prng) -> String {
+        let first = self.next_partition(draw);
+        match draw.below(4) {
+            0 => "*".to_owned(),
+            1 => format!("0-{}", draw.below(self.seat.stage.world.partitions.into())),
+            2 => format!("{first}, {}", self.next_partition(draw)),
+            _ => first,
+        }
+    }
+
+    /// The known end of the source that was named last.
+    fn end(&self) -> u64 {
+        let world = &self.seat.stage.world;
+        self.sources.last().map_or(0, |source| source.end(world, &log::floors(world)))
+    }
+
+    fn position(&self, draw: &mut Prng) -> u64 {
+        let end = self.end();
+        match draw.below(12) {
+            0..3 if !self.is_crowded() => 0,
+            3 | 4 => end,
+            5 => end + 1,
+            6 => pick(draw, &[end + 2, end + 1_000, u64::MAX]),
+            _ => end.saturating_sub(draw.below(20)),
+        }
+    }
+
+    fn timestamp(&self, draw: &mut Prng) -> u64 {
+        match (draw.below(12), self.stored(draw)) {
+            (0, _) => pick(draw, &[0, 1, TIMESTAMP_MAX_MS, TIMESTAMP_MAX_MS + 1]),
+            (1..7, Some(seen)) => seen.timestamp_ns / MS + draw.below(2),
+            _ => EARLY_MS + draw.below(100),
+        }
+    }
+
+    fn expected_version(&self, draw: &mut Prng) -> String {
+        match (draw.below(8), self.end()) {
+            (0, _) => "any".to_owned(),
+            (1, _) => "exists".to_owned(),
+            (2, _) | (4.., 0) => "empty".to_owned(),
+            (3, end) => (end + draw.below(2)).saturating_sub(draw.below(3)).to_string(),
+            (_, end) => end.saturating_sub(1).to_string(),
+        }
+    }
+
+    fn cursor(&self, draw: &mut Prng) -> Cursor {
+        let (world, id) = (&self.seat.stage.world, self.database_id.unwrap_or_default());
+        let floors = log::floors(world);
+        let floor = |partition| floors.get(&partition).copied().unwrap_or(0);
+        let mut next: Vec<_> =
+            (0..world.partitions).map(|it| floor(it).saturating_sub(draw.below(9))).collect();
+        match (draw.below(16), self.cursors.last()) {
+            (0, _) => Cursor::sealed(0, next, Uuid::from_u128(!id.as_u128())),
+            (1, _) => Cursor { turn: 1, ..Cursor::sealed(0, next, id) },
+            (2, _) => Cursor::sealed(0, vec![0; next.len() + 1], id),
+            (3, _) => {
+                next.iter_mut().rev().take(1).for_each(|it| *it += pick(draw, &[9, 100_000]));
+                Cursor::sealed(0, next, id)
+            }
+            (4, _) => Cursor { turn: 0, next },
+            (5..8, _) => Cursor::sealed(0, next, id),
+            (8..14, Some(last)) => last.clone(),
+            _ => Cursor::default(),
+        }
+    }
+
+    fn channel(&mut self, draw: &mut Prng, entry: Entry) -> String {
+        let mut options = Vec::new();
+        let name = match draw.below(8) {
+            0 => "es:all".to_owned(),
+            1..3 => format!("es:partition:{}", self.next_partition(draw)),
+            _ => {
+                let name = format!("es:stream:{}", self.next_stream(draw, entry));
+                if self.needs_key() {
+                    options.push(format!("partition_key={}", self.key));
+                }
+                name
+            }
+        };
+        match draw.below(4) {
+            0 => options.push("from=latest".to_owned()),
+            1 | 2 => options.push(format!("from={}", self.position(draw))),
+            _ => {}
+        }
+        if draw.chance(1, 3) {
+            options.push(format!("window={}", draw.between(1, 9)));
+        }
+        if options.is_empty() { name } else { format!("{name}?{}", options.join("&")) }
+    }
+
+    fn pattern(&self, draw: &mut Prng) -> String {
+        let globs = ["*", "es:*", "es:a?l", "es:stream:k*", "es:stream:app*", "es:partition:[01]"];
+        let rare = ["__keyspace@0__:*", "orders*", "es:*?window=1", "es:stream:k[^0]-s0"];
+        let glob = if draw.chance(1, 6) { pick(draw, &rare) } else { pick(draw, &globs) };
+        match draw.below(4) {
+            0 if !self.is_crowded() => format!("{glob}?from=0"),
+            1 => format!("{glob}?from=latest"),
+            _ => glob.to_owned(),
+        }
+    }
+
+    fn needs_key(&self) -> bool {
+        default_partition_key(self.stream.as_bytes()) != self.key
+    }
+
+    fn number(&self, draw: &mut Prng, name: &str) -> u64 {
+        match name {
+            "count" if self.is_crowded() => draw.below(50),
+            "count" => pick(draw, &[0, 1, 1, 2, 3, 7, 16, 40, 300, u64::MAX]),
+            "bytes" => pick(draw, &[0, 1, 200, 500, 2_000, 100_000]),
+            "milliseconds" => pick(draw, &[1, 30, 100, 300, 1_500]),
+            "size" => pick(draw, &[1, 2, 5, 30, u32::MAX.into()]),
+            "position" | "default" => self.position(draw),
+            "cursor" => {
+                let last = self.received.saturating_sub(1);
+                pick(draw, &[last, last, last, last / 2, 0, last + 1, last + 1_000_000])
+            }
+            "protover" => pick(draw, &[2, 2, 3, 3, 3, 3, 4]),
+            "index" => pick(draw, &[0, 0, 0, 1]),
+            _ => draw.below(5),
+        }
+    }
+
+    /// A value for an argument of the commands that store and read events.
+    fn event_value(&mut self, draw: &mut Prng, entry: Entry, name: &str) -> Option<String> {
+        let is_append = matches!(entry.command.name, "EAPPEND" | "EMAPPEND");
+        Some(match name {
+            "stream_id" => self.next_stream(draw, entry),
+            "event_name" => pick(draw, &["Created", "Changed", "Gelöscht"]).to_owned(),
+            "event_id" => match self.stored(draw).filter(|_| !is_append && draw.chance(7, 8)) {
+                Some(seen) => Uuid::from_u128(seen.id).to_string(),
+                None => self.new_event_id(draw).to_string(),
+            },
+            // This key selects the same partition.
+            "partition_key" if draw.chance(1, 15) => {
+                Uuid::from_u128(self.key.as_u128() ^ 1).to_string()
+            }
+            "partition_key" if draw.chance(1, 8) => self.key.simple().to_string(),
+            "partition_key" => self.key.to_string(),
+            "version" => self.expected_version(draw),
+            "metadata" => self.tag(),
+            "partition" => self.next_partition(draw),
+            "partitions" => self.partitions(draw),
+            "start_version" | "start_sequence" if draw.chance(1, 3) => {
+                pick(draw, &["-", "-", "-", "+"]).to_owned()
+            }
+            "end_version" | "end_sequence" if draw.chance(1, 2) => {
+                pick(draw, &["+", "+", "+", "+", "-"]).to_owned()
+            }
+            "start_version" | "start_sequence" | "end_version" | "end_sequence" => {
+                self.position(draw).to_string()
+            }
+            "source=position" => {
+                let source = draw.pick(&self.sources)?.clone();
+                let name = String::from_utf8_lossy(&source.name()).into_owned();
+                self.sources.push(source);
+                format!("{name}={}", self.position(draw))
+            }
+            "cursor" => self.cursor(draw).to_string(),
+            "prefix" => pick(draw, &["", "k", "k0", "k1-s0", "app", "s", "none"]).to_owned(),
+            _ => return None,
+        })
+    }
+
+    /// A value for an argument of the other commands.
+    fn other_value(&mut self, draw: &mut Prng, entry: Entry, name: &str) -> String {
+        let login = self.seat.stage.login.clone();
+        let (user, password) = login.unwrap_or(("default".to_owned(), "any".to_owned()));
+        let is_new = matches!(entry.command.name, "SUBSCRIBE" | "PSUBSCRIBE");
+        let known =
+            draw.pick(&self.channels).filter(|_| draw.chance(if is_new { 1 } else { 6 }, 8));
+        let words: &[&str] = match (name, known) {
+            ("channel" | "pattern", Some(known)) => {
+                return String::from_utf8_lossy(known).into_owned();
+            }
+            ("channel", None) => return self.channel(draw, entry),
+            ("pattern", None) => return self.pattern(draw),
+            ("subscription_id", _) => {
+                let known = draw.pick(&self.subscriptions).filter(|_| draw.chance(7, 8));
+                let (id, received) = known.copied().unwrap_or_default();
+                self.received = received;
+                return id.to_string();
+            }
+            ("database_id", _) if draw.chance(1, 3) => return self.key.to_string(),
+            ("database_id", _) => return self.database_id.unwrap_or_default().to_string(),
+            ("username", _) => return user,
+            ("password", _) => return password,
+            ("clientname" | "connection_name" | "libname", _) => {
+                &["app", "", "ioredis", "node-redis(x)", "a b"]
+            }
+            ("section", _) => &["server", "clients", "memory", "stats", "all", "none"],
+            ("command" | "command_name", _) => &["ping", "eappend", "client", "none"],
+            ("parameter", _) => &["network.*", "maxclients", "none"],
+            ("category", _) => &["read", "admin", "none"],
+            ("type", _) => &["normal", "pubsub", "master", "replica"],
+            ("event", _) => &["command", "none"],
+            _ => &["a", "1.0", "text"],
+        };
+        pick(draw, words).to_owned()
+    }
+}
+
+impl Values for Samples<'_> {
+    fn value(&mut self, draw: &mut Prng, entry: Entry, argument: &Argument) -> Bytes {
+        let text = match (argument.kind, argument.name) {
+            (ArgumentKind::UnixTime, _) | (_, "timestamp") => self.timestamp(draw).to_string(),
+            (_, "payload") => {
+                let len = pick(draw, &[0, 1, 10, 40, 40, 300, 300, 5_000]);
+                return payload(draw.next_u64(), 0, size(len));
+            }
+            (ArgumentKind::Integer, name) => self.number(draw, name).to_string(),
+            (_, name) => match self.event_value(draw, entry, name) {
+                Some(text) => text,
+                None => self.other_value(draw, entry, name),
+            },
+        };
+        text.into()
+    }
+
+    fn includes(&mut self, draw: &mut Prng, _entry: Entry, argument: &Argument) -> bool {
+        match argument.name {
+            "event_id" => {
+                self.has_event_id = draw.chance(2, 3);
+                self.has_event_id
+            }
+            // The ledger recognises an event without an id by its metadata.
+            "metadata" if !self.has_event_id => true,
+            "partition_key" if self.needs_key() => draw.chance(19, 20),
+            "version" => draw.chance(1, 3),
+            "arguments" | "from" => draw.chance(4, 5),
+            _ => draw.chance(1, 2),
+        }
+    }
+}
