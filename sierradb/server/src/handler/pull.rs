@@ -351,6 +351,12 @@ async fn gather(shared: &Shared, sources: &mut Sources, mut room: Room, page: &m
                 continue;
             }
         };
+        // A read returns its first event however large it is, but only the first event of a reply may exceed the limit.
+        if page.page.items() > 0
+            && batch.events.first().is_some_and(|it| it.data_len() > room.bytes)
+        {
+            return repeat_turn(sources);
+        }
         turn.delivered(&batch);
         room.take(&batch.events);
         if !page.allows(&batch.events) {
@@ -361,6 +367,12 @@ async fn gather(shared: &Shared, sources: &mut Sources, mut room: Room, page: &m
         drop(batch);
         page.page.take_turn().await;
     }
+}
+
+/// Gives the source that was read last the next turn, so that its large event starts the next page.
+fn repeat_turn(sources: &mut Sources) {
+    let last = sources.turn() + sources.iter().count().saturating_sub(1);
+    *sources = std::mem::replace(sources, Sources::new(Vec::new())).beginning_with(last);
 }
 
 /// Looks through the partitions for events that begin a stream.

@@ -261,3 +261,15 @@ fn what_is_sound_comes_before_the_damage_is_told() {
     let rest = client.call(&format!("EREAD STREAMS s sound-10 FROM MAP sound-10=0 s={of_s}"));
     assert_eq!(versions(&rest), [0]);
 }
+
+#[test]
+fn only_the_first_event_of_a_reply_may_exceed_the_byte_limit() {
+    let server = TestServer::with("[network]\nreply_max_bytes = 1000");
+    let mut client = server.resp3();
+    for stream in ["a", "a", "b"] {
+        client.call(&format!("EAPPEND {stream} E PAYLOAD {}", "x".repeat(600)));
+    }
+    for line in ["EREAD STREAMS a", "EREAD STREAMS a b", "EREAD STREAMS a BYTES 900", "EALL 0"] {
+        assert_eq!(versions(&client.call(line)), [0], "{line}");
+    }
+}
