@@ -216,7 +216,8 @@ impl Client<'_> {
         if !acked.is_duplicate {
             self.seat.stage.in_order((self.seat.number, partition), first)?;
         }
-        for later in &mut self.pending {
+        // `WRONGVER` reports the committed version, which does not count earlier appends that are still in flight.
+        for later in self.pending.iter_mut().filter(|it| it.append.is_none()) {
             let floor = later.floors.entry(partition).or_default();
             *floor = acked.sequences.end.max(*floor);
         }

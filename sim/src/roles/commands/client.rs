@@ -289,7 +289,11 @@ impl<'a> Client<'a> {
     /// Whether the faults had ended and the cluster had settled at `ms`, and nothing has disturbed it since.
     pub(super) fn is_calm_since(&self, ms: u64) -> bool {
         let since = self.seat.fleet().calm_since_ms();
+        // A replica with a corrupt log does not vote, so a bucket with two copies may stay without a leader.
+        let may_lack_majority =
+            self.world.trouble == Trouble::Rot && self.seat.fleet().factor.get() < 3;
         ms >= self.seat.spec().settings.faults_ms
+            && !may_lack_majority
             && self.era == self.seat.stage.era()
             && self.seat.is_calm()
             && since.is_some_and(|since| since + SETTLE_MS <= ms)

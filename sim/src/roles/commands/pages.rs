@@ -17,17 +17,25 @@ use crate::workload::stage::now_ms;
 /// The longest wait of a read whose position is ahead.
 const AHEAD_WAIT_MS: u64 = 1_000;
 
-/// Checks the limits of a reply, and returns whether it has reached one. Its last event may cross the limit on bytes.
-fn is_full(events: &[Seen], count: u64, max_bytes: u64) -> Result<bool, Violation> {
-    let (len, bytes) = (events.len() as u64, events.iter().map(data_bytes).sum::<u64>());
-    let before_last = bytes - events.last().map_or(0, data_bytes);
-    ensure(len <= count && before_last < max_bytes.max(1), "page-size", || {
-        format!("got {len} events with {bytes} bytes; the limits are {count} and {max_bytes}")
-    })?;
-    Ok(len == count || bytes >= max_bytes.max(1))
-}
-
 impl Client<'_> {
+    /// Checks the limits of a reply that ends at `next`. Returns whether a further event may not have fitted.
+    fn is_full(
+        &self,
+        starts: &Starts,
+        next: &[u64],
+        events: &[Seen],
+        count: u64,
+        max_bytes: u64,
+    ) -> Result<bool, Violation> {
+        let (len, bytes) = (events.len() as u64, events.iter().map(data_bytes).sum::<u64>());
+        ensure(len <= count && (len <= 1 || bytes <= max_bytes), "page-size", || {
+            format!("got {len} events with {bytes} bytes; the limits are {count} and {max_bytes}")
+        })?;
+        let mut following =
+            starts.iter().zip(next).filter_map(|(it, next)| it.0.at(self.world, *next));
+        Ok(len == count || (len > 0 && following.any(|it| bytes + data_bytes(&it) > max_bytes)))
+    }
+
     /// Checks that `events` are those from each source's start to its position in `next`. Returns whether all sources have
     /// reached their floors.
     fn check_progress(
@@ -109,7 +117,9 @@ impl Client<'_> {
         let extra = (!ahead.is_empty()).then(|| ("ahead", position_map(&ahead)));
         reply.is("page", map(fields.into_iter().chain(extra)))?;
         let has_all = self.check_progress(&starts, &next, &events, &bounds)?;
-        let is_full = is_full(
+        let is_full = self.is_full(
+            &starts,
+            &next,
             &events,
             command.count(),
             command.bytes.unwrap_or(u64::MAX).min(self.reply_limit()),
@@ -206,7 +216,7 @@ impl Client<'_> {
         let (events, field) = reply.events(self.world)?;
         let (Cursor { next, .. }, has_more) = self.read_page(reply, |_, _| ("events", field))?;
         let has_all = self.check_progress(&starts, &next, &events, &bounds)?;
-        let is_full = is_full(&events, command.count(), self.reply_limit())?;
+        let is_full = self.is_full(&starts, &next, &events, command.count(), self.reply_limit())?;
         let has_rest =
             starts.iter().zip(&next).any(|(it, next)| *next < bounds.of(self.world, &it.0).1);
         let is_right = match has_more {
