@@ -153,6 +153,7 @@ async fn pull(
     let room = Room::new(count, max_bytes.min(reply_max));
     let begun: Vec<u64> = sources.iter().map(|source| source.next).collect();
     learn_ends(shared, &mut sources).await;
+    let wait = wait.map(|ms| if mutant!(io, block_ends_early) { ms.div_ceil(2) } else { ms });
     let _blocked = wait.map(|_| shared.metrics.block());
     let mut is_first = true;
     loop {
@@ -350,6 +351,12 @@ async fn gather(shared: &Shared, sources: &mut Sources, mut room: Room, page: &m
                 continue;
             }
         };
+        // A read returns its first event however large it is, but only the first event of a reply may exceed the limit.
+        if page.page.items() > 0
+            && batch.events.first().is_some_and(|it| it.data_len() > room.bytes)
+        {
+            return repeat_turn(sources);
+        }
         turn.delivered(&batch);
         room.take(&batch.events);
         if !page.allows(&batch.events) {
@@ -360,6 +367,12 @@ async fn gather(shared: &Shared, sources: &mut Sources, mut room: Room, page: &m
         drop(batch);
         page.page.take_turn().await;
     }
+}
+
+/// Gives the source that was read last the next turn, so that its large event starts the next page.
+fn repeat_turn(sources: &mut Sources) {
+    let last = sources.turn() + sources.iter().count().saturating_sub(1);
+    *sources = std::mem::replace(sources, Sources::new(Vec::new())).beginning_with(last);
 }
 
 /// Looks through the partitions for events that begin a stream.
@@ -374,7 +387,8 @@ async fn list(
     let sources = sources_at(shared, &command.cursor).await?;
     refuse_ahead(shared, &sources).await?;
     let mut next: Vec<u64> = sources.iter().map(|source| source.next).collect();
-    let mut listing = Listing::new(command.prefix.clone().unwrap_or_default(), count, page);
+    let prefix = command.prefix.clone().filter(|_| !mutant!(shared.io, prefix_ignored));
+    let mut listing = Listing::new(prefix.unwrap_or_default(), count, page);
     listing.passes_over = mutant_flag!(shared.io, listed_stream_lost);
     let mut cut = None;
     for (turn, next) in next.iter_mut().enumerate().skip(first) {
