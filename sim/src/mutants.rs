@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::campaign::{Campaign, Lane, Repeats, Until, run};
+use crate::roles::RoleKind;
 
 /// A deliberate bug in the product.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,10 +16,14 @@ pub struct Mutant {
     pub breaks: &'static str,
     /// Seeds within which it must be caught.
     pub budget_seeds: u64,
+    /// The number of servers that its runs start with, if it needs a certain one.
+    pub nodes: Option<u8>,
+    /// The role that must catch it. Its runs have this role and no other.
+    pub role: Option<RoleKind>,
 }
 
 const fn mutant(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
-    Mutant { name, lane: Lane::Disk, breaks, budget_seeds }
+    Mutant { name, lane: Lane::Disk, breaks, budget_seeds, nodes: None, role: None }
 }
 
 const fn replica(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
@@ -28,6 +33,16 @@ const fn replica(name: &'static str, breaks: &'static str, budget_seeds: u64) ->
 /// A bug that the lane `everything` must catch.
 pub(crate) const fn server(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
     Mutant { lane: Lane::Everything, ..mutant(name, breaks, budget_seeds) }
+}
+
+/// The same for a bug that shows with so many servers.
+pub(crate) const fn servers(
+    nodes: u8,
+    name: &'static str,
+    breaks: &'static str,
+    budget_seeds: u64,
+) -> Mutant {
+    Mutant { nodes: Some(nodes), ..server(name, breaks, budget_seeds) }
 }
 
 const fn members(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
@@ -105,34 +120,34 @@ pub const REPLICA: [Mutant; 30] = [
 /// The bugs that the clients of the lane `everything` must catch. Each role lists its own.
 #[rustfmt::skip]
 pub const SERVERS: [Mutant; 28] = [
-    server("sync_skipped_rarely", "one fsync in a thousand is skipped", 200),
-    server("resume_plus_one", "a subscription starts one event too late", 20),
-    server("resume_minus_one", "a subscription starts one event too early", 20),
-    server("handover_gap", "a subscription skips events that are appended while it catches up", 200),
-    server("drop_on_full_window", "a subscription drops an event when its window fills up", 20),
-    server("window_ignored", "a subscription pushes more events than its window allows", 20),
-    server("subscription_leaked", "a subscription outlives its connection", 50),
-    server("end_wakes_nobody", "ending a subscription stalls the others on its connection", 200),
-    server("refusal_lost", "a rejected append gets no error reply", 20),
-    server("new_event_id", "the server replaces the client's event id", 20),
-    server("exec_in_halves", "only part of a MULTI transaction is stored", 50),
-    server("unknown_as_refused", "an append with an unknown outcome is reported as rejected", 200),
-    server("wrongver_from_tail", "WRONGVER reports an uncommitted version", 200),
-    server("retry_in_flight_refused", "a retry of an in-flight append is reported as a conflict", 100),
-    server("scan_ends_early", "a scan that hits the reply size limit claims to be complete", 50),
-    server("rest_not_compared", "a retry with a different number of events gets the original reply", 100),
-    server("metadata_not_compared", "a retry with different metadata gets the original reply", 100),
-    server("range_end_ignored", "a scan continues past the end of its range", 20),
-    server("seek_passes_one", "a search by time skips the first matching event", 50),
-    server("page_passes_one", "the next page of EALL starts one event too late", 100),
-    server("listed_stream_lost", "ESTREAMS omits a stream at a page boundary", 100),
-    server("output_never_freed", "output buffer memory is never released", 100),
-    server("queued_never_freed", "the memory of a queued MULTI transaction is never released", 100),
-    server("unsubscribed_unasked", "a server that shuts down sends unsolicited unsubscribe messages", 100),
-    server("pull_stale", "a read across partitions does not ask for the commit index", 200),
-    server("damage_left", "a corrupt replica is never repaired from the other nodes", 200),
-    server("introduction_ignored", "nodes ignore the peer addresses that other nodes announce", 100),
-    server("parcel_reversed", "a batch of forwarded appends arrives in reverse order", 100),
+    servers(1, "sync_skipped_rarely", "one fsync in a thousand is skipped", 200),
+    servers(1, "resume_plus_one", "a subscription starts one event too late", 20),
+    servers(1, "resume_minus_one", "a subscription starts one event too early", 20),
+    servers(1, "handover_gap", "a subscription skips events that are appended while it catches up", 200),
+    servers(1, "drop_on_full_window", "a subscription drops an event when its window fills up", 20),
+    servers(1, "window_ignored", "a subscription pushes more events than its window allows", 20),
+    servers(1, "subscription_leaked", "a subscription outlives its connection", 50),
+    servers(1, "end_wakes_nobody", "ending a subscription stalls the others on its connection", 200),
+    servers(1, "refusal_lost", "a rejected append gets no error reply", 20),
+    servers(1, "new_event_id", "the server replaces the client's event id", 20),
+    servers(1, "exec_in_halves", "only part of a MULTI transaction is stored", 50),
+    servers(1, "unknown_as_refused", "an append with an unknown outcome is reported as rejected", 200),
+    servers(1, "wrongver_from_tail", "WRONGVER reports an uncommitted version", 200),
+    servers(1, "retry_in_flight_refused", "a retry of an in-flight append is reported as a conflict", 100),
+    servers(1, "scan_ends_early", "a scan that hits the reply size limit claims to be complete", 50),
+    servers(1, "rest_not_compared", "a retry with a different number of events gets the original reply", 100),
+    servers(1, "metadata_not_compared", "a retry with different metadata gets the original reply", 100),
+    servers(1, "range_end_ignored", "a scan continues past the end of its range", 20),
+    servers(1, "seek_passes_one", "a search by time skips the first matching event", 50),
+    servers(1, "page_passes_one", "the next page of EALL starts one event too late", 100),
+    servers(1, "listed_stream_lost", "ESTREAMS omits a stream at a page boundary", 100),
+    servers(1, "output_never_freed", "output buffer memory is never released", 100),
+    servers(1, "queued_never_freed", "the memory of a queued MULTI transaction is never released", 100),
+    servers(1, "unsubscribed_unasked", "a server that shuts down sends unsolicited unsubscribe messages", 100),
+    servers(3, "pull_stale", "a read across partitions does not ask for the commit index", 200),
+    servers(3, "damage_left", "a corrupt replica is never repaired from the other nodes", 200),
+    servers(3, "introduction_ignored", "nodes ignore the peer addresses that other nodes announce", 100),
+    servers(3, "parcel_reversed", "a batch of forwarded appends arrives in reverse order", 100),
 ];
 
 /// The bugs that the members lane must catch.
@@ -150,8 +165,8 @@ pub const MEMBERS: [Mutant; 9] = [
 ];
 
 /// All of them.
-pub fn all() -> impl Iterator<Item = &'static Mutant> {
-    DISK.iter().chain(&REPLICA).chain(&MEMBERS).chain(&SERVERS).chain(crate::roles::bugs())
+pub fn all() -> impl Iterator<Item = Mutant> {
+    DISK.iter().chain(&REPLICA).chain(&MEMBERS).chain(&SERVERS).copied().chain(crate::roles::bugs())
 }
 
 /// Bugs that are allowed to survive their seed budget, each with the reason.
@@ -179,8 +194,8 @@ pub struct Verdict {
 /// Runs each mutant (all of them, or those named) until it is caught or its budget is spent.
 pub fn score(only: &[String], first_seed: u64, jobs: usize) -> Vec<Verdict> {
     let is_wanted =
-        |mutant: &&Mutant| only.is_empty() || only.iter().any(|name| name == mutant.name);
-    all().filter(is_wanted).map(|mutant| judge(*mutant, first_seed, jobs)).collect()
+        |mutant: &Mutant| only.is_empty() || only.iter().any(|name| name == mutant.name);
+    all().filter(is_wanted).map(|mutant| judge(mutant, first_seed, jobs)).collect()
 }
 
 fn judge(mutant: Mutant, first_seed: u64, jobs: usize) -> Verdict {
@@ -189,6 +204,8 @@ fn judge(mutant: Mutant, first_seed: u64, jobs: usize) -> Verdict {
         repeats: Repeats::Once,
         until: Until::FirstFailure,
         mutants: BTreeSet::from([mutant.name.to_owned()]),
+        nodes: mutant.nodes,
+        roles: Some(mutant.role.into_iter().collect()),
         ..Campaign::of(mutant.lane, first_seed, first_seed + mutant.budget_seeds)
     };
     let summary = run(&campaign, &|| true);

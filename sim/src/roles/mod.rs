@@ -99,8 +99,9 @@ macro_rules! roles {
         }
 
         /// The deliberate bugs of all roles.
-        pub fn bugs() -> impl Iterator<Item = &'static Mutant> {
-            [$($module::BUGS),*].into_iter().flatten()
+        pub fn bugs() -> impl Iterator<Item = Mutant> {
+            let all = [$((RoleKind::$name, $module::BUGS)),*].into_iter();
+            all.flat_map(|(role, bugs)| bugs.iter().map(move |bug| Mutant { role: Some(role), ..*bug }))
         }
     };
 }
