@@ -55,6 +55,13 @@ impl Io {
         self
     }
 
+    /// The same with another clock.
+    #[must_use]
+    pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
+        self.clock = clock;
+        self
+    }
+
     /// Files and directories.
     pub fn disk(&self) -> &dyn Disk {
         self.disk.as_ref()

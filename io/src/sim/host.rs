@@ -212,6 +212,11 @@ impl SimHost {
         self.shared.disk().arm(ArmedCrash { point, kind });
     }
 
+    /// The configuration that it was created with.
+    pub fn config(&self) -> &SimConfig {
+        &self.shared.config
+    }
+
     /// Whether a boot runs.
     pub fn is_up(&self) -> bool {
         self.shared.disk().running().is_some()

@@ -21,7 +21,7 @@ pub mod judge;
 pub(crate) mod message;
 pub mod payload;
 pub mod plan;
-mod resp;
+pub(crate) mod resp;
 pub mod session;
 pub mod stage;
 pub mod tour;

@@ -11,7 +11,7 @@ const MOST_DEPTH: u32 = 16;
 
 /// Why there is no value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Unread {
+pub(crate) enum Unread {
     /// There must be at least so many bytes.
     Short(usize),
     /// This is no reply.
@@ -22,7 +22,7 @@ pub(super) enum Unread {
 ///
 /// # Errors
 /// [`Unread`].
-pub(super) fn value(bytes: &[u8]) -> Result<(Value, usize), Unread> {
+pub(crate) fn value(bytes: &[u8]) -> Result<(Value, usize), Unread> {
     let mut reader = Reader { bytes, at: 0 };
     let value = reader.value(0)?;
     Ok((value, reader.at))
