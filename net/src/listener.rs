@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use sierradb_io::{Io, Listener, NetError, NetErrorKind, Stream};
@@ -28,6 +28,8 @@ pub struct Acceptor {
 pub struct ClientCounts {
     max_clients: u32,
     places: Arc<Semaphore>,
+    /// The free places do not tell this, because [`ClientCounts::drained`] takes them.
+    open: AtomicUsize,
     accepted: AtomicU64,
     rejected: AtomicU64,
 }
@@ -45,7 +47,14 @@ pub struct Client {
 /// A client's place among those allowed; free again when dropped.
 #[derive(Debug)]
 pub struct ClientPlace {
+    counts: Arc<ClientCounts>,
     _permit: OwnedSemaphorePermit,
+}
+
+impl Drop for ClientPlace {
+    fn drop(&mut self) {
+        self.counts.open.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl Acceptor {
@@ -55,6 +64,7 @@ impl Acceptor {
         let counts = ClientCounts {
             max_clients,
             places: Arc::new(Semaphore::new(places.min(Semaphore::MAX_PERMITS))),
+            open: AtomicUsize::new(0),
             accepted: AtomicU64::new(0),
             rejected: AtomicU64::new(0),
         };
@@ -78,7 +88,9 @@ impl Acceptor {
             match Arc::clone(&counts.places).try_acquire_owned() {
                 Ok(permit) => {
                     counts.accepted.fetch_add(1, Ordering::Relaxed);
-                    return Client { stream, peer, place: ClientPlace { _permit: permit } };
+                    counts.open.fetch_add(1, Ordering::Relaxed);
+                    let place = ClientPlace { counts: Arc::clone(counts), _permit: permit };
+                    return Client { stream, peer, place };
                 }
                 Err(_full) => {
                     counts.rejected.fetch_add(1, Ordering::Relaxed);
@@ -117,8 +129,7 @@ impl Acceptor {
 impl ClientCounts {
     /// Clients that have a place.
     pub fn open(&self) -> usize {
-        let all = usize::try_from(self.max_clients).unwrap_or(usize::MAX);
-        all.saturating_sub(self.places.available_permits())
+        self.open.load(Ordering::Relaxed)
     }
 
     /// Clients that got a place since the start.

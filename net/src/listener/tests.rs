@@ -51,6 +51,7 @@ fn draining_waits_for_the_last_client() {
         assert!(io.net().connect("127.0.0.1", port).await.is_err(), "nobody listens any more");
         let mut drained = Box::pin(counts.drained());
         assert!(is_pending(drained.as_mut()));
+        assert_eq!(counts.open(), 1, "waiting for the clients does not count as a client");
         drop((client, served));
         drained.await;
     });
