@@ -173,16 +173,18 @@ impl ConnectionTask {
             if let Ok(None) = next {
                 break;
             }
-            let now = *now.get_or_insert_with(|| self.shared.io.clock().now());
+            let now = *now.get_or_insert_with(|| {
+                // This comes before the request runs, which may be a CLIENT INFO that shows it.
+                let now = self.shared.io.clock().now();
+                self.client.active(now);
+                now
+            });
             match next {
                 Ok(Some(request)) => self.session.request(&request, now),
                 Ok(None) => break,
                 Err(error) => self.session.protocol_error(error, now),
             }
             self.set_access();
-        }
-        if let Some(now) = now {
-            self.client.active(now);
         }
         now.is_some()
     }
