@@ -183,6 +183,7 @@ async fn deliver(
             }
         };
         share = Share::Usual;
+        let first_cursor = subscription.next_cursor();
         for event in &batch.events {
             if mutant!(shared.io, drop_on_full_window) && subscription.room() == 1 {
                 continue;
@@ -199,7 +200,8 @@ async fn deliver(
             subscription.sender.send(frame, lease.clone()).await?;
             subscription.queued(cursor);
         }
-        shared.metrics.events_sent.add_len(batch.events.len());
+        // A pattern reads all events, but sends only those that match.
+        shared.metrics.events_sent.add(subscription.next_cursor() - first_cursor);
         if let Some(position) = &position {
             position.advance(turn.source(), &batch);
         }
