@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use futures_util::future::join_all;
 use sierradb::PartitionId;
-use sierradb_io::NodeId;
+use sierradb_io::{NodeId, mutant};
 use uuid::Uuid;
 
 use super::gossip::Leader;
@@ -214,7 +214,9 @@ impl Shared {
         let is_voter = replicas.iter().any(|it| it.0 == self.id());
         BucketView {
             bucket,
-            leader: self.replicas.reachable_leader(bucket, |node| self.is_up(node)),
+            leader: self.replicas.reachable_leader(bucket, |node| {
+                self.is_up(node) || mutant!(self.io, dead_leader_counts)
+            }),
             applied: status.applied,
             replicas,
             learners: list(&members.learners),

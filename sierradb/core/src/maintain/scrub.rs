@@ -144,7 +144,9 @@ impl Scrub {
         if stop.run_until_cancelled(first_pause).await.is_none() {
             return;
         }
-        self.recall().await;
+        if !mutant!(self.io, scrub_forgets_position) {
+            self.recall().await;
+        }
         loop {
             let begun = self.io.clock().now();
             if stop.run_until_cancelled(self.step()).await.is_none() {

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use sierradb_io::mutant;
+
 use super::Store;
 use crate::base::error::ReadError;
 use crate::bucket::running::Bucket;
@@ -31,6 +33,10 @@ async fn count(bucket: &Bucket) -> Result<u64, ReadError> {
         (live.sum(), Arc::clone(&segments.sealed))
     };
     for segment in sealed.iter() {
+        if mutant!(bucket.io, streams_counted_per_segment) {
+            total += segment.index.new_streams_at_most();
+            continue;
+        }
         let counted = segment.index.count_new_streams().await;
         total +=
             counted.map_err(|error| bucket.segment_set.unreadable(&segment.file, 0, &error))?;

@@ -1,6 +1,7 @@
 //! CLIENT: inspects, configures and closes connections.
 
 use bytes::Bytes;
+use sierradb_io::mutant;
 use sierradb_protocol::command::{
     ClientCommand, ClientFilter, ClientKind, ClientList, LibraryAttribute, ReplyMode as Asked,
     SkipMe,
@@ -82,7 +83,11 @@ fn kill(caller: &mut Caller<'_>, asked: &ClientFilter) -> Reply {
         ids: asked.id.map(|id| vec![id]),
         addr: asked.address.as_ref().map(text),
         laddr: asked.local_address.as_ref().map(text),
-        user: asked.user.as_ref().map(text),
+        user: asked
+            .user
+            .as_ref()
+            .map(text)
+            .filter(|_| !mutant!(caller.shared.io, kill_ignores_user)),
         except: (asked.skip_me != Some(SkipMe::No)).then_some(caller.client.id),
         ..Filter::default()
     };

@@ -300,7 +300,9 @@ impl Session {
             multi.spoil(Refusal::Discarded);
         }
         let ticket = self.ticket(command, now);
-        self.note(|| journal::refused(command), now);
+        if !mutant!(self.shared.io, request_log_drops_errors) {
+            self.note(|| journal::refused(command), now);
+        }
         self.order.push(ticket, Work::Done(Reply::Rejected(code, text)));
     }
 

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sierradb::{EventBatch, ReadError, Source, Sources, Subject};
+use sierradb_io::mutant;
 use uuid::Uuid;
 
 use crate::clients::Client;
@@ -176,6 +177,7 @@ async fn measure_one(shared: &Shared, tracked: &Tracked) -> Result<Lag, ReadErro
     }
     // This may be above `next_cursor`, if the client has confirmed a part of a batch that is still being queued.
     let confirmed = tracked.subscription.confirmed_next();
+    let confirmed = if mutant!(shared.io, lag_ignores_consumer) { next_cursor } else { confirmed };
     Ok(Lag {
         subscription: tracked.subscription.id,
         client_id: tracked.client.id,

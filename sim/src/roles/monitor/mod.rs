@@ -1,25 +1,125 @@
-//! A monitoring system that compares what the servers report with the model.
+//! A monitoring system that compares what the servers report with the model. Corruption, lag and unreadiness must be reported
+//! where a fault has caused them, and nowhere else.
+//!
+//! One actor [polls](watch) the servers of the run during the faults, and [inspects](inspection) them exactly at the end.
+//! Other clients keep most counters of those servers from being predictable, so a second actor runs a server of its own in a
+//! [sandbox], where it knows every figure. It also checks the [validation] of drawn settings.
+
+mod compare;
+mod figures;
+mod holdings;
+mod http;
+mod inspection;
+mod layout;
+mod sandbox;
+mod settings;
+mod tools;
+mod validation;
+mod watch;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
-use super::{Script, Seat, Timed};
-use crate::mutants::Mutant;
+use self::compare::pick;
+use self::sandbox::{ACTIONS, Action, Sandbox};
+use self::watch::Watch;
+use super::{Script, Seat, Timed, table, words};
+use crate::mutants::{Mutant, server};
 use crate::spec::RunSpec;
 use crate::violation::Checked;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
+    server("streams_counted_per_segment", "DBSIZE counts a stream once for each segment that has its events", 40),
+    server("lag_ignores_consumer", "the consumer lag leaves out events that were sent but not confirmed", 30),
+    server("dead_leader_counts", "a node that cannot reach a leader still reports it, and is ready", 200),
+    server("wait_ignores_down_node", "`cluster wait` succeeds although a node is down", 80),
+    server("kill_ignores_user", "CLIENT KILL ignores the filter USER", 250),
+    server("scrub_forgets_position", "a periodic scrub starts again from the first segment after a restart", 250),
+    server("request_log_drops_errors", "the request log leaves out requests that were rejected", 30),
+    server("accept_ignored", "a scrape is answered in OpenMetrics whatever the client accepts", 20),
 ];
 
-/// One step of this role.
+/// One step of this role. Each draws its details from its seed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step;
-
-pub(super) fn draw(_draw: &mut Prng, _spec: &mut RunSpec) -> Vec<Script<Step>> {
-    Vec::new()
+#[serde(rename_all = "kebab-case")]
+pub enum Step {
+    /// Looks at one server of the run.
+    Poll(u64),
+    /// Inspects all servers of the run at its end, and again after stopping this many.
+    Inspect(u64, u64),
+    /// Loads some configurations.
+    Validate(u64),
+    /// Starts the sandbox.
+    StartSandbox(u64),
+    /// Does something in the sandbox.
+    Sandbox(Action, u64),
 }
 
-pub(super) async fn play(_seat: &Seat, _script: &[Timed<Step>]) -> Checked {
-    Ok(())
+/// The number of configurations that one step loads.
+const CONFIGURATIONS: u64 = 8;
+
+pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+    let extra = &mut spec.settings.extra;
+    extra.insert("http.address".to_owned(), format!("'0.0.0.0:{}'", http::HTTP_PORT));
+    if draw.chance(1, 8) {
+        extra.insert("debug.op_log_bytes".to_owned(), (1 << 20).to_string());
+    }
+    let faults_ms = spec.settings.faults_ms;
+    let poll = |_| Timed { at_ms: draw.below(faults_ms.max(1)), step: Step::Poll(draw.next_u64()) };
+    let mut watcher: Script<Step> = (0..12).map(poll).collect();
+    watcher.sort_by_key(|it| it.at_ms);
+    watcher.push(Timed {
+        at_ms: faults_ms,
+        step: Step::Inspect(draw.next_u64(), pick(draw, &[0, 0, 0, 0, 1, 1, 2, 4])),
+    });
+
+    let enabled =
+        ACTIONS.iter().filter(|(action, _)| *action == Action::Append || draw.chance(2, 3));
+    let actions: Vec<Action> =
+        enabled.flat_map(|(action, weight)| vec![*action; *weight]).collect();
+    let mut steps = vec![Step::Validate(draw.next_u64()), Step::StartSandbox(draw.next_u64())];
+    steps.extend(
+        (0..draw.between(15, 50)).map(|_| Step::Sandbox(pick(draw, &actions), draw.next_u64())),
+    );
+    vec![watcher, steps.into_iter().map(|step| Timed { at_ms: 0, step }).collect()]
+}
+
+pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
+    let (mut watch, mut sandbox) = (Watch::default(), None);
+    for Timed { at_ms, step } in script {
+        seat.at(*at_ms).await;
+        seat.does(format_args!("{step:?}"));
+        match (step, &mut sandbox) {
+            (Step::Poll(seed), _) => watch.poll(seat, &mut Prng::new(*seed)).await?,
+            (Step::Inspect(seed, stops), _) => return inspection::run(seat, *seed, *stops).await,
+            (Step::Validate(seed), _) => {
+                let mut draw = Prng::new(*seed);
+                (0..CONFIGURATIONS).try_for_each(|_| validation::check(&mut draw))?;
+            }
+            (Step::StartSandbox(seed), _) => {
+                sandbox = Some(Sandbox::start(&seat.host, *seed).await?)
+            }
+            (Step::Sandbox(action, seed), Some(sandbox)) => {
+                let result = sandbox.step(*action, &mut Prng::new(*seed)).await;
+                seat.note(
+                    "monitor.sandbox",
+                    &[("action", *action as u64), ("requests", sandbox.sent.len() as u64)],
+                );
+                for line in sandbox.sent.drain(..) {
+                    table::record(&mut seat.stage.sent.borrow_mut(), &words(&line));
+                }
+                result.map_err(|mut violation| {
+                    violation.detail =
+                        format!("in the sandbox step {action:?}: {}", violation.detail);
+                    violation
+                })?;
+            }
+            (Step::Sandbox(..), None) => {}
+        }
+    }
+    match sandbox {
+        Some(sandbox) => sandbox.end(&mut Prng::new(seat.spec().seed)).await,
+        None => Ok(()),
+    }
 }

@@ -8,9 +8,8 @@ use sierradb_io::Io;
 use sierradb_protocol::{Command, ErrorCode, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::cli::output::fail;
-use crate::cli::tool::PingArgs;
 use crate::cli::tool::peer::{Peer, PeerError};
+use crate::cli::tool::{PingArgs, Terminal};
 use crate::config::split_address;
 
 /// The rest of a longer reply of the HTTP port is not read.
@@ -31,14 +30,27 @@ enum Health {
 /// # Errors
 /// If stdout or stderr takes no more.
 pub async fn run_ping(io: &Io, args: &PingArgs) -> std::io::Result<u8> {
+    run_ping_on(io, args, &mut Terminal::standard()).await
+}
+
+/// Like [`run_ping`], but prints to `terminal`.
+///
+/// # Errors
+/// If the terminal takes no more.
+#[doc(hidden)]
+pub async fn run_ping_on(
+    io: &Io,
+    args: &PingArgs,
+    terminal: &mut Terminal<'_>,
+) -> std::io::Result<u8> {
     let health = io.timeout(Duration::from_secs(args.timeout), check(io, args)).await;
     let late = || format!("no reply from {} within {} s", args.server.address(), args.timeout);
     match health.unwrap_or_else(|| Health::Bad(late())) {
         Health::Good => {}
-        Health::Limited(warning) => writeln!(std::io::stderr(), "warning: {warning}")?,
-        Health::Bad(cause) => return fail(cause),
+        Health::Limited(warning) => writeln!(terminal.err, "warning: {warning}")?,
+        Health::Bad(cause) => return terminal.fail(cause),
     }
-    writeln!(std::io::stdout(), "PONG").map(|()| 0)
+    writeln!(terminal.out, "PONG").map(|()| 0)
 }
 
 async fn check(io: &Io, args: &PingArgs) -> Health {

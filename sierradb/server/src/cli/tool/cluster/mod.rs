@@ -18,4 +18,4 @@ mod wait;
 
 pub use args::{ClusterAction, ClusterArgs, NodeArgs};
 pub(super) use fields::{field, text};
-pub use run::run_cluster;
+pub use run::{run_cluster, run_cluster_on};

@@ -12,7 +12,7 @@ use super::goal::Goal;
 use super::view::View;
 use super::wait::wait;
 use super::{can_stop, status};
-use crate::cli::output::fail;
+use crate::cli::tool::Terminal;
 use crate::cli::tool::peer::{Peer, PeerError};
 
 /// Returns the exit code: 0 if the state that was asked for holds, 3 if it does not.
@@ -20,20 +20,37 @@ use crate::cli::tool::peer::{Peer, PeerError};
 /// # Errors
 /// If stdout or stderr takes no more.
 pub async fn run_cluster(io: &Io, args: &ClusterArgs) -> std::io::Result<u8> {
-    match act(io, args.action.clone()).await {
+    run_cluster_on(io, args, &mut Terminal::standard()).await
+}
+
+/// Like [`run_cluster`], but prints to `terminal`.
+///
+/// # Errors
+/// If the terminal takes no more.
+#[doc(hidden)]
+pub async fn run_cluster_on(
+    io: &Io,
+    args: &ClusterArgs,
+    terminal: &mut Terminal<'_>,
+) -> std::io::Result<u8> {
+    match act(io, args.action.clone(), terminal).await {
         Ok(()) => Ok(0),
         Err(Failure::Output(error)) => Err(error),
-        Err(error) => fail(error),
+        Err(error) => terminal.fail(error),
     }
 }
 
-async fn act(io: &Io, mut action: ClusterAction) -> Result<(), Failure> {
+async fn act(
+    io: &Io,
+    mut action: ClusterAction,
+    terminal: &mut Terminal<'_>,
+) -> Result<(), Failure> {
     let flags = action.server().flags();
     let peer = &mut Peer::connect(io, action.server()).await?;
     let (order, goal, args) = match action {
         ClusterAction::Status(_) => {
             let view = View::read(peer, &flags).await?;
-            status::print(&view)?;
+            status::print(&view, &mut terminal.out)?;
             let outages = view.outages();
             return if outages.is_empty() { Ok(()) } else { Err(Failure::Unavailable(outages)) };
         }
@@ -41,16 +58,16 @@ async fn act(io: &Io, mut action: ClusterAction) -> Result<(), Failure> {
             let mut view = View::read(peer, &flags).await?;
             view.check_voters(peer).await?;
             can_stop::judge(&view, args.node.into())?;
-            return say(&format!("node {} can be stopped safely", args.node));
+            return say(terminal, &format!("node {} can be stopped safely", args.node));
         }
-        ClusterAction::Wait(args) => return wait(io, peer, Goal::Settled, &args).await,
+        ClusterAction::Wait(args) => return wait(io, peer, Goal::Settled, &args, terminal).await,
         ClusterAction::Pause(_) => {
             decide(peer, ECluster::MovesPause, |view| view.is_paused).await?;
-            return say("OK");
+            return say(terminal, "OK");
         }
         ClusterAction::Resume(_) => {
             decide(peer, ECluster::MovesResume, |view| !view.is_paused).await?;
-            return say("OK");
+            return say(terminal, "OK");
         }
         ClusterAction::Drain(it) => (ECluster::Drain(it.node), Goal::Drained(it.node.into()), it),
         ClusterAction::Remove(it) => (ECluster::Remove(it.node), Goal::Removed(it.node.into()), it),
@@ -59,7 +76,7 @@ async fn act(io: &Io, mut action: ClusterAction) -> Result<(), Failure> {
             (ECluster::Replace(it.node), Goal::Replaced(it.node.into()), it)
         }
     };
-    change_node(io, peer, order, goal, &args).await
+    change_node(io, peer, order, goal, &args, terminal).await
 }
 
 async fn change_node(
@@ -68,6 +85,7 @@ async fn change_node(
     order: ECluster,
     goal: Goal,
     args: &NodeArgs,
+    terminal: &mut Terminal<'_>,
 ) -> Result<(), Failure> {
     let (node, before) = (args.node, View::read(peer, "").await?);
     if goal == Goal::Removed(before.own) && !args.no_wait && !before.is_single {
@@ -75,15 +93,15 @@ async fn change_node(
     }
     match (decide(peer, order, |view| goal.is_decided(view)).await?, goal) {
         (Decision::Needless, Goal::Replaced(_)) => {
-            say(&format!("nothing to replace: node {node} is up"))?
+            say(terminal, &format!("nothing to replace: node {node} is up"))?
         }
         (Decision::Needless, Goal::Removed(id)) if before.node(id).is_none() => {
-            say(&format!("nothing to remove: node {node} is not a member"))?;
+            say(terminal, &format!("nothing to remove: node {node} is not a member"))?;
         }
-        _ if args.no_wait => say("OK")?,
+        _ if args.no_wait => say(terminal, "OK")?,
         _ => {}
     }
-    if args.no_wait { Ok(()) } else { wait(io, peer, goal, &args.wait).await }
+    if args.no_wait { Ok(()) } else { wait(io, peer, goal, &args.wait, terminal).await }
 }
 
 /// How the server took an order.
@@ -109,6 +127,6 @@ async fn decide(
     }
 }
 
-fn say(line: &str) -> Result<(), Failure> {
-    Ok(writeln!(std::io::stdout(), "{line}")?)
+fn say(terminal: &mut Terminal<'_>, line: &str) -> Result<(), Failure> {
+    Ok(writeln!(terminal.out, "{line}")?)
 }

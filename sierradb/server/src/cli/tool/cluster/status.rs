@@ -6,8 +6,7 @@ use super::moves::Copying;
 use super::view::{Member, View};
 
 /// Prints the view.
-pub(super) fn print(view: &View) -> std::io::Result<()> {
-    let mut out = std::io::stdout().lock();
+pub(super) fn print(view: &View, out: &mut impl Write) -> std::io::Result<()> {
     writeln!(out, "node  status   state     holds  leads  clients")?;
     for Member { id, status, state, holds, leads, address, reason, .. } in &view.nodes {
         let line = format!(

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use sierradb_io::Io;
+use sierradb_io::{Io, mutant};
 
 use super::args::WaitArgs;
 use super::error::Failure;
@@ -13,7 +13,7 @@ use super::goal::{Goal, Obstacles};
 use super::moves::Copying;
 use super::status;
 use super::view::View;
-use crate::cli::output::progress_bar;
+use crate::cli::tool::Terminal;
 use crate::cli::tool::peer::Peer;
 
 /// The time between two readings of the cluster.
@@ -77,11 +77,12 @@ pub(super) async fn wait(
     peer: &mut Peer,
     goal: Goal,
     args: &WaitArgs,
+    terminal: &mut Terminal<'_>,
 ) -> Result<(), Failure> {
-    let bar = progress_bar(100, "{bar:30} {wide_msg}");
-    let reached = poll(io, peer, goal, args, &bar).await;
+    let bar = terminal.progress_bar(100, "{bar:30} {wide_msg}");
+    let reached = poll(io, peer, goal, args, &bar, terminal).await;
     bar.finish_and_clear();
-    Ok(status::print(&reached?)?)
+    Ok(status::print(&reached?, &mut terminal.out)?)
 }
 
 async fn poll(
@@ -90,6 +91,7 @@ async fn poll(
     goal: Goal,
     args: &WaitArgs,
     bar: &ProgressBar,
+    terminal: &mut Terminal<'_>,
 ) -> Result<View, Failure> {
     let (mut tracker, mut quiet, flags) = (Tracker::default(), 0, args.server.flags());
     let (mut progressed_at, mut printed_at) = (io.clock().now(), io.clock().now());
@@ -99,7 +101,8 @@ async fn poll(
             view.check_voters(peer).await?;
         }
         let (obstacles, now) = (goal.obstacles(&view)?, io.clock().now());
-        quiet = if obstacles.len() == 0 { quiet + 1 } else { 0 };
+        let is_overlooked = mutant!(io, wait_ignores_down_node) && obstacles.moves.is_empty();
+        quiet = if obstacles.len() == 0 || is_overlooked { quiet + 1 } else { 0 };
         if quiet >= QUIET_POLLS || (quiet > 0 && view.is_single) {
             return Ok(view);
         }
@@ -117,7 +120,7 @@ async fn poll(
             news = obstacles.lines();
             news.extend(copy.map(|copy| format!("all moves: {copy}")));
         }
-        bar.suspend(|| news.iter().try_for_each(|line| writeln!(std::io::stderr(), "{line}")))?;
+        bar.suspend(|| news.iter().try_for_each(|line| writeln!(terminal.err, "{line}")))?;
         if let Some(copy) = copy {
             bar.set_position(copy.percent());
         }

@@ -1,0 +1,99 @@
+//! Converts replies to JSON, so that a check can state a whole expected reply in one expression, and compares them.
+
+use std::fmt::Debug;
+
+use serde_json::{Value as Json, json};
+use sierradb_io::Prng;
+use sierradb_protocol::Value;
+
+use crate::violation::{Checked, Violation, require};
+
+/// The name of this role's checker.
+const CHECKER: &str = "monitor";
+
+/// A violation of this role.
+pub(super) fn violation(code: &str, detail: impl Into<String>) -> Violation {
+    Violation::new(CHECKER, code, detail)
+}
+
+/// Fails with `code` unless the condition holds.
+pub(super) fn ensure(holds: bool, code: &str, detail: impl FnOnce() -> String) -> Checked {
+    require(holds, CHECKER, code, detail)
+}
+
+/// Fails with `code` unless both values are equal.
+pub(super) fn same<T: PartialEq + Debug>(code: &str, what: &str, found: T, expected: T) -> Checked {
+    ensure(found == expected, code, || format!("{what} is {found:?}; expected {expected:?}"))
+}
+
+/// The same for JSON, which it prints in its compact form.
+pub(super) fn same_json(code: &str, what: &str, found: &Json, expected: &Json) -> Checked {
+    ensure(found == expected, code, || format!("{what} is {found}; expected {expected}"))
+}
+
+/// A reply as JSON. An error becomes `{"error": "<CODE> <text>"}`.
+pub(super) fn json_of(value: &Value) -> Json {
+    match value {
+        Value::Simple(text) => json!(text),
+        Value::Bulk(bytes) => json!(String::from_utf8_lossy(bytes)),
+        Value::Integer(number) => json!(number),
+        Value::Boolean(is_true) => json!(is_true),
+        Value::Null => Json::Null,
+        Value::Array(items) | Value::Push(items) => items.iter().map(json_of).collect(),
+        Value::Map(entries) => {
+            let entry = |(key, value): &(Value, Value)| match json_of(key) {
+                Json::String(name) => (name, json_of(value)),
+                other => (other.to_string(), json_of(value)),
+            };
+            Json::Object(entries.iter().map(entry).collect())
+        }
+        Value::Error { code, text } => error(&format!("{code} {text}")),
+    }
+}
+
+/// An error reply with this code and text.
+pub(super) fn error(line: &str) -> Json {
+    json!({ "error": line })
+}
+
+/// The code of an error reply.
+pub(super) fn error_code(reply: &Json) -> Option<&str> {
+    reply.get("error")?.as_str()?.split(' ').next()
+}
+
+/// A field of an object, or null.
+pub(super) fn field<'a>(object: &'a Json, name: &str) -> &'a Json {
+    object.get(name).unwrap_or(&Json::Null)
+}
+
+/// A numeric field. A missing field gives `u64::MAX`, which no check expects.
+pub(super) fn number(object: &Json, name: &str) -> u64 {
+    field(object, name).as_u64().unwrap_or(u64::MAX)
+}
+
+/// A string, or an empty one for any other value.
+pub(super) fn text(value: &Json) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// The items of an array, or none for any other value.
+pub(super) fn items(value: &Json) -> &[Json] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// Adds the fields of `more` to `object`.
+pub(super) fn extend(object: &mut Json, more: Json) {
+    if let (Some(object), Json::Object(more)) = (object.as_object_mut(), more) {
+        object.extend(more);
+    }
+}
+
+/// One of the choices, of which there must be at least one.
+pub(super) fn pick<T: Clone>(draw: &mut Prng, choices: &[T]) -> T {
+    draw.pick(choices).cloned().expect("a choice has items")
+}
+
+/// Whether `name` matches a glob whose only special character is a final `*`.
+pub(super) fn matches_prefix_glob(glob: &str, name: &str) -> bool {
+    glob.strip_suffix('*').map_or(glob == name, |prefix| name.starts_with(prefix))
+}

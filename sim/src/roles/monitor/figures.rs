@@ -1,0 +1,248 @@
+//! Parses `INFO` and `/metrics`, and checks what must hold for them at any time: their syntax, their fixed values, and the
+//! relations between their fields. The names and types of the metrics come from the reference page.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use super::compare::{ensure, same, violation};
+use crate::violation::{Checked, Violation};
+
+const METRICS_PAGE: &str = include_str!("../../../../sierradb/docs/reference/metrics.md");
+
+/// The sections of `INFO all`, in order.
+pub(super) const SECTIONS: [&str; 18] = [
+    "server",
+    "clients",
+    "memory",
+    "persistence",
+    "stats",
+    "replication",
+    "cpu",
+    "commandstats",
+    "latencystats",
+    "errorstats",
+    "cluster",
+    "keyspace",
+    "partitions",
+    "segments",
+    "subscriptions",
+    "consensus",
+    "cache",
+    "index",
+];
+
+/// Fields of `INFO` that always have the same value.
+const FIXED: [(&str, &str); 13] = [
+    ("server.redis_version", "7.4.0"),
+    ("server.sierradb_version", env!("CARGO_PKG_VERSION")),
+    ("server.redis_mode", "standalone"),
+    ("server.os", std::env::consts::OS),
+    ("memory.maxmemory", "0"),
+    ("memory.maxmemory_policy", "noeviction"),
+    ("persistence.loading", "0"),
+    ("persistence.async_loading", "0"),
+    ("persistence.rdb_last_bgsave_status", "ok"),
+    ("persistence.aof_enabled", "1"),
+    ("replication.role", "master"),
+    ("replication.connected_slaves", "0"),
+    ("cluster.cluster_enabled", "0"),
+];
+
+/// Pairs of fields of which the first never exceeds the second.
+const ORDERED: [(&str, &str); 10] = [
+    ("clients.pubsub_clients", "subscriptions.count"),
+    ("clients.pubsub_clients", "clients.connected_clients"),
+    ("clients.connected_clients", "stats.total_connections_received"),
+    ("stats.total_error_replies", "stats.total_commands_processed"),
+    ("persistence.append_refusing_buckets", "consensus.unavailable_buckets"),
+    ("consensus.unavailable_buckets", "partitions.buckets"),
+    ("partitions.held", "partitions.count"),
+    ("segments.sealed", "segments.count"),
+    ("index.index_filter_bytes", "index.index_filter_wanted_bytes"),
+    ("index.index_sources", "segments.sealed"),
+];
+
+/// Metrics, each with the field of `INFO` that has the same value while the server is idle.
+const SAME_IN_INFO: [(&str, &str); 20] = [
+    ("process_resident_memory_bytes", "memory.used_memory_rss"),
+    ("sierradb_connections", "clients.connected_clients"),
+    ("sierradb_connections_limit", "clients.maxclients"),
+    ("sierradb_connections_refused_total", "stats.rejected_connections"),
+    ("sierradb_logins_refused_total", "stats.acl_access_denied_auth"),
+    ("sierradb_output_buffer_bytes", "memory.output_buffer_bytes"),
+    ("sierradb_slow_clients_closed_total", "stats.client_output_buffer_limit_disconnections"),
+    ("sierradb_append_buffer_bytes", "memory.append_buffer_bytes"),
+    ("sierradb_appends_in_flight", "partitions.append_in_flight"),
+    ("sierradb_buckets_refusing", "persistence.append_refusing_buckets"),
+    ("sierradb_events", "partitions.events"),
+    ("sierradb_log_bytes", "segments.bytes"),
+    ("sierradb_disk_free_bytes", "segments.disk_free_bytes"),
+    ("sierradb_damaged_places", "segments.quarantined"),
+    ("sierradb_cache_hits_total", "cache.hits"),
+    ("sierradb_cache_misses_total", "cache.misses"),
+    ("sierradb_index_merges_due", "index.index_merges_due"),
+    ("sierradb_subscriptions", "subscriptions.count"),
+    ("sierradb_subscription_events_total", "subscriptions.events_sent"),
+    ("sierradb_subscription_throttled_total", "subscriptions.throttled"),
+];
+
+/// Values by name. A field of `INFO` is named `section.field`, and a sample as in the scrape, with its labels.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Figures {
+    /// The sections of `INFO` in lower case, in the order of the reply.
+    pub(super) sections: Vec<String>,
+    values: BTreeMap<String, String>,
+}
+
+impl Figures {
+    /// Parses the reply to `INFO`.
+    pub(super) fn of_info(text: &str) -> Result<Self, Violation> {
+        let mut figures = Self::default();
+        for block in text.split("\r\n\r\n").filter(|block| !block.is_empty()) {
+            let malformed = || violation("info/syntax", format!("INFO has the section {block:?}"));
+            let mut lines = block.split_terminator("\r\n");
+            let title = lines.next().and_then(|line| line.strip_prefix("# "));
+            let section = title.ok_or_else(malformed)?.to_lowercase();
+            for line in lines {
+                let (name, value) = line.split_once(':').ok_or_else(malformed)?;
+                figures.insert(format!("{section}.{name}"), value)?;
+            }
+            figures.sections.push(section);
+        }
+        Ok(figures)
+    }
+
+    /// Parses a scrape, which must declare exactly the documented metrics with their types.
+    pub(super) fn of_metrics(text: &str, is_open_metrics: bool) -> Result<Self, Violation> {
+        let (mut figures, mut types) = (Self::default(), Vec::new());
+        for line in text.lines() {
+            if let Some(declared) = line.strip_prefix("# TYPE ") {
+                types.push(declared);
+            } else if !line.starts_with('#') {
+                let malformed = || violation("metrics/syntax", format!("a scrape has {line:?}"));
+                let (name, value) = line.rsplit_once(' ').ok_or_else(malformed)?;
+                figures.insert(name.to_owned(), value)?;
+            }
+        }
+        let documented = METRICS_PAGE.lines().filter_map(|row| {
+            let (name, rest) = row.strip_prefix("| `")?.split_once("` | ")?;
+            let name = if is_open_metrics { name.trim_end_matches("_total") } else { name };
+            Some(format!("{name} {}", rest.split(' ').next()?))
+        });
+        let documented: Vec<String> = documented.collect();
+        same("metrics/types", "the list of metrics", types.join(","), documented.join(","))?;
+        same("metrics/syntax", "a final # EOF", text.ends_with("# EOF\n"), is_open_metrics)?;
+        Ok(figures)
+    }
+
+    fn insert(&mut self, name: String, value: &str) -> Checked {
+        ensure(!self.values.contains_key(&name), "figure/twice", || format!("{name} is repeated"))?;
+        self.values.insert(name, value.to_owned());
+        Ok(())
+    }
+
+    /// A value, if it is present.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.values.get(name).map(String::as_str)
+    }
+
+    /// A whole number that must be present.
+    pub(super) fn number(&self, name: &str) -> Result<u64, Violation> {
+        let parsed = self.get(name).and_then(|value| value.parse().ok());
+        parsed.ok_or_else(|| violation("figure/missing", format!("{name} is {:?}", self.get(name))))
+    }
+
+    /// A number of seconds that must be present, in microseconds.
+    pub(super) fn micros(&self, name: &str) -> Result<u64, Violation> {
+        let seconds = self.get(name).and_then(|value| value.parse::<f64>().ok());
+        let parsed = seconds.and_then(|seconds| format!("{:.0}", seconds * 1e6).parse().ok());
+        parsed.ok_or_else(|| violation("figure/missing", format!("{name} is {:?}", self.get(name))))
+    }
+
+    /// The values whose names start with `prefix`, by the rest of their names.
+    pub(super) fn below(&self, prefix: &str) -> BTreeMap<&str, &str> {
+        let from = self.values.range(prefix.to_owned()..);
+        from.map_while(|(name, value)| Some((name.strip_prefix(prefix)?, value.as_str()))).collect()
+    }
+
+    /// Checks one value.
+    pub(super) fn expect(&self, name: &str, expected: impl Display) -> Checked {
+        let expected = expected.to_string();
+        ensure(self.get(name) == Some(&expected), &code_of(name), || {
+            format!("{name} is {:?}; expected {expected}", self.get(name))
+        })
+    }
+
+    /// Checks several numbers.
+    pub(super) fn expect_all(&self, expected: &[(&str, u64)]) -> Checked {
+        expected.iter().try_for_each(|(name, value)| self.expect(name, value))
+    }
+
+    /// Checks that a number is within inclusive bounds.
+    pub(super) fn expect_between(&self, name: &str, low: u64, high: u64) -> Checked {
+        let found = self.number(name)?;
+        ensure((low..=high).contains(&found), &code_of(name), || {
+            format!("{name} is {found}; expected {low} to {high}")
+        })
+    }
+
+    /// Checks what holds for every reply to `INFO all`.
+    pub(super) fn check_info(&self) -> Checked {
+        same("info/sections", "the list of sections", self.sections.join(" "), SECTIONS.join(" "))?;
+        FIXED.iter().try_for_each(|(name, value)| self.expect(name, value))?;
+        for (lower, higher) in ORDERED {
+            self.expect_between(lower, 0, self.number(higher)?)?;
+        }
+        let (hits, misses) = (self.number("cache.hits")?, self.number("cache.misses")?);
+        self.expect("cache.hit_ratio", ratio(hits, hits + misses))?;
+        self.expect("replication.master_replid", self.get("server.run_id").unwrap_or_default())?;
+        let per_bucket =
+            self.number("partitions.count")? / self.number("partitions.buckets")?.max(1);
+        let errors = self.below("errorstats.errorstat_");
+        let errors =
+            errors.values().filter_map(|it| it.strip_prefix("count=")?.parse::<u64>().ok());
+        self.expect_all(&[
+            ("server.arch_bits", usize::BITS.into()),
+            ("server.uptime_in_days", self.number("server.uptime_in_seconds")? / 86_400),
+            ("replication.master_repl_offset", self.number("partitions.events")?),
+            ("partitions.led", self.number("consensus.leader_buckets")? * per_bucket),
+            ("stats.total_error_replies", errors.sum()),
+        ])?;
+        let listed = self.below("segments.damaged_").len() as u64;
+        same(
+            "info/damaged",
+            "listed ranges",
+            listed,
+            self.number("segments.quarantined")?.min(16),
+        )?;
+        let has_cause = self.get("persistence.append_refusing_cause").is_some();
+        let is_refusing = self.number("persistence.append_refusing_buckets")? > 0;
+        same("info/cause", "the presence of append_refusing_cause", has_cause, is_refusing)
+    }
+
+    /// Checks a scrape against the `INFO` of a server that was idle between the two, except for the `skipped` metrics.
+    pub(super) fn check_agreement(&self, info: &Self, skipped: &[&str]) -> Checked {
+        for (metric, name) in SAME_IN_INFO.iter().filter(|(it, _)| !skipped.contains(it)) {
+            self.expect(metric, info.number(name)?)?;
+        }
+        for (label, count) in self.below("sierradb_errors_total{code=\"") {
+            let name = format!("errorstats.errorstat_{}", label.trim_end_matches("\"}"));
+            let in_info = info.get(&name).unwrap_or("count=0");
+            same("metrics/errors", &name, format!("count={count}").as_str(), in_info)?;
+        }
+        let has_failed = info.get("persistence.aof_last_write_status") == Some("err");
+        self.expect("sierradb_disk_refusing", u64::from(has_failed))?;
+        self.expect(concat!("sierradb_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"}"), 1)
+    }
+}
+
+/// The signature for a wrong value, which leaves out the labels.
+fn code_of(name: &str) -> String {
+    format!("figure/{}", name.split('{').next().unwrap_or_default())
+}
+
+/// A quotient with three decimals, as `INFO` shows it.
+pub(super) fn ratio(part: u64, whole: u64) -> String {
+    let thousandths = part * 1_000 / whole.max(1);
+    format!("{}.{:03}", thousandths / 1_000, thousandths % 1_000)
+}

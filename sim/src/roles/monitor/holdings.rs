@@ -1,0 +1,158 @@
+//! Finds out what a machine's data directory holds, with the independent reader, and checks `INFO` against it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use sierradb_io::sim::SimHost;
+
+use super::figures::Figures;
+use crate::history::Seen;
+use crate::reader::{Image, LogReader, segment_name};
+use crate::violation::Checked;
+
+/// The size of a segment header.
+const HEADER_BYTES: u64 = 4_096;
+
+/// A segment that has frames.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Segment {
+    pub(super) bucket: u16,
+    pub(super) number: u64,
+    pub(super) path: PathBuf,
+    /// The offset and the length of each frame.
+    pub(super) frames: Vec<(u64, u64)>,
+    pub(super) events: u64,
+    /// The size of its index file, if it is sealed.
+    pub(super) index_bytes: Option<u64>,
+}
+
+impl Segment {
+    /// The end of its last frame.
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.frames.last().map_or(HEADER_BYTES, |(offset, len)| offset + len)
+    }
+}
+
+/// The contents of some buckets on one machine.
+#[derive(Debug, Default)]
+pub(super) struct Holdings {
+    readers: BTreeMap<u16, (PathBuf, LogReader)>,
+    /// The events, in log order within each bucket.
+    pub(super) events: Vec<Seen>,
+    /// The segments by bucket and number, which is the order of a scrub.
+    pub(super) segments: BTreeMap<(u16, u64), Segment>,
+    /// The sizes of the merged index files.
+    pub(super) runs: Vec<u64>,
+}
+
+struct Visible<'a>(&'a SimHost, &'a Path);
+
+impl Image for Visible<'_> {
+    fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64> {
+        self.0.read_current(self.1.join(file), offset, buf)
+    }
+}
+
+impl Holdings {
+    /// Prepares to read these buckets of the data directory `dir`.
+    pub(super) fn new(dir: &str, buckets: impl IntoIterator<Item = u16>) -> Self {
+        let reader = |bucket| {
+            (bucket, (PathBuf::from(format!("{dir}/buckets/{bucket:05}")), LogReader::new(bucket)))
+        };
+        Self { readers: buckets.into_iter().map(reader).collect(), ..Self::default() }
+    }
+
+    /// Reads what was written since the last call.
+    pub(super) fn refresh(&mut self, host: &SimHost) {
+        let files: BTreeMap<PathBuf, u64> = host.files().into_iter().collect();
+        self.runs.clear();
+        for (bucket, (dir, reader)) in &mut self.readers {
+            while let Ok(frame) = reader.next_frame(&Visible(host, dir)) {
+                let (bucket, number) = (*bucket, frame.segment);
+                let segment = self.segments.entry((bucket, number)).or_insert_with(|| {
+                    let path = dir.join(segment_name(number));
+                    Segment { bucket, number, path, ..Segment::default() }
+                });
+                segment.frames.push((frame.offset, frame.len));
+                segment.events += frame.events.len() as u64;
+                self.events.extend(frame.events);
+            }
+            let is_run = |path: &Path| {
+                let name = path.file_name().unwrap_or_default().to_string_lossy();
+                path.parent() == Some(dir) && name.contains('-') && name.ends_with(".idx")
+            };
+            self.runs.extend(files.iter().filter(|(path, _)| is_run(path)).map(|(_, len)| *len));
+        }
+        for segment in self.segments.values_mut() {
+            // If recovery has cut off all later segments, this one is written again, and its old index file is not used.
+            let has_next =
+                files.contains_key(&segment.path.with_file_name(segment_name(segment.number + 1)));
+            segment.index_bytes =
+                files.get(&segment.path.with_extension("idx")).copied().filter(|_| has_next);
+        }
+    }
+
+    /// The number of streams.
+    pub(super) fn streams(&self) -> u64 {
+        let streams: BTreeSet<_> =
+            self.events.iter().map(|it| (it.partition, &it.stream)).collect();
+        streams.len() as u64
+    }
+
+    /// The events of a stream, by version.
+    pub(super) fn stream(&self, name: &str) -> Vec<&Seen> {
+        self.events.iter().filter(|event| event.stream == name.as_bytes()).collect()
+    }
+
+    /// The size of the logs. A bucket without frames has one segment, which consists of its header.
+    pub(super) fn log_bytes(&self) -> u64 {
+        self.segments.values().map(Segment::used_bytes).sum::<u64>() + self.empty() * HEADER_BYTES
+    }
+
+    fn empty(&self) -> u64 {
+        self.readers.keys().filter(|it| !self.segments.contains_key(&(**it, 1))).count() as u64
+    }
+
+    /// Checks the figures of an idle server. With `may_roll_early`, a bucket may have begun a segment that has no frame yet.
+    pub(super) fn check(&self, info: &Figures, may_roll_early: bool) -> Checked {
+        let (sealed, live): (Vec<_>, Vec<_>) =
+            self.segments.values().partition(|it| it.index_bytes.is_some());
+        let count = self.segments.len() as u64 + self.empty();
+        let spare = if may_roll_early { self.readers.len() as u64 } else { 0 };
+        info.expect_between("segments.count", count, count + spare)?;
+        let headers = (info.number("segments.count")? - count) * HEADER_BYTES;
+        info.expect("keyspace.db0", format!("keys={},expires=0", self.streams()))?;
+        let live_events = live.iter().map(|it| it.events).sum();
+        info.expect_all(&[
+            ("partitions.events", self.events.len() as u64),
+            ("segments.bytes", self.log_bytes() + headers),
+            ("segments.sealed", sealed.len() as u64),
+            ("segments.live_events", live_events),
+        ])?;
+        info.expect_between("segments.live_index_bytes", live_events, u64::MAX)
+    }
+
+    /// Checks the figures of the index files of a server that has finished its merges.
+    pub(super) fn check_index(&self, info: &Figures) -> Checked {
+        let mut sealed = BTreeMap::<u16, u64>::new();
+        for segment in self.segments.values().filter(|it| it.index_bytes.is_some()) {
+            *sealed.entry(segment.bucket).or_default() += 1;
+        }
+        let most = sealed.values().copied().max().unwrap_or(0);
+        let least = if self.runs.is_empty() { most } else { 1 };
+        info.expect_between("index.index_sources", least, most)?;
+        let high = if most == 0 { 0 } else { u64::MAX };
+        info.expect_between("index.index_filter_wanted_bytes", most, high)?;
+        info.expect_between("index.index_pinned_bytes", most, high)?;
+        info.expect_between(
+            "index.index_head_bytes",
+            16 * info.number("index.index_heads")?,
+            u64::MAX,
+        )?;
+        info.expect_all(&[
+            ("index.index_runs", self.runs.len() as u64),
+            ("index.index_run_bytes", self.runs.iter().sum()),
+            ("index.index_merges_due", 0),
+        ])
+    }
+}

@@ -1,0 +1,92 @@
+//! A minimal HTTP client for the port that serves `/metrics`, `/livez` and `/readyz`.
+
+use std::collections::BTreeMap;
+
+use sierradb_io::Prng;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use super::compare::{pick, same};
+use super::figures::Figures;
+use crate::violation::Violation;
+
+/// The HTTP port of every server.
+pub(super) const HTTP_PORT: u16 = 9190;
+
+/// `Accept` headers, and whether each prefers OpenMetrics.
+const ACCEPT: [(&str, bool); 12] = [
+    ("", false),
+    ("Accept: */*\r\n", false),
+    ("Accept: text/html,*/*;q=0.8\r\n", false),
+    ("Accept: application/openmetrics-text;q=0\r\n", false),
+    ("Accept: application/openmetrics-text;q=0.5, text/plain\r\n", false),
+    ("Accept: application/openmetrics-text;q=0.5, text/*;q=0.6, */*;q=0.1\r\n", false),
+    ("Accept: text/plain;q=0.9, application/openmetrics-text;q=0.5, text/plain;q=0.1\r\n", false),
+    ("Accept: Application/OpenMetrics-Text\r\n", true),
+    ("Accept: application/openmetrics-text, text/plain\r\n", true),
+    (
+        "Accept: application/openmetrics-text;version=1.0.0;q=0.5,text/plain;q=0.3,*/*;q=0.2\r\n",
+        true,
+    ),
+    ("Accept: application/openmetrics-text, application/openmetrics-text;q=0\r\n", true),
+    ("Accept: text/plain; q=0.1\r\nAccept: application/openmetrics-text; q=0.2, */*\r\n", true),
+];
+
+/// A response, or a request that the trace collector received.
+#[derive(Debug, Clone)]
+pub(super) struct Message {
+    pub(super) first_line: String,
+    /// The headers, by their names in lower case.
+    headers: BTreeMap<String, String>,
+    pub(super) body: String,
+}
+
+impl Message {
+    /// Parses a message. It returns `None` if the message is incomplete, unless it `is_head` and so has no body.
+    pub(super) fn parse(bytes: &[u8], is_head: bool) -> Option<Self> {
+        let (head, body) = std::str::from_utf8(bytes).ok()?.split_once("\r\n\r\n")?;
+        let mut lines = head.lines();
+        let first_line = lines.next()?.to_owned();
+        let headers = lines.filter_map(|line| line.split_once(": "));
+        let headers =
+            headers.map(|(name, value)| (name.to_lowercase(), value.to_owned())).collect();
+        let message = Self { first_line, headers, body: body.to_owned() };
+        (is_head || message.header("content-length") == body.len().to_string()).then_some(message)
+    }
+
+    /// The status code of a response.
+    pub(super) fn status(&self) -> &str {
+        self.first_line.split(' ').nth(1).unwrap_or_default()
+    }
+
+    /// The value of a header, or an empty string.
+    pub(super) fn header(&self, name: &str) -> &str {
+        self.headers.get(name).map_or("", String::as_str)
+    }
+}
+
+/// Sends one request, such as `GET /livez`, and reads the response. It returns `None` if the connection fails.
+pub(super) async fn exchange(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    request: &str,
+    headers: &str,
+) -> Option<Message> {
+    let head = format!("{request} HTTP/1.1\r\nHost: server\r\n{headers}\r\n");
+    stream.write_all(head.as_bytes()).await.ok()?;
+    let mut bytes = Vec::new();
+    stream.read_to_end(&mut bytes).await.ok()?;
+    Message::parse(&bytes, request.starts_with("HEAD"))
+}
+
+/// Draws the `Accept` headers of a scrape, and returns them with whether they prefer OpenMetrics.
+pub(super) fn draw_accept(draw: &mut Prng) -> (&'static str, bool) {
+    pick(draw, &ACCEPT)
+}
+
+/// Checks the format of a scrape and returns its samples.
+pub(super) fn samples(response: &Message, is_open_metrics: bool) -> Result<Figures, Violation> {
+    let kind = response.header("content-type").split(';').next().unwrap_or_default();
+    let expected = if is_open_metrics { "application/openmetrics-text" } else { "text/plain" };
+    let found = (response.status(), kind, response.header("vary"));
+    same("http/format", "the head of a scrape", found, ("200", expected, "Accept"))?;
+    Figures::of_metrics(&response.body, is_open_metrics)
+}

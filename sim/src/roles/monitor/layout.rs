@@ -1,0 +1,292 @@
+//! What every node of an idle cluster must report about its nodes and buckets, and what the tools must conclude from it.
+//!
+//! The voters and leaders are taken from one node, and are then checked against the disks and against the nodes that really
+//! run. All other figures follow from them.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value as Json, json};
+
+use super::compare::{ensure, field, items, number, same, same_json, text};
+use super::figures::Figures;
+use super::holdings::Holdings;
+use crate::violation::Checked;
+
+/// A member of the cluster.
+#[derive(Debug)]
+pub(super) struct Member {
+    pub(super) machine: usize,
+    pub(super) address: String,
+    pub(super) is_up: bool,
+    pub(super) holdings: Holdings,
+}
+
+#[derive(Debug)]
+pub(super) struct Bucket {
+    pub(super) id: u16,
+    pub(super) leader: Option<u64>,
+    term: Json,
+    pub(super) voters: Vec<u64>,
+    pub(super) learners: Vec<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Layout {
+    /// The members by node number.
+    pub(super) members: BTreeMap<u64, Member>,
+    pub(super) buckets: Vec<Bucket>,
+    pub(super) partitions: u16,
+}
+
+impl Bucket {
+    /// Reads the reply to `ECLUSTER PARTITIONS`.
+    pub(super) fn all_of(reply: &Json) -> Vec<Self> {
+        let nodes = |bucket, name| {
+            items(field(bucket, name)).iter().map(|it| number(it, "node_id")).collect()
+        };
+        let bucket = |(id, it)| Self {
+            id,
+            leader: field(it, "leader").as_u64(),
+            term: field(it, "term").clone(),
+            voters: nodes(it, "replicas"),
+            learners: nodes(it, "learners"),
+        };
+        (0..).zip(items(reply)).map(bucket).collect()
+    }
+
+    pub(super) fn holders(&self) -> impl Iterator<Item = u64> {
+        self.voters.iter().chain(&self.learners).copied()
+    }
+}
+
+impl Layout {
+    pub(super) fn is_up(&self, node: u64) -> bool {
+        self.members.get(&node).is_some_and(|it| it.is_up)
+    }
+
+    /// Whether a majority of a bucket's voters is up, not counting the node `without`.
+    pub(super) fn has_majority(&self, bucket: &Bucket, without: Option<u64>) -> bool {
+        let up = bucket.voters.iter().filter(|node| self.is_up(**node) && Some(**node) != without);
+        2 * up.count() > bucket.voters.len()
+    }
+
+    /// The buckets without a majority.
+    pub(super) fn lost(&self) -> Vec<&Bucket> {
+        self.buckets.iter().filter(|it| !self.has_majority(it, None)).collect()
+    }
+
+    /// The phrase for the voters of these buckets that are down.
+    pub(super) fn no_majority(&self, buckets: &[&Bucket]) -> String {
+        let is_missing =
+            |node: &u64| !self.is_up(*node) && buckets.iter().any(|it| it.voters.contains(node));
+        let down: Vec<String> = (0..64).filter(is_missing).map(|node| node.to_string()).collect();
+        match down.split_last() {
+            Some((last, others @ [_, ..])) => {
+                format!("no majority: nodes {} and {last} are down", others.join(", "))
+            }
+            _ => format!("no majority: node {} is down", down.concat()),
+        }
+    }
+
+    /// The index of the last entry that a node has of a bucket. The first frame has the index 2.
+    fn last_index(&self, node: u64, bucket: &Bucket) -> Option<u64> {
+        let segments =
+            self.members.get(&node)?.holdings.segments.values().filter(|it| it.bucket == bucket.id);
+        Some(1 + segments.map(|it| it.frames.len() as u64).sum::<u64>())
+    }
+
+    fn led_by(&self, node: u64) -> impl Iterator<Item = &Bucket> {
+        self.buckets.iter().filter(move |it| it.leader == Some(node))
+    }
+
+    fn voted_in(&self, node: u64) -> u64 {
+        self.buckets.iter().filter(|it| it.voters.contains(&node)).count() as u64
+    }
+
+    /// Checks that exactly the buckets with a majority have a leader, which is a voter that is up.
+    pub(super) fn check_leaders(&self) -> Checked {
+        self.buckets.iter().try_for_each(|bucket| {
+            let is_right = match bucket.leader {
+                Some(leader) => {
+                    self.has_majority(bucket, None)
+                        && self.is_up(leader)
+                        && bucket.voters.contains(&leader)
+                }
+                None => !self.has_majority(bucket, None),
+            };
+            let up: Vec<&u64> = self.members.keys().filter(|it| self.is_up(**it)).collect();
+            ensure(is_right, "cluster/leader", || {
+                format!("nodes {up:?} are up, and a node reports {bucket:?}")
+            })
+        })
+    }
+
+    /// The reply to `ECLUSTER LEADERS`.
+    pub(super) fn leaders(&self) -> Json {
+        let address = |it: &Bucket| {
+            it.leader.and_then(|node| self.members.get(&node)).map_or("", |it| &it.address)
+        };
+        self.buckets
+            .iter()
+            .map(
+                |it| json!({ "bucket": it.id, "leader": it.leader, "client_address": address(it) }),
+            )
+            .collect()
+    }
+
+    /// Checks a bucket in node `own`'s reply to `ECLUSTER PARTITIONS <partition>`, while all nodes are up.
+    pub(super) fn check_bucket(&self, own: u64, bucket: &Bucket, found: &Json) -> Checked {
+        let replica = |node: &u64| {
+            json!({
+                "node_id": node,
+                "state": if bucket.leader == Some(*node) { "leader" } else { "follower" },
+                "match": self.last_index(*node, bucket).filter(|_| bucket.leader == Some(own)),
+                "caught_up": bucket.voters.contains(node).then_some(true),
+            })
+        };
+        let commit = self.last_index(own, bucket).filter(|_| bucket.holders().any(|it| it == own));
+        let expected = json!([{
+            "bucket": bucket.id,
+            "partitions": (bucket.id..self.partitions).step_by(self.buckets.len()).collect::<Json>(),
+            "term": bucket.term,
+            "leader": bucket.leader,
+            "commit": commit.unwrap_or(0),
+            "replicas": bucket.voters.iter().map(replica).collect::<Json>(),
+            "learners": bucket.learners.iter().map(replica).collect::<Json>(),
+        }]);
+        same_json("cluster/partitions", &format!("a bucket on node {own}"), found, &expected)
+    }
+
+    /// Checks a reply to `ECLUSTER NODES`.
+    pub(super) fn check_nodes(&self, nodes: &Json) -> Checked {
+        let listed = |id: &u64| items(nodes).iter().any(|it| number(it, "node_id") == *id);
+        ensure(self.members.keys().all(listed), "cluster/nodes", || {
+            format!("a member is missing in {nodes}")
+        })?;
+        for node in items(nodes) {
+            let id = number(node, "node_id");
+            let Some(member) = self.members.get(&id) else { continue };
+            let names = ["client_address", "status", "reason", "waiting", "leaders", "replicas"];
+            let status = if member.is_up { "up" } else { "down" };
+            let expected = json!([
+                member.address,
+                status,
+                "",
+                false,
+                self.led_by(id).count(),
+                self.voted_in(id)
+            ]);
+            same_json(
+                "cluster/nodes",
+                &format!("node {id}"),
+                &json!(names.map(|name| field(node, name))),
+                &expected,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Checks node `own`'s reply to `ECLUSTER STATUS`, given its replies to `ECLUSTER NODES` and `ECLUSTER MOVES`.
+    pub(super) fn check_status(&self, own: u64, [status, nodes, moves]: [&Json; 3]) -> Checked {
+        let names = [
+            "node_id",
+            "nodes_up",
+            "nodes_total",
+            "buckets",
+            "without_leader",
+            "quarantined",
+            "ready",
+            "voters",
+            "moving",
+        ];
+        let expected = json!([
+            own,
+            self.members.values().filter(|it| it.is_up).count(),
+            items(nodes).len(),
+            self.buckets.len(),
+            self.lost().len(),
+            0,
+            self.lost().is_empty(),
+            self.buckets.iter().map(|it| it.voters.len()).min(),
+            items(moves).len(),
+        ]);
+        same_json(
+            "cluster/status",
+            &format!("{names:?}"),
+            &json!(names.map(|name| field(status, name))),
+            &expected,
+        )?;
+        let id = text(field(status, "cluster_id"));
+        ensure(id.len() == 16 && id != "0000000000000000", "cluster/status", || {
+            format!("the cluster has the id {id}")
+        })
+    }
+
+    /// The cause that `INFO`, `/readyz` and `ping` give for the first bucket that refuses appends.
+    pub(super) fn cause(&self) -> Option<String> {
+        self.lost()
+            .first()
+            .map(|it| format!("bucket {} has no leader: {}", it.id, self.no_majority(&[it])))
+    }
+
+    /// Checks what node `own` says about the cluster in `INFO` and in its metrics.
+    pub(super) fn check_figures(
+        &self,
+        own: u64,
+        nodes: &Json,
+        info: &Figures,
+        metrics: &Figures,
+    ) -> Checked {
+        let (led, lost) = (self.led_by(own).count() as u64, self.lost().len() as u64);
+        info.expect_all(&[
+            ("consensus.node_index", own),
+            ("consensus.node_count", items(nodes).len() as u64),
+            (
+                "consensus.peers_connected",
+                self.members.values().filter(|it| it.is_up).count() as u64 - 1,
+            ),
+            ("consensus.leader_buckets", led),
+            ("consensus.unavailable_buckets", lost),
+            ("persistence.append_refusing_buckets", lost),
+            (
+                "partitions.held",
+                self.voted_in(own) * u64::from(self.partitions) / self.buckets.len() as u64,
+            ),
+        ])?;
+        same(
+            "cluster/cause",
+            "the cause",
+            info.get("persistence.append_refusing_cause"),
+            self.cause().as_deref(),
+        )?;
+        metrics.expect("sierradb_buckets_led", led)?;
+        for node in items(nodes).iter().map(|it| number(it, "node_id")) {
+            metrics.expect(
+                &format!("sierradb_node_up{{node=\"{node}\"}}"),
+                u64::from(self.is_up(node)),
+            )?;
+        }
+        let mut samples = 0;
+        for bucket in self.led_by(own) {
+            for node in bucket.holders() {
+                let name = format!(
+                    "sierradb_replication_lag_entries{{bucket=\"{}\",node=\"{node}\"}}",
+                    bucket.id
+                );
+                // A new leader knows nothing about a replica that has been down since its election.
+                if self.is_up(node) || metrics.get(&name).is_some() {
+                    let [ahead, behind] =
+                        [own, node].map(|it| self.last_index(it, bucket).unwrap_or(0));
+                    metrics.expect(&name, ahead.saturating_sub(behind))?;
+                    samples += 1;
+                }
+            }
+        }
+        same(
+            "cluster/lag",
+            "the number of lags",
+            metrics.below("sierradb_replication_lag_entries").len(),
+            samples,
+        )
+    }
+}

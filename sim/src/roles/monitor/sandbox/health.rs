@@ -1,0 +1,235 @@
+//! Checks that the HTTP port, `ping` and `cluster` report a full or failed disk exactly while there is one.
+
+use serde_json::{Value as Json, json};
+use sierradb_io::sim::{Fault, OpFault, Target};
+use sierradb_io::{DiskOp, Prng};
+
+use super::clock::SECOND;
+use super::connection::take_arrived;
+use super::lifecycle::{MIN_FREE_BYTES, SEGMENT_BYTES};
+use super::traffic::any_stream;
+use super::{CONTROL, PORT, Sandbox, settle};
+use crate::roles::monitor::compare::{
+    ensure, error_code, field, number, pick, same, text, violation,
+};
+use crate::roles::monitor::figures::Figures;
+use crate::roles::monitor::http::{self, HTTP_PORT, Message};
+use crate::roles::monitor::tools::{self, Exit, FAILED};
+use crate::violation::{Checked, Violation};
+use crate::workload::stage::within_ms;
+
+/// The HTTP port keeps this many connections.
+const HTTP_CONNECTIONS: usize = 64;
+
+impl Sandbox {
+    /// Sends an HTTP request, which must be answered without any time passing.
+    pub(super) async fn http(&self, request: &str, headers: &str) -> Result<Message, Violation> {
+        let exchange = http::exchange(self.dial(HTTP_PORT).await?, request, headers);
+        let response = within_ms(100, exchange).await.flatten();
+        response.ok_or_else(|| violation("http/no-response", format!("{request} got no response")))
+    }
+
+    async fn expect_http(&self, request: &str, status: &str, body: &str) -> Checked {
+        let response = self.http(request, "").await?;
+        let allowed = if status == "405" { "GET, HEAD" } else { "" };
+        let found = (response.status(), response.body.trim_end(), response.header("allow"));
+        same("http/response", request, found, (status, body, allowed))
+    }
+
+    /// Sends valid and invalid HTTP requests, sometimes while idle connections take all slots of the port.
+    pub(super) async fn request_http(&mut self, draw: &mut Prng) -> Checked {
+        let mut idle = Vec::new();
+        for _ in 0..pick(draw, &[1, 1, HTTP_CONNECTIONS - 1, HTTP_CONNECTIONS]) {
+            idle.push(self.dial(HTTP_PORT).await?);
+        }
+        settle().await;
+        self.expect_http("GET /livez", "200", "alive").await?;
+        settle().await;
+        let mut closed =
+            || idle.iter_mut().map(|it| take_arrived(it, &mut Vec::new())).collect::<Vec<_>>();
+        let found = closed();
+        let expected =
+            (0..found.len()).map(|at| at == 0 && found.len() == HTTP_CONNECTIONS).collect();
+        same("http/slots", "the list of evicted connections", &found, &expected)?;
+        self.advance(5 * SECOND - 1).await?;
+        same("http/timeout", "the list of closed connections", closed(), found)?;
+        self.advance(1).await?;
+        same("http/timeout", "an open connection after 5 s", closed().contains(&false), false)?;
+        self.expect_http("GET /readyz?verbose", "200", "ready").await?;
+        self.expect_http("HEAD /livez", "200", "").await?;
+        self.expect_http("POST /metrics", "405", "use GET or HEAD").await?;
+        self.expect_http("GET /", "404", "not found; try /metrics, /livez or /readyz").await?;
+        let (len, status) = pick(draw, &[(8_000, "200"), (40_000, "431")]);
+        let response = self.http("GET /livez", &format!("Cookie: {}\r\n", "c".repeat(len))).await?;
+        same("http/response", "the status for a long head", response.status(), status)
+    }
+
+    /// Runs a tool that makes one connection. Its requests are not modelled, so the counters are reset afterwards.
+    async fn tool(&mut self, line: &str, http_address: Option<&str>) -> Result<Exit, Violation> {
+        if self.process.tuning.slower_than_us == 0 {
+            self.process.tuning.slower_than_us = 1;
+            self.expect(CONTROL, "CONFIG SET slowlog-log-slower-than 1", json!("OK")).await?;
+        }
+        self.make_room().await;
+        let line = format!("{line} --server 127.0.0.1:{PORT}");
+        let exit = within_ms(1_000, Box::pin(tools::run(&self.io, &line, http_address))).await;
+        self.process.accepted += 1;
+        self.process.tool_ids.push(self.process.accepted);
+        let [_, denied_commands, _] = &mut self.process.denied;
+        *denied_commands += u64::from(line.contains("mute"));
+        settle().await;
+        self.reset_counters().await?;
+        exit.ok_or_else(|| violation("tool/hangs", format!("`{line}` does not end")))
+    }
+
+    /// Checks `/readyz` and all forms of `ping` against the number of buckets that refuse appends.
+    async fn check_readiness(&mut self) -> Checked {
+        let info = Figures::of_info(text(&self.ask(CONTROL, "INFO persistence").await?))?;
+        let cause = info.get("persistence.append_refusing_cause").unwrap_or_default();
+        let (status, code, message) = match self.process.refusing {
+            0 => ("200", 0, String::new()),
+            all if all == u64::from(self.setup.buckets()) => {
+                ("503", FAILED, format!("appends are refused: {cause}"))
+            }
+            _ => ("200", 0, format!("some appends are refused: {cause}")),
+        };
+        self.expect_http(
+            "GET /readyz",
+            status,
+            if message.is_empty() { "ready" } else { &message },
+        )
+        .await?;
+        self.expect_http("GET /livez", "200", "alive").await?;
+        let http = format!("127.0.0.1:{HTTP_PORT}");
+        for line in ["ping", "ping --user mute --login-optional"] {
+            let exit = self.tool(line, Some(&http)).await?;
+            exit.expect(code, &message)?;
+            exit.ensure((exit.out == "PONG\n") == (code == 0), "PONG exactly on success")?;
+        }
+        self.tool("ping --alive", None).await?.expect(0, "")
+    }
+
+    /// Runs `ping` and `cluster` against the healthy server.
+    pub(super) async fn run_tools(&mut self, draw: &mut Prng) -> Checked {
+        self.check_readiness().await?;
+        let cases = [
+            ("ping --user mute", None, FAILED, "NOPERM"),
+            ("ping --user mute --alive", None, 0, ""),
+            ("ping --user mute --login-optional", None, 0, "was not checked for accepting appends"),
+            (
+                "ping --user mute --login-optional",
+                Some("127.0.0.1:1"),
+                FAILED,
+                "failed to get http://127.0.0.1:1/readyz",
+            ),
+            ("cluster can-stop 0", None, FAILED, "it is a single-node server"),
+            (
+                "cluster can-stop 1",
+                None,
+                FAILED,
+                "node 1 does not exist: `sierradb cluster status --server 127.0.0.1:9090`",
+            ),
+            ("cluster status --user mute", None, FAILED, "NOPERM"),
+            ("cluster pause", None, FAILED, "this is a single-node server"),
+        ];
+        for _ in 0..3 {
+            let (line, http_address, code, message) = pick(draw, &cases);
+            self.tool(line, http_address).await?.expect(code, message)?;
+        }
+        let exit = self.tool(pick(draw, &["cluster status", "cluster wait"]), None).await?;
+        exit.expect(0, "")?;
+        let buckets = self.setup.buckets();
+        let table = format!(
+            "node  status   state     holds  leads  clients\n   0  up       active    {buckets:>5}  {buckets:>5}  127.0.0.1:{PORT}\n"
+        );
+        exit.ensure(exit.out == table, &table)?;
+        // Nothing listens on this port of the sandbox.
+        tools::run(&self.io, "ping --alive --server 127.0.0.1:1", None)
+            .await
+            .expect(FAILED, "failed to connect")
+    }
+
+    /// Sends an append that must fail with one of these codes.
+    async fn refused_append(
+        &mut self,
+        draw: &mut Prng,
+        stream: &'static str,
+        codes: &[&str],
+    ) -> Checked {
+        let append = self.draw_append(draw, stream, 100);
+        let pending = self.send_append(CONTROL, &append).await?;
+        let reply = self.finish(pending).await?;
+        let is_refused = error_code(&reply).is_some_and(|code| codes.contains(&code));
+        ensure(is_refused, "sandbox/append", || {
+            format!("an append got {reply}; expected {codes:?}")
+        })
+    }
+
+    /// Checks everything that reports the buckets which refuse appends, and returns their last lines in the journal.
+    async fn check_refusing(
+        &mut self,
+        draw: &mut Prng,
+        buckets: &[u64],
+    ) -> Result<Vec<Json>, Violation> {
+        self.process.refusing = buckets.len() as u64;
+        let lines = self.sampled_events("bucket").await?;
+        let last_of = |bucket| lines.iter().rfind(|line| number(line, "bucket") == bucket).cloned();
+        let last: Vec<Json> = (0..self.setup.buckets().into()).filter_map(last_of).collect();
+        for bucket in buckets {
+            let is_told = last
+                .iter()
+                .any(|it| number(it, "bucket") == *bucket && field(it, "refusing").is_string());
+            ensure(is_told, "journal/bucket", || {
+                format!("bucket {bucket} refuses appends, but the journal has {last:?}")
+            })?;
+        }
+        self.verify(draw).await?;
+        self.query_cluster(draw).await?;
+        self.check_readiness().await?;
+        Ok(last)
+    }
+
+    /// Fills the disk. Appends resume only when the free space exceeds the minimum by one segment.
+    pub(super) async fn fill_disk(&mut self, draw: &mut Prng) -> Checked {
+        let (all, stream) = (Vec::from_iter(0..self.setup.buckets().into()), any_stream(draw));
+        for free_bytes in [MIN_FREE_BYTES - 1, MIN_FREE_BYTES + SEGMENT_BYTES - 1] {
+            self.host.inject(Fault::Free);
+            self.host.inject(Fault::Fill { free_bytes });
+            self.advance(SECOND).await?;
+            self.refused_append(draw, stream, &["MISCONF"]).await?;
+            let info = Figures::of_info(text(&self.ask(CONTROL, "INFO segments").await?))?;
+            info.expect_between(
+                "segments.disk_free_bytes",
+                free_bytes - SEGMENT_BYTES / 2,
+                free_bytes,
+            )?;
+        }
+        self.check_refusing(draw, &all).await?;
+        self.host.inject(Fault::Free);
+        self.advance(SECOND).await?;
+        let last = self.check_refusing(draw, &[]).await?;
+        let resumed = last.iter().filter(|line| field(line, "refusing").is_null()).count();
+        same(
+            "journal/bucket",
+            "the number of buckets that accept appends again",
+            resumed,
+            all.len(),
+        )?;
+        self.append(draw).await
+    }
+
+    /// Fails the fsync of an append, after which one bucket refuses appends until the server restarts.
+    pub(super) async fn fail_disk(&mut self, draw: &mut Prng) -> Checked {
+        let stream = any_stream(draw);
+        let bucket = self.partition_of(stream) % u64::from(self.setup.buckets());
+        let target = Target::Suffix(".seg".to_owned());
+        self.host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault: OpFault::Eio });
+        self.refused_append(draw, stream, &["TIMEOUT", "WRITEERR"]).await?;
+        self.refused_append(draw, stream, &["WRITEERR"]).await?;
+        let last = self.check_refusing(draw, &[bucket]).await?;
+        let errno =
+            last.iter().find(|line| number(line, "bucket") == bucket).map(|it| number(it, "errno"));
+        same("journal/bucket", "the error number", errno, Some(5))?;
+        self.restart(draw).await
+    }
+}

@@ -1,0 +1,290 @@
+//! Starts and stops the sandbox server, and checks the startup errors that `wire.md` lists.
+
+use std::sync::Arc;
+
+use serde_json::json;
+use sierradb_io::sim::{Fault, OpFault, SimConfig, SimHost, Target};
+use sierradb_io::{DiskOp, Prng};
+use sierradb_server::Server;
+use sierradb_server::config::{self, Config, Machine, Sources};
+
+use super::clock::ManualClock;
+use super::journal::{COLLECTOR_PORT, RequestLog};
+use super::model::Process;
+use super::{CONTROL, PORT, Sandbox, settle};
+use crate::disks::DIR;
+use crate::roles::monitor::compare::{ensure, field, pick, same, text, violation};
+use crate::roles::monitor::figures::Figures;
+use crate::roles::monitor::holdings::Holdings;
+use crate::roles::monitor::http::HTTP_PORT;
+use crate::roles::monitor::settings::{self, Values};
+use crate::violation::{Checked, Violation};
+
+pub(super) const MIN_FREE_BYTES: u64 = 1 << 20;
+pub(super) const SEGMENT_BYTES: u64 = 128 << 10;
+pub(super) const REQUEST_LOG_BYTES: u64 = 1 << 20;
+pub(super) const PROCESS_ID: u32 = 4_711;
+
+/// What `/proc` says about the process, and what that means in bytes.
+const STATUS: &str = "Name:\tsierradb\nVmHWM:\t  7000 kB\nVmRSS:\t  5000 kB\nRssAnon:\t  3000 kB\n";
+pub(super) const MEMORY_BYTES: [u64; 3] = [3_000 << 10, 5_000 << 10, 7_000 << 10];
+
+/// The process has used 1.5 s of user time and 0.07 s of system time.
+const STAT: &str = "4711 (sierra) db) S 1 2 3 4 5 6 7 8 9 10 150 7 0 0 20";
+
+/// `second` may do everything, `reader` may use only the stream `s0` and not `DBSIZE`, and `mute` may do nothing.
+const USERS: &str = "user second on nopass ~* &* +@all\n\
+                     user reader on nopass ~s0 +@all -dbsize\n\
+                     user mute on nopass -@all";
+
+/// The settings of the sandbox server.
+#[derive(Debug)]
+pub(super) struct Setup {
+    chosen: Values,
+    sources: Sources,
+    /// The settings in effect, with their defaults.
+    pub(super) effective: Values,
+    /// The limit of open files, and how many are in use after recovery.
+    open_files: (u64, u64),
+    /// `network.max_clients`, as lowered to fit the open files.
+    pub(super) max_clients: u64,
+}
+
+fn machine() -> Machine {
+    Machine { cores: 4, process_id: PROCESS_ID, ..Machine::default() }
+}
+
+impl Setup {
+    fn draw(draw: &mut Prng) -> Self {
+        let (buckets, max_clients) = (pick(draw, &[1, 1, 2, 4]), draw.between(5, 8));
+        let numbers = [
+            ("bucket.count", buckets),
+            ("partition.count", buckets * draw.between(1, 3)),
+            ("segment.size_bytes", SEGMENT_BYTES),
+            ("storage.min_free_bytes", MIN_FREE_BYTES),
+            ("debug.op_log_bytes", REQUEST_LOG_BYTES),
+            ("network.max_clients", max_clients),
+            ("network.default_protocol", draw.between(2, 3)),
+            ("memory.limit_bytes", draw.between(64, 3_000) << 20),
+            ("scrub.interval_hours", pick(draw, &[0, 10, 10])),
+            ("scrub.bytes_per_second", draw.between(1, 4) << 20),
+        ];
+        let texts = [
+            ("dir", DIR.to_owned()),
+            ("auth.users", USERS.to_owned()),
+            ("segment.preallocate", pick(draw, &["zero", "reserve"]).to_owned()),
+            ("network.client_address", format!("127.0.0.1:{PORT}")),
+            ("http.address", format!("127.0.0.1:{HTTP_PORT}")),
+            ("traces.address", format!("127.0.0.1:{COLLECTOR_PORT}")),
+        ];
+        let numbers = numbers.map(|(name, number)| (name, number.to_string()));
+        let chosen: Values = numbers.into_iter().chain(texts).collect();
+        // The server reserves an eighth of the limit for new data files, and at least 16 and two for each bucket.
+        let (limit, in_use) = (pick(draw, &[40, 400]), draw.between(1, 9));
+        let reserved = (limit / 8).max(16 + 2 * buckets);
+        let left = draw.between(4, 9).min(limit - reserved - in_use);
+        Self {
+            sources: settings::scatter(draw, &chosen),
+            effective: settings::effective(&chosen, &machine()),
+            chosen,
+            open_files: (limit, limit - reserved - left),
+            max_clients: max_clients.min(left),
+        }
+    }
+
+    /// A numeric setting.
+    pub(super) fn number(&self, name: &str) -> u64 {
+        settings::number(&self.effective, name)
+    }
+
+    pub(super) fn buckets(&self) -> u16 {
+        u16::try_from(self.number("bucket.count")).unwrap_or(1)
+    }
+
+    pub(super) fn has_periodic_scrub(&self) -> bool {
+        self.number("scrub.interval_hours") > 0
+    }
+
+    pub(super) fn file_name(&self) -> &str {
+        self.sources.file.as_ref().map_or("", |file| &file.name)
+    }
+
+    fn config(&self, sources: &Sources) -> Result<Config, Violation> {
+        let config = config::load(sources).and_then(|loaded| config::check(loaded, &machine()));
+        let mut config = config.map_err(|error| violation("settings/refused", error.0))?;
+        config.leave_open_files_to_data(self.open_files.0);
+        Ok(config)
+    }
+}
+
+impl Sandbox {
+    /// Starts a server on a new machine, which has the deliberate bugs of `like`.
+    pub(in crate::roles::monitor) async fn start(
+        like: &SimHost,
+        seed: u64,
+    ) -> Result<Self, Violation> {
+        let mut draw = Prng::new(seed);
+        let config = SimConfig {
+            host: 200,
+            capacity_bytes: 1 << 30,
+            syncs_share_thread: false,
+            least_knobs: if draw.chance(1, 2) { crate::config::EARLY_MERGES } else { &[] },
+            mutants: like.config().mutants.clone(),
+            ..SimConfig::default()
+        };
+        let (host, setup) = (SimHost::new(seed, config), Setup::draw(&mut draw));
+        host.make_dir(DIR);
+        host.put_file("/proc/self/status", STATUS.as_bytes());
+        host.put_file("/proc/self/stat", STAT.as_bytes());
+        (0..setup.open_files.1).for_each(|it| host.put_file(format!("/proc/self/fd/{it}"), &[]));
+        let mut sandbox = Self {
+            io: host.boot(),
+            host,
+            clock: Arc::new(ManualClock::new()),
+            holdings: Holdings::new(DIR, 0..setup.buckets()),
+            setup,
+            server: None,
+            collector: None,
+            process: Process::default(),
+            connections: Default::default(),
+            requests: RequestLog::default(),
+            events: Vec::new(),
+            identity: Default::default(),
+            round: 0,
+            sent: Vec::new(),
+        };
+        sandbox.boot().await?;
+        Ok(sandbox)
+    }
+
+    async fn try_start(
+        &self,
+        sources: &Sources,
+        clock: Arc<ManualClock>,
+    ) -> Result<Result<Server, String>, Violation> {
+        let io = self.io.clone().with_clock(clock.clone());
+        let started = clock.drive(Box::pin(Server::start(io, self.setup.config(sources)?))).await;
+        let started = started.ok_or_else(|| violation("sandbox/start", "the startup hangs"))?;
+        Ok(started.map_err(|error| error.to_string()))
+    }
+
+    /// Starts the server and opens the control connection.
+    pub(super) async fn boot(&mut self) -> Checked {
+        self.io = self.host.boot().with_clock(self.clock.clone());
+        self.collector = self.io.net().bind(([127, 0, 0, 1], COLLECTOR_PORT).into()).await.ok();
+        let server = self.try_start(&self.setup.sources, self.clock.clone()).await?;
+        self.server = Some(server.map_err(|error| violation("sandbox/start", error))?);
+        let (started_us, started_wall_us) = (self.clock.now_us(), self.clock.wall_us());
+        let sampled_us = (started_us, started_wall_us);
+        self.process = Process { started_us, started_wall_us, sampled_us, ..Process::default() };
+        self.connect().await?;
+        self.holdings.refresh(&self.host);
+        let hello = self.ask(CONTROL, "HELLO 3").await?;
+        self.connection(CONTROL).shown.resp = 3;
+        let info = Figures::of_info(text(&self.ask(CONTROL, "INFO server").await?))?;
+        let run_id = info.get("server.run_id").unwrap_or_default();
+        let now = [run_id, text(field(&hello, "database_id")), text(field(&hello, "peer_id"))];
+        let [old_run, old_ids @ ..] = std::mem::replace(&mut self.identity, now.map(str::to_owned));
+        let [_, ids @ ..] = &self.identity;
+        let is_right =
+            run_id.len() == 40 && run_id != old_run && (old_run.is_empty() || *ids == old_ids);
+        ensure(is_right, "info/identity", || format!("{now:?} follows {old_run} and {old_ids:?}"))?;
+        let start = json!({
+            "version": env!("CARGO_PKG_VERSION"),
+            "run_id": run_id,
+            "address": format!("127.0.0.1:{PORT}"),
+            "buckets": self.setup.buckets(),
+            "partitions": self.setup.number("partition.count"),
+        });
+        self.expect_event("start", start);
+        Ok(())
+    }
+
+    /// Shuts the server down or kills it, and checks its debug journal.
+    pub(super) async fn stop(&mut self, is_clean: bool) -> Checked {
+        self.connections.clear();
+        settle().await;
+        self.flush_journal().await?;
+        if let Some(server) = self.server.take().filter(|_| is_clean) {
+            self.expect_event("stop", json!({}));
+            let stopped = self.clock.drive(server.stop()).await;
+            ensure(stopped.is_some(), "sandbox/stop", || {
+                "an idle server does not stop".to_owned()
+            })?;
+            settle().await;
+            let is_open = self.dial(HTTP_PORT).await.is_ok() || self.dial(PORT).await.is_ok();
+            same("sandbox/stop", "an open port after the shutdown", is_open, false)?;
+        }
+        self.host.kill();
+        self.check_requests()?;
+        self.check_events()
+    }
+
+    /// Restarts the server, which resets the counters but keeps the figures of the stored data.
+    pub(super) async fn restart(&mut self, draw: &mut Prng) -> Checked {
+        self.stop(draw.chance(2, 3)).await?;
+        self.boot().await?;
+        self.verify(draw).await
+    }
+
+    /// Starts a server that must fail: beside the running one, or on its directory with other sizes or too few files.
+    pub(super) async fn conflict(&mut self, draw: &mut Prng) -> Checked {
+        let in_use = |port| format!("cannot listen on 127.0.0.1:{port}: Address already in use");
+        let partitions = self.setup.number("partition.count");
+        let free_http = ("http.address", "127.0.0.1:9191".to_owned());
+        let kind = draw.below(6);
+        let (changes, expected) = match kind {
+            0 => (vec![], in_use(HTTP_PORT)),
+            1 => (vec![free_http], format!("data directory {DIR} is in use by another process")),
+            2 => (vec![free_http, ("dir", "/other".to_owned())], in_use(PORT)),
+            3 => (
+                vec![("partition.count", (2 * partitions).to_string())],
+                format!(
+                    "partition.count is {} but the data directory was created with {partitions}; it cannot be changed",
+                    2 * partitions
+                ),
+            ),
+            4 => (vec![], self.too_few_files()),
+            _ => (vec![], "config error: config file empty.toml is empty, so anyone".to_owned()),
+        };
+        let mut chosen = self.setup.chosen.clone();
+        chosen.extend(changes);
+        let mut sources = settings::scatter(draw, &chosen);
+        if kind >= 3 {
+            self.stop(true).await?;
+            self.io = self.host.boot();
+        }
+        if kind == 4 {
+            let (target, fault) = (Target::Suffix(".seg".to_owned()), OpFault::Errno(24));
+            self.host.inject(Fault::On { op: DiskOp::Open, target, after: 0, fault });
+        } else if kind == 5 {
+            let file = config::ConfigFile { name: "empty.toml".to_owned(), text: " \n".to_owned() };
+            let flags = vec![("--dir", "dir", DIR.to_owned())];
+            sources = Sources { file: Some(file), flags, ..Sources::default() };
+            // The in-memory network resolves every name to the loopback address.
+            self.io = self.io.clone().with_net(Arc::new(crate::net::WorldNet::new(0, 0)));
+        }
+        // It has its own clock, because it waits some time for the lock.
+        let error =
+            self.try_start(&sources, Arc::new(ManualClock::new())).await?.err().unwrap_or_default();
+        ensure(error.starts_with(&expected), "startup-error", || {
+            format!("the startup error is {error:?}; expected {expected:?}")
+        })?;
+        settle().await;
+        self.host.heal();
+        if kind >= 3 { self.boot().await } else { Ok(()) }
+    }
+
+    /// The error of a startup that runs out of file handles. Each segment and index needs one, and each bucket two more.
+    fn too_few_files(&self) -> String {
+        let is_kept = |path: &std::path::Path| {
+            path.starts_with(DIR) && path.extension().is_some_and(|it| it == "seg" || it == "idx")
+        };
+        let files = self.host.files().iter().filter(|(path, _)| is_kept(path)).count();
+        format!(
+            "too few open files: the data needs about {}, and this process may have {}; raise that (ulimit -n)",
+            40 + files + 2 * usize::from(self.setup.buckets()),
+            self.setup.open_files.0
+        )
+    }
+}

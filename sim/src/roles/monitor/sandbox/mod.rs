@@ -1,0 +1,206 @@
+//! A single-node server that only this role uses, on a machine with in-memory sockets and a [manual clock](clock).
+//!
+//! Nothing happens there unless a step causes it, so the [model](model) knows every counter, duration and log line exactly.
+//! After about every other step, [`verify`] compares all of `INFO` and `/metrics` with the model and with the disk.
+
+mod catalog;
+mod clients;
+mod clock;
+mod connection;
+mod diagnostics;
+mod health;
+mod journal;
+mod lifecycle;
+mod model;
+mod scrub;
+mod subscriptions;
+mod traffic;
+mod verify;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use sierradb_io::sim::SimHost;
+use sierradb_io::{Io, Listener, Prng};
+use sierradb_server::Server;
+
+use self::clock::{ManualClock, SECOND};
+use self::connection::Connection;
+use self::journal::RequestLog;
+use self::lifecycle::Setup;
+use self::model::Process;
+use super::compare::{ensure, pick};
+use super::holdings::Holdings;
+use crate::violation::Checked;
+use crate::workload::stage::sleep_ms;
+
+const PORT: u16 = 9090;
+
+/// The id of the first connection of each process. It uses RESP3 and stays open.
+const CONTROL: u64 = 1;
+
+/// A periodic scrub begins after ten minutes. The server is restarted after this time, so that only a step lets it begin.
+const UPTIME_BEFORE_SCRUB_US: u64 = 300 * SECOND;
+
+/// What a step does in the sandbox. Each is described at the method of the same name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Action {
+    Append,
+    FillSegment,
+    SlowAppend,
+    Read,
+    Transaction,
+    BlockingRead,
+    BadRequest,
+    Flood,
+    Identify,
+    ListClients,
+    KillClients,
+    MuteReplies,
+    Crowd,
+    Deny,
+    Subscribe,
+    Acknowledge,
+    StalledConsumer,
+    Wait,
+    Tune,
+    QuerySlowLog,
+    QueryLatency,
+    QueryConfig,
+    QueryServer,
+    QueryCatalog,
+    QueryCluster,
+    RequestHttp,
+    RunTools,
+    FillDisk,
+    FailDisk,
+    Scrub,
+    PeriodicScrub,
+    Restart,
+    Conflict,
+}
+
+/// The actions, each with its weight.
+#[rustfmt::skip]
+pub(super) const ACTIONS: [(Action, usize); 33] = {
+    use Action::*;
+    [
+        (Append, 8), (FillSegment, 3), (SlowAppend, 5), (Read, 4), (Transaction, 2), (BlockingRead, 2), (BadRequest, 2),
+        (Flood, 1), (Identify, 4), (ListClients, 3), (KillClients, 3), (MuteReplies, 1), (Crowd, 1), (Deny, 2),
+        (Subscribe, 5), (Acknowledge, 4), (StalledConsumer, 1), (Wait, 5), (Tune, 5), (QuerySlowLog, 3), (QueryLatency, 3),
+        (QueryConfig, 1), (QueryServer, 2), (QueryCatalog, 2), (QueryCluster, 1), (RequestHttp, 2), (RunTools, 1),
+        (FillDisk, 1), (FailDisk, 1), (Scrub, 2), (PeriodicScrub, 1), (Restart, 1), (Conflict, 1),
+    ]
+};
+
+pub(super) struct Sandbox {
+    host: SimHost,
+    clock: std::sync::Arc<ManualClock>,
+    io: Io,
+    setup: Setup,
+    server: Option<Server>,
+    /// The port on which the server's traces arrive.
+    collector: Option<Box<dyn Listener>>,
+    process: Process,
+    connections: BTreeMap<u64, Connection>,
+    holdings: Holdings,
+    requests: RequestLog,
+    /// The lines that the ring `events` must have, except those about buckets and corruption.
+    events: Vec<serde_json::Value>,
+    /// The `run_id`, `database_id` and `peer_id` of the running process.
+    identity: [String; 3],
+    /// How often the connections were read.
+    round: u64,
+    /// The requests that were sent, until the role records them.
+    pub(super) sent: Vec<String>,
+}
+
+/// Lets all tasks run until they wait, which they do before the simulated time advances.
+async fn settle() {
+    sleep_ms(1).await;
+}
+
+impl Sandbox {
+    /// Carries out one step.
+    pub(super) async fn step(&mut self, action: Action, draw: &mut Prng) -> Checked {
+        if self.setup.has_periodic_scrub() && self.uptime_us() > UPTIME_BEFORE_SCRUB_US {
+            self.restart(draw).await?;
+        }
+        let mut result = Box::pin(self.act(action, draw)).await;
+        if result.is_ok() && draw.chance(1, 2) {
+            result = self.verify(draw).await;
+        }
+        let panics = self.host.panics();
+        ensure(panics.is_empty(), "sandbox/panic", || panics.join("; "))?;
+        result
+    }
+
+    async fn act(&mut self, action: Action, draw: &mut Prng) -> Checked {
+        match action {
+            Action::Append => self.append(draw).await,
+            Action::FillSegment => self.fill_segment(draw).await,
+            Action::SlowAppend => self.slow_append(draw).await,
+            Action::Read => self.read(draw).await,
+            Action::Transaction => self.transaction(draw).await,
+            Action::BlockingRead => self.blocking_read(draw).await,
+            Action::BadRequest => self.bad_request(draw).await,
+            Action::Flood => self.flood(draw).await,
+            Action::Identify => self.identify(draw).await,
+            Action::ListClients => self.list_clients(draw).await,
+            Action::KillClients => self.kill_clients(draw).await,
+            Action::MuteReplies => self.mute_replies(draw).await,
+            Action::Crowd => self.crowd(draw).await,
+            Action::Deny => self.deny(draw).await,
+            Action::Subscribe => self.subscribe(draw).await,
+            Action::Acknowledge => self.acknowledge(draw).await,
+            Action::StalledConsumer => self.stalled_consumer(draw).await,
+            Action::Wait => self.wait(draw).await,
+            Action::Tune => self.tune(draw).await,
+            Action::QuerySlowLog => self.query_slow_log(draw).await,
+            Action::QueryLatency => self.query_latency(draw).await,
+            Action::QueryConfig => self.query_config(draw).await,
+            Action::QueryServer => self.query_server(draw).await,
+            Action::QueryCatalog => self.query_catalog(draw).await,
+            Action::QueryCluster => self.query_cluster(draw).await,
+            Action::RequestHttp => self.request_http(draw).await,
+            Action::RunTools => self.run_tools(draw).await,
+            Action::FillDisk => self.fill_disk(draw).await,
+            Action::FailDisk => self.fail_disk(draw).await,
+            Action::Scrub => self.scrub(draw).await,
+            Action::PeriodicScrub => self.periodic_scrub(draw).await,
+            Action::Restart => self.restart(draw).await,
+            Action::Conflict => self.conflict(draw).await,
+        }
+    }
+
+    fn uptime_us(&self) -> u64 {
+        self.clock.now_us() - self.process.started_us
+    }
+
+    /// Lets time pass, sometimes after a jump of the wall clock.
+    async fn wait(&mut self, draw: &mut Prng) -> Checked {
+        if draw.chance(1, 4) {
+            self.clock.step_wall(pick(draw, &[-5_000, -1_000, -999, 999, 1_000, 60_000]));
+        }
+        let longest = if self.setup.has_periodic_scrub() { 70 } else { 100_000 };
+        let to_sample = self.until_sample_us();
+        let anything = draw.below(3 * SECOND);
+        let choices =
+            [anything, to_sample, to_sample + 499_999, to_sample + 500_000, longest * SECOND];
+        self.advance(pick(draw, &choices)).await
+    }
+
+    /// Runs the final checks and stops the server.
+    pub(super) async fn end(mut self, draw: &mut Prng) -> Checked {
+        self.verify(draw).await?;
+        self.query_slow_log(draw).await?;
+        self.stop(true).await
+    }
+}
+
+impl Drop for Sandbox {
+    fn drop(&mut self) {
+        self.host.kill();
+    }
+}

@@ -1,0 +1,137 @@
+//! Follows the scrub read by read. It must read every frame and index file at the configured rate, report exactly the frame
+//! that is corrupt, spread a periodic pass over its interval, and resume after a restart.
+
+use serde_json::json;
+use sierradb_io::Prng;
+
+use super::clock::SECOND;
+use super::{CONTROL, Sandbox};
+use crate::disks::DIR;
+use crate::roles::monitor::compare::{field, items, number, pick, same, same_json};
+use crate::roles::monitor::holdings::Segment;
+use crate::violation::Checked;
+
+/// A periodic pass reads its first segment this long after startup, at the latest.
+const FIRST_PAUSE_US: u64 = 600 * SECOND;
+
+impl Sandbox {
+    async fn expect_scrub(&mut self, segments_read: usize, is_hurried: bool) -> Checked {
+        let found = self.ask(CONTROL, "ECLUSTER SCRUB").await?;
+        let cause = items(field(&found, "damaged")).first().map(|place| field(place, "cause"));
+        let place = |(bucket, segment, offset)| json!({ "bucket": bucket, "segment": segment, "offset": offset, "cause": cause });
+        let expected = json!({
+            "segments": self.holdings.segments.len(),
+            "segments_read": segments_read,
+            "hurried": is_hurried,
+            "passes": self.process.scrub_passes,
+            "read_bytes": self.process.scrub_bytes,
+            "damaged": Vec::from_iter(self.process.damaged.map(place)),
+        });
+        same_json("scrub/progress", "ECLUSTER SCRUB", &found, &expected)
+    }
+
+    /// Lets the scrub finish the segment that it has begun, which is number `at` of its pass. `rot` is the offset of a
+    /// corrupt frame in it.
+    async fn follow_segment(
+        &mut self,
+        (at, segment): (usize, &Segment),
+        rot: Option<u64>,
+        is_hurried: bool,
+    ) -> Checked {
+        if let Some(offset) = rot {
+            self.process.damaged = Some((segment.bucket, segment.number, offset));
+        }
+        let frames = rot.is_none().then(|| segment.used_bytes());
+        for bytes in frames.into_iter().chain(segment.index_bytes) {
+            self.process.scrub_bytes += bytes;
+            self.advance(bytes * SECOND / self.setup.number("scrub.bytes_per_second") - 1).await?;
+            self.expect_scrub(at, is_hurried).await?;
+            self.advance(1).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs a hurried pass, in half of the cases with a flipped bit in one frame, which is flipped back afterwards.
+    pub(super) async fn scrub(&mut self, draw: &mut Prng) -> Checked {
+        let segments: Vec<Segment> = self.holdings.segments.values().cloned().collect();
+        // The scrub does not pause for a corrupt unsealed segment, so only the last one of a pass can be followed.
+        let can_rot =
+            |(at, it): &(usize, &Segment)| it.index_bytes.is_some() || at + 1 == segments.len();
+        let candidates: Vec<(usize, &Segment)> =
+            segments.iter().enumerate().filter(can_rot).collect();
+        let rot = draw.pick(&candidates).filter(|_| draw.chance(1, 2)).map(|(at, segment)| {
+            let (offset, len) = pick(draw, &segment.frames);
+            (*at, &segment.path, offset, offset + draw.below(len))
+        });
+        let known = match rot {
+            Some((_, path, _, byte)) => {
+                let known = self.sampled_events("damage").await?.len();
+                self.host.flip_bit(path, byte, 3);
+                known
+            }
+            None => 0,
+        };
+        self.expect(CONTROL, "ECLUSTER SCRUB NOW", json!("OK")).await?;
+        for (at, segment) in segments.iter().enumerate() {
+            let offset = rot.filter(|it| it.0 == at).map(|it| it.2);
+            if at == 1 && offset.is_none() {
+                // A second request must not restart the pass or add another one.
+                self.expect(CONTROL, "ECLUSTER SCRUB NOW", json!("OK")).await?;
+            }
+            self.follow_segment((at, segment), offset, true).await?;
+        }
+        self.process.scrub_passes += 1;
+        self.expect_scrub(0, false).await?;
+        let Some((_, path, _, byte)) = rot else { return Ok(()) };
+        self.check_finding(draw, known).await?;
+        self.host.flip_bit(path, byte, 3);
+        self.advance(6 * SECOND).await?;
+        self.process.damaged = None;
+        self.expect_scrub(0, false).await?;
+        self.advance(SECOND).await
+    }
+
+    /// Checks that the figures and the journal, which had `known` such lines, report the corrupt frame.
+    async fn check_finding(&mut self, draw: &mut Prng, known: usize) -> Checked {
+        let lines = self.sampled_events("damage").await?;
+        let place = |line| ["bucket", "segment", "offset"].map(|name| number(line, name));
+        let found: Vec<[u64; 3]> = lines.iter().skip(known).map(place).collect();
+        let expected =
+            self.process.damaged.map(|(bucket, segment, offset)| [bucket.into(), segment, offset]);
+        same("journal/damage", "the list of new findings", found, Vec::from_iter(expected))?;
+        // A scrape reads the next event of each subscription, which may be the corrupt one.
+        if self.connections.values().all(|it| it.subscribed() == 0) {
+            self.verify(draw).await?;
+        }
+        Ok(())
+    }
+
+    /// Follows the first segments of a periodic pass, with a restart in between.
+    pub(super) async fn periodic_scrub(&mut self, draw: &mut Prng) -> Checked {
+        self.stop(true).await?;
+        self.host.remove_file(format!("{DIR}/scrub"));
+        self.boot().await?;
+        let segments: Vec<Segment> = self.holdings.segments.values().cloned().collect();
+        if !self.setup.has_periodic_scrub() || segments.is_empty() {
+            self.advance(if segments.is_empty() { SECOND } else { 1_000_000 * SECOND }).await?;
+            return self.expect_scrub(0, false).await;
+        }
+        let interval_us = self.setup.number("scrub.interval_hours") * 3_600 * SECOND;
+        let share_us = interval_us.div_ceil(segments.len() as u64);
+        let (mut due_us, mut shown) = (self.clock.now_us() + FIRST_PAUSE_US, 0);
+        for (at, segment) in segments.iter().enumerate().take(4) {
+            self.advance(due_us - self.clock.now_us() - 1).await?;
+            self.expect_scrub(shown, false).await?;
+            self.advance(1).await?;
+            self.follow_segment((at, segment), None, false).await?;
+            self.process.scrub_passes += u64::from(at + 1 == segments.len());
+            (due_us, shown) = (due_us + share_us, (at + 1) % segments.len());
+            self.expect_scrub(shown, false).await?;
+            if draw.chance(1, 3) {
+                self.restart(draw).await?;
+                (due_us, shown) = (self.process.started_us + FIRST_PAUSE_US, 0);
+            }
+        }
+        self.restart(draw).await
+    }
+}

@@ -1,0 +1,64 @@
+//! Runs the real `ping` and `cluster` tools from their command lines, and captures what they print.
+
+use clap::Parser;
+use sierradb_io::Io;
+use sierradb_server::tool::{ClusterArgs, PingArgs, Terminal, run_cluster_on, run_ping_on};
+
+use super::compare::ensure;
+use crate::violation::Checked;
+
+/// The exit code of a tool that failed.
+pub(super) const FAILED: u8 = 3;
+
+#[derive(Debug, Parser)]
+enum Tool {
+    Ping(PingArgs),
+    Cluster(ClusterArgs),
+}
+
+/// How a tool ended.
+#[derive(Debug, Clone)]
+pub(super) struct Exit {
+    line: String,
+    pub(super) code: u8,
+    pub(super) out: String,
+    pub(super) err: String,
+}
+
+impl Exit {
+    /// Checks the exit code, and that stderr contains `message`. If that is empty, stderr must be empty.
+    pub(super) fn expect(&self, code: u8, message: &str) -> Checked {
+        let has_message = self.err.contains(message) && self.err.is_empty() == message.is_empty();
+        self.ensure(self.code == code && has_message, &format!("{code} and {message:?}"))
+    }
+
+    /// Fails with the tool's output unless the condition holds.
+    pub(super) fn ensure(&self, holds: bool, expected: &str) -> Checked {
+        let Self { line, code, out, err } = self;
+        let name: Vec<&str> =
+            line.split(' ').take_while(|it| it.starts_with(char::is_alphabetic)).collect();
+        ensure(holds, &format!("tool/{}", name.join("-")), || {
+            format!(
+                "`{line}` exited with {code}, stdout {out:?}, stderr {err:?}; expected {expected}"
+            )
+        })
+    }
+}
+
+/// Runs a command line such as `cluster status --server n1:9090`. `http_address` is that of the local settings.
+pub(super) async fn run(io: &Io, line: &str, http_address: Option<&str>) -> Exit {
+    let words = ["sierradb"].into_iter().chain(line.split_whitespace());
+    let tool = Tool::try_parse_from(words).expect("the role writes valid command lines");
+    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut terminal = Terminal::captured(&mut out, &mut err);
+    let code = match tool {
+        Tool::Ping(mut args) => {
+            args.server.http_address = http_address.map(str::to_owned);
+            run_ping_on(io, &args, &mut terminal).await
+        }
+        Tool::Cluster(args) => run_cluster_on(io, &args, &mut terminal).await,
+    };
+    drop(terminal);
+    let [out, err] = [out, err].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    Exit { line: line.to_owned(), code: code.expect("a vector accepts all output"), out, err }
+}
