@@ -33,14 +33,14 @@ use crate::workload::stage::now_ms;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    server("refused_exec_stays_open", "a refused EXEC leaves the transaction open", 100),
-    server("wrong_database_served", "a client that expects another database stays connected", 100),
-    server("reset_keeps_subscriptions", "subscriptions continue after RESET", 100),
-    server("prefix_ignored", "ESTREAMS lists streams that do not have the prefix", 100),
-    server("block_ends_early", "EREAD waits for half of the time that BLOCK gives", 100),
-    server("duplicate_unexplained", "DUPEVENT does not describe the stored event", 100),
-    server("generated_id_misplaced", "a generated event id has the hash of another partition key", 100),
-    server("pattern_skips_first", "a pattern with from=0 starts at the second event", 100),
+    server("refused_exec_stays_open", "a refused EXEC leaves the transaction open", 20),
+    server("wrong_database_served", "a client that expects another database stays connected", 50),
+    server("reset_keeps_subscriptions", "subscriptions continue after RESET", 20),
+    server("prefix_ignored", "ESTREAMS lists streams that do not have the prefix", 20),
+    server("block_ends_early", "EREAD waits for half of the time that BLOCK gives", 20),
+    server("duplicate_unexplained", "DUPEVENT does not describe the stored event", 20),
+    server("generated_id_misplaced", "a generated event id has the hash of another partition key", 20),
+    server("pattern_skips_first", "a pattern with from=0 starts at the second event", 20),
 ];
 
 /// One step of this role.
