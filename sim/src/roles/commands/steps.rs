@@ -243,7 +243,7 @@ impl Client<'_> {
         }
         match pick(draw, &["DISCARD", "DISCARD now", "EXEC now", "RESET", "QUIT"]) {
             "RESET" | "QUIT" if self.session.user.is_some() => {
-                drop(self.push(draw, words("DISCARD")))
+                self.push(draw, words("DISCARD"));
             }
             "QUIT" if draw.chance(1, 3) => drop(self.push(draw, words("QUIT"))),
             end if end != "QUIT" && draw.chance(1, 3) => self.submit(draw, words(end)).await?,
@@ -454,7 +454,9 @@ impl Client<'_> {
                 self.submit(draw, request).await?;
             }
             1 if self.session.user.is_none() => {
-                (0..1_100).for_each(|_| drop(self.push(draw, words("PING"))))
+                for _ in 0..1_100 {
+                    self.push(draw, words("PING"));
+                }
             }
             2 => {
                 let mut request = words("SUBSCRIBE");
