@@ -22,7 +22,7 @@ pub(crate) fn run_small(run: &RunSpec) {
     let (_, requests) = run.size();
     let is_small = run.settings.faults_ms <= MOST_FAULTS_MS
         && requests <= MOST_REQUESTS
-        && run.clients.len() <= MOST_CLIENTS;
+        && run.clients.len() + run.roles.len() <= MOST_CLIENTS;
     if is_small {
         let trace = || everything::run(run, &Options::default()).trace_hash;
         assert_eq!(trace(), trace(), "a run is a function of what is asked for");

@@ -119,9 +119,18 @@ impl Disks {
 
     /// From now on, members may change. `first` has the replica ids that each bucket started with.
     pub fn expect_changes(&self, first: Vec<Vec<u64>>) {
+        let buckets = u16::try_from(first.len()).unwrap_or(u16::MAX);
+        let mut members = Members::new(DIR, first);
+        if let [only] = self.founders.borrow().as_slice()
+            && let Some(host) = self.machines.get(*only)
+        {
+            let inherited =
+                |bucket| noted(&Durable::new(host, DIR, bucket)).map_or(0, |it| it.members_index);
+            members.inherited = (0..buckets).map(inherited).collect();
+        }
         self.changes.borrow_mut().get_or_insert_with(|| Changes {
-            buckets: u16::try_from(first.len()).unwrap_or(u16::MAX),
-            members: Members::new(DIR, first),
+            buckets,
+            members,
             nodes: self.founders.borrow().iter().copied().enumerate().collect(),
             node_count: 0,
             joining: BTreeSet::new(),
@@ -132,7 +141,9 @@ impl Disks {
 
     /// The empty disk of `machine` may become that of any node.
     pub fn expect_join(&self, machine: usize) {
-        self.changes.borrow_mut().iter_mut().for_each(|it| drop(it.joining.insert(machine)));
+        if let Some(changes) = self.changes.borrow_mut().as_mut() {
+            changes.joining.insert(machine);
+        }
     }
 
     /// The disk of `machine` belongs to no node any more.

@@ -28,7 +28,7 @@ const fn promise(
 }
 
 /// All of them.
-pub const PROMISES: [Promise; 24] = [
+pub const PROMISES: [Promise; 29] = [
     promise(
         "P1",
         "An acknowledged append is never lost, moved or changed",
@@ -181,20 +181,55 @@ pub const PROMISES: [Promise; 24] = [
         "While nodes join, leave and are replaced, every acknowledged append is on a majority of the voters at that time, and every bucket ends up on its assigned nodes",
         &["members"],
         "K W N D S Z C R",
-        &[Members],
+        &[Everything, Members],
     ),
     promise(
         "P23",
         "A backup is a consistent snapshot with every append acknowledged before it began, and an incomplete backup or restore is never taken for a complete one",
         &["backup"],
-        "K W N D S Z C",
+        "all",
         &[Everything],
     ),
     promise(
         "P24",
         "A user can do exactly what its ACL rules allow, from the moment a change to them is acknowledged",
         &["rights"],
-        "W",
+        "all",
+        &[Everything],
+    ),
+    promise(
+        "P25",
+        "Every command and option replies as documented, also in pipelines and transactions",
+        &["commands"],
+        "all",
+        &[Everything],
+    ),
+    promise(
+        "P26",
+        "While a majority of a bucket's voters is healthy and connected, an append succeeds within 8 seconds",
+        &["service"],
+        "all",
+        &[Everything],
+    ),
+    promise(
+        "P27",
+        "After a restore or recovery, clients of the old database never continue in the new history unawares",
+        &["era"],
+        "K W N D E F S Z C",
+        &[Everything],
+    ),
+    promise(
+        "P28",
+        "`verify`, `repair` and `recover` report exactly the corruption that exists, and keep every intact event",
+        &["offline"],
+        "R W E",
+        &[Everything],
+    ),
+    promise(
+        "P29",
+        "INFO, metrics, health checks and exit codes agree with the data, and raise no false alarm",
+        &["monitor"],
+        "all",
         &[Everything],
     ),
 ];

@@ -243,12 +243,24 @@ pub fn frame_at(image: &impl Image, segment: u64, offset: u64) -> Option<u32> {
 
 /// The newer of the two slots of a state file that holds; `None` if neither does.
 pub fn noted(image: &impl Image) -> Option<Noted> {
+    let slot = state_slot(image)?;
+    Some(Noted { replica: le::<8>(&slot, 48), members_index: le::<8>(&slot, 72) })
+}
+
+/// The voters that a bucket started with, if its state file still names them.
+pub fn first_voters(image: &impl Image) -> Option<Vec<u64>> {
+    let slot = state_slot(image).filter(|slot| le::<8>(slot, 72) <= 1)?;
+    let ids = (0..usize::from(*slot.get(104)?)).map(|nth| le::<8>(&slot, 112 + 8 * nth));
+    Some(ids.collect()).filter(|ids: &Vec<u64>| !ids.is_empty())
+}
+
+/// The newest intact slot of a state file.
+fn state_slot(image: &impl Image) -> Option<Vec<u8>> {
     let mut slots = vec![0; 2 * SLOT_LEN];
     image.read("state", 0, &mut slots)?;
     let holds =
         |slot: &&[u8]| slot.starts_with(b"SIERSTAT") && le32(slot, 4_092) == crc(slot, 0, 4_092);
-    let slot = slots.chunks(SLOT_LEN).filter(holds).max_by_key(|slot| le::<8>(slot, 16))?;
-    Some(Noted { replica: le::<8>(slot, 48), members_index: le::<8>(slot, 72) })
+    slots.chunks(SLOT_LEN).filter(holds).max_by_key(|slot| le::<8>(slot, 16)).map(<[u8]>::to_vec)
 }
 
 fn change((index, term): (u64, u64), body: &[u8]) -> Change {

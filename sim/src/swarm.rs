@@ -45,7 +45,10 @@ impl RunSpec {
     /// The run of `seed` with these choices. Of several servers, only one has persistent faults.
     pub fn draw_with(seed: u64, choices: &Choices) -> Self {
         let nodes = pick(&mut Prng::new(seed ^ 0x006e_6f64_6573), &NODES);
-        let nodes = choices.nodes.unwrap_or(nodes);
+        // Transactions of thousands of events are too slow to replicate often.
+        let is_crowded = draw::is_crowded(seed);
+        let nodes =
+            choices.nodes.unwrap_or(if is_crowded && !seed.is_multiple_of(5) { 1 } else { nodes });
         let mut draw = Prng::new(seed ^ 0x6c61_6e65_0000_0003);
         let trouble = match draw.below(100) {
             0..60 => Trouble::Crashes,
@@ -55,11 +58,16 @@ impl RunSpec {
             _ => Trouble::Lying,
         };
         // A disk that lies breaks what replication rests on: what it promised to keep.
-        let is_bearable = nodes == 1 || trouble != Trouble::Lying;
+        // Of two voters, one with corruption can elect no leader that would repair it.
+        let is_bearable = match trouble {
+            Trouble::Lying => nodes == 1,
+            Trouble::Rot => nodes != 2,
+            _ => true,
+        };
         let trouble = if is_bearable { trouble } else { Trouble::Crashes };
         let factor = factor(seed, nodes, trouble);
         let mut settings = Settings { nodes, factor, ..settings(&mut draw, trouble) };
-        if draw::is_crowded(seed) {
+        if is_crowded {
             settings.segment_size_bytes = if seed.is_multiple_of(2) { 1 << 20 } else { 4 << 20 };
             settings.latency_max_ms = settings.latency_min_ms.max(5);
         }
@@ -73,7 +81,13 @@ impl RunSpec {
             roles: Vec::new(),
             settings,
         };
-        roles::draw(&mut spec, choices.roles.as_deref());
+        if !is_crowded || choices.roles.is_some() || draw.chance(1, 4) {
+            roles::draw(&mut spec, choices.roles.as_deref());
+        }
+        // Every host costs time in every step, so most runs with roles take long steps.
+        if !spec.roles.is_empty() && draw.chance(7, 8) {
+            spec.settings.tick_ms = 10;
+        }
         let scene = Scene {
             faults_ms: spec.settings.faults_ms,
             nodes: spec.machines(),

@@ -16,6 +16,7 @@ use super::mutants::keep_results;
 use crate::campaign::{Campaign, Lane, Repeats, Summary, Until, repro_line, run as run_all};
 use crate::marks::missed;
 use crate::roles::RoleKind;
+use crate::roles::table::{Entry, entries};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RunArgs {
@@ -40,7 +41,7 @@ pub(super) struct RunArgs {
     /// Enable this deliberate bug; can be repeated (needs the `mutants` feature).
     #[arg(long = "mutant", value_parser = parse_mutant)]
     mutants: Vec<String>,
-    /// Print each coverage mark that was reached, with its number of hits and seeds.
+    /// Print each coverage mark that was reached, with its number of hits and seeds, and each command or option that was never sent.
     #[arg(long)]
     marks: bool,
     /// Print this many lines from the end of each failing seed's trace.
@@ -115,6 +116,8 @@ pub(super) fn run(args: RunArgs) -> Result<u8, Wrong> {
         for (site, mark) in &summary.marks {
             say(&format!("MARK     {}  {} hits  {} seeds", site.name(), mark.hits, mark.seeds));
         }
+        let forms = entries().flat_map(Entry::forms).filter(|_| lane == Lane::Everything);
+        forms.filter(|it| !summary.sent.contains(it)).for_each(|it| say(&format!("UNSENT   {it}")));
     }
     if args.json {
         say(&as_json(&campaign, &summary, took));

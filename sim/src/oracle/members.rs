@@ -23,6 +23,8 @@ pub struct Members {
     /// Replicas that were on a disk, and are no more.
     ended: BTreeSet<(u16, u64)>,
     bookmarks: Bookmarks,
+    /// By bucket, the last entry of a restored or recovered log. Changes up to it belong to the earlier cluster.
+    pub inherited: Vec<u64>,
     /// A machine whose disk has lost something, or may show another time: it proves nothing, for or against.
     pub unsound: Option<usize>,
     /// Copies of each bucket, if nothing goes wrong in this run: then none ever has fewer voters than before and than this.
@@ -55,6 +57,7 @@ impl Members {
             changes: BTreeMap::new(),
             ended: BTreeSet::new(),
             bookmarks: Bookmarks::new(),
+            inherited: Vec::new(),
             unsound: None,
             undisturbed: None,
         }
@@ -66,7 +69,12 @@ impl Members {
 
     /// The last members that a reader has passed.
     fn in_force(&self, bucket: u16, reader: &LogReader) -> Arc<Change> {
-        reader.change().or(self.first.get(usize::from(bucket))).cloned().unwrap_or_default()
+        let own = reader.change().filter(|change| self.is_own(bucket, change));
+        own.or(self.first.get(usize::from(bucket))).cloned().unwrap_or_default()
+    }
+
+    fn is_own(&self, bucket: u16, change: &Change) -> bool {
+        self.inherited.get(usize::from(bucket)).is_none_or(|last| change.index > *last)
     }
 
     /// How many changes were seen.
@@ -152,7 +160,7 @@ impl Members {
         let (mut new, mut before) = (Vec::new(), self.in_force(key.1, &disk.reader));
         while let Ok(frame) = disk.reader.next_frame(image) {
             disk.last = Some((frame.segment, frame.offset));
-            let Some(change) = frame.change else { continue };
+            let Some(change) = frame.change.filter(|it| self.is_own(key.1, it)) else { continue };
             disk.reached = disk.reached.max(change.number);
             if self.changes.insert((key.1, change.index, change.term), change.clone()).is_none() {
                 new.push((before, change.clone()));

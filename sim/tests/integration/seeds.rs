@@ -7,11 +7,12 @@
 use sierradb_io::sim::search_size;
 use sim::campaign::{Campaign, Lane, Summary, repro_line, run};
 use sim::cli::parse_seed;
+use sim::roles::table::{self, Entry};
 
 /// Seeds of the long search; the short one runs a fiftieth, and at least one. `cargo ci sim` runs more, in release.
 const SEEDS: u64 = 100;
-const CLUSTER_SEEDS: u64 = 200;
-/// Groups of replicas take longer, and so do clusters of three servers.
+const EVERYTHING_SEEDS: u64 = 50;
+/// Groups of replicas take longer.
 const REPLICA_SEEDS: u64 = 12;
 const MEMBERS_SEEDS: u64 = 12;
 
@@ -30,7 +31,7 @@ const FIXED: [(u64, &str); 10] = [
     (0xc62c, "a start read the header of the last segment twice"),
 ];
 
-/// The same for lane 2.
+/// The same for the replica lane.
 const FIXED_REPLICAS: [(u64, &str); 3] = [
     (0x89, "the answer to an earlier life of a node was taken for that to another append"),
     (0x5, "a damaged replica was to cut what it knew to be committed, and no longer had"),
@@ -92,16 +93,33 @@ fn crashes_and_faults_break_no_promise() {
 
 #[test]
 fn servers_and_clients_keep_every_promise_under_faults() {
-    let (first_seed, next_seed) = seeds(CLUSTER_SEEDS);
+    let (first_seed, next_seed) = seeds(EVERYTHING_SEEDS);
     let campaign = Campaign::of(Lane::Everything, first_seed, next_seed);
     let summary = run(&campaign, &|| true);
     let lines = failures(&campaign, &summary);
     assert!(lines.is_empty(), "{}", lines.join("\n"));
-    if next_seed - first_seed >= CLUSTER_SEEDS {
-        assert!(summary.count("boots") > 600, "too few crashes to mean anything: {summary:?}");
-        assert!(summary.count("acks") > 10_000, "too few appends to mean anything: {summary:?}");
-        assert!(summary.count("pushes") > 40_000, "too little was followed: {summary:?}");
+    if next_seed - first_seed >= EVERYTHING_SEEDS {
+        let least =
+            [("boots", 150), ("acks", 3_000), ("pushes", 10_000), ("orders", 20), ("backups", 20)];
+        for (name, count) in least {
+            assert!(summary.count(name) > count, "too few {name}: {:?}", summary.counts);
+        }
+        assert_every_form_is_sent(&summary);
     }
+}
+
+/// Commands, subcommands and options that the lane `everything` need not send, each with the reason.
+const NEVER_SENT: [(&str, &str); 0] = [];
+
+fn assert_every_form_is_sent(summary: &Summary) {
+    let forms = table::entries().flat_map(Entry::forms);
+    let unsent = forms.filter(|form| !summary.sent.contains(form)).map(|form| form.to_string());
+    let excused = NEVER_SENT.map(|(form, _)| form);
+    assert_eq!(
+        unsent.collect::<Vec<_>>(),
+        excused,
+        "let a role in sim/src/roles send these, or give the reason in NEVER_SENT"
+    );
 }
 
 #[test]

@@ -222,7 +222,12 @@ async fn look_for_damage(
     let is_only = begun.len() == 1;
     for (source, begun) in sources.iter().zip(begun) {
         if is_only || source.next != *begun {
-            read_on(&shared.database, source, 1, 1).await?;
+            while let Err(error) = read_on(&shared.database, source, 1, 1).await {
+                if !matches!(error, ReadError::NoLeader { .. }) {
+                    return Err(error);
+                }
+                shared.io.sleep(LEADER_WAIT).await;
+            }
         }
     }
     Ok(())

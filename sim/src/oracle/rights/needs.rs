@@ -40,7 +40,8 @@ impl Need {
             Self::Stream(Access::Append, id) => format!("append to the stream {}", Quoted::new(id)),
             Self::Prefix(_) => "read all streams that this request can return: name specific streams, or grant the user ~*".to_owned(),
         };
-        format!("User {user} has no permissions to {what}")
+        // An error is one line.
+        format!("User {user} has no permissions to {what}").replace(['\r', '\n'], " ")
     }
 }
 

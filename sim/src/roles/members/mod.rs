@@ -41,7 +41,6 @@ pub(super) const BUGS: &[Mutant] = &[
 /// One thing that the operator does. Machines are chosen from the members at that time, wrapping around.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
-#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Step {
     /// Starts `count` spare machines that join through `via`. A single-node server first restarts with `factor`.
     Join { via: u8, count: u8, factor: u8 },
@@ -164,6 +163,9 @@ fn disturbance(draw: &mut Prng, kinds: u64, favourite: u8) -> Option<Step> {
 
 pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     let mut operator = Operator::new(seat);
+    if operator.replaces_soon() && operator.is_cluster() {
+        operator.begin_changes().await?; // the cluster may change by itself
+    }
     for Timed { at_ms, step } in script {
         seat.at(*at_ms).await;
         seat.does(format_args!("{step:?}"));

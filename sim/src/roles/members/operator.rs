@@ -9,7 +9,7 @@ use super::{Verb, copies, settle, view};
 use crate::disks::DIR;
 use crate::lane::everything::fleet::{Launch, Standing};
 use crate::oracle::quorum::Durable;
-use crate::reader::noted;
+use crate::reader::first_voters;
 use crate::roles::Seat;
 use crate::violation::{Checked, Violation};
 use crate::workload::stage::{now_ms, sleep_ms, within_ms};
@@ -138,7 +138,7 @@ impl<'a> Operator<'a> {
         if factor % 2 == 1 && copies.is_multiple_of(2) { copies.saturating_sub(1) } else { copies }
     }
 
-    /// Tells the model that members may change. It first waits until the founders have created all replicas.
+    /// Tells the model that members may change. It first waits until the founders have created the buckets.
     pub(super) async fn begin_changes(&mut self) -> Checked {
         let (fleet, disks) = (self.seat.fleet(), &self.seat.stage.world.disks);
         let began_ms = now_ms();
@@ -161,7 +161,7 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// The replica ids that each bucket started with, once they are all on disk.
+    /// The replica ids that each bucket started with, once they are on a disk.
     fn first_voters(&self) -> Option<Vec<Vec<u64>>> {
         let (fleet, buckets) = (self.seat.fleet(), self.seat.stage.world.buckets);
         let members = fleet.with_standing(Standing::Member);
@@ -169,10 +169,8 @@ impl<'a> Operator<'a> {
             return Some(vec![vec![1]; buckets.into()]);
         }
         let voters = |bucket| {
-            let state = |it: &usize| noted(&Durable::new(&fleet.machine(*it).host, DIR, bucket));
-            let ids = members.iter().filter_map(state).map(|state| state.replica);
-            let ids: Vec<u64> = ids.filter(|id| *id != 0).collect();
-            (ids.len() == usize::from(fleet.factor.get())).then_some(ids)
+            let disk = |it: &usize| Durable::new(&fleet.machine(*it).host, DIR, bucket);
+            members.iter().find_map(|it| first_voters(&disk(it)))
         };
         (0..buckets).map(voters).collect()
     }
