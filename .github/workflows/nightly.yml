@@ -35,3 +35,16 @@ jobs:
           path: |
             target/nightly
             fuzz/artifacts
+
+  coverage:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup update stable && rustup component add llvm-tools
+      - run: cargo ci coverage
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: coverage
+          path: target/coverage/missed.txt

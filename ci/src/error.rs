@@ -43,6 +43,14 @@ pub(crate) enum Failure {
     /// A night of searching found something; the report says what.
     #[error("the nightly search found problems; see its report")]
     Night,
+    /// No LLVM tools of rustc's version were found, and they could not be installed.
+    #[error(
+        "failed to find llvm-cov and llvm-profdata of LLVM {major}; install them with `rustup component add llvm-tools`"
+    )]
+    LlvmTools { major: u32 },
+    /// The simulator reaches too few lines.
+    #[error("the simulator reaches {reached} of {lines} lines, which is less than {floor} %")]
+    Coverage { reached: usize, lines: usize, floor: usize },
     /// Some ratio lies below its floor.
     #[error("{low} benchmark results missed their limit")]
     Floors { low: usize },

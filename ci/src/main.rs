@@ -13,6 +13,7 @@ mod bench;
 mod binary;
 mod book;
 mod clients;
+mod coverage;
 mod deny;
 mod error;
 mod fuzz;
@@ -47,6 +48,8 @@ enum Stage {
     Sim(sim::Seeds),
     /// That the simulator catches every deliberate bug
     Mutants(sim::Mutants),
+    /// The lines of core, cluster and server that the simulator reaches
+    Coverage(coverage::Options),
     /// libFuzzer on the targets of `fuzz/`
     Fuzz(fuzz::Options),
     /// A night of searching: all of that with new seeds within a time, and one report
@@ -64,7 +67,8 @@ enum Stage {
 }
 
 fn main() -> ExitCode {
-    let outcome = run(Arguments::parse().stage);
+    let outcome =
+        if coverage::is_wrapper() { coverage::wrap_rustc() } else { run(Arguments::parse().stage) };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -82,6 +86,7 @@ fn run(stage: Stage) -> Result<(), Failure> {
         Stage::Tidy => tidy::run(&root),
         Stage::Sim(seeds) => sim::run(&root, &seeds),
         Stage::Mutants(mutants) => sim::mutants(&root, &mutants),
+        Stage::Coverage(options) => coverage::run(&root, &options),
         Stage::Fuzz(options) => fuzz::run(&root, &options),
         Stage::Nightly(options) => nightly::run(&root, &options),
         Stage::Book => book::run(&root),

@@ -96,7 +96,7 @@ fn line(program: &str, arguments: &[&str]) -> String {
 /// A command that no longer carries what `cargo run` put into our environment: a variable such as
 /// `CARGO_PKG_NAME` would make cargo rebuild crates that depend on it, and `RUSTFLAGS` would silently
 /// replace the flags of `.cargo/config.toml`.
-fn plain(dir: &Path, program: &str, arguments: &[&str]) -> Command {
+pub(crate) fn plain(dir: &Path, program: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.current_dir(dir).args(arguments);
     for (name, _) in std::env::vars_os() {

@@ -4,6 +4,9 @@ use crate::error::Failure;
 use crate::shell;
 use std::path::Path;
 
+/// The simulator's lanes, fastest first.
+const LANES: [&str; 4] = ["disk", "replica", "members", "everything"];
+
 /// Which seeds run; each runs twice and must give the same trace.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Seeds {
@@ -23,15 +26,11 @@ pub(crate) struct Mutants {
     write: bool,
 }
 
-/// Lanes with as many seeds as asked for: one store that is crashed everywhere, groups of replicas, and servers with
-/// clients, alone and as a cluster.
+/// Runs the same seeds in every lane.
 pub(crate) fn run(root: &Path, seeds: &Seeds) -> Result<(), Failure> {
-    let lanes: [&[&str]; 7] =
-        [&["1"], &["2"], &["3"], &["3", "--nodes", "3"], &["4"], &["5"], &["6"]];
-    lanes.into_iter().try_for_each(|lane| {
-        let options = [&["--seeds", seeds.seeds.as_str(), "--lane"], lane].concat();
-        cargo(root, &run_command(&options))
-    })
+    LANES
+        .into_iter()
+        .try_for_each(|lane| cargo(root, &run_command(&["--seeds", &seeds.seeds, "--lane", lane])))
 }
 
 /// Every deliberate bug must be caught within its seeds: one that survives is a missing check.

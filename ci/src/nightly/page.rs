@@ -29,7 +29,7 @@ pub(crate) fn html(night: &Night) -> String {
         marks.extend(missed.map(|name| (name.to_owned(), None)));
         text.push_str(&format!(
             "<h2>Lane {}: activity, and the number of seeds that reached each mark</h2>\n<div class=\"row\">{}{}</div>\n",
-            lane.number,
+            lane.name,
             plot::bars(&faults),
             plot::bars(&marks)
         ));

@@ -22,7 +22,7 @@ pub(crate) fn markdown(night: &Night) -> String {
         };
         text.push_str(&format!(
             "| lane {} | {seeds} | {failing} | {acts} | {hours} |\n",
-            lane.number
+            lane.name
         ));
     }
     let caught = night.bugs.iter().filter(|bug| bug.seeds.is_some()).count();
@@ -51,7 +51,7 @@ fn failures(night: &Night) -> String {
     }
     for lane in &night.lanes {
         let missed =
-            lane.missed.iter().map(|it| format!("- mark missed in lane {}: {it}\n", lane.number));
+            lane.missed.iter().map(|it| format!("- mark missed in lane {}: {it}\n", lane.name));
         text.extend(missed);
     }
     let survivors = night.bugs.iter().filter(|bug| bug.seeds.is_none());

@@ -19,7 +19,7 @@ pub(crate) struct Night {
 /// A campaign of the simulator.
 #[derive(Debug, Default)]
 pub(crate) struct Lane {
-    pub(crate) number: u64,
+    pub(crate) name: String,
     pub(crate) seeds: u64,
     pub(crate) counts: BTreeMap<String, u64>,
     /// Seeds that reached each rare branch.
@@ -33,7 +33,7 @@ pub(crate) struct Lane {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failing {
     pub(crate) commit: String,
-    pub(crate) lane: u64,
+    pub(crate) lane: String,
     pub(crate) seed: String,
     pub(crate) what: String,
     /// Repeats it.
@@ -74,7 +74,7 @@ impl Lane {
     pub(crate) fn read(output: &str, commit: &str) -> Option<Self> {
         let json = output.lines().find(|line| line.starts_with('{'))?;
         let json: Value = serde_json::from_str(json).ok()?;
-        let number = json.get("lane")?.as_u64()?;
+        let lane = json.get("lane")?.as_str()?;
         let repros = output.lines().filter_map(|line| line.strip_prefix("REPRO: "));
         let commands: Vec<&str> = repros.collect();
         let failing = json.get("failures")?.as_array()?.iter().filter_map(|failure| {
@@ -85,16 +85,16 @@ impl Lane {
                 line.contains(&format!("{seed} ")) || line.contains(&format!("{seed}.."))
             };
             let again = format!(
-                "cargo run --release --package sim -- run --lane {number} --seeds {seed}..{:#x}",
+                "cargo run --release --package sim -- run --lane {lane} --seeds {seed}..{:#x}",
                 u64::from_str_radix(seed.trim_start_matches("0x"), 16).ok()? + 1
             );
             let command = commands.iter().find(is_its).map_or(again, |line| (*line).to_owned());
             let what = format!("{signature}: {}", text("detail").unwrap_or_default());
-            Some(Failing { commit: commit.to_owned(), lane: number, seed, what, command })
+            Some(Failing { commit: commit.to_owned(), lane: lane.to_owned(), seed, what, command })
         });
         let missed = output.lines().filter_map(|line| line.strip_prefix("MISSED "));
         Some(Self {
-            number,
+            name: lane.to_owned(),
             seeds: json.get("seeds")?.as_u64()?,
             counts: numbers(json.get("counts")),
             marks: numbers(json.get("marks")),
@@ -160,23 +160,23 @@ mod tests {
     #[test]
     fn what_programs_print_is_understood() {
         let output = "FAIL     seed 0x5  acked/lost  event 7\n\
-            REPRO: cargo run --package sim -- replay target/sim/ab.json   # seed 0x5 lane 3 acked/lost\n\
+            REPRO: cargo run --package sim -- replay target/sim/ab.json   # seed 0x5 acked/lost\n\
             MISSED   segment.roll: no seed got there\n\
-            {\"lane\":3,\"seeds\":9,\"counts\":{\"eio\":2},\"marks\":{\"space.low\":4},\"failures\":\
+            {\"lane\":\"disk\",\"seeds\":9,\"counts\":{\"eio\":2},\"marks\":{\"space.low\":4},\"failures\":\
             [{\"seed\":\"0x5\",\"signature\":\"acked/lost\",\"detail\":\"event 7\"},{\"seed\":\"0x8\",\"signature\":\"acked/lost\",\"detail\":\"\"}]}\n";
         let lane = Lane::read(output, "c0ffee").unwrap();
         assert_eq!(
-            (lane.number, lane.seeds, lane.counts["eio"], lane.marks["space.low"]),
-            (3, 9, 2, 4)
+            (lane.name.as_str(), lane.seeds, lane.counts["eio"], lane.marks["space.low"]),
+            ("disk", 9, 2, 4)
         );
         assert_eq!(lane.missed, ["segment.roll: no seed got there"]);
         let commands: Vec<&str> = lane.failing.iter().map(|it| it.command.as_str()).collect();
         assert!(commands[0].contains("replay target/sim/ab.json"), "{commands:?}");
-        assert!(commands[1].ends_with("--lane 3 --seeds 0x8..0x9"), "{commands:?}");
+        assert!(commands[1].ends_with("--lane disk --seeds 0x8..0x9"), "{commands:?}");
         assert!(Lane::read("error: no such lane", "c0ffee").is_none());
 
         let bugs = Bug::read_all(
-            "killed   skip_sync  no sync after a write  lane 1 after   3 seeds by acked/lost\nSURVIVED x  y  lane 1 200 seeds\nHARD     z  seen once in a hundred runs  lane 2 200 seeds\nmutants  1 of 3 killed\n",
+            "killed   skip_sync  no sync after a write  disk after   3 seeds by acked/lost\nSURVIVED x  y  disk 200 seeds\nHARD     z  seen once in a hundred runs  replica 200 seeds\nmutants  1 of 3 killed\n",
         );
         let bug = |name: &str, seeds| Bug { name: name.to_owned(), seeds };
         assert_eq!(bugs, [bug("skip_sync", Some(3)), bug("x", None)]);

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 /// Shares of the time that is left when everything is built, in percent; the fuzz targets have the rest.
-const LANES: [(u64, u32); 5] = [(1, 20), (3, 35), (4, 15), (5, 5), (6, 1)];
+const LANES: [(&str, u32); 4] =
+    [("everything", 40), ("disk", 16), ("replica", 12), ("members", 12)];
 /// A search ends by its own clock; a build or a shrinking under way may go on a little longer.
 const LEAST: Duration = Duration::from_secs(5);
 /// Each day has as many seeds of its own.
@@ -49,9 +50,9 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     night.earlier = earlier(&search, &out.join(FAILING))?;
     night.bugs = Bug::read_all(&search.step("mutants", &[], &sim::mutant_command(&[]))?);
     let mut left = options.hours.saturating_sub(start.elapsed());
-    for (number, percent) in LANES {
+    for (name, percent) in LANES {
         let budget = (left * percent / 100).max(LEAST);
-        let output = search.step(&format!("lane-{number}"), &[], &search.lane(number, budget))?;
+        let output = search.step(&format!("lane-{name}"), &[], &search.lane(name, budget))?;
         let lane = Lane::read(&output, &search.commit);
         let what = || format!("see {}", search.out.display());
         night.lanes.push(
@@ -100,14 +101,14 @@ impl Search<'_> {
     }
 
     /// New seeds each day, each twice; failures become repro files and timelines.
-    fn lane(&self, number: u64, budget: Duration) -> Vec<String> {
+    fn lane(&self, name: &str, budget: Duration) -> Vec<String> {
         let days = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs() / 86_400);
         let first = days * SEEDS_PER_DAY;
         let seeds = format!("{first}..{}", first + SEEDS_PER_DAY);
         let out = self.place.to_string_lossy();
-        let (number, budget) = (number.to_string(), format!("{}s", budget.as_secs()));
+        let budget = format!("{}s", budget.as_secs());
         sim::run_command(&[
-            "--lane", &number, "--seeds", &seeds, "--budget", &budget, "--json", "--out", &out,
+            "--lane", name, "--seeds", &seeds, "--budget", &budget, "--json", "--out", &out,
         ])
     }
 }
@@ -137,7 +138,7 @@ fn from_json(value: &Value) -> Option<Failing> {
     let text = |name| value.get(name).and_then(Value::as_str).map(ToOwned::to_owned);
     Some(Failing {
         commit: text("commit")?,
-        lane: value.get("lane")?.as_u64()?,
+        lane: text("lane")?,
         seed: text("seed")?,
         what: text("what")?,
         command: text("command")?,

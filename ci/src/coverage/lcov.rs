@@ -1,0 +1,102 @@
+//! Parses line coverage in the lcov format, and selects the files that count.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The source folders that are measured.
+const MEASURED: [&str; 3] = ["sierradb/core/src", "sierradb/cluster/src", "sierradb/server/src"];
+
+/// Files and folders that do not count. Code that a simulated server could run through `Io` does not belong here.
+const EXCLUDED: &[&str] = &[
+    // Command-line tools.
+    "sierradb/server/src/cli",
+    "sierradb/server/src/main.rs",
+    // Only a real process has an environment, a log on stdout and signals.
+    "sierradb/server/src/config/ambient.rs",
+    "sierradb/server/src/logging.rs",
+    "sierradb/server/src/stop.rs",
+    // These only run with the TLS library.
+    "sierradb/server/src/config/tls.rs",
+    "sierradb/server/src/conn/tls.rs",
+    // Entry points for the fuzzer.
+    "sierradb/cluster/src/codecs",
+    "sierradb/cluster/src/codecs.rs",
+    "sierradb/core/src/backup/fuzz.rs",
+    "sierradb/core/src/codecs",
+    "sierradb/core/src/codecs.rs",
+    "sierradb/server/src/codecs.rs",
+    "sierradb/server/src/users/fuzz.rs",
+    "sierradb/server/src/users/sources/fuzz.rs",
+];
+
+/// The numbers of a file's lines that contain code, and whether each was reached.
+pub(super) type Lines = BTreeMap<usize, bool>;
+
+/// The files that count, by their path from the workspace root.
+pub(super) type Files = BTreeMap<String, Lines>;
+
+/// Reads the records `SF:path` and `DA:line,count`.
+pub(super) fn parse(lcov: &str, root: &Path) -> Files {
+    let mut files = Files::new();
+    for record in lcov.split("end_of_record") {
+        let Some(path) = record.lines().find_map(|line| line.strip_prefix("SF:")) else { continue };
+        let path = Path::new(path).strip_prefix(root).unwrap_or(Path::new(path));
+        if counts(path) {
+            let lines = files.entry(path.to_string_lossy().into_owned()).or_default();
+            for (number, is_reached) in record.lines().filter_map(parse_line) {
+                *lines.entry(number).or_default() |= is_reached;
+            }
+        }
+    }
+    files
+}
+
+fn parse_line(line: &str) -> Option<(usize, bool)> {
+    let mut fields = line.strip_prefix("DA:")?.split(',');
+    Some((fields.next()?.parse().ok()?, fields.next()? != "0"))
+}
+
+fn counts(path: &Path) -> bool {
+    let is_in = |list: &[&str]| list.iter().any(|entry| path.starts_with(entry));
+    is_in(&MEASURED) && !is_in(EXCLUDED)
+}
+
+/// The first and last line of each run of unreached lines. Lines without code do not end a run.
+pub(super) fn missed_ranges(lines: &Lines) -> Vec<(usize, usize)> {
+    let lines: Vec<_> = lines.iter().collect();
+    let runs = lines.split(|(_, is_reached)| **is_reached);
+    runs.filter_map(|run| Some((*run.first()?.0, *run.last()?.0))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lines_of_measured_files_are_kept() {
+        let lcov = "SF:/repo/sierradb/core/src/a.rs\nFNF:2\nDA:1,7\nDA:2,0\nDA:4,0\nDA:5,10\nDA:9,0\nLF:5\nend_of_record\n\
+            SF:/repo/sim/src/main.rs\nDA:1,0\nend_of_record\n\
+            SF:/repo/sierradb/server/src/cli/flags.rs\nDA:1,0\nend_of_record\n\
+            SF:sierradb/core/src/a.rs\nDA:1,0\nend_of_record\n";
+        let lines = Lines::from([(1, true), (2, false), (4, false), (5, true), (9, false)]);
+        assert_eq!(missed_ranges(&lines), [(2, 4), (9, 9)]);
+        let expected = Files::from([("sierradb/core/src/a.rs".to_owned(), lines)]);
+        assert_eq!(parse(lcov, Path::new("/repo")), expected);
+    }
+
+    #[test]
+    fn an_exclusion_matches_whole_names_only() {
+        assert!(!counts(Path::new("sierradb/server/src/cli/tool/ping.rs")));
+        assert!(!counts(Path::new("sierradb/server/src/conn/tls.rs")));
+        assert!(counts(Path::new("sierradb/server/src/clients.rs")));
+        assert!(counts(Path::new("sierradb/server/src/conn/task.rs")));
+    }
+
+    #[test]
+    fn every_listed_path_exists() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        for path in MEASURED.iter().chain(EXCLUDED) {
+            assert!(root.join(path).exists(), "{path}");
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Finds `llvm-profdata` and `llvm-cov`. They can only read the counters if they have the major version of rustc's LLVM.
+
+use crate::error::Failure;
+use crate::shell;
+use std::path::{Path, PathBuf};
+
+/// Where the tools are installed if they are missing. `.ci/run` installs cargo-deny there too.
+const PREFIX: &str = "target/ci-tools";
+
+/// The commands that start the two tools.
+#[derive(Debug)]
+pub(super) struct Tools {
+    pub(super) profdata: String,
+    pub(super) cov: String,
+}
+
+/// Looks on `PATH`, in rustup's component `llvm-tools` and in [`PREFIX`], and otherwise installs them from conda-forge.
+pub(super) fn find(root: &Path) -> Result<Tools, Failure> {
+    let major = llvm_major(&shell::output(root, "rustc", &["-vV"])?).ok_or_else(|| {
+        Failure::Output { command: "rustc -vV".to_owned(), what: "no LLVM version".to_owned() }
+    })?;
+    let libraries = shell::output(root, "rustc", &["--print", "target-libdir"])?;
+    let prefix = root.join(PREFIX);
+    let folders =
+        [PathBuf::new(), Path::new(libraries.trim()).with_file_name("bin"), prefix.join("bin")];
+    let search = || folders.iter().find_map(|folder| in_folder(root, folder, major));
+    if let Some(tools) = search() {
+        return Ok(tools);
+    }
+    if let Err(failure) = install(root, &prefix, major) {
+        println!("{failure}");
+    }
+    search().ok_or(Failure::LlvmTools { major })
+}
+
+fn in_folder(root: &Path, folder: &Path, major: u32) -> Option<Tools> {
+    let tool = |name: &str| {
+        let command = folder.join(name).to_string_lossy().into_owned();
+        let version = shell::plain(root, &command, &["--version"]).output().ok()?.stdout;
+        (llvm_major(&String::from_utf8_lossy(&version))? == major).then_some(command)
+    };
+    Some(Tools { profdata: tool("llvm-profdata")?, cov: tool("llvm-cov")? })
+}
+
+fn install(root: &Path, prefix: &Path, major: u32) -> Result<(), Failure> {
+    // `create` would remove what an existing environment contains.
+    let verb = if prefix.join("conda-meta").is_dir() { "install" } else { "create" };
+    let (prefix, package) = (prefix.to_string_lossy(), format!("llvm-tools={major}"));
+    let arguments =
+        [verb, "--yes", "--quiet", "--prefix", &prefix, "--channel", "conda-forge", &package];
+    shell::step(root, "micromamba", &arguments)
+}
+
+/// The major version of LLVM in the output of `rustc -vV` or of a tool's `--version`.
+fn llvm_major(text: &str) -> Option<u32> {
+    let (_, rest) = text.split_once("LLVM version")?;
+    rest.trim_start_matches([':', ' ']).split('.').next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_of_rustc_and_the_tools_are_parsed() {
+        assert_eq!(llvm_major("release: 1.95.0\nLLVM version: 22.1.2\n"), Some(22));
+        assert_eq!(llvm_major("Debian LLVM version 14.0.6\n  Optimized build.\n"), Some(14));
+        assert_eq!(llvm_major("unknown option"), None);
+    }
+}
