@@ -1,31 +1,111 @@
 //! Describes the events that led to a failure, one sentence each.
+//!
+//! It shows the last faults and restarts, and the last events that concern the violated checker.
 
 use crate::lane::everything::Outcome;
 use crate::repro::Repro;
+use crate::roles::Role;
+use crate::spec::RunSpec;
 use crate::timeline::field;
 use crate::trace::Event;
 
-/// Sentences before the violation, at most.
-const MOST_SENTENCES: usize = 40;
+/// The most faults and restarts that are shown, and the most other events.
+const MOST_EVENTS: usize = 20;
+
+/// The events that matter for a violation, besides faults and restarts.
+#[derive(Debug)]
+enum Topic {
+    /// All events of the role actors with these names.
+    Actors(Vec<String>),
+    /// The events whose kind starts with one of these prefixes.
+    Kinds(&'static [&'static str]),
+}
+
+impl Topic {
+    fn of(checker: &str, run: &RunSpec) -> Self {
+        // Roles are numbered after the clients.
+        let roles = run.roles.iter().zip(run.clients.len() + 1..);
+        let names: Vec<String> = roles
+            .filter(|(role, _)| checkers(role).contains(&checker))
+            .map(|(_, number)| format!("c{number}"))
+            .collect();
+        if names.is_empty() { Self::Kinds(kinds(checker)) } else { Self::Actors(names) }
+    }
+
+    fn includes(&self, event: &Event) -> bool {
+        match self {
+            Self::Actors(names) => names.contains(&event.who),
+            Self::Kinds(kinds) => kinds.iter().any(|kind| event.kind.starts_with(kind)),
+        }
+    }
+}
+
+/// The checkers that belong to a role.
+fn checkers(role: &Role) -> &'static [&'static str] {
+    match role {
+        Role::Commands(_) => &["commands"],
+        Role::Users(_) => &["users", "rights"],
+        Role::Members(_) => &["members"],
+        Role::Service(_) => &["service"],
+        Role::Backup(_) => &["backup", "era"],
+        Role::Offline(_) => &["offline", "era"],
+        Role::Monitor(_) => &["monitor"],
+    }
+}
+
+/// The prefixes of the kinds of event that matter for a checker of the clients or the disks.
+fn kinds(checker: &str) -> &'static [&'static str] {
+    match checker {
+        // These judge what a read returns from stored data. The violation itself describes the read.
+        "index-scan" | "damage" | "invention" => &[],
+        "read-lin" => &["op.ack"],
+        "subscription" => &["sub.", "op.ack", "op.connect", "op.broken", "op.hang_up"],
+        "acked" | "ghost-local" | "ghost-quorum" | "poison" | "recovery" => {
+            &["op.", "bucket.synced"]
+        }
+        _ => &["op."],
+    }
+}
+
+/// Whether an event is a fault, or the start or end of a server.
+fn is_fault(event: &Event) -> bool {
+    let kinds =
+        ["fault.", "host.boot", "host.kill", "host.power_loss", "op.halt_all", "op.refound"];
+    kinds.iter().any(|kind| event.kind.starts_with(kind))
+}
+
+/// The last faults and the last events of the topic up to `t_us`, oldest first, and the number of earlier ones.
+fn select<'a>(events: &'a [Event], topic: &Topic, t_us: u64) -> (Vec<&'a Event>, usize) {
+    let (faults, others): (Vec<&Event>, Vec<&Event>) = events
+        .iter()
+        .filter(|event| event.t_us <= t_us && (is_fault(event) || topic.includes(event)))
+        .partition(|event| is_fault(event));
+    let count = faults.len() + others.len();
+    let mut shown: Vec<&Event> = [faults, others]
+        .into_iter()
+        .flat_map(|it| it.into_iter().rev().take(MOST_EVENTS))
+        .collect();
+    shown.sort_by_key(|event| event.id);
+    let omitted = count - shown.len();
+    (shown, omitted)
+}
 
 /// The story of a failure, oldest event first.
 pub fn lines(repro: &Repro, outcome: &Outcome) -> Vec<String> {
     let Some((violation, t_us)) = &outcome.violation else {
         return vec!["this run violates no promise".to_owned()];
     };
-    let before = outcome.events.iter().filter(|event| event.t_us <= *t_us);
-    let told: Vec<String> = before
-        .filter_map(|event| {
-            let text = sentence(event)?;
-            Some(format!("{:>9.3}s  {text}", crate::cli::seconds(event.t_us)))
-        })
-        .collect();
-    let skipped = told.len().saturating_sub(MOST_SENTENCES);
+    let topic = Topic::of(violation.checker(), &repro.run);
+    let (events, omitted) = select(&outcome.events, &topic, *t_us);
     let mut lines = Vec::new();
-    if skipped > 0 {
-        lines.push(format!("({skipped} earlier events omitted; try `sim shrink` first)"));
+    if omitted > 0 {
+        lines.push(format!("({omitted} earlier events omitted; try `sim shrink` first)"));
     }
-    lines.extend(told.into_iter().skip(skipped));
+    lines.extend(events.into_iter().map(|event| {
+        let Event { who, kind, fields, .. } = event;
+        let text = sentence(event).unwrap_or_else(|| format!("{who} {kind} {fields}"));
+        format!("{:>9.3}s  {}", crate::cli::seconds(event.t_us), text.trim_end())
+    }));
     lines.push(format!("{:>9.3}s  BROKEN {violation}", crate::cli::seconds(*t_us)));
     if !repro.mutants.is_empty() {
         lines.push(format!("deliberate bug: {}", repro.mutants.join(", ")));
@@ -67,6 +147,8 @@ pub fn sentence(event: &Event) -> Option<String> {
         "op.timeout" => format!("{who} times out waiting for {} replies", get("unanswered")),
         "op.broken" => format!("{who} is disconnected, {} replies pending", get("unanswered")),
         "op.hang_up" => format!("{who} closes its connection"),
+        "op.halt_all" => format!("{who} stops all servers for a restore or a recovery"),
+        "op.refound" => format!("{who} starts a new cluster from the data of n{}", get("n")),
         "sub.event" => format!("{who} receives sequence {} of partition {}", get("seq"), get("p")),
         kind => {
             let fault = kind.strip_prefix("fault.")?;
@@ -75,4 +157,34 @@ pub fn sentence(event: &Event) -> Option<String> {
             format!("FAULT {fault} at n{}{client} for {} ms", get("n"), get("ms"))
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_are_chosen_by_the_checker() {
+        let start = [("world", "fault.kill"), ("c2", "backup.exit")];
+        let appends = [("c1", "op.append"), ("n1", "bucket.synced")].repeat(50);
+        let events: Vec<Event> = start
+            .into_iter()
+            .chain(appends)
+            .zip(1..)
+            .map(|((who, kind), id)| Event {
+                id,
+                t_us: id,
+                who: who.to_owned(),
+                kind: kind.to_owned(),
+                fields: String::new(),
+            })
+            .collect();
+        let ids = |topic: Topic| -> Vec<u64> {
+            select(&events, &topic, 100).0.iter().map(|event| event.id).collect()
+        };
+        assert_eq!(ids(Topic::Kinds(kinds("index-scan"))), [1]);
+        assert_eq!(ids(Topic::Actors(vec!["c2".to_owned()])), [1, 2]);
+        let expected: Vec<u64> = std::iter::once(1).chain(81..=100).collect();
+        assert_eq!(ids(Topic::Kinds(kinds("acked"))), expected);
+    }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::args::{Wrong, say};
-use super::replay::load;
+use super::replay::{CLEAN, load};
 
 /// The work tree, which stays for the next search, and what is built there.
 const TREE: &str = "target/bisect/tree";
@@ -66,7 +66,9 @@ pub(super) fn step(args: &StepArgs) -> Result<u8, Wrong> {
     });
     Ok(match line {
         "" => SKIP,
-        line if line.contains("NOT reproduced") => 0,
+        line if line.starts_with(CLEAN) => 0,
+        // Older commits report a clean run in these words.
+        line if line.contains("NOT reproduced") || line.contains("passed as expected") => 0,
         line if line.contains(&repro.violation.signature) => 1,
         _ => SKIP,
     })

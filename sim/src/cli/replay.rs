@@ -11,6 +11,9 @@ use crate::files;
 use crate::repro::{Expect, MAX_BYTES, Repro, ShrinkReport};
 use crate::shrink::{self, Limits};
 
+/// The start of the line that `sim replay` prints if the run violates no promise.
+pub(super) const CLEAN: &str = "replay   the run is clean";
+
 #[derive(Debug, clap::Args)]
 pub(super) struct ReplayArgs {
     /// The repro file.
@@ -92,12 +95,12 @@ pub(super) fn replay(args: &ReplayArgs) -> Result<u8, Wrong> {
         (Some((violation, t_us)), true) => {
             say(&format!("replay   reproduced at {:.3} s, {trace}: {violation}", seconds(*t_us)));
         }
-        (None, true) => say(&format!("replay   passed as expected: {}", repro.violation.signature)),
         (Some((violation, _)), false) => {
             say(&format!("replay   something else ({trace}): {violation}"))
         }
-        (None, false) => {
-            say(&format!("replay   NOT reproduced ({trace}), recorded by {}", repro.version))
+        (None, _) => {
+            let (version, signature) = (&repro.version, &repro.violation.signature);
+            say(&format!("{CLEAN} ({trace}); it failed in version {version} with {signature}"));
         }
     }
     if args.trace.is_some() || args.text > 0 {
@@ -111,8 +114,7 @@ pub(super) fn replay(args: &ReplayArgs) -> Result<u8, Wrong> {
             save(path, &lines.collect::<String>())?;
         }
     }
-    let is_broken = outcome.violation.is_some() || !repro.is_as_expected(&outcome);
-    Ok(u8::from(is_broken))
+    Ok(u8::from(outcome.violation.is_some()))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a time for people")]
