@@ -164,6 +164,15 @@ pub const MEMBERS: [Mutant; 9] = [
     members("holder_forgotten", "a node is removed from the cluster while it is still a voter", 100),
 ];
 
+/// Whether the bug with this name, including its `mutant/` prefix, is switched on.
+#[cfg_attr(not(feature = "mutants"), expect(unused_variables, reason = "this build has no bugs"))]
+pub(crate) fn is_on(io: &sierradb_io::Io, name: &'static str) -> bool {
+    #[cfg(feature = "mutants")]
+    return io.mutant(name);
+    #[cfg(not(feature = "mutants"))]
+    false
+}
+
 /// All of them.
 pub fn all() -> impl Iterator<Item = Mutant> {
     DISK.iter().chain(&REPLICA).chain(&MEMBERS).chain(&SERVERS).copied().chain(crate::roles::bugs())

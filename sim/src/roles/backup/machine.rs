@@ -181,7 +181,7 @@ impl Probe for Knobs {
     }
 
     fn mutant(&self, name: &'static str) -> bool {
-        self.io.mutant(name)
+        crate::mutants::is_on(&self.io, name)
     }
 
     fn event(&self, kind: &'static str, fields: &[(&'static str, u64)]) {

@@ -43,6 +43,10 @@ pub(super) struct Holdings {
     pub(super) segments: BTreeMap<(u16, u64), Segment>,
     /// The sizes of the merged index files.
     pub(super) runs: Vec<u64>,
+    /// Whether nodes are down. Entries of a leader without a majority are then on disk but are not counted.
+    pub(super) has_outage: bool,
+    /// By bucket, the size of the frames after its last event.
+    trailing_bytes: BTreeMap<u16, u64>,
 }
 
 struct Visible<'a>(&'a SimHost, &'a Path);
@@ -75,6 +79,8 @@ impl Holdings {
                 });
                 segment.frames.push((frame.offset, frame.len));
                 segment.events += frame.events.len() as u64;
+                let trailing = self.trailing_bytes.entry(bucket).or_default();
+                *trailing = if frame.events.is_empty() { *trailing + frame.len } else { 0 };
                 self.events.extend(frame.events);
             }
             let is_run = |path: &Path| {
@@ -122,10 +128,12 @@ impl Holdings {
         info.expect_between("segments.count", count, count + spare)?;
         let headers = (info.number("segments.count")? - count) * HEADER_BYTES;
         info.expect("keyspace.db0", format!("keys={},expires=0", self.streams()))?;
+        let bytes = self.log_bytes() + headers;
+        let uncommitted = if self.has_outage { self.trailing_bytes.values().sum() } else { 0 };
+        info.expect_between("segments.bytes", bytes - uncommitted, bytes)?;
         let live_events = live.iter().map(|it| it.events).sum();
         info.expect_all(&[
             ("partitions.events", self.events.len() as u64),
-            ("segments.bytes", self.log_bytes() + headers),
             ("segments.sealed", sealed.len() as u64),
             ("segments.live_events", live_events),
         ])?;

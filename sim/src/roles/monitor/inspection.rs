@@ -174,6 +174,7 @@ impl Inspection<'_> {
         )?;
         let mut holdings = Holdings::new(DIR, held.iter().copied());
         holdings.refresh(&server.host);
+        holdings.has_outage = !self.stopped.is_empty();
         if is_up {
             world.advance()?;
             let ghost = world.ghost.borrow();

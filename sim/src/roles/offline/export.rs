@@ -192,11 +192,16 @@ fn comparable_parts(
             (other.bucket_id, other.segment) == (finding.bucket_id, finding.segment)
                 && matches!(other.problem, Problem::Length { .. })
         };
+        let is_malformed = |other: &Finding| {
+            (other.bucket_id, other.segment, other.offset)
+                == (finding.bucket_id, finding.segment, finding.offset)
+                && matches!(other.problem, Problem::Transaction { .. })
+        };
         match finding.problem {
             // The export takes the digest of the whole file, and `verify` that of its frames.
             Problem::IndexContent { .. } if report.findings.iter().any(is_too_long) => {}
             // All events of a malformed transaction are overwritten.
-            Problem::Transaction { .. } => {
+            _ if report.findings.iter().any(is_malformed) => {
                 findings
                     .insert((finding.bucket_id, (finding.segment, finding.offset, String::new())));
                 report.buckets.clear();
