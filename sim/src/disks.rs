@@ -173,7 +173,10 @@ impl Disks {
     /// # Errors
     /// If it is not.
     pub fn require_quorum(&self, place: (u16, u64), id: u128) -> Checked {
-        match self.changes.borrow_mut().as_mut().filter(|_| !self.is_frozen.get()) {
+        if !self.refresh()? {
+            return Ok(());
+        }
+        match self.changes.borrow_mut().as_mut() {
             Some(Changes { members, hosts, .. }) => {
                 members.require_quorum(hosts, (place, id), members.unsound)
             }

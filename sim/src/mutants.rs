@@ -18,12 +18,14 @@ pub struct Mutant {
     pub budget_seeds: u64,
     /// The number of servers that its runs start with, if it needs a certain one.
     pub nodes: Option<u8>,
-    /// The role that must catch it. Its runs have this role and no other.
+    /// The role that must catch it. Its runs have no other role, except `beside`.
     pub role: Option<RoleKind>,
+    /// A second role without which it cannot show.
+    pub beside: Option<RoleKind>,
 }
 
 const fn mutant(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
-    Mutant { name, lane: Lane::Disk, breaks, budget_seeds, nodes: None, role: None }
+    Mutant { name, lane: Lane::Disk, breaks, budget_seeds, nodes: None, role: None, beside: None }
 }
 
 const fn replica(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
@@ -214,11 +216,14 @@ fn judge(mutant: Mutant, first_seed: u64, jobs: usize) -> Verdict {
         until: Until::FirstFailure,
         mutants: BTreeSet::from([mutant.name.to_owned()]),
         nodes: mutant.nodes,
-        roles: Some(mutant.role.into_iter().collect()),
+        roles: Some(mutant.role.into_iter().chain(mutant.beside).collect()),
         ..Campaign::of(mutant.lane, first_seed, first_seed + mutant.budget_seeds)
     };
     let summary = run(&campaign, &|| true);
-    let first = summary.failures.into_iter().next();
+    // A seed that also fails without the bug proves nothing.
+    let control = Campaign { mutants: BTreeSet::new(), ..campaign };
+    let mut failures = summary.failures.into_iter();
+    let first = failures.find(|failure| control.run_seed(failure.seed).result.is_ok());
     let killed = first.map(|failure| (failure.seed - first_seed + 1, failure.violation.signature));
     Verdict { mutant, killed }
 }

@@ -1,4 +1,4 @@
-//! A role's connection to a server.
+//! A role's connection to a server. `sim run --log sim=debug` prints its requests and replies.
 
 use std::rc::Rc;
 
@@ -51,6 +51,7 @@ impl Link {
 
     /// Sends requests in one write. If that fails, the link is closed.
     pub async fn send(&mut self, requests: &[Vec<Bytes>]) {
+        tracing::debug!("to n{}: {:.1000}", self.machine + 1, format!("{requests:?}"));
         requests.iter().for_each(|it| table::record(&mut self.stage.sent.borrow_mut(), it));
         if let Some(wire) = &mut self.wire
             && wire.send(requests).await.is_err()
@@ -71,7 +72,10 @@ impl Link {
     /// The next reply or push. `None` if none arrives within `ms`, or if the link is closed. Invalid RESP fails the run.
     pub async fn next(&mut self, ms: u64) -> Option<Value> {
         match within_ms(ms, self.wire.as_mut()?.next()).await? {
-            Ok(value) if self.is_open() => return Some(value),
+            Ok(value) if self.is_open() => {
+                tracing::debug!("from n{}: {:.1000}", self.machine + 1, format!("{value:?}"));
+                return Some(value);
+            }
             Err(Broken::Malformed(text)) => {
                 self.stage.report(Violation::new("wire", "malformed", text), now_us());
             }

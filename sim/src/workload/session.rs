@@ -436,6 +436,13 @@ impl Session {
     fn not_granted(&mut self, at: usize, value: &Value) -> Checked {
         match value {
             Value::Error { code: ErrorCode::TryAgain, .. } => Ok(()),
+            // Without a leader, the server cannot find the latest position. The client connects again.
+            Value::Error { code: ErrorCode::ClusterDown, .. }
+                if self.stage.fleet.machines.len() > 1 =>
+            {
+                self.hang_up("op.hang_up");
+                Ok(())
+            }
             // A disk that lied has lost events that were shown.
             Value::Error { code: ErrorCode::InvalidArg, text }
                 if text.contains("begins with event") && self.has_lost_events(at) =>

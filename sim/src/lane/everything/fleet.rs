@@ -80,6 +80,8 @@ pub struct Machine {
     pub has_rot: Cell<bool>,
     /// Whether the service manager keeps its server running.
     pub(super) is_wanted: Cell<bool>,
+    /// Whether it is not restarted after its next start.
+    pub(super) starts_once: Cell<bool>,
     pub(super) halt: Cell<Option<Halt>>,
     pub(super) is_running: Cell<bool>,
     pub(super) is_serving: Arc<AtomicBool>,
@@ -134,6 +136,12 @@ impl Machine {
     /// Has its server started, and restarted after every crash.
     pub fn start(&self) {
         self.is_wanted.set(true);
+        self.starts_once.set(false);
+    }
+
+    /// Leaves its server down after the start that is due has ended.
+    pub fn forbid_restart(&self) {
+        self.starts_once.set(true);
     }
 
     /// Stops its server, which stays down until [`Machine::start`].
@@ -168,6 +176,7 @@ impl Fleet {
             disk_changes: Cell::new(0),
             has_rot: Cell::new(false),
             is_wanted: Cell::new(number < founders),
+            starts_once: Cell::new(false),
             halt: Cell::new(None),
             is_running: Cell::new(false),
             is_serving: Arc::default(),

@@ -267,6 +267,7 @@ impl Node {
         self.up_at_ms = None;
         self.machine().is_serving.store(false, Ordering::Relaxed);
         self.machine().is_running.set(true);
+        self.machine().is_wanted.set(!self.machine().starts_once.get());
         Ok(())
     }
 }

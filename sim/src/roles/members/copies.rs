@@ -51,7 +51,10 @@ async fn append(operator: &Operator<'_>, machine: usize, key: u32) -> Checked {
 pub(super) async fn start(operator: &mut Operator<'_>, node: u8, is_older: bool) -> Checked {
     let fleet = operator.seat.fleet();
     let spare = fleet.with_standing(Standing::Spare).pop();
-    let Some(spare) = spare.filter(|_| fleet.with_standing(Standing::Member).len() > 2) else {
+    // The copy of a bucket's only voter is a majority by itself until it is told to stop.
+    let is_kept = |it: &&usize| operator.wishes.get(it).is_none_or(|wish| wish.verb == Verb::Keep);
+    let kept = fleet.with_standing(Standing::Member).iter().filter(is_kept).count();
+    let Some(spare) = spare.filter(|_| kept > 2 && operator.voter_count(kept) > 1) else {
         return Ok(());
     };
     operator.begin_changes().await?;

@@ -67,6 +67,7 @@ pub(super) async fn abandon(operator: &mut Operator<'_>, via: u8, after_ms: u64)
     start_joiner(operator, spare, via);
     // Once it has greeted the others, it is a full member, which is lost in another step.
     let (machine, until_ms) = (fleet.machine(spare), now_ms() + after_ms);
+    machine.forbid_restart();
     machine.host.crash_at(CrashPoint::Mark("node.admitted", 1), CrashKind::Kill);
     let boots = machine.host.boots();
     while now_ms() < until_ms && (machine.host.boots() == boots || machine.host.is_up()) {

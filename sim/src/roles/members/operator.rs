@@ -150,7 +150,11 @@ impl<'a> Operator<'a> {
         }
         let rotten = fleet.machines.iter().position(|machine| machine.has_rot.get());
         let rotten = rotten.and_then(|machine| disks.node_on(machine));
-        let undisturbed = self.seat.spec().nemesis.is_empty().then(|| fleet.factor.get().into());
+        // Other roles stop servers too.
+        let spec = self.seat.spec();
+        let is_undisturbed =
+            spec.nemesis.is_empty() && spec.roles.len() == 1 && !self.replaces_soon();
+        let undisturbed = is_undisturbed.then(|| fleet.factor.get().into());
         disks.members(|members| {
             members.unsound = members.unsound.or(rotten);
             members.undisturbed =

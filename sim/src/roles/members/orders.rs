@@ -64,12 +64,12 @@ pub(super) async fn send(operator: &mut Operator<'_>, orders: &[(usize, Verb, u8
         [(machine, verb, via)] => is_safe(operator, *machine, *verb, *via).await,
         _ => None,
     };
-    for (machine, ..) in orders.iter().filter(|(_, verb, _)| *verb == Verb::Remove) {
-        if fleet.with_standing(Standing::Member).len() == 1 {
-            return Ok(()); // only nodes that are leaving would be left to ask
-        }
-        fleet.machine(*machine).standing.set(Standing::Changing);
+    let leaving = || orders.iter().filter(|it| it.1 == Verb::Remove).map(|it| it.0);
+    if fleet.with_standing(Standing::Member).iter().all(|member| leaving().any(|it| it == *member))
+    {
+        return Ok(()); // no node would be left to ask
     }
+    leaving().for_each(|machine| fleet.machine(machine).standing.set(Standing::Changing));
     let outcomes = join_all(lines.iter().map(|(via, line)| operator.insist(*via, line))).await;
     for (((machine, verb, _), (_, line)), outcome) in orders.iter().zip(&lines).zip(outcomes) {
         record(operator, (*machine, *verb), line, is_safe, outcome?)?;

@@ -54,7 +54,7 @@ pub(super) const BUGS: &[Mutant] = &[
     server("users_not_saved", "ACL SAVE does not write the users file", 30),
     server("lost_users_start_open", "a server whose users have vanished starts without a login", 60),
     server("right_login_waits", "wrong passwords hold up a login with the right one", 30),
-    server("new_node_open", "a new node serves without a login although its cluster requires one", 200),
+    Mutant { beside: Some(super::RoleKind::Members), ..server("new_node_open", "a new node serves without a login although its cluster requires one", 200) },
 ];
 
 /// How often the stranger probes all machines.
