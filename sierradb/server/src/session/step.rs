@@ -444,6 +444,8 @@ impl Session {
                 self.follow_users();
             }
             match reply {
+                // Held memory is released by a write, which a muted reply does not cause.
+                Reply::Long(_) if is_muted => {}
                 Reply::Long(long) => long.leases.into_iter().for_each(|it| replies.hold(it)),
                 Reply::Subscribed(prepared) => {
                     subscribed.push(*prepared);
