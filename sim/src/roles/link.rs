@@ -62,6 +62,7 @@ impl Link {
 
     /// Sends bytes that need not be a valid request.
     pub async fn send_bytes(&mut self, bytes: &[u8]) {
+        tracing::debug!("to n{}: {:.1000}", self.machine + 1, bytes.escape_ascii().to_string());
         if let Some(wire) = &mut self.wire
             && wire.send_bytes(bytes).await.is_err()
         {

@@ -35,7 +35,7 @@ pub(super) const BUGS: &[Mutant] = &[
     server("empty_first_node_serves", "a first node that lost its disk serves an empty database", 400),
     server("copy_keeps_running", "a copy of a running node is not stopped", 300),
     server("divergence_ignored", "a replica with a different history is accepted", 300),
-    server("late_cursor_accepted", "a cursor that has seen discarded events is accepted after a restore", 200),
+    Mutant { beside: Some(super::RoleKind::Backup), ..server("late_cursor_accepted", "a cursor that has seen discarded events is accepted after a restore", 200) },
 ];
 
 /// One thing that the operator does. Machines are chosen from the members at that time, wrapping around.
@@ -135,6 +135,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         2 | 3 => Step::Diverge { node, key },
         4 => Step::LoseDisk { node: 0, via: small(draw), old_disk_returns: false },
         5 => Step::Pause { order: order(draw, node), for_ms: 3_000 },
+        6 => Step::Transfer { via: small(draw), bucket: small(draw).into(), node },
         _ => return vec![script],
     };
     script.push(Timed { at_ms: at_ms.max(faults_ms), step: last });
