@@ -429,14 +429,10 @@ impl Replay<'_> {
         let next_sequence = |partition| {
             let live = self.live.iter().rev();
             let live = live.filter_map(|it| it.index.partition_span(partition)).next();
-            let sealed = || {
-                let sealed = self.sealed.iter().rev();
-                sealed.filter_map(|it| it.index.partition(partition)).next()
-            };
-            match live {
-                Some(span) => span.next_sequence,
-                None => sealed().map_or(0, |entry| entry.first_sequence + u64::from(entry.count)),
-            }
+            let sealed = self.sealed.iter().rev().find_map(|it| it.index.partition(partition));
+            let sealed = sealed.map_or(0, |entry| entry.first_sequence + u64::from(entry.count));
+            // `repair` replays a segment whose index is corrupt, even if later segments are sealed.
+            live.map_or(sealed, |span| span.next_sequence.max(sealed))
         };
         self.partitions().map(next_sequence).collect()
     }
