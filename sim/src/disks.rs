@@ -57,7 +57,7 @@ pub struct Disks {
     is_frozen: Cell<bool>,
 }
 
-/// What is known of a cluster whose members may change.
+/// The model of a cluster whose members may change.
 struct Changes {
     members: Members,
     buckets: u16,

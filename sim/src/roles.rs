@@ -34,7 +34,7 @@ use crate::violation::Checked;
 pub struct Timed<T> {
     /// Milliseconds since the run began.
     pub at_ms: u64,
-    /// What is done then.
+    /// The step.
     pub step: T,
 }
 

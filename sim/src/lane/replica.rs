@@ -16,7 +16,6 @@ use sierradb_io::{ClusterLink, Io, NodeId, Prng, Shutdown, Site};
 
 use super::world_sleep;
 use crate::campaign::panic_text;
-use crate::config::Trouble;
 use crate::link::queue::{Held, Switchboard, Traffic, Weather};
 use crate::nemesis::act::{Act, PARTS, Parted, Scheduled};
 use crate::nemesis::machine;
@@ -70,7 +69,7 @@ impl ReplicaSpec {
         let weather =
             Weather { delay_us: (100, longest), lost_permille, repeated_permille, overtakes };
         let scene = Scene { faults_ms: FAULTS_MS, nodes, clients: 0 };
-        let nemesis = recipe::plan(seed, Trouble::Crashes, &scene);
+        let nemesis = recipe::plan_for_replicas(seed, &scene);
         let (faults_ms, quiet_ms, mutants) = (scene.faults_ms, 10_000, BTreeSet::new());
         Self { seed, nodes, faults_ms, quiet_ms, weather, nemesis, mutants }
     }

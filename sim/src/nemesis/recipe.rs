@@ -51,14 +51,29 @@ impl Recipe {
     }
 }
 
-/// The plan of a run.
+/// The plan of a run with servers. Some runs have few recipes or none, so that long procedures finish undisturbed.
 pub fn plan(seed: u64, trouble: Trouble, scene: &Scene) -> Vec<Scheduled> {
+    let one_in = Prng::new(seed ^ 0x6361_6c6d).pick(&[2, 2, 2, 2, 6, 30]).copied().unwrap_or(2);
+    plan_from(&ALWAYS, one_in, seed, trouble, scene)
+}
+
+/// The plan of a run of nodes without servers. Their lanes aim crashes at marks themselves, so the last recipe is left out.
+pub fn plan_for_replicas(seed: u64, scene: &Scene) -> Vec<Scheduled> {
+    let [recipes @ .., _] = &ALWAYS;
+    plan_from(recipes, 2, seed, Trouble::Crashes, scene)
+}
+
+fn plan_from(
+    recipes: &[Recipe],
+    one_in: u64,
+    seed: u64,
+    trouble: Trouble,
+    scene: &Scene,
+) -> Vec<Scheduled> {
     let mut draw = Prng::new(seed ^ 0x006e_656d_6573_6973);
     let mut acts: Vec<Scheduled> = Vec::new();
     let several = BETWEEN_NODES.iter().filter(|_| scene.nodes > 1);
-    // Some runs have few recipes or none, so that long procedures finish undisturbed.
-    let one_in = Prng::new(seed ^ 0x6361_6c6d).pick(&[2, 2, 2, 2, 6, 30]).copied().unwrap_or(2);
-    for recipe in ALWAYS.iter().chain(several) {
+    for recipe in recipes.iter().chain(several) {
         if draw.chance(1, one_in) {
             acts.extend(recipe.acts(seed, scene));
         }

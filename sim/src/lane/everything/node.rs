@@ -249,7 +249,7 @@ impl Node {
         }
     }
 
-    /// Ends the process of a machine that lost power. What its sockets send while they are dropped is lost.
+    /// Ends the process of a machine that lost power. Packets that its sockets send while they are dropped are lost.
     fn drop_sockets(&mut self, sim: &mut Sim<'_>, others: &[String]) {
         if std::mem::take(&mut self.hangs) {
             let others = || others.iter().filter(|other| **other != self.name);

@@ -22,7 +22,7 @@ use crate::violation::{Checked, Violation, require};
 /// How long the operator usually waits for a backup while the servers have faults.
 const PATIENCE_MS: u64 = 4_000;
 
-/// What was known before a run.
+/// The state of the model before a run.
 struct Before {
     start: Start,
     floors: Vec<u64>,

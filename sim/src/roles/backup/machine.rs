@@ -16,7 +16,7 @@ use crate::workload::stage::within_ms;
 /// A tool that runs for longer than this hangs.
 const LIMIT_MS: u64 = 100_000;
 
-/// What goes wrong on the operator's machine while a tool runs.
+/// A fault on the operator's machine while a tool runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Mishap {

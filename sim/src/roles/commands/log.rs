@@ -37,7 +37,7 @@ pub(super) type Starts = Vec<(Source, Option<u64>)>;
 pub(super) struct Bounds {
     /// What any client had seen when the request was sent, and the earlier appends of the same pipeline.
     pub(super) floors: Ends,
-    /// What is durable now, up to the first later append of the same pipeline.
+    /// The end of the durable log, up to the first later append of the same pipeline.
     pub(super) ceilings: Ends,
     /// Whether no fault can have kept the server from reading a source.
     pub(super) is_complete: bool,

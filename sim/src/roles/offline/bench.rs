@@ -35,7 +35,7 @@ pub(super) struct Bench {
     pub(super) host: SimHost,
     pub(super) io: Io,
     pub(super) draw: Prng,
-    /// What was done to the current copy. A violation lists it.
+    /// The changes that were made to the current copy. A violation lists them.
     pub(super) actions: Vec<String>,
     counts: BTreeMap<&'static str, u64>,
 }
