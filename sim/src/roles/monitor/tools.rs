@@ -1,8 +1,11 @@
 //! Runs the real `ping` and `cluster` tools from their command lines, and captures what they print.
 
+use std::io::Write;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use clap::Parser;
 use sierradb_io::Io;
-use sierradb_server::tool::{ClusterArgs, PingArgs, Terminal, run_cluster_on, run_ping_on};
+use sierradb_server::tool::{ClusterArgs, Console, PingArgs, run_cluster_on, run_ping_on};
 
 use super::compare::ensure;
 use crate::violation::Checked;
@@ -45,20 +48,55 @@ impl Exit {
     }
 }
 
+/// The stdout and stderr of one run.
+#[derive(Default)]
+struct Buffers {
+    out: Mutex<String>,
+    err: Mutex<String>,
+}
+
+/// One of the [`Buffers`], locked for writing.
+struct Stream<'a>(MutexGuard<'a, String>);
+
+impl<'a> Stream<'a> {
+    fn of(buffer: &'a Mutex<String>) -> Self {
+        Self(buffer.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl Write for Stream<'_> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.push_str(&String::from_utf8_lossy(bytes));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Console for Buffers {
+    fn out(&self) -> Box<dyn Write + '_> {
+        Box::new(Stream::of(&self.out))
+    }
+
+    fn err(&self) -> Box<dyn Write + '_> {
+        Box::new(Stream::of(&self.err))
+    }
+}
+
 /// Runs a command line such as `cluster status --server n1:9090`. `http_address` is that of the local settings.
 pub(super) async fn run(io: &Io, line: &str, http_address: Option<&str>) -> Exit {
     let words = ["sierradb"].into_iter().chain(line.split_whitespace());
     let tool = Tool::try_parse_from(words).expect("the role writes valid command lines");
-    let (mut out, mut err) = (Vec::new(), Vec::new());
-    let mut terminal = Terminal::captured(&mut out, &mut err);
+    let console = Buffers::default();
     let code = match tool {
         Tool::Ping(mut args) => {
             args.server.http_address = http_address.map(str::to_owned);
-            run_ping_on(io, &args, &mut terminal).await
+            run_ping_on(io, &args, &console).await
         }
-        Tool::Cluster(args) => run_cluster_on(io, &args, &mut terminal).await,
+        Tool::Cluster(args) => run_cluster_on(io, &args, &console).await,
     };
-    drop(terminal);
-    let [out, err] = [out, err].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let [out, err] = [&console.out, &console.err].map(|it| std::mem::take(&mut *Stream::of(it).0));
     Exit { line: line.to_owned(), code: code.expect("a vector accepts all output"), out, err }
 }

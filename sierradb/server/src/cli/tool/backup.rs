@@ -1,6 +1,5 @@
 //! `sierradb backup` and `sierradb restore`.
 
-mod console;
 mod meter;
 mod remote;
 
@@ -16,11 +15,10 @@ use sierradb::backup::{
 use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, LostPartition};
 use sierradb_io::Io;
 
-pub use self::console::Console;
-use self::console::Stdio;
 use self::meter::Meter;
 use self::remote::Remote;
 use crate::cli::output::{DAMAGED, FAILED};
+use crate::cli::tool::console::{Console, Stdio};
 use crate::cli::tool::time::format_time;
 use crate::cli::tool::{ServerArgs, parse_time};
 

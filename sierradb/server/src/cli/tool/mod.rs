@@ -16,26 +16,24 @@ mod args;
 mod backup;
 mod bench;
 mod cluster;
+mod console;
 mod dump;
 mod import;
 mod join;
 mod peer;
 mod ping;
 mod settle;
-mod terminal;
 mod time;
 mod verdict;
 
 pub use args::{BenchArgs, DumpFilter, ImportArgs, PingArgs, ServerArgs};
-pub use backup::{
-    BackupArgs, Console, RestoreArgs, run_backup, run_backup_on, run_restore, run_restore_on,
-};
+pub use backup::{BackupArgs, RestoreArgs, run_backup, run_backup_on, run_restore, run_restore_on};
 pub use bench::run_bench;
 pub use cluster::{ClusterAction, ClusterArgs, NodeArgs, run_cluster, run_cluster_on};
+pub use console::Console;
 pub use dump::run_dump_events;
 pub use import::run_import;
 pub(crate) use join::{Host, NotJoined, Preview, is_open_to_anybody};
 pub(super) use peer::{Peer, PeerError};
 pub use ping::{run_ping, run_ping_on};
-pub use terminal::Terminal;
 pub use time::parse_time;

@@ -8,8 +8,9 @@ use sierradb_io::Io;
 use sierradb_protocol::{Command, ErrorCode, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::cli::tool::PingArgs;
+use crate::cli::tool::console::{Console, Stdio, fail};
 use crate::cli::tool::peer::{Peer, PeerError};
-use crate::cli::tool::{PingArgs, Terminal};
 use crate::config::split_address;
 
 /// The rest of a longer reply of the HTTP port is not read.
@@ -30,27 +31,23 @@ enum Health {
 /// # Errors
 /// If stdout or stderr takes no more.
 pub async fn run_ping(io: &Io, args: &PingArgs) -> std::io::Result<u8> {
-    run_ping_on(io, args, &mut Terminal::standard()).await
+    run_ping_on(io, args, &Stdio).await
 }
 
-/// Like [`run_ping`], but prints to `terminal`.
+/// Like [`run_ping`], but prints to `console`.
 ///
 /// # Errors
-/// If the terminal takes no more.
+/// If writing to the console fails.
 #[doc(hidden)]
-pub async fn run_ping_on(
-    io: &Io,
-    args: &PingArgs,
-    terminal: &mut Terminal<'_>,
-) -> std::io::Result<u8> {
+pub async fn run_ping_on(io: &Io, args: &PingArgs, console: &dyn Console) -> std::io::Result<u8> {
     let health = io.timeout(Duration::from_secs(args.timeout), check(io, args)).await;
     let late = || format!("no reply from {} within {} s", args.server.address(), args.timeout);
     match health.unwrap_or_else(|| Health::Bad(late())) {
         Health::Good => {}
-        Health::Limited(warning) => writeln!(terminal.err, "warning: {warning}")?,
-        Health::Bad(cause) => return terminal.fail(cause),
+        Health::Limited(warning) => writeln!(console.err(), "warning: {warning}")?,
+        Health::Bad(cause) => return fail(console, cause),
     }
-    writeln!(terminal.out, "PONG").map(|()| 0)
+    writeln!(console.out(), "PONG").map(|()| 0)
 }
 
 async fn check(io: &Io, args: &PingArgs) -> Health {

@@ -7,7 +7,7 @@ use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
 use sierradb::backup::Report;
 use sierradb_io::{Io, Mono};
 
-use super::console::Console;
+use crate::cli::tool::Console;
 
 /// Without a terminal, the first line comes after this time, so that short runs print none.
 const FIRST_LINE_AFTER: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ struct Reading {
 
 impl<'a> Meter<'a> {
     pub(super) fn new(io: &'a Io, console: &'a dyn Console) -> Self {
-        let (bar, now) = (console.bar(), io.clock().now());
+        let (bar, now) = (console.bar("{bar:20} {wide_msg}"), io.clock().now());
         Self { io, console, bar, stage: ("", now, now), next_line_at: now + FIRST_LINE_AFTER }
     }
 

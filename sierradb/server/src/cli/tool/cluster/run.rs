@@ -12,7 +12,7 @@ use super::goal::Goal;
 use super::view::View;
 use super::wait::wait;
 use super::{can_stop, status};
-use crate::cli::tool::Terminal;
+use crate::cli::tool::console::{Console, Stdio, fail};
 use crate::cli::tool::peer::{Peer, PeerError};
 
 /// Returns the exit code: 0 if the state that was asked for holds, 3 if it does not.
@@ -20,37 +20,33 @@ use crate::cli::tool::peer::{Peer, PeerError};
 /// # Errors
 /// If stdout or stderr takes no more.
 pub async fn run_cluster(io: &Io, args: &ClusterArgs) -> std::io::Result<u8> {
-    run_cluster_on(io, args, &mut Terminal::standard()).await
+    run_cluster_on(io, args, &Stdio).await
 }
 
-/// Like [`run_cluster`], but prints to `terminal`.
+/// Like [`run_cluster`], but prints to `console`.
 ///
 /// # Errors
-/// If the terminal takes no more.
+/// If writing to the console fails.
 #[doc(hidden)]
 pub async fn run_cluster_on(
     io: &Io,
     args: &ClusterArgs,
-    terminal: &mut Terminal<'_>,
+    console: &dyn Console,
 ) -> std::io::Result<u8> {
-    match act(io, args.action.clone(), terminal).await {
+    match act(io, args.action.clone(), console).await {
         Ok(()) => Ok(0),
         Err(Failure::Output(error)) => Err(error),
-        Err(error) => terminal.fail(error),
+        Err(error) => fail(console, error),
     }
 }
 
-async fn act(
-    io: &Io,
-    mut action: ClusterAction,
-    terminal: &mut Terminal<'_>,
-) -> Result<(), Failure> {
+async fn act(io: &Io, mut action: ClusterAction, console: &dyn Console) -> Result<(), Failure> {
     let flags = action.server().flags();
     let peer = &mut Peer::connect(io, action.server()).await?;
     let (order, goal, args) = match action {
         ClusterAction::Status(_) => {
             let view = View::read(peer, &flags).await?;
-            status::print(&view, &mut terminal.out)?;
+            status::print(&view, &mut console.out())?;
             let outages = view.outages();
             return if outages.is_empty() { Ok(()) } else { Err(Failure::Unavailable(outages)) };
         }
@@ -58,16 +54,16 @@ async fn act(
             let mut view = View::read(peer, &flags).await?;
             view.check_voters(peer).await?;
             can_stop::judge(&view, args.node.into())?;
-            return say(terminal, &format!("node {} can be stopped safely", args.node));
+            return say(console, &format!("node {} can be stopped safely", args.node));
         }
-        ClusterAction::Wait(args) => return wait(io, peer, Goal::Settled, &args, terminal).await,
+        ClusterAction::Wait(args) => return wait(io, peer, Goal::Settled, &args, console).await,
         ClusterAction::Pause(_) => {
             decide(peer, ECluster::MovesPause, |view| view.is_paused).await?;
-            return say(terminal, "OK");
+            return say(console, "OK");
         }
         ClusterAction::Resume(_) => {
             decide(peer, ECluster::MovesResume, |view| !view.is_paused).await?;
-            return say(terminal, "OK");
+            return say(console, "OK");
         }
         ClusterAction::Drain(it) => (ECluster::Drain(it.node), Goal::Drained(it.node.into()), it),
         ClusterAction::Remove(it) => (ECluster::Remove(it.node), Goal::Removed(it.node.into()), it),
@@ -76,7 +72,7 @@ async fn act(
             (ECluster::Replace(it.node), Goal::Replaced(it.node.into()), it)
         }
     };
-    change_node(io, peer, order, goal, &args, terminal).await
+    change_node(io, peer, order, goal, &args, console).await
 }
 
 async fn change_node(
@@ -85,7 +81,7 @@ async fn change_node(
     order: ECluster,
     goal: Goal,
     args: &NodeArgs,
-    terminal: &mut Terminal<'_>,
+    console: &dyn Console,
 ) -> Result<(), Failure> {
     let (node, before) = (args.node, View::read(peer, "").await?);
     if goal == Goal::Removed(before.own) && !args.no_wait && !before.is_single {
@@ -93,15 +89,15 @@ async fn change_node(
     }
     match (decide(peer, order, |view| goal.is_decided(view)).await?, goal) {
         (Decision::Needless, Goal::Replaced(_)) => {
-            say(terminal, &format!("nothing to replace: node {node} is up"))?
+            say(console, &format!("nothing to replace: node {node} is up"))?
         }
         (Decision::Needless, Goal::Removed(id)) if before.node(id).is_none() => {
-            say(terminal, &format!("nothing to remove: node {node} is not a member"))?;
+            say(console, &format!("nothing to remove: node {node} is not a member"))?;
         }
-        _ if args.no_wait => say(terminal, "OK")?,
+        _ if args.no_wait => say(console, "OK")?,
         _ => {}
     }
-    if args.no_wait { Ok(()) } else { wait(io, peer, goal, &args.wait, terminal).await }
+    if args.no_wait { Ok(()) } else { wait(io, peer, goal, &args.wait, console).await }
 }
 
 /// How the server took an order.
@@ -127,6 +123,6 @@ async fn decide(
     }
 }
 
-fn say(terminal: &mut Terminal<'_>, line: &str) -> Result<(), Failure> {
-    Ok(writeln!(terminal.out, "{line}")?)
+fn say(console: &dyn Console, line: &str) -> Result<(), Failure> {
+    Ok(writeln!(console.out(), "{line}")?)
 }

@@ -13,7 +13,7 @@ use super::goal::{Goal, Obstacles};
 use super::moves::Copying;
 use super::status;
 use super::view::View;
-use crate::cli::tool::Terminal;
+use crate::cli::tool::Console;
 use crate::cli::tool::peer::Peer;
 
 /// The time between two readings of the cluster.
@@ -77,12 +77,12 @@ pub(super) async fn wait(
     peer: &mut Peer,
     goal: Goal,
     args: &WaitArgs,
-    terminal: &mut Terminal<'_>,
+    console: &dyn Console,
 ) -> Result<(), Failure> {
-    let bar = terminal.progress_bar(100, "{bar:30} {wide_msg}");
-    let reached = poll(io, peer, goal, args, &bar, terminal).await;
+    let bar = console.bar("{bar:30} {wide_msg}");
+    let reached = poll(io, peer, goal, args, &bar, console).await;
     bar.finish_and_clear();
-    Ok(status::print(&reached?, &mut terminal.out)?)
+    Ok(status::print(&reached?, &mut console.out())?)
 }
 
 async fn poll(
@@ -91,7 +91,7 @@ async fn poll(
     goal: Goal,
     args: &WaitArgs,
     bar: &ProgressBar,
-    terminal: &mut Terminal<'_>,
+    console: &dyn Console,
 ) -> Result<View, Failure> {
     let (mut tracker, mut quiet, flags) = (Tracker::default(), 0, args.server.flags());
     let (mut progressed_at, mut printed_at) = (io.clock().now(), io.clock().now());
@@ -120,7 +120,7 @@ async fn poll(
             news = obstacles.lines();
             news.extend(copy.map(|copy| format!("all moves: {copy}")));
         }
-        bar.suspend(|| news.iter().try_for_each(|line| writeln!(terminal.err, "{line}")))?;
+        bar.suspend(|| news.iter().try_for_each(|line| writeln!(console.err(), "{line}")))?;
         if let Some(copy) = copy {
             bar.set_position(copy.percent());
         }
