@@ -144,10 +144,12 @@ async fn pull(
 ) -> Result<(Sources, Vec<Ahead>), Refusal> {
     let (io, database) = (&shared.io, &shared.database);
     let (count, bytes, wait) = (command.count(), command.bytes, command.block_ms);
-    let mut sources = match &command.sources {
+    let sources = match &command.sources {
         ReadSources::Streams(streams) => starts::streams(io, database, streams).await?,
         ReadSources::Partitions(partitions) => starts::partitions(database, partitions).await?,
     };
+    let first = first_source(&sources);
+    let mut sources = sources.beginning_with(first);
     let reply_max = shared.config.network.reply_max_bytes;
     let max_bytes = bytes.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(reply_max);
     let room = Room::new(count, max_bytes.min(reply_max));
@@ -185,6 +187,16 @@ async fn pull(
             return Ok((sources, ahead));
         }
     }
+}
+
+/// The source that an EREAD reads first.
+///
+/// The server keeps nothing between requests, so the choice is a hash of the positions. It changes whenever the client
+/// makes progress, and so a source that could fill every reply does not starve the others.
+fn first_source(sources: &Sources) -> usize {
+    let progress = sources.iter().fold(0u64, |sum, source| sum.wrapping_add(source.next));
+    let hash = xxhash_rust::xxh3::xxh3_64(&progress.to_le_bytes());
+    if progress == 0 { 0 } else { usize::try_from(hash >> 32).unwrap_or(0) }
 }
 
 /// How long an EREAD waits whose position lies beyond the next event; 0 is as long as it takes.

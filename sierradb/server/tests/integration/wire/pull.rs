@@ -45,6 +45,21 @@ fn scans_go_backwards_and_has_more_stays_exact() {
 }
 
 #[test]
+fn a_source_that_could_fill_every_reply_does_not_starve_the_others() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    append(&mut client, "busy", &[1; 40]);
+    append(&mut client, "quiet", &[1]);
+    let (mut busy, mut quiet) = (0, 0);
+    while quiet == 0 {
+        let line = format!("EREAD STREAMS busy quiet FROM MAP busy={busy} quiet={quiet} COUNT 2");
+        let next = get(&client.call(&line), "next");
+        (busy, quiet) = (integer(&get(&next, "busy")), integer(&get(&next, "quiet")));
+    }
+    assert!(busy < 20, "the quiet stream was read after {busy} events of the busy one");
+}
+
+#[test]
 fn a_read_says_where_to_go_on_and_goes_on_there() {
     let server = TestServer::start();
     let mut client = server.resp3();
