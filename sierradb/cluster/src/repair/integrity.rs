@@ -118,18 +118,21 @@ async fn find_entry(
 }
 
 /// Returns at least one entry from `next` on, which `source` knows to be committed. If `source` cannot read that entry, it
-/// comes from one of `others`.
+/// comes from one of `others`. `own` is the log that is being recovered.
 pub(super) async fn fetch_committed(
     source: &Input,
     (bucket, next): (u16, u64),
-    others: &[Input],
+    (own, others): (Option<&ReplicaLog>, &[Input]),
 ) -> Result<Vec<ReplicaEntry>, RecoveryError> {
+    let copies = others.iter().filter_map(|other| Some(&other.log(bucket)?.0));
+    let copies: Vec<_> = own.into_iter().chain(copies).collect();
     let rest = others.iter().filter(|other| other.dir != source.dir);
     let mut cause = None;
     let end = source.log(bucket).map_or(0, |(_, start)| start.committed);
     for (log, start) in [source].into_iter().chain(rest).filter_map(|it| it.log(bucket)) {
         if next <= start.committed {
-            match log.fetch(next, start.committed.min(end) + 1, FETCH_BYTES).await {
+            let range = next..start.committed.min(end) + 1;
+            match log.fetch_with_copies(&copies, range, FETCH_BYTES).await {
                 Ok(entries) if entries.is_empty() => {}
                 Ok(entries) => return Ok(entries),
                 Err(error) => drop(cause.get_or_insert(error.to_string())),

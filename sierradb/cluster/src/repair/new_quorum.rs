@@ -195,7 +195,8 @@ impl Recovery {
             }
             let Some(source) = self.source(bucket) else { continue };
             while source.log(bucket).is_some_and(|(_, whole)| next <= whole.committed) {
-                let entries = fetch_committed(source, (bucket, next), others).await?;
+                let logs = (own.log(bucket).map(|(log, _)| log), others);
+                let entries = fetch_committed(source, (bucket, next), logs).await?;
                 next = entries.last().map_or(next, |last| last.index + 1);
                 meter.add(entries.iter().map(ReplicaEntry::stored_len).sum());
             }
@@ -345,7 +346,7 @@ async fn copy(
     };
     for ticket in 1.. {
         let entries: Vec<ReplicaEntry> = match next <= whole.committed {
-            true => fetch_committed(source, (bucket, next), others).await?,
+            true => fetch_committed(source, (bucket, next), (Some(log), others)).await?,
             false => whole.open.iter().filter(|entry| entry.index >= next).cloned().collect(),
         };
         let is_last = next > whole.committed;

@@ -1,5 +1,6 @@
 //! Reads committed entries from disk for a lagging replica.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use sierradb_protocol::PartitionId;
@@ -12,6 +13,7 @@ use crate::base::limits::MARKED_ENTRIES;
 use crate::index::lookup::{DataFile, WantedPartition};
 use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, LogEnd};
+use crate::segment::frame::Frame;
 use crate::segment::reader::{FrameReader, ReadFrameError, ScanError, read_frame};
 
 impl ReplicaLog {
@@ -44,19 +46,59 @@ impl ReplicaLog {
         end: u64,
         max_bytes: u64,
     ) -> Result<Vec<ReplicaEntry>, ReadError> {
-        let (file, offset) = self.place_of(index).await?;
+        self.fetch_with_copies(&[], index..end, max_bytes).await
+    }
+
+    /// Like [`fetch`](Self::fetch), but corrupt entries before the range do not stop it if one of `copies` has them intact.
+    ///
+    /// A fetch walks to its first entry from an earlier one. Replicas store an entry at the same place, so a copy tells where
+    /// a corrupt entry ends, and its checksum proves that the next frame continues it.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    #[doc(hidden)]
+    pub async fn fetch_with_copies(
+        &self,
+        copies: &[&Self],
+        range: Range<u64>,
+        max_bytes: u64,
+    ) -> Result<Vec<ReplicaEntry>, ReadError> {
+        let (file, offset) = self.place_of(range.start).await?;
+        let mut start = (offset, None);
+        loop {
+            let fetched = self.fetch_from(&file, start, range.clone(), max_bytes).await;
+            let Err(ReadError::Damaged { offset, .. }) = fetched else { return fetched };
+            let mut intact = None;
+            for copy in copies {
+                if intact.is_none() {
+                    intact = copy.frame_at(file.number, offset).await.map(|frame| frame.header);
+                }
+            }
+            let Some(header) = intact.filter(|it| it.index < range.start) else { return fetched };
+            start = (offset + header.frame_len(), Some(header.header_crc));
+        }
+    }
+
+    /// Walks from the frame at `offset`, which must continue `chain` if that is known.
+    async fn fetch_from(
+        &self,
+        file: &DataFile,
+        (offset, chain): (u64, Option<u32>),
+        Range { start: index, end }: Range<u64>,
+        max_bytes: u64,
+    ) -> Result<Vec<ReplicaEntry>, ReadError> {
         let segment_set = &self.shared.bucket.segment_set;
         let disk = |source| ReadError::Disk { bucket_id: self.bucket_id(), source };
         let first = read_frame(file.raw.as_ref(), offset).await.map_err(|error| match error {
             ReadFrameError::Disk(source) if !source.is_unreadable() => disk(source),
-            cause => segment_set.frame_error(&file, offset, &cause),
+            cause => segment_set.frame_error(file, offset, &cause),
         })?;
         let header = crate::segment::reader::read_segment_header(file.raw.as_ref()).await;
-        let header = header.map_err(|error| segment_set.frame_error(&file, 0, &error))?;
+        let header = header.map_err(|error| segment_set.frame_error(file, 0, &error))?;
         let before = LogEnd {
             next_index: first.header.index,
             last_term: first.header.term,
-            chain: first.header.prev_crc,
+            chain: chain.unwrap_or(first.header.prev_crc),
             end_offset: offset,
         };
         let segment = ActiveSegment::resume(header, before);
@@ -71,7 +113,7 @@ impl ReplicaLog {
                 Ok(None) => return Ok(found),
                 Err(ScanError::Disk(source)) => return Err(disk(source)),
                 Err(ScanError::Bad(bad)) if found.is_empty() => {
-                    return Err(segment_set.frame_error(&file, bad.offset, &bad));
+                    return Err(segment_set.frame_error(file, bad.offset, &bad));
                 }
                 Err(ScanError::Bad(_)) => return Ok(found), // the next call begins there
             };
@@ -93,8 +135,12 @@ impl ReplicaLog {
     /// Reads the entry at a place of the log, if an intact one lies there. Replicas store an entry at the same place, so this
     /// works even where corruption before the entry stops [`fetch`](Self::fetch). The entry need not be committed.
     pub async fn entry_at(&self, segment: u64, offset: u64) -> Option<ReplicaEntry> {
+        self.frame_at(segment, offset).await.map(|frame| ReplicaEntry::read(&frame))
+    }
+
+    async fn frame_at(&self, segment: u64, offset: u64) -> Option<Frame> {
         let (file, _) = self.segment_file(segment)?;
-        read_frame(file.raw.as_ref(), offset).await.ok().map(|frame| ReplicaEntry::read(&frame))
+        read_frame(file.raw.as_ref(), offset).await.ok()
     }
 
     /// Returns a segment's file, and the offset where its committed frames end.

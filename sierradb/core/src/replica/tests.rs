@@ -418,6 +418,33 @@ fn a_damaged_entry_is_written_again_and_no_other_one() {
     });
 }
 
+#[test]
+fn a_copy_gets_a_fetch_past_corrupt_entries_before_its_range() {
+    simulated(async |host| {
+        let io = host.boot();
+        let (database, log) = open(&io, 1).await;
+        log.lead(2);
+        let entries = planned(&io, &database, &log, &[1, 2, 3, 4, 5]);
+        let other = Database::open_replicas(io, Path::new("/copy"), options(), members(2)).await;
+        let (_other, mut copies) = other.unwrap();
+        let copy = copies.remove(0);
+        for (log, count) in [(&log, 5), (&copy, 3)] {
+            let entries = entries[..count].to_vec();
+            store(log, Order { ticket: 1, entries, ..Order::default() }).await;
+            log.commit(count as u64 + 1);
+        }
+        // The body of entry 3, and the header of entry 4.
+        let path = format!("{DIR}/buckets/00000/0000000001.seg");
+        let place = |nth: u64| 4096 + nth * entries[0].stored_len();
+        assert!(host.flip_bit(&path, place(1) + 200, 3) && host.flip_bit(&path, place(2) + 20, 3));
+
+        assert!(log.fetch(5, 7, u64::MAX).await.is_err());
+        let fetched = log.fetch_with_copies(&[&copy], 5..7, u64::MAX).await.unwrap();
+        assert_eq!(fetched.iter().map(|entry| entry.index).collect::<Vec<_>>(), [5, 6]);
+        assert!(log.fetch_with_copies(&[&copy], 4..7, u64::MAX).await.is_err());
+    });
+}
+
 async fn mends_until_power_is_lost(host: SimHost, operation: u64) {
     let io = host.boot();
     let (database, log) = open(&io, 1).await;
