@@ -79,8 +79,10 @@ pub async fn rebuild_manifest(
     };
     let kept = dir.join(DAMAGED_MANIFEST_NAME);
     match io.disk().rename(&dir.join(MANIFEST_NAME), &kept).await {
+        // Without the sync, a power loss could keep the new manifest and undo the rename.
+        Ok(()) => io.disk().sync_dir(dir).await?,
         Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error.into()),
-        Ok(()) | Err(_) => {}
+        Err(_) => {}
     }
     manifest.store(io, dir).await?;
     Ok(())
