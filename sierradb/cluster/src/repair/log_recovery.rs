@@ -54,7 +54,8 @@ impl Shared {
                 .map(|(index, term, frame)| ReplicaEntry::from_frame((index, term), frame));
             let Ok(entries) = made.collect::<Result<Vec<_>, _>>() else { continue };
             let is_next = entries.iter().zip(from..).all(|(entry, index)| entry.index == index);
-            if !is_next {
+            let end = entries.last().map_or(from, |last| last.index + 1);
+            if !is_next || (refill.is_last && end <= refill.committed) {
                 tracing::warn!(
                     bucket = bucket_id,
                     from,
@@ -121,8 +122,9 @@ impl Shared {
         handle.put(|inbox| inbox.refills.push(tell));
         let OpenEntries { term, committed, entries: open } =
             self.io.timeout(CALL_TIMEOUT, told).await?.ok()?;
+        let max_bytes = self.io.knob(site!("replica.fetch_bytes"), FETCH_BYTES, 1);
         let mut entries = match from <= committed {
-            true => match handle.log.fetch(from, committed + 1, FETCH_BYTES).await {
+            true => match handle.log.fetch(from, committed + 1, max_bytes).await {
                 Ok(entries) => entries,
                 Err(error) => {
                     if handle.set_unreadable(&error.to_string()) {
