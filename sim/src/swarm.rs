@@ -71,6 +71,7 @@ impl RunSpec {
             settings.segment_size_bytes = if seed.is_multiple_of(2) { 1 << 20 } else { 4 << 20 };
             settings.latency_max_ms = settings.latency_min_ms.max(5);
         }
+        shrink_budgets(seed, &mut settings);
         let clients = pick(&mut draw, &[1, 2, 3, 3, 3, 5]);
         settings.listens_at_first = draw.chance(1, 8);
         let mut spec = Self {
@@ -137,6 +138,16 @@ fn settings(draw: &mut Prng, trouble: Trouble) -> Settings {
         extra: BTreeMap::new(),
         files: BTreeMap::new(),
         login: None,
+    }
+}
+
+/// Sets some memory budgets so low that the little data of a run fills them.
+fn shrink_budgets(seed: u64, settings: &mut Settings) {
+    let mut draw = Prng::new(seed ^ 0x0062_7564_6765_7473);
+    for key in ["cache.head_bytes", "cache.filter_bytes"] {
+        if draw.chance(1, 2) {
+            settings.extra.insert(key.to_owned(), (256 << draw.below(5)).to_string());
+        }
     }
 }
 

@@ -92,6 +92,14 @@ fn lasting(draw: &mut Prng, trouble: Trouble, scene: &Scene) -> Vec<Scheduled> {
         let after = draw.below(40);
         let act = match trouble {
             Trouble::Crashes | Trouble::Derived | Trouble::Garbage => return None,
+            // Any operation on any file of a bucket's log or indexes.
+            Trouble::Errors if draw.chance(1, 2) => {
+                let all = [Failing::Open, Failing::Read, Failing::Write, Failing::Sync];
+                let how = draw.pick(&all).copied().unwrap_or(Failing::Read);
+                let suffixes = [".seg", ".ckp", "state", ".idx", ".idx.tmp", "ends"];
+                let suffix = draw.pick(&suffixes).copied().unwrap_or(".idx");
+                Act::Fail { node, how, suffix: suffix.to_owned(), after: after / 8 }
+            }
             Trouble::Errors => {
                 let all =
                     [Failing::Sync, Failing::Write, Failing::WriteSpace, Failing::AllocateSpace];

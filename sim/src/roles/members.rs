@@ -175,6 +175,12 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
             seat.alone().await;
             return copies::diverge(&mut operator, *node, *key).await;
         }
+        let has_spare_voter = seat.fleet().factor.get() > 2 && operator.dead.is_none();
+        if matches!(step, Step::StartCopy { is_older: true, .. }) && !has_spare_voter {
+            // The original is stopped, and that takes a majority away. Clients expect replies once the faults have ended.
+            operator.finish().await?;
+            seat.alone().await;
+        }
         let _turn = operator.take_turn().await?;
         if *at_ms >= seat.spec().settings.faults_ms {
             operator.settle().await?;

@@ -57,7 +57,7 @@ pub enum Step {
 }
 
 /// The number of configurations that one step loads.
-const CONFIGURATIONS: u64 = 8;
+const CONFIGURATIONS: u64 = 32;
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let extra = &mut spec.settings.extra;

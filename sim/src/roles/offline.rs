@@ -16,6 +16,7 @@ mod directory;
 mod drill;
 mod export;
 mod findings;
+mod foreign;
 mod forge;
 mod formats;
 mod manifest;

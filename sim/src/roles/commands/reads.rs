@@ -130,7 +130,15 @@ impl Client<'_> {
         let found =
             (events.iter().map(|it| source.position(it).unwrap_or(u64::MAX)).collect(), has_more);
         let (least, most) = bounds.of(self.world, source);
-        let is_right = |end| self.scanned(source, scan, end) == found;
+        // A page ends before a corrupt event.
+        let may_be_cut = self.seat.fleet().machines.iter().any(|it| it.has_rot.get());
+        let is_right = |end| {
+            let whole = self.scanned(source, scan, end);
+            let is_prefix = |(part, has_more): &(Vec<u64>, bool)| {
+                *has_more && (1..whole.0.len()).contains(&part.len()) && whole.0.starts_with(part)
+            };
+            whole == found || (may_be_cut && is_prefix(&found))
+        };
         ensure(is_right(most) || (least..most).any(is_right), "scan", || {
             format!("got {} of {least} to {most} events", shown(&found))
         })?;

@@ -59,6 +59,8 @@ pub(super) async fn start(operator: &mut Operator<'_>, node: u8, is_older: bool)
     };
     operator.begin_changes().await?;
     operator.settle().await?;
+    // A node that has not redialed the original yet would take the copy for it.
+    operator.seat.until_calm().await;
     let number = fleet.member(node.into());
     let (original, copy) = (fleet.machine(number), fleet.machine(spare));
     install(copy, &snapshot(&original.host));

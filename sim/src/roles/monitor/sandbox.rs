@@ -75,6 +75,7 @@ pub enum Action {
     RunTools,
     FillDisk,
     FailDisk,
+    StallDisk,
     Scrub,
     PeriodicScrub,
     Restart,
@@ -83,14 +84,14 @@ pub enum Action {
 
 /// The actions, each with its weight.
 #[rustfmt::skip]
-pub(super) const ACTIONS: [(Action, usize); 33] = {
+pub(super) const ACTIONS: [(Action, usize); 34] = {
     use Action::*;
     [
         (Append, 8), (FillSegment, 3), (SlowAppend, 5), (Read, 4), (Transaction, 2), (BlockingRead, 2), (BadRequest, 2),
         (Flood, 1), (Identify, 4), (ListClients, 3), (KillClients, 3), (MuteReplies, 1), (Crowd, 1), (Deny, 2),
         (Subscribe, 5), (Acknowledge, 4), (StalledConsumer, 1), (Wait, 5), (Tune, 5), (QuerySlowLog, 3), (QueryLatency, 3),
         (QueryConfig, 1), (QueryServer, 2), (QueryCatalog, 2), (QueryCluster, 1), (RequestHttp, 2), (RunTools, 1),
-        (FillDisk, 1), (FailDisk, 1), (Scrub, 2), (PeriodicScrub, 1), (Restart, 1), (Conflict, 1),
+        (FillDisk, 1), (FailDisk, 1), (StallDisk, 1), (Scrub, 2), (PeriodicScrub, 1), (Restart, 1), (Conflict, 1),
     ]
 };
 
@@ -167,6 +168,7 @@ impl Sandbox {
             Action::RunTools => self.run_tools(draw).await,
             Action::FillDisk => self.fill_disk(draw).await,
             Action::FailDisk => self.fail_disk(draw).await,
+            Action::StallDisk => self.stall_disk(draw).await,
             Action::Scrub => self.scrub(draw).await,
             Action::PeriodicScrub => self.periodic_scrub(draw).await,
             Action::Restart => self.restart(draw).await,

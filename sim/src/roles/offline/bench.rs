@@ -108,6 +108,16 @@ impl Bench {
         self.io = self.host.boot();
     }
 
+    /// Draws an error for one of the next operations that change the disk.
+    pub(super) fn disk_error(&mut self) -> Fault {
+        let ops = [DiskOp::Write, DiskOp::Sync, DiskOp::Rename, DiskOp::SyncDir];
+        let op = self.draw.pick(&ops).copied().unwrap_or(DiskOp::Write);
+        let fault = if op == DiskOp::Write { OpFault::NoSpace } else { OpFault::Eio };
+        let fault = Fault::On { op, target: Target::Any, after: self.draw.below(4), fault };
+        self.actions.push(format!("{fault:?}"));
+        fault
+    }
+
     /// Arranges a power loss or a disk error during work that takes `operations` disk operations. The tools read much before
     /// they write, so the last operations are chosen more often.
     pub(super) fn arm_interruption(&mut self, operations: u64) {
@@ -117,11 +127,7 @@ impl Bench {
             1 => CrashPoint::Sync(draw.between(1, 6)),
             2..5 => CrashPoint::Completion(operations.saturating_sub(draw.below(60)).max(1)),
             _ => {
-                let ops = [DiskOp::Write, DiskOp::Sync, DiskOp::Rename, DiskOp::SyncDir];
-                let op = draw.pick(&ops).copied().unwrap_or(DiskOp::Write);
-                let fault = if op == DiskOp::Write { OpFault::NoSpace } else { OpFault::Eio };
-                let fault = Fault::On { op, target: Target::Any, after: draw.below(4), fault };
-                self.actions.push(format!("{fault:?}"));
+                let fault = self.disk_error();
                 return self.host.inject(fault);
             }
         };

@@ -252,7 +252,14 @@ impl<'a> Case<'a> {
 
     /// Whether the index files and checkpoints that a repair finds know the end of every partition.
     pub(super) fn knows_all_sequences(&self) -> bool {
-        self.stop().is_none_or(|stop| stop.segment == self.log.last_segment() && self.is_covered())
+        let is_known = |last: &Frame, stop: Stop| {
+            // A checkpoint is also read if its segment has lost the header.
+            stop.segment == last.segment
+                && (self.has_header(last.segment)
+                    || self.later(last.segment - 1) == Later::CorruptHeader)
+                && self.checkpoint(last.segment).covered == last.end()
+        };
+        self.stop().is_none_or(|stop| self.log.frames.last().is_some_and(|it| is_known(it, stop)))
     }
 
     /// Whether a checkpoint covers all of the last segment, and that segment has its header.

@@ -1,5 +1,7 @@
 //! Corrupts a copy at random places: the log of one bucket, and any of the other files.
 
+use std::ops::Range;
+
 use sierradb_io::Prng;
 
 use super::case::Case;
@@ -39,7 +41,7 @@ fn corrupt_log(draw: &mut Prng, copy: &mut Directory, log: &Log) -> Option<Strin
     let frame = pick_frame(draw, log)?;
     let name = segment_file(log.bucket, frame.segment, "seg");
     let end = log.segment(frame.segment).last()?.end();
-    let at = match draw.below(24) {
+    let at = match draw.below(27) {
         0..7 => frame.offset + draw.below(FRAME_HEADER),
         7..18 => frame.offset + draw.between(FRAME_HEADER, frame.len - 1),
         18 => frame.end() - 1,
@@ -59,6 +61,11 @@ fn corrupt_log(draw: &mut Prng, copy: &mut Directory, log: &Log) -> Option<Strin
             return Some(format!("{name}: wrote {stray} at {at}, after the frames"));
         }
         22 => return Some(truncate(copy, &name, frame.offset)),
+        24.. => {
+            let from = if draw.chance(2, 3) { 0 } else { frame.offset / SECTOR * SECTOR };
+            let to = if draw.chance(2, 3) { end } else { frame.end() };
+            return overwrite(draw, copy, &name, from..to.next_multiple_of(SECTOR));
+        }
         _ => {
             let prefix = bucket_file(log.bucket, "");
             let (what, suffix) = *draw.pick(&[("bucket", ""), ("log", ".seg")])?;
@@ -148,6 +155,23 @@ pub(super) fn corrupt_at(
         }
     };
     Some(format!("{name}: {what} at {at}"))
+}
+
+/// Overwrites many sectors at once, as a misdirected copy does.
+fn overwrite(
+    draw: &mut Prng,
+    copy: &mut Directory,
+    name: &str,
+    range: Range<u64>,
+) -> Option<String> {
+    let end = range.end.min(wide(copy.bytes(name).len()));
+    if range.start >= end || copy.unreadable.contains_key(name) {
+        return None;
+    }
+    let mut noise = vec![0; narrow(end - range.start)];
+    draw.fill(&mut noise);
+    copy.edit(name, |file| put(file, range.start, &noise));
+    Some(format!("{name}: overwrote {} to {end}", range.start))
 }
 
 fn truncate(copy: &mut Directory, name: &str, len: u64) -> String {

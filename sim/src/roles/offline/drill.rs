@@ -6,7 +6,9 @@ use super::corrupt::corrupt;
 use super::directory::Directory;
 use super::formats::{Log, Sizes, State};
 use super::node::{Node, Record};
-use super::{database, export, forge, manifest, mistakes, preview, refusals, repair, verify};
+use super::{
+    database, export, foreign, forge, manifest, mistakes, preview, refusals, repair, verify,
+};
 use crate::violation::{Checked, Violation};
 
 /// The segment size of a new database. A few appends fill such a segment.
@@ -83,7 +85,8 @@ async fn round(bench: &mut Bench, original: &Directory, logs: &[Log]) -> Checked
     let longest = logs.iter().max_by_key(|log| log.frames.len());
     let log = if bench.draw.chance(3, 4) { longest } else { bench.draw.pick(logs) };
     let Some(log) = log else { return Ok(()) };
-    match bench.draw.below(12) {
+    match bench.draw.below(13) {
+        12 => foreign::drill(bench, original, log).await,
         0 => manifest::drill(bench, original, logs).await,
         1 | 2 => refusals::drill(bench, original).await,
         3 | 4 => {

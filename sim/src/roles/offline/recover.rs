@@ -60,6 +60,15 @@ pub(super) async fn run(
     others: &[PathBuf],
     is_accepted: bool,
 ) -> Result<Report, RecoveryError> {
+    run_with(io, others, is_accepted.then_some(|| ())).await
+}
+
+/// The same, with something to do just before the recovery begins to write. Without that, it is a preview.
+async fn run_with(
+    io: &Io,
+    others: &[PathBuf],
+    on_accept: Option<impl FnOnce()>,
+) -> Result<Report, RecoveryError> {
     let recovery = Recovery::open(io, dir(), others).await?;
     let (warnings, salvage) = (recovery.warnings(), recovery.salvage());
     let (mut done_bytes, mut is_progress_valid) = (0, true);
@@ -67,12 +76,13 @@ pub(super) async fn run(
         is_progress_valid &= (done_bytes..=now.total_bytes).contains(&now.done_bytes);
         done_bytes = now.done_bytes;
     };
-    let (integrity, identity) = match recovery.verify(&mut on_progress).await {
-        Ok(integrity) if is_accepted => {
+    let (integrity, identity) = match (recovery.verify(&mut on_progress).await, on_accept) {
+        (Ok(integrity), Some(on_accept)) => {
+            on_accept();
             let identity = recovery.carry_out(&integrity, &mut |_| {}).await?;
             (integrity, Some(identity))
         }
-        verified => {
+        (verified, _) => {
             recovery.close().await;
             (verified?, None)
         }
@@ -104,7 +114,7 @@ pub(super) async fn drill(
     model.check_report(&report)?;
     let fork = model.check_history(bench, first, &report).await?;
     let is_complete = (0..Sizes::of(first).buckets).all(|bucket| report.is_complete(bucket));
-    if (is_complete || model.victim.is_none()) && bench.draw.chance(1, 2) {
+    if (is_complete || model.victim.is_none()) && bench.draw.chance(2, 3) {
         model.check_logs(&bench.snapshot(), &report)?;
         load(bench, &directories);
         report.identity = interrupt(bench, (first, &others), operations).await?;
@@ -150,9 +160,13 @@ async fn interrupt(
     (first, others): (&Directory, &[PathBuf]),
     operations: u64,
 ) -> Result<Option<Uuid>, Violation> {
-    let end = operations - bench.draw.below(operations / 2 + 1);
-    bench.arm_interruption(end);
-    let outcome = bench.host.until_crash(run(&bench.io, others, true)).await;
+    let fault = bench.draw.chance(1, 2).then(|| bench.disk_error());
+    if fault.is_none() {
+        let end = operations - bench.draw.below(operations / 2 + 1);
+        bench.arm_interruption(end);
+    }
+    let inject = || fault.into_iter().for_each(|fault| bench.host.inject(fault));
+    let outcome = bench.host.until_crash(run_with(&bench.io, others, Some(inject))).await;
     bench.power_cycle();
     if let Some(Ok(report)) = outcome {
         return Ok(report.identity);

@@ -155,6 +155,7 @@ impl Shard {
 
     /// Versions beyond 32 bits are not kept: such a stream is in the newest segments.
     fn put(&mut self, hash: u64, check: u32, next_version: u64) {
+        assert!(self.sets.len() <= self.max_sets, "the head cache exceeds its budget");
         let Ok(next_version) = u32::try_from(next_version) else { return };
         if self.entries >= self.sets.len() * GROW_AT && self.sets.len() < self.max_sets {
             self.resize((self.sets.len() * 2).clamp(1, self.max_sets));

@@ -1,13 +1,16 @@
-//! Checks that the HTTP port, `ping` and `cluster` report a full or failed disk exactly while there is one.
+//! Checks that the HTTP port, `ping` and `cluster` report a full or failed disk exactly while there is one, and what
+//! appends are told if the disk stalls.
+
+use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use sierradb_io::sim::{Fault, OpFault, Target};
 use sierradb_io::{DiskOp, Prng};
 
-use super::clock::SECOND;
+use super::clock::{MILLI, SECOND};
 use super::connection::take_arrived;
 use super::lifecycle::{MIN_FREE_BYTES, SEGMENT_BYTES};
-use super::traffic::any_stream;
+use super::traffic::{Append, any_stream};
 use super::{CONTROL, PORT, Sandbox, settle};
 use crate::roles::monitor::compare::{
     ensure, error_code, field, number, pick, same, text, violation,
@@ -16,10 +19,16 @@ use crate::roles::monitor::figures::Figures;
 use crate::roles::monitor::http::{self, HTTP_PORT, Message};
 use crate::roles::monitor::tools::{self, Exit, FAILED};
 use crate::violation::{Checked, Violation};
-use crate::workload::stage::within_ms;
+use crate::workload::stage::{sleep_ms, within_ms};
 
 /// The HTTP port keeps this many connections.
 const HTTP_CONNECTIONS: usize = 64;
+
+/// How long a disk stalls, in simulated time. The manual clock does not notice it.
+const STALL_MS: u64 = 500;
+
+/// How often the server looks for appends that have waited too long.
+const EXPIRY_US: u64 = 250 * MILLI;
 
 impl Sandbox {
     /// Sends an HTTP request, which must be answered without any time passing.
@@ -216,6 +225,41 @@ impl Sandbox {
             all.len(),
         )?;
         self.append(draw).await
+    }
+
+    /// Stalls an fsync past the deadline of two appends. One that is in flight gets `TIMEOUT`, and one that has found no
+    /// buffer slot gets `TRYAGAIN`.
+    pub(super) async fn stall_disk(&mut self, draw: &mut Prng) -> Checked {
+        let (other, stream) = (self.any_connection(draw).await?, any_stream(draw));
+        let (target, fault) =
+            (Target::Suffix(".seg".to_owned()), OpFault::Stall(Duration::from_millis(STALL_MS)));
+        self.host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault });
+        let first = Append::unconditional(draw, stream);
+        let in_flight = self.send_append(CONTROL, &first).await?;
+        for _ in 0..20 {
+            self.pump().await?;
+        }
+        if !self.connection(CONTROL).replies.is_empty() {
+            // The stall has hit the preparation of a segment instead.
+            sleep_ms(STALL_MS).await;
+            return self.acknowledged(in_flight, &first, false).await;
+        }
+        let second = self.send_append(other, &Append::unconditional(draw, stream)).await?;
+        let has_slot = self.setup.number("replication.buffer_size") > 1;
+        let waiting =
+            [(in_flight, "TIMEOUT"), (second, if has_slot { "TIMEOUT" } else { "TRYAGAIN" })];
+        self.pump().await?;
+        self.advance(self.setup.number("replication.buffer_timeout_ms") * MILLI - 1).await?;
+        for id in [CONTROL, other] {
+            same("sandbox/deadline", "an early reply", self.connection(id).replies.front(), None)?;
+        }
+        self.advance(EXPIRY_US).await?;
+        for (pending, code) in waiting {
+            let reply = self.finish(pending).await?;
+            same("sandbox/deadline", &reply.to_string(), error_code(&reply), Some(code))?;
+        }
+        sleep_ms(STALL_MS).await;
+        self.restart(draw).await
     }
 
     /// Fails the fsync of an append, after which one bucket refuses appends until the server restarts.

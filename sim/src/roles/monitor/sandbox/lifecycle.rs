@@ -66,6 +66,8 @@ impl Setup {
             ("network.max_clients", max_clients),
             ("network.default_protocol", draw.between(2, 3)),
             ("memory.limit_bytes", draw.between(64, 3_000) << 20),
+            ("replication.buffer_size", pick(draw, &[1, 1_000])),
+            ("replication.buffer_timeout_ms", draw.between(4_000, 20_000)),
             ("scrub.interval_hours", pick(draw, &[0, 10, 10])),
             ("scrub.bytes_per_second", draw.between(1, 4) << 20),
         ];

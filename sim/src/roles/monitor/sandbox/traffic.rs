@@ -75,6 +75,13 @@ impl Append {
         }));
     }
 
+    /// One small event that expects no version.
+    pub(super) fn unconditional(draw: &mut Prng, stream: &'static str) -> Self {
+        let mut append = Self { line: "EAPPEND".to_owned(), stream, ..Self::default() };
+        append.push(draw, 10, json!("any"), None);
+        append
+    }
+
     fn many(stream: &'static str) -> Self {
         let key = key_of(stream);
         Self { line: format!("EMAPPEND {key}"), stream, key: Some(key), ..Self::default() }
@@ -125,7 +132,7 @@ impl Sandbox {
     }
 
     /// Waits for the acknowledgement of an append, whose events must then be the last ones of their stream on the disk.
-    async fn acknowledged(
+    pub(super) async fn acknowledged(
         &mut self,
         mut pending: Pending,
         append: &Append,

@@ -1,0 +1,34 @@
+//! Leaves files in a data directory as people and their tools do. The store must work as before, and must not touch them.
+
+use super::bench::Bench;
+use super::check::same;
+use super::directory::{Directory, bucket_file};
+use super::formats::{Log, Sizes};
+use super::{database, verify};
+use crate::violation::Checked;
+
+const CONTENT: &[u8] = b"This file does not belong to the database.";
+
+/// Adds files whose names resemble those of the store, and then uses the directory.
+pub(super) async fn drill(bench: &mut Bench, original: &Directory, log: &Log) -> Checked {
+    let own: Vec<&String> = original.files.keys().collect();
+    let mut names = vec!["README".to_owned(), "buckets/.DS_Store".to_owned()];
+    let unpadded = ["1.seg", "1.idx", "1.ckp", "1-4.idx", "1-4.idx.tmp", "+000000001.seg"];
+    names.extend(unpadded.map(|name| bucket_file(log.bucket, name)));
+    for suffix in [".bak", "~", " (copy)", ".gz"] {
+        names.extend(bench.draw.pick(&own).map(|name| format!("{name}{suffix}")));
+    }
+    names.retain(|_| bench.draw.chance(2, 3));
+    bench.actions.push(format!("added {names:?}"));
+    let mut copy = original.clone();
+    copy.files.extend(names.iter().map(|name| (name.clone(), CONTENT.into())));
+    bench.load(&copy);
+    let grown = database::grow(bench, Sizes::of(original)).await?;
+    bench.power_cycle();
+    let logs = Log::read_all(&grown);
+    verify::check_result(bench, "foreign/corrupt", &logs).await?;
+    database::read_back(bench, Sizes::of(original), &logs).await?;
+    let after = bench.snapshot();
+    bench.count("offline-foreign-files");
+    same("foreign/changed", names.iter().find(|name| after.bytes(name) != CONTENT), None)
+}
