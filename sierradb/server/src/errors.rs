@@ -79,3 +79,46 @@ pub(crate) fn internal(text: &str) -> Refusal {
     tracing::error!(target: "sierradb", "internal error {id}: {text}; this is a bug, please report it with a debug bundle");
     Refusal::Internal { id }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn an_append_that_stored_nothing_is_never_reported_as_an_unknown_outcome() {
+        let (event_id, partition) = (uuid::Uuid::from_u128(7), PartitionId::new(3));
+        let cases = [
+            (AppendError::Busy { partition_id: 3 }, Refusal::TooManyAppends { partition }),
+            (AppendError::Closing, Refusal::ShuttingDown),
+            (AppendError::FileLimit, Refusal::FileLimit),
+            (AppendError::NotLeader { bucket_id: 1 }, Refusal::PartitionUnavailable),
+            (
+                AppendError::NoLeader { bucket_id: 1, waited: Duration::ZERO },
+                Refusal::PartitionUnavailable,
+            ),
+            (
+                AppendError::Read(ReadError::NoLeader { bucket_id: 1 }),
+                Refusal::PartitionUnavailable,
+            ),
+            (
+                AppendError::Duplicate { event_id, partition_id: 3 },
+                Refusal::DuplicateEvent { event_id, partition, first: None },
+            ),
+            (
+                AppendError::Invalid(InvalidTransaction::TooManyEvents { count: 70_000 }),
+                Refusal::TooManyEvents { count: 70_000, limit: MAX_EVENTS_PER_TRANSACTION },
+            ),
+        ];
+        for (error, expected) in cases {
+            assert_eq!(of_append(error), expected);
+        }
+    }
+
+    #[test]
+    fn an_internal_error_has_an_id_that_depends_only_on_its_text() {
+        assert_eq!(internal("a"), Refusal::Internal { id: "af63dc4c8601ec8c".to_owned() });
+        assert_ne!(internal("a"), internal("b"));
+    }
+}

@@ -133,4 +133,19 @@ mod tests {
         let public = KeyPair::from_seed(Seed::new(secret)).pk;
         assert_eq!(public.as_ref()[..4], [0xd7, 0x5a, 0x98, 0x01]);
     }
+
+    #[test]
+    fn a_key_file_of_the_wrong_length_is_reported_and_never_replaced() {
+        sierradb_io::sim::run(0, |host| async move {
+            let io = host.boot();
+            host.make_dir("/data");
+            for len in [0, SECRET_LEN - 1, SECRET_LEN + 1] {
+                let (stored, found) = (vec![7_u8; len], u64::try_from(len).unwrap());
+                host.put_file("/data/node.key", &stored);
+                let loaded = peer_id(&io, Path::new("/data")).await;
+                assert_eq!(loaded, Err(IdentityError::Length { file: FILE, found }));
+                assert_eq!(host.current_image("/data/node.key"), Some(stored));
+            }
+        });
+    }
 }

@@ -272,4 +272,13 @@ mod tests {
             }
         });
     }
+
+    #[test]
+    fn a_record_of_a_later_format_is_refused() {
+        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        record.set_table(crate::membership::table::tests::table(3, 3));
+        record.format = 3;
+        let error = Record::decode(&record.encode()).unwrap_err();
+        assert_eq!(error, "it has format 3, this version reads 1 and 2");
+    }
 }

@@ -454,4 +454,30 @@ mod tests {
         greeting[whole] += 1;
         assert!(Envelope::decode(&greeting.into()).is_err(), "it brings no transactions");
     }
+
+    #[test]
+    fn the_error_of_a_forwarded_append_reaches_the_node_that_forwarded_it() {
+        let forwarded = |error: AppendError| Refused::new(error, 3).into_error().unwrap();
+        let cause = "bad checksum".to_owned();
+        for error in [
+            AppendError::TooLarge { size_bytes: 9, limit_bytes: 8 },
+            AppendError::Busy { partition_id: 7 },
+            AppendError::DiskFull { free_bytes: 1, needed_bytes: 2 },
+            AppendError::Read(ReadError::Damaged { bucket_id: 3, segment: 2, offset: 64, cause }),
+        ] {
+            assert_eq!(forwarded(error.clone()), error);
+        }
+        // These stored nothing, and another leader may accept the append.
+        for error in [
+            AppendError::FileLimit,
+            AppendError::Closing,
+            AppendError::ReadOnly { bucket_id: 3, cause: String::new() },
+            AppendError::Read(ReadError::Closed),
+        ] {
+            assert_eq!(forwarded(error), AppendError::NotLeader { bucket_id: 3 });
+        }
+        let (waited, cause) = (std::time::Duration::ZERO, String::new());
+        let unknown = forwarded(AppendError::OutcomeUnknown { bucket_id: 3, waited, cause });
+        assert!(matches!(unknown, AppendError::OutcomeUnknown { bucket_id: 3, .. }), "{unknown}");
+    }
 }

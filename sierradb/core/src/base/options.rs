@@ -150,4 +150,26 @@ mod tests {
         assert_eq!(Preallocate::Zero.at_rate(33 << 20, second), Preallocate::Reserve);
         assert_eq!(Preallocate::Reserve.at_rate(0, Duration::ZERO), Preallocate::Reserve);
     }
+
+    #[test]
+    fn invalid_options_are_refused_with_the_rule_that_they_violate() {
+        type Change = fn(&mut DatabaseOptions);
+        let cases: [(Change, &str); 8] = [
+            (|it| it.bucket_count = 0, "bucket.count 0 is out of range"),
+            (|it| (it.partition_count, it.bucket_count) = (2, 4), "too few partitions"),
+            (|it| (it.partition_count, it.bucket_count) = (6, 4), "is not a multiple"),
+            (|it| it.segment_size_bytes = limits::MIN_SEGMENT_SIZE_BYTES - 1, "is too small"),
+            (|it| it.segment_size_bytes = limits::MAX_SEGMENT_SIZE_BYTES + 1, "is too large"),
+            (|it| it.max_transaction_bytes = Some(0), "a quarter of a segment"),
+            (|it| it.max_transaction_bytes = Some(it.segment_size_bytes), "a quarter of a segment"),
+            (|it| it.append_buffer_count = 0, "must be at least 1"),
+        ];
+        for (change, rule) in cases {
+            let mut options = DatabaseOptions::default();
+            options.validate().unwrap();
+            change(&mut options);
+            let error = options.validate().unwrap_err().to_string();
+            assert!(error.contains(rule), "{error}");
+        }
+    }
 }

@@ -223,3 +223,29 @@ impl Packed {
         packed
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_from_another_node_is_rejected_if_it_is_misplaced_or_corrupt() {
+        let members = Membership { index: 5, ..Membership::first(vec![1, 2, 3]) };
+        let entry = ReplicaEntry::change(2, &members, b"table");
+        let frame = entry.frame().clone();
+        assert_eq!(ReplicaEntry::from_frame((5, 2), frame.clone()), Ok(entry));
+
+        for (expected, term) in [(6, 2), (5, 3)] {
+            let misplaced = ReplicaEntry::from_frame((expected, term), frame.clone());
+            assert_eq!(misplaced, Err(EntryError::Place { expected, index: 5, term: 2 }));
+        }
+        let mut flipped = frame.to_vec();
+        flipped[10] ^= 1;
+        let truncated = frame[..frame.len() / 2].to_vec();
+        let extended = [frame.to_vec(), vec![0; 8]].concat();
+        for bytes in [flipped, truncated, extended] {
+            let corrupt = ReplicaEntry::from_frame((5, 2), bytes.into());
+            assert!(matches!(corrupt, Err(EntryError::Damaged { .. })), "{corrupt:?}");
+        }
+    }
+}

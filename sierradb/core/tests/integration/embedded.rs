@@ -4,8 +4,8 @@
 use sierradb::limits::MAX_TIMESTAMP_NS;
 use sierradb::{
     AppendError, Arrival, CurrentVersion, Database, DatabaseOptions, DefaultKey, Direction,
-    EventData, EventDraft, EventName, ExpectedVersion, IdOrigin, InvalidTransaction, NewEvent,
-    ReadRange, StreamId, Transaction,
+    EventData, EventDraft, EventName, ExpectedVersion, Extension, IdOrigin, InvalidTransaction,
+    NewEvent, ReadRange, StreamId, Transaction,
 };
 use uuid::Uuid;
 
@@ -424,4 +424,29 @@ fn nobody_writes_to_a_directory_any_more_once_another_has_opened_it() {
         assert_eq!(count(&db), found);
         wait(db.close());
     }
+}
+
+#[test]
+fn a_transaction_for_another_partition_than_that_of_its_key_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = small().open(dir.path()).unwrap();
+    // This key belongs to partition 21.
+    let key = key_of("user-123");
+    let events = || [event("user-123", ExpectedVersion::Any, b"a")];
+
+    let mismatch = Transaction::new(key, Uuid::nil(), events()).err();
+    assert!(matches!(mismatch, Some(InvalidTransaction::SelectorMismatch { .. })), "{mismatch:?}");
+    let refused = wait(db.append_events(Transaction::new(key, 20_u16, events()).unwrap()));
+    let wrong = InvalidTransaction::WrongPartition { partition_key: key, expected: 21, found: 20 };
+    let error = refused.unwrap_err();
+    assert!(!error.is_retryable());
+    assert_eq!(error, AppendError::Invalid(wrong));
+    assert!(payloads(&db, &user()).is_empty());
+}
+
+#[test]
+fn an_idempotency_key_is_rejected_because_appends_would_not_check_it() {
+    let key = Extension::IdempotencyKey("order-1".into());
+    let refused = one("user-123", ExpectedVersion::Any, b"a").with_extension(0, &key).err();
+    assert_eq!(refused, Some(InvalidTransaction::Reserved { event: 0, what: "idempotency key" }));
 }

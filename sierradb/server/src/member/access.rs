@@ -205,6 +205,7 @@ impl AccessSource for Logins {
 mod tests {
     use super::Anonymous::{Limited, Refused, Unlimited};
     use super::*;
+    use crate::config::{self, ConfigFile, Machine};
 
     #[test]
     fn a_new_node_is_open_only_if_it_has_heard_that_its_cluster_is() {
@@ -224,5 +225,26 @@ mod tests {
             let peers = [(NodeId(1), first), (NodeId(2), second)];
             assert_eq!(decide(own, &peers, waited), expected, "{own:?} {peers:?}");
         }
+    }
+
+    #[test]
+    fn a_new_node_with_a_shared_users_file_refuses_to_start_open_and_leaves_the_file_unchanged() {
+        const USERS: &[u8] = b"user default on nopass ~* +@all\n";
+        sierradb_io::sim::run(0, |host| async move {
+            let io = host.boot();
+            host.make_dir("/shared");
+            host.put_file("/shared/users.acl", USERS);
+            let text = "dir = '/data'\nauth.users_file = '/shared/users.acl'".to_owned();
+            let file = Some(ConfigFile { name: "test.toml".to_owned(), text });
+            let sources = config::Sources { file, ..config::Sources::default() };
+            let machine = Machine { cores: 2, process_id: 1, ..Machine::default() };
+            let settings = config::check(config::load(&sources).unwrap(), &machine).unwrap();
+            let users = Arc::new(Users::load(&io, &settings).await.unwrap());
+
+            let peer = (1, Refused, "user default off\n".to_owned());
+            let error = close(&settings, &users, peer).await.unwrap_err().to_string();
+            assert!(error.ends_with("`user default off` to /shared/users.acl"), "{error}");
+            assert_eq!(host.current_image("/shared/users.acl").unwrap(), USERS);
+        });
     }
 }

@@ -13,8 +13,13 @@ use sierradb_server::config::{Machine, Sources, check, load};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 async fn serve(io: &Io) -> Server {
+    serve_with(io, &[]).await
+}
+
+async fn serve_with(io: &Io, settings: &[(&'static str, &str)]) -> Server {
     let flags = [("--dir", "dir", "/db"), ("-", "network.client_address", "127.0.0.1:9090")];
-    let flags = flags.map(|(flag, key, value)| (flag, key, value.to_owned())).into();
+    let mut flags = Vec::from(flags.map(|(flag, key, value)| (flag, key, value.to_owned())));
+    flags.extend(settings.iter().map(|(key, value)| ("-", *key, (*value).to_owned())));
     let config = load(&Sources { flags, ..Sources::default() }).unwrap();
     let server = Server::start(io.clone(), check(config, &Machine::default()).unwrap());
     server.await.unwrap()
@@ -74,6 +79,34 @@ fn who_stops_in_the_middle_of_a_long_request_makes_room_for_others() {
         assert!(waited > Duration::from_secs(9) && waited < Duration::from_secs(13), "{waited:?}");
         assert_eq!(host.mark_hits("uploads.closed_slow"), 8);
         drop((client, stopped));
+        server.stop().await;
+    });
+}
+
+#[test]
+fn clients_that_do_not_read_are_disconnected_when_output_memory_is_full() {
+    const LONG: usize = 4 << 20;
+    sim::run(3, async |host| {
+        let io = host.boot();
+        let server = serve_with(&io, &[("network.output_max_bytes", "33554432")]).await;
+        let mut writer = io.net().connect("localhost", 9090).await.unwrap();
+        let begin =
+            format!("*5\r\n$7\r\nEAPPEND\r\n$1\r\ns\r\n$1\r\nE\r\n$7\r\nPAYLOAD\r\n${LONG}\r\n");
+        writer.write_all(begin.as_bytes()).await.unwrap();
+        writer.write_all(&vec![b'x'; LONG]).await.unwrap();
+        assert!(ask(&mut writer, "").await.starts_with('*'), "it is stored");
+        let mut slow = Vec::new();
+        for _ in 0..10 {
+            let mut client = io.net().connect("localhost", 9090).await.unwrap();
+            client.write_all(b"ESCAN s - +\r\n").await.unwrap();
+            slow.push(client);
+        }
+        io.sleep(Duration::from_secs(9)).await;
+        assert_eq!(host.mark_hits("output.closed_slow"), 0, "each client has 10 seconds");
+        io.sleep(Duration::from_secs(5)).await;
+        assert!(host.mark_hits("output.closed_slow") > 0);
+        assert_eq!(ask(&mut writer, "PING").await, "+PONG\r\n", "an idle client stays connected");
+        drop((writer, slow));
         server.stop().await;
     });
 }

@@ -125,4 +125,16 @@ mod tests {
             drop(decode(&lines::encode(&lines)));
         }
     }
+
+    #[test]
+    fn a_corrupt_list_is_loaded_as_an_empty_one() {
+        sierradb_io::sim::run(0, |host| async move {
+            let (io, dir) = (host.boot(), Path::new("/bucket"));
+            host.make_dir(dir);
+            store(&io, dir, &sample()).await.unwrap();
+            assert_eq!(load(&io, dir).await, sample());
+            host.put_file(dir.join(DAMAGE_LIST_NAME), b"format = 1\n2 4096 = a\n");
+            assert!(load(&io, dir).await.is_empty());
+        });
+    }
 }

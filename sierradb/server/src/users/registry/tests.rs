@@ -84,3 +84,21 @@ fn users_that_vanish_from_the_settings_do_not_open_the_server() {
         assert!(start(&io, "/a", "auth.password = 'hush'").await.is_ok());
     });
 }
+
+#[test]
+fn reset_is_refused_if_it_would_leave_default_enabled_with_the_password_of_the_settings() {
+    run(0, |host| async move {
+        let io = host.boot();
+        let users = start(&io, "/a", "auth.password = 'hush'").await.unwrap();
+        let set = |rules: Vec<&'static str>| {
+            let rules = rules.into_iter().map(bytes::Bytes::from).collect();
+            let edit = Edit::Set { name: "default".into(), rules };
+            Arc::clone(&users).change(Change::Write(edit), |_, _| ())
+        };
+        let error = set(vec!["reset", "on"]).await.unwrap_err();
+        assert!(error.to_string().starts_with("reset cannot remove the password"), "{error}");
+        assert!(admits(&users, "default", "hush"));
+        set(vec!["reset"]).await.unwrap();
+        assert!(users.without_login().is_none() && !admits(&users, "default", "hush"));
+    });
+}

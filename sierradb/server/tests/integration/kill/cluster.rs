@@ -392,3 +392,31 @@ fn many_appends_at_a_time_go_on_beside_a_frozen_replica() {
         cluster.signal(frozen, "-CONT");
     }
 }
+
+#[test]
+fn a_subscription_that_has_caught_up_waits_for_a_leader() {
+    let mut cluster = Cluster::with(&[
+        ("SIERRA_REPLICATION_FACTOR", "1"),
+        ("SIERRA_REPLICATION_BUFFER_TIMEOUT_MS", "1000"),
+    ]);
+    let is_led = |it: &Reply| it.number("nodes_up") == 3 && it.number("without_leader") == 0;
+    cluster.wait_until(0, &["ECLUSTER", "STATUS"], is_led);
+    let (addr, streams) = (cluster.process(0).addr, ["a", "b", "c", "d", "e", "f"]);
+    let down = [1, 2].map(|victim| cluster.suffer(Trouble::Kill, victim)).concat();
+    let mut subscribers = streams.map(|stream| {
+        let mut subscriber = Connection::open(addr).unwrap();
+        let words: [&[u8]; 6] = [b"ESUB", stream.as_bytes(), b"FROM", b"0", b"PUSH", b"event"];
+        assert!(matches!(subscriber.call(&words).unwrap(), Reply::Text(_)));
+        subscriber
+    });
+    // The streams are empty, so each subscription looks for corruption at once, and that read times out.
+    std::thread::sleep(Duration::from_millis(2_500));
+    cluster.start_again(&down);
+    cluster.wait_until(0, &["ECLUSTER", "STATUS"], is_led);
+    for (stream, subscriber) in streams.iter().zip(&mut subscribers) {
+        let append = ["EAPPEND", stream, "E"];
+        cluster.wait_until(0, &append, |it| !matches!(it, Reply::Error(_)));
+        let Reply::List(frame) = subscriber.read().unwrap() else { panic!("no frame") };
+        assert_eq!(frame[0], Reply::Text(b"event".to_vec()), "{frame:?}");
+    }
+}
