@@ -95,9 +95,15 @@ const LOADS: [(u64, u64); 8] =
 /// Knobs with which two index files make a run: few simulations get as far as 16 segments.
 pub const EARLY_MERGES: &[&str] = &["index.run_inputs"];
 
-/// [`EARLY_MERGES`] for three seeds of four.
+/// The knobs that have their least value in a small lane: [`EARLY_MERGES`] for three seeds of four, and repairs of replicas
+/// in the smallest steps for two of those.
 pub fn least_knobs(seed: u64) -> &'static [&'static str] {
-    if Prng::new(seed ^ 0x6d65_7267_6573).chance(3, 4) { EARLY_MERGES } else { &[] }
+    let mut draw = Prng::new(seed ^ 0x6d65_7267_6573);
+    match (draw.chance(3, 4), draw.chance(2, 3)) {
+        (true, true) => &["index.run_inputs", "replica.fetch_bytes"],
+        (true, false) => EARLY_MERGES,
+        (false, _) => &[],
+    }
 }
 
 impl DiskSpec {

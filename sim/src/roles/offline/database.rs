@@ -11,7 +11,7 @@ use sierradb::{
 use uuid::Uuid;
 
 use super::bench::{Bench, dir};
-use super::check::{same, same_items, succeeds};
+use super::check::{ensure, same, same_items, succeeds};
 use super::directory::{Directory, narrow, wide};
 use super::formats::{Log, Sizes};
 use crate::history::Seen;
@@ -65,6 +65,9 @@ pub(super) async fn grow(bench: &mut Bench, sizes: Sizes) -> Result<Directory, V
         }
         let key = bench.draw.pick(&busy).copied().unwrap_or_default();
         append(bench, &database, key, max_len).await?;
+        if left % 16 == 0 {
+            resize_caches(bench, &database)?;
+        }
     }
     bench.io.sleep(SETTLE).await;
     if !is_killed {
@@ -72,6 +75,17 @@ pub(super) async fn grow(bench: &mut Bench, sizes: Sizes) -> Result<Directory, V
     }
     bench.host.kill();
     Ok(bench.snapshot())
+}
+
+/// Changes the memory limits of the running database, which must keep them from then on.
+fn resize_caches(bench: &mut Bench, database: &Database) -> Checked {
+    let mut size = || bench.draw.pick(&[0, 256, 4 << 10, 1 << 20]).copied().unwrap_or(0);
+    let (heads, filters) = (size(), size());
+    database.set_head_memory(heads);
+    database.set_filter_memory(filters);
+    let stats = database.index_stats();
+    ensure!(stats.head_bytes <= heads, "memory/heads", "the limit is {heads}, but {stats:?}");
+    Ok(())
 }
 
 /// Appends a transaction to streams of `key`, or sometimes to a new stream with its default key.
