@@ -6,6 +6,7 @@ use std::fmt;
 use crate::command::instead::CommandNote;
 use crate::command::usage::own_usage;
 use crate::error_code::ErrorCode;
+use crate::field::{EventField, FIELD_COUNT};
 use crate::limits::{CLIENT_NAME_MAX_BYTES, PASSWORD_MAX_BITS, TIMESTAMP_MAX_MS};
 use crate::quote::Quoted;
 use crate::stream_id::{EventNameError, StreamIdError};
@@ -128,6 +129,20 @@ pub enum ParseError {
     MissingOption { option: &'static str },
     #[error("invalid PUSH {word}: expected event or message")]
     InvalidPush { word: Quoted },
+    #[error(
+        "invalid number of fields {word}: expected a number between 1 and {FIELD_COUNT} and then that many names, each one of {}",
+        field_names()
+    )]
+    InvalidFieldCount { word: Quoted },
+    #[error(
+        "wrong number of names after FIELDS {count}: expected exactly that many, each one of {}",
+        field_names()
+    )]
+    FieldCountMismatch { count: usize },
+    #[error("unknown field {word}: expected {}, in lower case", field_names())]
+    UnknownField { word: Quoted },
+    #[error("field '{name}' is listed twice after FIELDS: list each field once")]
+    RepeatedField { name: &'static str },
     #[error(transparent)]
     StreamId(StreamIdError),
     #[error(transparent)]
@@ -200,6 +215,10 @@ impl ParseError {
             | Self::ReadSources { .. }
             | Self::InvalidCursor { .. }
             | Self::MissingOption { .. }
+            | Self::InvalidFieldCount { .. }
+            | Self::FieldCountMismatch { .. }
+            | Self::UnknownField { .. }
+            | Self::RepeatedField { .. }
             | Self::StreamId(_)
             | Self::EventName(_) => ErrorCode::InvalidArg,
         }
@@ -278,6 +297,12 @@ impl fmt::Display for OneOf<'_> {
         }
         Ok(())
     }
+}
+
+/// The names of all fields of an event, as a list of alternatives.
+fn field_names() -> String {
+    let names: Vec<&str> = EventField::ALL.iter().map(|field| field.name()).collect();
+    OneOf(&names).to_string()
 }
 
 /// `EVENT_ID` as one says it: `event id`.

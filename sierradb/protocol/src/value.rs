@@ -11,6 +11,8 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::error_code::ErrorCode;
+use crate::field::{EventField, FieldList};
+use crate::reply::EventFields;
 
 /// Takes one reply, or several in a row, in pre-order.
 pub trait Sink {
@@ -62,6 +64,23 @@ pub trait Sink {
     /// A UUID as a simple string, lower-case with hyphens.
     fn uuid(&mut self, id: Uuid) {
         self.word(id.hyphenated().encode_lower(&mut Uuid::encode_buffer()));
+    }
+
+    /// An event as a map of all its fields. An encoder may override this with a faster way to the same output.
+    fn event_map(&mut self, event: &EventFields<'_>) {
+        self.map(EventField::ALL.len());
+        for &field in EventField::ALL {
+            self.word(field.name());
+            event.write_field(field, self);
+        }
+    }
+
+    /// An event as an array of the values of `fields`. An encoder may override this in the same way.
+    fn event_row(&mut self, event: &EventFields<'_>, fields: FieldList) {
+        self.array(fields.as_slice().len());
+        for &field in fields.as_slice() {
+            event.write_field(field, self);
+        }
     }
 }
 

@@ -2,15 +2,17 @@
 
 use uuid::Uuid;
 
-use crate::args::{Args, Upper, set_once};
+use crate::args::{Args, Upper, parse_number, set_once};
 use crate::command::arguments::{COUNT, PARTITION_KEY, REV, STREAM_ID, count};
 use crate::command::event_range::{encode_range, range};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::{Place, unknown_option};
-use crate::command::table::Command;
+use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
+use crate::field::{EventField, FIELD_COUNT, FieldList};
 use crate::limits::SCAN_COUNT_DEFAULT;
 use crate::parse_error::ParseError;
+use crate::quote::Quoted;
 use crate::range::Range;
 use crate::stream_id::StreamId;
 
@@ -26,6 +28,7 @@ pub(super) const SPEC: Spec = Spec {
         "ESCAN user-123 - +",
         "ESCAN user-123 0 100 COUNT 50",
         "ESCAN user-123 + - COUNT 1",
+        "ESCAN user-123 - + FIELDS 3 stream_version event_name payload",
     ],
     arguments: &[
         STREAM_ID,
@@ -40,8 +43,17 @@ pub(super) const SPEC: Spec = Spec {
         PARTITION_KEY,
         COUNT,
         REV,
+        Argument::new(
+            "fields",
+            Kind::Block(&[
+                Argument::new("numfields", Kind::Integer),
+                Argument::new("field", Kind::String).multiple(),
+            ]),
+        )
+        .behind("FIELDS")
+        .optional(),
     ],
-    parse: EScan::parse,
+    parse_any: Some(EScan::parse),
     ..BASE
 };
 
@@ -60,16 +72,27 @@ pub struct EScan {
     pub count: Option<u64>,
 }
 
+/// `ESCAN … FIELDS <numfields> <field>…`: a scan whose reply has a row of values for each event instead of a map.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EScanFields {
+    /// The other arguments.
+    pub scan: EScan,
+    /// The fields of each row, in order.
+    pub fields: FieldList,
+}
+
 impl EScan {
     /// At most so many events, the default filled in.
     pub fn count(&self) -> u64 {
         self.count.unwrap_or(SCAN_COUNT_DEFAULT)
     }
 
-    pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
+    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         let stream_id = args.stream_id()?;
         let (range, is_swapped) = range(args, "version")?;
         let (mut partition_key, mut count, mut reversed) = (None, None, None);
+        let mut fields: Option<FieldList> = None;
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"PARTITION_KEY" => {
@@ -78,14 +101,26 @@ impl EScan {
                 }
                 b"COUNT" => set_once(&mut count, "COUNT", self::count(args)?)?,
                 b"REV" => set_once(&mut reversed, "REV", ())?,
+                b"FIELDS" => set_once(&mut fields, "FIELDS", field_list(args)?)?,
                 _ => {
-                    let expected = &["PARTITION_KEY", "COUNT", "REV"];
+                    if let Some(list) = fields
+                        && EventField::from_name(&word).is_some()
+                    {
+                        return Err(ParseError::FieldCountMismatch {
+                            count: list.as_slice().len(),
+                        });
+                    }
+                    let expected = &["PARTITION_KEY", "COUNT", "REV", "FIELDS"];
                     return Err(unknown_option(args.command(), expected, &word, Place::Elsewhere));
                 }
             }
         }
         let is_reversed = is_swapped || reversed.is_some();
-        Ok(Command::EScan(Self { stream_id, range, is_reversed, partition_key, count }))
+        let scan = Self { stream_id, range, is_reversed, partition_key, count };
+        Ok(match fields {
+            Some(fields) => AnyCommand::EScanFields(EScanFields { scan, fields }),
+            None => Command::EScan(scan).into(),
+        })
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
@@ -97,6 +132,50 @@ impl EScan {
             words.keyword("REV");
         }
     }
+}
+
+impl EScanFields {
+    /// Returns a request for `fields` of the events that `scan` selects.
+    pub fn new(scan: EScan, fields: FieldList) -> Self {
+        Self { scan, fields }
+    }
+
+    pub(crate) fn encode(&self, words: &mut Words) {
+        self.scan.encode(words);
+        let fields = self.fields.as_slice();
+        words.option("FIELDS", Some(fields.len()));
+        fields.iter().for_each(|field| words.keyword(field.name()));
+    }
+}
+
+/// Parses the arguments of `FIELDS`: a number, and that many names.
+fn field_list(args: &mut Args<'_>) -> Result<FieldList, ParseError> {
+    let count = args.read("FIELDS", field_count, |word| ParseError::InvalidFieldCount { word })?;
+    let mut list = FieldList::new(next_field(args, count)?);
+    for _ in 1..count {
+        let field = next_field(args, count)?;
+        if list.contains(field) {
+            return Err(ParseError::RepeatedField { name: field.name() });
+        }
+        list = list.with(field);
+    }
+    Ok(list)
+}
+
+fn field_count(word: &[u8]) -> Option<usize> {
+    let count = usize::try_from(parse_number(word)?).ok()?;
+    (1..=FIELD_COUNT).contains(&count).then_some(count)
+}
+
+/// Parses one of the `count` names of a list.
+fn next_field(args: &mut Args<'_>, count: usize) -> Result<EventField, ParseError> {
+    let Some(word) = args.next_word() else {
+        return Err(ParseError::FieldCountMismatch { count });
+    };
+    EventField::from_name(&word).ok_or_else(|| match &*word {
+        b"PARTITION_KEY" | b"COUNT" | b"REV" => ParseError::FieldCountMismatch { count },
+        name => ParseError::UnknownField { word: Quoted::new(name) },
+    })
 }
 
 #[cfg(test)]

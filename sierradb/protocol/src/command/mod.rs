@@ -81,7 +81,7 @@ pub use epseek::EPSeek;
 pub use epseq::EPSeq;
 pub use epsub::EPSub;
 pub use eread::{ERead, ReadSources};
-pub use escan::EScan;
+pub use escan::{EScan, EScanFields};
 pub use eseek::ESeek;
 pub use esinfo::ESInfo;
 pub use estreams::EStreams;

@@ -31,7 +31,7 @@ use crate::command::epseek::{self, EPSeek};
 use crate::command::epseq::{self, EPSeq};
 use crate::command::epsub::{self, EPSub};
 use crate::command::eread::{self, ERead};
-use crate::command::escan::{self, EScan};
+use crate::command::escan::{self, EScan, EScanFields};
 use crate::command::eseek::{self, ESeek};
 use crate::command::esinfo::{self, ESInfo};
 use crate::command::estreams::{self, EStreams};
@@ -168,7 +168,10 @@ commands! {
     /// Read events of several streams or partitions, or wait for them.
     ERead(ERead) = eread::SPEC;
     /// Read events of a stream.
-    EScan(EScan) = escan::SPEC;
+    EScan(EScan) = escan::SPEC, added {
+        /// Read selected fields of the events of a stream.
+        EScanFields(EScanFields),
+    };
     /// Version of a stream at a time.
     ESeek(ESeek) = eseek::SPEC;
     /// Describe a stream.

@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(keys, ["summary", "since", "group", "arguments"]);
         let arguments = escan.get("arguments").unwrap().items().unwrap();
         let last = Fields::of(arguments.last().unwrap()).unwrap();
-        assert_eq!(last.get("token").unwrap(), &Value::Bulk("REV".into()));
+        assert_eq!(last.get("token").unwrap(), &Value::Bulk("FIELDS".into()));
         let optional = Value::Array(vec![Value::Simple("optional".into())]);
         assert_eq!(last.get("flags").unwrap(), &optional);
     }

@@ -1,10 +1,11 @@
-//! The event map: its keys and their order.
+//! An event in a reply: the event map, whose keys and their order [`EventField`] defines, or a row of selected values.
 //!
 //! New entries may only be added behind the eleven, and readers skip entries they do not know.
 
 use bytes::Bytes;
 use uuid::Uuid;
 
+use crate::field::{EventField, FieldList};
 use crate::partition::PartitionId;
 use crate::reply::fields::{Fields, ReplyError};
 use crate::value::{Sink, Value};
@@ -66,6 +67,14 @@ pub struct Event {
 /// Bytes of an event map beside the four fields of any length, in either protocol version; a little more than most.
 const MAP_OVERHEAD: usize = 432;
 
+/// The most bytes that RESP needs for a UUID, for an integer, and around the data of a bulk string.
+const UUID_BYTES: usize = 39;
+const INTEGER_MAX_BYTES: usize = 22;
+const BULK_OVERHEAD: usize = 15;
+
+/// The most bytes of a row before its first value.
+const ROW_OVERHEAD: usize = 5;
+
 impl EventFields<'_> {
     /// About as many bytes as the event takes in a reply.
     pub fn encoded_len(&self) -> usize {
@@ -73,31 +82,51 @@ impl EventFields<'_> {
         fields.iter().fold(MAP_OVERHEAD, |sum, field| sum.saturating_add(field.len()))
     }
 
+    /// Returns an upper bound for the bytes that the row of `fields` takes in a reply.
+    #[inline]
+    pub fn row_len(&self, fields: FieldList) -> usize {
+        let len = |field: &EventField| match field {
+            EventField::EventId | EventField::PartitionKey | EventField::TransactionId => {
+                UUID_BYTES
+            }
+            EventField::PartitionId
+            | EventField::PartitionSequence
+            | EventField::StreamVersion
+            | EventField::Timestamp => INTEGER_MAX_BYTES,
+            EventField::StreamId => BULK_OVERHEAD + self.stream_id.len(),
+            EventField::EventName => BULK_OVERHEAD + self.event_name.len(),
+            EventField::Metadata => BULK_OVERHEAD + self.metadata.len(),
+            EventField::Payload => BULK_OVERHEAD + self.payload.len(),
+        };
+        fields.as_slice().iter().map(len).fold(ROW_OVERHEAD, usize::saturating_add)
+    }
+
     /// Writes the event map. Nothing is allocated here.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
-        sink.map(11);
-        sink.word("event_id");
-        sink.uuid(self.event_id);
-        sink.word("partition_key");
-        sink.uuid(self.partition_key);
-        sink.word("partition_id");
-        sink.integer(u64::from(self.partition_id.get()));
-        sink.word("transaction_id");
-        sink.uuid(self.transaction_id);
-        sink.word("partition_sequence");
-        sink.integer(self.partition_sequence);
-        sink.word("stream_version");
-        sink.integer(self.stream_version);
-        sink.word("timestamp");
-        sink.integer(self.timestamp_ms);
-        sink.word("stream_id");
-        sink.bulk(self.stream_id);
-        sink.word("event_name");
-        sink.bulk(self.event_name);
-        sink.word("metadata");
-        sink.bulk(self.metadata);
-        sink.word("payload");
-        sink.bulk(self.payload);
+        sink.event_map(self);
+    }
+
+    /// Writes the values of `fields` as an array.
+    pub fn write_row<S: Sink + ?Sized>(&self, fields: FieldList, sink: &mut S) {
+        sink.event_row(self, fields);
+    }
+
+    /// Writes the value of one field.
+    #[inline]
+    pub fn write_field<S: Sink + ?Sized>(&self, field: EventField, sink: &mut S) {
+        match field {
+            EventField::EventId => sink.uuid(self.event_id),
+            EventField::PartitionKey => sink.uuid(self.partition_key),
+            EventField::PartitionId => sink.integer(u64::from(self.partition_id.get())),
+            EventField::TransactionId => sink.uuid(self.transaction_id),
+            EventField::PartitionSequence => sink.integer(self.partition_sequence),
+            EventField::StreamVersion => sink.integer(self.stream_version),
+            EventField::Timestamp => sink.integer(self.timestamp_ms),
+            EventField::StreamId => sink.bulk(self.stream_id),
+            EventField::EventName => sink.bulk(self.event_name),
+            EventField::Metadata => sink.bulk(self.metadata),
+            EventField::Payload => sink.bulk(self.payload),
+        }
     }
 }
 

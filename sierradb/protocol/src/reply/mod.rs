@@ -17,6 +17,7 @@ mod hello;
 mod info;
 mod pull;
 mod push;
+mod row;
 mod scan;
 
 pub use append::{Appended, AppendedEvent, MultiAppended};
@@ -34,6 +35,7 @@ pub use pull::{
     write_stream_page_head,
 };
 pub use push::{Frame, FrameEnd, write_ahead, write_end, write_event_frame, write_subscribed};
+pub use row::{EventRow, RowBatch};
 pub use scan::{
     EventBatch, read_event, read_position, write_event, write_position, write_scan_ahead,
     write_scan_head,

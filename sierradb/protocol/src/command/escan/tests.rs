@@ -3,6 +3,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::command::test_support::*;
 use crate::command::{EGet, EPScan, EPSeq, ESVer};
+use crate::field::tests::any_fields;
 use crate::partition::PartitionSelector;
 use crate::range::{RangeEnd, RangeStart};
 
@@ -91,7 +92,7 @@ fn ends_are_refused_by_name() {
         ("ESCAN s - + COUNT 1 COUNT 1", "count already specified"),
         (
             "ESCAN s - + LIMIT 5",
-            "unknown option 'LIMIT' for ESCAN: expected PARTITION_KEY, COUNT or REV",
+            "unknown option 'LIMIT' for ESCAN: expected PARTITION_KEY, COUNT, REV or FIELDS",
         ),
         (
             "EPSCAN 1 - + COUTN 5",
@@ -142,6 +143,64 @@ fn what_is_left_out_of_a_range_is_everything() {
     }
 }
 
+#[test]
+fn fields_may_stand_before_between_or_after_the_other_options() {
+    let fields = FieldList::new(EventField::Payload).with(EventField::PartitionKey);
+    let scan = escan(&format!("ESCAN s - + PARTITION_KEY {KEY} COUNT 5 REV"));
+    let expected = AnyCommand::EScanFields(EScanFields::new(scan, fields));
+    for line in [
+        format!("ESCAN s - + PARTITION_KEY {KEY} COUNT 5 REV FIELDS 2 payload partition_key"),
+        format!("ESCAN s fields 2 payload partition_key partition_key {KEY} count 5 rev"),
+        format!("ESCAN s - FIELDS 2 payload partition_key REV COUNT 5 PARTITION_KEY {KEY}"),
+        format!("ESCAN s + - COUNT 5 FIELDS 2 payload partition_key PARTITION_KEY {KEY}"),
+    ] {
+        assert_eq!(parsed_any(&line), expected, "{line}");
+    }
+    assert_eq!(escan("ESCAN FIELDS").stream_id.as_str(), "FIELDS");
+}
+
+#[test]
+fn an_invalid_list_of_fields_is_explained() {
+    let names = "event_id, partition_key, partition_id, transaction_id, partition_sequence, \
+                 stream_version, timestamp, stream_id, event_name, metadata or payload";
+    let invalid = |word: &str| {
+        format!(
+            "invalid number of fields '{word}': expected a number between 1 and 11 and then that many names, each one of {names}"
+        )
+    };
+    let mismatch = |count: usize| {
+        format!(
+            "wrong number of names after FIELDS {count}: expected exactly that many, each one of {names}"
+        )
+    };
+    let unknown = |word: &str| format!("unknown field '{word}': expected {names}, in lower case");
+    let rows = [
+        ("FIELDS", "missing value for FIELDS".to_owned()),
+        ("FIELDS 0", invalid("0")),
+        ("FIELDS 12 payload", invalid("12")),
+        ("FIELDS -1 payload", invalid("-1")),
+        ("FIELDS payload", invalid("payload")),
+        ("FIELDS 1", mismatch(1)),
+        ("FIELDS 2 payload", mismatch(2)),
+        ("FIELDS 2 payload COUNT 5", mismatch(2)),
+        ("FIELDS 1 event_name payload", mismatch(1)),
+        ("FIELDS 1 data", unknown("data")),
+        ("FIELDS 1 PAYLOAD", unknown("PAYLOAD")),
+        (
+            "FIELDS 2 payload payload",
+            "field 'payload' is listed twice after FIELDS: list each field once".to_owned(),
+        ),
+        ("FIELDS 1 payload FIELDS 1 metadata", "fields already specified".to_owned()),
+    ];
+    for (options, text) in rows {
+        assert_eq!(refused(&format!("ESCAN s {options}")), format!("INVALIDARG {text}"));
+    }
+    assert_eq!(
+        refused("EPSCAN 1 FIELDS 1 payload"),
+        "INVALIDARG unknown option 'FIELDS' for EPSCAN: expected COUNT or REV"
+    );
+}
+
 fn any_range() -> impl Strategy<Value = Range> {
     let start = prop::option::of(any::<u64>());
     (start, prop::option::of(any::<u64>())).prop_map(|(start, end)| Range {
@@ -165,6 +224,7 @@ proptest! {
         count in prop::option::of(any::<u64>()),
         is_reversed: bool,
         event_id in any_uuid(),
+        fields in any_fields(),
     ) {
         let id = stream_id.clone();
         let scan = EScan {
@@ -174,6 +234,8 @@ proptest! {
             partition_key,
             count,
         };
+        let with_fields = AnyCommand::EScanFields(EScanFields::new(scan.clone(), fields));
+        prop_assert_eq!(AnyCommand::from_args(&with_fields.to_args()), Ok(with_fields.clone()));
         assert_round_trip(&Command::EScan(scan));
         assert_round_trip(&Command::EPScan(EPScan { partition, range, is_reversed, count }));
         assert_round_trip(&Command::ESVer(ESVer { stream_id: id, partition_key }));

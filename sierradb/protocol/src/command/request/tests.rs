@@ -96,6 +96,7 @@ fn added_requests_round_trip_and_are_no_base_commands() {
         ("ACL GENPASS 5", "acl|genpass"),
         ("ACL DRYRUN ann AUTH hush", "acl|dryrun"),
         (&hello, "hello"),
+        ("ESCAN s - + FIELDS 2 payload event_id", "escan"),
     ];
     for (line, name) in added {
         let command = parsed_any(line);

@@ -1,0 +1,175 @@
+//! The fields of an event by name, and the list of fields that `ESCAN … FIELDS` selects.
+
+use std::fmt;
+
+/// The number of entries in the event map.
+pub(crate) const FIELD_COUNT: usize = EventField::ALL.len();
+
+/// One entry of the event map.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum EventField {
+    /// The id of the event.
+    EventId,
+    /// The partition key of its stream.
+    PartitionKey,
+    /// The number of its partition.
+    PartitionId,
+    /// The id that all events of one append share.
+    TransactionId,
+    /// Its position in the partition.
+    PartitionSequence,
+    /// Its position in the stream.
+    StreamVersion,
+    /// Its time in milliseconds since 1970.
+    Timestamp,
+    /// The id of its stream.
+    StreamId,
+    /// Its name.
+    EventName,
+    /// Its metadata.
+    Metadata,
+    /// Its payload.
+    Payload,
+}
+
+impl EventField {
+    /// All fields, in the order of the event map.
+    pub const ALL: &'static [Self] = &[
+        Self::EventId,
+        Self::PartitionKey,
+        Self::PartitionId,
+        Self::TransactionId,
+        Self::PartitionSequence,
+        Self::StreamVersion,
+        Self::Timestamp,
+        Self::StreamId,
+        Self::EventName,
+        Self::Metadata,
+        Self::Payload,
+    ];
+
+    /// Returns the key of this field in the event map.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::EventId => "event_id",
+            Self::PartitionKey => "partition_key",
+            Self::PartitionId => "partition_id",
+            Self::TransactionId => "transaction_id",
+            Self::PartitionSequence => "partition_sequence",
+            Self::StreamVersion => "stream_version",
+            Self::Timestamp => "timestamp",
+            Self::StreamId => "stream_id",
+            Self::EventName => "event_name",
+            Self::Metadata => "metadata",
+            Self::Payload => "payload",
+        }
+    }
+
+    /// Returns the field with this key. Names are case-sensitive, which keeps the field `partition_key` apart from the
+    /// option `PARTITION_KEY`.
+    pub fn from_name(name: &[u8]) -> Option<Self> {
+        Self::ALL.iter().copied().find(|field| field.name().as_bytes() == name)
+    }
+
+    const fn bit(self) -> u16 {
+        1 << (self as u16)
+    }
+}
+
+/// The fields of a row, in order. The list is never empty and has no field twice.
+///
+/// ```
+/// use sierradb_protocol::{EventField, FieldList};
+///
+/// const FIELDS: FieldList = FieldList::new(EventField::Payload).with(EventField::Timestamp);
+/// assert_eq!(FIELDS.as_slice(), [EventField::Payload, EventField::Timestamp]);
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct FieldList {
+    /// The slots from `len` on repeat the first field, so that equal lists compare equal.
+    slots: [EventField; FIELD_COUNT],
+    len: u8,
+    /// One bit for each field in the list.
+    bits: u16,
+}
+
+impl FieldList {
+    /// Returns a list of one field.
+    pub const fn new(first: EventField) -> Self {
+        Self { slots: [first; FIELD_COUNT], len: 1, bits: first.bit() }
+    }
+
+    /// Returns a list of these fields without repetitions, or `None` if there are no fields.
+    pub fn of(fields: impl IntoIterator<Item = EventField>) -> Option<Self> {
+        let mut fields = fields.into_iter();
+        let first = fields.next()?;
+        Some(fields.fold(Self::new(first), Self::with))
+    }
+
+    /// Adds `field` at the end, unless the list already contains it.
+    #[must_use]
+    pub const fn with(mut self, field: EventField) -> Self {
+        if self.contains(field) {
+            return self;
+        }
+        let (_, unused) = self.slots.split_at_mut(self.len as usize);
+        if let Some(slot) = unused.first_mut() {
+            *slot = field;
+            self.len += 1;
+            self.bits |= field.bit();
+        }
+        self
+    }
+
+    /// Returns true if `field` is in the list.
+    pub const fn contains(self, field: EventField) -> bool {
+        self.bits & field.bit() != 0
+    }
+
+    /// Returns the fields in order.
+    #[inline]
+    pub fn as_slice(&self) -> &[EventField] {
+        self.slots.get(..usize::from(self.len)).unwrap_or_default()
+    }
+}
+
+impl fmt::Debug for FieldList {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_list().entries(self.as_slice()).finish()
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    pub(crate) fn any_fields() -> impl Strategy<Value = FieldList> {
+        prop::collection::vec(prop::sample::select(EventField::ALL.to_vec()), 1..30)
+            .prop_map(|fields| FieldList::of(fields).unwrap())
+    }
+
+    #[test]
+    fn fields_are_found_by_their_exact_name() {
+        for field in EventField::ALL {
+            assert_eq!(EventField::from_name(field.name().as_bytes()), Some(*field));
+        }
+        for name in ["", "PAYLOAD", "payloads", "version"] {
+            assert_eq!(EventField::from_name(name.as_bytes()), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_list_keeps_the_order_and_drops_repetitions() {
+        let backwards: Vec<_> = EventField::ALL.iter().rev().copied().collect();
+        let list = FieldList::of(backwards.iter().chain(EventField::ALL).copied()).unwrap();
+        assert_eq!(list.as_slice(), backwards.as_slice());
+        assert_eq!(FieldList::of(Vec::new()), None);
+
+        let list = FieldList::new(EventField::Payload).with(EventField::EventId);
+        assert!(list.contains(EventField::EventId) && !list.contains(EventField::Metadata));
+        assert_eq!(format!("{list:?}"), "[Payload, EventId]");
+    }
+}

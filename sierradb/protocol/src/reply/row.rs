@@ -1,0 +1,191 @@
+//! The reply to `ESCAN … FIELDS`, in which each event is a *row*: an array of the selected values.
+//!
+//! A value has the same type as in the event map. The server writes [`write_scan_head`](super::write_scan_head), and
+//! then each row with [`EventFields::write_row`](super::EventFields::write_row).
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use crate::field::{EventField, FieldList};
+use crate::partition::PartitionId;
+use crate::reply::fields::{Fields, ReplyError};
+use crate::value::Value;
+
+/// The selected fields of one event. A field is `None` if it was not selected, or if the server sent null for it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EventRow {
+    /// The id of the event.
+    pub event_id: Option<Uuid>,
+    /// The partition key of its stream.
+    pub partition_key: Option<Uuid>,
+    /// The number of its partition.
+    pub partition_id: Option<PartitionId>,
+    /// The id that all events of one append share.
+    pub transaction_id: Option<Uuid>,
+    /// Its position in the partition, from 0.
+    pub partition_sequence: Option<u64>,
+    /// Its position in the stream, from 0.
+    pub stream_version: Option<u64>,
+    /// Its time in milliseconds since 1970.
+    pub timestamp_ms: Option<u64>,
+    /// The id of its stream.
+    pub stream_id: Option<Bytes>,
+    /// Its name.
+    pub event_name: Option<Bytes>,
+    /// Its metadata.
+    pub metadata: Option<Bytes>,
+    /// Its payload.
+    pub payload: Option<Bytes>,
+}
+
+/// The reply to `ESCAN … FIELDS`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RowBatch {
+    /// Whether the range has more events after these.
+    pub has_more: bool,
+    /// One row for each event, in the order of the scan.
+    pub rows: Vec<EventRow>,
+}
+
+impl EventRow {
+    fn read(value: &Value, fields: FieldList) -> Result<Self, ReplyError> {
+        let values = value.items()?;
+        if values.len() != fields.as_slice().len() {
+            return Err(value.unexpected("a row with one value for each field"));
+        }
+        let mut row = Self::default();
+        for (field, value) in fields.as_slice().iter().zip(values) {
+            row.set(*field, value)?;
+        }
+        Ok(row)
+    }
+
+    fn read_map(value: &Value, fields: FieldList) -> Result<Self, ReplyError> {
+        let map = Fields::of(value)?;
+        let mut row = Self::default();
+        for field in fields.as_slice() {
+            row.set(*field, map.get(field.name())?)?;
+        }
+        Ok(row)
+    }
+
+    fn set(&mut self, field: EventField, value: &Value) -> Result<(), ReplyError> {
+        if matches!(value, Value::Null) {
+            return Ok(());
+        }
+        match field {
+            EventField::EventId => self.event_id = Some(value.uuid()?),
+            EventField::PartitionKey => self.partition_key = Some(value.uuid()?),
+            EventField::PartitionId => self.partition_id = Some(PartitionId::new(value.number()?)),
+            EventField::TransactionId => self.transaction_id = Some(value.uuid()?),
+            EventField::PartitionSequence => self.partition_sequence = Some(value.number()?),
+            EventField::StreamVersion => self.stream_version = Some(value.number()?),
+            EventField::Timestamp => self.timestamp_ms = Some(value.number()?),
+            EventField::StreamId => self.stream_id = Some(value.bytes()?),
+            EventField::EventName => self.event_name = Some(value.bytes()?),
+            EventField::Metadata => self.metadata = Some(value.bytes()?),
+            EventField::Payload => self.payload = Some(value.bytes()?),
+        }
+        Ok(())
+    }
+}
+
+impl RowBatch {
+    /// Reads the reply to a scan that selected `fields`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reply is an error, or if its rows do not match `fields`.
+    pub fn read(value: &Value, fields: FieldList) -> Result<Self, ReplyError> {
+        Self::read_with(value, |row| EventRow::read(row, fields))
+    }
+
+    /// Reads the reply to a scan without `FIELDS`, and keeps only `fields` of each event map.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reply is an error, or if an event lacks one of the fields.
+    pub fn read_maps(value: &Value, fields: FieldList) -> Result<Self, ReplyError> {
+        Self::read_with(value, |map| EventRow::read_map(map, fields))
+    }
+
+    fn read_with(
+        value: &Value,
+        read_event: impl Fn(&Value) -> Result<EventRow, ReplyError>,
+    ) -> Result<Self, ReplyError> {
+        let reply = Fields::of(value)?;
+        let rows = reply.get("events")?.items()?.iter().map(read_event);
+        Ok(Self {
+            has_more: reply.get("has_more")?.boolean()?,
+            rows: rows.collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::field::tests::any_fields;
+    use crate::reply::event::Event;
+    use crate::reply::event::tests::any_event;
+    use crate::reply::fields::resp2;
+    use crate::reply::scan::write_scan_head;
+
+    fn selected(event: Event, fields: FieldList) -> EventRow {
+        let has = |field: EventField| fields.contains(field);
+        EventRow {
+            event_id: has(EventField::EventId).then_some(event.event_id),
+            partition_key: has(EventField::PartitionKey).then_some(event.partition_key),
+            partition_id: has(EventField::PartitionId).then_some(event.partition_id),
+            transaction_id: has(EventField::TransactionId).then_some(event.transaction_id),
+            partition_sequence: has(EventField::PartitionSequence)
+                .then_some(event.partition_sequence),
+            stream_version: has(EventField::StreamVersion).then_some(event.stream_version),
+            timestamp_ms: has(EventField::Timestamp).then_some(event.timestamp_ms),
+            stream_id: has(EventField::StreamId).then_some(event.stream_id),
+            event_name: has(EventField::EventName).then_some(event.event_name),
+            metadata: has(EventField::Metadata).then_some(event.metadata),
+            payload: has(EventField::Payload).then_some(event.payload),
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+        #[test]
+        fn rows_and_maps_give_the_selected_fields(
+            events in prop::collection::vec(any_event(), 0..4),
+            fields in any_fields(),
+            has_more: bool,
+        ) {
+            let with_rows = Value::collect(|sink| {
+                write_scan_head(sink, has_more, events.len());
+                events.iter().for_each(|event| event.fields().write_row(fields, sink));
+            });
+            let with_maps = Value::collect(|sink| {
+                write_scan_head(sink, has_more, events.len());
+                events.iter().for_each(|event| event.fields().write_to(sink));
+            });
+            let rows = events.into_iter().map(|event| selected(event, fields)).collect();
+            let batch = RowBatch { has_more, rows };
+            prop_assert_eq!(RowBatch::read(&with_rows, fields), Ok(batch.clone()));
+            prop_assert_eq!(RowBatch::read(&resp2(with_rows), fields), Ok(batch.clone()));
+            prop_assert_eq!(RowBatch::read_maps(&with_maps, fields), Ok(batch.clone()));
+            prop_assert_eq!(RowBatch::read_maps(&resp2(with_maps), fields), Ok(batch));
+        }
+    }
+
+    #[test]
+    fn a_row_must_have_one_value_of_the_right_type_for_each_field() {
+        let fields = FieldList::new(EventField::StreamVersion).with(EventField::Payload);
+        let read = |values: Vec<Value>| EventRow::read(&Value::Array(values), fields);
+        assert!(read(vec![Value::Integer(1)]).is_err());
+        assert!(read(vec![Value::Integer(1), Value::Null, Value::Null]).is_err());
+        assert!(read(vec![Value::Bulk("p".into()), Value::Integer(1)]).is_err());
+        let row = read(vec![Value::Integer(1), Value::Null]).unwrap();
+        assert_eq!((row.stream_version, row.payload), (Some(1), None));
+    }
+}
