@@ -3,10 +3,14 @@
 //! The one place where text becomes part of a line: bytes below 0x20 and 0x7F become blanks there, and what is not
 //! UTF-8 becomes U+FFFD, so nobody's data can end a reply and begin another.
 
-use bytes::{BufMut, BytesMut};
-use sierradb_protocol::{ErrorCode, Sink};
+mod event;
+
+use bytes::{Buf, BufMut, BytesMut};
+use sierradb_protocol::reply::EventFields;
+use sierradb_protocol::{ErrorCode, FieldList, Sink};
 use uuid::Uuid;
 
+use self::event::KeyLine;
 use crate::resp::decimal;
 
 /// How replies are written on a connection.
@@ -44,6 +48,8 @@ pub struct Encoder<'a> {
     room: usize,
     staged: [u8; STAGE_BYTES],
     staged_len: usize,
+    /// The partition key of the last event.
+    last_key: KeyLine,
 }
 
 /// Some replies to appends, or most of an event without its payload.
@@ -62,7 +68,7 @@ impl<'a> Encoder<'a> {
     /// The same, for who knows how much will be written to a buffer without room.
     #[inline]
     pub fn with_room(out: &'a mut BytesMut, dialect: Dialect, room: usize) -> Self {
-        Self { out, dialect, room, staged: [0; STAGE_BYTES], staged_len: 0 }
+        Self { out, dialect, room, staged: [0; STAGE_BYTES], staged_len: 0, last_key: KeyLine::NIL }
     }
 
     /// Adds a value encoded elsewhere, in the same dialect. Where nothing else waits, it is not copied.
@@ -72,6 +78,30 @@ impl<'a> Encoder<'a> {
         } else {
             self.put(&value);
         }
+    }
+
+    /// Starts the buffer with `room` bytes for a head that is known only after the body, such as a count of items.
+    /// [`Encoder::put_head`] fills them.
+    pub fn reserve_head(&mut self, room: usize) {
+        debug_assert_eq!(self.total_len(), 0, "the head comes first");
+        // The content of these bytes does not matter. Leaving them on the stage delays the first allocation.
+        self.staged_len = room.min(STAGE_BYTES);
+    }
+
+    /// Places the output of `write` directly before the body, and drops the unused part of the `room` bytes that were
+    /// passed to [`Encoder::reserve_head`].
+    ///
+    /// # Panics
+    ///
+    /// Panics if the head is longer than `room` or than 1 KiB, or if the room was not reserved.
+    pub fn put_head(&mut self, room: usize, write: impl FnOnce(&mut Self)) {
+        self.flush();
+        let len = self.out.len();
+        write(self);
+        assert!(self.out.len() == len && self.staged_len <= room, "the head exceeds its room");
+        let head_len = std::mem::take(&mut self.staged_len);
+        self.out.advance(room - head_len);
+        self.out.split_at_mut(head_len).0.copy_from_slice(self.staged.split_at(head_len).0);
     }
 
     /// How it writes.
@@ -307,6 +337,16 @@ impl Sink for Encoder<'_> {
         let line = self.staged.get_mut(self.staged_len..).and_then(<[u8]>::first_chunk_mut);
         uuid_line(id, line.expect("room was just made"));
         self.staged_len += UUID_LINE.len();
+    }
+
+    #[inline]
+    fn event_map(&mut self, event: &EventFields<'_>) {
+        self.put_event_map(event);
+    }
+
+    #[inline]
+    fn event_row(&mut self, event: &EventFields<'_>, fields: FieldList) {
+        self.put_event_row(event, fields);
     }
 
     fn error(&mut self, code: ErrorCode, text: &str) {

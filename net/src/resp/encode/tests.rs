@@ -1,6 +1,6 @@
 //! Pinned bytes of every piece, in every dialect.
 
-use sierradb_protocol::Value;
+use sierradb_protocol::{EventField, PartitionId, Value};
 
 use super::*;
 
@@ -126,5 +126,99 @@ fn an_id_is_written_as_others_write_it() {
     for byte in 0..=u8::MAX {
         let (ours, theirs) = shown(Uuid::from_bytes([byte; 16]));
         assert_eq!(ours, theirs);
+    }
+}
+
+/// An event in which `number` determines the integers and the partition key.
+fn sample_event(number: u64, data: &[u8]) -> EventFields<'_> {
+    EventFields {
+        event_id: Uuid::from_u128(0x0123_4567_89ab_cdef_0f1e_2d3c_4b5a_6978),
+        partition_key: Uuid::from_u64_pair(number, number),
+        partition_id: PartitionId::new(u16::try_from(number).unwrap_or(u16::MAX)),
+        transaction_id: Uuid::from_u64_pair(7, number),
+        partition_sequence: number,
+        stream_version: number / 2,
+        timestamp_ms: number.saturating_sub(1),
+        stream_id: &data[..data.len().min(255)],
+        event_name: b"Created",
+        metadata: &data[..data.len() / 3],
+        payload: data,
+    }
+}
+
+/// Checks that the encoder's own methods for events write the same bytes as the default methods of `Sink`, which a
+/// `Value` is built with. A bulk string of `offset` bytes comes first.
+fn assert_same_as_generic(events: &[EventFields<'_>], fields: Option<FieldList>, offset: usize) {
+    let write = |sink: &mut dyn Sink| {
+        sink.array(1 + events.len());
+        sink.bulk(&vec![b'.'; offset]);
+        for event in events {
+            match fields {
+                Some(fields) => event.write_row(fields, sink),
+                None => event.write_to(sink),
+            }
+        }
+    };
+    let tree = Value::collect(|sink| write(sink));
+    for dialect in ALL {
+        let (mut fast, mut generic) = (BytesMut::new(), BytesMut::new());
+        write(&mut Encoder::new(&mut fast, dialect));
+        tree.write_to(&mut Encoder::new(&mut generic, dialect));
+        assert_eq!(fast, generic, "{dialect:?}, {fields:?}, offset {offset}");
+    }
+}
+
+#[test]
+fn events_are_encoded_as_by_the_generic_methods() {
+    let data: Vec<u8> = (0..=u8::MAX).cycle().take(3 * STAGE_BYTES).collect();
+    let powers = (0..19).flat_map(|power| [10_u64.pow(power) - 1, 10_u64.pow(power)]);
+    // Each partition key comes twice in a row. The nil key comes first and last.
+    let numbers = powers.chain([u64::MAX >> 1, 0]).flat_map(|number| [number, number]);
+    let lengths = [0, 1, 9, 10, 99, 100, 256, STAGE_BYTES, data.len()].into_iter().cycle();
+    let events: Vec<_> =
+        numbers.zip(lengths).map(|(number, len)| sample_event(number, &data[..len])).collect();
+    assert_same_as_generic(&events, None, 0);
+    assert_same_as_generic(&events, FieldList::of(EventField::ALL.iter().rev().copied()), 0);
+    for &field in EventField::ALL {
+        assert_same_as_generic(&events, Some(FieldList::new(field)), 0);
+    }
+}
+
+#[test]
+fn an_event_may_begin_anywhere_on_the_stage() {
+    let events = [sample_event(u64::MAX >> 1, b"data")];
+    let all = FieldList::of(EventField::ALL.iter().copied());
+    for offset in 0..=STAGE_BYTES {
+        assert_same_as_generic(&events, None, offset);
+        assert_same_as_generic(&events, all, offset);
+    }
+}
+
+#[test]
+fn a_row_is_no_longer_than_its_estimate() {
+    let event = sample_event(u64::MAX >> 1, &[b'x'; 1_000]);
+    let singles = EventField::ALL.iter().copied().map(FieldList::new);
+    for fields in singles.chain(FieldList::of(EventField::ALL.iter().copied())) {
+        let mut out = BytesMut::new();
+        event.write_row(fields, &mut Encoder::new(&mut out, Dialect::Resp3));
+        assert!(out.len() <= event.row_len(fields), "{fields:?}");
+    }
+}
+
+#[test]
+#[should_panic(expected = "beyond what a reply can carry")]
+fn numbers_beyond_the_protocol_are_a_bug_in_events_too() {
+    sample_event(1 << 63, b"").write_to(&mut Encoder::new(&mut BytesMut::new(), Dialect::Resp3));
+}
+
+#[test]
+fn a_head_that_is_written_last_stands_before_the_body() {
+    for items in [0, 1, 1_000] {
+        let written = bytes(Dialect::Resp3, |e| {
+            e.reserve_head(16);
+            (0..items).for_each(|_| e.word("item"));
+            e.put_head(16, |head| head.array(items));
+        });
+        assert_eq!(written, format!(r"*{items}\r\n{}", r"+item\r\n".repeat(items)));
     }
 }

@@ -1,0 +1,141 @@
+//! The fast encoding of event maps and rows, which make up most of the bytes that a server sends.
+//!
+//! The output is byte for byte that of the default methods of [`Sink`]. The time is saved in three ways:
+//!
+//! - The fixed text between two values of a map is one constant.
+//! - Room on the stage is reserved once for all values of a map that have a bounded length.
+//! - The encoder remembers the text of the last partition key, which all events of a stream share.
+
+use sierradb_protocol::reply::EventFields;
+use sierradb_protocol::{EventField, FieldList, Sink};
+use uuid::Uuid;
+
+use super::{Encoder, STAGE_BYTES, UUID_LINE, count, uuid_line};
+use crate::resp::decimal;
+
+/// The digits of the largest integer, CR and LF.
+const DIGITS_MAX_BYTES: usize = 21;
+
+/// The most bytes of a map before the value of `stream_id`: the fixed text, three UUIDs and four integers.
+const MAP_START_MAX_BYTES: usize = 130 + 3 * UUID_LINE.len() + 4 * DIGITS_MAX_BYTES;
+
+/// A partition key and its encoding.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KeyLine {
+    key: Uuid,
+    line: [u8; UUID_LINE.len()],
+}
+
+impl KeyLine {
+    pub(super) const NIL: Self = Self { key: Uuid::nil(), line: UUID_LINE };
+
+    /// Encodes `key`, unless it is the same as last time.
+    #[inline]
+    fn set(&mut self, key: Uuid) {
+        if self.key != key {
+            self.key = key;
+            uuid_line(key, &mut self.line);
+        }
+    }
+}
+
+impl Encoder<'_> {
+    pub(super) fn put_event_map(&mut self, event: &EventFields<'_>) {
+        let start = if self.is_resp3() { b"%11\r\n+event_id\r\n" } else { b"*22\r\n+event_id\r\n" };
+        self.last_key.set(event.partition_key);
+        if self.staged_len + MAP_START_MAX_BYTES > STAGE_BYTES {
+            self.flush();
+        }
+        let mut room = Room(self.staged.get_mut(self.staged_len..).unwrap_or_default());
+        room.put(start);
+        room.uuid(event.event_id);
+        room.put(b"+partition_key\r\n");
+        room.put(&self.last_key.line);
+        room.put(b"+partition_id\r\n:");
+        room.digits(u64::from(event.partition_id.get()));
+        room.put(b"+transaction_id\r\n");
+        room.uuid(event.transaction_id);
+        room.put(b"+partition_sequence\r\n:");
+        room.digits(event.partition_sequence);
+        room.put(b"+stream_version\r\n:");
+        room.digits(event.stream_version);
+        room.put(b"+timestamp\r\n:");
+        room.digits(event.timestamp_ms);
+        room.put(b"+stream_id\r\n");
+        self.staged_len = STAGE_BYTES - room.0.len();
+
+        self.put_bulk(event.stream_id, b"\r\n+event_name\r\n");
+        self.put_bulk(event.event_name, b"\r\n+metadata\r\n");
+        self.put_bulk(event.metadata, b"\r\n+payload\r\n");
+        self.put_bulk(event.payload, b"\r\n");
+    }
+
+    pub(super) fn put_event_row(&mut self, event: &EventFields<'_>, fields: FieldList) {
+        let fields = fields.as_slice();
+        self.array(fields.len());
+        for &field in fields {
+            if field == EventField::PartitionKey {
+                self.last_key.set(event.partition_key);
+                let line = self.last_key.line;
+                self.put(&line);
+            } else {
+                event.write_field(field, self);
+            }
+        }
+    }
+
+    /// Writes a bulk string. `end` is its CR and LF, together with the fixed text that follows.
+    #[inline(always)]
+    fn put_bulk(&mut self, bytes: &[u8], end: &[u8]) {
+        self.number_line(b'$', count(bytes.len()));
+        self.put(bytes);
+        self.put(end);
+    }
+}
+
+/// The unused part of the stage. The caller has made sure that it is large enough for everything that is written.
+struct Room<'a>(&'a mut [u8]);
+
+impl<'a> Room<'a> {
+    /// Removes the next `len` bytes from the room and returns them.
+    #[inline(always)]
+    fn advance(&mut self, len: usize) -> &'a mut [u8] {
+        let (used, rest) = std::mem::take(&mut self.0).split_at_mut(len);
+        self.0 = rest;
+        used
+    }
+
+    #[inline(always)]
+    fn put(&mut self, bytes: &[u8]) {
+        self.advance(bytes.len()).copy_from_slice(bytes);
+    }
+
+    #[inline(always)]
+    fn uuid(&mut self, id: Uuid) {
+        let line = self.advance(UUID_LINE.len()).first_chunk_mut();
+        uuid_line(id, line.expect("the slice has the length of the line"));
+    }
+
+    /// Writes the digits of an integer, CR and LF.
+    #[inline(always)]
+    fn digits(&mut self, value: u64) {
+        let place = self.0.first_chunk_mut::<{ decimal::LINE_BYTES }>();
+        let len = match place.and_then(|place| decimal::write_line(value, place)) {
+            Some(len) => len,
+            None => many_digits(value, self.0),
+        };
+        self.advance(len);
+    }
+}
+
+/// Writes an integer that is too long for [`decimal::write_line`], and returns the number of bytes.
+#[cold]
+fn many_digits(value: u64, place: &mut [u8]) -> usize {
+    assert!(i64::try_from(value).is_ok(), "{value} is beyond what a reply can carry");
+    let mut buffer = itoa::Buffer::new();
+    let digits = buffer.format(value).as_bytes();
+    let mut room = Room(place);
+    room.put(digits);
+    room.put(b"\r\n");
+    digits.len() + 2
+}
