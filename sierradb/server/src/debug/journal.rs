@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use sierradb::AppendResult;
 use sierradb_io::Mono;
-use sierradb_protocol::command::{AppendEvent, Command, Spec};
+use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, EScan, Spec};
 use sierradb_protocol::{ExpectedVersion, Range};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -81,7 +81,7 @@ impl Drop for Journal {
 }
 
 /// What `command` asks of which partition.
-pub(crate) fn request(command: &Command, target: &Target) -> Line {
+pub(crate) fn request(command: &AnyCommand, target: &Target) -> Line {
     let mut line = refused(Some(command.spec()));
     if let Touches::Write(partition) | Touches::Read(partition) = target.touches() {
         line.number("partition", partition.get());
@@ -90,6 +90,10 @@ pub(crate) fn request(command: &Command, target: &Target) -> Line {
         line.id("key", multi.key);
         put_events(&mut line, &multi.events);
     }
+    if let AnyCommand::EScanFields(it) = command {
+        put_scan(&mut line, &it.scan);
+    }
+    let Some(command) = command.as_base() else { return line };
     match command {
         Command::EAppend(append) => {
             line.id("key", append.partition_key);
@@ -100,11 +104,7 @@ pub(crate) fn request(command: &Command, target: &Target) -> Line {
             put_events(&mut line, &append.events);
         }
         Command::EGet(get) => line.id("id", Some(get.event_id)),
-        Command::EScan(scan) => {
-            line.text("stream", scan.stream_id.as_str());
-            line.id("key", scan.partition_key);
-            put_range(&mut line, scan.range, scan.count());
-        }
+        Command::EScan(scan) => put_scan(&mut line, scan),
         Command::EPScan(scan) => put_range(&mut line, scan.range, scan.count()),
         Command::ESVer(version) => {
             line.text("stream", version.stream_id.as_str());
@@ -123,6 +123,12 @@ pub(crate) fn refused(command: Option<&Spec>) -> Line {
         None => line.null("cmd"),
     }
     line
+}
+
+fn put_scan(line: &mut Line, scan: &EScan) {
+    line.text("stream", scan.stream_id.as_str());
+    line.id("key", scan.partition_key);
+    put_range(line, scan.range, scan.count());
 }
 
 /// First and last position asked for, both inclusive, and the most events.

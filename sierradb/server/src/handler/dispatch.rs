@@ -54,17 +54,23 @@ pub(crate) fn target(database: &Database, command: &AnyCommand) -> Target {
     // The lint above reports a new variant that is missing here.
     match command {
         AnyCommand::Base(command) => base_target(database, command),
+        AnyCommand::EScanFields(it) => {
+            stream_target(database, &it.scan.stream_id, it.scan.partition_key)
+        }
         AnyCommand::AclGenPass(_) => Target::Nothing,
         AnyCommand::AclDryRun(_) | AnyCommand::CheckedHello(_) => Target::Everything,
         _ => Target::Everything,
     }
 }
 
+/// The target of a read of one stream.
+fn stream_target(database: &Database, stream_id: &StreamId, key: Option<Uuid>) -> Target {
+    let key = key.unwrap_or_else(|| id::default_partition_key(stream_id.as_bytes()));
+    Target::Read(database.partition_of_key(key))
+}
+
 fn base_target(database: &Database, command: &Command) -> Target {
-    let stream = |stream_id: &StreamId, key: Option<Uuid>| {
-        let key = key.unwrap_or_else(|| id::default_partition_key(stream_id.as_bytes()));
-        Target::Read(database.partition_of_key(key))
-    };
+    let stream = |stream_id: &StreamId, key: Option<Uuid>| stream_target(database, stream_id, key);
     let append = |key: AppendKey| {
         let partition = database.partition_of_key(key.partition_key());
         Target::Append(key, partition)
@@ -130,6 +136,9 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
     // The lint above reports a new variant that is missing here.
     match command {
         AnyCommand::Base(command) => run_base(caller, command, target),
+        AnyCommand::EScanFields(command) => at_one(caller, &target, |it, at| {
+            read::stream(it, at, command.scan, Some(command.fields))
+        }),
         AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
         AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),
         AnyCommand::CheckedHello(it) => system::hello(caller, &it.hello, Some(it.database_id)),
@@ -151,7 +160,7 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
             _ => misled("EXEC"),
         },
         Command::EGet(get) => read::event(caller, get),
-        Command::EScan(scan) => at_one(caller, &target, |it, at| read::stream(it, at, scan)),
+        Command::EScan(scan) => at_one(caller, &target, |it, at| read::stream(it, at, scan, None)),
         Command::EPScan(scan) => at_one(caller, &target, |it, at| read::partition(it, at, scan)),
         Command::ESVer(version) => at_one(caller, &target, |it, at| read::version(it, at, version)),
         Command::EPSeq(_) => at_one(caller, &target, |it, at| read::sequence(it, at)),

@@ -8,7 +8,7 @@ use sierradb_io::{mutant, mutant_flag};
 use sierradb_net::limits::OWN_OUTPUT_BYTES;
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{EGet, EPScan, ESVer, EScan};
-use sierradb_protocol::{Command, PartitionId, Range, Refusal};
+use sierradb_protocol::{Command, EventField, FieldList, PartitionId, Range, Refusal};
 
 use crate::clients::Client;
 use crate::compute::beside;
@@ -97,17 +97,27 @@ impl LongRead for Find {
     }
 }
 
-/// ESCAN.
-pub(crate) fn stream(caller: &Caller<'_>, partition: PartitionId, command: EScan) -> Work {
+/// ESCAN. With `fields`, the reply has rows instead of event maps.
+pub(crate) fn stream(
+    caller: &Caller<'_>,
+    partition: PartitionId,
+    command: EScan,
+    mut fields: Option<FieldList>,
+) -> Work {
+    if let Some(list) = fields
+        && mutant!(caller.shared.io, fields_in_stored_order)
+    {
+        fields = FieldList::of(EventField::ALL.iter().copied().filter(|it| list.contains(*it)));
+    }
     let count = command.count();
     let source = Source::Stream(partition, command.stream_id);
-    scan(caller, source, (command.range, command.is_reversed), count)
+    scan(caller, source, (command.range, command.is_reversed), count, fields)
 }
 
 /// EPSCAN.
 pub(crate) fn partition(caller: &Caller<'_>, partition: PartitionId, command: EPScan) -> Work {
     let count = command.count();
-    scan(caller, Source::Partition(partition), (command.range, command.is_reversed), count)
+    scan(caller, Source::Partition(partition), (command.range, command.is_reversed), count, None)
 }
 
 /// A scan, beside the thread of all connections if it is long and several of them scan.
@@ -116,6 +126,7 @@ fn scan(
     source: Source,
     (range, is_reversed): (Range, bool),
     count: u64,
+    fields: Option<FieldList>,
 ) -> Work {
     let partition = Some(source.partition());
     let scan = Scan {
@@ -129,6 +140,7 @@ fn scan(
             max_events: usize::try_from(count).unwrap_or(usize::MAX),
             max_bytes: caller.shared.config.network.reply_max_bytes,
         },
+        fields,
         dialect: caller.state.dialect,
         ends_early: mutant_flag!(caller.shared.io, scan_ends_early),
     };

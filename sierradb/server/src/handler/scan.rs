@@ -1,11 +1,11 @@
 //! Encodes the reply to a scan directly from the log, event by event.
 
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 use sierradb::{EventRef, EventVisitor, ReadRange, Subject, Visited};
 use sierradb_io::MutantFlag;
 use sierradb_net::{Dialect, Encoder, OutputBudget};
 use sierradb_protocol::reply::{write_scan_ahead, write_scan_head};
-use sierradb_protocol::{PartitionId, Sink, StreamId};
+use sierradb_protocol::{FieldList, PartitionId, Sink, StreamId};
 
 use crate::errors;
 use crate::handler::meter::{LongRead, Meter, measured};
@@ -51,6 +51,8 @@ pub(super) struct Scan {
     pub(super) output: OutputBudget,
     pub(super) source: Source,
     pub(super) range: ReadRange,
+    /// The values of each row, or `None` for event maps.
+    pub(super) fields: Option<FieldList>,
     pub(super) dialect: Dialect,
     /// What is left out is not told.
     pub(super) ends_early: MutantFlag,
@@ -65,11 +67,10 @@ impl Scan {
 
 impl LongRead for Scan {
     async fn read(&self, meter: &mut Meter) -> Reply {
-        let Self { database, source, range, dialect, ends_early, .. } = self;
+        let Self { database, source, range, fields, dialect, ends_early, .. } = self;
         let (range, dialect) = (*range, *dialect);
-        let mut bytes = BytesMut::zeroed(HEAD_ROOM);
-        let encoder = Encoder::new(&mut bytes, dialect);
-        let mut writer = Writer { encoder, expected: 0, meter, left_out: 0 };
+        let mut bytes = BytesMut::new();
+        let mut writer = Writer::new(&mut bytes, dialect, *fields, meter);
         let visited = match source {
             Source::Stream(partition, stream_id) => {
                 database.visit_stream(*partition, stream_id, range, &mut writer).await
@@ -78,35 +79,25 @@ impl LongRead for Scan {
                 database.visit_partition(*partition, range, &mut writer).await
             }
         };
-        drop(writer);
-        match visited {
-            Ok(mut visited) => {
-                visited.has_more &= !ends_early.is_on();
-                let is_beyond =
-                    visited.events == 0 && !visited.has_more && range.start <= range.end;
-                if is_beyond && let Some(ahead) = source.find_ahead(database, range.start).await {
-                    return encoded(dialect, |sink| write_scan_ahead(sink, ahead.end));
-                }
-                Reply::Encoded(with_head(bytes, visited, dialect))
-            }
-            Err(error) => errors::of_read(error).into(),
+        let mut visited = match visited {
+            Ok(visited) => visited,
+            Err(error) => return errors::of_read(error).into(),
+        };
+        visited.has_more &= !ends_early.is_on();
+        writer.finish(&visited);
+        let is_beyond = visited.events == 0 && !visited.has_more && range.start <= range.end;
+        if is_beyond && let Some(ahead) = source.find_ahead(database, range.start).await {
+            return encoded(dialect, |sink| write_scan_ahead(sink, ahead.end));
         }
+        Reply::Encoded(bytes)
     }
 }
 
-/// Puts the head right before the events.
-fn with_head(mut bytes: BytesMut, visited: Visited, dialect: Dialect) -> BytesMut {
-    let mut head = BytesMut::new();
-    write_scan_head(&mut Encoder::new(&mut head, dialect), visited.has_more, visited.events);
-    let free = HEAD_ROOM.checked_sub(head.len()).expect("the head of a scan has at most 51 bytes");
-    bytes.advance(free);
-    bytes.iter_mut().zip(&head).for_each(|(place, byte)| *place = *byte);
-    bytes
-}
-
-/// Writes events behind each other.
+/// Writes the events of a reply one after another, and then its head.
 struct Writer<'a> {
     encoder: Encoder<'a>,
+    /// The values of each row, or `None` for event maps.
+    fields: Option<FieldList>,
     /// How many come, until the first is there.
     expected: usize,
     meter: &'a mut Meter,
@@ -114,23 +105,53 @@ struct Writer<'a> {
     left_out: usize,
 }
 
+impl<'a> Writer<'a> {
+    /// Starts a reply in `bytes`, which must be empty. The first event allocates the buffer.
+    #[inline]
+    fn new(
+        bytes: &'a mut BytesMut,
+        dialect: Dialect,
+        fields: Option<FieldList>,
+        meter: &'a mut Meter,
+    ) -> Self {
+        let encoder = Encoder::new(bytes, dialect);
+        let mut writer = Self { encoder, fields, expected: 0, meter, left_out: 0 };
+        writer.encoder.reserve_head(HEAD_ROOM);
+        writer
+    }
+
+    /// Completes the reply by putting the head directly before the events.
+    #[inline]
+    fn finish(mut self, visited: &Visited) {
+        self.encoder
+            .put_head(HEAD_ROOM, |head| write_scan_head(head, visited.has_more, visited.events));
+    }
+}
+
 impl EventVisitor for Writer<'_> {
     fn expect(&mut self, events: usize) {
         self.expected = events;
     }
 
-    fn event(&mut self, event: &EventRef<'_>) {
-        let len = event.data_len() + EVENT_WORDS_BYTES;
+    fn event(&mut self, stored: &EventRef<'_>) {
+        let event = fields_in_place(stored);
+        let len = match self.fields {
+            Some(fields) => event.row_len(fields),
+            None => stored.data_len() + EVENT_WORDS_BYTES,
+        };
         if !self.meter.allows(self.encoder.total_len() + self.left_out + len) {
             self.left_out += len;
             return;
         }
-        let event = fields_in_place(event);
         if self.expected > 0 {
             // Events of a stream are often of about the same length.
-            let room = event.encoded_len().saturating_mul(std::mem::take(&mut self.expected));
-            self.encoder.expect(room.min(SCAN_ROOM_MAX_BYTES));
+            let each = if self.fields.is_some() { len } else { event.encoded_len() };
+            let room = each.saturating_mul(std::mem::take(&mut self.expected));
+            self.encoder.expect(room.saturating_add(HEAD_ROOM).min(SCAN_ROOM_MAX_BYTES));
         }
-        event.write_to(&mut self.encoder);
+        match self.fields {
+            Some(fields) => event.write_row(fields, &mut self.encoder),
+            None => event.write_to(&mut self.encoder),
+        }
     }
 }

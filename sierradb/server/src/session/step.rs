@@ -353,11 +353,7 @@ impl Session {
         let spec = command.spec();
         let mut before = self.ticket(Some(spec), now);
         before.stream_id = stream_of(&command).cloned();
-        let line = || match command.as_base() {
-            Some(command) => journal::request(command, &target),
-            None => journal::refused(Some(spec)),
-        };
-        self.note(line, now);
+        self.note(|| journal::request(&command, &target), now);
         let sets_replies =
             matches!(command.as_base(), Some(Command::Client(ClientCommand::Reply(_))));
         let replies_before = self.state.replies;
@@ -571,6 +567,9 @@ fn login_of(command: &AnyCommand) -> Option<&Auth> {
 
 /// The stream that a command is about, if it is about one.
 fn stream_of(command: &AnyCommand) -> Option<&StreamId> {
+    if let AnyCommand::EScanFields(it) = command {
+        return Some(&it.scan.stream_id);
+    }
     match command.as_base()? {
         Command::EAppend(append) => Some(&append.event.stream_id),
         Command::EMAppend(append) => append.events.first().map(|event| &event.stream_id),

@@ -28,6 +28,8 @@ pub(crate) fn judge(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Re
     // The lint above reports a new variant that is missing here.
     match command {
         AnyCommand::Base(command) => judge_streams(io, user, command),
+        AnyCommand::EScanFields(_) if mutant!(io, fields_unjudged) => Ok(()),
+        AnyCommand::EScanFields(it) => stream(user, Access::Read, &it.scan.stream_id),
         AnyCommand::AclDryRun(_) | AnyCommand::AclGenPass(_) | AnyCommand::CheckedHello(_) => {
             Ok(())
         }

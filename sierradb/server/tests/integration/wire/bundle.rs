@@ -84,7 +84,7 @@ fn server_with_events() -> TestServer {
     client.call(&format!("EAPPEND customer Told PAYLOAD '{PAYLOAD}' METADATA '{PAYLOAD}'"));
     client.call(&format!("EAPPEND customer Told PAYLOAD '{PAYLOAD}' EXPECTED_VERSION 0"));
     assert!(client.refused("EAPPEND customer Told EXPECTED_VERSION 7").starts_with("WRONGVER"));
-    client.call("ESCAN customer - + COUNT 5");
+    client.call("ESCAN customer - + COUNT 5 FIELDS 1 payload");
     written_down(&server, "ESCAN");
     server
 }
@@ -132,6 +132,7 @@ fn a_running_server_tells_everything_but_secrets() {
             r#""ESCAN" "ok""#
         ]
     );
+    assert_eq!(ops[5]["range"][2], 5);
     let (first, second) = (&ops[2], &ops[3]);
     assert_eq!(first["events"][0]["payload_xxh3"], second["events"][0]["payload_xxh3"]);
     assert_eq!((&first["versions"][0], &second["versions"][0]), (&0.into(), &1.into()));

@@ -2,7 +2,7 @@
 
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, text};
+use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
 
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 
@@ -72,6 +72,69 @@ fn both_ends_of_a_scan_are_inclusive_and_has_more_is_exact() {
     assert_eq!(scanned(&client.call(&line)), (vec![2, 3, 4], false));
     let line = format!("ESCAN s - + COUNT 10 PARTITION_KEY {KEY}");
     assert_eq!(scanned(&client.call(&line)), ((0..10).collect(), false));
+}
+
+#[test]
+fn rows_follow_the_order_of_the_request_in_both_protocols() {
+    let server = TestServer::start();
+    let (mut resp2, mut resp3) = (server.connect(), server.resp3());
+    // The scan is sent before the appends are acknowledged, and must see them.
+    let scan = "ESCAN s FIELDS 3 payload stream_version event_name";
+    resp2.raw(format!("EAPPEND s A PAYLOAD x\r\nEAPPEND s B\r\n{scan}\r\n").as_bytes());
+    resp2.reply();
+    resp2.reply();
+    let rows = "*2\r\n*3\r\n$1\r\nx\r\n:0\r\n$1\r\nA\r\n*3\r\n$0\r\n\r\n:1\r\n$1\r\nB\r\n";
+    resp2.expect_bytes(format!("*4\r\n+has_more\r\n:0\r\n+events\r\n{rows}").as_bytes());
+    resp3.send(scan);
+    resp3.expect_bytes(format!("%2\r\n+has_more\r\n#f\r\n+events\r\n{rows}").as_bytes());
+}
+
+#[test]
+fn rows_have_the_same_values_and_pages_as_maps() {
+    let server = TestServer::with("[network]\nreply_max_bytes = 10000");
+    let mut client = server.resp3();
+    fill(&mut client, "s", 90);
+    let names = "payload metadata event_name stream_id timestamp stream_version \
+                 partition_sequence transaction_id partition_id partition_key event_id";
+    for range in ["- +", "2 4", "- + COUNT 3", "+ - COUNT 2", "1 8 REV", "- + COUNT 0", "90 +"] {
+        let scan = format!("ESCAN s {range} PARTITION_KEY {KEY}");
+        let maps = client.call(&scan);
+        let rows = client.call(&format!("{scan} FIELDS 11 {names}"));
+        let row = |map: &Value| Value::Array(names.split(' ').map(|name| get(map, name)).collect());
+        let expected: Vec<_> = items(&get(&maps, "events")).iter().map(row).collect();
+        assert_eq!(items(&get(&rows, "events")), expected, "{scan}");
+        assert_eq!(get(&rows, "has_more"), get(&maps, "has_more"), "{scan}");
+    }
+    let beyond = client.call(&format!("ESCAN s 99 + PARTITION_KEY {KEY} FIELDS 1 payload"));
+    assert_eq!(integer(&get(&beyond, "ahead")), 90);
+}
+
+#[test]
+fn a_scan_with_fields_is_checked_and_logged_like_one_without() {
+    let server = TestServer::start();
+    let mut owner = server.resp3();
+    assert_eq!(owner.call("CONFIG SET slowlog-log-slower-than 0"), ok());
+    owner.call("ESCAN order-1 FIELDS 1 payload");
+    let newest = items(&owner.call("SLOWLOG GET 1")).remove(0);
+    let words: Vec<_> = items(&items(&newest)[3]).iter().map(text).collect();
+    assert_eq!(words, ["ESCAN", "order-1"]);
+
+    assert_eq!(owner.call("ACL SETUSER board on >hush %R~order-* +@read +@connection"), ok());
+    let mut board = server.resp3();
+    assert_eq!(board.call("AUTH board hush"), ok());
+    assert!(items(&get(&board.call("ESCAN order-1 FIELDS 1 payload"), "events")).is_empty());
+    assert_eq!(
+        board.refused("ESCAN salary-1 FIELDS 1 payload"),
+        "NOPERM User board has no permissions to read the stream 'salary-1'"
+    );
+
+    let [plain, with_fields] = ["ESCAN s", "ESCAN s FIELDS 1 payload"].map(|line| {
+        assert_eq!(owner.call("MULTI"), ok());
+        let error = owner.refused(line);
+        assert_eq!(owner.call("DISCARD"), ok());
+        error
+    });
+    assert_eq!(with_fields, plain);
 }
 
 #[test]
