@@ -11,8 +11,8 @@
 
 use serde_json::{Value, json};
 use sierradb_client::{
-    ClientError, EAppendOptions, ErrorCode, Event, ExpectedVersion, SierraAsyncClientExt,
-    SierraClient,
+    ClientError, EAppendOptions, ErrorCode, ExpectedVersion, LoadedEvent, SierraAnyCommandExt,
+    SierraAsyncClientExt, SierraClient,
 };
 use uuid::Uuid;
 
@@ -27,7 +27,7 @@ struct Account {
 }
 
 impl Account {
-    fn apply(&mut self, event: &Event) -> Result<(), Failure> {
+    fn apply(&mut self, event: &LoadedEvent) -> Result<(), Failure> {
         let payload: Value = serde_json::from_slice(&event.payload)?;
         let amount = payload.get("amount").and_then(Value::as_i64).unwrap_or(0);
         match &*event.event_name {
@@ -41,7 +41,7 @@ impl Account {
 
     async fn load(client: &SierraClient, id: &str) -> Result<Self, Failure> {
         let mut account = Self::default();
-        for event in client.read_stream(id, 0).await? {
+        for event in client.load_stream(id, 0).await? {
             account.apply(&event)?;
         }
         Ok(account)

@@ -5,6 +5,7 @@ use sierradb_protocol::{AnyCommand, Value};
 
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
+use crate::load::LoadedEvent;
 
 /// Sends any request, including those that [`Command`](crate::Command) has no variant for.
 ///
@@ -16,6 +17,36 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         &self,
         command: AnyCommand,
     ) -> impl Future<Output = Result<Value, ClientError>> + Send;
+
+    /// Reads the version, name and payload of all events of a stream from version `start` (inclusive), with as many
+    /// scans as it takes (`ESCAN … FIELDS`). This is faster than [`read_stream`](SierraAsyncClientExt::read_stream),
+    /// which transfers all fields.
+    ///
+    /// The stream must have the default partition key. For another key or other fields, use
+    /// [`EScanRequest::execute_fields`](crate::EScanRequest::execute_fields). Both methods also work with servers
+    /// before 0.6.0.
+    fn load_stream(
+        &self,
+        stream_id: &str,
+        start: u64,
+    ) -> impl Future<Output = Result<Vec<LoadedEvent>, ClientError>> + Send {
+        async move {
+            let (mut events, mut next) = (Vec::new(), start);
+            loop {
+                let scan = self.escan(stream_id, next, None, None);
+                let page = scan.execute_fields(LoadedEvent::FIELDS).await?;
+                let last = page.rows.last().and_then(|row| row.stream_version);
+                events.reserve(page.rows.len());
+                for row in page.rows {
+                    events.push(LoadedEvent::from_row(row)?);
+                }
+                match last {
+                    Some(last) if page.has_more => next = last + 1,
+                    _ => return Ok(events),
+                }
+            }
+        }
+    }
 
     /// Returns a random 256-bit password in hexadecimal (`ACL GENPASS`).
     fn acl_genpass(&self) -> impl Future<Output = Result<String, ClientError>> + Send {

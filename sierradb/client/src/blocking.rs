@@ -33,6 +33,7 @@ use crate::any_command::SierraAnyCommandExt;
 use crate::client::ClientOptions;
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
+use crate::load::LoadedEvent;
 use crate::options::{EAppendOptions, EMAppendEvent};
 use crate::request::ScanStart;
 use crate::subscription::{SierraMessage, Subscription};
@@ -202,6 +203,20 @@ impl SierraClient {
     /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
     pub fn read_stream(&self, stream_id: &str, start: u64) -> Result<Vec<Event>, ClientError> {
         self.wait(self.client.read_stream(stream_id, start))
+    }
+
+    /// Reads the version, name and payload of all events of a stream from version `start`. See
+    /// [`SierraAnyCommandExt::load_stream`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
+    pub fn load_stream(
+        &self,
+        stream_id: &str,
+        start: u64,
+    ) -> Result<Vec<LoadedEvent>, ClientError> {
+        self.wait(self.client.load_stream(stream_id, start))
     }
 
     /// Reads events of several streams without waiting for new ones. It continues after `earlier`, or starts at version

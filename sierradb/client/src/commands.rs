@@ -208,7 +208,8 @@ pub trait SierraAsyncClientExt: Sync {
     /// Reads all events of a stream from version `start` (inclusive) into memory, with as many scans as it takes.
     ///
     /// The stream must have the default partition key. For another key, use [`escan`](Self::escan) with
-    /// [`EScanRequest::partition_key`].
+    /// [`EScanRequest::partition_key`]. If you need only versions, names and payloads,
+    /// [`load_stream`](crate::SierraAnyCommandExt::load_stream) is faster.
     fn read_stream(
         &self,
         stream_id: &str,

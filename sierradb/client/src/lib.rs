@@ -5,7 +5,8 @@
 //!
 //! - [`SierraAsyncClientExt`] appends and reads events.
 //! - [`SierraOperatorExt`] inspects the server and the cluster.
-//! - [`SierraAnyCommandExt`] sends requests that [`Command`] has no variant for.
+//! - [`SierraAnyCommandExt`] loads streams with only the fields that an aggregate needs, and sends other requests that
+//!   [`Command`] has no variant for.
 //!
 //! [`SubscriptionManager`] subscribes to streams and partitions, and [`blocking`] is the synchronous API. The Cargo
 //! feature `tls` enables `rediss://` URLs.
@@ -57,6 +58,7 @@ mod convert;
 mod error;
 mod identity;
 pub mod limits;
+mod load;
 mod operate;
 mod options;
 mod positions;
@@ -72,20 +74,22 @@ pub use any_command::SierraAnyCommandExt;
 pub use client::{ClientOptions, SierraClient};
 pub use commands::SierraAsyncClientExt;
 pub use error::ClientError;
+pub use load::LoadedEvent;
 pub use operate::SierraOperatorExt;
 pub use options::{EAppendOptions, EMAppendEvent};
 pub use read::EReadRequest;
 pub use request::{EPScanRequest, EScanRequest, ScanStart};
 pub use sierradb_protocol::command::{
-    AclDryRun, AclGenPass, CheckedHello, EPSub, ESub, FollowFrom, PushKind, StreamSource,
+    AclDryRun, AclGenPass, CheckedHello, EPSub, EScanFields, ESub, FollowFrom, PushKind,
+    StreamSource,
 };
 pub use sierradb_protocol::reply::{
     Appended, AppendedEvent, BucketLeader, BucketState, ClusterNode, ClusterStatus, Event,
-    EventBatch, EventPage, HelloReply, ListedStream, MultiAppended, PartitionPlace, PulledEvents,
-    ReplicaState, StreamInfo, StreamPage,
+    EventBatch, EventPage, EventRow, HelloReply, ListedStream, MultiAppended, PartitionPlace,
+    PulledEvents, ReplicaState, RowBatch, StreamInfo, StreamPage,
 };
 pub use sierradb_protocol::{
-    AnyCommand, Command, Cursor, ErrorCode, ExpectedVersion, PartitionId, PartitionSelector,
-    PartitionSet, StreamId, Value,
+    AnyCommand, Command, Cursor, ErrorCode, EventField, ExpectedVersion, FieldList, PartitionId,
+    PartitionSelector, PartitionSet, StreamId, Value,
 };
 pub use subscription::{SierraMessage, Subscription, SubscriptionManager};

@@ -1,12 +1,14 @@
 //! Builders for `ESCAN` and `EPSCAN` requests.
 
-use sierradb_protocol::command::{EPScan, EScan};
-use sierradb_protocol::reply::EventBatch;
+use sierradb_protocol::command::{EPScan, EScan, EScanFields};
+use sierradb_protocol::reply::{EventBatch, RowBatch};
 use sierradb_protocol::{
-    Command, PartitionSelector, Quoted, Range, RangeEnd, RangeStart, StreamId, parse_number,
+    AnyCommand, Command, ErrorCode, FieldList, PartitionSelector, Quoted, Range, RangeEnd,
+    RangeStart, StreamId, parse_number,
 };
 use uuid::Uuid;
 
+use crate::any_command::SierraAnyCommandExt;
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
 
@@ -78,15 +80,45 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EScanRequest<'c, C> {
     ///
     /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
     pub async fn execute(self) -> Result<EventBatch, ClientError> {
-        let scan = EScan {
+        let client = self.client;
+        let scan = self.into_scan()?;
+        let reply = client.run(Command::EScan(scan)).await?;
+        Ok(EventBatch::read(&reply)?)
+    }
+
+    fn into_scan(self) -> Result<EScan, ClientError> {
+        Ok(EScan {
             stream_id: StreamId::new(self.stream_id)?,
             range: Range { start: self.start.get()?, end: self.end },
             is_reversed: self.is_reversed,
             partition_key: self.partition_key,
             count: self.count,
-        };
-        let reply = self.client.run(Command::EScan(scan)).await?;
-        Ok(EventBatch::read(&reply)?)
+        })
+    }
+}
+
+impl<C: SierraAnyCommandExt + ?Sized> EScanRequest<'_, C> {
+    /// Sends the request with `FIELDS`, and returns one page that has only these fields of each event. This is faster
+    /// than [`execute`](Self::execute).
+    ///
+    /// A server before 0.6.0 rejects `FIELDS`. The client then repeats the scan without it and selects the fields
+    /// itself, which costs a second round trip.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
+    pub async fn execute_fields(self, fields: FieldList) -> Result<RowBatch, ClientError> {
+        let client = self.client;
+        let scan = self.into_scan()?;
+        let request = AnyCommand::EScanFields(EScanFields::new(scan.clone(), fields));
+        match client.run_any(request).await {
+            Ok(reply) => return Ok(RowBatch::read(&reply, fields)?),
+            // If another argument was the cause, the second request fails with the same error.
+            Err(error) if error.code() == Some(ErrorCode::InvalidArg) => {}
+            Err(error) => return Err(error),
+        }
+        let reply = client.run(Command::EScan(scan)).await?;
+        Ok(RowBatch::read_maps(&reply, fields)?)
     }
 }
 

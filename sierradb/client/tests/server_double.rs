@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sierradb_client::{
     ClientError, ClientOptions, EAppendOptions, EMAppendEvent, ErrorCode, ExpectedVersion,
-    PartitionSet, SierraAsyncClientExt, SierraClient,
+    PartitionSet, SierraAnyCommandExt, SierraAsyncClientExt, SierraClient,
 };
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -306,4 +306,48 @@ async fn an_older_server_tells_its_database_in_info_or_not_at_all() {
     assert!(matches!(expecting().await, Err(ClientError::NoDatabaseId)));
     assert_eq!(SierraClient::connect(&url).await.expect("none is expected").database_id(), None);
     served.await.expect("the scripts were followed");
+}
+
+#[tokio::test]
+async fn a_stream_is_loaded_in_pages_of_rows() {
+    let page = |has_more: &str, row: &str| {
+        format!("%2\r\n+has_more\r\n#{has_more}\r\n+events\r\n*1\r\n*3\r\n{row}")
+    };
+    let (url, served) = serve(vec![vec![
+        (
+            "ESCAN s 4 + FIELDS 3 stream_version event_name payload",
+            page("t", ":4\r\n$1\r\nA\r\n$1\r\nx\r\n"),
+        ),
+        (
+            "ESCAN s 5 + FIELDS 3 stream_version event_name payload",
+            page("f", ":5\r\n$1\r\nB\r\n$0\r\n\r\n"),
+        ),
+    ]])
+    .await;
+    let client = SierraClient::connect(&url).await.expect("the double answers");
+    let events = client.load_stream("s", 4).await.expect("loaded");
+    let found: Vec<_> =
+        events.into_iter().map(|it| (it.stream_version, it.event_name, it.payload)).collect();
+    assert_eq!(
+        found,
+        [(4, Bytes::from("A"), Bytes::from("x")), (5, Bytes::from("B"), Bytes::new())]
+    );
+    served.await.expect("the script was followed");
+}
+
+#[tokio::test]
+async fn a_stream_is_loaded_from_a_server_that_does_not_know_fields() {
+    let rejected =
+        "-INVALIDARG unknown option 'FIELDS' for ESCAN: expected PARTITION_KEY, COUNT or REV\r\n";
+    let (url, served) = serve(vec![vec![
+        ("ESCAN user-123 0 + FIELDS 3 stream_version event_name payload", rejected.into()),
+        ("ESCAN user-123 0 +", format!("%2\r\n+has_more\r\n#f\r\n+events\r\n*1\r\n{EVENT}")),
+    ]])
+    .await;
+    let client = SierraClient::connect(&url).await.expect("the double answers");
+    let events = client.load_stream("user-123", 0).await.expect("loaded");
+    let found: Vec<_> =
+        events.into_iter().map(|it| (it.stream_version, it.event_name, it.payload)).collect();
+    assert_eq!(found, [(0, Bytes::from("UserCreated"), Bytes::from(r#"{"name":"john"}"#))]);
+    served.await.expect("the script was followed");
 }
