@@ -40,6 +40,7 @@ pub(super) const BUGS: &[Mutant] = &[
     server("duplicate_unexplained", "DUPEVENT does not describe the stored event", 20),
     server("generated_id_misplaced", "a generated event id has the hash of another partition key", 20),
     server("pattern_skips_first", "a pattern with from=0 starts at the second event", 20),
+    server("fields_in_stored_order", "ESCAN returns FIELDS in the order of the event map instead of the requested order", 20),
 ];
 
 /// One step of this role.

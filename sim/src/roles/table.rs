@@ -10,6 +10,21 @@ use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind, Spec};
 /// The most repetitions of an argument that may be repeated.
 const MOST_REPETITIONS: u64 = 3;
 
+/// The keys of the event map, from section 3 of `wire.md`.
+const FIELD_NAMES: [&str; 11] = [
+    "event_id",
+    "partition_key",
+    "partition_id",
+    "transaction_id",
+    "partition_sequence",
+    "stream_version",
+    "timestamp",
+    "stream_id",
+    "event_name",
+    "metadata",
+    "payload",
+];
+
 /// A command without subcommands, or one subcommand.
 #[derive(Debug, Clone, Copy)]
 pub struct Entry {
@@ -90,6 +105,10 @@ impl Entry {
             return;
         }
         request.extend(argument.token.map(|token| Bytes::from_static(token.as_bytes())));
+        if argument.token == Some("FIELDS") {
+            request.extend(draw_fields(draw));
+            return;
+        }
         let count = if argument.multiple { draw.between(1, MOST_REPETITIONS) } else { 1 };
         for _ in 0..count {
             let parts = match argument.kind {
@@ -114,6 +133,18 @@ impl Entry {
         collect_keywords(self.spec().arguments, &mut keywords);
         keywords.into_iter().map(move |keyword| Form(command, subcommand, keyword))
     }
+}
+
+/// Draws the arguments of `FIELDS`. The grammar does not express that the number counts the names, or that they differ.
+fn draw_fields(draw: &mut Prng) -> Vec<Bytes> {
+    let most = if draw.chance(1, 2) { 3 } else { FIELD_NAMES.len() as u64 };
+    let count = draw.between(1, most);
+    let (mut unused, mut arguments) = (FIELD_NAMES.to_vec(), vec![Bytes::from(count.to_string())]);
+    for _ in 0..count {
+        let at = usize::try_from(draw.below(unused.len() as u64)).unwrap_or(0);
+        arguments.push(Bytes::from_static(unused.swap_remove(at).as_bytes()));
+    }
+    arguments
 }
 
 fn collect_keywords(arguments: &[Argument], keywords: &mut Vec<&'static str>) {

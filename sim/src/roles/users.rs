@@ -43,6 +43,7 @@ use crate::violation::Checked;
 pub(super) const BUGS: &[Mutant] = &[
     server("later_streams_unjudged", "permissions are checked only for the first stream of a transaction", 20),
     server("event_unjudged", "EGET returns an event without checking permissions for its stream", 20),
+    server("fields_unjudged", "ESCAN with FIELDS does not check permissions for its stream", 50),
     server("rights_of_login_kept", "a connection keeps the permissions that it had at login", 20),
     server("subscription_outlives_right", "a subscription continues after its permission is revoked", 20),
     server("users_not_synced", "a change to a user is acknowledged before it is durable", 20),

@@ -57,15 +57,20 @@ pub fn needs(request: &[Bytes]) -> Option<Vec<Need>> {
     let (command, name) = (AnyCommand::from_args(request).ok()?, name_of(request)?);
     let streams = match NEED_ALL_STREAMS.contains(&name.as_str()) {
         true => vec![Need::Prefix(Vec::new())],
-        false => command.as_base().map(stream_needs).unwrap_or_default(),
+        false => stream_needs(&command),
     };
     Some([vec![Need::Command(name)], streams].concat())
 }
 
-fn stream_needs(command: &Command) -> Vec<Need> {
+fn stream_needs(command: &AnyCommand) -> Vec<Need> {
     let read = |id: &StreamId| Need::Stream(Access::Read, id.as_bytes().to_vec());
     let append = |id: &StreamId| Need::Stream(Access::Append, id.as_bytes().to_vec());
     let read_each = |it: &ESub| it.sources.iter().map(|source| read(&source.stream_id)).collect();
+    let command = match command {
+        AnyCommand::Base(command) => command,
+        AnyCommand::EScanFields(it) => return vec![read(&it.scan.stream_id)],
+        _ => return Vec::new(),
+    };
     match command {
         Command::EAppend(it) => vec![append(&it.event.stream_id)],
         Command::EMAppend(it) => it.events.iter().map(|event| append(&event.stream_id)).collect(),

@@ -1,13 +1,13 @@
 //! Judges the reads of one stream, partition or event. Each reply must be exact for some state of the log within its bounds.
 
-use sierradb_protocol::command::{Command, MEMORY_SAMPLES, Memory};
-use sierradb_protocol::{PartitionSelector, Range, Value};
+use sierradb_protocol::command::{Command, EScan, EScanFields, MEMORY_SAMPLES, Memory};
+use sierradb_protocol::{EventField, FieldList, PartitionSelector, Range, Value};
 
 use super::client::{Client, Pending};
 use super::log::{Bounds, MS, Source, data_bytes};
-use super::replies::{Reply, bulk, ensure, map, number, shown, uuid};
+use super::replies::{Reply, bulk, check_event, ensure, event_row, map, number, shown, uuid};
 use crate::history::Seen;
-use crate::violation::Checked;
+use crate::violation::{Checked, Violation};
 
 /// What a scan asks for.
 #[derive(Debug, Clone, Copy)]
@@ -15,6 +15,14 @@ struct Scan {
     range: Range,
     is_reversed: bool,
     count: u64,
+    /// The values of each row, or `None` for event maps.
+    fields: Option<FieldList>,
+}
+
+impl Scan {
+    fn of_stream(scan: &EScan, fields: Option<FieldList>) -> Self {
+        Self { range: scan.range, is_reversed: scan.is_reversed, count: scan.count(), fields }
+    }
 }
 
 impl Client<'_> {
@@ -56,12 +64,13 @@ impl Client<'_> {
             Err(error) => return reply.is_refusal(&error.into()),
         };
         let scan = match command {
-            Command::EScan(it) => {
-                Scan { range: it.range, is_reversed: it.is_reversed, count: it.count() }
-            }
-            Command::EPScan(it) => {
-                Scan { range: it.range, is_reversed: it.is_reversed, count: it.count() }
-            }
+            Command::EScan(it) => Scan::of_stream(it, None),
+            Command::EPScan(it) => Scan {
+                range: it.range,
+                is_reversed: it.is_reversed,
+                count: it.count(),
+                fields: None,
+            },
             _ => {
                 let (least, most) = bounds.of(world, source);
                 let is_right = |end| reply.is("", self.expected(command, source, end)).is_ok();
@@ -72,6 +81,23 @@ impl Client<'_> {
             }
         };
         self.judge_scan(source, scan, bounds, reply)
+    }
+
+    /// Judges the reply to `ESCAN … FIELDS`.
+    pub(super) fn judge_rows(
+        &self,
+        pending: &Pending,
+        command: &EScanFields,
+        reply: Reply<'_>,
+    ) -> Checked {
+        if self.is_excused(pending, reply)? {
+            return Ok(());
+        }
+        let bounds = self.bounds(pending)?;
+        let source =
+            Source::stream(self.world, &command.scan.stream_id, command.scan.partition_key);
+        let scan = Scan::of_stream(&command.scan, Some(command.fields));
+        self.judge_scan(&source, scan, &bounds, reply)
     }
 
     /// The reply to a read that returns no events, if `source` has `end` events.
@@ -122,7 +148,10 @@ impl Client<'_> {
         bounds: &Bounds,
         reply: Reply<'_>,
     ) -> Checked {
-        let (events, field) = reply.events(self.world)?;
+        let (events, field) = match scan.fields {
+            Some(fields) => self.events_of_rows(source, (scan, fields), bounds, reply)?,
+            None => reply.events(self.world)?,
+        };
         let has_more = reply.read("has_more", Value::boolean)?;
         let ahead = reply.field("ahead").and_then(|it| it.number::<u64>().ok());
         let fields = [("has_more", Value::Boolean(has_more)), ("events", field)];
@@ -150,6 +179,43 @@ impl Client<'_> {
         ensure(is_right, "ahead", || format!("ahead is {ahead:?} with {least} to {most} events"))
     }
 
+    /// The stored events that the rows of a reply show, and the field `events`.
+    ///
+    /// A row need not identify its event, so the rows are compared with the scan of each state within `bounds`.
+    fn events_of_rows(
+        &self,
+        source: &Source,
+        (scan, fields): (Scan, FieldList),
+        bounds: &Bounds,
+        reply: Reply<'_>,
+    ) -> Result<(Vec<Seen>, Value), Violation> {
+        let rows = reply.read("events", Value::items)?;
+        let has_more = reply.read("has_more", Value::boolean)?;
+        let event = |(position, row): (u64, &Value)| {
+            event_of_row(source.at(self.world, position)?, row, fields)
+        };
+        let events_until = |end: u64| -> Option<Vec<Seen>> {
+            let (positions, is_cut) = self.scanned(source, scan, end);
+            if positions.len() != rows.len() || is_cut != has_more {
+                return None;
+            }
+            positions.into_iter().zip(rows).map(event).collect()
+        };
+        let (least, most) = bounds.of(self.world, source);
+        let Some(events) = std::iter::once(most).chain(least..most).find_map(events_until) else {
+            let detail =
+                format!("got {} for {scan:?} of {least} to {most} events", shown(reply.value));
+            return Err(Violation::new("commands", "rows", detail));
+        };
+        // The rows of a backward scan may fit several states. The ledger must not record a guess as read.
+        let unique =
+            [EventField::EventId, EventField::PartitionSequence, EventField::StreamVersion];
+        if !scan.is_reversed || unique.into_iter().any(|field| fields.contains(field)) {
+            events.iter().try_for_each(|seen| check_event(self.world, seen))?;
+        }
+        Ok((events, Value::Array(rows.to_vec())))
+    }
+
     /// The positions that a scan returns if `source` has `end` events, and whether there are more.
     fn scanned(&self, source: &Source, scan: Scan, end: u64) -> (Vec<u64>, bool) {
         let mut left = scan.range.first()..end.min(scan.range.last().saturating_add(1));
@@ -163,6 +229,18 @@ impl Client<'_> {
         }
         (positions, false)
     }
+}
+
+/// The event `stored` as a client sees it, if `row` shows it. The model of the log has no transaction ids, so that value
+/// is taken from the row and left to the ledger.
+fn event_of_row(stored: Seen, row: &Value, fields: FieldList) -> Option<Seen> {
+    let column = fields.as_slice().iter().position(|field| *field == EventField::TransactionId);
+    let transaction_id = match column {
+        Some(column) => Some(row.items().ok()?.get(column)?.uuid().ok()?.as_u128()),
+        None => None,
+    };
+    let seen = Seen { transaction_id, timestamp_ns: stored.timestamp_ns / MS * MS, ..stored };
+    (event_row(&seen, fields) == *row).then_some(seen)
 }
 
 /// The reply to `ESINFO`.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sierradb_protocol::reply::{Event, Fields};
-use sierradb_protocol::{ErrorCode, Refusal, Value};
+use sierradb_protocol::{ErrorCode, EventField, FieldList, Refusal, Value};
 use uuid::Uuid;
 
 use super::log::MS;
@@ -65,7 +65,7 @@ impl<'a> Reply<'a> {
     /// Reads an event map, and checks it against the ledger and the log.
     pub(super) fn event(self, world: &World) -> Result<Seen, Violation> {
         let seen = answer::seen(&Event::read(self.value).map_err(|_| self.malformed())?);
-        self.is("event", event_map(&seen))?;
+        self.is("event", map(event_entries(&seen)))?;
         check_event(world, &seen)?;
         Ok(seen)
     }
@@ -91,8 +91,19 @@ pub(super) fn check_event(world: &World, seen: &Seen) -> Checked {
     })
 }
 
-fn event_map(seen: &Seen) -> Value {
-    map([
+/// The row that `ESCAN … FIELDS` returns for an event. It is the same in both protocols.
+pub(super) fn event_row(seen: &Seen, fields: FieldList) -> Value {
+    let entries = event_entries(seen);
+    let value = |field: &EventField| {
+        let entry = entries.iter().find(|(key, _)| *key == field.name());
+        entry.map_or(Value::Null, |(_, value)| value.clone())
+    };
+    Value::Array(fields.as_slice().iter().map(value).collect())
+}
+
+/// The entries of the event map.
+fn event_entries(seen: &Seen) -> [(&'static str, Value); 11] {
+    [
         ("event_id", uuid(seen.id)),
         ("partition_key", uuid(seen.partition_key)),
         ("partition_id", number(seen.partition.into())),
@@ -104,7 +115,7 @@ fn event_map(seen: &Seen) -> Value {
         ("event_name", bulk(&seen.name)),
         ("metadata", bulk(&seen.metadata)),
         ("payload", bulk(&seen.payload)),
-    ])
+    ]
 }
 
 fn resp2(value: Value) -> Value {

@@ -129,6 +129,7 @@ impl Client<'_> {
                 | Command::PUnsubscribe(_)),
             ) => return self.judge_channels(pending, command, reply),
             AnyCommand::Base(command) => self.run(pending, command, reply)?,
+            AnyCommand::EScanFields(it) => self.judge_rows(pending, it, reply)?,
             AnyCommand::CheckedHello(it) => {
                 self.judge_hello(&it.hello, Some(it.database_id), reply)?
             }

@@ -17,8 +17,8 @@ pub(super) const STREAMS: [&str; 11] = [
 
 const PREFIXES: [&str; 7] = ["k", "k0", "k0-", "k0-s0", "k1-s", "rare-", "sh"];
 
-/// The commands whose permissions depend on their streams. Those that name several streams come twice.
-const STREAM_COMMANDS: &str = "EALL EAPPEND EBACKUP EMAPPEND EMAPPEND EPSCAN EPSUB EREAD EREAD ESCAN ESEEK ESINFO ESTREAMS \
+/// The commands whose permissions depend on their streams. Those with several streams or two forms come twice.
+const STREAM_COMMANDS: &str = "EALL EAPPEND EBACKUP EMAPPEND EMAPPEND EPSCAN EPSUB EREAD EREAD ESCAN ESCAN ESEEK ESINFO ESTREAMS \
                                ESUB ESUB ESVER MEMORY PSUBSCRIBE PSUBSCRIBE PUBSUB SUBSCRIBE SUBSCRIBE";
 
 /// Commands besides reads that change neither a server nor the connection.
@@ -58,8 +58,12 @@ impl Values for Arguments {
     }
 
     fn includes(&mut self, draw: &mut Prng, _entry: Entry, argument: &Argument) -> bool {
-        // A count keeps replies small.
-        argument.name == "count" || draw.chance(if argument.name == "prefix" { 3 } else { 1 }, 4)
+        match argument.name {
+            "count" => true, // it keeps replies small
+            "prefix" => draw.chance(3, 4),
+            "fields" => draw.chance(1, 2),
+            _ => draw.chance(1, 4),
+        }
     }
 }
 
