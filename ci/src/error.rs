@@ -37,6 +37,19 @@ pub(crate) enum Failure {
     /// A load broke off.
     #[error("failed to send requests to {addresses:?}: {source}")]
     Load { addresses: Vec<SocketAddr>, source: io::Error },
+    /// A program of a benchmark's peer was not found, and could not be installed.
+    #[error(
+        "failed to find {name}; put it on PATH, or install micromamba so that it can be downloaded"
+    )]
+    Peer { name: &'static str },
+    /// Root failed to create a PostgreSQL database as another user.
+    #[error(
+        "{source}; PostgreSQL refuses to run as root and was started as `nobody`, who must be able to reach its programs and target/bench"
+    )]
+    Unprivileged { source: Box<Failure> },
+    /// Dropping files from the page cache had no effect.
+    #[error("cold loads read nothing from the disk; put {} on a file system that is not in memory", path.display())]
+    NotCold { path: PathBuf },
     /// Clients that should work do not; each was printed.
     #[error("{count} clients failed their checks (listed above)")]
     Clients { count: usize },

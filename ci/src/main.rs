@@ -13,6 +13,7 @@ mod bench;
 mod binary;
 mod book;
 mod clients;
+mod conda;
 mod coverage;
 mod deny;
 mod error;
@@ -58,8 +59,8 @@ enum Stage {
     Book,
     /// Clients of many languages on a real server, as a table
     Clients(clients::Options),
-    /// SierraDB beside Redis Streams: rates, latencies, memory, start-up
-    Bench(bench::Options),
+    /// SierraDB compared with Redis, Valkey and PostgreSQL: rates, CPU time, latency, memory, startup
+    Bench(Box<bench::Options>),
     /// Licences, sources and known faults of all dependencies
     Deny,
     /// That the release server holds no simulated disk and no mutants

@@ -1,18 +1,22 @@
 //! `cargo ci bench --cluster`: compares a fully replicated three-node cluster with a single node. Both sides share the
 //! cores and the disk of this machine, so the ratio is below what three machines reach.
 
-use super::histogram::Histogram;
 use super::load::{self, Load, Measured, Until};
+use super::process::{Process, rest};
 use super::report::{machine, micros};
-use super::request::{Kind, PAYLOAD_BYTES, Question, Requests};
-use super::run::{ROUNDS, median_latency, median_rate};
-use super::server::{Server, rest, start_cluster};
+use super::request::{APPEND, Kind, PAYLOAD_BYTES};
+use super::rounds::median;
+use super::rows::FEW_STREAMS;
+use super::server::{Server, start_cluster};
+use super::sides::Bench;
+use super::streams::{Order, Requests};
 use crate::error::Failure;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 const NODES: u16 = 3;
+const ROUND_TIME: Duration = Duration::from_secs(3);
+const LATENCY_ROUNDS: usize = 3;
 /// How long idle nodes are watched.
 const IDLE: Duration = Duration::from_secs(10);
 /// What the cluster must reach of the rate of one node, with many clients.
@@ -45,12 +49,11 @@ impl Compared {
 }
 
 /// Starts both, measures, and returns the report and how many limits were missed.
-pub(crate) fn measure(
-    (binary, dir): (&Path, &Path),
-    rounds: Option<usize>,
-    measured: Duration,
-) -> Result<(String, usize), Failure> {
-    let [rate_rounds, rounds] = [RATE_ROUNDS, ROUNDS].map(|usual| rounds.unwrap_or(usual));
+pub(super) fn measure(bench: &Bench<'_>) -> Result<(String, usize), Failure> {
+    let (binary, dir) = (&bench.ours()?.binary, &bench.dir);
+    let measured = bench.options.round_time(ROUND_TIME);
+    let [rate_rounds, rounds] =
+        [RATE_ROUNDS, LATENCY_ROUNDS].map(|it| bench.options.round_count(it));
     let nodes = start_cluster(binary, &dir.join("cluster"), NODES)?;
     let alone = Server::start(Kind::SierraDb, binary, &dir.join("alone"))?;
     let many = compare(&alone, &nodes, (64, 16), (rate_rounds, measured))?;
@@ -58,7 +61,8 @@ pub(crate) fn measure(
     let idle = idle(&nodes)?;
     let ratio = median_rate(&many.cluster) / median_rate(&many.alone).max(1e-9);
     let [lowest, middle, highest] = many.ratios();
-    let latency = [&one.alone, &one.cluster].map(|rounds| median_latency(rounds, Histogram::p50));
+    let latency = [&one.alone, &one.cluster]
+        .map(|rounds| median(rounds, |it| it.latency.p50(), Duration::cmp));
     let [alone_p50, cluster_p50] = latency;
     let allowed = alone_p50 * 2 + LATENCY_MORE;
     let results = [ratio >= RATE_FLOOR, cluster_p50 <= allowed, idle <= IDLE_MAX];
@@ -88,17 +92,17 @@ fn compare(
     (clients, pipeline): (usize, usize),
     (rounds, measured): (usize, Duration),
 ) -> Result<Compared, Failure> {
-    let load = Load { clients, pipeline, until: Until::Time { warm_up: measured / 6, measured } };
+    let load = Load { clients, pipeline, until: Until::after(measured) };
     let mut compared = Compared { alone: Vec::new(), cluster: Vec::new() };
     let mut cluster: Vec<SocketAddr> = nodes.iter().map(|node| node.address).collect();
-    let all: Vec<&Server> = nodes.iter().chain([alone]).collect();
-    for _ in 0..rounds.max(1) {
+    let all: Vec<&Process> = nodes.iter().chain([alone]).map(|node| &node.process).collect();
+    for seed in 0..rounds as u64 {
         for (name, addresses, results) in [
             ("one node", &[alone.address][..], &mut compared.alone),
             ("three nodes", &cluster, &mut compared.cluster),
         ] {
-            let question = Question::Append { payload_bytes: PAYLOAD_BYTES };
-            let mut requests = Requests::new(Kind::SierraDb, question, "append-");
+            let mut requests =
+                Requests::new(Kind::SierraDb, APPEND, FEW_STREAMS, Order::Random { seed });
             rest(&all)?;
             let result = load::run(addresses, load, &mut requests)?;
             println!("{clients} clients x {pipeline}, {name}: {:.0}/s", result.rate());
@@ -109,10 +113,15 @@ fn compare(
     Ok(compared)
 }
 
+fn median_rate(rounds: &[Measured]) -> f64 {
+    median(rounds, Measured::rate, f64::total_cmp)
+}
+
 /// Per cent of a core that a node uses while nobody asks anything, on average.
 fn idle(nodes: &[Server]) -> Result<f64, Failure> {
-    let used = || nodes.iter().map(Server::processor_time).sum::<Result<Duration, Failure>>();
-    rest(&nodes.iter().collect::<Vec<_>>())?;
+    let used =
+        || nodes.iter().map(|node| node.process.cpu_time()).sum::<Result<Duration, Failure>>();
+    rest(&Vec::from_iter(nodes.iter().map(|node| &node.process)))?;
     let before = used()?;
     std::thread::sleep(IDLE);
     let grown = used()?.saturating_sub(before);

@@ -32,12 +32,27 @@ pub(crate) enum Until {
     Time { warm_up: Duration, measured: Duration },
     /// Sends so many requests.
     Requests(u64),
+    /// The same, but counts only from the first reply on.
+    RequestsAfterFirst(u64),
+}
+
+impl Until {
+    /// Counts for `measured` after a short warm-up.
+    pub(crate) fn after(measured: Duration) -> Self {
+        Self::Time { warm_up: measured / 6, measured }
+    }
 }
 
 /// Where the requests of a load come from.
 pub(crate) trait Source {
-    /// The request that follows `sent` others.
-    fn request(&mut self, sent: u64, until: Until) -> &[u8];
+    /// The request that follows `sent` others, for the client with that number.
+    fn request(&mut self, sent: u64, client: usize) -> &[u8];
+
+    /// A second request that the client sends when it has the reply to the first. The two count as one request, and the
+    /// second reply must hold no events. This needs a pipeline of 1.
+    fn follow_up(&mut self, _client: usize) -> Option<&[u8]> {
+        None
+    }
 
     /// Events that each reply must hold, if that is to be checked.
     fn events_per_reply(&self) -> Option<usize> {
@@ -51,17 +66,13 @@ pub(crate) trait Source {
 /// What a load saw.
 pub(crate) struct Measured {
     pub(crate) replies: u64,
-    all_replies: u64,
+    /// All replies, including those outside the counted time.
+    pub(crate) all_replies: u64,
     pub(crate) elapsed: Duration,
     pub(crate) latency: Histogram,
 }
 
 impl Measured {
-    /// Replies, those outside the counted time included.
-    pub(crate) fn all_replies(&self) -> f64 {
-        u32::try_from(self.all_replies).map_or(f64::from(u32::MAX), f64::from)
-    }
-
     /// Replies per second.
     pub(crate) fn rate(&self) -> f64 {
         let replies = u32::try_from(self.replies).map_or(f64::from(u32::MAX), f64::from);
@@ -85,7 +96,7 @@ fn drive(addresses: &[SocketAddr], load: Load, requests: &mut impl Source) -> io
     let mut events = Events::with_capacity(EVENTS_MAX);
     let mut clients = Vec::with_capacity(load.clients);
     for (index, address) in addresses.iter().cycle().take(load.clients).enumerate() {
-        let mut client = Client::connect(*address)?;
+        let mut client = Client::connect(index, *address)?;
         let interest = Interest::READABLE | Interest::WRITABLE;
         poll.registry().register(&mut client.stream, Token(index), interest)?;
         clients.push(client);
@@ -108,6 +119,9 @@ fn drive(addresses: &[SocketAddr], load: Load, requests: &mut impl Source) -> io
             }
             if event.is_readable() {
                 let complete = client.receive(&mut buffer, requests)?;
+                if complete > 0 && client.follow_up(requests)? {
+                    continue;
+                }
                 progress.count(client, complete, now);
                 if client.waiting == 0 && complete > 0 {
                     progress.next_batch(client, requests)?;
@@ -135,7 +149,7 @@ impl Progress {
         let now = Instant::now();
         let (counting_from, ends) = match load.until {
             Until::Time { warm_up, measured } => (now + warm_up, Some(now + warm_up + measured)),
-            Until::Requests(_) => (now, None),
+            Until::Requests(_) | Until::RequestsAfterFirst(_) => (now, None),
         };
         let measured = Measured {
             replies: 0,
@@ -151,7 +165,7 @@ impl Progress {
         let size = match self.load.until {
             Until::Time { .. } if self.ends.is_some_and(|ends| now >= ends) => 0,
             Until::Time { .. } => self.load.pipeline,
-            Until::Requests(total) => {
+            Until::Requests(total) | Until::RequestsAfterFirst(total) => {
                 let left = usize::try_from(total.saturating_sub(self.sent)).unwrap_or(usize::MAX);
                 left.min(self.load.pipeline)
             }
@@ -162,10 +176,10 @@ impl Progress {
         client.out.clear();
         client.written = 0;
         for _ in 0..size {
-            client.out.extend_from_slice(requests.request(self.sent, self.load.until));
+            client.out.extend_from_slice(requests.request(self.sent, client.number));
             self.sent += 1;
         }
-        (client.waiting, client.sent_at) = (size, now);
+        (client.waiting, client.sent_at, client.has_followed_up) = (size, now, false);
         client.events_due = requests.events_per_reply().map(|events| events * size);
         self.under_way += size;
         client.flush()
@@ -173,8 +187,13 @@ impl Progress {
 
     fn count(&mut self, client: &Client, complete: usize, now: Instant) {
         self.under_way = self.under_way.saturating_sub(complete);
+        let is_first = self.measured.all_replies == 0;
         self.measured.all_replies += u64::try_from(complete).unwrap_or(0);
         self.last_reply = now;
+        if is_first && matches!(self.load.until, Until::RequestsAfterFirst(_)) {
+            self.counting_from = now;
+            return;
+        }
         let in_time = now >= self.counting_from && self.ends.is_none_or(|ends| now < ends);
         for _ in 0..if in_time { complete } else { 0 } {
             self.measured.replies += 1;
@@ -191,6 +210,7 @@ impl Progress {
 
 /// One connection with at most one batch under way.
 struct Client {
+    number: usize,
     stream: TcpStream,
     out: Vec<u8>,
     written: usize,
@@ -199,14 +219,16 @@ struct Client {
     /// What the replies to the batch must hold.
     events_due: Option<usize>,
     sent_at: Instant,
+    has_followed_up: bool,
 }
 
 impl Client {
-    fn connect(address: SocketAddr) -> io::Result<Self> {
+    fn connect(number: usize, address: SocketAddr) -> io::Result<Self> {
         let stream = std::net::TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_nonblocking(true)?;
         Ok(Self {
+            number,
             stream: TcpStream::from_std(stream),
             out: Vec::new(),
             written: 0,
@@ -214,7 +236,21 @@ impl Client {
             waiting: 0,
             events_due: None,
             sent_at: Instant::now(),
+            has_followed_up: false,
         })
+    }
+
+    /// Sends the second request of a pair. Returns false if there is none, or if it was already sent.
+    fn follow_up(&mut self, requests: &mut impl Source) -> io::Result<bool> {
+        if self.has_followed_up {
+            return Ok(false);
+        }
+        let Some(request) = requests.follow_up(self.number) else { return Ok(false) };
+        self.out.clear();
+        self.out.extend_from_slice(request);
+        (self.written, self.waiting, self.events_due) = (0, 1, Some(0));
+        self.has_followed_up = true;
+        self.flush().map(|()| true)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -1,21 +1,38 @@
-//! `cargo ci bench`: compares SierraDB with Redis Streams on the same disk, in one run, with medians of several rounds.
+//! `cargo ci bench`: compares SierraDB with Redis Streams, Valkey and PostgreSQL on the same machine, in one run.
 //!
-//! One load generator drives both servers: one thread, non-blocking sockets, prebuilt requests, replies
-//! counted but not decoded, since it shares the machine's cores with what it measures. Rounds alternate
-//! between the servers, so that a machine that gets slower half-way slows both. Beside the ratios stand the
-//! disk's own fdatasync rate, memory per event and the time to start.
+//! `rows` lists the workloads in groups, and each group starts and fills its own servers. The servers take turns, so a
+//! machine that gets slower halfway slows all of them. The report has the medians of the rate and of the server's CPU
+//! time per request, and their ratios.
+//!
+//! The load generator shares the cores with the servers, so it is light: it has one thread, and it counts replies and
+//! events without decoding them. An error reply or a wrong number of events fails the run.
 
+mod chart;
 mod cluster;
+mod cold;
+mod cycle;
 mod disk;
+mod footprint;
 mod grown;
 mod histogram;
 mod load;
-mod plot;
+mod options;
+mod page;
+mod postgres;
+mod process;
+mod programs;
+mod redis_benchmark;
 mod replies;
 mod report;
 pub(crate) mod request;
+mod rounds;
 mod rows;
 mod run;
 pub(crate) mod server;
+mod sides;
+mod streams;
+mod warm;
 
-pub(crate) use run::{Options, run};
+pub(crate) use options::Options;
+pub(crate) use process::End;
+pub(crate) use run::run;

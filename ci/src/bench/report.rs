@@ -1,100 +1,75 @@
-//! The results as Markdown.
+//! Formats the results as Markdown.
 
-use super::histogram::Histogram;
-use super::request::{PAYLOAD_BYTES, STREAMS};
-use super::run::{Compared, Results, median_latency, median_rate};
+use super::options::Options;
+use super::page::{Mark, Page};
+use super::request::PAYLOAD_BYTES;
+use super::rounds::{Compared, Results};
+use super::rows::TURN_TIME;
 use std::time::Duration;
 
-/// The whole report.
-pub(crate) fn markdown(results: &Results) -> String {
-    let [ours, theirs] = results.names;
-    let mut text = format!("# {ours} vs. {theirs}\n\n{}\n\n", machine());
-    let rounds = results.compared.first().map_or(0, |compared| compared.ours.len());
-    let explain = format!(
-        "{} Payload {PAYLOAD_BYTES} B, {STREAMS} streams, one load generator on the same cores. Results are medians of {rounds} alternating rounds, \
-         each started when both servers are idle.\n\n",
-        results.method
+/// The share of another build's rate that a build must reach.
+const BESIDE_RATE_MIN: f64 = 0.95;
+
+/// The whole report, and how many limits were missed.
+pub(super) fn markdown(results: &Results, options: &Options) -> (String, usize) {
+    let text = format!(
+        "# Benchmark\n\n{}\n\nFigures are medians of alternating rounds. A turn takes {:?}, except for cold loads. Payloads have \
+         {PAYLOAD_BYTES} B, and loads choose from {} streams. All servers acknowledge an append after its fsync. The client \
+         runs on the same cores as the server.\n",
+        machine(),
+        options.round_time(TURN_TIME),
+        options.streams,
     );
-    text.push_str(&explain);
-    text.push_str(&format!("| | {ours} /s | {theirs} /s | ratio | per round | floor | target |\n"));
-    text.push_str("|---|--:|--:|--:|---|--:|--:|\n");
-    for compared in &results.compared {
-        text.push_str(&rate_row(compared));
+    let mut page = Page { text, ..Page::default() };
+    if !results.compared.is_empty() {
+        let head = ["peer", "rate", "rate in each round", "CPU time per request"];
+        page.head("Ratio to the fastest peer (limit)", head.map(String::from));
+        for compared in &results.compared {
+            ratios(&mut page, compared, options);
+        }
+        let head = ["server", "requests/s", "CPU time per request", "p50", "p99"];
+        page.head("Medians", head.map(String::from));
+        for compared in &results.compared {
+            medians(&mut page, compared);
+        }
     }
-    let heads = format!("{ours} p50 | p99 | {theirs} p50 | p99");
-    text.push_str(&format!("\n| Latency | {heads} |\n|---|--:|--:|--:|--:|\n"));
-    for compared in &results.compared {
-        text.push_str(&latency_row(compared));
+    page.head("Memory, settings and other figures", [String::new()]);
+    for (name, value) in &results.facts {
+        page.line(name, [value.clone()]);
     }
-    text.push_str(&facts(results));
-    text
+    (page.text, page.missed)
 }
 
-fn rate_row(compared: &Compared) -> String {
-    let (ours, theirs) = (median_rate(&compared.ours), median_rate(&compared.theirs));
-    let ratios =
-        compared.ours.iter().zip(&compared.theirs).map(|(a, b)| a.rate() / b.rate().max(1e-9));
-    let ratios: Vec<String> = ratios.map(|ratio| format!("{ratio:.2}")).collect();
-    let row = compared.row;
-    let below = if compared.ratio() < compared.floor { " (below)" } else { "" };
-    format!(
-        "| {} | {ours:.0} | {theirs:.0} | **{:.2}** | {} | {:.2}{below} | {:.1} |\n",
-        row.name,
-        compared.ratio(),
-        ratios.join(" "),
-        compared.floor,
-        row.aim
-    )
+fn ratios(page: &mut Page, compared: &Compared, options: &Options) {
+    let (rate_min, cpu_max) = match options.beside {
+        Some(_) => (Some(BESIDE_RATE_MIN), None),
+        None if options.noise => (None, None),
+        None => (Some(compared.row.rate_min), compared.row.cpu_max),
+    };
+    let pairs = compared.ours.rounds.iter().zip(&compared.best.rounds);
+    let rounds = pairs.map(|(a, b)| format!("{:.2}", a.sample.rate / b.sample.rate.max(1e-9)));
+    let (rate, cpu) = (compared.rate_ratio(), compared.cpu_ratio());
+    let cells = [
+        compared.best.name.clone(),
+        format!("**{rate:.2}**{}", page.judge(rate, rate_min.map(Mark::AtLeast))),
+        Vec::from_iter(rounds).join(" "),
+        format!("**{cpu:.2}**{}", page.judge(cpu, cpu_max.map(Mark::AtMost))),
+    ];
+    page.line(compared.row.name, cells);
 }
 
-fn latency_row(compared: &Compared) -> String {
-    let cell = |rounds, of: fn(&Histogram) -> Duration| micros(median_latency(rounds, of));
-    format!(
-        "| {} | {} | {} | {} | {} |\n",
-        compared.row.name,
-        cell(&compared.ours, Histogram::p50),
-        cell(&compared.ours, Histogram::p99),
-        cell(&compared.theirs, Histogram::p50),
-        cell(&compared.theirs, Histogram::p99)
-    )
-}
-
-fn facts(results: &Results) -> String {
-    let [ours, theirs] = results.names;
-    let disk = &results.disk;
-    let mut text = String::from("\n| | |\n|---|---|\n");
-    let mut row = |name: &str, value: String| text.push_str(&format!("| {name} | {value} |\n"));
-    let p50 = disk.p50();
-    let rate = 1.0 / p50.as_secs_f64().max(1e-9);
-    row(
-        "raw disk: 400 B write and fdatasync",
-        format!("p50 {}, p99 {}, {rate:.0}/s", micros(p50), micros(disk.p99())),
-    );
-    if let Some(compared) = results.compared.first() {
-        let latency = median_latency(&compared.ours, Histogram::p50);
-        row("1 client minus raw disk, p50", micros(latency.saturating_sub(p50)));
+fn medians(page: &mut Page, compared: &Compared) {
+    let mut name = compared.row.name;
+    for series in [&compared.ours, &compared.best].into_iter().chain(&compared.others) {
+        let cells = [
+            series.name.clone(),
+            format!("{:.0}", series.rate()),
+            format!("{:.1} µs", series.cpu_micros()),
+            micros(series.latency(|sample| sample.p50)),
+            micros(series.latency(|sample| sample.p99)),
+        ];
+        page.line(std::mem::take(&mut name), cells);
     }
-    for (name, (idle, busy)) in [ours, theirs].iter().zip(results.resident) {
-        row(
-            &format!("memory of {name}"),
-            format!("{} idle, {} after all rows", mib(idle), mib(busy)),
-        );
-    }
-    if let Some((events, [a, b])) = results.memory {
-        row(
-            &format!("memory per event at {events} events"),
-            format!("{ours} {a} B, {theirs} {b} B"),
-        );
-    }
-    if let Some(startup) = &results.startup {
-        let value = format!(
-            "{} after a clean shutdown, {} after kill -9",
-            micros(startup.after_stop),
-            micros(startup.after_kill)
-        );
-        row(&format!("startup of {ours} with {}", mib(startup.bytes)), value);
-    }
-    text
 }
 
 /// One line about the machine, so that numbers are never read without it.

@@ -1,13 +1,14 @@
-//! The requests of a row, encoded once.
+//! The requests of the benchmark, as SierraDB and Redis spell them.
 
-use super::load::{Source, Until};
-
-/// Names of streams that a load spreads over, the same on both servers.
-pub(crate) const STREAMS: u32 = 1_000;
 /// Bytes of an event's payload.
 pub(crate) const PAYLOAD_BYTES: usize = 256;
+/// An append of one event of the usual size.
+pub(crate) const APPEND: Question = Question::Append { payload_bytes: PAYLOAD_BYTES };
+pub(crate) const EVENT_NAME: &str = "Happened";
+/// The first part of the entry ids that carry a version. It is later than the time in any id that Redis generates.
+const VERSIONED_ID_MILLIS: u64 = 9_999_999_999_999;
 
-/// The two servers.
+/// The two command sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     SierraDb,
@@ -17,85 +18,88 @@ pub(crate) enum Kind {
 /// What a request asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Question {
-    /// One event with that many bytes: EAPPEND, XADD.
+    /// Appends one event with that many bytes.
     Append { payload_bytes: usize },
-    /// The first events of a stream: ESCAN, XRANGE.
-    Scan { count: u32 },
-    /// How far a stream is: ESVER, XLEN.
+    /// Appends one event after the given version. Redis gets the version as the entry id, and rejects an id that it has
+    /// already passed.
+    AppendAfter { version: u64 },
+    /// Reads the first events of a stream.
+    Scan { count: u64 },
+    /// Reads the last events of a stream, newest first.
+    Latest { count: u64 },
+    /// Reads a whole stream of up to 100 events.
+    Load,
+    /// The same, with only the three values per event that Redis returns too.
+    LoadFields,
+    /// Asks for the version or the length of a stream.
     Head,
 }
 
-/// One encoded request per stream.
-pub(crate) struct Requests {
-    encoded: Vec<Vec<u8>>,
-    state: u64,
-}
-
-impl Requests {
-    /// Requests to the streams `<prefix>0` … `<prefix>999`.
-    pub(crate) fn new(kind: Kind, question: Question, prefix: &str) -> Self {
-        let encoded =
-            (0..STREAMS).map(|n| encode(kind, question, &format!("{prefix}{n}"))).collect();
-        Self { encoded, state: 0x9e37_79b9_7f4a_7c15 }
-    }
-
-    /// A request to some stream; the order is the same in every run.
-    fn any(&mut self) -> &[u8] {
-        // xorshift64*: cheap, and good enough to spread over names.
-        self.state ^= self.state >> 12;
-        self.state ^= self.state << 25;
-        self.state ^= self.state >> 27;
-        let high = self.state.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33;
-        self.nth(high)
-    }
-
-    /// The request to stream `n`, counted round.
-    fn nth(&self, n: u64) -> &[u8] {
-        let index = usize::try_from(n % u64::from(STREAMS)).unwrap_or(0);
-        self.encoded.get(index).map_or(&[], Vec::as_slice)
-    }
-}
-
-impl Source for Requests {
-    /// A counted load goes to the streams in turn, so that all get the same.
-    fn request(&mut self, sent: u64, until: Until) -> &[u8] {
-        match until {
-            Until::Time { .. } => self.any(),
-            Until::Requests(_) => self.nth(sent),
+/// The arguments of a request about one stream.
+pub(crate) fn arguments(kind: Kind, question: Question, stream: &str) -> Vec<String> {
+    use Kind::{Redis, SierraDb};
+    let payload = |bytes| "x".repeat(bytes);
+    let line = match (kind, question) {
+        (SierraDb, Question::Append { payload_bytes }) => {
+            format!("EAPPEND {stream} {EVENT_NAME} PAYLOAD {}", payload(payload_bytes))
         }
-    }
+        (Redis, Question::Append { payload_bytes }) => {
+            format!("XADD {stream} * {EVENT_NAME} {}", payload(payload_bytes))
+        }
+        (SierraDb, Question::AppendAfter { version }) => {
+            let payload = payload(PAYLOAD_BYTES);
+            format!("EAPPEND {stream} {EVENT_NAME} EXPECTED_VERSION {version} PAYLOAD {payload}")
+        }
+        (Redis, Question::AppendAfter { version }) => {
+            let (next, payload) = (version + 1, payload(PAYLOAD_BYTES));
+            format!("XADD {stream} {VERSIONED_ID_MILLIS}-{next} {EVENT_NAME} {payload}")
+        }
+        (SierraDb, Question::Scan { count }) => format!("ESCAN {stream} - + COUNT {count}"),
+        (Redis, Question::Scan { count }) => format!("XRANGE {stream} - + COUNT {count}"),
+        (SierraDb, Question::Latest { count }) => format!("ESCAN {stream} + - COUNT {count}"),
+        (Redis, Question::Latest { count }) => format!("XREVRANGE {stream} + - COUNT {count}"),
+        (SierraDb, Question::Load) => format!("ESCAN {stream} - +"),
+        (SierraDb, Question::LoadFields) => {
+            format!("ESCAN {stream} - + FIELDS 3 stream_version event_name payload")
+        }
+        (Redis, Question::Load | Question::LoadFields) => format!("XRANGE {stream} - +"),
+        (SierraDb, Question::Head) => format!("ESVER {stream}"),
+        (Redis, Question::Head) => format!("XLEN {stream}"),
+    };
+    line.split(' ').map(str::to_owned).collect()
 }
 
-/// A question about one stream.
+/// An encoded request about one stream.
 pub(crate) fn encode(kind: Kind, question: Question, stream: &str) -> Vec<u8> {
-    let count = match question {
-        Question::Scan { count } => count.to_string(),
-        _ => String::new(),
-    };
-    let payload = match question {
-        Question::Append { payload_bytes } => "x".repeat(payload_bytes),
-        _ => String::new(),
-    };
-    let words: Vec<&str> = match (kind, question) {
-        (Kind::SierraDb, Question::Append { .. }) => {
-            vec!["EAPPEND", stream, "Happened", "PAYLOAD", &payload]
-        }
-        (Kind::SierraDb, Question::Scan { .. }) => vec!["ESCAN", stream, "-", "+", "COUNT", &count],
-        (Kind::SierraDb, Question::Head) => vec!["ESVER", stream],
-        (Kind::Redis, Question::Append { .. }) => vec!["XADD", stream, "*", "Happened", &payload],
-        (Kind::Redis, Question::Scan { .. }) => vec!["XRANGE", stream, "-", "+", "COUNT", &count],
-        (Kind::Redis, Question::Head) => vec!["XLEN", stream],
-    };
-    command(&words)
+    command(&arguments(kind, question, stream))
 }
 
-/// Any request.
-pub(crate) fn command(words: &[&str]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+/// Encodes any request.
+pub(crate) fn command(arguments: &[impl AsRef<str>]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();
+    for argument in arguments.iter().map(AsRef::as_ref) {
+        bytes.extend_from_slice(format!("${}\r\n{argument}\r\n", argument.len()).as_bytes());
     }
     bytes
+}
+
+/// An encoded request with a gap of `LEN` bytes, so that it need not be encoded again for each stream.
+pub(crate) struct Template<const LEN: usize> {
+    pub(crate) bytes: Vec<u8>,
+    gap_offset: usize,
+}
+
+impl<const LEN: usize> Template<LEN> {
+    pub(crate) fn new(encode: impl Fn(&str) -> Vec<u8>) -> Self {
+        let bytes = encode(&"?".repeat(LEN));
+        Self { gap_offset: bytes.iter().take_while(|byte| **byte != b'?').count(), bytes }
+    }
+
+    pub(crate) fn with(&mut self, word: &[u8; LEN]) -> &[u8] {
+        let gap = self.bytes.get_mut(self.gap_offset..self.gap_offset + LEN);
+        gap.expect("`new` has put it there").copy_from_slice(word);
+        &self.bytes
+    }
 }
 
 #[cfg(test)]
@@ -103,20 +107,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_servers_get_the_same_streams_in_the_same_order() {
-        let mut ours = Requests::new(Kind::SierraDb, Question::Head, "s");
-        let mut theirs = Requests::new(Kind::Redis, Question::Head, "s");
-        for _ in 0..1_000 {
-            let (a, b) = (ours.any().to_vec(), theirs.any().to_vec());
-            assert_eq!(&a[b"*2\r\n$5\r\nESVER".len()..], &b[b"*2\r\n$4\r\nXLEN".len()..]);
-        }
-    }
-
-    #[test]
     fn a_request_is_an_array_of_bulk_strings() {
-        let requests = Requests::new(Kind::SierraDb, Question::Append { payload_bytes: 3 }, "s");
         let wanted =
             b"*5\r\n$7\r\nEAPPEND\r\n$2\r\ns7\r\n$8\r\nHappened\r\n$7\r\nPAYLOAD\r\n$3\r\nxxx\r\n";
-        assert_eq!(requests.nth(7), wanted);
+        assert_eq!(encode(Kind::SierraDb, Question::Append { payload_bytes: 3 }, "s7"), wanted);
     }
 }

@@ -1,74 +1,190 @@
-//! The workloads, with the minimum and target ratio of each.
+//! The workloads, and the limits for the ratio of SierraDB to its peer.
 
-use super::request::{PAYLOAD_BYTES, Question};
+use super::request::{APPEND, Question};
+use std::time::Duration;
 
-/// One line of the ratio table.
-pub(crate) struct Row {
-    pub(crate) name: &'static str,
-    pub(crate) clients: usize,
-    pub(crate) pipeline: usize,
-    pub(crate) question: Question,
-    /// Below this ratio to Redis the run fails if asked to.
-    pub(crate) floor: f64,
-    /// The ratio we want.
-    pub(crate) aim: f64,
+/// The measured time of one turn, unless `--seconds` is given.
+pub(super) const TURN_TIME: Duration = Duration::from_millis(1_500);
+/// Number of streams in the groups `appends`, `reads` and `footprint`.
+pub(super) const FEW_STREAMS: u64 = 1_000;
+/// Events in each stream of the group `reads`, which is more than one reply takes.
+pub(super) const READ_STREAM_EVENTS: u64 = 200;
+/// Events in each of the many streams that `--streams` counts.
+pub(super) const LOAD_EVENTS: u64 = 10;
+
+/// Rows that use the same data. With the default options, a group takes two minutes at most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Group {
+    /// Appends, against the faster of Redis and Valkey
+    Appends,
+    /// Reads from a small database, against Redis
+    Reads,
+    /// Loads of streams that were loaded before, against Redis
+    Warm,
+    /// The same loads with FIELDS
+    Fields,
+    /// Loading ten events and appending with an expected version, against Redis
+    Cycle,
+    /// Loads from the disk, against PostgreSQL
+    Cold,
+    /// Memory per event and startup time
+    Footprint,
 }
 
-/// Events that each stream holds before the reading rows begin; more than one reply takes.
-pub(crate) const EVENTS_PER_READ_STREAM: u64 = 200;
+/// One workload.
+pub(super) struct Row {
+    pub(super) name: &'static str,
+    pub(super) client: Client,
+    pub(super) clients: usize,
+    pub(super) pipeline: usize,
+    pub(super) question: Question,
+    /// The number of events that each reply must hold.
+    pub(super) events: u64,
+    /// The lowest acceptable ratio of the rates.
+    pub(super) rate_min: f64,
+    /// The highest acceptable ratio of the CPU times per request.
+    pub(super) cpu_max: Option<f64>,
+}
 
-const APPEND: Question = Question::Append { payload_bytes: PAYLOAD_BYTES };
+/// The program that sends a row's requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Client {
+    /// Our load generator.
+    Light,
+    /// Our load generator, which follows each reply with an append to the same stream.
+    Cycle,
+    /// `redis-benchmark`, which builds an object for each value, as client libraries do.
+    RedisBenchmark,
+}
 
-/// All rows, writes first.
-pub(crate) const ROWS: [Row; 5] = [
-    Row {
-        name: "append, 1 client",
-        clients: 1,
-        pipeline: 1,
-        question: APPEND,
-        floor: 1.0,
-        aim: 1.3,
-    },
-    Row {
-        name: "append, 64 clients",
-        clients: 64,
-        pipeline: 1,
-        question: APPEND,
-        floor: 1.0,
-        aim: 1.5,
-    },
-    Row {
-        name: "append, 64 clients x pipeline 16",
-        clients: 64,
-        pipeline: 16,
-        question: APPEND,
-        floor: 2.0,
-        aim: 3.0,
-    },
+impl Group {
+    pub(super) fn rows(self) -> &'static [Row] {
+        match self {
+            Self::Appends => &APPENDS,
+            Self::Reads => &READS,
+            Self::Warm => &WARM,
+            Self::Fields => &FIELDS,
+            Self::Cycle => &CYCLE,
+            Self::Cold => &COLD,
+            Self::Footprint => &[],
+        }
+    }
+
+    /// Appends have fewer rounds, because three servers take turns and SierraDB rests after each of its turns.
+    pub(super) fn default_rounds(self) -> usize {
+        if self == Self::Appends { 3 } else { 5 }
+    }
+}
+
+impl Row {
+    pub(super) fn has_appends(&self) -> bool {
+        self.client == Client::Cycle || matches!(self.question, Question::Append { .. })
+    }
+}
+
+const LOAD: Row = Row {
+    name: "",
+    client: Client::Light,
+    clients: 16,
+    pipeline: 1,
+    question: Question::Load,
+    events: LOAD_EVENTS,
+    rate_min: 1.0,
+    cpu_max: None,
+};
+const LOAD_FIELDS: Row = Row { question: Question::LoadFields, ..LOAD };
+const MANY_APPENDS: Row = Row { clients: 64, question: APPEND, events: 0, ..LOAD };
+
+const APPENDS: [Row; 3] = [
+    Row { name: "append, 1 client", clients: 1, rate_min: 1.15, ..MANY_APPENDS },
+    Row { name: "append, 64 clients", rate_min: 1.1, ..MANY_APPENDS },
+    Row { name: "append, 64 clients x pipeline 16", pipeline: 16, rate_min: 2.0, ..MANY_APPENDS },
+];
+
+const READS: [Row; 2] = [
     Row {
         name: "read 100 events, 64 clients",
         clients: 64,
-        pipeline: 1,
         question: Question::Scan { count: 100 },
-        floor: 0.6,
-        aim: 1.0,
+        events: 100,
+        rate_min: 0.6,
+        ..LOAD
     },
     Row {
         name: "stream version, 64 clients",
         clients: 64,
-        pipeline: 1,
         question: Question::Head,
-        floor: 0.7,
-        aim: 1.0,
+        events: 0,
+        rate_min: 0.7,
+        ..LOAD
     },
 ];
 
-impl Row {
-    /// Streams that this row works on: reads must not see what the appending rows left.
-    pub(crate) fn prefix(&self) -> &'static str {
-        match self.question {
-            Question::Append { .. } => "append-",
-            Question::Scan { .. } | Question::Head => "read-",
-        }
-    }
-}
+const WARM: [Row; 4] = [
+    Row { name: "warm load, 16 clients", rate_min: 1.1, cpu_max: Some(0.9), ..LOAD },
+    Row {
+        name: "warm load, 16 clients x pipeline 16",
+        pipeline: 16,
+        rate_min: 1.15,
+        cpu_max: Some(0.85),
+        ..LOAD
+    },
+    Row {
+        name: "warm load, redis-benchmark, 16 clients",
+        client: Client::RedisBenchmark,
+        rate_min: 0.55,
+        ..LOAD
+    },
+    Row {
+        name: "warm load, redis-benchmark, 16 clients x pipeline 16",
+        client: Client::RedisBenchmark,
+        pipeline: 16,
+        rate_min: 0.42,
+        ..LOAD
+    },
+];
+
+const FIELDS: [Row; 4] = [
+    Row { name: "FIELDS load, 16 clients", rate_min: 1.1, cpu_max: Some(0.85), ..LOAD_FIELDS },
+    Row {
+        name: "FIELDS load, 16 clients x pipeline 16",
+        pipeline: 16,
+        rate_min: 1.15,
+        cpu_max: Some(0.65),
+        ..LOAD_FIELDS
+    },
+    Row {
+        name: "FIELDS load, redis-benchmark, 16 clients",
+        client: Client::RedisBenchmark,
+        rate_min: 0.9,
+        ..LOAD_FIELDS
+    },
+    Row {
+        name: "FIELDS load, redis-benchmark, 16 clients x pipeline 16",
+        client: Client::RedisBenchmark,
+        pipeline: 16,
+        rate_min: 1.3,
+        ..LOAD_FIELDS
+    },
+];
+
+const CYCLE: [Row; 1] = [Row {
+    name: "load, then append, Zipf, 64 clients",
+    client: Client::Cycle,
+    clients: 64,
+    question: Question::Latest { count: LOAD_EVENTS },
+    rate_min: 0.95,
+    cpu_max: Some(1.1),
+    ..LOAD
+}];
+
+const COLD: [Row; 2] = [
+    Row { name: "cold load of 10 events, 1 client", clients: 1, rate_min: 1.7, ..LOAD },
+    Row {
+        name: "cold load of 100 events, 1 client",
+        clients: 1,
+        events: 100,
+        rate_min: 1.7,
+        ..LOAD
+    },
+];

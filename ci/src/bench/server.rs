@@ -1,32 +1,22 @@
-//! Starts and stops the two servers.
+//! Starts SierraDB and Redis servers, and asks them single questions.
 
+use super::process::{End, Process, figure};
 use super::request::{Kind, command};
 use crate::error::Failure;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// A server must be ready after so long, also with data to look through.
-const START_MAX: Duration = Duration::from_secs(300);
-/// And gone after so long.
-const STOP_MAX: Duration = Duration::from_secs(60);
+pub(super) const START_MAX: Duration = Duration::from_secs(300);
 /// A single request fails after so long.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
-/// All servers rest for so long before each round, and then until they are quiet: no round pays for what the one before
-/// left to do in the background, which is space made ready for the log, indexes of its segments, memory given back.
-const REST: Duration = Duration::from_secs(3);
-/// But no longer than this.
-const REST_MAX: Duration = Duration::from_secs(60);
-/// A server that runs for less than one part in so many of the time is quiet.
-const QUIET_PARTS: u32 = 20;
-/// Position of the user time in `/proc/<pid>/stat`, counted after the name. The system time follows it.
-const USER_TICKS_FIELD: usize = 11;
-/// The unit of these times, the same on all architectures of Linux.
-const MILLIS_PER_TICK: u64 = 10;
+/// The setting for the size of the stream cache.
+pub(super) const STREAM_CACHE_KEY: &str = "cache.stream_bytes";
 /// The system chooses one.
 const ANY_PORT: u16 = 0;
 const READY: &str = "ready to receive connections on ";
@@ -37,16 +27,7 @@ pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     /// From the start of the process until it answered.
     pub(crate) started_in: Duration,
-    child: Child,
-}
-
-/// How a server ends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
-    /// SIGTERM: it may tidy up.
-    Polite,
-    /// SIGKILL, as a crash.
-    Kill,
+    pub(super) process: Process,
 }
 
 impl Server {
@@ -75,141 +56,64 @@ impl Server {
         Starting::with(binary, dir, (port, &[]), &[])?.ready()
     }
 
-    /// Bytes of memory in use now.
-    pub(crate) fn resident_bytes(&self) -> Result<u64, Failure> {
-        Ok(self.process_figure("status", "VmRSS")? * 1024)
-    }
-
-    /// The most bytes of memory that were ever in use.
-    pub(crate) fn peak_resident_bytes(&self) -> Result<u64, Failure> {
-        Ok(self.process_figure("status", "VmHWM")? * 1024)
-    }
-
-    /// A number that the system tells in `/proc/<pid>/<file>`.
-    pub(crate) fn process_figure(&self, file: &str, name: &str) -> Result<u64, Failure> {
-        system_figure(&format!("/proc/{}/{file}", self.child.id()), name)
-    }
-
     /// A number that the server tells in a section of INFO.
     pub(crate) fn info_figure(&self, section: &str, name: &str) -> Result<u64, Failure> {
         figure("INFO", &self.ask(&["INFO", section])?, name)
     }
 
-    /// Sends one request whose reply is a string.
+    /// The value of a numeric setting, or `None` if the server has no such setting.
+    pub(crate) fn setting(&self, key: &str) -> Result<Option<u64>, Failure> {
+        match self.ask(&["CONFIG", "GET", key])?.as_str() {
+            "" => Ok(None),
+            value => figure("CONFIG GET", &format!("{key}:{value}"), key).map(Some),
+        }
+    }
+
+    /// Sends one request and returns the last value in its reply as text.
     pub(crate) fn ask(&self, words: &[&str]) -> Result<String, Failure> {
         let talk = || {
             let mut stream = TcpStream::connect(self.address)?;
             stream.set_read_timeout(Some(ANSWER_MAX))?;
             stream.write_all(&command(words))?;
-            let (mut reader, mut text) = (BufReader::new(stream), String::new());
-            reader.read_line(&mut text)?;
-            match text.trim_end().split_at_checked(1) {
-                Some(("+", line)) => Ok(line.to_owned()),
-                Some(("$", len)) => std::io::read_to_string(reader.take(len.parse().unwrap_or(0))),
-                _ => Err(std::io::Error::other(text.trim_end())),
-            }
+            last_value(&mut BufReader::new(stream))
         };
         talk()
             .map_err(|error| Failure::Output { command: words.join(" "), what: error.to_string() })
     }
 
-    /// Time that its threads have run so far.
-    pub(crate) fn processor_time(&self) -> Result<Duration, Failure> {
-        let path = PathBuf::from(format!("/proc/{}/stat", self.child.id()));
-        let text = std::fs::read_to_string(&path).map_err(Failure::file(&path))?;
-        let behind_name = text.rsplit_once(')').map_or("", |(_, behind)| behind);
-        let ticks: u64 = behind_name
-            .split_whitespace()
-            .skip(USER_TICKS_FIELD)
-            .take(2)
-            .filter_map(|word| word.parse::<u64>().ok())
-            .sum();
-        Ok(Duration::from_millis(ticks * MILLIS_PER_TICK))
-    }
-
     /// Ends the server and waits until it is gone.
     pub(crate) fn stop(mut self, end: End) -> Result<(), Failure> {
-        self.signal(if end == End::Polite { Signal::TERM } else { Signal::KILL })?;
-        let asked = Instant::now();
-        while asked.elapsed() < STOP_MAX {
-            if self.child.try_wait().map_err(not_signalled)?.is_some() {
-                return Ok(());
-            }
-            thread::sleep(Duration::from_millis(2));
-        }
-        Err(not_signalled(std::io::ErrorKind::TimedOut.into()))
+        self.process.stop(end)
     }
 
     /// Holds the server up for a while: its connections stay, and nobody answers.
     pub(crate) fn pause(&self, time: Duration) -> Result<(), Failure> {
-        self.signal(Signal::STOP)?;
+        self.process.signal(Signal::STOP)?;
         thread::sleep(time);
-        self.signal(Signal::CONT)
-    }
-
-    fn signal(&self, signal: Signal) -> Result<(), Failure> {
-        let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
-        pid.map_or(Ok(()), |pid| kill_process(pid, signal))
-            .map_err(|errno| not_signalled(errno.into()))
+        self.process.signal(Signal::CONT)
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        // Fails only where the process is gone already.
-        self.child.kill().ok();
-        self.child.wait().ok();
+/// Reads one RESP2 or RESP3 reply. The text is empty if the reply has no values.
+fn last_value(reader: &mut impl BufRead) -> std::io::Result<String> {
+    let mut line = String::new();
+    reader.read_line(&mut line)?;
+    let (kind, rest) = line.trim_end().split_at_checked(1).unwrap_or_default();
+    let len: u64 = rest.parse().unwrap_or(0);
+    match kind {
+        "+" | ":" => Ok(rest.to_owned()),
+        "$" => Ok(std::io::read_to_string(reader.take(len + 2))?.trim_end().to_owned()),
+        "*" => (0..len).try_fold(String::new(), |_, _| last_value(reader)),
+        "%" => (0..2 * len).try_fold(String::new(), |_, _| last_value(reader)),
+        _ => Err(std::io::Error::other(line.trim_end())),
     }
-}
-
-/// The number in the line `<name>:` of a file of the system.
-pub(crate) fn system_figure(path: &str, name: &str) -> Result<u64, Failure> {
-    figure(path, &std::fs::read_to_string(path).map_err(Failure::file(path))?, name)
-}
-
-fn figure(origin: &str, text: &str, name: &str) -> Result<u64, Failure> {
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    let number = value.and_then(|value| value.split_whitespace().next()?.parse().ok());
-    number.ok_or_else(|| Failure::Output {
-        command: origin.to_owned(),
-        what: format!("no number for {name}"),
-    })
-}
-
-fn not_signalled(source: std::io::Error) -> Failure {
-    Failure::Start { command: "kill".to_owned(), source }
-}
-
-/// Waits until nobody has anything to do.
-pub(crate) fn rest(servers: &[&Server]) -> Result<(), Failure> {
-    thread::sleep(REST);
-    settle(servers, Duration::from_secs(1))
-}
-
-/// Waits until all have been quiet for the time `watched`.
-pub(crate) fn settle(servers: &[&Server], watched: Duration) -> Result<(), Failure> {
-    let (begun, quiet) = (Instant::now(), watched / QUIET_PARTS);
-    while begun.elapsed() < REST_MAX {
-        let used =
-            || servers.iter().map(|server| server.processor_time()).collect::<Result<Vec<_>, _>>();
-        let before = used()?;
-        thread::sleep(watched);
-        if before.iter().zip(used()?).all(|(before, now)| now.saturating_sub(*before) < quiet) {
-            break;
-        }
-    }
-    Ok(())
 }
 
 /// Nodes of a cluster on this machine, each with its own folder in `dir`; ready for clients.
 pub(crate) fn start_cluster(binary: &Path, dir: &Path, count: u16) -> Result<Vec<Server>, Failure> {
-    let bind = |source| Failure::Start { command: "bind".to_owned(), source };
     let addresses: Result<Vec<_>, _> = (0..count).map(|_| free_address()).collect();
-    let addresses: Vec<String> = addresses
-        .map_err(bind)?
-        .iter()
-        .map(|address| format!("/ip4/127.0.0.1/tcp/{}", address.port()))
-        .collect();
+    let addresses: Vec<String> =
+        addresses?.iter().map(|address| format!("/ip4/127.0.0.1/tcp/{}", address.port())).collect();
     let mut starting = Vec::new();
     for (index, address) in addresses.iter().enumerate() {
         let (index, count) = (index.to_string(), count.to_string());
@@ -250,17 +154,16 @@ impl Starting {
         command.envs(variables.iter().copied());
         let line = format!("{} --dir {}", binary.display(), dir.display());
         let since = Instant::now();
-        let child =
-            command.spawn().map_err(|source| Failure::Start { command: line.clone(), source })?;
+        let process = Process::spawn(&mut command)?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0)); // until it tells
-        let server = Server { kind: Kind::SierraDb, address, started_in: Duration::ZERO, child };
+        let server = Server { kind: Kind::SierraDb, address, started_in: Duration::ZERO, process };
         Ok(Self { server, since, line })
     }
 
     /// Waits for it.
     fn ready(self) -> Result<Server, Failure> {
         let Self { mut server, since, line } = self;
-        let Some(stdout) = server.child.stdout.take() else { return Err(no_output(&line)) };
+        let Some(stdout) = server.process.child.stdout.take() else { return Err(no_output(&line)) };
         let mut lines = BufReader::new(stdout);
         let (mut text, mut seen) = (String::new(), String::new());
         server.address = loop {
@@ -289,8 +192,7 @@ fn no_output(line: &str) -> Failure {
 }
 
 fn start_redis(binary: &Path, dir: &Path) -> Result<Server, Failure> {
-    let address =
-        free_address().map_err(|source| Failure::Start { command: "bind".to_owned(), source })?;
+    let address = free_address()?;
     let line = format!("{} --port {}", binary.display(), address.port());
     let settings =
         ["--bind", "127.0.0.1", "--appendonly", "yes", "--appendfsync", "always", "--save", ""];
@@ -300,10 +202,9 @@ fn start_redis(binary: &Path, dir: &Path) -> Result<Server, Failure> {
     command.args(["--port", &address.port().to_string()]).args(settings).arg("--dir").arg(dir);
     command.stdout(Stdio::null());
     let started = Instant::now();
-    let child =
-        command.spawn().map_err(|source| Failure::Start { command: line.clone(), source })?;
-    let mut server = Server { kind: Kind::Redis, address, started_in: Duration::ZERO, child };
-    while started.elapsed() < START_MAX {
+    let process = Process::spawn(&mut command)?;
+    let mut server = Server { kind: Kind::Redis, address, started_in: Duration::ZERO, process };
+    while started.elapsed() < START_MAX && !server.process.has_ended()? {
         if answers(address) {
             server.started_in = started.elapsed();
             return Ok(server);
@@ -322,7 +223,22 @@ fn answers(address: SocketAddr) -> bool {
         && &reply == b"+PONG"
 }
 
-/// A port that was free a moment ago. Redis cannot choose one by itself.
-fn free_address() -> std::io::Result<SocketAddr> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()
+/// A port that was free a moment ago. Redis and PostgreSQL cannot choose one by themselves.
+pub(super) fn free_address() -> Result<SocketAddr, Failure> {
+    let address = TcpListener::bind((Ipv4Addr::LOCALHOST, ANY_PORT)).and_then(|it| it.local_addr());
+    address.map_err(|source| Failure::Start { command: "bind".to_owned(), source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_value_of_a_setting_is_the_last_one_in_the_reply() {
+        let read = |reply: &str| last_value(&mut reply.as_bytes());
+        assert_eq!(read("*2\r\n$1\r\nk\r\n$2\r\n42\r\n").unwrap(), "42");
+        assert_eq!(read("%1\r\n+k\r\n:42\r\n").unwrap(), "42");
+        assert_eq!(read("*0\r\n").unwrap(), "");
+        assert!(read("-ERR no\r\n").is_err());
+    }
 }

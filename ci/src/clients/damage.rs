@@ -1,8 +1,9 @@
 //! A server with a corrupt event, for testing that a subscription ends when it reaches it.
 
 use super::host::ask;
+use crate::bench::End;
 use crate::bench::request::Kind;
-use crate::bench::server::{End, Server};
+use crate::bench::server::Server;
 use crate::error::Failure;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

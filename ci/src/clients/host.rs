@@ -1,6 +1,7 @@
 //! A test server that can be stopped, killed and restarted on the same port.
 
-use crate::bench::server::{End, Server};
+use crate::bench::End;
+use crate::bench::server::Server;
 use crate::error::Failure;
 use crate::shell;
 use std::net::{Ipv4Addr, TcpListener};

@@ -1,7 +1,7 @@
 //! Finds `llvm-profdata` and `llvm-cov`. They can only read the counters if they have the major version of rustc's LLVM.
 
 use crate::error::Failure;
-use crate::shell;
+use crate::{conda, shell};
 use std::path::{Path, PathBuf};
 
 /// Where the tools are installed if they are missing. `.ci/run` installs cargo-deny there too.
@@ -27,7 +27,7 @@ pub(super) fn find(root: &Path) -> Result<Tools, Failure> {
     if let Some(tools) = search() {
         return Ok(tools);
     }
-    if let Err(failure) = install(root, &prefix, major) {
+    if let Err(failure) = conda::install(root, &prefix, &format!("llvm-tools={major}")) {
         println!("{failure}");
     }
     search().ok_or(Failure::LlvmTools { major })
@@ -40,15 +40,6 @@ fn in_folder(root: &Path, folder: &Path, major: u32) -> Option<Tools> {
         (llvm_major(&String::from_utf8_lossy(&version))? == major).then_some(command)
     };
     Some(Tools { profdata: tool("llvm-profdata")?, cov: tool("llvm-cov")? })
-}
-
-fn install(root: &Path, prefix: &Path, major: u32) -> Result<(), Failure> {
-    // `create` would remove what an existing environment contains.
-    let verb = if prefix.join("conda-meta").is_dir() { "install" } else { "create" };
-    let (prefix, package) = (prefix.to_string_lossy(), format!("llvm-tools={major}"));
-    let arguments =
-        [verb, "--yes", "--quiet", "--prefix", &prefix, "--channel", "conda-forge", &package];
-    shell::step(root, "micromamba", &arguments)
 }
 
 /// The major version of LLVM in the output of `rustc -vV` or of a tool's `--version`.

@@ -1,6 +1,6 @@
 //! The flags that only `--grown` has.
 
-use crate::bench::run::ROUND_TIME;
+use crate::bench::options::Setting;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,27 +11,15 @@ pub(crate) struct Growth {
     /// Size of the two databases
     #[arg(long, value_enum, default_value_t = Scale::Small, requires = "grown")]
     pub(crate) scale: Scale,
-    /// A Redis-compatible server to load with the grown database's events; may be repeated
-    #[arg(long, value_name = "BINARY", default_value = "redis-server", requires = "grown")]
-    peer: Vec<PathBuf>,
     /// Compare only the young and the grown database
     #[arg(long, conflicts_with = "peer", requires = "grown")]
-    no_peers: bool,
-    /// A setting of both databases, for example segment.preallocate=reserve; may be repeated
-    #[arg(long, value_name = "KEY=VALUE", value_parser = Setting::parse, requires = "grown")]
-    pub(super) set: Vec<Setting>,
+    pub(super) no_peers: bool,
     /// A setting of the peers, for example maxmemory=8gb; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = Setting::parse, requires = "grown")]
     pub(super) peer_set: Vec<Setting>,
     /// Build the grown database in this directory, which must not exist, and keep it afterwards
     #[arg(long, value_name = "DIR", requires = "grown")]
     pub(super) keep: Option<PathBuf>,
-}
-
-impl Growth {
-    pub(super) fn peers(&self) -> &[PathBuf] {
-        if self.no_peers { &[] } else { &self.peer }
-    }
 }
 
 /// The sizes of a run.
@@ -48,7 +36,7 @@ impl Scale {
     pub(crate) fn round_time(self) -> Duration {
         match self {
             Self::Small => Duration::from_secs(2),
-            Self::Full => ROUND_TIME,
+            Self::Full => Duration::from_secs(3),
         }
     }
 
@@ -66,27 +54,5 @@ impl Scale {
             Self::Small => 1_000_000,
             Self::Full => 5_000_000,
         }
-    }
-}
-
-/// A key of a server's configuration with its value.
-#[derive(Debug, Clone)]
-pub(super) struct Setting {
-    pub(super) key: String,
-    pub(super) value: String,
-}
-
-impl Setting {
-    pub(super) fn new(key: &str, value: impl ToString) -> Self {
-        Self { key: key.to_owned(), value: value.to_string() }
-    }
-
-    fn parse(text: &str) -> Result<Self, &'static str> {
-        text.split_once('=').map(|(key, value)| Self::new(key, value)).ok_or("expected KEY=VALUE")
-    }
-
-    /// The key as SierraDB takes it from the environment.
-    pub(super) fn variable(&self) -> String {
-        format!("SIERRA_{}", self.key.to_uppercase().replace('.', "__"))
     }
 }

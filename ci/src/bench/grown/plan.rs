@@ -1,5 +1,7 @@
 //! Which stream each event of a fill goes to. Every set of streams has the same share of a fill of any size.
 
+use crate::bench::streams::mix;
+
 /// Requests in a pipeline of appends.
 pub(super) const PIPELINE: usize = 16;
 /// Events after which the order of the sets repeats; the shares below are of these.
@@ -111,14 +113,6 @@ impl Stream {
         assert_eq!(rest, 0, "{self:?} has too many digits");
         name
     }
-}
-
-/// SplitMix64: chance without state, so that every server gets the same.
-pub(super) fn mix(draw: u64) -> u64 {
-    let bits = draw.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ (bits >> 31)
 }
 
 #[cfg(test)]

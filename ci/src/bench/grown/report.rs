@@ -1,9 +1,10 @@
 //! Formats the results and their limits as Markdown.
 
 use super::options::Scale;
-use super::rows::{Mark, Row, Work};
+use super::rows::{Row, Work};
+use crate::bench::page::{Mark, Page};
 use crate::bench::report::{machine, mib};
-use crate::bench::run::median;
+use crate::bench::rounds::median;
 use std::time::Duration;
 
 const BESIDE_CACHE_MIB: Mark = Mark::AtMost(600.0);
@@ -63,7 +64,9 @@ pub(super) struct Footprint {
     pub(super) log_bytes: u64,
     pub(super) resident_bytes: u64,
     pub(super) peak_bytes: u64,
+    /// The limits of the block cache and the stream cache together.
     pub(super) cache_bytes: u64,
+    pub(super) limit_bytes: Option<u64>,
 }
 
 /// The whole report, and how many marks were missed.
@@ -95,14 +98,6 @@ impl Compared {
     fn medians(&self, of: fn(&Round) -> f64) -> Vec<f64> {
         self.rounds.iter().map(|rounds| median(rounds, of, f64::total_cmp)).collect()
     }
-}
-
-#[derive(Default)]
-struct Page {
-    text: String,
-    /// Of the current table, without that of the names.
-    columns: usize,
-    missed: usize,
 }
 
 impl Page {
@@ -146,7 +141,12 @@ impl Page {
         for (name, value, digits, mark) in [
             ("memory after all rows, MiB", in_mib(used.resident_bytes), 0, None),
             ("peak memory, MiB", in_mib(used.peak_bytes), 0, None),
-            ("peak minus a full block cache, MiB", beside_cache, 0, Some(BESIDE_CACHE_MIB)),
+            (
+                "peak minus full block and stream caches, MiB",
+                beside_cache,
+                0,
+                Some(BESIDE_CACHE_MIB),
+            ),
             ("written per byte of log (`wchar`)", written, 2, Some(WRITTEN_PER_LOG_BYTE)),
             ("the same in whole pages (`write_bytes`)", dirtied, 2, None),
             ("startup after a clean shutdown, s", stop, 3, Some(START_SECONDS)),
@@ -155,34 +155,16 @@ impl Page {
             let cell = format!("{value:.digits$}{}", self.judge(value, mark));
             self.line(name, [cell]);
         }
+        if let Some(limit) = used.limit_bytes.map(in_mib) {
+            let over = in_mib(used.peak_bytes) - limit;
+            self.line(
+                &format!("peak minus `memory.limit_bytes` of {limit:.0} MiB, MiB"),
+                [format!("{over:+.0}")],
+            );
+        }
         self.text.push_str(
             "\nStartup is the time to the first reply. Writes are measured during the fill and include the zeros that preallocate the log; `--set segment.preallocate=reserve` avoids those.\n",
         );
-    }
-
-    /// What stands behind a figure.
-    fn judge(&mut self, value: f64, mark: Option<Mark>) -> String {
-        let (sign, limit, holds) = match mark {
-            None => return String::new(),
-            Some(Mark::AtLeast(limit)) => ('≥', limit, value >= limit),
-            Some(Mark::AtMost(limit)) => ('≤', limit, value <= limit),
-        };
-        self.missed += usize::from(!holds);
-        format!(" ({sign} {limit}{})", if holds { "" } else { ", missed" })
-    }
-
-    fn head(&mut self, name: &str, cells: impl IntoIterator<Item = String>) {
-        let cells = Vec::from_iter(cells);
-        self.columns = cells.len();
-        self.text.push('\n');
-        self.line(name, cells);
-        self.text.push_str(&format!("|---|{}\n", "--:|".repeat(self.columns)));
-    }
-
-    fn line(&mut self, name: &str, cells: impl IntoIterator<Item = String>) {
-        let mut cells = Vec::from_iter(cells);
-        cells.resize(self.columns, String::new());
-        self.text.push_str(&format!("| {name} | {} |\n", cells.join(" | ")));
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::options::Scale;
 use super::plan::Set;
+use crate::bench::page::Mark;
 
 /// What a grown database must keep of the rate of a young one.
 const YOUNG_FLOOR: f64 = 0.8;
@@ -36,13 +37,6 @@ pub(super) enum Work {
     /// Its figure is the p50 in µs; that of the others is their rate.
     AppendAlone,
     AppendMany,
-}
-
-/// A limit for a figure.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Mark {
-    AtLeast(f64),
-    AtMost(f64),
 }
 
 impl Work {

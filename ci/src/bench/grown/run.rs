@@ -1,17 +1,21 @@
 //! Runs the benchmark: fills the databases, then measures each workload.
 
-use super::options::{Growth, Scale, Setting};
+use super::options::{Growth, Scale};
 use super::plan::{PIPELINE, Plan, Set};
 use super::report::{self, Compared, Filled, Footprint, Log, Results, Round};
 use super::rows::{ROWS, Row, Work};
 use super::sources::{EventId, Fill, LookUps, ToStreams};
 use crate::bench::load::{self, Load, Until};
+use crate::bench::options::Setting;
+use crate::bench::process::{End, settle, system_figure};
 use crate::bench::request::Kind;
-use crate::bench::server::{End, Server, settle, system_figure};
+use crate::bench::server::{STREAM_CACHE_KEY, Server};
+use crate::bench::sides::{self, Bench};
 use crate::error::Failure;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+const ROUNDS: usize = 3;
 const SMALL_SEGMENT_BYTES: u64 = 2 * 1024 * 1024;
 /// Of the young and the grown database.
 const SMALL_SEGMENTS: [u64; 2] = [60, 500];
@@ -35,13 +39,11 @@ const FULL_PEER_NODE_BYTES: u64 = 1_024;
 
 /// What was asked for.
 pub(crate) struct Run<'a> {
-    pub(crate) growth: &'a Growth,
-    pub(crate) binary: &'a Path,
-    /// An empty folder for the data.
-    pub(crate) dir: &'a Path,
-    pub(crate) rounds: usize,
-    pub(crate) round_time: Duration,
-    pub(crate) only: &'a str,
+    bench: &'a Bench<'a>,
+    growth: &'a Growth,
+    ours: sides::Side,
+    rounds: usize,
+    round_time: Duration,
 }
 
 /// A server with its events.
@@ -54,7 +56,14 @@ struct Side {
     gained: u64,
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    pub(in crate::bench) fn new(bench: &'a Bench<'a>) -> Result<Self, Failure> {
+        let (options, growth) = (bench.options, &bench.options.growth);
+        let (rounds, round_time) =
+            (options.round_count(ROUNDS), options.round_time(growth.scale.round_time()));
+        Ok(Self { bench, growth, ours: bench.ours()?, rounds, round_time })
+    }
+
     /// Fills, measures, and returns the report and how many marks were missed.
     pub(crate) fn measure(&self) -> Result<(String, usize), Failure> {
         let grown_dir = self.grown_dir()?;
@@ -62,12 +71,13 @@ impl Run<'_> {
         // Peers first: their files, which nobody reads, must not push ours out of the page cache.
         let mut peers = self.peers(plan)?;
         let mut grown = self.fill("grown", self.start(&grown_dir)?, plan)?;
-        let written_bytes = grown.server.process_figure("io", "wchar")?;
-        let dirtied_bytes = grown.server.process_figure("io", "write_bytes")?;
+        let written_bytes = grown.server.process.figure("io", "wchar")?;
+        let dirtied_bytes = grown.server.process.figure("io", "write_bytes")?;
         let mut young = self.fill_anew("young", young_plan)?;
         let many_events = young_plan.events * MANY_PER_CENT / 100;
         let (mut compared, mut seed) = (Vec::new(), 0);
-        for row in ROWS.into_iter().filter(|row| row.name.contains(self.only)) {
+        let only = self.bench.options.only.as_deref().unwrap_or_default();
+        for row in ROWS.into_iter().filter(|row| row.name.contains(only)) {
             let side_count = 2 + if row.work == Work::LookUp { 0 } else { peers.len() };
             let mut rounds = vec![Vec::new(); side_count];
             for round in 0..self.rounds {
@@ -92,9 +102,11 @@ impl Run<'_> {
             written_bytes,
             dirtied_bytes,
             log_bytes: grown.filled.log.map_or(0, |log| log.bytes),
-            resident_bytes: grown.server.resident_bytes()?,
-            peak_bytes: grown.server.peak_resident_bytes()?,
-            cache_bytes: grown.server.info_figure("cache", "max_bytes")?,
+            resident_bytes: grown.server.process.resident_bytes()?,
+            peak_bytes: grown.server.process.peak_resident_bytes()?,
+            cache_bytes: grown.server.info_figure("cache", "max_bytes")?
+                + grown.server.setting(STREAM_CACHE_KEY)?.unwrap_or(0),
+            limit_bytes: grown.server.setting("memory.limit_bytes")?,
         };
         let (server, after_stop) = self.restart(grown.server, End::Polite, &grown_dir, plan)?;
         let mut appends = ToStreams::appends(server.kind, plan, 0);
@@ -115,7 +127,7 @@ impl Run<'_> {
     }
 
     fn grown_dir(&self) -> Result<PathBuf, Failure> {
-        let dir = self.growth.keep.clone().unwrap_or_else(|| self.dir.join("grown"));
+        let dir = self.growth.keep.clone().unwrap_or_else(|| self.bench.dir.join("grown"));
         // Fails if it exists: it may be somebody's database.
         std::fs::create_dir(&dir).map_err(Failure::file(&dir))?;
         std::fs::canonicalize(&dir).map_err(Failure::file(&dir))
@@ -138,7 +150,7 @@ impl Run<'_> {
     fn settings(&self) -> Vec<Setting> {
         let is_small = self.growth.scale == Scale::Small;
         let size = is_small.then(|| Setting::new("segment.size_bytes", SMALL_SEGMENT_BYTES));
-        size.into_iter().chain(self.growth.set.iter().cloned()).collect()
+        self.bench.settings(size)
     }
 
     fn peer_settings(&self) -> Vec<Setting> {
@@ -148,31 +160,28 @@ impl Run<'_> {
     }
 
     fn start(&self, dir: &Path) -> Result<Server, Failure> {
-        let owned: Vec<_> =
-            self.settings().into_iter().map(|it| (it.variable(), it.value)).collect();
-        let variables: Vec<_> = owned.iter().map(|(name, value)| (&**name, &**value)).collect();
-        Server::start_with(self.binary, dir, &variables)
+        self.ours.start(dir, &self.settings())
     }
 
     fn peers(&self, plan: Plan) -> Result<Vec<Side>, Failure> {
-        let binaries = self.growth.peers();
+        let peers = if self.growth.no_peers { Vec::new() } else { self.bench.peers()? };
         let free_bytes = system_figure("/proc/meminfo", "MemAvailable")? * 1024;
         let mut servers = Vec::new();
-        for (nth, binary) in binaries.iter().enumerate() {
-            let server = Server::start(Kind::Redis, binary, &self.dir.join(format!("peer-{nth}")))?;
-            let max_bytes = free_bytes * PEERS_MEMORY_PER_CENT / 100 / binaries.len() as u64;
+        for (nth, peer) in peers.iter().enumerate() {
+            let server = peer.start(&self.bench.dir.join(format!("peer-{nth}")), &[])?;
+            let max_bytes = free_bytes * PEERS_MEMORY_PER_CENT / 100 / peers.len() as u64;
             for setting in
                 [Setting::new("maxmemory", max_bytes)].iter().chain(&self.peer_settings())
             {
                 server.ask(&["CONFIG", "SET", &setting.key, &setting.value])?;
             }
-            servers.push((peer_name(&server.ask(&["INFO", "server"])?), server));
+            servers.push((&peer.name, server));
         }
-        servers.into_iter().map(|(name, server)| self.fill(&name, server, plan)).collect()
+        servers.into_iter().map(|(name, server)| self.fill(name, server, plan)).collect()
     }
 
     fn fill_anew(&self, name: &str, plan: Plan) -> Result<Side, Failure> {
-        let dir = self.dir.join(name);
+        let dir = self.bench.dir.join(name);
         if dir.exists() {
             std::fs::remove_dir_all(&dir).map_err(Failure::file(&dir))?;
         }
@@ -183,7 +192,7 @@ impl Run<'_> {
         println!("filling {name} with {} events", plan.events);
         let mut fill = Fill::new(server.kind, plan);
         let rate = load::run(&[server.address], many(plan.events), &mut fill)?.rate();
-        settle(&[&server], self.growth.scale.quiet_time())?;
+        settle(&[&server.process], self.growth.scale.quiet_time())?;
         let log = match server.kind {
             Kind::SierraDb => Some(Log {
                 segments: server.info_figure("segments", "count")?,
@@ -191,7 +200,7 @@ impl Run<'_> {
             }),
             Kind::Redis => None,
         };
-        let resident_bytes = server.resident_bytes()?;
+        let resident_bytes = server.process.resident_bytes()?;
         let filled =
             Filled { name: name.to_owned(), events: plan.events, rate, resident_bytes, log };
         Ok(Side { server, plan, ids: fill.ids, filled, gained: 0 })
@@ -213,7 +222,7 @@ impl Run<'_> {
             let measured = load::run(address, load, &mut ToStreams::appends(kind, plan, seed));
             measured.inspect(|measured| side.gained += measured.replies)
         };
-        let before = server.processor_time()?;
+        let before = server.process.cpu_time()?;
         let measured = match row.work {
             Work::Load(set) => {
                 load::run(address, reads, &mut ToStreams::loads(kind, plan, set, seed))
@@ -222,9 +231,9 @@ impl Run<'_> {
             Work::AppendAlone => append(alone(ALONE_EVENTS)),
             Work::AppendMany => append(many(many_events)),
         }?;
-        settle(&[server], self.growth.scale.quiet_time())?;
-        let used = server.processor_time()?.saturating_sub(before);
-        let processor_micros = used.as_secs_f64() * 1e6 / measured.all_replies().max(1.0);
+        settle(&[&server.process], self.growth.scale.quiet_time())?;
+        let used = server.process.cpu_time()?.saturating_sub(before);
+        let processor_micros = used.as_secs_f64() * 1e6 / measured.all_replies.max(1) as f64;
         let figure = match row.work {
             Work::AppendAlone => measured.latency.p50().as_secs_f64() * 1e6,
             _ => measured.rate(),
@@ -251,17 +260,14 @@ impl Run<'_> {
     }
 
     fn method(&self, many_events: u64) -> String {
-        let list = |settings: &[Setting]| -> String {
-            settings.iter().map(|it| format!(", `{}={}`", it.key, it.value)).collect()
-        };
         format!(
             "Medians of {} alternating rounds: {:?} of reads by {READ_CLIENTS} clients, {ALONE_EVENTS} appends by one client or \
              {many_events} by many clients, to random streams out of {}. SierraDB: defaults{}. Peers: AOF, `appendfsync always`{}.",
             self.rounds,
             self.round_time,
             self.growth.scale.random_streams(),
-            list(&self.settings()),
-            list(&self.peer_settings()),
+            Setting::list(&self.settings()),
+            Setting::list(&self.peer_settings()),
         )
     }
 }
@@ -272,11 +278,4 @@ fn alone(requests: u64) -> Load {
 
 fn many(requests: u64) -> Load {
     Load { clients: APPEND_CLIENTS, pipeline: PIPELINE, until: Until::Requests(requests) }
-}
-
-/// Valkey tells a version of Redis too, and may be installed under its name.
-fn peer_name(info: &str) -> String {
-    let value = |key: &str| info.lines().find_map(|line| line.strip_prefix(key));
-    let name = value("server_name:").unwrap_or("redis");
-    format!("{name} {}", value(&format!("{name}_version:")).unwrap_or("?"))
 }

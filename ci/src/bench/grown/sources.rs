@@ -1,10 +1,10 @@
 //! Requests to more streams than could be encoded ahead: one is encoded, and gets another name each time.
 
-use super::plan::{Plan, Set, mix};
-use crate::bench::load::{Source, Until};
-use crate::bench::request::{Kind, PAYLOAD_BYTES, Question, command, encode};
+use super::plan::{Plan, Set};
+use crate::bench::load::Source;
+use crate::bench::request::{APPEND, Kind, Question, Template, command, encode};
+use crate::bench::streams::mix;
 
-const APPEND: Question = Question::Append { payload_bytes: PAYLOAD_BYTES };
 /// More than any stream has: a load is of the whole stream, and an event too many shows.
 const LOAD: Question = Question::Scan { count: 1_000 };
 /// What stands before the id in the reply to an append.
@@ -32,7 +32,7 @@ impl Fill {
 }
 
 impl Source for Fill {
-    fn request(&mut self, sent: u64, _: Until) -> &[u8] {
+    fn request(&mut self, sent: u64, _: usize) -> &[u8] {
         self.template.with(&self.plan.stream(sent).name())
     }
 
@@ -68,7 +68,7 @@ impl ToStreams {
 }
 
 impl Source for ToStreams {
-    fn request(&mut self, sent: u64, _: Until) -> &[u8] {
+    fn request(&mut self, sent: u64, _: usize) -> &[u8] {
         self.template.with(&self.plan.any(self.set, mix(self.seed) ^ sent).name())
     }
 
@@ -91,7 +91,7 @@ impl<'a> LookUps<'a> {
 }
 
 impl Source for LookUps<'_> {
-    fn request(&mut self, sent: u64, _: Until) -> &[u8] {
+    fn request(&mut self, sent: u64, _: usize) -> &[u8] {
         let index = mix(mix(self.seed) ^ sent).checked_rem(self.ids.len() as u64);
         match index.and_then(|index| self.ids.get(usize::try_from(index).ok()?)) {
             Some(id) => self.template.with(id),
@@ -104,37 +104,16 @@ impl Source for LookUps<'_> {
     }
 }
 
-/// An encoded request with a gap of `LEN` bytes.
-struct Template<const LEN: usize> {
-    bytes: Vec<u8>,
-    gap_offset: usize,
-}
-
-impl<const LEN: usize> Template<LEN> {
-    fn new(encode: impl Fn(&str) -> Vec<u8>) -> Self {
-        let bytes = encode(&"?".repeat(LEN));
-        Self { gap_offset: bytes.iter().take_while(|byte| **byte != b'?').count(), bytes }
-    }
-
-    fn with(&mut self, word: &[u8; LEN]) -> &[u8] {
-        let gap = self.bytes.get_mut(self.gap_offset..self.gap_offset + LEN);
-        gap.expect("`new` has put it there").copy_from_slice(word);
-        &self.bytes
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const UNTIL: Until = Until::Requests(0);
 
     #[test]
     fn a_name_takes_the_place_of_the_last_one() {
         for kind in [Kind::SierraDb, Kind::Redis] {
             let mut fill = Fill::new(kind, Plan::new(10_000, 1));
-            assert_eq!(fill.request(48 * 102, UNTIL), encode(kind, APPEND, "adja-0000102"));
-            assert_eq!(fill.request(47, UNTIL), encode(kind, APPEND, "rand-0000000"));
+            assert_eq!(fill.request(48 * 102, 0), encode(kind, APPEND, "adja-0000102"));
+            assert_eq!(fill.request(47, 0), encode(kind, APPEND, "rand-0000000"));
         }
     }
 
@@ -147,14 +126,14 @@ mod tests {
         assert!(fill.ids.is_empty());
         fill.hear(reply.repeat(10).as_bytes());
         assert_eq!(fill.ids.len(), 2);
-        assert_eq!(LookUps::new(&fill.ids, 1).request(0, UNTIL), command(&["EGET", id]));
+        assert_eq!(LookUps::new(&fill.ids, 1).request(0, 0), command(&["EGET", id]));
     }
 
     #[test]
     fn rounds_do_not_find_their_streams_warmed_by_the_one_before() {
         let [first, second] = [1, 2].map(|seed| {
             let mut appends = ToStreams::appends(Kind::SierraDb, Plan::new(1, 1_000_000), seed);
-            Vec::from_iter((0..100).map(|sent| appends.request(sent, UNTIL).to_vec()))
+            Vec::from_iter((0..100).map(|sent| appends.request(sent, 0).to_vec()))
         });
         assert!(first.iter().all(|request| !second.contains(request)));
     }

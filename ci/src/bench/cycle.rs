@@ -1,0 +1,121 @@
+//! The command cycle of an event-sourced application: load a stream, then append to it with an expected version.
+//!
+//! Streams are chosen from a Zipf distribution. A client that draws a stream which another client is using draws again,
+//! as if the application handled the commands of one stream in order. So no append conflicts, every server does the same
+//! work, and any error fails the run. The few most popular streams get a smaller share than the distribution gives them.
+
+use super::load::Source;
+use super::request::{Kind, Question, Template, encode};
+use super::rows::Row;
+use super::streams::{NAME_LEN, mix, name, template};
+
+const ZIPF_EXPONENT: f64 = 0.99;
+
+/// The cycles of one server, over all of its rounds.
+pub(super) struct Cycles {
+    kind: Kind,
+    load: Template<NAME_LEN>,
+    append: Vec<u8>,
+    events: usize,
+    /// For each stream, the sum of its weight and the weights of all streams before it.
+    weights: Vec<f64>,
+    versions: Vec<u64>,
+    /// The stream that each client is using.
+    held: Vec<Option<usize>>,
+    draws: u64,
+}
+
+impl Cycles {
+    /// Cycles over `streams` streams, each of which has `row.events` events.
+    pub(super) fn new(kind: Kind, row: &Row, streams: u64) -> Self {
+        assert!(streams > row.clients as u64, "each client needs a stream of its own");
+        let weights = (1..=streams).scan(0.0, |sum, rank| {
+            *sum += (rank as f64).powf(-ZIPF_EXPONENT);
+            Some(*sum)
+        });
+        Self {
+            kind,
+            load: template(kind, row.question),
+            append: Vec::new(),
+            events: usize::try_from(row.events).unwrap_or(usize::MAX),
+            weights: weights.collect(),
+            versions: (0..streams).map(|_| row.events - 1).collect(),
+            held: vec![None; row.clients],
+            draws: 0,
+        }
+    }
+
+    fn draw(&mut self) -> usize {
+        self.draws += 1;
+        let fraction = (mix(self.draws) >> 11) as f64 / (1_u64 << 53) as f64;
+        let point = fraction * self.weights.last().copied().unwrap_or_default();
+        self.weights.partition_point(|sum| *sum < point)
+    }
+
+    fn hold(&mut self, client: usize, stream: Option<usize>) {
+        if let Some(held) = self.held.get_mut(client) {
+            *held = stream;
+        }
+    }
+}
+
+impl Source for Cycles {
+    fn request(&mut self, _: u64, client: usize) -> &[u8] {
+        self.hold(client, None);
+        let mut stream = self.draw();
+        while self.held.contains(&Some(stream)) {
+            stream = self.draw();
+        }
+        self.hold(client, Some(stream));
+        self.load.with(&name(stream as u64))
+    }
+
+    fn follow_up(&mut self, client: usize) -> Option<&[u8]> {
+        let stream = (*self.held.get(client)?)?;
+        let version = self.versions.get_mut(stream)?;
+        let (question, name) = (Question::AppendAfter { version: *version }, name(stream as u64));
+        *version += 1;
+        self.append = encode(self.kind, question, &String::from_utf8_lossy(&name));
+        Some(&self.append)
+    }
+
+    fn events_per_reply(&self) -> Option<usize> {
+        Some(self.events)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bench::rows::Group;
+    use std::collections::BTreeSet;
+
+    fn cycles() -> Cycles {
+        Cycles::new(Kind::SierraDb, &Group::Cycle.rows()[0], 1_000)
+    }
+
+    #[test]
+    fn the_first_stream_is_about_ten_times_as_popular_as_the_tenth() {
+        let mut cycles = cycles();
+        let draws = Vec::from_iter((0..20_000).map(|_| cycles.draw()));
+        let [first, tenth] = [0, 9].map(|rank| draws.iter().filter(|it| **it == rank).count());
+        assert!((8..12).contains(&(first / tenth)), "{first} {tenth}");
+    }
+
+    #[test]
+    fn no_two_clients_use_the_same_stream() {
+        let mut cycles = cycles();
+        let loads = BTreeSet::from_iter((0..64).map(|client| cycles.request(0, client).to_vec()));
+        assert_eq!(loads.len(), 64);
+    }
+
+    #[test]
+    fn each_append_expects_the_version_of_the_one_before() {
+        let mut cycles = cycles();
+        cycles.hold(3, Some(42));
+        for version in [9, 10] {
+            let wanted = encode(Kind::SierraDb, Question::AppendAfter { version }, "000000000042");
+            assert_eq!(cycles.follow_up(3), Some(&*wanted));
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! The flags of `cargo ci bench`.
+
+use super::grown::Growth;
+use super::rows::{Group, Row};
+use clap::ValueEnum;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// What to measure, and how thoroughly.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct Options {
+    /// Run only these groups of rows, separated by commas [default: all]
+    #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = ["cluster", "grown"])]
+    group: Vec<Group>,
+    /// Run only the rows whose name contains this text, for example `pipeline`
+    #[arg(long)]
+    pub(super) only: Option<String>,
+    /// Rounds per row and server; the report shows their median [default: 5; 3 for appends and with --grown; 9 for throughput with --cluster]
+    #[arg(long)]
+    pub(super) rounds: Option<usize>,
+    /// Measured seconds per round [default: 1.5; 2 with --grown at the small scale; 3 at the full scale and with --cluster]
+    #[arg(long)]
+    seconds: Option<f64>,
+    /// Number of streams of ten events in the groups warm, fields, cycle and cold
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1_000..))]
+    pub(super) streams: u64,
+    /// Number of events for measuring memory use; 0 skips the measurement
+    #[arg(long, default_value_t = 1_000_000)]
+    pub(super) memory_events: u64,
+    /// Gigabytes of data for measuring startup time; 0 skips the measurement
+    #[arg(long, default_value_t = 0.25)]
+    pub(super) startup_gb: f64,
+    /// Measure this server binary instead of building one
+    #[arg(long)]
+    pub(super) binary: Option<PathBuf>,
+    /// A setting of SierraDB, for example segment.preallocate=reserve; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = Setting::parse, conflicts_with = "cluster")]
+    pub(super) set: Vec<Setting>,
+    /// A Redis-compatible server to compare with; may be repeated. Appends and --grown use all of them, other rows the first [default: Redis, and for appends also Valkey]
+    #[arg(long, value_name = "BINARY", conflicts_with_all = ["cluster", "beside"])]
+    pub(super) peer: Vec<PathBuf>,
+    /// Output directory for bench.md and bench.svg
+    #[arg(long, default_value = "target/bench")]
+    pub(super) out: PathBuf,
+    /// Compare with this SierraDB binary instead of the peers, for example a build of an earlier commit
+    #[arg(long, value_name = "BINARY", conflicts_with_all = ["cluster", "noise"])]
+    pub(super) beside: Option<PathBuf>,
+    /// Fail if a result misses its limit
+    #[arg(long)]
+    pub(super) enforce: bool,
+    /// Compare a three-node cluster with a single node, instead of with the peers
+    #[arg(long)]
+    pub(super) cluster: bool,
+    /// Compare the peer with itself, to see how far noise moves the ratio from 1.0 on this machine
+    #[arg(long, conflicts_with_all = ["cluster", "binary"])]
+    pub(super) noise: bool,
+    /// Compare a large ("grown") database of many streams with a small ("young") one, and with Redis holding the same events
+    #[arg(long, conflicts_with_all = ["cluster", "noise", "beside", "memory_events", "startup_gb", "streams"])]
+    pub(super) grown: bool,
+    #[command(flatten)]
+    pub(super) growth: Growth,
+}
+
+impl Options {
+    pub(super) fn round_time(&self, default: Duration) -> Duration {
+        self.seconds.map_or(default, |seconds| Duration::from_secs_f64(seconds.max(0.01)))
+    }
+
+    pub(super) fn round_count(&self, default: usize) -> usize {
+        self.rounds.unwrap_or(default).max(1)
+    }
+
+    pub(super) fn groups(&self) -> &[Group] {
+        if self.group.is_empty() { Group::value_variants() } else { &self.group }
+    }
+
+    /// The rows of `group` that `--only` leaves.
+    pub(super) fn rows(&self, group: Group) -> Vec<&'static Row> {
+        let only = self.only.as_deref().unwrap_or_default();
+        group.rows().iter().filter(|row| row.name.contains(only)).collect()
+    }
+}
+
+/// A key of a server's configuration with its value.
+#[derive(Debug, Clone)]
+pub(super) struct Setting {
+    pub(super) key: String,
+    pub(super) value: String,
+}
+
+impl Setting {
+    pub(super) fn new(key: &str, value: impl ToString) -> Self {
+        Self { key: key.to_owned(), value: value.to_string() }
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+        text.split_once('=').map(|(key, value)| Self::new(key, value)).ok_or("expected KEY=VALUE")
+    }
+
+    /// The key as SierraDB takes it from the environment.
+    pub(super) fn variable(&self) -> String {
+        format!("SIERRA_{}", self.key.to_uppercase().replace('.', "__"))
+    }
+
+    /// The settings as the end of a sentence, each after a comma.
+    pub(super) fn list(settings: &[Self]) -> String {
+        settings.iter().map(|it| format!(", `{}={}`", it.key, it.value)).collect()
+    }
+}

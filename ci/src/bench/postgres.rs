@@ -1,0 +1,195 @@
+//! PostgreSQL as an event store: one table with a unique index on stream and version, read by `pgbench`.
+
+use super::histogram::Histogram;
+use super::process::{End, Process};
+use super::request::{EVENT_NAME, PAYLOAD_BYTES};
+use super::rounds::Sample;
+use super::server::{START_MAX, free_address};
+use super::streams::{NAME_LEN, STRIDE};
+use crate::error::Failure;
+use std::fs::File;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// PostgreSQL refuses to run as root, so root runs it with the user and group id of `nobody`.
+const NOBODY: u32 = 65_534;
+/// The name of the user and of the database.
+const USER: &str = "postgres";
+/// All other settings keep their defaults. Autovacuum would read the table into the caches.
+const SETTINGS: [&str; 3] =
+    ["--listen_addresses=127.0.0.1", "--unix_socket_directories=", "--autovacuum=off"];
+
+/// A running server, which is shut down when this is dropped.
+pub(super) struct Postgres {
+    pub(super) process: Process,
+    address: SocketAddr,
+    binary: PathBuf,
+    dir: PathBuf,
+}
+
+impl Postgres {
+    /// Creates a database in the new folder `dir` and starts its server. The other programs must be next to `binary`.
+    pub(super) fn create(binary: &Path, dir: &Path) -> Result<Self, Failure> {
+        std::fs::create_dir(dir).map_err(Failure::file(dir))?;
+        if is_root() {
+            std::os::unix::fs::chown(dir, Some(NOBODY), Some(NOBODY))
+                .map_err(Failure::file(dir))?;
+        }
+        let mut initdb = unprivileged(&binary.with_file_name("initdb"), dir);
+        initdb.args(["--username", USER, "--auth=trust", "--locale=C", "--no-sync"]);
+        run(&mut initdb).map_err(|failure| {
+            if is_root() { Failure::Unprivileged { source: Box::new(failure) } } else { failure }
+        })?;
+        Self::start(binary, dir)
+    }
+
+    /// Starts the server of an existing database on a free port.
+    pub(super) fn start(binary: &Path, dir: &Path) -> Result<Self, Failure> {
+        let (address, log) = (free_address()?, dir.with_extension("log"));
+        let mut command = unprivileged(binary, dir);
+        command.args(SETTINGS).arg(format!("--port={}", address.port()));
+        command.stderr(File::create(&log).map_err(Failure::file(&log))?);
+        let process = Process::spawn(&mut command)?;
+        let mut server = Self { process, address, binary: binary.to_owned(), dir: dir.to_owned() };
+        let since = Instant::now();
+        while run(&mut server.client("pg_isready")).is_err() {
+            if server.process.has_ended()? || since.elapsed() > START_MAX {
+                let what = std::fs::read_to_string(&log).unwrap_or_default();
+                return Err(Failure::Output { command: binary.display().to_string(), what });
+            }
+            thread::sleep(Duration::from_millis(50));
+        }
+        Ok(server)
+    }
+
+    /// Inserts `events` events into each stream, in the order in which the other servers get them.
+    pub(super) fn fill(&self, streams: u64, events: u64) -> Result<(), Failure> {
+        let last = streams * events - 1;
+        let create = "CREATE TABLE events (event_id uuid NOT NULL, recorded_at timestamptz NOT NULL, \
+            stream_version bigint NOT NULL, stream_id text NOT NULL, event_name text NOT NULL, payload text NOT NULL)";
+        let insert = format!(
+            "INSERT INTO events SELECT gen_random_uuid(), now(), n / {streams}, \
+             lpad((n % {streams})::text, {NAME_LEN}, '0'), '{EVENT_NAME}', repeat('x', {PAYLOAD_BYTES}) \
+             FROM generate_series(0, {last}) AS n"
+        );
+        let index = "CREATE UNIQUE INDEX ON events (stream_id, stream_version)";
+        let mut psql = self.client("psql");
+        psql.args(["--no-psqlrc", "--set=ON_ERROR_STOP=1"]);
+        // Without the vacuum, the first read of a page would also write it.
+        for statement in [create, &insert, index, "VACUUM (FREEZE, ANALYZE) events"] {
+            psql.args(["--command", statement]);
+        }
+        run(&mut psql)
+    }
+
+    /// Loads `loads` streams with a prepared statement, in the order `Spread`. The first load is not timed.
+    pub(super) fn load(&self, streams: u64, events: u64, loads: u64) -> Result<Sample, Failure> {
+        // `\aset` stores the last row. If that is not the stream's last event, the division fails the run.
+        let script = format!(
+            "\\set stream :sent * {STRIDE} % {streams}\n\
+             \\set sent :sent + 1\n\
+             \\set stream_version -1\n\
+             SELECT * FROM events WHERE stream_id = lpad(:stream, {NAME_LEN}, '0') ORDER BY stream_version \\aset\n\
+             \\if :stream_version + 1 != {events}\n\
+             \\set wrong_number_of_events 1 / 0\n\
+             \\endif\n"
+        );
+        let (path, log) = (self.dir.with_extension("sql"), self.dir.with_extension("times"));
+        std::fs::write(&path, script).map_err(Failure::file(&path))?;
+        let mut pgbench = self.client("pgbench");
+        pgbench.args(["--no-vacuum", "--protocol=prepared", "--define=sent=0", "--log"]);
+        pgbench.arg(format!("--transactions={loads}")).arg("--file").arg(&path);
+        pgbench.arg("--log-prefix").arg(&log).stdout(std::process::Stdio::null());
+        let mut client = Process::spawn(&mut pgbench)?;
+        let log = log.with_added_extension(client.child.id().to_string());
+        let command = "pgbench".to_owned();
+        match client.child.wait() {
+            Ok(status) if status.success() => {}
+            Ok(status) => return Err(Failure::Ended { command, status }),
+            Err(source) => return Err(Failure::Start { command, source }),
+        }
+        let times = std::fs::read_to_string(&log).map_err(Failure::file(&log))?;
+        parse_log(&times)
+            .filter(|it| it.requests == loads)
+            .ok_or(Failure::Output { command, what: times })
+    }
+
+    /// A client program that connects to this server, whatever the caller's environment says.
+    fn client(&self, program: &str) -> Command {
+        let mut command = Command::new(self.binary.with_file_name(program));
+        command.env_clear().envs([("PGUSER", USER), ("PGDATABASE", USER)]);
+        command.env("PGHOST", self.address.ip().to_string());
+        command.env("PGPORT", self.address.port().to_string());
+        command
+    }
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        // A killed server would leave its shared memory behind, and would recover at its next startup.
+        if let Err(failure) = self.process.stop(End::Polite) {
+            println!("{failure}");
+        }
+    }
+}
+
+fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+/// A program that works on the database in `dir`.
+fn unprivileged(program: &Path, dir: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env_clear().env("PGDATA", dir).current_dir("/");
+    if is_root() {
+        command.uid(NOBODY).gid(NOBODY);
+    }
+    command
+}
+
+/// Runs a program quietly. A failure carries its error output.
+fn run(program: &mut Command) -> Result<(), Failure> {
+    let command = program.get_program().to_string_lossy().into_owned();
+    match program.output() {
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(output) => {
+            let what = String::from_utf8_lossy(&output.stderr).trim_end().to_owned();
+            Err(Failure::Output { command, what })
+        }
+        Err(source) => Err(Failure::Start { command, source }),
+    }
+}
+
+/// Each line has the client, the transaction, its latency in µs, the script, and the second and µs of its end.
+fn parse_log(text: &str) -> Option<Sample> {
+    let (mut latency, mut ends) = (Histogram::new(), Vec::new());
+    for line in text.lines() {
+        let numbers: Option<Vec<u64>> = line.split(' ').map(|word| word.parse().ok()).collect();
+        let [_, _, micros, _, end_seconds, end_micros] = *numbers?.as_slice() else { return None };
+        if !ends.is_empty() {
+            latency.record(Duration::from_micros(micros));
+        }
+        ends.push(Duration::from_secs(end_seconds) + Duration::from_micros(end_micros));
+    }
+    let elapsed = ends.last()?.checked_sub(*ends.first()?)?;
+    let rate = (ends.len() - 1) as f64 / elapsed.as_secs_f64().max(1e-9);
+    Some(Sample { rate, p50: latency.p50(), p99: latency.p99(), requests: ends.len() as u64 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_load_is_not_timed() {
+        let sample =
+            parse_log("0 1 900000 0 7 750000\n0 2 250000 0 8 0\n0 3 250000 0 8 250000\n").unwrap();
+        assert_eq!((sample.rate, sample.requests), (4.0, 3));
+        assert!(sample.p99 < Duration::from_millis(300));
+        assert!(parse_log("0 1 failed 0 7 750000\n").is_none());
+    }
+}

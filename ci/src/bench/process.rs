@@ -1,0 +1,162 @@
+//! A server's process: what it uses, when it is idle, and how it ends.
+
+use crate::error::Failure;
+use rustix::process::{Pid, Signal, kill_process};
+use std::process::{Child, Command};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// A server must have exited this long after it was told to.
+const STOP_MAX: Duration = Duration::from_secs(60);
+/// After appends, SierraDB prepares log space and builds indexes in the background. Much of that waits for the disk and
+/// does not show as CPU time, so the next turn waits this long in any case.
+const REST: Duration = Duration::from_secs(3);
+/// The longest wait for servers to become idle.
+const SETTLE_MAX: Duration = Duration::from_secs(60);
+/// A server is idle if it runs for less than one part in this many of the time.
+const IDLE_PARTS: u32 = 20;
+/// Position of the user time in `/proc/<pid>/stat`, counted after the name. The system time follows it, and then the
+/// same two times for all children that have ended.
+const USER_TICKS_FIELD: usize = 11;
+/// The unit of these times, the same on all architectures of Linux.
+const MILLIS_PER_TICK: u64 = 10;
+
+/// A running process, which is killed when this is dropped.
+pub(crate) struct Process {
+    pub(super) child: Child,
+}
+
+/// How a server ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum End {
+    /// SIGTERM, for a clean shutdown.
+    Polite,
+    /// SIGKILL, as in a crash.
+    Kill,
+}
+
+impl Process {
+    pub(super) fn spawn(command: &mut Command) -> Result<Self, Failure> {
+        let program = command.get_program().to_string_lossy().into_owned();
+        let child =
+            command.spawn().map_err(|source| Failure::Start { command: program, source })?;
+        Ok(Self { child })
+    }
+
+    /// Bytes of memory in use now.
+    pub(super) fn resident_bytes(&self) -> Result<u64, Failure> {
+        Ok(self.figure("status", "VmRSS")? * 1024)
+    }
+
+    /// The most bytes of memory that were ever in use.
+    pub(super) fn peak_resident_bytes(&self) -> Result<u64, Failure> {
+        Ok(self.figure("status", "VmHWM")? * 1024)
+    }
+
+    /// A number from `/proc/<pid>/<file>`.
+    pub(super) fn figure(&self, file: &str, name: &str) -> Result<u64, Failure> {
+        system_figure(&format!("/proc/{}/{file}", self.child.id()), name)
+    }
+
+    /// The user and system time of the process and its children, running or ended. PostgreSQL does its work in children.
+    pub(super) fn cpu_time(&self) -> Result<Duration, Failure> {
+        let pid = self.child.id();
+        let read = |path: String| std::fs::read_to_string(&path).map_err(Failure::file(path));
+        let own = cpu_ticks(&read(format!("/proc/{pid}/stat"))?);
+        let children = read(format!("/proc/{pid}/task/{pid}/children"))?;
+        // A child that ends right now is missed. Callers wait until the server is idle.
+        let stats = children.split_whitespace().flat_map(|pid| read(format!("/proc/{pid}/stat")));
+        let ticks = own + stats.map(|stat| cpu_ticks(&stat)).sum::<u64>();
+        Ok(Duration::from_millis(ticks * MILLIS_PER_TICK))
+    }
+
+    pub(super) fn has_ended(&mut self) -> Result<bool, Failure> {
+        Ok(self.child.try_wait().map_err(not_signalled)?.is_some())
+    }
+
+    /// Ends the process and waits until it is gone.
+    pub(super) fn stop(&mut self, end: End) -> Result<(), Failure> {
+        if self.has_ended()? {
+            return Ok(());
+        }
+        self.signal(if end == End::Polite { Signal::TERM } else { Signal::KILL })?;
+        let asked = Instant::now();
+        while asked.elapsed() < STOP_MAX {
+            if self.has_ended()? {
+                return Ok(());
+            }
+            thread::sleep(Duration::from_millis(2));
+        }
+        Err(not_signalled(std::io::ErrorKind::TimedOut.into()))
+    }
+
+    pub(super) fn signal(&self, signal: Signal) -> Result<(), Failure> {
+        let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
+        pid.map_or(Ok(()), |pid| kill_process(pid, signal))
+            .map_err(|errno| not_signalled(errno.into()))
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // These fail only if the process is already gone.
+        self.child.kill().ok();
+        self.child.wait().ok();
+    }
+}
+
+/// Waits until the servers have finished the background work that appends cause.
+pub(super) fn rest(processes: &[&Process]) -> Result<(), Failure> {
+    thread::sleep(REST);
+    settle(processes, Duration::from_secs(1))
+}
+
+/// Waits until all have been idle for the time `watched`.
+pub(super) fn settle(processes: &[&Process], watched: Duration) -> Result<(), Failure> {
+    let (begun, idle) = (Instant::now(), watched / IDLE_PARTS);
+    while begun.elapsed() < SETTLE_MAX {
+        let used = || processes.iter().map(|it| it.cpu_time()).collect::<Result<Vec<_>, _>>();
+        let before = used()?;
+        thread::sleep(watched);
+        if before.iter().zip(used()?).all(|(before, now)| now.saturating_sub(*before) < idle) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// The number in the line `<name>:` of a file under `/proc`.
+pub(super) fn system_figure(path: &str, name: &str) -> Result<u64, Failure> {
+    figure(path, &std::fs::read_to_string(path).map_err(Failure::file(path))?, name)
+}
+
+/// The number in the line `<name>:` of `text`.
+pub(super) fn figure(origin: &str, text: &str, name: &str) -> Result<u64, Failure> {
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    let number = value.and_then(|value| value.split_whitespace().next()?.parse().ok());
+    number.ok_or_else(|| Failure::Output {
+        command: origin.to_owned(),
+        what: format!("no number for {name}"),
+    })
+}
+
+fn cpu_ticks(stat: &str) -> u64 {
+    let after_name = stat.rsplit_once(')').map_or("", |(_, after)| after);
+    let times = after_name.split_whitespace().skip(USER_TICKS_FIELD).take(4);
+    times.filter_map(|word| word.parse::<u64>().ok()).sum()
+}
+
+fn not_signalled(source: std::io::Error) -> Failure {
+    Failure::Start { command: "kill".to_owned(), source }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cpu_time_includes_children_that_have_ended() {
+        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 900 800 5 5 1 20 300 4000 20 0 1 0 99";
+        assert_eq!(cpu_ticks(stat), 4_321);
+    }
+}

@@ -1,0 +1,158 @@
+//! Lets servers take turns at a row, and reduces their rounds to medians.
+
+use super::load::Measured;
+use super::process::{Process, settle};
+use super::rows::Row;
+use crate::error::Failure;
+use std::cmp::Ordering;
+use std::time::Duration;
+
+/// A turn ends when its server has been idle for this long.
+pub(super) const IDLE_TIME: Duration = Duration::from_millis(250);
+
+/// What the client saw in one turn.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Sample {
+    /// Requests per second.
+    pub(super) rate: f64,
+    pub(super) p50: Duration,
+    pub(super) p99: Duration,
+    /// All requests of the turn, including those of the warm-up.
+    pub(super) requests: u64,
+}
+
+/// One turn of one server.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Round {
+    pub(super) sample: Sample,
+    /// The server's CPU time per request.
+    pub(super) cpu_micros: f64,
+}
+
+/// The rounds of one server at one row.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Series {
+    pub(super) name: String,
+    pub(super) rounds: Vec<Round>,
+}
+
+/// The result of one row.
+pub(super) struct Compared {
+    pub(super) row: &'static Row,
+    pub(super) ours: Series,
+    /// The peer with the highest median rate, to which the ratios refer.
+    pub(super) best: Series,
+    pub(super) others: Vec<Series>,
+}
+
+/// Everything that a run found out.
+#[derive(Default)]
+pub(super) struct Results {
+    pub(super) compared: Vec<Compared>,
+    /// Other figures and the settings, each with its name.
+    pub(super) facts: Vec<(String, String)>,
+}
+
+impl From<Measured> for Sample {
+    fn from(measured: Measured) -> Self {
+        let (p50, p99) = (measured.latency.p50(), measured.latency.p99());
+        Self { rate: measured.rate(), p50, p99, requests: measured.all_replies }
+    }
+}
+
+impl Round {
+    /// Runs `client` against an idle server. The CPU time includes the background work that the requests cause.
+    pub(super) fn measure(
+        server: &Process,
+        client: impl FnOnce() -> Result<Sample, Failure>,
+    ) -> Result<Self, Failure> {
+        let before = server.cpu_time()?;
+        let sample = client()?;
+        settle(&[server], IDLE_TIME)?;
+        let used = server.cpu_time()?.saturating_sub(before);
+        Ok(Self { sample, cpu_micros: used.as_secs_f64() * 1e6 / sample.requests.max(1) as f64 })
+    }
+}
+
+impl Series {
+    pub(super) fn rate(&self) -> f64 {
+        median(&self.rounds, |round| round.sample.rate, f64::total_cmp)
+    }
+
+    pub(super) fn cpu_micros(&self) -> f64 {
+        median(&self.rounds, |round| round.cpu_micros, f64::total_cmp)
+    }
+
+    pub(super) fn latency(&self, of: fn(&Sample) -> Duration) -> Duration {
+        median(&self.rounds, |round| of(&round.sample), Duration::cmp)
+    }
+}
+
+impl Compared {
+    /// Gives each named side one `turn` per round, and starts each round with another side. The first side is ours.
+    pub(super) fn in_turns<S>(
+        row: &'static Row,
+        rounds: usize,
+        sides: impl IntoIterator<Item = (String, S)>,
+        mut turn: impl FnMut(&mut S, u64) -> Result<Round, Failure>,
+    ) -> Result<Self, Failure> {
+        let begin = |(name, side)| (Series { name, rounds: Vec::new() }, side);
+        let mut sides: Vec<(Series, S)> = sides.into_iter().map(begin).collect();
+        for number in 0..rounds {
+            let start = number % sides.len().max(1);
+            let (last, first) = sides.split_at_mut(start);
+            for (series, side) in first.iter_mut().chain(last) {
+                let round = turn(side, number as u64)?;
+                let (name, rate, cpu) = (&series.name, round.sample.rate, round.cpu_micros);
+                println!("{:54} {name}: {rate:.0}/s, {cpu:.1} µs CPU per request", row.name);
+                series.rounds.push(round);
+            }
+        }
+        let mut all = sides.into_iter().map(|(series, _)| series);
+        let (ours, mut others) = (all.next().unwrap_or_default(), Vec::from_iter(all));
+        others.sort_by(|a, b| a.rate().total_cmp(&b.rate()));
+        Ok(Self { row, ours, best: others.pop().unwrap_or_default(), others })
+    }
+
+    pub(super) fn rate_ratio(&self) -> f64 {
+        self.ours.rate() / self.best.rate().max(1e-9)
+    }
+
+    pub(super) fn cpu_ratio(&self) -> f64 {
+        self.ours.cpu_micros() / self.best.cpu_micros().max(1e-9)
+    }
+}
+
+/// The middle one of the items' values.
+pub(super) fn median<T, V: Copy + Default>(
+    items: &[T],
+    value: impl Fn(&T) -> V,
+    order: impl Fn(&V, &V) -> Ordering,
+) -> V {
+    let mut values: Vec<V> = items.iter().map(value).collect();
+    values.sort_by(order);
+    values.get(values.len() / 2).copied().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bench::rows::Group;
+
+    #[test]
+    fn sides_rotate_and_ratios_refer_to_the_fastest_peer() {
+        let sides = [("ours", 60.0), ("fast", 40.0), ("slow", 20.0)];
+        let sides = sides.map(|(name, rate)| (name.to_owned(), rate));
+        let mut order = Vec::new();
+        let compared = Compared::in_turns(&Group::Appends.rows()[0], 2, sides, |rate, _| {
+            order.push(*rate);
+            Ok(Round {
+                sample: Sample { rate: *rate, ..Sample::default() },
+                cpu_micros: *rate + 40.0,
+            })
+        })
+        .unwrap();
+        assert_eq!(order, [60.0, 40.0, 20.0, 40.0, 20.0, 60.0]);
+        assert_eq!((compared.rate_ratio(), compared.cpu_ratio()), (1.5, 1.25));
+    }
+}

@@ -1,0 +1,112 @@
+//! Decides which servers a run compares, and starts them.
+
+use super::options::{Options, Setting};
+use super::programs::{self, REDIS, VALKEY};
+use super::request::Kind;
+use super::server::Server;
+use crate::error::Failure;
+use std::path::{Path, PathBuf};
+
+/// What all measurements of a run share.
+pub(super) struct Bench<'a> {
+    pub(super) root: &'a Path,
+    pub(super) options: &'a Options,
+    /// The folder for the servers' data.
+    pub(super) dir: PathBuf,
+}
+
+/// A server binary that speaks RESP, with its name in the report.
+#[derive(Clone)]
+pub(super) struct Side {
+    pub(super) name: String,
+    pub(super) kind: Kind,
+    pub(super) binary: PathBuf,
+}
+
+impl Bench<'_> {
+    /// The build to measure.
+    pub(super) fn ours(&self) -> Result<Side, Failure> {
+        let built = || self.root.join("target/dist/sierradb");
+        Side::sierradb("SierraDB", &self.options.binary.clone().unwrap_or_else(built))
+    }
+
+    /// The build that `--beside` names.
+    pub(super) fn baseline(&self) -> Result<Option<Side>, Failure> {
+        self.options.beside.as_ref().map(|binary| Side::sierradb("baseline", binary)).transpose()
+    }
+
+    /// The servers that `--peer` names, or else Redis.
+    pub(super) fn peers(&self) -> Result<Vec<Side>, Failure> {
+        Ok(match self.options.peer.as_slice() {
+            [] => vec![Side::peer(REDIS.find(self.root)?)],
+            binaries => binaries.iter().cloned().map(Side::peer).collect(),
+        })
+    }
+
+    /// The server to measure, followed by the one to compare it with.
+    pub(super) fn pair(&self) -> Result<Vec<Side>, Failure> {
+        if let Some(baseline) = self.baseline()? {
+            return Ok(vec![self.ours()?, baseline]);
+        }
+        let mut sides = self.peers()?;
+        sides.truncate(1);
+        let measured = match sides.first() {
+            Some(peer) if self.options.noise => Side { name: again(&peer.name), ..peer.clone() },
+            _ => self.ours()?,
+        };
+        sides.insert(0, measured);
+        Ok(sides)
+    }
+
+    /// The same, followed by the other peers, which are Valkey by default.
+    pub(super) fn all_sides(&self) -> Result<Vec<Side>, Failure> {
+        let mut sides = self.pair()?;
+        if self.options.beside.is_none() && !self.options.noise {
+            match self.options.peer.split_first() {
+                None => sides.push(Side::peer(VALKEY.find(self.root)?)),
+                Some((_, others)) => sides.extend(others.iter().cloned().map(Side::peer)),
+            }
+        }
+        Ok(sides)
+    }
+
+    /// A group's own settings of SierraDB, followed by those of `--set`, which override them.
+    pub(super) fn settings(&self, own: impl IntoIterator<Item = Setting>) -> Vec<Setting> {
+        own.into_iter().chain(self.options.set.iter().cloned()).collect()
+    }
+
+    /// Removes the data of earlier measurements and leaves the folder empty.
+    pub(super) fn clear(&self) -> Result<(), Failure> {
+        if self.dir.exists() {
+            std::fs::remove_dir_all(&self.dir).map_err(Failure::file(&self.dir))?;
+        }
+        std::fs::create_dir_all(&self.dir).map_err(Failure::file(&self.dir))
+    }
+}
+
+impl Side {
+    fn sierradb(name: &str, binary: &Path) -> Result<Self, Failure> {
+        // The server runs in another folder than we do.
+        let binary = std::fs::canonicalize(binary).map_err(Failure::file(binary))?;
+        Ok(Self { name: name.to_owned(), kind: Kind::SierraDb, binary })
+    }
+
+    fn peer(binary: PathBuf) -> Self {
+        Self { name: programs::title(&binary), kind: Kind::Redis, binary }
+    }
+
+    /// Starts the server with its data in `dir`. The settings apply only to SierraDB.
+    pub(super) fn start(&self, dir: &Path, settings: &[Setting]) -> Result<Server, Failure> {
+        if self.kind == Kind::Redis {
+            return Server::start(self.kind, &self.binary, dir);
+        }
+        let names: Vec<String> = settings.iter().map(Setting::variable).collect();
+        let variables = names.iter().zip(settings).map(|(name, it)| (&**name, &*it.value));
+        Server::start_with(&self.binary, dir, &Vec::from_iter(variables))
+    }
+}
+
+/// The name of a peer's second instance, with `--noise`.
+pub(super) fn again(name: &str) -> String {
+    format!("{name} (again)")
+}

@@ -1,0 +1,106 @@
+//! Requests to numbered streams, in the same order for every server.
+
+use super::load::{self, Load, Source, Until};
+use super::request::{Kind, Question, Template, encode};
+use super::server::Server;
+use crate::error::Failure;
+
+/// A stream's name is its number with this many digits, which is how `redis-benchmark` writes `__rand_int__`.
+pub(super) const NAME_LEN: usize = 12;
+/// A prime that is larger than any number of streams, so its multiples reach each stream once. This one also keeps them
+/// far apart at the default sizes.
+pub(super) const STRIDE: u64 = 2_654_435_827;
+
+/// The order in which requests visit the streams.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Order {
+    /// One after another, in passes. Appends in this order scatter each stream's events over the whole log.
+    InTurn,
+    /// Uniformly at random.
+    Random { seed: u64 },
+    /// In steps of [`STRIDE`], so that a small sample has no stream twice and no neighbours in the log.
+    Spread,
+}
+
+/// The same question to the streams `0..count`.
+pub(super) struct Requests {
+    template: Template<NAME_LEN>,
+    count: u64,
+    order: Order,
+    events: Option<usize>,
+}
+
+impl Requests {
+    pub(super) fn new(kind: Kind, question: Question, count: u64, order: Order) -> Self {
+        Self { template: template(kind, question), count, order, events: None }
+    }
+
+    /// Requires each reply to hold this many events.
+    pub(super) fn expecting(self, events: u64) -> Self {
+        Self { events: usize::try_from(events).ok(), ..self }
+    }
+
+    /// Sends `total` requests as fast as possible, to prepare a measurement.
+    pub(super) fn send(mut self, server: &Server, total: u64) -> Result<(), Failure> {
+        let load = Load { clients: 16, pipeline: 64, until: Until::Requests(total) };
+        load::run(&[server.address], load, &mut self).map(drop)
+    }
+}
+
+impl Source for Requests {
+    fn request(&mut self, sent: u64, _: usize) -> &[u8] {
+        let number = match self.order {
+            Order::InTurn => sent,
+            Order::Random { seed } => mix(mix(seed) ^ sent),
+            Order::Spread => sent * STRIDE,
+        };
+        self.template.with(&name(number % self.count))
+    }
+
+    fn events_per_reply(&self) -> Option<usize> {
+        self.events
+    }
+}
+
+pub(super) fn template(kind: Kind, question: Question) -> Template<NAME_LEN> {
+    Template::new(|name| encode(kind, question, name))
+}
+
+pub(super) fn name(mut number: u64) -> [u8; NAME_LEN] {
+    let mut name = [b'0'; NAME_LEN];
+    for digit in name.iter_mut().rev() {
+        *digit += (number % 10) as u8;
+        number /= 10;
+    }
+    name
+}
+
+/// SplitMix64: random numbers without state, so that every server gets the same ones.
+pub(super) fn mix(draw: u64) -> u64 {
+    let bits = draw.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ (bits >> 31)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_a_number_with_twelve_digits() {
+        let mut requests = Requests::new(Kind::Redis, Question::Head, 100, Order::InTurn);
+        assert_eq!(requests.request(142, 0), encode(Kind::Redis, Question::Head, "000000000042"));
+    }
+
+    #[test]
+    fn a_spread_sample_has_no_neighbours() {
+        for count in [10_000, 100_000] {
+            let mut sample = Vec::from_iter((0..=count / 100).map(|sent| sent * STRIDE % count));
+            sample.sort_unstable();
+            // A page of 8 KiB holds about 24 events.
+            let gap = sample.windows(2).map(|pair| pair[1] - pair[0]).min();
+            assert!(gap > Some(24), "{count}: {gap:?}");
+        }
+    }
+}

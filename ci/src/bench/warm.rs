@@ -1,0 +1,125 @@
+//! Measures the groups whose servers keep running, and keep their caches, from the first round to the last.
+
+use super::cycle::Cycles;
+use super::load::{self, Load, Until};
+use super::options::Setting;
+use super::process::{End, rest};
+use super::programs::REDIS_BENCHMARK;
+use super::redis_benchmark;
+use super::report::mib;
+use super::request::{APPEND, Kind};
+use super::rounds::{Compared, Results, Round, Sample};
+use super::rows::{Client, FEW_STREAMS, Group, LOAD_EVENTS, READ_STREAM_EVENTS, Row, TURN_TIME};
+use super::server::{STREAM_CACHE_KEY, Server};
+use super::sides::{Bench, Side};
+use super::streams::{Order, Requests};
+use crate::error::Failure;
+use std::path::Path;
+
+/// A stream cache of this size holds the default number of streams.
+const STREAM_CACHE_BYTES: u64 = 512 * 1024 * 1024;
+
+/// Runs a row's client for the round with the given number.
+type Turn<'a> = Box<dyn FnMut(u64) -> Result<Sample, Failure> + 'a>;
+
+/// A server with its events.
+struct Filled {
+    name: String,
+    server: Server,
+    settings: Vec<Setting>,
+    streams: u64,
+}
+
+/// Starts and fills the servers of `group`, and measures its rows.
+pub(super) fn measure(
+    bench: &Bench<'_>,
+    group: Group,
+    results: &mut Results,
+) -> Result<(), Failure> {
+    let rows = bench.options.rows(group);
+    let Some(first_row) = rows.first() else { return Ok(()) };
+    let sides = if group == Group::Appends { bench.all_sides()? } else { bench.pair()? };
+    bench.clear()?;
+    let mut servers = Vec::new();
+    for (nth, side) in sides.iter().enumerate() {
+        servers.push(fill(bench, group, side, &bench.dir.join(nth.to_string()))?);
+    }
+    rest(&Vec::from_iter(servers.iter().map(|filled| &filled.server.process)))?;
+    if group != Group::Appends {
+        for Filled { server, streams, .. } in &servers {
+            let loads = Requests::new(server.kind, first_row.question, *streams, Order::InTurn);
+            loads.expecting(first_row.events).send(server, *streams)?;
+        }
+    }
+    for row in rows {
+        results.compared.push(compare(bench, group, row, &servers)?);
+    }
+    for Filled { name, server, settings, .. } in servers {
+        let group = format!("{group:?}").to_lowercase();
+        let (memory, settings) = (mib(server.process.resident_bytes()?), Setting::list(&settings));
+        results.facts.push((format!("{name} after the group {group}"), memory + &settings));
+        server.stop(End::Kill)?;
+    }
+    Ok(())
+}
+
+fn fill(bench: &Bench<'_>, group: Group, side: &Side, dir: &Path) -> Result<Filled, Failure> {
+    let (streams, events) = match group {
+        Group::Appends => (FEW_STREAMS, 0),
+        Group::Reads => (FEW_STREAMS, READ_STREAM_EVENTS),
+        _ => (bench.options.streams, LOAD_EVENTS),
+    };
+    let is_sierradb = side.kind == Kind::SierraDb;
+    let mut settings = if is_sierradb { bench.settings([]) } else { Vec::new() };
+    let mut server = side.start(dir, &settings)?;
+    // An earlier build has no stream cache, and would refuse to start with the setting.
+    if is_sierradb && events == LOAD_EVENTS && server.setting(STREAM_CACHE_KEY)?.is_some() {
+        server.stop(End::Polite)?;
+        settings = bench.settings([Setting::new(STREAM_CACHE_KEY, STREAM_CACHE_BYTES)]);
+        server = side.start(dir, &settings)?;
+    }
+    if events > 0 {
+        println!("filling {} with {} events", side.name, streams * events);
+        Requests::new(side.kind, APPEND, streams, Order::InTurn).send(&server, streams * events)?;
+    }
+    Ok(Filled { name: side.name.clone(), server, settings, streams })
+}
+
+fn compare(
+    bench: &Bench<'_>,
+    group: Group,
+    row: &'static Row,
+    servers: &[Filled],
+) -> Result<Compared, Failure> {
+    let time = bench.options.round_time(TURN_TIME);
+    let load = Load { clients: row.clients, pipeline: row.pipeline, until: Until::after(time) };
+    let mut sides: Vec<(String, (&Server, Turn<'_>))> = Vec::new();
+    for Filled { name, server, streams, .. } in servers {
+        let (kind, address, streams) = (server.kind, [server.address], *streams);
+        let turn: Turn<'_> = match row.client {
+            Client::Light => Box::new(move |seed| {
+                let requests = Requests::new(kind, row.question, streams, Order::Random { seed });
+                load::run(&address, load, &mut requests.expecting(row.events)).map(Sample::from)
+            }),
+            Client::Cycle => {
+                let mut cycles = Cycles::new(kind, row, streams);
+                Box::new(move |_| load::run(&address, load, &mut cycles).map(Sample::from))
+            }
+            Client::RedisBenchmark => {
+                let program = REDIS_BENCHMARK.find(bench.root)?;
+                Box::new(move |_| redis_benchmark::run(&program, server, row, streams, time))
+            }
+        };
+        sides.push((name.clone(), (server, turn)));
+    }
+    let rounds = bench.options.round_count(group.default_rounds());
+    Compared::in_turns(row, rounds, sides, |(server, turn), round| {
+        Round::measure(&server.process, || {
+            let sample = turn(round)?;
+            if row.has_appends() && server.kind == Kind::SierraDb {
+                rest(&[&server.process])?;
+            }
+            Ok(sample)
+        })
+    })
+}
