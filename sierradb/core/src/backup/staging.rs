@@ -42,11 +42,12 @@ impl<'a> Staging<'a> {
     ) -> Result<Self, BackupError> {
         require_free(io, target).await?;
         let dir = target.join(STAGING_NAME);
-        // Nothing that can wait comes between the two, not even a sync: an empty target would let a server start.
-        if !create(io, target).await? {
-            create_dirs(io, target.parent().unwrap_or(target)).await?;
-            create(io, target).await?;
+        // The parent may exist only because an earlier restore created it and was killed before its name was durable.
+        if let Some(parent) = target.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+            create_dirs(io, parent).await?;
         }
+        // Nothing that can wait comes between the two, not even a sync: an empty target would let a server start.
+        create(io, target).await?;
         create(io, &dir).await?;
         let lock = target::lock(io, target).await?;
         require_free(io, target).await?; // the previous holder of the lock may have filled it
@@ -107,11 +108,10 @@ async fn require_free(io: &Io, target: &Path) -> Result<(), BackupError> {
     target::require_empty(io, &target.join(STAGING_NAME), &[]).await
 }
 
-/// Creates a directory unless it exists, without a sync; false if its parent is missing.
-async fn create(io: &Io, dir: &Path) -> Result<bool, BackupError> {
+/// Creates a directory unless it exists, without a sync.
+async fn create(io: &Io, dir: &Path) -> Result<(), BackupError> {
     match io.disk().create_dir(dir).await {
-        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(false),
         Err(error) if error.kind != DiskErrorKind::Exists => Err(error.into()),
-        Ok(()) | Err(_) => Ok(true),
+        Ok(()) | Err(_) => Ok(()),
     }
 }

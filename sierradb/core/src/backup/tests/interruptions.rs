@@ -108,6 +108,20 @@ fn wherever_a_restore_ends_no_server_starts_on_a_part_and_it_can_be_repeated() {
 }
 
 #[test]
+fn a_repeated_restore_is_durable_even_if_a_killed_one_created_its_parent() {
+    run(3, |host| async move {
+        let io = host.boot();
+        let database = open(&io, "/data").await.unwrap();
+        append(&database, 0..1).await;
+        run_into(&io, &database, "/mirror").await.unwrap();
+        io.disk().create_dir(Path::new("/parent")).await.unwrap(); // and never synced
+        let (from, dir) = (Path::new("/mirror"), Path::new("/parent/new"));
+        restore(&io, from, dir, None, &mut |_| {}).await.unwrap();
+        assert!(host.durable_image("/parent/new/manifest").is_some());
+    });
+}
+
+#[test]
 fn a_restore_does_not_take_a_used_database_for_its_own_remains() {
     run(4, |host| async move {
         let (io, _database, _) = mirrored(&host).await;
