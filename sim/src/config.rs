@@ -95,14 +95,14 @@ const LOADS: [(u64, u64); 8] =
 /// Knobs with which two index files make a run: few simulations get as far as 16 segments.
 pub const EARLY_MERGES: &[&str] = &["index.run_inputs"];
 
-/// The knobs that have their least value in a small lane: [`EARLY_MERGES`] for three seeds of four, and repairs of replicas
-/// in the smallest steps for two of those.
+/// The knobs that have their least value in a small lane: [`EARLY_MERGES`] for three seeds of four. With an odd seed,
+/// the repair of a replica also takes an extra step.
 pub fn least_knobs(seed: u64) -> &'static [&'static str] {
-    let mut draw = Prng::new(seed ^ 0x6d65_7267_6573);
-    match (draw.chance(3, 4), draw.chance(2, 3)) {
-        (true, true) => &["index.run_inputs", "replica.fetch_bytes"],
+    match (Prng::new(seed ^ 0x6d65_7267_6573).chance(3, 4), seed % 2 == 1) {
+        (true, true) => &["index.run_inputs", "replica.whole_piece"],
         (true, false) => EARLY_MERGES,
-        (false, _) => &[],
+        (false, true) => &["replica.whole_piece"],
+        (false, false) => &[],
     }
 }
 

@@ -122,9 +122,12 @@ impl Shared {
         handle.put(|inbox| inbox.refills.push(tell));
         let OpenEntries { term, committed, entries: open } =
             self.io.timeout(CALL_TIMEOUT, told).await?.ok()?;
-        let max_bytes = self.io.knob(site!("replica.fetch_bytes"), FETCH_BYTES, 1);
+        // A piece can end anywhere. The simulator makes a long one end just before the commit index, which is otherwise rare.
+        let is_short =
+            from + 8 < committed && self.io.knob(site!("replica.whole_piece"), 1, 0) == 0;
+        let end = committed + u64::from(!is_short);
         let mut entries = match from <= committed {
-            true => match handle.log.fetch(from, committed + 1, max_bytes).await {
+            true => match handle.log.fetch(from, end, FETCH_BYTES).await {
                 Ok(entries) => entries,
                 Err(error) => {
                     if handle.set_unreadable(&error.to_string()) {
