@@ -291,6 +291,11 @@ impl Fleet {
         }
     }
 
+    /// Whether the first nodes know only the first machine's address, and need that machine to find each other.
+    pub fn has_one_seed(&self) -> bool {
+        self.spec.seed.is_multiple_of(4)
+    }
+
     /// The configuration file of a machine's next start.
     pub fn server_toml(&self, number: usize) -> String {
         let (machine, founders) = (self.machine(number), self.spec.settings.nodes);
@@ -300,8 +305,7 @@ impl Fleet {
         match machine.launch.get() {
             Launch::Single => drop(set("replication.factor", "1".to_owned())),
             Launch::Founder(index) => {
-                // In some runs, the nodes know only the first one and learn of the others from it.
-                let known = if self.spec.seed.is_multiple_of(4) { 1 } else { founders };
+                let known = if self.has_one_seed() { 1 } else { founders };
                 let seed = |node| format!("'/dns4/n{node}/tcp/9191'");
                 let seeds: Vec<String> = (1..=known).map(seed).collect();
                 set("node.count", founders.to_string());

@@ -198,7 +198,7 @@ impl Setup {
     fn parse(&self, bytes: &[u8]) -> Result<Document, String> {
         let text = std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
         let text = text.ok_or("is not UTF-8")?;
-        if text.trim().is_empty() {
+        if text.strip_prefix('\u{feff}').unwrap_or(text).trim().is_empty() {
             return Err("is empty".to_owned());
         }
         let mut stored = Document::parse(text)?;

@@ -208,9 +208,13 @@ impl Rights {
             let tables: Vec<Table> =
                 files.iter().filter_map(|it| Some(setup.users(&setup.read(*it).ok()?))).collect();
             let first_access = tables.first().map_or(Anonymous::Unlimited, Anonymous::of);
+            // A new node keeps the users of its own file. If `default` is open there, it only resets that user's password.
+            let closed = |line: &String| line.replace("user default on nopass", "user default on");
+            let mut sources: Vec<Vec<String>> = tables.iter().map(list).collect();
+            sources.extend(sources.first().map(|own| own.iter().map(closed).collect()));
             Model {
                 servers: stage.fleet.machines.iter().map(|_| Server::default()).collect(),
-                sources: Some(tables.iter().map(list).collect()),
+                sources: Some(sources),
                 floor: (0, first_access),
                 first_access,
                 setup,

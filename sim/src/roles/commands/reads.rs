@@ -159,15 +159,7 @@ impl Client<'_> {
         let found =
             (events.iter().map(|it| source.position(it).unwrap_or(u64::MAX)).collect(), has_more);
         let (least, most) = bounds.of(self.world, source);
-        // A page ends before a corrupt event.
-        let may_be_cut = self.seat.fleet().machines.iter().any(|it| it.has_rot.get());
-        let is_right = |end| {
-            let whole = self.scanned(source, scan, end);
-            let is_prefix = |(part, has_more): &(Vec<u64>, bool)| {
-                *has_more && (1..whole.0.len()).contains(&part.len()) && whole.0.starts_with(part)
-            };
-            whole == found || (may_be_cut && is_prefix(&found))
-        };
+        let is_right = |end| self.page(source, scan, end, (events.len(), has_more)) == found;
         ensure(is_right(most) || (least..most).any(is_right), "scan", || {
             format!("got {} of {least} to {most} events", shown(&found))
         })?;
@@ -195,7 +187,7 @@ impl Client<'_> {
             event_of_row(source.at(self.world, position)?, row, fields)
         };
         let events_until = |end: u64| -> Option<Vec<Seen>> {
-            let (positions, is_cut) = self.scanned(source, scan, end);
+            let (positions, is_cut) = self.page(source, scan, end, (rows.len(), has_more));
             if positions.len() != rows.len() || is_cut != has_more {
                 return None;
             }
@@ -214,6 +206,23 @@ impl Client<'_> {
             events.iter().try_for_each(|seen| check_event(self.world, seen))?;
         }
         Ok((events, Value::Array(rows.to_vec())))
+    }
+
+    /// As [`Self::scanned`]. But a page ends before a corrupt event, so after bit rot it may be as short as the reply.
+    fn page(
+        &self,
+        source: &Source,
+        scan: Scan,
+        end: u64,
+        (len, has_more): (usize, bool),
+    ) -> (Vec<u64>, bool) {
+        let (mut positions, is_cut) = self.scanned(source, scan, end);
+        let has_rot = self.seat.fleet().machines.iter().any(|it| it.has_rot.get());
+        if has_rot && has_more && (1..positions.len()).contains(&len) {
+            positions.truncate(len);
+            return (positions, true);
+        }
+        (positions, is_cut)
     }
 
     /// The positions that a scan returns if `source` has `end` events, and whether there are more.

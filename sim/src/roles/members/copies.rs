@@ -128,6 +128,9 @@ pub(super) async fn diverge(operator: &mut Operator<'_>, node: u8, key: u32) -> 
         return Ok(());
     }
     let [forked, away, rolled_back] = [0, 1, 2].map(|it| fleet.member(u64::from(node) + it));
+    if forked == 0 && fleet.has_one_seed() {
+        return Ok(());
+    }
     let number = operator.number_of(forked).await?;
     operator.begin_changes().await?;
     fleet.machine(away).stop(Halt::Shutdown).await;

@@ -89,7 +89,10 @@ impl Watch {
         info.check_info()?;
         let is_single =
             fleet.machine(machine).launch.get() == Launch::Single && !fleet.has_changed();
-        let submitted = world.ledger.borrow().ids().len() as u64;
+        world.advance()?;
+        // The ledger learns a generated event id only from the reply, but the disks have the event before that.
+        let stored: u64 = world.ghost.borrow().progress().sequences().values().sum();
+        let submitted = stored.max(world.ledger.borrow().ids().len() as u64);
         let most = if seat.stage.era() == 0 { submitted } else { u64::MAX };
         // A disk error can cut a recovery short, which is reported as corruption.
         let is_complete = is_single && info.number("segments.quarantined")? == 0;

@@ -252,11 +252,15 @@ impl<'a> Case<'a> {
 
     /// Whether the index files and checkpoints that a repair finds know the end of every partition.
     pub(super) fn knows_all_sequences(&self) -> bool {
+        let is_only_header_lost = |last: &Frame, stop: Stop| {
+            let first = self.log.segment(last.segment).first();
+            self.later(last.segment - 1) == Later::CorruptHeader
+                && first.is_some_and(|first| first.index == stop.last_index + 1)
+        };
         let is_known = |last: &Frame, stop: Stop| {
             // A checkpoint is also read if its segment has lost the header.
             stop.segment == last.segment
-                && (self.has_header(last.segment)
-                    || self.later(last.segment - 1) == Later::CorruptHeader)
+                && (self.has_header(last.segment) || is_only_header_lost(last, stop))
                 && self.checkpoint(last.segment).covered == last.end()
         };
         self.stop().is_none_or(|stop| self.log.frames.last().is_some_and(|it| is_known(it, stop)))
