@@ -58,7 +58,9 @@ pub use base::event::{
 pub use base::extension::{Extension, ExtensionError};
 pub use base::feed::{Watch, WatchAll};
 pub use base::options::{DatabaseOptions, Preallocate};
-pub use base::stats::{BucketStats, CacheStats, DamagedPlace, IndexStats, ScrubStats, Stats};
+pub use base::stats::{
+    BucketStats, CacheStats, DamagedPlace, IndexStats, ScrubStats, Stats, StreamCacheStats,
+};
 #[doc(hidden)]
 pub use base::transaction::{Arrival, DefaultKey, EventDraft, IdOrigin};
 pub use base::transaction::{EventData, NewEvent, Transaction};
@@ -66,6 +68,8 @@ pub use base::{id, limits};
 pub use follow::Follower;
 #[doc(hidden)]
 pub use follow::{Source, Sources, Subject, Turn};
+#[doc(hidden)]
+pub use read::cached::Immediate;
 pub use sierradb_protocol::{
     CurrentVersion, EventName, ExpectedVersion, PartitionId, PartitionSelector, StreamId,
 };

@@ -53,6 +53,9 @@ pub const MAX_ACTIVE_READS: usize = 16;
 /// Event data that reads of one connection bring before the others have their turn: some 0.1 ms of work.
 pub const MAX_TURN_READ_BYTES: usize = 32 << 10;
 
+/// A reply that is built from memory at once counts this many times less towards [`MAX_TURN_READ_BYTES`].
+pub(crate) const IMMEDIATE_REPLY_SPEEDUP: usize = 4;
+
 /// Users in the file, and again in the settings; one more is refused.
 pub const MAX_USERS: usize = 1_000;
 

@@ -172,6 +172,7 @@ impl Server {
         };
         database.set_filter_memory(config.filter_bytes);
         database.set_head_memory(config.head_bytes);
+        database.set_stream_cache_memory(config.stream_bytes);
         database.set_scrub_pace(config.scrub_interval, config.scrub_bytes_per_second);
         if let Some(in_use) = host::open_files(&io).await
             && let Some(warning) = config.leave_open_files_to_data_in_use(in_use)

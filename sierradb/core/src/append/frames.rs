@@ -334,6 +334,14 @@ pub(crate) struct Written {
 }
 
 impl Written {
+    /// The bytes from the frame at `offset` on, if it is in one of the stretches.
+    pub(crate) fn bytes_from(&self, offset: u64) -> Option<Bytes> {
+        let later = self.stretches.partition_point(|(start, _)| *start <= offset);
+        let (start, bytes) = self.stretches.get(later.checked_sub(1)?)?;
+        let skip = usize::try_from(offset - start).ok().filter(|skip| *skip < bytes.len())?;
+        Some(bytes.slice(skip..))
+    }
+
     /// Index after that of the last one.
     pub(crate) fn next_index(&self) -> u64 {
         self.first_index + u64::try_from(self.offsets.len()).unwrap_or(u64::MAX)

@@ -39,6 +39,8 @@ pub(crate) struct PlannedEvent {
     pub(crate) id_hash: u32,
     /// Its place in its stream.
     pub(crate) version: u64,
+    /// Whether it begins its stream, and the client has said so with an expected version. Such a stream will be loaded.
+    pub(crate) starts_stream: bool,
     /// Hash of partition and stream id.
     pub(crate) stream_hash: u64,
     /// Where the unsealed segments had the stream; spares a search once the event is committed.

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use sierradb_io::MutantFlag;
-use sierradb_protocol::{PartitionId, StreamId};
+use sierradb_protocol::{ExpectedVersion, PartitionId, StreamId};
 use smallvec::SmallVec;
 use uuid::Uuid;
 
@@ -350,6 +350,7 @@ impl Planner {
         Ok(PlannedEvent {
             id_hash: live_hash(event_id_hash(self.hash_seed, &draft.event_id)),
             version: stream.standing.next,
+            starts_stream: stream.standing.next == 0 && draft.expected != ExpectedVersion::Any,
             stream_hash: stream.hash,
             place: stream.place,
         })

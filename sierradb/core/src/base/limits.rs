@@ -219,6 +219,24 @@ pub const LARGE_FRAME_EVENTS: u16 = 512;
 /// Bytes of frames that are kept open, beside the block cache. One of any length may be.
 pub const OPENED_FRAMES_BYTES: usize = 32 << 20;
 
+/// Memory for the stream cache, unless configured otherwise. When it is full, streams that were not read recently are evicted.
+pub const DEFAULT_STREAM_CACHE_BYTES: u64 = 256 << 20;
+
+/// An entry of the stream cache holds events of a range of this many versions.
+pub(crate) const STREAM_ENTRY_VERSIONS: u64 = 64;
+
+/// The number of separately locked parts of a bucket's stream cache.
+pub(crate) const STREAM_CACHE_SHARDS: usize = 8;
+
+/// The most entries of the stream cache that a read takes without yielding. A longer read takes the asynchronous path.
+pub(crate) const IMMEDIATE_READ_ENTRIES: usize = 3;
+
+/// The most disk reads of frames that a scan has in flight. It locates the rest when it has read these.
+pub(crate) const PREFETCHED_FRAMES: u64 = 128;
+
+/// The most index pages that a lookup requests at once.
+pub(crate) const PREFETCHED_INDEX_PAGES: usize = 16;
+
 /// Event data that a scan shows before others have their turn on its thread: about 0.1 ms of work.
 pub const SCAN_TURN_BYTES: usize = 64 << 10;
 

@@ -114,6 +114,24 @@ pub struct IndexStats {
     pub pinned_bytes: u64,
 }
 
+/// Statistics of the stream cache, across all buckets.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StreamCacheStats {
+    /// How often a read found up to 64 events of a stream in the cache.
+    pub hits: u64,
+    /// How often a read of a stream had to go to the log.
+    pub misses: u64,
+    /// The number of entries that were evicted to make room.
+    pub evictions: u64,
+    /// The number of entries. Each holds up to 64 events of one stream.
+    pub entries: u64,
+    /// The memory in use, in bytes.
+    pub bytes: u64,
+    /// The memory limit, in bytes.
+    pub max_bytes: u64,
+}
+
 /// The progress of the scrub. Corruption that it finds is listed in [`BucketStats::damaged`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]

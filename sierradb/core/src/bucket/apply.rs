@@ -26,8 +26,9 @@ use crate::base::hash::{event_id_hash, idempotency_hash, stream_hash};
 use crate::checkpoint::delta::{DeltaBuilder, LogPosition};
 use crate::index::lookup::{DataFile, LiveSegment, live_hash};
 use crate::index::memory::live::{LiveEvent, LiveFrame, LiveIndex, LiveStream};
+use crate::read::extend::extend_streams;
 use crate::segment::event_codec::{EventError, timed_event_keys};
-use crate::segment::frame::{Frame, FrameHeader};
+use crate::segment::frame::{self, Frame, FrameHeader};
 
 /// Entries that are visible and not yet answered for.
 pub(crate) struct Applied {
@@ -59,7 +60,27 @@ impl Bucket {
         assert_eq!(applied.len(), frames, "entries written and in flight differ");
         let end =
             LogPosition { last_frame_offset, end_offset: written.end_offset, chain: written.chain };
-        Some(self.publish(applied, written, end))
+        let applied = self.publish(applied, written, end);
+        self.extend_streams(&applied.entries, written);
+        Some(applied)
+    }
+
+    /// Adds committed events to the stream cache. Frames that are too long to share a buffer are left to readers.
+    fn extend_streams(&self, entries: &[Planned], written: &Written) {
+        let cache = &self.segment_set.streams;
+        if !cache.is_enabled() {
+            return;
+        }
+        for (Planned { events, .. }, offset) in entries.iter().zip(&written.offsets) {
+            let starts_streams = events.iter().any(|event| event.starts_stream);
+            let is_awaited = |event: &PlannedEvent| cache.awaits(event.stream_hash, event.version);
+            if (starts_streams || (cache.is_used() && events.iter().any(is_awaited)))
+                && let Some(bytes) = written.bytes_from(*offset)
+                && let Ok(frame) = frame::decode(bytes, *offset)
+            {
+                extend_streams(&self.segment_set, &frame, starts_streams);
+            }
+        }
     }
 
     /// Answers for what is visible.

@@ -8,7 +8,7 @@
 //! the page cache had are [offered](BlockCache::offer): a full cache takes few, so what is read once pushes out little.
 //!
 //! The cache is cut into shards, each with one lock that is held for a look-up and never over I/O or an await. A
-//! shard evicts by CLOCK: every hit marks its block, the hand takes the first unmarked one.
+//! shard evicts by [CLOCK](super::clock).
 //!
 //! *Single flight.* The first to miss a block loads it; others who want it meanwhile wait for the same bytes. A
 //! loader that fails or is dropped wakes them, and one of them takes over.
@@ -24,13 +24,12 @@ use bytes::Bytes;
 use sierradb_io::{Map, map};
 use tokio::sync::{Semaphore, oneshot};
 
+use super::clock::{Clock, ENTRY_OVERHEAD};
 use super::opened::OpenedFrames;
 use crate::base::limits::{DEFAULT_BLOCK_BYTES, DEFAULT_CACHE_BYTES, LONG_READS, MAX_CACHE_SHARDS};
 
 /// Fewest blocks of full length that a shard holds, unless the whole cache cannot.
 const MIN_BLOCKS_PER_SHARD: u64 = 4;
-/// What an entry costs beside its bytes: key, slot, handle.
-const ENTRY_OVERHEAD: u64 = 96;
 /// A full shard takes one in so many offers.
 const OFFERS_PER_ADMISSION: u64 = 16;
 /// Blocks are whole pages of an `.idx` file.
@@ -185,19 +184,18 @@ impl BlockCache {
     pub(crate) fn offer(&self, key: BlockKey, bytes: &[u8], epoch: u64) {
         let mut shard = self.shard(key);
         shard.misses += 1;
-        let has_room = shard.bytes + cost_of(bytes) <= shard.capacity;
+        let has_room = shard.blocks.has_room_for(bytes);
         // Not every sixteenth: a reader who goes round in as many steps would have the same one taken each time.
         let is_drawn = shard.misses.wrapping_mul(SPREAD_FILE) < u64::MAX / OFFERS_PER_ADMISSION;
         if (has_room || is_drawn) && epoch == self.epoch() {
-            shard.store(key, Bytes::copy_from_slice(bytes));
+            shard.blocks.store(key, Bytes::copy_from_slice(bytes));
         }
     }
 
     /// Forgets all blocks. Before all files are closed, since each of them would look through all that are left.
     pub(crate) fn clear(&self) {
         for shard in &self.shards {
-            let mut shard = lock(shard);
-            (shard.entries, shard.bytes) = (map(SPREAD_FILE), 0);
+            lock(shard).blocks.clear();
         }
     }
 
@@ -218,22 +216,19 @@ impl BlockCache {
             sum.hits += shard.hits;
             sum.misses += shard.misses;
             sum.joins += shard.joins;
-            sum.evictions += shard.evictions;
-            sum.entries += u64::try_from(shard.entries.len()).unwrap_or(u64::MAX);
-            sum.bytes += shard.bytes;
+            sum.evictions += shard.blocks.evictions();
+            sum.entries += shard.blocks.len();
+            sum.bytes += shard.blocks.bytes();
         }
         sum
     }
 
     /// The locked shard of a block.
     fn shard(&self, key: BlockKey) -> MutexGuard<'_, Shard> {
-        let mixed = key.file.0.wrapping_mul(SPREAD_FILE)
-            ^ key.block.wrapping_mul(SPREAD_BLOCK).rotate_left(32);
-        let count = u64::try_from(self.shards.len()).unwrap_or(1);
-        let at = usize::try_from((mixed >> 32) % count).unwrap_or(0);
-        lock(
-            self.shards.get(at).expect("at is a remainder of the number of shards, which is not 0"),
-        )
+        // Only the high bits of a product depend on all bits of its factors, and the offsets of frames are multiples of 8.
+        let mixed = (key.file.0.wrapping_mul(SPREAD_FILE) ^ key.block).wrapping_mul(SPREAD_BLOCK);
+        let at = usize::try_from(((mixed >> 32) * self.shards.len() as u64) >> 32).unwrap_or(0);
+        lock(self.shards.get(at).expect("at is below the number of shards, which is not 0"))
     }
 }
 
@@ -273,7 +268,7 @@ impl Flight<'_> {
             let Some(load) = shard.take_load(self.key, self.ticket) else {
                 return; // invalidated meanwhile: these bytes may be old
             };
-            shard.store(self.key, bytes.clone());
+            shard.blocks.store(self.key, bytes.clone());
             load.waiters
         };
         for waiter in waiters {
@@ -296,48 +291,26 @@ struct Load {
     waiters: Vec<oneshot::Sender<Bytes>>,
 }
 
-/// One block.
-struct Entry {
-    bytes: Bytes,
-    /// Touched since the hand last came by.
-    touched: bool,
-}
-
-/// A part of the cache under one lock. The map's own order is the ring of the hand.
+/// A part of the cache under one lock.
 struct Shard {
-    entries: Map<BlockKey, Entry>,
+    blocks: Clock<BlockKey>,
     loading: Map<BlockKey, Load>,
-    hand: usize,
-    capacity: u64,
-    bytes: u64,
     next_ticket: u64,
     hits: u64,
     misses: u64,
     joins: u64,
-    evictions: u64,
 }
 
 impl Shard {
     fn new(capacity: u64) -> Self {
-        Self {
-            entries: map(SPREAD_FILE),
-            loading: map(SPREAD_BLOCK),
-            hand: 0,
-            capacity,
-            bytes: 0,
-            next_ticket: 0,
-            hits: 0,
-            misses: 0,
-            joins: 0,
-            evictions: 0,
-        }
+        let (blocks, loading) = (Clock::new(capacity), map(SPREAD_BLOCK));
+        Self { blocks, loading, next_ticket: 0, hits: 0, misses: 0, joins: 0 }
     }
 
     fn hit(&mut self, key: BlockKey) -> Option<Bytes> {
-        let entry = self.entries.get_mut(&key)?;
-        entry.touched = true;
+        let bytes = self.blocks.hit(&key)?;
         self.hits += 1;
-        Some(entry.bytes.clone())
+        Some(bytes)
     }
 
     fn take_load(&mut self, key: BlockKey, ticket: u64) -> Option<Load> {
@@ -345,65 +318,10 @@ impl Shard {
         mine.then(|| self.loading.swap_remove(&key)).flatten()
     }
 
-    /// Makes room and stores; a block that alone exceeds the shard is not stored.
-    fn store(&mut self, key: BlockKey, bytes: Bytes) {
-        let cost = cost_of(&bytes);
-        if cost > self.capacity {
-            return;
-        }
-        if let Some(old) = self.entries.swap_remove(&key) {
-            self.bytes -= cost_of(&old.bytes);
-        }
-        while self.bytes + cost > self.capacity {
-            self.evict_one();
-        }
-        self.bytes += cost;
-        self.entries.insert(key, Entry { bytes, touched: false });
-        assert!(
-            self.bytes <= self.capacity,
-            "cache shard holds {} of {}",
-            self.bytes,
-            self.capacity
-        );
-    }
-
-    /// Moves the hand to the next untouched block and drops it. Ends: a full round untouches everything.
-    fn evict_one(&mut self) {
-        loop {
-            if self.hand >= self.entries.len() {
-                self.hand = 0;
-            }
-            let Some((_, entry)) = self.entries.get_index_mut(self.hand) else {
-                self.bytes = 0;
-                return;
-            };
-            if entry.touched {
-                entry.touched = false;
-                self.hand += 1;
-                continue;
-            }
-            self.bytes -= cost_of(&entry.bytes);
-            self.entries.swap_remove_index(self.hand);
-            self.hand += 1; // past the newest block, which has moved here
-            self.evictions += 1;
-            return;
-        }
-    }
-
     fn invalidate(&mut self, file: FileId) {
-        let mut bytes = self.bytes;
-        self.entries.retain(|key, entry| {
-            let keep = key.file != file;
-            bytes -= if keep { 0 } else { cost_of(&entry.bytes) };
-            keep
-        });
-        self.bytes = bytes;
+        self.blocks.retain(|key| key.file != file);
         self.loading.retain(|key, _| key.file != file);
     }
-}
-
-fn cost_of(bytes: &[u8]) -> u64 {
-    u64::try_from(bytes.len()).unwrap_or(u64::MAX).saturating_add(ENTRY_OVERHEAD)
 }
 
 #[cfg(test)]

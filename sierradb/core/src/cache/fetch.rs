@@ -31,6 +31,14 @@ const FRAMES_KEY: u64 = 1 << 63;
 /// costs nearly as much as another read, where it comes from the disk.
 const SHORT_FRAME_BYTES: u64 = 512;
 
+/// Whether frames that are read go into the block cache.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Keep {
+    Yes,
+    /// Their events go into the stream cache, which leaves the block cache to index pages.
+    No,
+}
+
 /// A file whose stable part is read through a [`BlockCache`].
 pub(crate) struct CachedFile {
     file: Arc<dyn File>,
@@ -113,34 +121,36 @@ impl CachedFile {
 
     /// The frames that begin in `starts`, where both ends are offsets of frames. Of a last one that is longer than a
     /// block only the header. `None` if the disk fails: [`CachedFile::get`] meets that again and reports it.
-    pub(crate) async fn frames(&self, starts: RangeInclusive<u64>) -> Option<Bytes> {
-        match self.cached_frames(&starts).or_else(|| self.try_frames(&starts)) {
+    pub(crate) async fn frames(&self, starts: RangeInclusive<u64>, keep: Keep) -> Option<Bytes> {
+        match self.cached_frames(&starts).or_else(|| self.try_frames(&starts, keep)) {
             Some(bytes) => Some(bytes),
-            None => Box::pin(self.frames_from_disk(&starts)).await,
+            None => Box::pin(self.frames_from_disk(&starts, keep)).await,
         }
     }
 
     /// The same past the cache, if that needs no waiting. Else Linux begins to read them.
-    pub(crate) fn try_frames(&self, starts: &RangeInclusive<u64>) -> Option<Bytes> {
+    pub(crate) fn try_frames(&self, starts: &RangeInclusive<u64>, keep: Keep) -> Option<Bytes> {
         let (epoch, mut load) = (self.cache.epoch(), FramesLoad::new(self, starts)?);
         loop {
             let Some(frames) = load.take(self.try_read(*starts.start(), load.len)?) else {
                 continue;
             };
-            if load.is_stable(&frames) {
+            if keep == Keep::Yes && load.is_stable(&frames) {
                 self.cache.offer(self.frames_key(starts), &frames, epoch);
             }
             return Some(frames);
         }
     }
 
-    /// Those who want the same frames share one read, and what took the disk is always kept.
-    async fn frames_from_disk(&self, starts: &RangeInclusive<u64>) -> Option<Bytes> {
-        let (shared, flight) = match self.cache.enter(self.frames_key(starts)) {
-            Entered::Hit(bytes) => (Some(bytes), None),
-            Entered::Wait(arrival) => (arrival.await.ok(), None),
-            Entered::Load(flight) => (None, Some(flight)),
-        };
+    /// Those who want the same frames share one read, and the frames are kept even if the cache is full.
+    async fn frames_from_disk(&self, starts: &RangeInclusive<u64>, keep: Keep) -> Option<Bytes> {
+        let (shared, flight) =
+            match (keep == Keep::Yes).then(|| self.cache.enter(self.frames_key(starts))) {
+                Some(Entered::Hit(bytes)) => (Some(bytes), None),
+                Some(Entered::Wait(arrival)) => (arrival.await.ok(), None),
+                Some(Entered::Load(flight)) => (None, Some(flight)),
+                None => (None, None),
+            };
         if let Some(bytes) = shared.filter(|bytes| reaches(bytes, starts)) {
             return Some(bytes);
         }

@@ -1,8 +1,10 @@
 //! The caches between the store's files and their readers.
 //!
 //! # How it works
-//! - `block_cache` holds blocks of segments, single frames and index pages within a memory budget. It is sharded, evicts
-//!   with the CLOCK algorithm, and lets concurrent misses on one block share a read.
+//! - `block_cache` holds blocks of segments, single frames and index pages within a memory budget. It is sharded, and
+//!   lets concurrent misses on one block share a read.
+//! - `streams` holds the events of recently read streams, each stream's next to each other.
+//! - `clock` is the bounded map that both of them use.
 //! - `fetch` reads a byte range of a file. It tries the block cache, then the kernel's page cache without blocking, and
 //!   then the disk. Very long ranges bypass the block cache.
 //! - `opened` keeps recently used large frames together with the position of each event, so that paging through a large
@@ -18,7 +20,9 @@
 //! filters and the stream heads are cached in `index`.
 
 pub(crate) mod block_cache;
+mod clock;
 pub(crate) mod fetch;
 pub(crate) mod opened;
+pub(crate) mod streams;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -30,7 +30,7 @@ pub(crate) mod sources;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use sierradb_io::{DiskErrorKind, Io, MutantFlag, mutant_flag};
+use sierradb_io::{DiskErrorKind, Io, MutantFlag, mutant_flag, site};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{PartitionId, StreamId};
 use tokio::sync::Notify;
@@ -53,10 +53,11 @@ use crate::base::error::ReadError;
 use crate::base::event::EventPlace;
 use crate::base::feed::Feed;
 use crate::base::hash::event_id_hash;
-use crate::base::limits::INLINE_FILTERS;
+use crate::base::limits::{INLINE_FILTERS, PREFETCHED_FRAMES};
 use crate::base::stats::DamagedPlace;
-use crate::cache::fetch;
+use crate::cache::fetch::{self, Keep};
 use crate::cache::opened::{OpenedFrame, ReadFrame, is_large};
+use crate::cache::streams::StreamCache;
 use crate::segment::frame::{self, FRAME_HEADER_LEN, FrameError};
 
 /// The segments of one bucket and how to find things in them.
@@ -68,6 +69,9 @@ pub(crate) struct SegmentSet {
     feed: Arc<Feed>,
     segments: RwLock<Segments>,
     pub(crate) heads: HeadCache,
+    pub(crate) streams: StreamCache,
+    /// The most disk reads of frames that a scan has in flight.
+    pub(crate) prefetched_frames: u64,
     /// Wakes those who merge indexes and keep filters: the sources have changed, or a run has failed.
     pub(crate) sources_changed: Arc<Notify>,
     /// Index files found damaged while serving.
@@ -85,15 +89,18 @@ pub(crate) struct Bugs {
     ignores_check_word: MutantFlag,
     /// The segments of a run that failed are not asked.
     passes_failed_run: MutantFlag,
+    /// A scan skips the first frame that it has not prefetched.
+    pub(crate) skips_frame: MutantFlag,
 }
 
 impl Bugs {
     /// Returns the bugs that are switched on in `io`.
-    pub(crate) fn of(io: &Io) -> Self {
+    fn of(io: &Io) -> Self {
         Self {
             frame: frame::Bugs::of(io),
             ignores_check_word: mutant_flag!(io, check_word_ignored),
             passes_failed_run: mutant_flag!(io, failed_run_passed),
+            skips_frame: mutant_flag!(io, window_skips_frame),
         }
     }
 }
@@ -121,12 +128,21 @@ impl SegmentSet {
             hash_seed,
             feed,
             heads: HeadCache::new(segments.last_sealed()),
+            streams: StreamCache::default(),
+            prefetched_frames: PREFETCHED_FRAMES,
             segments: RwLock::new(segments),
             sources_changed: Arc::default(),
             repairs: IndexRepairs::default(),
             damages: DamageList::default(),
             bugs: Bugs::default(),
         }
+    }
+
+    /// Applies the tunables and deliberate bugs of `io`.
+    pub(crate) fn tune(&mut self, io: &Io) {
+        self.bugs = Bugs::of(io);
+        self.streams = StreamCache::new(io);
+        self.prefetched_frames = io.knob(site!("read.prefetched_frames"), PREFETCHED_FRAMES, 2);
     }
 
     pub(crate) fn bucket_id(&self) -> u16 {
@@ -244,11 +260,35 @@ impl SegmentSet {
         }
     }
 
-    /// As [`Self::head`] for those who need no key, and also before damage.
+    /// One above the last version of the stream with this hash, if memory can tell and the log has no known corruption at
+    /// its end.
+    pub(crate) fn known_end_of_stream(
+        &self,
+        partition: u16,
+        stream_id: &StreamId,
+        hash: u64,
+    ) -> Option<u64> {
+        let sealed = {
+            let segments = self.read();
+            if segments.damage.is_some() {
+                return None;
+            }
+            if let Some(found) = segments.live_stream(partition, stream_id.as_bytes(), hash) {
+                return Some(found.next_version);
+            }
+            segments.sealed.clone()
+        };
+        let stream = self.wanted(partition, stream_id, default_partition_key(stream_id.as_bytes()));
+        self.remembered_next_version(&sealed, &stream)
+    }
+
+    /// As [`Self::head`] for those who need no key, and also before damage. A caller that `needs_all` versions has the index
+    /// pages for them requested together with the first one.
     pub(crate) async fn end_of_stream<'a>(
         &self,
         partition: u16,
         stream_id: &'a StreamId,
+        needs_all: bool,
     ) -> Result<StreamEnd<'a>, ReadError> {
         let (sealed, damage) = {
             let segments = self.read();
@@ -260,7 +300,7 @@ impl SegmentSet {
             (segments.sealed.clone(), damage)
         };
         let stream = self.wanted(partition, stream_id, default_partition_key(stream_id.as_bytes()));
-        let next_version = self.sealed_next_version(&sealed, &stream).await?;
+        let next_version = self.sealed_next_version(&sealed, &stream, needs_all).await?;
         Ok(StreamEnd { stream, next_version, damage })
     }
 
@@ -389,7 +429,7 @@ impl SegmentSet {
         file: &DataFile,
         offset: u64,
     ) -> Result<ReadFrame, ReadError> {
-        let bytes = file.data.frames(offset..=offset).await;
+        let bytes = file.data.frames(offset..=offset, Keep::Yes).await;
         self.frame(file, Place { offset, position: 0, bytes }).await
     }
 

@@ -10,8 +10,10 @@ use tokio::sync::futures::Notified;
 
 use super::retries::Retries;
 use super::{filters, merge};
-use crate::base::limits::{DEFAULT_FILTER_BYTES, DEFAULT_HEAD_BYTES, RUN_INPUTS};
-use crate::base::stats::IndexStats;
+use crate::base::limits::{
+    DEFAULT_FILTER_BYTES, DEFAULT_HEAD_BYTES, DEFAULT_STREAM_CACHE_BYTES, RUN_INPUTS,
+};
+use crate::base::stats::{IndexStats, StreamCacheStats};
 use crate::bucket::open_buckets::OpenBuckets;
 use crate::bucket::running::Bucket;
 use crate::cache::block_cache::BlockCache;
@@ -33,6 +35,7 @@ pub(crate) struct Indexes {
     pub(super) merged_bytes: AtomicU64,
     pub(super) filter_max_bytes: AtomicU64,
     head_max_bytes: AtomicU64,
+    stream_max_bytes: AtomicU64,
     merge_retries: Mutex<Retries>,
 }
 
@@ -53,10 +56,12 @@ impl Indexes {
             merged_bytes: AtomicU64::new(0),
             filter_max_bytes: AtomicU64::new(0),
             head_max_bytes: AtomicU64::new(0),
+            stream_max_bytes: AtomicU64::new(0),
             merge_retries: Mutex::default(),
         };
         indexes.set_filter_memory(DEFAULT_FILTER_BYTES);
         indexes.set_head_memory(DEFAULT_HEAD_BYTES);
+        indexes.set_stream_memory(DEFAULT_STREAM_CACHE_BYTES);
         Arc::new(indexes)
     }
 
@@ -69,17 +74,35 @@ impl Indexes {
     pub(crate) fn set_head_memory(&self, max_bytes: u64) {
         let max_bytes = self.io.knob(site!("index.head_bytes"), max_bytes, 0);
         self.head_max_bytes.store(max_bytes, Ordering::Relaxed);
-        self.share_head_memory();
+        self.share_memory();
     }
 
-    fn share_head_memory(&self) {
-        let share = self.share_of(self.head_max_bytes.load(Ordering::Relaxed));
-        self.buckets.each().for_each(|open| open.bucket.segment_set.heads.set_max_bytes(share));
+    pub(crate) fn set_stream_memory(&self, max_bytes: u64) {
+        let max_bytes = self.io.knob(site!("streams.max_bytes"), max_bytes, 0);
+        self.stream_max_bytes.store(max_bytes, Ordering::Relaxed);
+        self.share_memory();
+    }
+
+    /// Divides the budgets of the head cache and the stream cache among the buckets.
+    fn share_memory(&self) {
+        let [heads, streams] = [&self.head_max_bytes, &self.stream_max_bytes]
+            .map(|max_bytes| self.share_of(max_bytes.load(Ordering::Relaxed)));
+        for open in self.buckets.each() {
+            open.bucket.segment_set.heads.set_max_bytes(heads);
+            open.bucket.segment_set.streams.set_max_bytes(streams);
+        }
+    }
+
+    pub(crate) fn stream_cache_stats(&self) -> StreamCacheStats {
+        let max_bytes = self.stream_max_bytes.load(Ordering::Relaxed);
+        let mut stats = StreamCacheStats { max_bytes, ..StreamCacheStats::default() };
+        self.buckets.each().for_each(|open| open.bucket.segment_set.streams.add_stats(&mut stats));
+        stats
     }
 
     /// A bucket was opened or closed: the shares of all are others now.
     pub(crate) fn buckets_changed(&self) {
-        self.share_head_memory();
+        self.share_memory();
         self.changed.notify_waiters();
     }
 

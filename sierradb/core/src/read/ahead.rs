@@ -13,6 +13,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 
 use super::pick::Source;
+use crate::cache::fetch::Keep;
 use crate::index::lookup::{DataFile, Place, Places};
 use crate::segment::frame::unverified_frame_len;
 
@@ -28,25 +29,52 @@ const NEAR_BYTES: u64 = 4 << 10;
 /// And so far apart at most begin the first and the last of them.
 const MAX_NEIGHBOURS_BYTES: u64 = 64 << 10;
 
-/// Bytes of a stream that are read ahead of a scan, which may end before them; a read counts as [`NEAR_BYTES`] at least.
-const AHEAD_BYTES: u64 = 128 << 10;
+/// The most bytes of a stream that are held ahead of a scan, which may end before them.
+const AHEAD_BYTES: usize = 128 << 10;
 
-/// Gives each place its bytes where memory has them, and touches them.
-pub(super) fn fetch_ahead(source: Source<'_>, located: &mut [Places]) {
-    if matches!(located, [only] if only.frames.len() < 2) {
-        return;
+/// A read holds a buffer of about this size, however short its frame is.
+const MIN_HELD_BYTES: usize = 1 << 10;
+
+/// What a scan of a stream may still read ahead.
+pub(super) struct Allowance {
+    bytes: usize,
+    /// Reads that the disk carries out in the background.
+    requests: u64,
+    keep: Keep,
+}
+
+impl Allowance {
+    pub(super) fn new(requests: u64, keep: Keep) -> Self {
+        Self { bytes: AHEAD_BYTES, requests, keep }
     }
-    let mut room = AHEAD_BYTES;
-    for Places { file, frames } in located.iter_mut() {
+}
+
+/// Gives each place its bytes where memory has them, and touches them. Once the allowed number of requests is in flight, it
+/// removes the remaining places, and returns whether there were any.
+pub(super) fn fetch_ahead(
+    source: Source<'_>,
+    located: &mut Vec<Places>,
+    mut allowance: Allowance,
+) -> bool {
+    if matches!(located.as_slice(), [only] if only.frames.len() < 2) {
+        return false;
+    }
+    let mut is_cut = false;
+    located.retain_mut(|Places { file, frames }| {
         match source {
-            Source::Stream(_) => take_frames(file, frames, &mut room),
+            Source::Stream(_) => {
+                let covered = take_frames(file, frames, &mut allowance);
+                is_cut |= covered < frames.len();
+                frames.truncate(covered);
+            }
             Source::Partition { .. } => {
                 for place in firsts(frames).filter(|place| place.bytes.is_none()) {
                     place.bytes = file.data.cached_from(place.offset);
                 }
             }
         }
-    }
+        !frames.is_empty()
+    });
     let bytes =
         || located.iter().flat_map(|it| &it.frames).filter_map(|place| place.bytes.as_ref());
     let headers: usize =
@@ -54,38 +82,50 @@ pub(super) fn fetch_ahead(source: Source<'_>, located: &mut [Places]) {
     black_box(headers);
     let bodies: usize = bytes().map(touch_body).sum();
     black_box(bodies);
+    is_cut
 }
 
 /// Gives the first of a stream's `places` its bytes, and its neighbours theirs, unless the disk fails.
-pub(super) async fn read_neighbours(file: &DataFile, places: &mut [Place]) {
+pub(super) async fn read_neighbours(file: &DataFile, places: &mut [Place], keep: Keep) {
     if let Some((count, starts)) = neighbours(places)
-        && let Some(bytes) = file.data.frames(starts.clone()).await
+        && let Some(bytes) = file.data.frames(starts.clone(), keep).await
     {
         share(places.split_at_mut(count).0, *starts.start(), bytes);
     }
 }
 
-fn take_frames(file: &DataFile, mut places: &mut [Place], room: &mut u64) {
-    while !places.is_empty() {
+/// Reads or requests the frames of `places`. Returns how many it got through before no requests were left.
+fn take_frames(file: &DataFile, mut places: &mut [Place], allowance: &mut Allowance) -> usize {
+    let count = places.len();
+    while !places.is_empty() && allowance.requests > 0 {
         let (count, starts) = neighbours(places).unzip();
         let (near, rest) = places.split_at_mut(count.unwrap_or(1));
         if let Some(starts) = starts
             && let Some(bytes) =
-                file.data.cached_frames(&starts).or_else(|| try_read(file, &starts, room))
+                file.data.cached_frames(&starts).or_else(|| try_read(file, &starts, allowance))
         {
             share(near, *starts.start(), bytes);
         }
         places = rest;
     }
+    count - places.len()
 }
 
-fn try_read(file: &DataFile, starts: &RangeInclusive<u64>, room: &mut u64) -> Option<Bytes> {
-    if *room == 0 {
+fn try_read(
+    file: &DataFile,
+    starts: &RangeInclusive<u64>,
+    allowance: &mut Allowance,
+) -> Option<Bytes> {
+    if allowance.bytes == 0 {
         return None;
     }
-    let bytes = file.data.try_frames(starts);
-    *room =
-        room.saturating_sub(NEAR_BYTES.max(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)));
+    let bytes = file.data.try_frames(starts, allowance.keep);
+    match &bytes {
+        Some(bytes) => {
+            allowance.bytes = allowance.bytes.saturating_sub(bytes.len().max(MIN_HELD_BYTES))
+        }
+        None => allowance.requests -= 1,
+    }
     bytes
 }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use crate::base::error::ReadError;
 use crate::base::event::Direction;
+use crate::base::limits::PREFETCHED_INDEX_PAGES;
 use crate::index::lookup::identify::Wanted;
 use crate::index::lookup::search::{Part, Search};
 use crate::index::lookup::sources::Sealed;
@@ -41,6 +42,11 @@ pub(super) async fn of_stream(
     }
     let mut parts = Vec::with_capacity(USUAL_PARTS);
     let mut outcome = collect(segment_set, &sealed, stream, &left, &mut parts).await;
+    if parts.len() > 1 {
+        for Part { segment, entry } in parts.iter().take(PREFETCHED_INDEX_PAGES) {
+            segment.index.prefetch_stream_offsets(entry);
+        }
+    }
     let mut located = Vec::with_capacity(parts.len() + live.len());
     while !left.is_empty() {
         let rest = left.start..=left.end - 1;
@@ -106,7 +112,18 @@ async fn collect<'a>(
     parts: &mut Vec<Part<'a>>,
 ) -> Result<(), ReadError> {
     let mut search = Search::new(segment_set, sealed);
-    while let Some(found) = search.next_parts(stream.hash).await? {
+    // A range that begins above version 0 seldom needs old sources, so its search asks 1, 2, 4, … of them at a time.
+    let mut together = if versions.start == 0 { PREFETCHED_INDEX_PAGES } else { 1 };
+    let mut requested = 0;
+    loop {
+        if requested == 0 {
+            if together > 1 {
+                search.prefetch_parts(stream.hash, together);
+            }
+            (requested, together) = (together, (2 * together).min(PREFETCHED_INDEX_PAGES));
+        }
+        requested -= 1;
+        let Some(found) = search.next_parts(stream.hash).await? else { return Ok(()) };
         for part in found.iter().rev() {
             let held = part.entry.versions();
             if held.start >= versions.end || held.end <= versions.start {
@@ -121,7 +138,6 @@ async fn collect<'a>(
             }
         }
     }
-    Ok(())
 }
 
 /// Places of `wanted` in the part on the reader's side, ascending; at least one.

@@ -1,10 +1,14 @@
 //! Scans of a stream or a partition, forwards or backwards, in bounded batches.
 //!
 //! # How it works
-//! 1. `scan` fixes the range to read, and drives the other steps until the batch is full or the range ends.
+//! 1. `scan` fixes the range to read, and drives the other steps until the `outlet` is full or the range ends. It takes
+//!    what it can from the stream cache, and adds the rest to it.
 //! 2. `locate` asks the indexes for the frames that hold the next events.
 //! 3. `ahead` prefetches those frames, and combines neighbouring ones into one read.
 //! 4. `pick` finds the requested events within each frame.
+//!
+//! `cached` is the short path for a stream whose events are all in the stream cache, and `extend` adds newly committed
+//! events to that cache.
 //!
 //! # Invariants
 //! - The end of the range is fixed when the scan starts, and never exceeds what is committed at that time.
@@ -17,6 +21,9 @@
 //! In a cluster, the caller makes sure that this replica is up to date before it reads.
 
 pub(crate) mod ahead;
+pub(crate) mod cached;
+pub(crate) mod extend;
 mod locate;
+mod outlet;
 pub(crate) mod pick;
 pub(crate) mod scan;

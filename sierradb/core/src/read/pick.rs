@@ -142,7 +142,7 @@ impl<'a> Walked<'a> {
     }
 }
 
-fn event_ref<'a>(
+pub(super) fn event_ref<'a>(
     frame: &'a Frame,
     (partition_key, transaction_id): (Uuid, Uuid),
     event: &EventKeys<'a>,
@@ -198,7 +198,7 @@ pub(crate) fn record_of(
 
 /// The id that a transaction was given, or a hash of its partition and first event id in the shape of a version 8
 /// UUID: equal for all its events, and for no others, since an event id is used once per partition.
-fn transaction_id(frame: &Frame, first: &EventKeys<'_>) -> Uuid {
+pub(super) fn transaction_id(frame: &Frame, first: &EventKeys<'_>) -> Uuid {
     if let Ok(Some(given)) = extension::transaction_id(first.extensions) {
         return given;
     }

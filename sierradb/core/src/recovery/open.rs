@@ -38,7 +38,7 @@ use crate::directory::log_space::LogSpace;
 use crate::directory::manifest::Manifest;
 use crate::directory::state_file::{FLAG_QUARANTINED, FLAG_REPAIRING, Found, Slots, State};
 use crate::index::lookup::sources::Sealed;
-use crate::index::lookup::{Bugs, Damage, LiveSegment, SegmentSet, Segments};
+use crate::index::lookup::{Damage, LiveSegment, SegmentSet, Segments};
 use crate::index::memory::recent::RecentFrames;
 use crate::recovery::terms::terms;
 use crate::replica::log::Mark;
@@ -402,7 +402,7 @@ impl Replay<'_> {
         let names = (bucket_id, manifest.bucket_count);
         let mut segment_set =
             SegmentSet::new(names, manifest.hash_seed, settings.feed.clone(), segments);
-        segment_set.bugs = Bugs::of(io);
+        segment_set.tune(io);
         segment_set.sources_changed = Arc::clone(&settings.sources_changed);
         let log = Log {
             dir: self.dir,

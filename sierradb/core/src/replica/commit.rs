@@ -10,6 +10,7 @@ use super::tail::{TailFrame, TailRun};
 use crate::base::limits::MARKED_ENTRIES;
 use crate::bucket::apply::note_end;
 use crate::index::lookup::Segments;
+use crate::read::extend::extend_streams_of_replica;
 
 impl ReplicaLog {
     /// Entries up to `index` are committed: makes them visible, and answers for those that were planned here.
@@ -70,6 +71,11 @@ impl Shared {
                 recent.push(number, offset, bytes);
             }
             active.file.data.raise_stable_end(active.used_len);
+        }
+        if bucket.segment_set.streams.is_used() {
+            for (it, body) in &frames {
+                extend_streams_of_replica(&bucket.segment_set, (it.header, it.offset), body);
+            }
         }
         self.note(runs, last_append_time_ns);
         self.answer(last.header.index, number);

@@ -147,6 +147,14 @@ impl ReplicaLog {
 
     /// Queues an order.
     pub fn store(&self, mut order: Order) {
+        let bucket = &self.shared.bucket;
+        if sierradb_io::mutant!(bucket.io, extended_before_commit) {
+            let decode =
+                |entry: &ReplicaEntry| crate::segment::frame::decode(entry.frame().clone(), 0);
+            for frame in order.entries.iter().flat_map(decode) {
+                crate::read::extend::extend_streams(&bucket.segment_set, &frame, false);
+            }
+        }
         let packed = Packed::new(std::mem::take(&mut order.entries));
         self.shared.lock().orders.push_back((order, packed));
         self.shared.ordered.notify_one();

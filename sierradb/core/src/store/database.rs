@@ -32,11 +32,12 @@ use crate::base::event::{
 use crate::base::feed::{Watch, WatchAll};
 use crate::base::id::default_partition_key;
 use crate::base::options::DatabaseOptions;
-use crate::base::stats::{DamagedPlace, IndexStats, ScrubStats, Stats};
+use crate::base::stats::{DamagedPlace, IndexStats, ScrubStats, Stats, StreamCacheStats};
 use crate::base::transaction::{Arrival, EventData, Transaction};
 use crate::bucket::find_event;
 use crate::bucket::running::Bucket;
 use crate::directory::manifest::Manifest;
+use crate::read::cached::{self, Immediate};
 use crate::read::scan;
 use crate::replica::{Members, Membership, ReplicaLog};
 use crate::store::{Holding, Store};
@@ -256,7 +257,7 @@ impl Database {
         let bucket = self.bucket_or_error(partition)?;
         let mut attempts = 0;
         let end = loop {
-            match bucket.segment_set.end_of_stream(partition.get(), stream_id).await {
+            match bucket.segment_set.end_of_stream(partition.get(), stream_id, false).await {
                 Err(error) if bucket.is_mended(&error, &mut attempts).await => {}
                 outcome => break outcome?,
             }
@@ -378,6 +379,19 @@ impl Database {
         self.store.indexes.set_head_memory(max_bytes);
     }
 
+    /// Limits the memory of the stream cache, which keeps the events of recently read streams. The default is
+    /// [256 MiB](crate::base::limits::DEFAULT_STREAM_CACHE_BYTES), and 0 turns the cache off.
+    ///
+    /// An event takes 56 bytes plus its name, metadata and payload. Each bucket gets an equal share.
+    pub fn set_stream_cache_memory(&self, max_bytes: u64) {
+        self.store.indexes.set_stream_memory(max_bytes);
+    }
+
+    /// Statistics of the stream cache.
+    pub fn stream_cache_stats(&self) -> StreamCacheStats {
+        self.store.indexes.stream_cache_stats()
+    }
+
     /// Sets the pace of the scrub, a background task that reads all stored data to detect corruption.
     ///
     /// One pass is spread over `interval` ([a week](crate::base::limits::DEFAULT_SCRUB_INTERVAL) by default) and reads at most
@@ -460,6 +474,18 @@ impl Database {
 /// Methods for the server, the cluster crate and the simulator. They stay public, but applications do not need them.
 #[doc(hidden)]
 impl Database {
+    /// As [`Database::visit_stream`], if all events of the read are in memory. Otherwise `visitor` receives nothing.
+    pub fn try_visit_stream(
+        &self,
+        partition: PartitionId,
+        stream_id: &StreamId,
+        range: ReadRange,
+        visitor: &mut dyn EventVisitor,
+    ) -> Immediate {
+        let Ok(bucket) = self.bucket_or_error(partition) else { return Immediate::Unknown };
+        cached::try_visit_stream(&bucket.segment_set, partition, stream_id, range, visitor)
+    }
+
     /// Returns the default options with the counts and sizes that `dir` was created with, or `None` if it holds no database.
     ///
     /// # Errors

@@ -50,6 +50,8 @@ pub struct Config {
     pub filter_bytes: u64,
     /// Most memory for the heads of streams.
     pub head_bytes: u64,
+    /// The memory limit of the stream cache.
+    pub stream_bytes: u64,
     /// In so long the scrub reads all that is stored; zero for never.
     pub scrub_interval: Duration,
     /// And no faster than this.
@@ -322,6 +324,7 @@ pub fn check(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigErro
         memory_limit_bytes: Some(settings.number("memory.limit_bytes")).filter(|it| *it > 0),
         filter_bytes: settings.number("cache.filter_bytes"),
         head_bytes: settings.number("cache.head_bytes"),
+        stream_bytes: settings.number("cache.stream_bytes"),
         scrub_interval: Duration::from_secs(settings.number("scrub.interval_hours") * 3_600),
         scrub_bytes_per_second: settings.number("scrub.bytes_per_second"),
         cluster,

@@ -99,6 +99,10 @@ pub const KEYS: &[Key] = &[
         "Maximum memory in bytes for caching the latest version of each stream. The default \
          shrinks if `memory.limit_bytes` is below 2 GiB",
     ),
+    key("cache.stream_bytes", at_least(0), None).help(
+        "Maximum memory in bytes for the events of recently read streams; 0 turns this cache off. \
+         The default is an eighth of `memory.limit_bytes`, but at most 4 GiB",
+    ),
     key("cluster.allow_join", Kind::Switch, Some("false")).help(
         "Run a single server as the first node of a cluster that other nodes can join. Requires a \
          fixed port in `network.cluster_address`",

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use sierradb::limits::DEFAULT_STREAM_CACHE_BYTES;
+
 use crate::config::keys::MEMORY_LIMIT_MIN_BYTES;
 use crate::config::load::Loaded;
 use crate::config::value::{Origin, Setting, Value};
@@ -9,9 +11,14 @@ use crate::limits::OUTPUT_MIN_BYTES;
 
 const LIMIT: &str = "memory.limit_bytes";
 
-/// With this much memory the caches have their full defaults, which add up to 36 % of it. With less they shrink in
+/// With this much memory the caches have their full defaults, which add up to 36 % of it without the stream cache. With less they shrink in
 /// proportion. The rest is for the indexes of unsealed segments, requests in flight and the allocator.
 const FULL_DEFAULTS_BYTES: u64 = 2 << 30;
+
+const STREAMS: &str = "cache.stream_bytes";
+
+/// By default the stream cache gets an eighth of the memory limit, up to this size.
+const STREAMS_MAX_DEFAULT_BYTES: u64 = 4 << 30;
 
 /// The settings that shrink, each with the smallest value that it accepts.
 const CACHES: [(&str, u64); 4] = [
@@ -28,10 +35,13 @@ pub(super) fn fit_caches(loaded: &mut Loaded, detected: Option<u64>) {
         let value = Value::Number(bytes.max(MEMORY_LIMIT_MIN_BYTES));
         loaded.settings.entry(LIMIT).or_insert(Setting { value, origin: Origin::Default });
     }
-    let Some(&Setting { value: Value::Number(limit), .. }) = loaded.settings.get(LIMIT) else {
-        return;
-    };
-    let mut total = 0_u64;
+    let limit = number(loaded, LIMIT);
+    let default = limit
+        .map_or(DEFAULT_STREAM_CACHE_BYTES, |limit| (limit / 8).min(STREAMS_MAX_DEFAULT_BYTES));
+    let default = Setting { value: Value::Number(default), origin: Origin::Default };
+    loaded.settings.entry(STREAMS).or_insert(default);
+    let Some(limit) = limit else { return };
+    let mut total = number(loaded, STREAMS).unwrap_or(0);
     for (name, least) in CACHES {
         if let Some(Setting { value: Value::Number(bytes), origin }) = loaded.settings.get_mut(name)
         {
@@ -47,6 +57,11 @@ pub(super) fn fit_caches(loaded: &mut Loaded, detected: Option<u64>) {
              ({LIMIT}); lower them, or remove them so that they follow the limit"
         ));
     }
+}
+
+fn number(loaded: &Loaded, name: &str) -> Option<u64> {
+    let Value::Number(number) = loaded.settings.get(name)?.value else { return None };
+    Some(number)
 }
 
 /// The memory that this process may use: the machine's, or the lowest limit of its cgroups if that is less. `read`
@@ -157,6 +172,9 @@ mod tests {
             caches_mib(&configured("memory.limit_bytes = 1073741824", 256)),
             [128, 128, 48, 64]
         );
+        let streams = |text, memory_mib| configured(text, memory_mib).stream_bytes >> 20;
+        assert_eq!([256, 8 << 10, 1 << 20].map(|it| streams("", it)), [32, 1 << 10, 4 << 10]);
+        assert_eq!(streams("cache.stream_bytes = 0", 256), 0);
         assert_eq!(configured("", 1).warnings, [""; 0]);
         let chosen = configured("cache.capacity_bytes = 268435456", 256);
         assert_eq!(caches_mib(&chosen), [256, 32, 12, 32]);

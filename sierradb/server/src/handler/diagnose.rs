@@ -122,6 +122,7 @@ pub(crate) fn memory_stats(caller: &Caller<'_>) -> Work {
             entry("index.bytes", index),
             entry("keys.count", streams),
             entry("dataset.bytes", log),
+            entry("stream_cache.bytes", shared.database.stream_cache_stats().bytes),
         ]))
     });
     Work::Read { future, partition: None }

@@ -333,6 +333,13 @@ impl Report<'_> {
         text.line("max_bytes", cache.max_bytes);
         text.line("block_size_bytes", cache.block_size_bytes);
         text.line("evictions", cache.evictions);
+        let streams = self.shared.database.stream_cache_stats();
+        text.line("stream_cache_hits", streams.hits);
+        text.line("stream_cache_misses", streams.misses);
+        text.line("stream_cache_entries", streams.entries);
+        text.line("stream_cache_bytes", streams.bytes);
+        text.line("stream_cache_max_bytes", streams.max_bytes);
+        text.line("stream_cache_evictions", streams.evictions);
     }
 }
 

@@ -52,6 +52,16 @@ pub(crate) async fn measured(budget: OutputBudget, read: impl LongRead) -> Reply
     })))
 }
 
+/// Builds a reply within `budget` without waiting. `None` if `read` gives none, or if there is no memory for it.
+pub(crate) fn measured_now(
+    budget: &OutputBudget,
+    read: impl FnOnce(&mut Meter) -> Option<Reply>,
+) -> Option<Reply> {
+    let mut meter = Meter::new(budget.clone(), None);
+    let reply = read(&mut meter)?;
+    (!meter.is_short).then(|| meter.finish(reply))
+}
+
 /// Asks for the memory of one reply.
 pub(crate) struct Meter {
     budget: OutputBudget,

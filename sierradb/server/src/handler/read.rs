@@ -15,7 +15,7 @@ use crate::compute::beside;
 use crate::errors;
 use crate::handler::Caller;
 use crate::handler::meter::{LongRead, Meter, measured};
-use crate::handler::scan::{Scan, Source};
+use crate::handler::scan::{Scan, Source, from_cache};
 use crate::limits::LONG_SCAN_EVENTS;
 use crate::session::{Reply, Work};
 use crate::shared::Shared;
@@ -109,22 +109,37 @@ pub(crate) fn stream(
     {
         fields = FieldList::of(EventField::ALL.iter().copied().filter(|it| list.contains(*it)));
     }
-    let count = command.count();
-    let source = Source::Stream(partition, command.stream_id);
-    scan(caller, source, (command.range, command.is_reversed), count, fields)
+    let range = range_of(caller, (command.range, command.is_reversed), command.count());
+    let (stream, form) = ((partition, &command.stream_id), (fields, caller.state.dialect));
+    match from_cache(caller.shared, stream, range, form) {
+        Ok(reply) => Work::Done(reply),
+        Err(most) => {
+            scan(caller, Source::Stream(partition, command.stream_id), range, most, fields)
+        }
+    }
 }
 
 /// EPSCAN.
 pub(crate) fn partition(caller: &Caller<'_>, partition: PartitionId, command: EPScan) -> Work {
-    let count = command.count();
-    scan(caller, Source::Partition(partition), (command.range, command.is_reversed), count, None)
+    let range = range_of(caller, (command.range, command.is_reversed), command.count());
+    scan(caller, Source::Partition(partition), range, command.count(), None)
 }
 
-/// A scan, beside the thread of all connections if it is long and several of them scan.
+fn range_of(caller: &Caller<'_>, (range, is_reversed): (Range, bool), count: u64) -> ReadRange {
+    ReadRange {
+        start: range.first(),
+        end: if mutant!(caller.shared.io, range_end_ignored) { u64::MAX } else { range.last() },
+        direction: if is_reversed { Direction::Backward } else { Direction::Forward },
+        max_events: usize::try_from(count).unwrap_or(usize::MAX),
+        max_bytes: caller.shared.config.network.reply_max_bytes,
+    }
+}
+
+/// A scan of at most `count` events. It runs on another thread if it is long and several connections scan.
 fn scan(
     caller: &Caller<'_>,
     source: Source,
-    (range, is_reversed): (Range, bool),
+    range: ReadRange,
     count: u64,
     fields: Option<FieldList>,
 ) -> Work {
@@ -133,13 +148,7 @@ fn scan(
         database: caller.shared.database.clone(),
         output: caller.shared.output.clone(),
         source,
-        range: ReadRange {
-            start: range.first(),
-            end: if mutant!(caller.shared.io, range_end_ignored) { u64::MAX } else { range.last() },
-            direction: if is_reversed { Direction::Backward } else { Direction::Forward },
-            max_events: usize::try_from(count).unwrap_or(usize::MAX),
-            max_bytes: caller.shared.config.network.reply_max_bytes,
-        },
+        range,
         fields,
         dialect: caller.state.dialect,
         ends_early: mutant_flag!(caller.shared.io, scan_ends_early),

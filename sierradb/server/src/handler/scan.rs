@@ -1,17 +1,18 @@
 //! Encodes the reply to a scan directly from the log, event by event.
 
 use bytes::BytesMut;
-use sierradb::{EventRef, EventVisitor, ReadRange, Subject, Visited};
-use sierradb_io::MutantFlag;
+use sierradb::{EventRef, EventVisitor, Immediate, ReadRange, Subject, Visited};
+use sierradb_io::{MutantFlag, mutant};
 use sierradb_net::{Dialect, Encoder, OutputBudget};
 use sierradb_protocol::reply::{write_scan_ahead, write_scan_head};
 use sierradb_protocol::{FieldList, PartitionId, Sink, StreamId};
 
 use crate::errors;
-use crate::handler::meter::{LongRead, Meter, measured};
+use crate::handler::meter::{LongRead, Meter, measured, measured_now};
 use crate::handler::pull::encoded;
 use crate::limits::SCAN_ROOM_MAX_BYTES;
 use crate::session::{Reply, fields_in_place};
+use crate::shared::Shared;
 use crate::store::Store;
 use crate::subscription::ahead::{self, Ahead};
 
@@ -91,6 +92,37 @@ impl LongRead for Scan {
         }
         Reply::Encoded(bytes)
     }
+}
+
+/// Answers a scan of a stream from the stream cache, if this is a single-node server and the cache has all of its events.
+/// Otherwise returns the most events that the scan can have.
+pub(super) fn from_cache(
+    shared: &Shared,
+    (partition, stream_id): (PartitionId, &StreamId),
+    range: ReadRange,
+    (fields, dialect): (Option<FieldList>, Dialect),
+) -> Result<Reply, u64> {
+    let mut most = range.max_events as u64;
+    if shared.database.node().is_some() {
+        return Err(most);
+    }
+    let reply = measured_now(&shared.output, |meter| {
+        let mut bytes = BytesMut::new();
+        let mut writer = Writer::new(&mut bytes, dialect, fields, meter);
+        match shared.database.try_visit_stream(partition, stream_id, range, &mut writer) {
+            // A start beyond the end of the stream gets a different reply.
+            Immediate::Done(visited) if visited.events == 0 && range.start > 0 => most = 0,
+            Immediate::Done(mut visited) => {
+                visited.has_more &= !mutant!(shared.io, scan_ends_early);
+                writer.finish(&visited);
+                return Some(Reply::Encoded(bytes));
+            }
+            Immediate::Uncached(events) => most = events,
+            Immediate::Unknown => {}
+        }
+        None
+    });
+    reply.ok_or(most)
 }
 
 /// Writes the events of a reply one after another, and then its head.

@@ -6,7 +6,7 @@ use std::fmt::{self, Display};
 use std::sync::Arc;
 use std::time::Duration;
 
-use sierradb::{BucketStats, IndexStats, ScrubStats, Stats};
+use sierradb::{BucketStats, IndexStats, ScrubStats, Stats, StreamCacheStats};
 use sierradb_cluster::{BucketView, NodeView};
 use sierradb_io::NodeId;
 use sierradb_protocol::ErrorCode;
@@ -55,6 +55,7 @@ pub(super) struct Snapshot {
     usage: Usage,
     stats: Stats,
     index: IndexStats,
+    streams: StreamCacheStats,
     scrub: ScrubStats,
     /// Empty for a server that is alone, as `buckets` is.
     nodes: Vec<NodeView>,
@@ -177,6 +178,10 @@ pub const METRICS: &[Metric] = &[
     counter("sierradb_cache_misses_total", "Block cache misses.", |it| {
         one(it.stats.cache.misses)
     }),
+    counter("sierradb_stream_cache_hits_total", "Stream cache hits.", |it| one(it.streams.hits)),
+    counter("sierradb_stream_cache_misses_total", "Stream cache misses.", |it| {
+        one(it.streams.misses)
+    }),
     gauge("sierradb_index_merges_due", "Pending merges of index files.", |it| {
         one(it.index.merges_due)
     }),
@@ -238,7 +243,8 @@ impl Snapshot {
         let (nodes, buckets) =
             store.node().map(|it| (it.nodes(), it.buckets())).unwrap_or_default();
         let (stats, index, scrub) = (store.stats(), store.index_stats(), store.scrub_stats());
-        Self { server, usage, stats, index, scrub, nodes, buckets, lags }
+        let streams = store.stream_cache_stats();
+        Self { server, usage, stats, index, streams, scrub, nodes, buckets, lags }
     }
 
     fn sum(&self, of: fn(&BucketStats) -> u64) -> u64 {

@@ -31,7 +31,8 @@ use sierradb_protocol::{PartitionId, StreamId};
 use crate::errors;
 use crate::handler::Given;
 use crate::limits::{
-    MAX_ACTIVE_READS, MAX_HELD_REPLY_BYTES, MAX_REQUESTS_IN_FLIGHT, MAX_TURN_READ_BYTES,
+    IMMEDIATE_REPLY_SPEEDUP, MAX_ACTIVE_READS, MAX_HELD_REPLY_BYTES, MAX_REQUESTS_IN_FLIGHT,
+    MAX_TURN_READ_BYTES,
 };
 use crate::session::{Answer, Reply};
 
@@ -150,8 +151,10 @@ impl Order {
             Touches::Write(partition) => {
                 self.reads.is_empty() || !self.works().any(|work| work.reads(partition))
             }
+            // A read may be answered as soon as it starts, so it waits for the next turn.
             Touches::Read(partition) => {
-                self.reads.len() < MAX_ACTIVE_READS
+                !self.is_turn_over()
+                    && self.reads.len() < MAX_ACTIVE_READS
                     && (self.appends == 0 || !self.works().any(|work| work.writes(partition)))
             }
             Touches::ReadAny => self.reads.len() < MAX_ACTIVE_READS && self.appends == 0,
@@ -167,7 +170,10 @@ impl Order {
     pub(crate) fn push(&mut self, ticket: Ticket, work: Work) {
         let number = self.first + u64::try_from(self.slots.len()).unwrap_or(u64::MAX);
         match &work {
-            Work::Done(reply) => self.held_bytes += reply.held_bytes(),
+            Work::Done(reply) => {
+                self.held_bytes += reply.held_bytes();
+                self.turn_bytes += reply.held_bytes() / IMMEDIATE_REPLY_SPEEDUP;
+            }
             Work::Append { size_bytes, .. } => {
                 self.appends += 1;
                 self.append_bytes += size_bytes;

@@ -49,7 +49,10 @@ const FIXED: [(&str, &str); 13] = [
 ];
 
 /// Pairs of fields of which the first never exceeds the second.
-const ORDERED: [(&str, &str); 10] = [
+const ORDERED: [(&str, &str); 13] = [
+    ("cache.memory_bytes", "cache.max_bytes"),
+    ("cache.stream_cache_bytes", "cache.stream_cache_max_bytes"),
+    ("index.index_head_bytes", "index.index_head_max_bytes"),
     ("clients.pubsub_clients", "subscriptions.count"),
     ("clients.pubsub_clients", "clients.connected_clients"),
     ("clients.connected_clients", "stats.total_connections_received"),
@@ -63,7 +66,7 @@ const ORDERED: [(&str, &str); 10] = [
 ];
 
 /// Metrics, each with the field of `INFO` that has the same value while the server is idle.
-const SAME_IN_INFO: [(&str, &str); 20] = [
+const SAME_IN_INFO: [(&str, &str); 22] = [
     ("process_resident_memory_bytes", "memory.used_memory_rss"),
     ("sierradb_connections", "clients.connected_clients"),
     ("sierradb_connections_limit", "clients.maxclients"),
@@ -80,6 +83,8 @@ const SAME_IN_INFO: [(&str, &str); 20] = [
     ("sierradb_damaged_places", "segments.quarantined"),
     ("sierradb_cache_hits_total", "cache.hits"),
     ("sierradb_cache_misses_total", "cache.misses"),
+    ("sierradb_stream_cache_hits_total", "cache.stream_cache_hits"),
+    ("sierradb_stream_cache_misses_total", "cache.stream_cache_misses"),
     ("sierradb_index_merges_due", "index.index_merges_due"),
     ("sierradb_subscriptions", "subscriptions.count"),
     ("sierradb_subscription_events_total", "subscriptions.events_sent"),

@@ -83,13 +83,14 @@ pub(super) fn effective(chosen: &Values, machine: &Machine) -> Values {
     let (count, joins) = (get("node.count").max(1), chosen.contains_key("cluster.join"));
     let grows =
         joins || (count == 1 && chosen.get("cluster.allow_join").is_some_and(|it| it == "true"));
-    let memory =
-        Some(get("memory.limit_bytes")).filter(|it| *it > 0).unwrap_or(u64::MAX).min(2 << 30);
+    let limit = get("memory.limit_bytes");
+    let memory = Some(limit).filter(|it| *it > 0).unwrap_or(u64::MAX).min(2 << 30);
     let shrunk = |name, least: u64| (name, (get(name).saturating_mul(memory) >> 31).max(least));
     let computed = [
         shrunk("cache.capacity_bytes", 0),
         shrunk("cache.filter_bytes", 0),
         shrunk("cache.head_bytes", 0),
+        ("cache.stream_bytes", if limit == 0 { 256 << 20 } else { (limit / 8).min(4 << 30) }),
         shrunk("network.output_max_bytes", 32 << 20),
         ("append.max_transaction_bytes", (get("segment.size_bytes") / 4).min(16 << 20)),
         ("node.count", 1),

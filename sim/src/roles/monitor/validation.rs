@@ -268,6 +268,7 @@ fn check_fields(config: &Config, values: &Values) -> Checked {
         ("cache.capacity_bytes", database.cache_capacity_bytes),
         ("cache.filter_bytes", config.filter_bytes),
         ("cache.head_bytes", config.head_bytes),
+        ("cache.stream_bytes", config.stream_bytes),
         ("memory.limit_bytes", config.memory_limit_bytes.unwrap_or(0)),
         ("storage.min_free_bytes", database.min_free_bytes),
         ("scrub.interval_hours", config.scrub_interval.as_secs() / 3_600),
@@ -330,6 +331,7 @@ fn check_warnings(config: &Config, chosen: &Values, values: &Values) -> Checked 
         "cache.capacity_bytes",
         "cache.filter_bytes",
         "cache.head_bytes",
+        "cache.stream_bytes",
         "network.output_max_bytes",
     ];
     let shares_password =

@@ -37,7 +37,13 @@ fn push(outbox: &mut Outbox, index: u64, (byte, payload_len): (u8, u64), known_i
         partition_key: Uuid::nil(),
         append_time_ns: 0,
         body_len: Planned::body_len(&drafts),
-        events: smallvec![PlannedEvent { id_hash: 0, version: 0, stream_hash: 0, place }],
+        events: smallvec![PlannedEvent {
+            id_hash: 0,
+            version: 0,
+            starts_stream: false,
+            stream_hash: 0,
+            place
+        }],
         given: Vec::new(),
     };
     outbox.push(&planned, |body| planned.put_body(&drafts, body));

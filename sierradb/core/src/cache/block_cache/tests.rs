@@ -23,6 +23,17 @@ fn key(file: u64, block: u64) -> BlockKey {
     BlockKey { file: FileId(file), block }
 }
 
+#[test]
+fn the_frames_of_one_file_fill_all_shards_and_are_invalidated_in_all() {
+    let cache = cache(1_024);
+    for nth in 0..4_096 {
+        load_now(&cache, key(0, (1 << 63) | (nth * 448)), 1);
+    }
+    assert_eq!((cache.shards.len() as u64, cache.stats().entries), (MAX_CACHE_SHARDS, 1_024));
+    cache.invalidate(FileId(0));
+    assert_eq!((cache.stats().entries, cache.stats().bytes), (0, 0));
+}
+
 fn load_now(cache: &BlockCache, key: BlockKey, tag: u8) -> Bytes {
     let load = || ready(Ok::<_, ()>(block(tag)));
     cache.get_or_load(key, load).now_or_never().expect("nothing to wait for").unwrap()

@@ -65,6 +65,8 @@ pub(crate) struct Pages {
 pub(super) struct Bugs {
     /// Pages are not verified.
     trusts: MutantFlag,
+    /// Pages that are read without waiting are not verified.
+    trusts_prefetched: MutantFlag,
     /// Some keys are not found.
     pub(super) misses: MutantFlag,
     /// The search for an event ends after the first page.
@@ -76,6 +78,7 @@ impl Bugs {
     pub(super) fn of(io: &Io) -> Self {
         Self {
             trusts: mutant_flag!(io, no_index_crc),
+            trusts_prefetched: mutant_flag!(io, early_page_unverified),
             misses: mutant_flag!(io, filter_miss),
             ends_early: mutant_flag!(io, later_pages_missed),
         }
@@ -110,7 +113,9 @@ impl Pages {
             Entered::Wait(_) => return None,
             Entered::Load(flight) => {
                 let bytes = try_read(self.file(), u64::from(page) * PAGE_STEP, PAGE_LEN).ok()??;
-                self.verify(page, &bytes).ok()?;
+                if !self.bugs.trusts_prefetched.is_on() {
+                    self.verify(page, &bytes).ok()?;
+                }
                 flight.land(bytes.clone());
                 bytes
             }

@@ -233,6 +233,15 @@ impl SealedIndex {
         self.offsets(List::of_stream(entry), from_nth, count).await
     }
 
+    /// Starts to read the first page that [`SealedIndex::stream_offsets`] needs, without waiting for it.
+    pub(crate) fn prefetch_stream_offsets(&self, entry: &StreamEntry) {
+        let extent = self.footer.extent(Section::StreamPostings);
+        let (page, _) = extent.place(entry.postings);
+        if entry.count > 1 && page < extent.first_page.saturating_add(extent.pages) {
+            self.pages.try_entries(Section::StreamPostings, page);
+        }
+    }
+
     /// Offsets of the frames of a partition's events; as [`SealedIndex::stream_offsets`].
     ///
     /// # Errors

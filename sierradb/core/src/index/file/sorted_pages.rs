@@ -38,6 +38,13 @@ impl SortedPages<'_> {
         Ok(())
     }
 
+    /// Starts to read the pages that may hold `key`, without waiting for them.
+    pub(crate) fn prefetch(self, key: u64) {
+        for nth in candidate_pages(self.fences, prefix(key)) {
+            self.pages.try_entries(self.section, self.extent.first_page.saturating_add(nth));
+        }
+    }
+
     /// The last entry with `key`, if that needs no waiting; the outer `None` is no answer.
     pub(crate) fn try_last<T>(self, key: u64, read: impl Fn(&[u8]) -> T) -> Option<Option<T>> {
         for nth in candidate_pages(self.fences, prefix(key)).rev() {

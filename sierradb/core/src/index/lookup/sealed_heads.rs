@@ -11,7 +11,7 @@ use super::search::Search;
 use super::sources::Sealed;
 use crate::base::error::ReadError;
 use crate::base::hash::{check_word, stream_hash};
-use crate::base::limits::INLINE_FILTERS;
+use crate::base::limits::{INLINE_FILTERS, PREFETCHED_INDEX_PAGES};
 use crate::index::file::entries::stream_entry;
 use crate::index::file::footer::Format;
 use crate::index::file::page::{Keys, PAGE_LEN, Section, entries};
@@ -50,17 +50,32 @@ impl SegmentSet {
         &self,
         sealed: &Sealed,
         wanted: &Wanted<'_>,
+        needs_all: bool,
     ) -> Result<u64, ReadError> {
-        let any_key = check_word(wanted.second_hash, None);
-        if let Some(next_version) = self.heads.get(wanted.hash, any_key) {
+        if let Some(next_version) = self.remembered_next_version(sealed, wanted) {
             return Ok(next_version);
         }
+        if needs_all {
+            Search::new(self, sealed).prefetch_parts(wanted.hash, PREFETCHED_INDEX_PAGES);
+        }
+        let any_key = check_word(wanted.second_hash, None);
         let Some(head) = self.sealed_head(sealed, wanted).await? else { return Ok(0) };
         if head.partition_key != wanted.key {
             // It took a frame, which may be large, and subscriptions ask again and again.
             self.heads.insert(sealed.last_number(), wanted.hash, any_key, head.next_version);
         }
         Ok(head.next_version)
+    }
+
+    /// As [`Self::sealed_next_version`], if memory can tell.
+    pub(super) fn remembered_next_version(
+        &self,
+        sealed: &Sealed,
+        wanted: &Wanted<'_>,
+    ) -> Option<u64> {
+        self.heads.get(wanted.hash, check_word(wanted.second_hash, None)).or_else(|| {
+            Some(self.remembered_head(sealed, wanted)?.map_or(0, |head| head.next_version))
+        })
     }
 
     /// As [`Self::sealed_head`], if memory can tell. Reads nothing; the outer `None` is no answer.

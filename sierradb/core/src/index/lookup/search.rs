@@ -13,7 +13,7 @@ use uuid::Uuid;
 use super::sources::{Index, Sealed, Source};
 use super::{SealedSegment, SegmentSet};
 use crate::base::error::ReadError;
-use crate::base::limits::SEARCH_TURN_SOURCES;
+use crate::base::limits::{INLINE_FILTERS, SEARCH_TURN_SOURCES};
 use crate::index::file::entries::{StreamEntry, event_keys, segment_in_run, stream_entry};
 use crate::index::file::footer::Format;
 use crate::index::file::page::Keys;
@@ -95,7 +95,16 @@ impl<'a> Search<'a> {
         Ok(Some(parts))
     }
 
-    /// The same for an event id with this hash.
+    /// Starts to read the pages that the next `count` calls of [`Self::next_parts`] need, so that the disk fetches them in
+    /// parallel.
+    pub(crate) fn prefetch_parts(&self, hash: u64, count: usize) {
+        let sources = self.sources.clone().rev().take(INLINE_FILTERS);
+        for source in sources.filter(|source| !source.lacks_stream(hash)).take(count) {
+            source.index.sorted(Keys::Streams).prefetch(hash);
+        }
+    }
+
+    /// As [`Self::next_parts`], for an event id with this hash.
     ///
     /// # Errors
     /// As [`Self::next_parts`].

@@ -385,6 +385,7 @@ fn long_scans_of_several_clients_use_a_second_thread_and_read_as_any() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = command(dir.path(), &["--dir", "./data", "--client-address", "127.0.0.1:0"]);
     command.env("SIERRA_THREADS_SERVE", "1");
+    command.env("SIERRA_CACHE_STREAM_BYTES", "0"); // a cached stream is answered at once
     let process = Process::launch(command);
     let mut newer = process.resp3();
     let mut older = Client::connect(process.addr);

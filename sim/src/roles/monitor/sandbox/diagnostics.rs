@@ -210,6 +210,7 @@ impl Sandbox {
             "index.bytes": index_bytes,
             "keys.count": self.holdings.streams(),
             "dataset.bytes": self.holdings.log_bytes(),
+            "stream_cache.bytes": info.number("cache.stream_cache_bytes")?,
         });
         same_json("reply/memory-stats", "MEMORY STATS", &stats, &expected)
     }

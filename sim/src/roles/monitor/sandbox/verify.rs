@@ -89,6 +89,7 @@ impl Sandbox {
             ("partitions.held", setting("partition.count")),
             ("partitions.max_transaction_bytes", setting("append.max_transaction_bytes")),
             ("cache.max_bytes", setting("cache.capacity_bytes")),
+            ("cache.stream_cache_max_bytes", setting("cache.stream_bytes")),
             ("index.index_filter_max_bytes", setting("cache.filter_bytes")),
             ("index.index_head_max_bytes", setting("cache.head_bytes")),
             ("consensus.node_index", 0),

@@ -1,0 +1,120 @@
+//! A map of byte strings that stays within a memory budget, and evicts with the CLOCK algorithm.
+//!
+//! Every hit marks its entry. To make room, a hand goes round the entries, clears the marks that it passes, and evicts the
+//! first entry without one. Eviction uses neither time nor randomness.
+
+use std::hash::Hash;
+
+use bytes::Bytes;
+use sierradb_io::{Map, map};
+
+/// The memory of an entry apart from its bytes: the key, the slot in the map, and the reference count.
+pub(super) const ENTRY_OVERHEAD: u64 = 96;
+
+/// The hash key of the map. It need not be secret, because clients do not choose the keys.
+const HASH_KEY: u64 = 0x9e37_79b9_7f4a_7c15;
+
+struct Entry {
+    bytes: Bytes,
+    /// Whether it was hit since the hand last passed it.
+    is_marked: bool,
+}
+
+/// The hand goes round in the order of the map.
+pub(super) struct Clock<K> {
+    entries: Map<K, Entry>,
+    hand: usize,
+    capacity: u64,
+    bytes: u64,
+    evictions: u64,
+}
+
+impl<K: Hash + Eq> Clock<K> {
+    pub(super) fn new(capacity: u64) -> Self {
+        Self { entries: map(HASH_KEY), hand: 0, capacity, bytes: 0, evictions: 0 }
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.entries.len() as u64
+    }
+
+    /// The memory in use, including the overhead of the entries.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn evictions(&self) -> u64 {
+        self.evictions
+    }
+
+    /// Returns an entry and marks it.
+    pub(super) fn hit(&mut self, key: &K) -> Option<Bytes> {
+        let entry = self.entries.get_mut(key)?;
+        entry.is_marked = true;
+        Some(entry.bytes.clone())
+    }
+
+    /// Returns an entry without marking it.
+    pub(super) fn peek(&self, key: &K) -> Option<&Bytes> {
+        self.entries.get(key).map(|entry| &entry.bytes)
+    }
+
+    /// Whether `bytes` can be stored without an eviction.
+    pub(super) fn has_room_for(&self, bytes: &[u8]) -> bool {
+        self.bytes + cost_of(bytes) <= self.capacity
+    }
+
+    /// Makes room and stores `bytes`, unless they alone exceed the capacity. An entry that is replaced passes its mark on.
+    pub(super) fn store(&mut self, key: K, bytes: Bytes) {
+        let cost = cost_of(&bytes);
+        if cost > self.capacity {
+            return;
+        }
+        let old = self.entries.swap_remove(&key);
+        self.bytes -= old.as_ref().map_or(0, |old| cost_of(&old.bytes));
+        self.evict_down_to(self.capacity - cost);
+        self.bytes += cost;
+        self.entries.insert(key, Entry { bytes, is_marked: old.is_some_and(|old| old.is_marked) });
+        assert!(self.bytes <= self.capacity, "a cache holds {} of {}", self.bytes, self.capacity);
+    }
+
+    /// Changes the capacity, and evicts what no longer fits.
+    pub(super) fn set_capacity(&mut self, capacity: u64) {
+        self.capacity = capacity;
+        self.evict_down_to(capacity);
+    }
+
+    /// Removes the entries whose keys `keep` rejects.
+    pub(super) fn retain(&mut self, keep: impl Fn(&K) -> bool) {
+        let bytes = &mut self.bytes;
+        self.entries.retain(|key, entry| {
+            let is_kept = keep(key);
+            *bytes -= if is_kept { 0 } else { cost_of(&entry.bytes) };
+            is_kept
+        });
+    }
+
+    pub(super) fn clear(&mut self) {
+        (self.entries, self.bytes) = (map(HASH_KEY), 0);
+    }
+
+    fn evict_down_to(&mut self, max_bytes: u64) {
+        while self.bytes > max_bytes {
+            if self.hand >= self.entries.len() {
+                self.hand = 0;
+            }
+            let (_, entry) = self.entries.get_index_mut(self.hand).expect("entries hold the bytes");
+            if !std::mem::take(&mut entry.is_marked) {
+                self.bytes -= cost_of(&entry.bytes);
+                // The newest entry moves into the gap, and the hand passes over it.
+                self.entries.swap_remove_index(self.hand);
+                self.evictions += 1;
+            }
+            self.hand += 1;
+        }
+    }
+}
+
+fn cost_of(bytes: &[u8]) -> u64 {
+    (bytes.len() as u64).saturating_add(ENTRY_OVERHEAD)
+}

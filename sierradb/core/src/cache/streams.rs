@@ -1,0 +1,211 @@
+//! The stream cache of a bucket. It keeps the events of a stream together, so that a load costs one lookup instead of one
+//! read for each event.
+//!
+//! A stream's versions are divided into ranges of 64. An [`Entry`] holds consecutive events of one such range, up to 64 KiB.
+//! Reads [add](Fill) the events that they have fetched from the log, and commits extend entries that end just before them.
+//!
+//! Invariants:
+//! - An entry holds only verified, committed events. Those never change, so an entry can be incomplete but never stale.
+//! - The cache never says how long a stream is. A reader takes that from the index.
+//! - A hit compares the partition and the whole stream id, so a hash collision is a miss.
+//! - A shard is locked only for a lookup or an insertion. Entries are immutable, and are built and read without the lock.
+
+mod entry;
+mod fill;
+#[cfg(test)]
+mod tests;
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use sierradb_io::{Io, MutantFlag, mutant_flag, site};
+use xxhash_rust::xxh3::xxh3_64;
+
+pub(crate) use self::entry::Entry;
+use self::entry::{Owner, versions_of};
+pub(crate) use self::fill::Fill;
+use super::clock::Clock;
+use crate::base::limits::{STREAM_CACHE_SHARDS, STREAM_ENTRY_VERSIONS};
+use crate::base::stats::StreamCacheStats;
+
+/// Identifies a stream.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StreamName<'a> {
+    pub(crate) partition: u16,
+    pub(crate) stream_id: &'a [u8],
+    /// The [hash](crate::base::hash::stream_hash) of both.
+    pub(crate) hash: u64,
+}
+
+/// The hash of a stream, and the number of a range of its versions.
+type Key = (u64, u64);
+
+struct Shard {
+    entries: Clock<Key>,
+    hits: u64,
+}
+
+/// Deliberate bugs of the stream cache.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Bugs {
+    /// Streams with the same id share their entries across partitions.
+    ignores_partition: MutantFlag,
+    /// A commit extends an entry that lacks the previous version.
+    extends_over_gap: MutantFlag,
+    /// A stream seems to end where its entry does.
+    pub(crate) knows_head: MutantFlag,
+}
+
+/// See the module. It holds nothing until it is given a [budget](Self::set_max_bytes).
+pub(crate) struct StreamCache {
+    shards: [Mutex<Shard>; STREAM_CACHE_SHARDS],
+    /// The size of a range of versions.
+    entry_versions: u64,
+    is_enabled: AtomicBool,
+    /// Whether anything was ever stored. Until then, commits need not look for entries.
+    is_used: AtomicBool,
+    misses: AtomicU64,
+    pub(crate) bugs: Bugs,
+}
+
+impl Default for StreamCache {
+    fn default() -> Self {
+        Self {
+            shards: std::array::from_fn(|_| Mutex::new(Shard { entries: Clock::new(0), hits: 0 })),
+            entry_versions: STREAM_ENTRY_VERSIONS,
+            is_enabled: AtomicBool::new(false),
+            is_used: AtomicBool::new(false),
+            misses: AtomicU64::new(0),
+            bugs: Bugs::default(),
+        }
+    }
+}
+
+impl StreamCache {
+    /// A cache with the tunables and deliberate bugs of `io`.
+    pub(crate) fn new(io: &Io) -> Self {
+        let bugs = Bugs {
+            ignores_partition: mutant_flag!(io, cache_ignores_partition),
+            extends_over_gap: mutant_flag!(io, extended_over_gap),
+            knows_head: mutant_flag!(io, head_from_cache),
+        };
+        let entry_versions = io.knob(site!("streams.entry_versions"), STREAM_ENTRY_VERSIONS, 2);
+        Self { entry_versions, bugs, ..Self::default() }
+    }
+
+    /// Sets the memory budget, and evicts what no longer fits.
+    pub(crate) fn set_max_bytes(&self, max_bytes: u64) {
+        let share = max_bytes / STREAM_CACHE_SHARDS as u64;
+        self.is_enabled.store(share > 0, Ordering::Relaxed);
+        self.shards.iter().for_each(|shard| lock(shard).entries.set_capacity(share));
+    }
+
+    /// Whether it has any memory.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Ordering::Relaxed)
+    }
+
+    /// Whether it may have an entry.
+    pub(crate) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Relaxed)
+    }
+
+    /// Returns the entry that has `version` of a stream.
+    pub(crate) fn get(&self, name: StreamName<'_>, version: u64) -> Option<Entry> {
+        let key = self.key(name, version);
+        let mut shard = self.shard(key);
+        let entry = Entry(shard.entries.hit(&key)?);
+        let Owner { partition, stream_id, .. } = entry.owner();
+        let is_hit = entry.versions().contains(&version)
+            && stream_id == name.stream_id
+            && (partition == name.partition || self.bugs.ignores_partition.is_on());
+        shard.hits += u64::from(is_hit);
+        is_hit.then_some(entry)
+    }
+
+    /// Counts a read that had to go to the log.
+    pub(crate) fn count_miss(&self) {
+        self.misses.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Whether an entry of the stream with this hash seems to end just before `version`.
+    pub(crate) fn awaits(&self, hash: u64, version: u64) -> bool {
+        let Some(previous) = version.checked_sub(1) else { return false };
+        let key = (hash, self.number_of(previous));
+        let end = self.shard(key).entries.peek(&key).map(|bytes| versions_of(bytes).end);
+        end.is_some_and(|end| end == version || self.bugs.extends_over_gap.is_on())
+    }
+
+    /// Adds its figures to `stats`.
+    pub(crate) fn add_stats(&self, stats: &mut StreamCacheStats) {
+        stats.misses += self.misses.load(Ordering::Relaxed);
+        for shard in self.shards.iter().map(lock) {
+            stats.hits += shard.hits;
+            stats.evictions += shard.entries.evictions();
+            stats.entries += shard.entries.len();
+            stats.bytes += shard.entries.bytes();
+        }
+    }
+
+    /// Stores the encoded `events` with these `versions`. They are joined with the cached events that they touch, and
+    /// replace any others of their range. If the result would be too large, the cache stays as it is.
+    fn add(
+        &self,
+        name: StreamName<'_>,
+        owner: Owner<'_>,
+        mut versions: Range<u64>,
+        events: &[&[u8]],
+    ) {
+        let key = self.key(name, versions.start);
+        let old = self.shard(key).entries.peek(&key).cloned().map(Entry);
+        let old = old.filter(|old| old.owner() == owner);
+        let held = old.as_ref().map_or(0..0, Entry::versions);
+        if self.bugs.extends_over_gap.is_on() && !held.is_empty() && held.end < versions.start {
+            versions = held.end..held.end + (versions.end - versions.start);
+        }
+        let (mut before, mut after): (&[u8], &[u8]) = (&[], &[]);
+        if let Some(old) = &old
+            && held.start <= versions.end
+            && versions.start <= held.end
+        {
+            (before, after) = (old.encoded_before(versions.start), old.encoded_from(versions.end));
+            versions = versions.start.min(held.start)..versions.end.max(held.end);
+        }
+        let parts = [before].into_iter().chain(events.iter().copied()).chain([after]);
+        if versions != held
+            && let Some(entry) = Entry::new(owner, versions, parts)
+        {
+            self.is_used.store(true, Ordering::Relaxed);
+            self.shard(key).entries.store(key, entry.0);
+        }
+    }
+
+    /// The number of the range that `version` belongs to.
+    fn number_of(&self, version: u64) -> u64 {
+        version / self.entry_versions
+    }
+
+    fn key(&self, name: StreamName<'_>, version: u64) -> Key {
+        let hash =
+            if self.bugs.ignores_partition.is_on() { xxh3_64(name.stream_id) } else { name.hash };
+        (hash, self.number_of(version))
+    }
+
+    /// The entries of a long stream go round the shards, so that it can use the whole budget.
+    fn shard(&self, (hash, number): Key) -> MutexGuard<'_, Shard> {
+        let at = usize::try_from(hash.wrapping_add(number) % STREAM_CACHE_SHARDS as u64);
+        lock(self.shards.get(at.unwrap_or(0)).expect("at is below the number of shards"))
+    }
+}
+
+impl std::fmt::Debug for StreamCache {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StreamCache").finish_non_exhaustive()
+    }
+}
+
+/// A panic cannot leave a shard with wrong bytes, so a poisoned lock stays usable.
+fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
+    shard.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,90 @@
+//! Collects the events that a read or a commit passes, and adds them to the stream cache.
+
+use smallvec::SmallVec;
+use uuid::Uuid;
+
+use super::entry::{self, MAX_LEN, Owner};
+use super::{StreamCache, StreamName};
+use crate::base::event::EventRef;
+
+/// Takes events of one stream in ascending or descending order. What it still holds is cached when it is dropped.
+pub(crate) struct Fill<'a> {
+    cache: &'a StreamCache,
+    name: StreamName<'a>,
+    partition_key: Uuid,
+    /// The encoded events, which have consecutive versions and belong into the same entry.
+    bytes: Vec<u8>,
+    /// Where each of them begins.
+    starts: SmallVec<[usize; 16]>,
+    /// The versions of the first and the last one that were added.
+    first: u64,
+    last: u64,
+    /// The number of an entry that is full. Later events for it are left out, so that they do not displace the earlier ones.
+    full: Option<u64>,
+}
+
+impl<'a> Fill<'a> {
+    pub(crate) fn new(cache: &'a StreamCache, name: StreamName<'a>) -> Self {
+        let (bytes, starts) = (Vec::new(), SmallVec::new());
+        let partition_key = Uuid::nil();
+        Self { cache, name, partition_key, bytes, starts, first: 0, last: 0, full: None }
+    }
+
+    /// Whether it collects events of this stream.
+    pub(crate) fn is_for(&self, stream_id: &[u8]) -> bool {
+        self.name.stream_id == stream_id
+    }
+
+    /// Adds a verified, committed event.
+    pub(crate) fn add(&mut self, event: &EventRef<'_>) {
+        let (version, number) = (event.stream_version, self.cache.number_of(event.stream_version));
+        if self.full == Some(number) {
+            return;
+        }
+        let continues = version.abs_diff(self.last) == 1
+            && number == self.cache.number_of(self.last)
+            && event.partition_key == self.partition_key;
+        if !continues {
+            self.flush();
+        }
+        if self.starts.is_empty() {
+            (self.first, self.partition_key) = (version, event.partition_key);
+        }
+        let (start, room) = (self.bytes.len(), MAX_LEN - self.owner().header_len());
+        if entry::encode(event, &mut self.bytes, room) {
+            self.starts.push(start);
+            self.last = version;
+        } else {
+            self.full = Some(number);
+        }
+    }
+
+    /// Caches the events that were added so far.
+    pub(crate) fn flush(&mut self) {
+        if self.starts.is_empty() {
+            return;
+        }
+        let (name, owner) = (self.name, self.owner());
+        if self.first <= self.last {
+            self.cache.add(name, owner, self.first..self.last + 1, &[&self.bytes]);
+        } else {
+            let mut rest = self.bytes.as_slice();
+            let ascending = self.starts.iter().rev().filter_map(|start| rest.split_off(*start..));
+            let events: SmallVec<[&[u8]; 16]> = ascending.collect();
+            self.cache.add(name, owner, self.last..self.first + 1, &events);
+        }
+        self.bytes.clear();
+        self.starts.clear();
+    }
+
+    fn owner(&self) -> Owner<'a> {
+        let StreamName { partition, stream_id, .. } = self.name;
+        Owner { partition, partition_key: self.partition_key, stream_id }
+    }
+}
+
+impl Drop for Fill<'_> {
+    fn drop(&mut self) {
+        self.flush();
+    }
+}

@@ -1,0 +1,58 @@
+//! Adds newly committed events to the stream cache, so that the load after an append is still a hit.
+
+use bytes::Bytes;
+
+use super::pick::{event_ref, transaction_id};
+use crate::base::hash::stream_hash;
+use crate::base::limits::JOINED_FRAME_BYTES;
+use crate::cache::streams::{Fill, StreamName};
+use crate::index::lookup::SegmentSet;
+use crate::segment::event_codec::{EventKeys, event_keys, timed_event_keys};
+use crate::segment::frame::{Frame, FrameHeader};
+
+/// Caches the events of a committed frame that continue a cached stream. If the frame `starts_streams`, its events with
+/// version 0 are cached too.
+pub(crate) fn extend_streams(segment_set: &SegmentSet, frame: &Frame, starts_streams: bool) {
+    let Ok((partition_key, mut events)) = event_keys(frame) else { return };
+    // An event with extensions must be checked by a read, because one that is not understood hides its whole frame.
+    if events.any(|event| !event.is_ok_and(|event| event.extensions.is_empty())) {
+        return;
+    }
+    let Ok((_, events)) = event_keys(frame) else { return };
+    let (cache, partition) = (&segment_set.streams, frame.header.partition);
+    let (mut fill, mut transaction): (Option<Fill<'_>>, _) = (None, None);
+    for event in events.flatten() {
+        let transaction = *transaction.get_or_insert_with(|| transaction_id(frame, &event));
+        if !fill.as_ref().is_some_and(|fill| fill.is_for(event.stream_id)) {
+            drop(fill.take());
+            let hash = stream_hash(segment_set.hash_seed(), partition, event.stream_id);
+            let is_wanted = cache.awaits(hash, event.stream_version)
+                || (starts_streams && event.stream_version == 0);
+            let name = StreamName { partition, stream_id: event.stream_id, hash };
+            fill = is_wanted.then(|| Fill::new(cache, name));
+        }
+        if let Some(fill) = &mut fill {
+            fill.add(&event_ref(frame, (partition_key, transaction), &event));
+        }
+    }
+}
+
+/// As [`extend_streams`] for a frame of a replica. Its body is copied only if a cached stream continues in it.
+pub(crate) fn extend_streams_of_replica(
+    segment_set: &SegmentSet,
+    (header, offset): (FrameHeader, u64),
+    body: &[u8],
+) {
+    let is_awaited = |event: EventKeys<'_>| {
+        let hash = stream_hash(segment_set.hash_seed(), header.partition, event.stream_id);
+        segment_set.streams.awaits(hash, event.stream_version)
+    };
+    if header.kind.has_events()
+        && header.frame_len() <= JOINED_FRAME_BYTES
+        && timed_event_keys(&header, body)
+            .is_ok_and(|(.., events)| events.flatten().any(is_awaited))
+    {
+        let frame = Frame { header, offset, body: Bytes::copy_from_slice(body) };
+        extend_streams(segment_set, &frame, false);
+    }
+}

@@ -1,0 +1,131 @@
+//! Passes the events of a scan to its visitor, until a limit of the scan is reached.
+
+use smallvec::SmallVec;
+use tokio::task::yield_now;
+
+use crate::base::event::{Direction, EventRef, EventVisitor, ReadRange, Visited};
+use crate::base::limits::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES};
+use crate::cache::streams::Entry;
+
+/// A non-empty range of versions or sequences, both ends included.
+#[derive(Clone, Copy)]
+pub(super) struct Window {
+    pub(super) first: u64,
+    pub(super) last: u64,
+}
+
+impl Window {
+    /// The part of `range` below `next`.
+    pub(super) fn of(range: ReadRange, next: u64) -> Option<Self> {
+        let last = range.end.min(next.checked_sub(1)?);
+        (range.start <= last).then_some(Self { first: range.start, last })
+    }
+
+    pub(super) fn len(self) -> u64 {
+        self.last - self.first + 1
+    }
+
+    /// The position that is read first.
+    pub(super) fn anchor(self, direction: Direction) -> u64 {
+        match direction {
+            Direction::Forward => self.first,
+            Direction::Backward => self.last,
+        }
+    }
+
+    /// The `count` positions that are read first, but at least one.
+    pub(super) fn take(self, count: usize, direction: Direction) -> Self {
+        let more = (count.max(1) as u64).min(self.len()) - 1;
+        match direction {
+            Direction::Forward => Self { last: self.first + more, ..self },
+            Direction::Backward => Self { first: self.last - more, ..self },
+        }
+    }
+
+    /// What is left after `count` positions were read.
+    pub(super) fn skip(self, count: u64, direction: Direction) -> Option<Self> {
+        (count < self.len()).then(|| match direction {
+            Direction::Forward => Self { first: self.first + count, ..self },
+            Direction::Backward => Self { last: self.last - count, ..self },
+        })
+    }
+
+    /// The part that `entry` has. The entry must have the anchor.
+    pub(super) fn within(self, entry: &Entry) -> Self {
+        let held = entry.versions();
+        Self { first: self.first.max(held.start), last: self.last.min(held.end - 1) }
+    }
+}
+
+/// The visitor of a scan, and how much it has received.
+pub(super) struct Outlet<'a> {
+    pub(super) range: ReadRange,
+    visitor: &'a mut dyn EventVisitor,
+    pub(super) events: usize,
+    bytes: usize,
+    /// The bytes since the scan last yielded.
+    turn_bytes: usize,
+    /// Whether a limit was reached.
+    pub(super) is_full: bool,
+}
+
+impl<'a> Outlet<'a> {
+    /// Tells `visitor` how many events of `window` to expect.
+    pub(super) fn new(range: ReadRange, window: Window, visitor: &'a mut dyn EventVisitor) -> Self {
+        let expected = usize::try_from(window.len()).unwrap_or(usize::MAX);
+        visitor.expect(expected.min(range.max_events).min(SCAN_CHUNK_EVENTS));
+        Self { range, visitor, events: 0, bytes: 0, turn_bytes: 0, is_full: range.max_events == 0 }
+    }
+
+    /// How many more events it takes.
+    pub(super) fn room(&self) -> usize {
+        self.range.max_events.saturating_sub(self.events)
+    }
+
+    /// Yields to other tasks if much was read since the last time.
+    pub(super) async fn take_turn(&mut self) {
+        if self.turn_bytes >= SCAN_TURN_BYTES {
+            self.turn_bytes = 0;
+            yield_now().await;
+        }
+    }
+
+    /// Passes the next event on, unless it exceeds the size limit. It must not be full.
+    pub(super) fn push(&mut self, event: &EventRef<'_>) {
+        let bytes = event.data_len();
+        if self.events > 0 && self.bytes.saturating_add(bytes) > self.range.max_bytes {
+            self.is_full = true;
+            return;
+        }
+        self.visitor.event(event);
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.turn_bytes = self.turn_bytes.saturating_add(bytes);
+        self.events += 1;
+        self.is_full = self.events >= self.range.max_events;
+    }
+
+    /// Passes on the events of `window`, which `entry` has, until it is full.
+    pub(super) fn push_cached(&mut self, entry: &Entry, window: Window) {
+        let window = window.take(self.room(), self.range.direction);
+        let events = entry.events(window.first..window.last + 1);
+        match self.range.direction {
+            Direction::Forward => self.push_all(events),
+            Direction::Backward => {
+                self.push_all(events.collect::<SmallVec<[_; 16]>>().into_iter().rev())
+            }
+        }
+    }
+
+    fn push_all<'e>(&mut self, mut events: impl Iterator<Item = EventRef<'e>>) {
+        while !self.is_full
+            && let Some(event) = events.next()
+        {
+            self.push(&event);
+        }
+    }
+
+    /// The result of a scan of `window`. Positions have no gaps, so the count tells whether more follows.
+    pub(super) fn finish(&self, window: Window) -> Visited {
+        Visited { events: self.events, has_more: (self.events as u64) < window.len() }
+    }
+}
