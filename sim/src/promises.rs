@@ -129,8 +129,8 @@ pub const PROMISES: [Promise; 29] = [
     ),
     promise(
         "P15",
-        "Index lookups agree with a full scan, and a missing or corrupt index is rebuilt",
-        &["index-scan", "gapless"],
+        "Indexes and the stream cache agree with a full scan, and a missing or corrupt index is rebuilt",
+        &["index-scan", "gapless", "cache-equal"],
         "K W R F",
         &[Everything, Disk],
     ),

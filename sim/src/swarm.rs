@@ -149,6 +149,10 @@ fn shrink_budgets(seed: u64, settings: &mut Settings) {
             settings.extra.insert(key.to_owned(), (256 << draw.below(5)).to_string());
         }
     }
+    if draw.chance(1, 2) {
+        let bytes = pick(&mut draw, &[0, 1 << 10, 32 << 10, 256 << 10]);
+        settings.extra.insert("cache.stream_bytes".to_owned(), bytes.to_string());
+    }
 }
 
 fn machine(seed: u64, trouble: Trouble) -> Machine {

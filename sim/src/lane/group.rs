@@ -560,6 +560,7 @@ mod tests {
                     victim: None,
                     is_unreadable: false,
                     is_scrubbed: false,
+                    reads_streams: false,
                 };
                 let result = carry_out(&spec, &sizes).result;
                 let tally = result.unwrap_or_else(|it| panic!("part {node}, seed {seed}: {it}"));

@@ -301,6 +301,9 @@ impl World {
         let positions: Vec<u64> = events.iter().map(|seen| seen.version).collect();
         let end = self.check_scan(scan, &positions, has_more)?;
         for seen in events {
+            require(seen.partition == scan.partition, "cache-equal", "other-partition", || {
+                format!("{} has returned an event of partition {}", scan.what, seen.partition)
+            })?;
             self.event(seen)?;
         }
         self.check_end(scan, end, has_more)

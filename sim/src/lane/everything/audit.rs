@@ -9,6 +9,7 @@ use sierradb_protocol::{
 use turmoil::Sim;
 use uuid::Uuid;
 
+use super::cache_equal::{self, Logged};
 use super::node::Node;
 use super::run::Course;
 use super::{leaks, replicas};
@@ -96,6 +97,7 @@ fn check_acks(stage: &Stage, before: u64) -> Checked {
 pub(super) struct Reader<'a> {
     stage: &'a Stage,
     wire: Wire,
+    logged: Logged,
 }
 
 async fn read_back(stage: &Stage) -> Checked {
@@ -131,6 +133,7 @@ async fn read_back(stage: &Stage) -> Checked {
     if !stage.fleet.spec.seed.is_multiple_of(2) {
         replicas::compare(stage).await?;
     }
+    cache_equal::check(stage, &reader.logged).await?;
     leaks::look(stage).await
 }
 
@@ -169,7 +172,8 @@ impl<'a> Reader<'a> {
         let stream = within_ms(ANSWER_MS, WorldNet::new(1, 0).dial(name, PORT)).await;
         match stream {
             Some(Ok(stream)) => {
-                let mut reader = Reader { stage, wire: Wire::new(stream) };
+                let mut reader =
+                    Reader { stage, wire: Wire::new(stream), logged: Logged::default() };
                 if let Some((user, password)) = stage.login.clone() {
                     let auth = Auth { user: Some(user.into()), password: password.into() };
                     reader.ask(Command::Auth(auth)).await?;
@@ -267,6 +271,7 @@ impl<'a> Reader<'a> {
             }
             let (events, has_more) = answer::batch(&value, false)?;
             start = world.partition_scanned(&scan, &events, has_more)?;
+            self.logged.add(events);
             if !has_more {
                 break;
             }

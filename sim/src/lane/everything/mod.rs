@@ -4,6 +4,7 @@
 //! servers shut down. [`fleet`] is what the clients and roles know of the machines, and how they stop and start servers.
 
 mod audit;
+mod cache_equal;
 pub mod fleet;
 mod leaks;
 mod node;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sierradb::{PartitionId, ReadRange};
+use sierradb::{Direction, PartitionId, ReadRange};
 
 use super::{Book, Client};
 use crate::violation::{Checked, Violation, require};
@@ -78,7 +78,22 @@ impl Client<'_> {
         let number = self.draw.below(self.sizes.partitions.into());
         let partition = PartitionId::new(u16::try_from(number).unwrap_or(0));
         let from = self.draw.below(self.answered(partition) + 1);
+        if self.sizes.reads_streams {
+            self.read_stream_here(from % self.sizes.streams).await?;
+        }
         self.read_from(partition, from).await
+    }
+
+    /// Reads the end of a stream from this node's replica, so that its stream cache is in use while leaders change.
+    async fn read_stream_here(&self, number: u64) -> Checked {
+        let ((stream, key), database) = (self.stream(number), self.node.database());
+        let range = ReadRange { direction: Direction::Backward, ..ReadRange::from(0, 8) };
+        let batch = database.read_stream(database.partition_of_key(key), &stream, range).await;
+        for event in batch.iter().flat_map(|batch| &batch.events) {
+            let place = (event.partition_id.get(), event.partition_sequence);
+            self.book.borrow_mut().place(place, event.event_id.as_u128())?;
+        }
+        Ok(())
     }
 
     /// Reads a partition to its end: all that was answered before must be there.

@@ -26,6 +26,8 @@ pub(super) struct Sizes {
     pub(super) is_unreadable: bool,
     /// Whether scrubs are quick, and left alone with finding rot: nobody reads everything in the end.
     pub(super) is_scrubbed: bool,
+    /// Whether clients also read streams, which fills the stream caches.
+    pub(super) reads_streams: bool,
 }
 
 impl Sizes {
@@ -62,6 +64,7 @@ impl Sizes {
             }),
             is_unreadable: false,
             is_scrubbed: Prng::new(seed ^ 0x0073_6372_7562).chance(1, 4),
+            reads_streams: seed % 2 == 1,
         };
         if draw.chance(1, 4) {
             // So few events fit into a segment that what is taken back often begins one. A slow disk begins two a second.

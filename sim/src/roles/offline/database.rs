@@ -80,11 +80,14 @@ pub(super) async fn grow(bench: &mut Bench, sizes: Sizes) -> Result<Directory, V
 /// Changes the memory limits of the running database, which must keep them from then on.
 fn resize_caches(bench: &mut Bench, database: &Database) -> Checked {
     let mut size = || bench.draw.pick(&[0, 256, 4 << 10, 1 << 20]).copied().unwrap_or(0);
-    let (heads, filters) = (size(), size());
+    let (heads, filters, streams) = (size(), size(), size());
     database.set_head_memory(heads);
     database.set_filter_memory(filters);
     let stats = database.index_stats();
     ensure!(stats.head_bytes <= heads, "memory/heads", "the limit is {heads}, but {stats:?}");
+    database.set_stream_cache_memory(streams);
+    let stats = database.stream_cache_stats();
+    ensure!(stats.bytes <= streams, "memory/streams", "the limit is {streams}, but {stats:?}");
     Ok(())
 }
 

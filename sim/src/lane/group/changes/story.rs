@@ -85,6 +85,7 @@ impl Story {
             victim: None,
             is_unreadable: false,
             is_scrubbed: true,
+            reads_streams: seed % 2 == 1,
         };
         let spec = ReplicaSpec::draw_on(seed, u8::try_from(machines).unwrap_or(u8::MAX), &mut draw);
         let mut story = Self {

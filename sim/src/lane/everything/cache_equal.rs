@@ -1,0 +1,73 @@
+//! The checker `cache-equal`: the stream cache of every server returns exactly what its log holds.
+//!
+//! Scans of partitions never use that cache, so they are the reference. Each stream is read as the run has left the cache,
+//! then again when it is certainly cached, and then backwards.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use sierradb_protocol::command::{Command, EScan};
+use sierradb_protocol::{Range, RangeEnd, RangeStart, StreamId};
+
+use super::audit::Reader;
+use super::fleet::Standing;
+use crate::history::Seen;
+use crate::violation::{Checked, require};
+use crate::workload::answer;
+use crate::workload::stage::Stage;
+
+/// The most streams that are read from each server. Those with the most events come first.
+const STREAMS: usize = 8;
+
+/// A scan asks for more events than one entry of the cache holds.
+const COUNT: u64 = 70;
+
+/// The events that scans of partitions have returned, by partition and stream, and then by version.
+#[derive(Default)]
+pub(super) struct Logged(BTreeMap<(u16, Bytes), BTreeMap<u64, Seen>>);
+
+impl Logged {
+    pub(super) fn add(&mut self, events: Vec<Seen>) {
+        for event in events {
+            let stream = self.0.entry((event.partition, event.stream.clone())).or_default();
+            stream.insert(event.version, event);
+        }
+    }
+}
+
+/// Reads streams from every member, and compares them with `logged`, which must be complete.
+pub(super) async fn check(stage: &Stage, logged: &Logged) -> Checked {
+    let mut streams: Vec<_> = logged.0.iter().collect();
+    streams.sort_by_key(|(_, events)| std::cmp::Reverse(events.len()));
+    for machine in stage.fleet.with_standing(Standing::Member) {
+        let mut reader = Reader::connect_to(stage, machine).await?;
+        for ((_, stream), events) in streams.iter().take(STREAMS) {
+            let Ok(stream_id) = StreamId::from_bytes(stream.clone()) else { continue };
+            let key = events.values().next().map(|it| uuid::Uuid::from_u128(it.partition_key));
+            let scan = |is_reversed| {
+                let range = Range { start: RangeStart::At(0), end: RangeEnd::Last };
+                let (stream_id, count) = (stream_id.clone(), Some(COUNT));
+                Command::EScan(EScan { stream_id, range, is_reversed, partition_key: key, count })
+            };
+            let directions = [false, false, true];
+            reader.send(&directions.map(scan)).await?;
+            for is_reversed in directions {
+                let (found, has_more) = answer::batch(&reader.next().await?, false)?;
+                let is_equal = match is_reversed {
+                    true => found.iter().eq(events.values().rev().take(found.len())),
+                    false => found.iter().eq(events.values().take(found.len())),
+                };
+                let is_complete = !found.is_empty() && has_more == (found.len() < events.len());
+                require(is_equal && is_complete, "cache-equal", "differs", || {
+                    let versions: Vec<_> = found.iter().map(|it| it.version).collect();
+                    format!(
+                        "n{} returned {versions:?} of {stream_id:?} with has_more {has_more}, which differs from the {} events of its log",
+                        machine + 1,
+                        events.len()
+                    )
+                })?;
+            }
+        }
+    }
+    Ok(())
+}
