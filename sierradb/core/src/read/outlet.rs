@@ -42,7 +42,7 @@ impl Window {
         }
     }
 
-    /// What is left after `count` positions were read.
+    /// Returns the remaining window after the first `count` positions in `direction`, or `None` if it is empty.
     pub(super) fn skip(self, count: u64, direction: Direction) -> Option<Self> {
         (count < self.len()).then(|| match direction {
             Direction::Forward => Self { first: self.first + count, ..self },
