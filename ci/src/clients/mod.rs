@@ -12,6 +12,7 @@ mod guarded;
 mod host;
 mod install;
 mod list;
+mod load;
 mod page;
 mod programs;
 mod report;

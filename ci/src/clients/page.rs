@@ -12,7 +12,7 @@ use crate::error::Failure;
 use std::path::Path;
 
 /// The port that the page shows.
-const SHOWN_PORT: &str = "9090";
+pub(super) const SHOWN_PORT: &str = "9090";
 
 /// One row for each program that is wanted.
 pub(super) fn try_programs(

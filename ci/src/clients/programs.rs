@@ -81,7 +81,7 @@ pub(super) struct Shown<'page> {
 }
 
 /// All blocks in a language that a program can be written in. Each begins with a comment: `<file>: <what it does>`.
-pub(super) fn shown(page: &str) -> Result<Vec<Shown<'_>>, Failure> {
+pub(super) fn blocks(page: &str) -> Vec<Shown<'_>> {
     let blocks = page.split("\n```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
     let programs = blocks.filter(|(language, _)| {
         ["python", "js", "rust"].iter().any(|known| language.starts_with(known))
@@ -90,12 +90,21 @@ pub(super) fn shown(page: &str) -> Result<Vec<Shown<'_>>, Failure> {
         .map(|(_, source)| {
             let comment = source.lines().next().unwrap_or_default().trim_start_matches(['#', '/']);
             let file = comment.split_once(": ").map_or("", |(file, _)| file.trim());
-            if PROGRAMS.iter().any(|program| program.file == file) {
-                return Ok(Shown { file, source });
-            }
-            Err(unclear(format!("no test runs the example that begins with `{comment}`")))
+            Shown { file, source }
         })
         .collect()
+}
+
+/// The blocks of the clients page, each of which must be one of [`PROGRAMS`].
+pub(super) fn shown(page: &str) -> Result<Vec<Shown<'_>>, Failure> {
+    let shown = blocks(page);
+    for block in &shown {
+        if !PROGRAMS.iter().any(|program| program.file == block.file) {
+            let line = block.source.lines().next().unwrap_or_default();
+            return Err(unclear(format!("no test runs the example that begins with `{line}`")));
+        }
+    }
+    Ok(shown)
 }
 
 /// The text of a program.

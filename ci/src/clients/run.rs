@@ -4,7 +4,7 @@ use super::host::{Fault, Host};
 use super::install::install;
 use super::list::{CLIENTS, Client, FIRST, Kit};
 use super::report::{self, Row};
-use super::{damage, guarded, page, version};
+use super::{damage, guarded, load, page, version};
 use crate::bench::server::Server;
 use crate::error::Failure;
 use crate::shell;
@@ -86,6 +86,7 @@ pub(crate) fn try_all(root: &Path, options: &Options) -> Result<(), Failure> {
         println!("{}", row.line());
         rows.push(row);
     }
+    load::check(root, (&work, &mut kits), &servers.open, is_wanted)?;
     let programs = page::try_programs(root, (&work, &mut kits), &binary, is_wanted)?;
     let tables = [report::clients(&rows), report::programs(&programs)];
     if options.record {
