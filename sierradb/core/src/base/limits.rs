@@ -225,6 +225,10 @@ pub const DEFAULT_STREAM_CACHE_BYTES: u64 = 256 << 20;
 /// An entry of the stream cache holds events of a range of this many versions.
 pub(crate) const STREAM_ENTRY_VERSIONS: u64 = 64;
 
+/// Commits extend an entry of the stream cache this many times without a read. After that, the next read fetches the new
+/// events from the log. Each extension copies the entry, and a stream that nobody reads would displace the others.
+pub(crate) const UNREAD_EXTENSIONS_MAX: u8 = 8;
+
 /// The number of separately locked parts of a bucket's stream cache.
 pub(crate) const STREAM_CACHE_SHARDS: usize = 8;
 

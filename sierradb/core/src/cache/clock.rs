@@ -18,6 +18,8 @@ struct Entry {
     bytes: Bytes,
     /// Whether it was hit since the hand last passed it.
     is_marked: bool,
+    /// How often it was replaced since its last hit.
+    unread_changes: u8,
 }
 
 /// The hand goes round in the order of the map.
@@ -50,13 +52,19 @@ impl<K: Hash + Eq> Clock<K> {
     /// Returns an entry and marks it.
     pub(super) fn hit(&mut self, key: &K) -> Option<Bytes> {
         let entry = self.entries.get_mut(key)?;
-        entry.is_marked = true;
+        (entry.is_marked, entry.unread_changes) = (true, 0);
         Some(entry.bytes.clone())
     }
 
     /// Returns an entry without marking it.
     pub(super) fn peek(&self, key: &K) -> Option<&Bytes> {
         self.entries.get(key).map(|entry| &entry.bytes)
+    }
+
+    /// As [`Self::peek`], unless the entry was replaced `max_changes` times since its last hit.
+    pub(super) fn peek_if_read(&self, key: &K, max_changes: u8) -> Option<&Bytes> {
+        let entry = self.entries.get(key)?;
+        (entry.unread_changes < max_changes).then_some(&entry.bytes)
     }
 
     /// Whether `bytes` can be stored without an eviction.
@@ -74,7 +82,9 @@ impl<K: Hash + Eq> Clock<K> {
         self.bytes -= old.as_ref().map_or(0, |old| cost_of(&old.bytes));
         self.evict_down_to(self.capacity - cost);
         self.bytes += cost;
-        self.entries.insert(key, Entry { bytes, is_marked: old.is_some_and(|old| old.is_marked) });
+        let (is_marked, unread_changes) =
+            old.map_or((false, 0), |old| (old.is_marked, old.unread_changes.saturating_add(1)));
+        self.entries.insert(key, Entry { bytes, is_marked, unread_changes });
         assert!(self.bytes <= self.capacity, "a cache holds {} of {}", self.bytes, self.capacity);
     }
 

@@ -26,7 +26,7 @@ pub(crate) use self::entry::Entry;
 use self::entry::{Owner, versions_of};
 pub(crate) use self::fill::Fill;
 use super::clock::Clock;
-use crate::base::limits::{STREAM_CACHE_SHARDS, STREAM_ENTRY_VERSIONS};
+use crate::base::limits::{STREAM_CACHE_SHARDS, STREAM_ENTRY_VERSIONS, UNREAD_EXTENSIONS_MAX};
 use crate::base::stats::StreamCacheStats;
 
 /// Identifies a stream.
@@ -129,11 +129,13 @@ impl StreamCache {
         self.misses.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whether an entry of the stream with this hash seems to end just before `version`.
+    /// Whether an entry of the stream with this hash seems to end just before `version`, and is still being read.
     pub(crate) fn awaits(&self, hash: u64, version: u64) -> bool {
         let Some(previous) = version.checked_sub(1) else { return false };
         let key = (hash, self.number_of(previous));
-        let end = self.shard(key).entries.peek(&key).map(|bytes| versions_of(bytes).end);
+        let shard = self.shard(key);
+        let entry = shard.entries.peek_if_read(&key, UNREAD_EXTENSIONS_MAX);
+        let end = entry.map(|bytes| versions_of(bytes).end);
         end.is_some_and(|end| end == version || self.bugs.extends_over_gap.is_on())
     }
 

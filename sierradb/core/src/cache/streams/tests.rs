@@ -62,6 +62,19 @@ fn reads_that_touch_are_joined_within_each_range_of_versions() {
 }
 
 #[test]
+fn commits_stop_extending_a_stream_until_it_is_read_again() {
+    let cache = cache(1 << 20);
+    fill(&cache, (0..3).map(|it| event(it, 9)));
+    let extend_from = |first: u64| {
+        let awaited = (first..1_000).take_while(|it| cache.awaits(NAME.hash, *it));
+        awaited.map(|it| fill(&cache, [event(it, 9)].into_iter())).count()
+    };
+    assert_eq!(extend_from(3), 8);
+    assert!(cached(&cache, 10).is_some());
+    assert_eq!(extend_from(11), 8);
+}
+
+#[test]
 fn a_stream_with_the_same_hash_is_a_miss() {
     let cache = cache(1 << 20);
     fill(&cache, (0..3).map(|it| event(it, 9)));
