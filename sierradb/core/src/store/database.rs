@@ -486,6 +486,18 @@ impl Database {
         cached::try_visit_stream(&bucket.segment_set, partition, stream_id, range, visitor)
     }
 
+    /// Returns the number of events that a stream has on this node, if memory knows it.
+    pub fn known_stream_len(&self, partition: PartitionId, stream_id: &StreamId) -> Option<u64> {
+        let (segment_set, partition) =
+            (&self.bucket_or_error(partition).ok()?.segment_set, partition.get());
+        let hash = crate::base::hash::stream_hash(
+            segment_set.hash_seed(),
+            partition,
+            stream_id.as_bytes(),
+        );
+        segment_set.known_end_of_stream(partition, stream_id, hash)
+    }
+
     /// Returns the default options with the counts and sizes that `dir` was created with, or `None` if it holds no database.
     ///
     /// # Errors

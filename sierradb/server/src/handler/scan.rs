@@ -95,7 +95,7 @@ impl LongRead for Scan {
 }
 
 /// Answers a scan of a stream from the stream cache, if this is a single-node server and the cache has all of its events.
-/// Otherwise returns the most events that the scan can have.
+/// Otherwise returns the number of events to expect.
 pub(super) fn from_cache(
     shared: &Shared,
     (partition, stream_id): (PartitionId, &StreamId),
@@ -104,7 +104,9 @@ pub(super) fn from_cache(
 ) -> Result<Reply, u64> {
     let mut most = range.max_events as u64;
     if shared.database.node().is_some() {
-        return Err(most);
+        // A replica may lag, so this is an estimate. It only decides which thread runs the scan.
+        let len = shared.database.known_stream_len(partition, stream_id);
+        return Err(len.map_or(most, |len| most.min(len.saturating_sub(range.start))));
     }
     let reply = measured_now(&shared.output, |meter| {
         let mut bytes = BytesMut::new();
