@@ -38,6 +38,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day at the current rate. Enlarge it, or appends will be refused."
+      - alert: SierraDBClockAhead
+        expr: sierradb_order_clock_ahead_seconds > 10
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Timestamps on {{ $labels.instance }} are ahead of its wall clock. Check the clocks of all nodes."
       - alert: SierraDBAppendsSlow
         expr: >
           histogram_quantile(0.99, sum by (instance, le) (

@@ -39,6 +39,7 @@ mod start;
 
 pub use membership::access::{Access, AccessSource, Anonymous, PeerAccess};
 pub use membership::bootstrap::JoinError;
+pub use membership::features::EnableError;
 pub use membership::overview::{BucketView, NodeView};
 pub use membership::placement::{Move, Placement, PlacementNode, moves, place, score};
 pub use membership::rebalance::{Holders, rebalance};

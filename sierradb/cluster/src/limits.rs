@@ -226,3 +226,6 @@ const _: () = assert!(OWED_TIME.as_millis() < TICK.as_millis());
 const _: () = assert!(WATCH_TIMEOUT.as_millis() < CALL_TIMEOUT.as_millis());
 const _: () = assert!(ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS <= 20);
 const _: () = assert!(PLACEMENT_LOAD_PERCENT >= 100);
+
+/// Attempts to enable a feature while other requests do the same. After that, the request fails and can be retried.
+pub(crate) const ENABLE_ATTEMPTS: usize = 3;

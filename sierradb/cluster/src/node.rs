@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use sierradb::Database;
 use sierradb::replica::{LogStart, Membership, ReplicaLog, Standing};
+use sierradb::{Database, Features};
 use sierradb_io::{Class, ClusterLink, Io, NodeId, Shutdown, TaskName, mutant, site};
 use tokio::sync::Notify;
 use uuid::Uuid;
@@ -50,7 +50,12 @@ pub struct Node {
 /// What the tasks of a node share.
 pub(crate) struct Shared {
     pub(crate) io: Io,
+    /// This handle can read notes.
     pub(crate) database: Database,
+    /// The same for callers, who cannot.
+    public_database: Database,
+    /// The features that all nodes are known to have enabled.
+    agreed_features: Mutex<Features>,
     pub(crate) calls: Calls,
     pub(crate) link: Arc<dyn ClusterLink>,
     pub(crate) replicas: Replicas,
@@ -121,7 +126,7 @@ impl Node {
             view.client_address.clone_from(&options.client_address);
         });
         let shared = Arc::new(Shared {
-            calls: Calls::new(&io, Arc::clone(&link)),
+            calls: Calls::new(&io, Arc::clone(&link), database.clone()),
             replicas: Replicas::new(own, known),
             gossip: Gossip::default(),
             repairs: Repairs::new(&io, options.dir.clone(), database.bucket_count()),
@@ -147,7 +152,9 @@ impl Node {
             removed: Shutdown::new(),
             outrun: Shutdown::new(),
             io,
-            database,
+            database: database.with_notes(),
+            public_database: database,
+            agreed_features: Mutex::default(),
             link,
         });
         logs.into_iter().for_each(|log| shared.run_replica(log));
@@ -165,8 +172,9 @@ impl Node {
     }
 
     /// The database behind it, for what needs no agreement.
+    #[expect(clippy::misnamed_getters, reason = "the other handle can read notes")]
     pub fn database(&self) -> &Database {
-        &self.shared.database
+        &self.shared.public_database
     }
 
     /// Names the cluster's database: the same on all nodes, and on none of another cluster.
@@ -219,6 +227,10 @@ impl Shared {
 
     pub(crate) fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeView>> {
         lock(&self.peers)
+    }
+
+    pub(crate) fn agreed_features(&self) -> MutexGuard<'_, Features> {
+        lock(&self.agreed_features)
     }
 
     pub(crate) fn greeting(&self) -> MutexGuard<'_, Greeting> {

@@ -56,8 +56,14 @@ pub use base::event::{
     EventVisitor, ReadRange, Visited,
 };
 pub use base::extension::{Extension, ExtensionError};
+#[doc(hidden)]
+pub use base::features::{Feature, Features};
 pub use base::feed::{Watch, WatchAll};
+#[doc(hidden)]
+pub use base::note;
 pub use base::options::{DatabaseOptions, Preallocate};
+#[doc(hidden)]
+pub use base::order::{ClosedBucket, Horizon};
 pub use base::stats::{
     BucketStats, CacheStats, DamagedPlace, IndexStats, ScrubStats, Stats, StreamCacheStats,
 };
@@ -74,6 +80,8 @@ pub use sierradb_protocol::{
     CurrentVersion, EventName, ExpectedVersion, PartitionId, PartitionSelector, StreamId,
 };
 pub use store::database::Database;
+#[doc(hidden)]
+pub use store::ordered::TimedEvent;
 pub use verify::dump::{DumpItem, OnItem, dump_segment};
 pub use verify::report::{
     BucketReport, Finding, LogEnding, PartitionReport, Problem, Soundness, VerifyDepth,

@@ -45,8 +45,10 @@ use crate::recovery::open::{Recovered, RecoverySettings};
 use crate::replica::{Members, ReplicaLog};
 
 pub(crate) mod database;
+mod features;
 pub(crate) mod folders;
 mod launcher;
+pub(crate) mod ordered;
 mod replicas;
 mod stream_count;
 
@@ -88,6 +90,8 @@ pub(crate) struct Store {
     launcher: Launcher,
     recovery: Arc<RecoverySettings>,
     notes: Arc<Notes>,
+    /// Held while the manifest is replaced.
+    manifest_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// What a start found, before any task runs.
@@ -115,7 +119,12 @@ impl Store {
             let world = io.clone();
             on_own_thread(&world, async move { prepare(io, dir, options, holding).await }).await?
         };
-        Ok(Arc::new(Self::start(io, &options, opened)))
+        let store = Arc::new(Self::start(io, &options, opened));
+        if let Err(error) = store.recover_features().await {
+            store.close().await;
+            return Err(error);
+        }
+        Ok(store)
     }
 
     fn start(io: Io, options: &DatabaseOptions, opened: Opened) -> Self {
@@ -189,6 +198,7 @@ impl Store {
             launcher,
             recovery,
             notes,
+            manifest_turn: Arc::default(),
         }
     }
 
@@ -227,14 +237,23 @@ impl Store {
         PartitionId::of_key(partition_key, self.settings.partition_count)
     }
 
+    /// The bucket of a visible partition, if it is open.
     pub(crate) fn bucket(&self, partition: PartitionId) -> Option<Cow<'_, Arc<Bucket>>> {
+        self.bucket_with_hidden(partition)
+            .filter(|_| partition.get() < self.settings.partition_count)
+    }
+
+    /// The same, also for a hidden partition.
+    fn bucket_with_hidden(&self, partition: PartitionId) -> Option<Cow<'_, Arc<Bucket>>> {
         let number = partition.get();
         let id = number.checked_rem(self.settings.bucket_count)?;
         let found = match &self.fixed {
             Some(fixed) => fixed.get(usize::from(id)).map(Cow::Borrowed),
             None => self.buckets.get(id).map(Cow::Owned),
         };
-        found.filter(|_| number < self.settings.partition_count)
+        found.filter(|_| {
+            number < self.settings.partition_count || self.hidden_partition(id) == Some(partition)
+        })
     }
 
     pub(crate) fn stats(&self) -> Stats {
@@ -265,16 +284,19 @@ impl Store {
             (admission.in_flight_count() + admission.waiting_count(), refusing)
         };
         let damaged = bucket.segment_set.damaged_places();
+        let note_streams = self.known_note_streams(bucket);
         let segments = bucket.segment_set.read();
         let count = |len: usize| u64::try_from(len).unwrap_or(u64::MAX);
         let live_bytes: usize =
             segments.live.iter().map(|segment| segment.index.memory_bytes()).sum();
         let sealed = segments.sealed.iter();
         let live = segments.live.iter();
+        let streams =
+            sealed.clone().map(|segment| segment.index.new_streams_at_most()).sum::<u64>()
+                + live.clone().map(|it| u64::from(it.index.new_stream_count())).sum::<u64>();
         BucketStats {
             events,
-            streams: sealed.clone().map(|segment| segment.index.new_streams_at_most()).sum::<u64>()
-                + live.clone().map(|it| u64::from(it.index.new_stream_count())).sum::<u64>(),
+            streams: streams.saturating_sub(note_streams),
             segments: count(segments.live.len() + segments.sealed.len()),
             sealed: count(segments.sealed.len()),
             log_bytes: sealed.map(|segment| segment.index.footer().used_len).sum::<u64>()
@@ -369,7 +391,8 @@ async fn prepare(
         None => create(&io, &dir, &options).await?,
     };
     let max_transaction_bytes = raise_transaction_limit(&io, &dir, &mut settings, &options).await?;
-    let feed = Arc::new(Feed::new(settings.partition_count));
+    let feed = Arc::new(Feed::with_hidden(settings.partition_count, settings.bucket_count));
+    feed.add_features(settings.requires);
     let cache = Arc::new(BlockCache::new(CacheOptions {
         capacity_bytes: options.cache_capacity_bytes,
         block_bytes: options.cache_block_bytes,

@@ -179,6 +179,18 @@ pub enum Refusal {
     )]
     PartitionUnavailable,
     #[error(
+        "the first use of the feature '{feature}' needs every node, and node {node} did not confirm; retry when it is up, or remove it from the cluster"
+    )]
+    FeatureUnconfirmed { feature: &'static str, node: u32 },
+    #[error("node {node} runs a release without the feature '{feature}'; upgrade all nodes first")]
+    FeatureUnsupported { feature: &'static str, node: u32 },
+    #[error(
+        "the feature '{feature}' needs partition.count plus bucket.count to be at most 65535; use dump and import to move to a database with fewer partitions"
+    )]
+    FeatureNeedsPartitions { feature: &'static str },
+    #[error("the order is not final, because appends to bucket {bucket} have no outcome: {cause}")]
+    OrderUnsettled { bucket: u16, cause: String },
+    #[error(
         "write operation timed out, its outcome is unknown: retry with the same EVENT_ID, and the event will not be stored twice"
     )]
     OutcomeUnknown,
@@ -247,6 +259,8 @@ impl Refusal {
             | Self::StrictVersioning { .. }
             | Self::OtherPartitionKey { .. }
             | Self::Invalid { .. }
+            | Self::FeatureUnsupported { .. }
+            | Self::FeatureNeedsPartitions { .. }
             | Self::OtherDatabase { .. }
             | Self::WrongDatabaseId { .. }
             | Self::ForeignCursor
@@ -262,6 +276,8 @@ impl Refusal {
             | Self::TooManyQueued
             | Self::Outrun { .. }
             | Self::NoMoment
+            | Self::FeatureUnconfirmed { .. }
+            | Self::OrderUnsettled { .. }
             | Self::ShuttingDown => ErrorCode::TryAgain,
             Self::PartitionUnavailable => ErrorCode::ClusterDown,
             Self::OutcomeUnknown => ErrorCode::Timeout,

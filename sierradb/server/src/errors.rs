@@ -1,7 +1,8 @@
 //! Maps errors of the store to error replies. The texts and codes are those of [`Refusal`].
 
 use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
-use sierradb::{AppendError, InvalidTransaction, ReadError};
+use sierradb::{AppendError, Feature, InvalidTransaction, ReadError};
+use sierradb_cluster::EnableError;
 use sierradb_protocol::{PartitionId, Refusal};
 
 /// What a refused or failed append is answered with.
@@ -64,8 +65,22 @@ pub(crate) fn of_read(error: ReadError) -> Refusal {
         }
         ReadError::Disk { ref source, .. } => Refusal::Read { cause: format!("{error}: {source}") },
         ReadError::NoLeader { .. } => Refusal::PartitionUnavailable,
+        ReadError::Unsettled { bucket_id, cause } => {
+            Refusal::OrderUnsettled { bucket: bucket_id, cause }
+        }
         ReadError::Damaged { .. } => Refusal::Read { cause: error.to_string() },
         other => internal(&other.to_string()),
+    }
+}
+
+/// The reply to a request whose `feature` could not be enabled.
+pub(crate) fn of_enable(feature: Feature, error: EnableError) -> Refusal {
+    let feature = feature.name();
+    match error {
+        EnableError::Unconfirmed(node) => Refusal::FeatureUnconfirmed { feature, node },
+        EnableError::Unsupported(node) => Refusal::FeatureUnsupported { feature, node },
+        EnableError::TooManyPartitions => Refusal::FeatureNeedsPartitions { feature },
+        EnableError::Unavailable => Refusal::PartitionUnavailable,
     }
 }
 

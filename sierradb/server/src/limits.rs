@@ -291,3 +291,9 @@ pub const IMPORT_WINDOW_EVENTS: usize = 16_384;
 
 /// Their bytes: few enough to be sent and answered in time on a slow line.
 pub const IMPORT_WINDOW_BYTES: usize = 4 << 20;
+
+/// An ordered read fetches events from this many partitions at a time.
+pub(crate) const ORDERED_READS_AT_ONCE: usize = 8;
+
+/// An ordered read encodes this many events at a time, and then lets other tasks run if the reply has grown enough.
+pub(crate) const ORDERED_ENCODED_EVENTS: usize = 128;

@@ -12,15 +12,15 @@ use std::ops::Deref;
 
 use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
 use sierradb::{
-    AppendError, Arrival, Database, EventBatch, EventPlace, EventRecord, EventVisitor,
-    PendingAppend, ReadError, ReadRange, Stats, Transaction, Visited,
+    AppendError, Arrival, Database, EventBatch, EventPlace, EventRecord, EventVisitor, Feature,
+    Horizon, PendingAppend, ReadError, ReadRange, Stats, TimedEvent, Transaction, Visited,
 };
 use sierradb_cluster::{BucketView, Node, NodeView};
 use sierradb_io::NodeId;
-use sierradb_protocol::{PartitionId, StreamId};
+use sierradb_protocol::{PartitionId, Refusal, StreamId};
 use uuid::Uuid;
 
-use crate::prose;
+use crate::{errors, prose};
 
 /// What is asked of the database directly needs no other node: sizes, figures, and what is visible here.
 #[derive(Clone)]
@@ -160,6 +160,27 @@ impl Store {
         match &self.node {
             Some(node) => node.stream_version(partition, stream_id).await,
             None => self.database.stream_version(partition, stream_id).await,
+        }
+    }
+
+    /// Closes the time of the newest committed event for an ordered read.
+    pub(crate) async fn horizon(&self) -> Result<Horizon, Refusal> {
+        let Some(node) = &self.node else {
+            return self.database.horizon().await.map_err(errors::of_read);
+        };
+        node.enable(Feature::Order).await.map_err(|it| errors::of_enable(Feature::Order, it))?;
+        node.horizon().await.map_err(errors::of_read)
+    }
+
+    /// Reads events that lie within a [`Horizon`], with their append times.
+    pub(crate) async fn read_timed(
+        &self,
+        partition: PartitionId,
+        range: ReadRange,
+    ) -> Result<Vec<TimedEvent>, ReadError> {
+        match &self.node {
+            Some(node) => Box::pin(node.read_timed(partition, range)).await,
+            None => self.database.read_timed(partition, range).await,
         }
     }
 

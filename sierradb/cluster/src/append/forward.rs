@@ -97,7 +97,7 @@ impl Node {
         let Some(line) = shared.lines.get(usize::from(bucket_id)) else {
             return PendingAppend::elsewhere(Box::pin(async { Err(AppendError::Closing) }));
         };
-        let partition = shared.database.partition_of_key(transaction.partition_key());
+        let partition = transaction.partition_among(shared.database.partition_count());
         let (claim, is_new) = line.put((partition, transaction), arrival);
         if is_new {
             let (shared, line) = (Arc::clone(shared), Arc::clone(line));
@@ -187,7 +187,7 @@ impl ForwardedAppend {
 
 impl Shared {
     fn partition_of(&self, transaction: &Transaction) -> u16 {
-        self.database.partition_of_key(transaction.partition_key()).get()
+        transaction.partition_among(self.database.partition_count()).get()
     }
 
     fn bucket_of(&self, transaction: &Transaction) -> u16 {
@@ -258,7 +258,7 @@ impl Shared {
     }
 
     /// Who plans the appends of a bucket as far as is known here, and in which term.
-    fn who_plans(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
+    pub(crate) fn who_plans(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
         let planning = self.replicas.handle(bucket_id).and_then(|handle| handle.status().planning);
         match planning {
             Some(term) => Some((self.id(), term)),

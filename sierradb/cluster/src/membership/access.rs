@@ -124,7 +124,10 @@ impl Shared {
     pub(crate) fn own_greeting(&self) -> Greeting {
         let access = self.access().map(|source| source.access());
         let mut greeting = self.greeting().clone();
-        greeting.extras.iter_mut().for_each(|extras| extras.access = access);
+        if let Some(extras) = &mut greeting.extras {
+            extras.access = access;
+            extras.enabled = self.database.features().names().map(str::to_owned).collect();
+        }
         greeting
     }
 

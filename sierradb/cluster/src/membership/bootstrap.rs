@@ -270,5 +270,7 @@ pub(crate) fn note_met(record: &mut Record, met: Met) -> BTreeMap<NodeId, LinkEp
                 (greeting.boot, greeting.lives.last().copied().unwrap_or(0));
         }
     }
-    met.into_iter().map(|(node, (epoch, _))| (node, epoch)).collect()
+    // A node with enabled features must greet again, so that they are enabled here before it sends entries.
+    let plain = met.into_iter().filter(|(_, (_, greeting))| greeting.enabled().next().is_none());
+    plain.map(|(node, (epoch, _))| (node, epoch)).collect()
 }

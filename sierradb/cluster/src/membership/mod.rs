@@ -18,6 +18,7 @@
 pub(crate) mod access;
 pub(crate) mod balance;
 pub(crate) mod bootstrap;
+pub(crate) mod features;
 pub(crate) mod gossip;
 pub(crate) mod handover;
 pub(crate) mod hosting;

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
+use sierradb::Feature;
 use sierradb_io::{ClusterLink, Io, LinkEpoch, Mono, NodeId, Proof, mutant};
 use uuid::Uuid;
 
@@ -31,6 +32,9 @@ pub(crate) const BOOT_WENT_BACK: &str = "BOOT_WENT_BACK";
 
 /// Why a process is refused while another one is linked under its number. The incarnation of that one follows.
 pub(crate) const NODE_ID_TAKEN: &str = "NODE_ID_TAKEN ";
+
+/// Why a node is refused whose release lacks a feature that is enabled, or that has one enabled which this release lacks.
+pub(super) const FEATURE_UNSUPPORTED: &str = "FEATURE_UNSUPPORTED";
 
 /// Why a node is refused that has not the key of its number.
 const KEY_CHANGED: &str = "KEY_CHANGED";
@@ -70,6 +74,10 @@ pub(super) struct Extras {
     pub(super) wants_users: bool,
     /// The sender's users, for a trusted peer that has asked.
     pub(super) users: Option<Secret>,
+    /// The names of the features that the sender's release has.
+    pub(super) supported: Vec<String>,
+    /// The names of those that the sender has enabled.
+    pub(super) enabled: Vec<String>,
 }
 
 /// What a node says beside that, if it can follow changes of members.
@@ -104,6 +112,8 @@ impl Greeting {
                 access: None,
                 wants_users: false,
                 users: None,
+                supported: Feature::ALL.map(|it| it.name().to_owned()).into(),
+                enabled: Vec::new(),
             }),
         }
     }
@@ -167,6 +177,8 @@ pub(crate) struct Trust {
     trusted: BTreeMap<NodeId, LinkEpoch>,
     /// Links on which a refusal was logged: whoever is refused greets again and again.
     told: BTreeMap<NodeId, LinkEpoch>,
+    /// The same for [`Self::refuse`].
+    withdrawn: BTreeMap<NodeId, LinkEpoch>,
     /// The record could not be written: until then it is not tried again.
     note_again: Mono,
 }
@@ -186,6 +198,7 @@ impl Trust {
             is_table_noted: true,
             trusted,
             told: BTreeMap::new(),
+            withdrawn: BTreeMap::new(),
             note_again: Mono(0),
         }
     }
@@ -300,6 +313,19 @@ impl Trust {
         Ok(greeting.boot)
     }
 
+    /// Withdraws the trust that [`Self::hear`] has just given.
+    pub(crate) fn refuse(
+        &mut self,
+        (peer, epoch): (NodeId, LinkEpoch),
+        reason: &str,
+        greeting: &Greeting,
+    ) {
+        self.trusted.remove(&peer);
+        if reason != NOT_NOTED && self.withdrawn.insert(peer, epoch) != Some(epoch) {
+            tell_refusal(index_of(peer), reason, greeting);
+        }
+    }
+
     /// Whether somebody speaks as a directory that is known by another key.
     fn is_impostor(&mut self, peer: NodeId, greeting: &Greeting, key: &str) -> bool {
         let known = self.record.member(peer).filter(|it| it.incarnation == greeting.incarnation);
@@ -356,6 +382,9 @@ fn tell_refusal(index: u32, reason: &str, greeting: &Greeting) {
         ),
         KEY_CHANGED => tracing::error!(
             "KEY_CHANGED: refused node {index}: its key differs from the recorded one. If its node.key is lost, empty its data directory, restart it and run `sierradb cluster replace {index}`"
+        ),
+        FEATURE_UNSUPPORTED => tracing::error!(
+            "FEATURE_UNSUPPORTED: refused node {index}: the cluster uses a feature that the older of the two releases does not have. Upgrade the node with the older release"
         ),
         "NO_MEMBER" => tracing::warn!(
             "refused node {index}, which is not a member of this cluster; if it was removed, stop its process"

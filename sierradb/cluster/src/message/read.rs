@@ -32,6 +32,11 @@ pub(crate) enum Question {
         bucket_id: u16,
         event_id: Uuid,
     },
+    /// As `Partition`, with append times. It needs the feature `order`.
+    Timed {
+        partition: u16,
+        range: Range,
+    },
 }
 
 /// Which events, and how many.
@@ -56,6 +61,8 @@ pub(crate) enum Found {
     Failed(String),
     /// Nobody there knows what is committed: it may be read in a moment.
     NotNow,
+    /// Events with their append times.
+    Timed(Vec<(u64, Event)>),
 }
 
 /// An event.

@@ -28,6 +28,7 @@ pub(crate) struct Envelope {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "a message is encoded or handled at once")]
 pub(crate) enum Content {
     /// To be appended in order by the leader of this term, once it got question `after` for the same bucket, 0 for none.
     /// The transactions are as [`drafts`](super::transactions) makes them.
@@ -88,6 +89,22 @@ pub(crate) enum Content {
     Copied(Option<(u64, Bytes)>),
     /// From protocol 1 on.
     Repair(RepairCall),
+    /// Asks a node that supports this feature to enable it.
+    Enable { feature: String },
+    /// The version of the node's table once the feature is durably enabled; `None` if that failed.
+    Enabled(Option<u64>),
+    /// Asks the leader of a bucket to close an append time. It needs the feature `order`.
+    Close { bucket_id: u16, time_ns: u64 },
+    /// The fields of a `ClosedBucket`; `None` if the node could not close the time.
+    Closed(Option<(u64, Vec<u64>)>),
+}
+
+impl Content {
+    /// Whether the sender's order clock follows it. These messages pass a cause from one node to another. They must never
+    /// get optional trailing fields, which would take the place of the clock.
+    fn carries_clock(&self) -> bool {
+        matches!(self, Self::Append { .. } | Self::Appended(_) | Self::Found(_))
+    }
 }
 
 /// The messages of [`crate::repair`] that protocol 1 has added.
@@ -361,7 +378,12 @@ impl Envelope {
     /// What travels: the transactions of an append, then the rest, then how long that is and how long all is, each u32 little
     /// endian. So transactions are sent from where they were made, if there is room for [`ENVELOPE_BYTES`] behind them, and
     /// read where they came.
-    pub(crate) fn encode(mut self) -> Bytes {
+    pub(crate) fn encode(self) -> Bytes {
+        self.encode_with_clock(0)
+    }
+
+    /// The same, with the sender's order clock after the content if it carries one. Older releases ignore these bytes.
+    pub(crate) fn encode_with_clock(mut self, clock_ns: u64) -> Bytes {
         let transactions = match &mut self.content {
             Content::Append { transactions, .. } => std::mem::take(transactions),
             _ => Bytes::new(),
@@ -370,6 +392,9 @@ impl Envelope {
             if let Content::Appended(answers) = &self.content { answers.len() } else { 0 };
         let out = Vec::with_capacity(ENVELOPE_BYTES + answers * APPENDED_BYTES);
         let mut rest = postcard::to_extend(&self, out).expect("every envelope can be encoded");
+        if clock_ns > 0 && self.content.carries_clock() {
+            rest.extend(clock_ns.to_le_bytes());
+        }
         let lens = [rest.len(), transactions.len() + rest.len() + END_BYTES];
         for len in lens.map(u32::try_from) {
             rest.extend(len.expect("a frame is far below 4 GiB").to_le_bytes());
@@ -383,6 +408,11 @@ impl Envelope {
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, postcard::Error> {
+        Self::decode_with_clock(bytes).map(|(envelope, _)| envelope)
+    }
+
+    /// Also returns the sender's order clock, or 0 if there is none.
+    pub(crate) fn decode_with_clock(bytes: &Bytes) -> Result<(Self, u64), postcard::Error> {
         let parts = bytes.split_last_chunk::<END_BYTES>().and_then(|(before, end)| {
             let mut end = end.as_slice();
             let lens = [end.get_u32_le(), end.get_u32_le()].map(usize::try_from);
@@ -390,13 +420,15 @@ impl Envelope {
             Some((before, before.len().checked_sub(len).filter(|_| whole == bytes.len())?))
         });
         let (before, start) = parts.ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
-        let mut envelope: Self = postcard::from_bytes(before.get(start..).unwrap_or_default())?;
+        let (mut envelope, mut rest): (Self, _) =
+            postcard::take_from_bytes(before.get(start..).unwrap_or_default())?;
+        let clock_ns = rest.try_get_u64_le().ok().filter(|_| envelope.content.carries_clock());
         match &mut envelope.content {
             Content::Append { transactions, .. } => *transactions = bytes.slice(..start),
             _ if start > 0 => return Err(postcard::Error::DeserializeBadEncoding),
             _ => {}
         }
-        Ok(envelope)
+        Ok((envelope, clock_ns.unwrap_or(0)))
     }
 }
 

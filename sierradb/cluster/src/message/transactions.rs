@@ -9,7 +9,7 @@
 //! | Size | Field | | Size | Field |
 //! |--:|---|---|--:|---|
 //! | 16 | id | | 8 | expected version if it is a number |
-//! | 1 | bits: 1 its id may come again, 2 its time is given | | 8 | time |
+//! | 1 | bits: 1 its id may come again, 2 its time is given, 4 it is a note | | 8 | time |
 //! | 1 | expected version: 0 any, 1 exists, 2 empty, 3 a number | | 5 × 4 | lengths of what follows |
 //! | … | stream id, name | | … | payload, metadata, extensions |
 //!
@@ -29,6 +29,7 @@ const EVENT_BYTES: usize = 54;
 
 const MAY_REPEAT: u8 = 1;
 const HAS_TIME: u8 = 2;
+const IS_NOTE: u8 = 4;
 
 /// Why bytes are no transaction.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -76,7 +77,9 @@ fn put(transaction: &Transaction, is_again: bool, out: &mut BytesMut) {
         out.put_slice(event.event_id.as_bytes());
         let may_repeat = is_again || event.id_origin == IdOrigin::Given;
         out.put_u8(
-            if may_repeat { MAY_REPEAT } else { 0 } | event.timestamp_ns.map_or(0, |_| HAS_TIME),
+            if may_repeat { MAY_REPEAT } else { 0 }
+                | event.timestamp_ns.map_or(0, |_| HAS_TIME)
+                | if transaction.is_note() { IS_NOTE } else { 0 },
         );
         let (kind, version) = match event.expected {
             ExpectedVersion::Any => (0, 0),
@@ -108,11 +111,13 @@ pub(crate) fn take_all(mut bytes: Bytes) -> Result<Vec<Transaction>, DraftError>
 fn take(bytes: &mut Bytes) -> Result<Transaction, DraftError> {
     let (key, count) = (Uuid::from_u128(bytes.try_get_u128()?), bytes.try_get_u32_le()?);
     let count = usize::try_from(count).unwrap_or(usize::MAX);
+    let is_note = bytes.get(size_of::<Uuid>()).is_some_and(|bits| bits & IS_NOTE > 0);
     let mut events = Vec::with_capacity(count.min(bytes.len() / EVENT_BYTES + 1));
     for _ in 0..count {
         events.push(take_event(bytes)?);
     }
-    Ok(Transaction::from_drafts(key, key, events)?)
+    let transaction = Transaction::from_drafts(key, key, events)?;
+    Ok(if is_note { transaction.into_note() } else { transaction })
 }
 
 fn take_event(bytes: &mut Bytes) -> Result<EventDraft, DraftError> {

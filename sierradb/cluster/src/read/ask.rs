@@ -225,7 +225,11 @@ impl Shared {
 
     /// Asks the other nodes that hold a partition, one after another, again while one of them has not said that it
     /// cannot read it either: after a start, links are not up yet.
-    async fn ask_others(&self, partition: PartitionId, question: Question) -> Option<Found> {
+    pub(super) async fn ask_others(
+        &self,
+        partition: PartitionId,
+        question: Question,
+    ) -> Option<Found> {
         let bucket_id = partition.get() % self.database.bucket_count();
         self.io.mark(site!("read.elsewhere"));
         let deadline = self.io.clock().now() + self.append_timeout;
@@ -323,6 +327,12 @@ impl Shared {
                 let read = |range| database.read_partition(partition, range);
                 pieces::read(&self.io, range.into(), |it| it.partition_sequence, read).await?.into()
             }
+            Question::Timed { partition, range } => {
+                let partition = PartitionId::new(partition);
+                self.catch_up_for_another(partition).await?;
+                let events = database.read_timed(partition, range.into()).await?.into_iter();
+                Found::Timed(events.map(|(time_ns, event)| (time_ns, event.into())).collect())
+            }
             Question::Version { partition, stream_id } => {
                 let partition = PartitionId::new(partition);
                 self.catch_up_for_another(partition).await?;
@@ -338,7 +348,7 @@ impl Shared {
 }
 
 /// What is told of something that no node can read; `cause` is that of the last one asked.
-fn nowhere(error: ReadError, cause: String) -> ReadError {
+pub(super) fn nowhere(error: ReadError, cause: String) -> ReadError {
     match error {
         ReadError::NoLeader { bucket_id } => {
             ReadError::Damaged { bucket_id, segment: 0, offset: 0, cause }

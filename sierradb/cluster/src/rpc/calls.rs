@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use sierradb::Database;
 use sierradb_io::{Class, ClusterLink, Io, LinkEpoch, NodeId, SendError, mutant};
 use tokio::sync::{Notify, oneshot};
 
@@ -12,6 +13,8 @@ use crate::node::Shared;
 /// Calls of one node.
 pub(crate) struct Calls {
     link: Arc<dyn ClusterLink>,
+    /// The source of the order clock.
+    database: Database,
     state: Mutex<State>,
     /// An append of another node is answered.
     worked: Notify,
@@ -50,13 +53,13 @@ impl Drop for InWork {
 
 impl Calls {
     /// The numbers begin anywhere: an answer to the life before this one must not meet a question of this one.
-    pub(crate) fn new(io: &Io, link: Arc<dyn ClusterLink>) -> Self {
+    pub(crate) fn new(io: &Io, link: Arc<dyn ClusterLink>, database: Database) -> Self {
         let last_number = match mutant!(io, call_numbers_reused) {
             true => 0,
             false => io.entropy().stream("calls", 0).next_u64() / 2,
         };
         let state = Mutex::new(State { last_number, ..State::default() });
-        Self { link, state, worked: Notify::new() }
+        Self { link, database, state, worked: Notify::new() }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -89,7 +92,11 @@ impl Calls {
         state.last_number += 1;
         let number = state.last_number;
         let envelope = Envelope { number, content };
-        self.link.try_send(peer, Class::Rpc, envelope.encode())?;
+        self.link.try_send(
+            peer,
+            Class::Rpc,
+            envelope.encode_with_clock(self.database.order_clock_ns()),
+        )?;
         let (tell, told) = oneshot::channel();
         if state.waiting.len() >= state.sweep_at {
             state.waiting.retain(|_, (_, waiting)| !waiting.is_closed());
@@ -102,7 +109,11 @@ impl Calls {
     /// Answers question `number` of `peer`. If that is not possible, it will ask again.
     pub(crate) fn answer(&self, peer: NodeId, number: u64, content: Content) {
         let envelope = Envelope { number, content };
-        if let Err(error) = self.link.try_send(peer, Class::Rpc, envelope.encode()) {
+        if let Err(error) = self.link.try_send(
+            peer,
+            Class::Rpc,
+            envelope.encode_with_clock(self.database.order_clock_ns()),
+        ) {
             tracing::debug!(node = peer.0.saturating_sub(1), %error, "failed to send a reply");
         }
     }

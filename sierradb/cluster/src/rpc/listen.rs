@@ -8,13 +8,13 @@ use sierradb_io::{Class, LinkEpoch, LinkEvent, NodeId, mutant, site};
 use crate::append::{forward, look_back};
 use crate::backup;
 use crate::membership::ids::{index_of, node_of};
-use crate::membership::registry;
 use crate::membership::table::Row;
 use crate::membership::trust::{BOOT_WENT_BACK, Greeting, NODE_ID_TAKEN, NOT_NOTED, Trust};
+use crate::membership::{features, registry};
 use crate::message::raft::take as take_message;
 use crate::message::rpc::{Content, Envelope};
 use crate::node::Shared;
-use crate::read::{ask, watermarks};
+use crate::read::{ask, ordered, watermarks};
 use crate::repair::{entry_repair, log_recovery};
 
 impl Shared {
@@ -58,30 +58,46 @@ impl Shared {
                         self.greet(peer); // its greeting was lost, or it has none yet
                     }
                 }
-                LinkEvent::Frame { peer, epoch, body, .. } => match Envelope::decode(&body) {
-                    Ok(Envelope { content: Content::Greeting(greeting), .. }) => {
-                        self.hear_greeting(&mut trust, (peer, epoch), greeting).await;
+                LinkEvent::Frame { peer, epoch, body, .. } => {
+                    match self.open(&trust, (peer, epoch), &body) {
+                        Ok(Envelope { content: Content::Greeting(greeting), .. }) => {
+                            self.hear_greeting(&mut trust, (peer, epoch), greeting).await;
+                        }
+                        Ok(Envelope { content: Content::Dismissed { reason }, .. })
+                            if trust.is_trusted(peer, epoch)
+                                && trust.names_own_copy(&reason)
+                                && !mutant!(self.io, copy_keeps_running) =>
+                        {
+                            self.io.mark(site!("node.outrun"));
+                            self.dismissed.cancel();
+                            trust.note_outrun().await;
+                            self.outrun.cancel();
+                        }
+                        Ok(envelope) if trust.is_trusted(peer, epoch) => {
+                            self.take_call((peer, epoch), envelope);
+                        }
+                        Ok(_) => self.greet(peer), // its greeting was lost, or it has none yet
+                        Err(error) => {
+                            tracing::warn!(node = index_of(peer), %error, "failed to decode a request from another node; ignoring it. Check that the nodes run compatible versions");
+                        }
                     }
-                    Ok(Envelope { content: Content::Dismissed { reason }, .. })
-                        if trust.is_trusted(peer, epoch)
-                            && trust.names_own_copy(&reason)
-                            && !mutant!(self.io, copy_keeps_running) =>
-                    {
-                        self.io.mark(site!("node.outrun"));
-                        self.dismissed.cancel();
-                        trust.note_outrun().await;
-                        self.outrun.cancel();
-                    }
-                    Ok(envelope) if trust.is_trusted(peer, epoch) => {
-                        self.take_call((peer, epoch), envelope);
-                    }
-                    Ok(_) => self.greet(peer), // its greeting was lost, or it has none yet
-                    Err(error) => {
-                        tracing::warn!(node = index_of(peer), %error, "failed to decode a request from another node; ignoring it. Check that the nodes run compatible versions");
-                    }
-                },
+                }
             }
         }
+    }
+
+    /// Decodes a message, and raises the order clock to that of a trusted sender.
+    fn open(
+        &self,
+        trust: &Trust,
+        (peer, epoch): (NodeId, LinkEpoch),
+        body: &bytes::Bytes,
+    ) -> Result<Envelope, postcard::Error> {
+        let (envelope, clock_ns) = Envelope::decode_with_clock(body)?;
+        if trust.is_trusted(peer, epoch) && !mutant!(self.io, forwarded_without_clock) {
+            self.database.raise_order_clock(clock_ns);
+        }
+        Ok(envelope)
     }
 
     async fn hear_greeting(
@@ -91,14 +107,21 @@ impl Shared {
         greeting: Greeting,
     ) {
         let before: Vec<NodeId> = trust.peers().collect();
-        let heard = trust.hear((peer, epoch), &greeting, self.link.as_ref()).await;
+        let mut heard = trust.hear((peer, epoch), &greeting, self.link.as_ref()).await;
+        if heard.is_ok()
+            && let Err(reason) = self.share_features(&greeting).await
+        {
+            trust.refuse((peer, epoch), reason, &greeting);
+            heard = Err(reason);
+        }
         self.follow_table(trust, &before);
         self.peers().entry(peer).and_modify(|it| {
             (it.is_up, it.refused) = (heard.is_ok(), heard.err());
             it.boot = heard.unwrap_or(it.boot);
             it.client_address.clone_from(&greeting.client_address);
             it.is_outdated = greeting.is_outdated();
-            it.waiting = greeting.newcomer().filter(|_| heard.is_err());
+            it.waiting =
+                greeting.newcomer().filter(|_| heard.is_err() && self.is_supported_by(&greeting));
         });
         match heard {
             Ok(_) => {
@@ -243,6 +266,10 @@ impl Shared {
                 }
             }
             Content::Repair(call) => self.take_repair_call((peer, number), call),
+            Content::Enable { feature } => features::answer(self, (peer, number), &feature),
+            Content::Close { bucket_id, time_ns } => {
+                ordered::answer(self, (peer, number), bucket_id, time_ns);
+            }
             Content::Hold { is_on } => self.gate.set(&self.io, is_on),
             Content::Count { bucket_id } => backup::answer_count(self, (peer, number), bucket_id),
             Content::Copy { bucket_id, segment, offset, index } => {
@@ -250,6 +277,8 @@ impl Shared {
                 backup::answer_copy(self, (peer, number), place);
             }
             Content::Appended(_)
+            | Content::Enabled(_)
+            | Content::Closed(_)
             | Content::Counted(_)
             | Content::Copied(_)
             | Content::Amended(_)

@@ -34,6 +34,7 @@ use super::version_check::{Judgement, Standing, current, judge};
 use crate::base::error::{AppendError, ReadError};
 use crate::base::event::AppendResult;
 use crate::base::hash::{event_id_hash, stream_hash};
+use crate::base::order::OrderClock;
 use crate::base::transaction::{EventDraft, IdOrigin, Transaction};
 use crate::index::lookup::heads::StreamKey;
 use crate::index::lookup::{FoundStream, StreamPlace, live_hash};
@@ -120,7 +121,7 @@ pub(crate) struct Planner {
     next_index: u64,
     /// Next sequence per partition of the bucket, entries in flight counted in.
     next_sequences: Vec<u64>,
-    last_append_time_ns: u64,
+    clock: Arc<OrderClock>,
     /// The last entry known to be committed and durable.
     committed_index: u64,
     hash_seed: u64,
@@ -174,17 +175,30 @@ struct Judged {
 
 impl Planner {
     pub(crate) fn new(bucket_id: u16, bucket_count: u16, hash_seed: u64, end: PlanStart) -> Self {
+        let clock = Arc::<OrderClock>::default();
+        clock.raise(end.last_append_time_ns);
         Self {
             bucket_id,
             bucket_count,
             next_index: end.last_index + 1,
             next_sequences: end.next_sequences,
-            last_append_time_ns: end.last_append_time_ns,
+            clock,
             committed_index: end.last_index,
             hash_seed,
             overlay: Overlay::new(hash_seed),
             bugs: Bugs::default(),
         }
+    }
+
+    /// Takes its append times from `clock`, which the planners of a node share.
+    pub(crate) fn share_clock(&mut self, clock: &Arc<OrderClock>) {
+        clock.raise(self.clock.last());
+        self.clock = Arc::clone(clock);
+    }
+
+    /// The index of the last entry that was planned.
+    pub(crate) fn last_index(&self) -> u64 {
+        self.next_index - 1
     }
 
     /// Keeps so many heads of streams beside those in flight.
@@ -197,7 +211,7 @@ impl Planner {
         self.overlay.clear();
         self.next_index = end.last_index + 1;
         self.next_sequences = end.next_sequences;
-        self.last_append_time_ns = self.last_append_time_ns.max(end.last_append_time_ns);
+        self.clock.raise(end.last_append_time_ns);
     }
 
     /// Begins anew behind `end`, which is committed like all before it, whoever planned that.
@@ -511,7 +525,7 @@ impl Planner {
         assert_eq!(drafts.len(), events.len(), "each event has its number");
         let count = u16::try_from(drafts.len()).expect("transactions are bounded when made");
         let body_len = Planned::body_len(drafts);
-        self.last_append_time_ns = self.last_append_time_ns.max(now_ns);
+        let append_time_ns = self.clock.next(now_ns);
         let index = self.next_index;
         self.next_index += 1;
         self.overlay.reserve(drafts.len());
@@ -529,7 +543,7 @@ impl Planner {
             index,
             fields: EntryFields::transaction(partition.get(), count, first_sequence, hint),
             partition_key,
-            append_time_ns: self.last_append_time_ns,
+            append_time_ns,
             events,
             body_len,
             given: Vec::new(),

@@ -3,7 +3,7 @@
 //!
 //! | Key | Value |
 //! |---|---|
-//! | `format` | 1 |
+//! | `format` | 1, or 2 if the mirror has [notes](crate::base::note), which release 0.5.0 cannot restore |
 //! | `database`, `partition_count`, `bucket_count`, `segment_size_bytes`, `max_transaction_bytes` | of the origin |
 //! | `bucket.<n>` | at the newest snapshot: segment, offset of the last frame, end offset, next log index, last term, chain, events |
 //! | `moment.<n>` | a snapshot: ms since 1970, then the events of each bucket; oldest first |
@@ -30,6 +30,7 @@ use crate::directory::data_dir::CATALOG_NAME;
 use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
 
 const FORMAT: &str = "1";
+const FORMAT_WITH_NOTES: &str = "2";
 const SPARE_NAME: &str = "backup.spare";
 
 /// What a mirror holds.
@@ -49,6 +50,7 @@ pub(super) struct Catalog {
     pub(super) last_reread: (u16, u64),
     /// What is wrong with the file `backup`, if this was read from the spare copy.
     pub(super) fault: Option<Corruption>,
+    pub(super) has_notes: bool,
 }
 
 impl Catalog {
@@ -65,6 +67,7 @@ impl Catalog {
             lengths: BTreeMap::new(),
             last_reread: (0, 0),
             fault: None,
+            has_notes: false,
         }
     }
 
@@ -200,7 +203,9 @@ impl Catalog {
             Ok(fields) => fields,
             Err(cause) => return Ok(Err(cause.to_string())),
         };
-        if let Some(format) = fields.get("format").filter(|format| **format != FORMAT) {
+        if let Some(format) =
+            fields.get("format").filter(|it| ![FORMAT, FORMAT_WITH_NOTES].contains(it))
+        {
             return Err(BackupError::Format { dir: dir.to_owned(), format: (*format).to_owned() });
         }
         Ok(Self::read(&fields)
@@ -211,8 +216,9 @@ impl Catalog {
     fn text(&self) -> String {
         let Moment { database, partition_count, segment_size_bytes, max_transaction_bytes, .. } =
             &self.beginning;
+        let format = if self.has_notes { FORMAT_WITH_NOTES } else { FORMAT };
         let mut text = format!(
-            "format = {FORMAT}\ndatabase = {database}\npartition_count = {partition_count}\nbucket_count = {}\n\
+            "format = {format}\ndatabase = {database}\npartition_count = {partition_count}\nbucket_count = {}\n\
              segment_size_bytes = {segment_size_bytes}\nmax_transaction_bytes = {max_transaction_bytes}\n",
             self.logs.len()
         );
@@ -246,6 +252,7 @@ impl Catalog {
         };
         beginning.sizes().validate().ok()?;
         let mut catalog = Self::new(&beginning);
+        catalog.has_notes = fields.get("format") == Some(&FORMAT_WITH_NOTES);
         for (id, log) in (0..).zip(&mut catalog.logs) {
             *log = read_end(numbers(fields, &format!("bucket.{id}"))?, log)?;
             if let Some(point) = numbers(fields, &format!("resume.{id}")) {

@@ -87,6 +87,8 @@ pub(super) struct LogWriter<'a> {
     file: Option<FileWriter<'a>>,
     /// Where the log ends. After an error the files may lack the last frames.
     pub(super) log: Copied,
+    /// Whether it has copied a note.
+    pub(super) has_notes: bool,
 }
 
 impl<'a> LogWriter<'a> {
@@ -100,7 +102,7 @@ impl<'a> LogWriter<'a> {
                 disk.remove(&dir.join(&entry.name)).await?;
             }
         }
-        let mut writer = Self { io, dir, file: None, log };
+        let mut writer = Self { io, dir, file: None, log, has_notes: false };
         if log.has_frames() {
             let path = writer.dir.join(SegmentFile::Log.name(last));
             let file = disk.open(&path, OpenOptions::WRITE).await?;
@@ -141,6 +143,8 @@ impl<'a> LogWriter<'a> {
             }
             log.segment.follow(&header, place.offset).map_err(|cause| place.lacks(cause))?;
             log.last_frame_offset = place.offset;
+            self.has_notes |= header.kind.has_events()
+                && u32::from(header.partition) >= log.segment.header().partition_count;
             log.events += u64::from(header.event_count);
             progress.events += u64::from(header.event_count);
             len += len_of(&header);

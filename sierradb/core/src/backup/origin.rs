@@ -32,7 +32,7 @@ pub struct Moment {
     pub max_transaction_bytes: u64,
     /// When, by its clock, in ms since 1970.
     pub time_ms: u64,
-    /// How many events each bucket had.
+    /// How many events each bucket had, including those that the server writes for itself.
     pub events: Vec<u64>,
 }
 

@@ -143,6 +143,7 @@ async fn build(
         database = open_indexed(io, dir, &moment, on_report).await?;
     }
     let (events, fork) = (count_events(&database), fork_of(&database, &moment));
+    manifest.requires = database.features();
     database.close().await;
     let missing_events = moment.event_count().saturating_sub(events?.iter().sum());
     if missing_events > 0 && !options.accept_holes {

@@ -163,6 +163,7 @@ impl<O: Origin> Run<'_, O> {
                 let place = writer.log.place();
                 let frames = self.origin.frames(place).await?;
                 writer.append(frames, events, &mut progress).await?;
+                self.catalog.has_notes |= writer.has_notes;
                 if writer.log.place().segment != place.segment {
                     self.catalog.set_length(place);
                 }

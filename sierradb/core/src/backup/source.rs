@@ -99,7 +99,10 @@ impl Database {
             return Err(bucket.segment_set.damaged(damage));
         }
         let feed = &self.store.feed;
-        Ok(feed.partitions_of(bucket.id, self.bucket_count()).map(|it| feed.watermark(it)).sum())
+        let skips_notes = mutant!(self.store.io, moment_without_notes);
+        let partitions = feed.partitions_of(bucket.id, self.bucket_count());
+        let counted = partitions.filter(|it| !skips_notes || it.get() < self.partition_count());
+        Ok(counted.map(|it| feed.watermark(it)).sum())
     }
 }
 

@@ -168,6 +168,11 @@ pub enum ReadError {
     /// The database was closed.
     #[error("the database was closed; no more events will be delivered")]
     Closed,
+    /// The order of the newest events is not final, because appends to this bucket have no outcome yet.
+    #[error(
+        "the order is not final, because appends to bucket {bucket_id} have no outcome: {cause}"
+    )]
+    Unsettled { bucket_id: u16, cause: String },
 }
 
 /// The reason why a data directory could not be opened.

@@ -7,17 +7,24 @@
 //! In a cluster other nodes may have more than this one: those who follow a partition wait for either.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use sierradb_protocol::PartitionId;
 use tokio::sync::Notify;
 
-/// Watermarks of all partitions of a database.
+use super::features::Features;
+use super::note::count_with_hidden;
+use super::order::OrderClock;
+
+/// The watermarks of all partitions, and the other state that the buckets of a database share.
 #[derive(Debug)]
 pub(crate) struct Feed {
     partitions: Vec<Cell>,
     /// Wakes those who wait for any partition.
     any: Notify,
+    pub(crate) clock: Arc<OrderClock>,
+    /// The bits of the [`Features`] that the manifest on disk requires.
+    features: AtomicU32,
 }
 
 #[derive(Debug, Default)]
@@ -33,7 +40,23 @@ impl Feed {
         Self {
             partitions: (0..partition_count).map(|_| Cell::default()).collect(),
             any: Notify::new(),
+            clock: Arc::default(),
+            features: AtomicU32::new(0),
         }
+    }
+
+    /// The feed of a database with these counts. It also has the hidden partitions, if there can be any.
+    pub(crate) fn with_hidden(partition_count: u16, bucket_count: u16) -> Self {
+        Self::new(count_with_hidden(partition_count, bucket_count).unwrap_or(partition_count))
+    }
+
+    /// The features that are durably enabled.
+    pub(crate) fn features(&self) -> Features {
+        Features(self.features.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn add_features(&self, features: Features) {
+        self.features.fetch_or(features.0, Ordering::AcqRel);
     }
 
     /// The watermark; 0 for a partition that does not exist.
@@ -95,7 +118,7 @@ impl Feed {
         self.any.notify_waiters();
     }
 
-    /// The partitions of a bucket, ascending.
+    /// The partitions of a bucket, ascending. Its hidden partition comes last.
     pub(crate) fn partitions_of(
         &self,
         bucket_id: u16,

@@ -222,6 +222,10 @@ pub const OPENED_FRAMES_BYTES: usize = 32 << 20;
 /// Memory for the stream cache, unless configured otherwise. When it is full, streams that were not read recently are evicted.
 pub const DEFAULT_STREAM_CACHE_BYTES: u64 = 256 << 20;
 
+/// How far beyond its newest committed entry a leader may close the order. A longer lease needs fewer ticks, and puts
+/// timestamps further ahead after a change of leader. All nodes must agree on it.
+pub(crate) const ORDER_LEASE_NS: u64 = 1_000_000_000;
+
 /// An entry of the stream cache holds events of a range of this many versions.
 pub(crate) const STREAM_ENTRY_VERSIONS: u64 = 64;
 

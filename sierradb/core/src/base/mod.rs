@@ -6,6 +6,8 @@
 //! - `error`, `options` and `stats` are the errors, settings and statistics of the public API.
 //! - `limits` names the bounds of this crate, including those that are part of the file format.
 //! - `feed` holds the watermark of each partition and wakes the tasks that wait for it.
+//! - `order` is the clock for append times, `note` the records that the server writes for itself, and `features` the
+//!   flags for data that older releases do not understand.
 //! - `membership` encodes the voters and learners of a bucket.
 //! - `hash` computes the seeded hashes that indexes use, `lines` is the checksummed text format of small files, and
 //!   `sorted` compares many items in less than quadratic time.
@@ -18,13 +20,16 @@
 pub(crate) mod error;
 pub(crate) mod event;
 pub(crate) mod extension;
+pub(crate) mod features;
 pub(crate) mod feed;
 pub(crate) mod hash;
 pub mod id;
 pub mod limits;
 pub(crate) mod lines;
 pub(crate) mod membership;
+pub mod note;
 pub(crate) mod options;
+pub(crate) mod order;
 pub(crate) mod sorted;
 pub(crate) mod stats;
 pub(crate) mod transaction;

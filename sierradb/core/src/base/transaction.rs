@@ -11,6 +11,7 @@ use crate::base::id::{
     default_partition_key, uuid_to_partition_hash, uuid_v7_with_partition_hash_in,
 };
 use crate::base::limits::{EVENT_SIZE_OVERHEAD, MAX_EVENTS_PER_TRANSACTION, MAX_TIMESTAMP_NS};
+use crate::base::note;
 
 /// An event to append with [`Database::append`](crate::Database::append).
 ///
@@ -157,6 +158,8 @@ pub struct Transaction {
     has_default_key: bool,
     /// Whether its events have memory of their own.
     is_detached: bool,
+    /// Whether it goes to the hidden partition of the bucket that its key names.
+    is_note: bool,
 }
 
 impl Transaction {
@@ -218,8 +221,16 @@ impl Transaction {
         {
             return Err(InvalidTransaction::RepeatedId { event_id });
         }
-        let (has_default_key, is_detached) = (false, false);
-        Ok(Self { partition_key, partition, events, size_bytes, has_default_key, is_detached })
+        let (has_default_key, is_detached, is_note) = (false, false, false);
+        Ok(Self {
+            partition_key,
+            partition,
+            events,
+            size_bytes,
+            has_default_key,
+            is_detached,
+            is_note,
+        })
     }
 
     /// As [`Transaction::from_drafts`], with a default partition key. This saves hashing the first event's stream id again.
@@ -317,6 +328,27 @@ impl Transaction {
         again
     }
 
+    /// Marks it as a [note](super::note). This has no effect unless it has the partition key of notes.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn into_note(self) -> Self {
+        Self { is_note: note::bucket_of(self.partition_key).is_some(), ..self }
+    }
+
+    /// Whether it is a [note](super::note).
+    #[doc(hidden)]
+    pub fn is_note(&self) -> bool {
+        self.is_note
+    }
+
+    /// The partition that it goes to, among `partition_count` visible ones.
+    #[doc(hidden)]
+    pub fn partition_among(&self, partition_count: u16) -> PartitionId {
+        let bucket_id = self.is_note.then(|| note::bucket_of(self.partition_key)).flatten();
+        let hidden = bucket_id.and_then(|it| note::partition_of(it, partition_count));
+        hidden.unwrap_or_else(|| PartitionId::of_key(self.partition_key, partition_count))
+    }
+
     /// The partition key that all events share.
     pub fn partition_key(&self) -> Uuid {
         self.partition_key
@@ -339,7 +371,7 @@ impl Transaction {
         &self,
         partition_count: u16,
     ) -> Result<PartitionId, InvalidTransaction> {
-        let by_key = PartitionId::of_key(self.partition_key, partition_count);
+        let by_key = self.partition_among(partition_count);
         match self.partition {
             PartitionSelector::Id(id) if id != by_key => Err(InvalidTransaction::WrongPartition {
                 partition_key: self.partition_key,

@@ -138,6 +138,7 @@ impl Bucket {
             note_end(&mut ends, partition, next_sequence - u64::from(is_half));
         }
         active.end_frame(end);
+        self.record_commit_time(entries.last().map_or(0, |last| last.append_time_ns), &ends);
         // Once per partition: a number that others read is slow to change.
         for (partition, next_sequence) in &ends {
             self.feed.raise(*partition, *next_sequence);
@@ -186,6 +187,7 @@ impl Bucket {
             Wakes::default()
         });
         self.writer_wake.notify_one();
+        self.feed.wake_any(); // an ordered read may be waiting for these entries
         self.sealed.notify_waiters(); // it will not happen any more
     }
 
@@ -215,6 +217,7 @@ impl Bucket {
             admission.refuse_unwritten(start, health, answers);
             Wakes::default()
         });
+        self.feed.wake_any(); // an ordered read may be waiting for these entries
     }
 }
 

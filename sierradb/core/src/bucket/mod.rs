@@ -26,4 +26,5 @@ pub(crate) mod log_writer;
 pub(crate) mod open_buckets;
 pub(crate) mod running;
 pub(crate) mod seal;
+pub(crate) mod times;
 pub(crate) mod writer;

@@ -22,6 +22,7 @@ use sierradb_protocol::{PartitionId, StreamId};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
+use super::times::Times;
 use crate::append::admission::{Admission, Answers, Job, WaitingNeed, Wakes};
 use crate::append::health::Health;
 use crate::append::overlay::{Head, StreamName};
@@ -64,6 +65,7 @@ pub(crate) struct Bucket {
     pub(crate) is_dropped: AtomicBool,
     pub(crate) syncs: AtomicU64,
     pub(crate) scrubbed: Scrubbed,
+    pub(crate) times: Times,
 }
 
 /// The log indexes that the scrub has found intact, and that nobody has compared with another replica yet.
@@ -161,6 +163,7 @@ impl Bucket {
             is_dropped: AtomicBool::new(false),
             syncs: AtomicU64::new(0),
             scrubbed: Scrubbed::default(),
+            times: Times::default(),
         }
     }
 

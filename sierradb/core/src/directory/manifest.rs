@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! - The file is replaced atomically.
-//! - A running server changes only `max_transaction_bytes`, and only upwards. The new value is durable before a larger
+//! - A running server only raises `max_transaction_bytes` and adds to `requires`. A new size is durable before a larger
 //!   transaction is accepted, because recovery uses it to bound the size of a torn write.
 //! - During a restore, `requires` names a feature that no version knows, so no server opens the unfinished directory.
 
@@ -19,6 +19,7 @@ use sierradb_io::{DiskErrorKind, Io};
 use uuid::Uuid;
 
 use crate::base::error::OpenError;
+use crate::base::features::Features;
 use crate::base::limits::MAX_MANIFEST_BYTES;
 use crate::base::lines::{self, LinesError};
 use crate::base::options::DatabaseOptions;
@@ -28,9 +29,6 @@ use crate::segment::file::SegmentHeader;
 pub(crate) const MANIFEST_NAME: &str = "manifest";
 const FORMAT_MAJOR: u32 = 1;
 const FORMAT_MINOR: u32 = 0;
-/// Names of optional features this version understands in `requires`.
-const KNOWN_FEATURES: [&str; 0] = [];
-
 /// Required while a restore is at work: no version knows it, so none opens the directory.
 const RESTORING: &str = "end-of-restore";
 
@@ -49,6 +47,8 @@ pub(crate) struct Manifest {
     /// Only ever raised, so that whatever was accepted once can be read by later checks.
     pub(crate) max_transaction_bytes: u64,
     pub(crate) writer_version: String,
+    /// The features that a release must have to open the directory.
+    pub(crate) requires: Features,
 }
 
 /// Why bytes are not a manifest.
@@ -83,13 +83,15 @@ impl Manifest {
             hash_seed: u64::from_le_bytes(seed),
             max_transaction_bytes: options.transaction_limit(options.segment_size_bytes),
             writer_version: env!("CARGO_PKG_VERSION").to_owned(),
+            requires: Features::default(),
         }
     }
 
     /// The file's bytes.
     pub(crate) fn encode(&self) -> Bytes {
+        let requires: String = self.requires.names().flat_map(|name| [" ", name]).collect();
         let body = format!(
-            "format = {FORMAT_MAJOR}.{FORMAT_MINOR}\nrequires =\ndatabase_uuid = {}\nincarnation = {}\ncreated_ms = {}\n\
+            "format = {FORMAT_MAJOR}.{FORMAT_MINOR}\nrequires ={requires}\ndatabase_uuid = {}\nincarnation = {}\ncreated_ms = {}\n\
              partition_count = {}\nbucket_count = {}\nsegment_size_bytes = {}\nhash_seed = {}\n\
              max_transaction_bytes = {}\nwriter_version = {}\n",
             self.database_uuid,
@@ -118,10 +120,10 @@ impl Manifest {
         if requires == RESTORING {
             return Err(ManifestError::Restoring);
         }
-        let missing = requires.split_whitespace().find(|name| !KNOWN_FEATURES.contains(name));
-        if let Some(name) = missing {
-            return unknown(format!("{major}.{minor} with '{name}'"));
-        }
+        let requires = match Features::named(requires.split_whitespace()) {
+            Ok(features) => features,
+            Err(name) => return unknown(format!("{major}.{minor} with '{name}'")),
+        };
         let manifest = Self {
             database_uuid: number_of(&fields, "database_uuid")?,
             incarnation: number_of(&fields, "incarnation")?,
@@ -132,6 +134,7 @@ impl Manifest {
             hash_seed: number_of(&fields, "hash_seed")?,
             max_transaction_bytes: number_of(&fields, "max_transaction_bytes")?,
             writer_version: text_of(&fields, "writer_version")?.to_owned(),
+            requires,
         };
         match manifest.sizes().validate() {
             Ok(()) => Ok(manifest),
@@ -287,6 +290,7 @@ mod tests {
             hash_seed: 7,
             max_transaction_bytes: 16_777_216,
             writer_version: "0.4.0".to_owned(),
+            requires: Features::default(),
         }
     }
 

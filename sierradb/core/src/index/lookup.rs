@@ -52,7 +52,7 @@ use super::lookup::sources::Sealed;
 use crate::base::error::ReadError;
 use crate::base::event::EventPlace;
 use crate::base::feed::Feed;
-use crate::base::hash::event_id_hash;
+use crate::base::hash::{event_id_hash, stream_hash};
 use crate::base::limits::{INLINE_FILTERS, PREFETCHED_FRAMES};
 use crate::base::stats::DamagedPlace;
 use crate::cache::fetch::{self, Keep};
@@ -280,6 +280,12 @@ impl SegmentSet {
         };
         let stream = self.wanted(partition, stream_id, default_partition_key(stream_id.as_bytes()));
         self.remembered_next_version(&sealed, &stream)
+    }
+
+    /// As [`Self::known_end_of_stream`], for a caller without the hash.
+    pub(crate) fn known_len(&self, partition: u16, stream_id: &StreamId) -> Option<u64> {
+        let hash = stream_hash(self.hash_seed(), partition, stream_id.as_bytes());
+        self.known_end_of_stream(partition, stream_id, hash)
     }
 
     /// As [`Self::head`] for those who need no key, and also before damage. A caller that `needs_all` versions has the index

@@ -198,6 +198,7 @@ fn at(error: ReadError, source: Source<'_>, position: u64) -> ReadError {
         ReadError::Disk { .. }
         | ReadError::NoSuchPartition { .. }
         | ReadError::NoLeader { .. }
+        | ReadError::Unsettled { .. }
         | ReadError::Closed => error,
     }
 }

@@ -78,7 +78,7 @@ impl RecoverySettings {
         let cache = CacheOptions { capacity_bytes: DEFAULT_CACHE_BYTES, ..CacheOptions::default() };
         Self {
             dir: dir.to_owned(),
-            feed: Arc::new(Feed::new(manifest.partition_count)),
+            feed: Arc::new(Feed::with_hidden(manifest.partition_count, manifest.bucket_count)),
             manifest,
             cache: Arc::new(BlockCache::new(cache)),
             preallocate: Preallocate::default(),

@@ -12,6 +12,7 @@ use sierradb_protocol::{PartitionId, StreamId};
 use uuid::Uuid;
 
 use super::error::RepairError;
+use crate::base::note;
 use crate::index::lookup::SegmentSet;
 use crate::index::memory::live::LiveIndex;
 use crate::segment::event_codec::{append_time_ns, timed_event_keys};
@@ -116,12 +117,19 @@ impl<'a> Ledger<'a> {
         self.pass(header.index, header.partition, header.next_sequence());
         let partition = header.partition;
         if let Some((partition_key, runs)) = runs_of(header, body)
-            && PartitionId::of_key(partition_key, self.partition_count).get() == partition
+            && self.is_key_of(partition_key, partition)
         {
             let hints = runs.into_iter().map(|run| Hint { partition, partition_key, run });
             self.hints.extend(hints);
         }
         true
+    }
+
+    fn is_key_of(&self, key: Uuid, partition: u16) -> bool {
+        match partition.checked_sub(self.partition_count) {
+            Some(bucket_id) => key == note::key_of(bucket_id),
+            None => PartitionId::of_key(key, self.partition_count).get() == partition,
+        }
     }
 
     /// All frames have been passed, and a checkpoint knows of streams that went on.

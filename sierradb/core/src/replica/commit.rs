@@ -64,6 +64,7 @@ impl Shared {
                     note_end(&mut ends, partition, header.next_sequence());
                 }
             }
+            bucket.record_commit_time(last_append_time_ns, &ends);
             for (partition, next_sequence) in &ends {
                 bucket.feed.raise(*partition, *next_sequence - u64::from(is_late));
             }

@@ -11,7 +11,9 @@ use super::tail::Tail;
 use crate::append::admission::Wakes;
 use crate::append::health::Health;
 use crate::append::planner::PlanStart;
+use crate::base::features::Feature;
 use crate::base::feed::WatchAll;
+use crate::base::limits::ORDER_LEASE_NS;
 use crate::base::membership::Membership;
 use crate::bucket::open_buckets::OpenBucket;
 use crate::bucket::running::Bucket;
@@ -75,6 +77,8 @@ pub(super) struct State {
     /// While this node leads: the same behind the last entry that was planned.
     planned: ActiveSegment,
     pub(super) last_append_time_ns: u64,
+    /// The last term in which this replica has led, or 0.
+    led_term: u64,
     /// Places of committed entries in unsealed segments: index, segment, offset.
     pub(super) marks: Vec<Mark>,
     start: Option<LogStart>,
@@ -107,6 +111,7 @@ impl ReplicaLog {
             end,
             planned: end,
             last_append_time_ns,
+            led_term: 0,
             marks,
             start: Some(start),
         };
@@ -206,6 +211,13 @@ impl ReplicaLog {
             let mut state = self.shared.lock();
             state.planned = state.end;
             assert!(state.tail.runs().next().is_none(), "a leader begins with a committed log");
+            // An earlier leader may have closed the order up to the end of its lease.
+            let has_leases = std::mem::replace(&mut state.led_term, term) != term
+                && bucket.feed.features().contains(Feature::Order)
+                && !sierradb_io::mutant!(bucket.io, new_leader_skips_lease);
+            if has_leases {
+                bucket.feed.clock.raise(state.last_append_time_ns.saturating_add(ORDER_LEASE_NS));
+            }
             PlanStart {
                 last_index: state.tail.committed(),
                 next_sequences: bucket.next_sequences(),
@@ -222,6 +234,7 @@ impl ReplicaLog {
             admission.follow(answers);
             Wakes::default()
         });
+        self.shared.bucket.feed.wake_any(); // an ordered read may be waiting for these entries
     }
 
     /// Whether there are planned entries.

@@ -335,6 +335,11 @@ pub(crate) fn append_time_ns(frame: &Frame) -> Option<u64> {
     split_header(&frame.header, &frame.body).ok().map(|(_, append_time_ns, _)| append_time_ns)
 }
 
+/// The same from the body of a frame that is known to be a transaction.
+pub(crate) fn append_time_of_body(body: &[u8]) -> Option<u64> {
+    body.get(size_of::<Uuid>()..)?.try_get_u64_le().ok()
+}
+
 /// A transaction in a verified frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TransactionView<'a> {

@@ -29,6 +29,7 @@ use crate::base::error::{AppendError, OpenError, ReadError};
 use crate::base::event::{
     AppendResult, EventBatch, EventPlace, EventRecord, EventVisitor, ReadRange, Visited,
 };
+use crate::base::features::Feature;
 use crate::base::feed::{Watch, WatchAll};
 use crate::base::id::default_partition_key;
 use crate::base::options::DatabaseOptions;
@@ -50,9 +51,15 @@ use crate::store::{Holding, Store};
 #[derive(Debug, Clone)]
 pub struct Database {
     pub(crate) store: Arc<Store>,
+    /// Whether reads accept the hidden partitions.
+    pub(super) sees_notes: bool,
 }
 
 impl Database {
+    pub(super) fn of(store: Arc<Store>) -> Self {
+        Self { store, sees_notes: false }
+    }
+
     /// Opens the database in `dir` with default options, or creates it. Use [`DatabaseOptions::open`] for other options.
     ///
     /// This blocks until recovery has finished, but is safe to call inside an async runtime. Afterwards every acknowledged
@@ -78,7 +85,7 @@ impl Database {
         dir: &Path,
         options: DatabaseOptions,
     ) -> Result<Self, OpenError> {
-        Ok(Self { store: Store::open(io, dir, options, Holding::Alone).await? })
+        Ok(Self::of(Store::open(io, dir, options, Holding::Alone).await?))
     }
 
     /// Appends one event to a stream, whatever the stream's version, and creates the stream if needed. The event is on
@@ -160,7 +167,9 @@ impl Database {
     /// [`ReadError`].
     pub async fn read_event(&self, event_id: Uuid) -> Result<Option<EventRecord>, ReadError> {
         let hinted = self.store.partition_of_key(event_id);
-        find_event::read_event(&self.store.buckets(), hinted, event_id).await
+        let found = find_event::read_event(&self.store.buckets(), hinted, event_id).await?;
+        // Hidden partitions have the highest numbers, so a note is found only if no event has its id.
+        Ok(found.filter(|event| event.partition_id.get() < self.partition_count()))
     }
 
     /// Returns the locations of all events with this id. Ids are unique only within a partition, so there can be several.
@@ -168,7 +177,9 @@ impl Database {
     /// # Errors
     /// [`ReadError`], also if corruption may hide one of the events.
     pub async fn locate_events(&self, event_id: Uuid) -> Result<Vec<EventPlace>, ReadError> {
-        find_event::locate_events(&self.store.buckets(), event_id).await
+        let mut places = find_event::locate_events(&self.store.buckets(), event_id).await?;
+        places.retain(|place| place.partition_id.get() < self.partition_count());
+        Ok(places)
     }
 
     /// Reads a range of versions from a stream. [`Database::partition_of_key`] gives the partition.
@@ -454,7 +465,9 @@ impl Database {
         }
         let partition = transaction.partition_id(self.store.settings.partition_count)?;
         let bucket_id = partition.get() % self.store.settings.bucket_count;
-        let bucket = self.store.bucket(partition).ok_or(AppendError::NotLeader { bucket_id })?;
+        let is_allowed = !transaction.is_note() || self.features().contains(Feature::Notes);
+        let bucket = self.store.bucket_with_hidden(partition).filter(|_| is_allowed);
+        let bucket = bucket.ok_or(AppendError::NotLeader { bucket_id })?;
         Ok((bucket, partition))
     }
 
@@ -463,7 +476,9 @@ impl Database {
             mutant!(self.store.io, full_stops_reads)
                 && matches!(bucket.admission().health(), Health::Full { .. })
         };
-        let bucket = self.store.bucket(partition).filter(|bucket| !is_refused(bucket));
+        let is_visible = self.sees_notes || partition.get() < self.partition_count();
+        let bucket = self.store.bucket_with_hidden(partition);
+        let bucket = bucket.filter(|bucket| is_visible && !is_refused(bucket));
         bucket.ok_or(ReadError::NoSuchPartition {
             partition_id: partition.get(),
             last: self.store.settings.partition_count.saturating_sub(1),
@@ -488,14 +503,7 @@ impl Database {
 
     /// Returns the number of events that a stream has on this node, if memory knows it.
     pub fn known_stream_len(&self, partition: PartitionId, stream_id: &StreamId) -> Option<u64> {
-        let (segment_set, partition) =
-            (&self.bucket_or_error(partition).ok()?.segment_set, partition.get());
-        let hash = crate::base::hash::stream_hash(
-            segment_set.hash_seed(),
-            partition,
-            stream_id.as_bytes(),
-        );
-        segment_set.known_end_of_stream(partition, stream_id, hash)
+        self.bucket_or_error(partition).ok()?.segment_set.known_len(partition.get(), stream_id)
     }
 
     /// Returns the default options with the counts and sizes that `dir` was created with, or `None` if it holds no database.
@@ -519,7 +527,7 @@ impl Database {
     ) -> Result<(Self, Vec<ReplicaLog>), OpenError> {
         let store = Store::open(io, dir, options, Holding::Listed(members)).await?;
         let replicas = store.replicas();
-        Ok((Self { store }, replicas))
+        Ok((Self::of(store), replicas))
     }
 
     /// As [`Database::open_replicas`], but also opens all other replicas in the directory, with the members that they have stored.
@@ -534,7 +542,7 @@ impl Database {
     ) -> Result<(Self, Vec<ReplicaLog>), OpenError> {
         let store = Store::open(io, dir, options, Holding::Found(members)).await?;
         let replicas = store.replicas();
-        Ok((Self { store }, replicas))
+        Ok((Self::of(store), replicas))
     }
 
     /// Opens a bucket as replica `id`, which must never have been used before. An existing log is kept. `members` must be

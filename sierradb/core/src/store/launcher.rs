@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use sierradb_io::{DirLock, Io, Shutdown, Task, TaskName, mutant_flag, site};
+use sierradb_io::{DirLock, Io, Shutdown, Task, TaskName, mutant, mutant_flag, site};
 use tokio::sync::Notify;
 
 use crate::append::admission::{self, Admission, AdmissionLimits};
@@ -12,6 +12,7 @@ use crate::base::feed::Feed;
 use crate::base::limits::KEPT_HEADS;
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::running::Bucket;
+use crate::bucket::times::Times;
 use crate::bucket::writer::{ActiveWriters, Writer};
 use crate::directory::data_dir::locked;
 use crate::directory::manifest::Manifest;
@@ -55,7 +56,9 @@ impl Launcher {
         let mut admission = Admission::new(id, self.limits, self.planner(id, start), health);
         admission.bugs = admission::Bugs::of(io);
         let (feed, wake) = (self.feed.clone(), self.maintain_wake.clone());
-        let bucket = Arc::new(Bucket::new(io.clone(), segment_set, feed, admission, wake));
+        let mut bucket = Bucket::new(io.clone(), segment_set, feed, admission, wake);
+        bucket.times = Times::new(self.settings.partition_count, last_append_time_ns);
+        let bucket = Arc::new(bucket);
         let open = Arc::new(OpenBucket {
             bucket: bucket.clone(),
             dir: log.dir.clone(),
@@ -85,6 +88,9 @@ impl Launcher {
     fn planner(&self, id: u16, start: PlanStart) -> Planner {
         let (io, settings) = (&self.io, &self.settings);
         let mut planner = Planner::new(id, settings.bucket_count, settings.hash_seed, start);
+        if !mutant!(io, clock_per_bucket) {
+            planner.share_clock(&self.feed.clock);
+        }
         let kept_heads = u64::try_from(KEPT_HEADS).unwrap_or(u64::MAX);
         planner.keep_heads(io.knob(site!("planner.kept_heads"), kept_heads, 1));
         planner.bugs.identity.ignores_metadata = mutant_flag!(io, metadata_not_compared);

@@ -6,6 +6,7 @@ use sierradb_io::mutant;
 
 use super::Store;
 use crate::base::error::ReadError;
+use crate::base::note::NoteStream;
 use crate::bucket::running::Bucket;
 
 impl Store {
@@ -13,15 +14,46 @@ impl Store {
     pub(crate) async fn stream_count(&self) -> Result<u64, ReadError> {
         let mut total = 0;
         for bucket in self.buckets().iter() {
-            total += match count(bucket).await {
+            total += match self.count_visible(bucket).await {
                 Err(ReadError::Damaged { segment, .. }) => {
                     bucket.rebuild_index(segment).await;
-                    count(bucket).await?
+                    self.count_visible(bucket).await?
                 }
                 counted => counted?,
             };
         }
         Ok(total)
+    }
+
+    /// Counts the streams of a bucket without those of notes.
+    async fn count_visible(&self, bucket: &Bucket) -> Result<u64, ReadError> {
+        let mut hidden = self.note_streams(bucket).await?;
+        // This repeats only when a stream of notes begins, which each of them does once.
+        loop {
+            let all = count(bucket).await?;
+            if std::mem::replace(&mut hidden, self.note_streams(bucket).await?) == hidden {
+                return Ok(all.saturating_sub(hidden));
+            }
+        }
+    }
+
+    async fn note_streams(&self, bucket: &Bucket) -> Result<u64, ReadError> {
+        let hidden =
+            self.used_hidden_partition(bucket).filter(|_| !mutant!(self.io, notes_counted));
+        let Some(hidden) = hidden else { return Ok(0) };
+        let mut streams = 0;
+        for id in NoteStream::ALL.map(NoteStream::id) {
+            let end = bucket.segment_set.end_of_stream(hidden.get(), &id, false).await?;
+            streams += u64::from(end.next_version > 0);
+        }
+        Ok(streams)
+    }
+
+    /// The streams of notes in a bucket, as far as memory knows them.
+    pub(super) fn known_note_streams(&self, bucket: &Bucket) -> u64 {
+        let Some(hidden) = self.used_hidden_partition(bucket) else { return 0 };
+        let len = |stream: NoteStream| bucket.segment_set.known_len(hidden.get(), &stream.id());
+        NoteStream::ALL.into_iter().map(|it| u64::from(len(it).is_some_and(|len| len > 0))).sum()
     }
 }
 

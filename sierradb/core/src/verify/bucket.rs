@@ -134,7 +134,12 @@ impl<'a> BucketCheck<'a> {
         while self.continuity.end_pass(self.findings) {
             self.pass_again(on_progress).await?;
         }
-        Ok((self.report, self.continuity.into_partitions()))
+        let partition_count = self.manifest.partition_count;
+        let (visible, hidden): (Vec<_>, Vec<_>) =
+            self.continuity.into_partitions().partition(|it| it.partition_id < partition_count);
+        let notes = hidden.iter().map(|partition| partition.events).sum();
+        self.report.events = self.report.events.saturating_sub(notes);
+        Ok((self.report, visible.into_iter()))
     }
 
     async fn list(&mut self) -> Result<Vec<FoundSegment>, DiskError> {
@@ -346,7 +351,8 @@ impl<'a> BucketCheck<'a> {
         self.report.events += footer.events;
         self.report.frame_bytes += indexes::frame_bytes(footer.used_len);
         self.report.last_index = footer.last_index;
-        for partition_id in 0..self.manifest.partition_count {
+        let hidden = self.manifest.partition_count.checked_add(self.report.bucket_id);
+        for partition_id in (0..self.manifest.partition_count).chain(hidden) {
             if let Some(part) = indexes::partition(&index, partition_id) {
                 self.continuity.count_partition(part, place, self.findings);
             }

@@ -392,6 +392,7 @@ fn a_dump_shows_every_frame_and_what_is_bad() {
 /// Transactions of one event each, given as (partition, key, event id, stream, version).
 fn judge_frames(budget: usize, rows: &[(u16, u64, u128, &str, u64)]) -> Vec<String> {
     let manifest = Manifest {
+        requires: crate::Features::default(),
         database_uuid: Uuid::nil(),
         incarnation: Uuid::nil(),
         created_ms: 0,

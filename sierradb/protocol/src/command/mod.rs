@@ -69,7 +69,7 @@ pub use client::{
 pub use command_query::CommandQuery;
 pub use config::ConfigQuery;
 pub use eack::EAck;
-pub use eall::EAll;
+pub use eall::{EAll, EAllOrdered};
 pub use eappend::EAppend;
 pub use ebackup::EBackup;
 pub use ecluster::ECluster;

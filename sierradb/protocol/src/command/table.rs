@@ -20,7 +20,7 @@ use crate::command::client::{self, ClientCommand};
 use crate::command::command_query::{self, CommandQuery};
 use crate::command::config::{self, ConfigQuery};
 use crate::command::eack::{self, EAck};
-use crate::command::eall::{self, EAll};
+use crate::command::eall::{self, EAll, EAllOrdered};
 use crate::command::eappend::{self, EAppend};
 use crate::command::ebackup::{self, EBackup};
 use crate::command::ecluster::{self, ECluster};
@@ -144,7 +144,10 @@ commands! {
     /// Acknowledge events of a subscription.
     EAck(EAck) = eack::SPEC;
     /// Read events of all partitions.
-    EAll(EAll) = eall::SPEC;
+    EAll(EAll) = eall::SPEC, added {
+        /// Read events of all partitions in one order.
+        EAllOrdered(EAllOrdered),
+    };
     /// Append one event.
     EAppend(EAppend) = eappend::SPEC;
     /// What a backup asks.

@@ -9,7 +9,7 @@ use crate::errors;
 use crate::handler::append::AppendKey;
 use crate::handler::{
     Caller, acl, append, channel, client, config_get, diagnose, ebackup, ecluster, follow, info,
-    look, pull, read, seek, system, transaction,
+    look, ordered, pull, read, seek, system, transaction,
 };
 use crate::session::multi::Multi;
 use crate::session::order::Touches;
@@ -57,6 +57,7 @@ pub(crate) fn target(database: &Database, command: &AnyCommand) -> Target {
         AnyCommand::EScanFields(it) => {
             stream_target(database, &it.scan.stream_id, it.scan.partition_key)
         }
+        AnyCommand::EAllOrdered(_) => Target::ReadAny,
         AnyCommand::AclGenPass(_) => Target::Nothing,
         AnyCommand::AclDryRun(_) | AnyCommand::CheckedHello(_) => Target::Everything,
         _ => Target::Everything,
@@ -139,6 +140,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
         AnyCommand::EScanFields(command) => at_one(caller, &target, |it, at| {
             read::stream(it, at, command.scan, Some(command.fields))
         }),
+        AnyCommand::EAllOrdered(command) => ordered::all(caller, command.all),
         AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
         AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),
         AnyCommand::CheckedHello(it) => system::hello(caller, &it.hello, Some(it.database_id)),

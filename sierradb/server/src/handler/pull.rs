@@ -242,7 +242,7 @@ async fn read_all(
 }
 
 /// All partitions from where `cursor` says.
-async fn sources_at(shared: &Shared, cursor: &Cursor) -> Result<Sources, Refusal> {
+pub(super) async fn sources_at(shared: &Shared, cursor: &Cursor) -> Result<Sources, Refusal> {
     let count = shared.database.partition_count();
     let next = match cursor.positions(shared.database.identity(), count) {
         Err(CursorFault::Database) => Ok(inherited(shared, cursor).await?),
@@ -279,7 +279,7 @@ async fn inherited<'a>(shared: &Shared, cursor: &'a Cursor) -> Result<&'a [u64],
 
 /// A cursor is made of positions that were reached. One that is not yet comes from before a restored copy, or from a
 /// database that cursors of earlier releases do not name.
-async fn refuse_ahead(shared: &Shared, sources: &Sources) -> Result<(), Refusal> {
+pub(super) async fn refuse_ahead(shared: &Shared, sources: &Sources) -> Result<(), Refusal> {
     match ahead::find(&shared.database, sources.iter()).await.into_iter().next() {
         Some(Ahead { name, end, next }) => {
             let partition = String::from_utf8_lossy(&name).into_owned();

@@ -160,6 +160,9 @@ pub const METRICS: &[Metric] = &[
     gauge("sierradb_log_bytes", "Size of the bucket logs.", |it| {
         one(it.sum(|bucket| bucket.log_bytes))
     }),
+    gauge("sierradb_order_clock_ahead_seconds", "Whole seconds by which append times are ahead of the wall clock.", |it| {
+        one(it.server.database.order_clock_ahead().as_secs())
+    }),
     gauge("sierradb_disk_free_bytes", "Free space on the data file system.", |it| {
         one(it.stats.disk_free_bytes)
     }),

@@ -30,6 +30,7 @@ pub(crate) fn judge(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Re
         AnyCommand::Base(command) => judge_streams(io, user, command),
         AnyCommand::EScanFields(_) if mutant!(io, fields_unjudged) => Ok(()),
         AnyCommand::EScanFields(it) => stream(user, Access::Read, &it.scan.stream_id),
+        AnyCommand::EAllOrdered(it) => judge_streams(io, user, &Command::EAll(it.all.clone())),
         AnyCommand::AclDryRun(_) | AnyCommand::AclGenPass(_) | AnyCommand::CheckedHello(_) => {
             Ok(())
         }

@@ -7,7 +7,7 @@ use super::{Admission, Answers, Leading};
 use crate::append::commits::{Commits, Ending};
 use crate::append::health::Health;
 use crate::append::planner::PlanStart;
-use crate::base::error::AppendError;
+use crate::base::error::{AppendError, ReadError};
 
 impl Admission {
     /// Refuses an append that is not for here; `term` is the one that its sender knows of.
@@ -28,6 +28,29 @@ impl Admission {
         self.begun_index = last_index;
         self.planner.restart(start);
         self.leading = Leading::In(term);
+    }
+
+    /// The index of the last entry that was planned.
+    pub(crate) fn last_planned(&self) -> u64 {
+        self.planner.last_index()
+    }
+
+    /// Whether the entries up to `index`, as planned in `term`, are all visible or taken back. `None` while that is open.
+    pub(crate) fn outcome_through(
+        &self,
+        index: u64,
+        term: Option<u64>,
+    ) -> Option<Result<(), ReadError>> {
+        let bucket_id = self.bucket_id;
+        if self.refuse_elsewhere(term).is_err() {
+            return Some(Err(ReadError::NoLeader { bucket_id }));
+        }
+        if self.planner.committed_index() >= index.min(self.last_planned()) {
+            return Some(Ok(()));
+        }
+        let Health::Poisoned { cause } = &self.health else { return None };
+        let cause = format!("{cause}; check the disk, then restart the server");
+        Some(Err(ReadError::Unsettled { bucket_id, cause }))
     }
 
     /// The damage for which it took no appends is gone.

@@ -1,0 +1,175 @@
+//! Enables a [`Feature`] on all nodes before any of them stores data that needs it.
+//!
+//! The first use of a feature checks that every node of the table is up and supports it. Each node then adds the feature
+//! to its manifest and confirms. Last, a note in bucket 0 records that all nodes have it, so that later uses work while a
+//! node is down.
+//!
+//! Greetings list the supported and the enabled features. A node enables those of a trusted peer before it accepts
+//! anything else from it. That informs nodes that join, and completes an attempt that was interrupted.
+//!
+//! # Invariant
+//!
+//! A node does not work with a peer that lacks one of its enabled features.
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use sierradb::note::{self, NoteStream};
+use sierradb::{AppendError, ExpectedVersion, Feature, Features, ReadRange};
+use sierradb_io::{NodeId, mutant, site};
+
+use super::ids::index_of;
+use super::table::Row;
+use super::trust::{FEATURE_UNSUPPORTED, Greeting, NOT_NOTED};
+use crate::limits::{CALL_TIMEOUT, ENABLE_ATTEMPTS};
+use crate::message::rpc::Content;
+use crate::node::{Node, Shared};
+
+/// Why a feature could not be enabled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum EnableError {
+    /// The node with this index is down, or did not confirm.
+    #[error("node {0} did not confirm")]
+    Unconfirmed(u32),
+    /// The node with this index runs a release without the feature.
+    #[error("node {0} runs an older release")]
+    Unsupported(u32),
+    /// The hidden partitions would get numbers above 65,535.
+    #[error("the database has too many partitions")]
+    TooManyPartitions,
+    /// Bucket 0 could not be read or written.
+    #[error("bucket 0 is unavailable")]
+    Unavailable,
+}
+
+impl Greeting {
+    /// The names of the features that its sender has enabled.
+    pub(super) fn enabled(&self) -> impl Iterator<Item = &str> {
+        self.extras.iter().flat_map(|extras| &extras.enabled).map(String::as_str)
+    }
+
+    fn supports(&self, features: Features) -> bool {
+        let supported = || self.extras.iter().flat_map(|extras| &extras.supported);
+        features.names().all(|name| supported().any(|it| it == name))
+    }
+}
+
+impl Node {
+    /// Makes sure that all nodes have enabled `feature`. After its first success this returns at once.
+    ///
+    /// # Errors
+    /// [`EnableError`]. If a node was down or too old from the start, nothing has changed.
+    pub async fn enable(&self, feature: Feature) -> Result<(), EnableError> {
+        let shared = &self.shared;
+        for _ in 0..ENABLE_ATTEMPTS {
+            if shared.agreed_features().contains(feature) {
+                return Ok(());
+            }
+            if self.try_enable(feature).await? {
+                let mut agreed = shared.agreed_features();
+                *agreed = agreed.union(feature.into());
+                return Ok(());
+            }
+        }
+        Err(EnableError::Unavailable)
+    }
+
+    /// Returns false if another attempt got ahead of this one.
+    async fn try_enable(&self, feature: Feature) -> Result<bool, EnableError> {
+        let shared = &self.shared;
+        let hidden = shared.database.hidden_partition(0).ok_or(EnableError::TooManyPartitions)?;
+        let mut expected = ExpectedVersion::Empty;
+        // Without this flag, the holders of bucket 0 may not know hidden partitions.
+        if shared.database.features().contains(Feature::Notes) {
+            let (stream, all) = (NoteStream::Features.id(), ReadRange::from(0, usize::MAX));
+            let notes = self.read_stream(hidden, &stream, all).await;
+            let notes = notes.map_err(|_| EnableError::Unavailable)?.events;
+            if note::enabled_by(&notes).is_ok_and(|enabled| enabled.contains(feature)) {
+                return Ok(true);
+            }
+            expected =
+                notes.last().map_or(expected, |it| ExpectedVersion::Exact(it.stream_version));
+        }
+        shared.enable_everywhere(feature).await?;
+        match self.append_events(note::enabled(&shared.io, feature, expected)).await {
+            Ok(_) => Ok(true),
+            Err(AppendError::WrongVersion { .. }) => Ok(false),
+            Err(_) => Err(EnableError::Unavailable),
+        }
+    }
+}
+
+impl Shared {
+    async fn enable_everywhere(&self, feature: Feature) -> Result<(), EnableError> {
+        let layout = self.layout();
+        let nodes = || layout.table.rows.iter().map(Row::node);
+        for node in nodes().filter(|node| *node != self.id()) {
+            match self.greetings().get(&node).map(|it| it.supports(feature.into())) {
+                Some(true) => {}
+                _ if mutant!(self.io, flag_before_confirmation) => {}
+                Some(false) => return Err(EnableError::Unsupported(index_of(node))),
+                None => return Err(EnableError::Unconfirmed(index_of(node))),
+            }
+        }
+        self.io.mark(site!("feature.enabling"));
+        // A node with another table may know a member that this one has not asked.
+        let confirm = |node| {
+            let wanted = layout.table.version;
+            async move {
+                let is_confirmed = self.enable_on(node, feature).await == Some(wanted)
+                    || mutant!(self.io, flag_before_confirmation);
+                is_confirmed.then_some(()).ok_or(EnableError::Unconfirmed(index_of(node)))
+            }
+        };
+        try_join_all(nodes().map(confirm)).await.map(drop)
+    }
+
+    /// Enables `feature` on one node, and returns the version of its table after that.
+    async fn enable_on(&self, node: NodeId, feature: Feature) -> Option<u64> {
+        if node == self.id() {
+            let stored = self.io.timeout(CALL_TIMEOUT, self.store_features(feature.into())).await;
+            return stored?.then(|| self.layout().table.version);
+        }
+        let asked = self.calls.ask(node, Content::Enable { feature: feature.name().to_owned() });
+        match self.io.timeout(CALL_TIMEOUT, asked.ok()?).await?.ok()? {
+            Content::Enabled(version) => version,
+            _ => None,
+        }
+    }
+
+    /// Whether the sender of `greeting` has all features that are enabled here.
+    pub(crate) fn is_supported_by(&self, greeting: &Greeting) -> bool {
+        greeting.supports(self.database.features())
+    }
+
+    /// Enables the features of a trusted peer.
+    ///
+    /// # Errors
+    /// The reason why this node cannot work with the peer.
+    pub(crate) async fn share_features(&self, greeting: &Greeting) -> Result<(), &'static str> {
+        let features = Features::named(greeting.enabled()).ok();
+        let features = features.filter(|_| self.is_supported_by(greeting));
+        let is_stored = self.store_features(features.ok_or(FEATURE_UNSUPPORTED)?).await;
+        is_stored.then_some(()).ok_or(NOT_NOTED)
+    }
+
+    async fn store_features(&self, features: Features) -> bool {
+        let stored = self.database.require_features(features).await;
+        if let Err(error) = &stored {
+            tracing::error!(%error, "failed to enable the features that the cluster uses; check the disk");
+        }
+        stored.is_ok()
+    }
+}
+
+/// Enables a feature for another node, and confirms it.
+pub(crate) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64), feature: &str) {
+    let (node, feature) = (Arc::clone(shared), Feature::named(feature));
+    shared.serve("enable", peer, async move {
+        let version = match feature {
+            Some(feature) => node.enable_on(node.id(), feature).await,
+            None => None,
+        };
+        node.calls.answer(peer, number, Content::Enabled(version));
+    });
+}

@@ -1,0 +1,135 @@
+//! Closes a time in all buckets for an ordered read, and reads events with their append times.
+//!
+//! Only the leader of a bucket can close a time. The first round closes the newest time that this node knows, and learns
+//! the newest event of each bucket. If one is later, a second round closes that time. The read then includes everything
+//! that was acknowledged before it began.
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use sierradb::{ClosedBucket, Horizon, PartitionId, ReadError, ReadRange, TimedEvent};
+use sierradb_io::{NodeId, site};
+
+use super::ask::nowhere;
+use crate::limits::{CALL_TIMEOUT, LEADER_WAIT};
+use crate::message::read::{Found, Question};
+use crate::message::rpc::Content;
+use crate::node::{Node, Shared};
+
+impl Node {
+    /// Closes the time of the newest committed event in all buckets. The feature `order` must be [enabled](Self::enable).
+    ///
+    /// # Errors
+    /// [`ReadError::NoLeader`] if a bucket has no leader that could close it within the append timeout.
+    pub async fn horizon(&self) -> Result<Horizon, ReadError> {
+        let shared = &self.shared;
+        let close_all = |time_ns| {
+            let buckets = 0..shared.database.bucket_count();
+            try_join_all(buckets.map(move |bucket_id| shared.close(bucket_id, time_ns)))
+        };
+        let known_ns = shared.database.newest_event_ns();
+        let buckets = close_all(known_ns).await?;
+        let newest_ns = buckets.iter().map(|bucket| bucket.newest_ns).max().unwrap_or(0);
+        if newest_ns <= known_ns {
+            return Ok(Horizon::new(known_ns, &buckets));
+        }
+        shared.io.mark(site!("order.second_round"));
+        Ok(Horizon::new(newest_ns, &close_all(newest_ns).await?))
+    }
+
+    /// As [`Database::read_timed`](sierradb::Database::read_timed), for a range that begins with a committed event.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn read_timed(
+        &self,
+        partition: PartitionId,
+        range: ReadRange,
+    ) -> Result<Vec<TimedEvent>, ReadError> {
+        let shared = &self.shared;
+        // What is visible is committed, so a local result needs no quorum.
+        if let Ok(events) = shared.database.read_timed(partition, range).await
+            && !events.is_empty()
+            && shared.may_serve_locally(partition).await
+        {
+            return Ok(events);
+        }
+        let here = match shared.caught_up(partition, true).await {
+            Ok(()) => shared.database.read_timed(partition, range).await,
+            Err(error) => Err(error),
+        };
+        let Err(error) = here else { return here };
+        let question = Question::Timed { partition: partition.get(), range: range.into() };
+        match shared.ask_others(partition, question).await {
+            Some(Found::Timed(events)) => {
+                Ok(events.into_iter().map(|(time_ns, event)| (time_ns, event.into())).collect())
+            }
+            Some(Found::Failed(cause)) => Err(nowhere(error, cause)),
+            Some(_) | None => Err(error),
+        }
+    }
+}
+
+impl Shared {
+    /// Has the leader of a bucket close a time, and retries across changes of leader.
+    async fn close(&self, bucket_id: u16, time_ns: u64) -> Result<ClosedBucket, ReadError> {
+        let attempts = async {
+            loop {
+                let closed = match self.who_plans(bucket_id) {
+                    Some((node, _)) if node == self.id() => {
+                        self.close_here(bucket_id, time_ns).await
+                    }
+                    Some((node, term)) => tokio::select! {
+                        biased; // a reply that has arrived counts
+                        closed = self.close_on(node, bucket_id, time_ns) => closed,
+                        () = self.led_anew(bucket_id, term) => None,
+                    },
+                    None => None,
+                };
+                if let Some(closed) = closed {
+                    return closed;
+                }
+                self.io.sleep(LEADER_WAIT / 10).await;
+                if self.replicas.active(bucket_id).is_none()
+                    && let Some(leader) = self.ask_who_leads(bucket_id).await
+                {
+                    self.replicas.hint(bucket_id, leader);
+                }
+            }
+        };
+        let closed = self.io.timeout(self.append_timeout, attempts).await;
+        closed.ok_or(ReadError::NoLeader { bucket_id })
+    }
+
+    async fn close_on(&self, node: NodeId, bucket_id: u16, time_ns: u64) -> Option<ClosedBucket> {
+        let asked = self.calls.ask(node, Content::Close { bucket_id, time_ns }).ok()?;
+        let Content::Closed(closed) = self.io.timeout(CALL_TIMEOUT, asked).await?.ok()? else {
+            return None;
+        };
+        let (newest_ns, ends) = closed?;
+        let partitions = self.database.partition_count() / self.database.bucket_count();
+        (ends.len() == usize::from(partitions)).then_some(ClosedBucket { newest_ns, ends })
+    }
+
+    async fn close_here(&self, bucket_id: u16, time_ns: u64) -> Option<ClosedBucket> {
+        let handle = self.replicas.active(bucket_id)?;
+        let term = handle.status().planning?;
+        let closed = self.database.close_time(bucket_id, time_ns, Some(term)).await.ok()?;
+        // A deposed leader may not know the newest events.
+        (handle.committed().await && handle.status().planning == Some(term)).then_some(closed)
+    }
+}
+
+/// Closes a time for another node.
+pub(crate) fn answer(
+    shared: &Arc<Shared>,
+    (peer, number): (NodeId, u64),
+    bucket_id: u16,
+    time_ns: u64,
+) {
+    let node = Arc::clone(shared);
+    shared.serve("close", peer, async move {
+        let closed = node.close_here(bucket_id, time_ns).await.map(|it| (it.newest_ns, it.ends));
+        node.calls.answer(peer, number, Content::Closed(closed));
+    });
+}

@@ -1,0 +1,94 @@
+//! Feature flags: the kinds of stored data that older releases do not understand.
+//!
+//! An upgrade alone enables none of them, so it can be undone. The first use of a feature adds its flag to `requires` in
+//! the manifest, and from then on a release without that feature refuses the directory. A flag is never disabled.
+
+use std::fmt;
+
+/// A feature that must be enabled before its data is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Feature {
+    /// Logs contain [notes](super::note). Every other feature implies this one.
+    Notes,
+    /// The leaders of a cluster follow the rules for ordered reads.
+    Order,
+}
+
+impl Feature {
+    /// All features of this release.
+    pub const ALL: [Self; 2] = [Self::Notes, Self::Order];
+
+    /// Its name in the manifest and in messages.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Notes => "notes",
+            Self::Order => "order",
+        }
+    }
+
+    /// The feature with this name, if this release has it.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|feature| feature.name() == name)
+    }
+
+    const fn bit(self) -> u32 {
+        1 << self as u32
+    }
+}
+
+/// A set of features. It displays as their names, separated by spaces.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Features(pub(crate) u32);
+
+impl Features {
+    /// The features with these names.
+    ///
+    /// # Errors
+    /// The first name that this release does not know.
+    pub fn named<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<Self, &'a str> {
+        let add = |set: Self, name| Ok(set.union(Feature::named(name).ok_or(name)?.into()));
+        names.into_iter().try_fold(Self::default(), add)
+    }
+
+    /// Whether it has `feature`.
+    pub fn contains(self, feature: Feature) -> bool {
+        self.0 & feature.bit() != 0
+    }
+
+    /// The features that either set has.
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    /// The names of its features.
+    pub fn names(self) -> impl Iterator<Item = &'static str> {
+        Feature::ALL.into_iter().filter(move |it| self.contains(*it)).map(Feature::name)
+    }
+}
+
+impl From<Feature> for Features {
+    /// The feature with those that it implies.
+    fn from(feature: Feature) -> Self {
+        Self(feature.bit() | Feature::Notes.bit())
+    }
+}
+
+impl fmt::Display for Features {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.names().collect::<Vec<_>>().join(" "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_feature_implies_notes_and_unknown_names_are_returned() {
+        assert_eq!(Features::named(["order"]).unwrap().to_string(), "notes order");
+        assert_eq!(Features::named([]).unwrap().to_string(), "");
+        assert_eq!(Features::named(["notes", "later"]), Err("later"));
+    }
+}

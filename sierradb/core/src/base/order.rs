@@ -1,0 +1,92 @@
+//! The clock that gives all transactions of a database one order.
+//!
+//! The order is that of append times. Each node has one hybrid logical clock for all of its buckets: the next time is the
+//! wall clock, or the last time plus one nanosecond if that is later. A startup, every commit, and messages from other
+//! nodes raise the clock. So an append gets a later time than everything that its node has acknowledged or shown.
+//!
+//! An ordered read *closes* a time in every bucket, after which no transaction can appear at or before that time. In a
+//! cluster this must also bind later leaders, which know only the log. Two rules ensure that:
+//!
+//! - A leader closes a time only if it is at most [`ORDER_LEASE_NS`] after a committed entry. Otherwise it first commits
+//!   a tick, which is an empty [note](super::note).
+//! - A new leader raises its clock to [`ORDER_LEASE_NS`] after the newest entry of its log.
+//!
+//! [`ORDER_LEASE_NS`]: super::limits::ORDER_LEASE_NS
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::limits::MAX_TIMESTAMP_NS;
+
+/// The latest append time that a node has assigned or heard of, in nanoseconds since the Unix epoch.
+#[derive(Debug, Default)]
+pub(crate) struct OrderClock(AtomicU64);
+
+impl OrderClock {
+    pub(crate) fn last(&self) -> u64 {
+        self.0.load(Ordering::SeqCst)
+    }
+
+    /// Makes all later append times greater than `time_ns`.
+    pub(crate) fn raise(&self, time_ns: u64) {
+        self.0.fetch_max(time_ns.min(MAX_TIMESTAMP_NS), Ordering::SeqCst);
+    }
+
+    /// Assigns the next append time.
+    pub(crate) fn next(&self, wall_ns: u64) -> u64 {
+        let after = |last: u64| (last + 1).max(wall_ns).min(MAX_TIMESTAMP_NS);
+        let (Ok(last) | Err(last)) =
+            self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |last| Some(after(last)));
+        after(last)
+    }
+}
+
+/// A bucket in which a time is closed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClosedBucket {
+    /// No committed event of the bucket has a later append time.
+    pub newest_ns: u64,
+    /// For each partition of the bucket, ascending, a sequence before which all events up to the closed time lie. It is
+    /// `u64::MAX` if corruption hides the end of the log.
+    pub ends: Vec<u64>,
+}
+
+/// The part of a database whose order is final.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Horizon {
+    /// The time that is closed in all buckets.
+    pub time_ns: u64,
+    /// As [`ClosedBucket::ends`], for all partitions.
+    pub ends: Vec<u64>,
+}
+
+impl Horizon {
+    /// Combines all `buckets`, in which `time_ns` is closed.
+    pub fn new(time_ns: u64, buckets: &[ClosedBucket]) -> Self {
+        let slots = 0..buckets.first().map_or(0, |bucket| bucket.ends.len());
+        let ends = slots.flat_map(|slot| buckets.iter().filter_map(move |it| it.ends.get(slot)));
+        Self { time_ns, ends: ends.copied().collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_follow_the_wall_clock_and_never_repeat() {
+        let clock = OrderClock::default();
+        assert_eq!([50, 50, 20, 70].map(|wall_ns| clock.next(wall_ns)), [50, 51, 52, 70]);
+        clock.raise(100);
+        clock.raise(90);
+        assert_eq!(clock.next(80), 101);
+        clock.raise(u64::MAX);
+        assert_eq!(clock.next(0), MAX_TIMESTAMP_NS);
+    }
+
+    #[test]
+    fn a_horizon_lists_the_ends_by_partition() {
+        let bucket = |ends: [u64; 3]| ClosedBucket { newest_ns: 0, ends: ends.to_vec() };
+        let horizon = Horizon::new(7, &[bucket([0, 2, 4]), bucket([1, 3, 5])]);
+        assert_eq!(horizon.ends, [0, 1, 2, 3, 4, 5]);
+    }
+}

@@ -1,0 +1,56 @@
+//! What a bucket contributes to [ordered reads](crate::base::order): its newest append times, and a wait for the appends
+//! in flight.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use sierradb_protocol::PartitionId;
+
+use super::running::Bucket;
+use crate::base::error::ReadError;
+use crate::base::feed::WatchAll;
+
+/// The newest append times of a bucket.
+#[derive(Debug, Default)]
+pub(crate) struct Times {
+    /// The number of visible partitions.
+    partition_count: u16,
+    /// No visible event is later. Ticks do not raise it, or ordered reads of an idle cluster would cause ticks forever.
+    pub(crate) newest_event: AtomicU64,
+    /// The time of an entry that was committed since the bucket was opened, or 0.
+    pub(crate) newest_entry: AtomicU64,
+    /// Held while a tick is committed, so that concurrent reads share it.
+    pub(crate) tick_turn: tokio::sync::Mutex<()>,
+}
+
+impl Times {
+    /// For a log whose newest transaction has this time.
+    pub(crate) fn new(partition_count: u16, newest_ns: u64) -> Self {
+        Self { partition_count, newest_event: AtomicU64::new(newest_ns), ..Self::default() }
+    }
+}
+
+impl Bucket {
+    /// Records a commit up to `time_ns` in the partitions that `ends` lists. Call it before the events become visible.
+    pub(crate) fn record_commit_time(&self, time_ns: u64, ends: &[(PartitionId, u64)]) {
+        self.feed.clock.raise(time_ns);
+        self.times.newest_entry.fetch_max(time_ns, Ordering::AcqRel);
+        if ends.iter().any(|(partition, _)| partition.get() < self.times.partition_count) {
+            self.times.newest_event.fetch_max(time_ns, Ordering::AcqRel);
+        }
+    }
+
+    /// Waits until all entries that are planned by now are visible or taken back. `term` is set only in a cluster.
+    ///
+    /// # Errors
+    /// [`ReadError`] if their outcome will not be known here.
+    pub(crate) async fn settle(&self, term: Option<u64>) -> Result<(), ReadError> {
+        let (last, mut outcome) = (self.admission().last_planned(), None);
+        let has_outcome = |_: &WatchAll| {
+            outcome = self.admission().outcome_through(last, term);
+            outcome.is_some()
+        };
+        WatchAll::new(Arc::clone(&self.feed)).until(has_outcome).await;
+        outcome.expect("the wait ends with an outcome")
+    }
+}

@@ -1,0 +1,112 @@
+//! Enables [features](crate::base::features) in the manifest, and restores them from the notes at startup.
+
+use std::sync::Arc;
+
+use sierradb_io::mutant;
+use sierradb_protocol::PartitionId;
+
+use super::database::Database;
+use super::{Store, on_own_thread};
+use crate::base::error::{OpenError, ReadError};
+use crate::base::event::{EventRecord, ReadRange};
+use crate::base::features::{Feature, Features};
+use crate::base::note::{self, NoteStream};
+use crate::bucket::running::Bucket;
+use crate::directory::manifest::Manifest;
+
+impl Store {
+    /// The partition for the notes of a bucket, unless the database has too many partitions for that.
+    pub(crate) fn hidden_partition(&self, bucket_id: u16) -> Option<PartitionId> {
+        let Manifest { partition_count, bucket_count, .. } = self.settings;
+        note::count_with_hidden(partition_count, bucket_count)?;
+        note::partition_of(bucket_id, partition_count)
+    }
+
+    /// The hidden partition of a bucket, if it has notes.
+    pub(super) fn used_hidden_partition(&self, bucket: &Bucket) -> Option<PartitionId> {
+        self.hidden_partition(bucket.id).filter(|hidden| self.feed.watermark(*hidden) > 0)
+    }
+
+    /// Adds the features that the notes need to the manifest. A restored or rebuilt manifest lacks them.
+    ///
+    /// # Errors
+    /// [`OpenError::Format`] if the notes name a feature that this release does not have.
+    pub(super) async fn recover_features(self: &Arc<Self>) -> Result<(), OpenError> {
+        let has_notes = self.buckets().iter().any(|it| self.used_hidden_partition(it).is_some());
+        if !has_notes || mutant!(self.io, restore_loses_flag) {
+            return Ok(());
+        }
+        let database = Database::of(Arc::clone(self)).with_notes();
+        let notes = database.local_feature_notes().await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to read which features are enabled; using those in the manifest");
+            Vec::new()
+        });
+        let features = note::enabled_by(&notes).map_err(|name| OpenError::Format {
+            dir: self.recovery.dir.clone(),
+            needs: format!("1.0 with '{name}'"),
+        })?;
+        if let Err(error) = database.require_features(features.union(Feature::Notes.into())).await {
+            tracing::warn!(%error, "failed to add the enabled features to the manifest; do not downgrade this node. Check the disk, then restart");
+        }
+        Ok(())
+    }
+}
+
+#[doc(hidden)]
+impl Database {
+    /// Returns a handle that can also read the hidden partitions.
+    #[must_use]
+    pub fn with_notes(&self) -> Self {
+        Self { sees_notes: true, ..self.clone() }
+    }
+
+    /// The partition for the notes of a bucket, unless the database has too many partitions for that.
+    pub fn hidden_partition(&self, bucket_id: u16) -> Option<PartitionId> {
+        self.store.hidden_partition(bucket_id)
+    }
+
+    /// The features that the manifest requires.
+    pub fn features(&self) -> Features {
+        self.store.feed.features()
+    }
+
+    /// Adds `features` to the manifest, so that older releases refuse the directory. This is durable on return.
+    ///
+    /// # Errors
+    /// [`OpenError`] if the manifest cannot be written.
+    pub async fn require_features(&self, features: Features) -> Result<(), OpenError> {
+        let store = &self.store;
+        if self.features().union(features) == self.features() {
+            return Ok(());
+        }
+        // The turn moves to the writing thread, which goes on even if this future is dropped.
+        let turn = Arc::clone(&store.manifest_turn).lock_owned().await;
+        let requires = self.features().union(features);
+        if requires == self.features() {
+            return Ok(());
+        }
+        let lock = store.dir_lock().ok_or(OpenError::Interrupted)?;
+        let manifest = Manifest { requires, ..store.settings.clone() };
+        let (io, dir, feed) = (store.io.clone(), store.recovery.dir.clone(), store.feed.clone());
+        let work = async move {
+            manifest.store(&io, &dir).await?;
+            feed.add_features(requires);
+            tracing::info!(
+                "enabled the features: {requires}; older releases can no longer open this data directory"
+            );
+            drop((turn, lock));
+            Ok(())
+        };
+        on_own_thread(&store.io, work).await
+    }
+
+    /// The stream [`NoteStream::Features`], as far as this node has it.
+    async fn local_feature_notes(&self) -> Result<Vec<EventRecord>, ReadError> {
+        let bucket = self.store.bucket(PartitionId::new(0));
+        let Some(hidden) = bucket.and_then(|it| self.store.used_hidden_partition(&it)) else {
+            return Ok(Vec::new());
+        };
+        let all = ReadRange::from(0, usize::MAX);
+        Ok(self.read_stream(hidden, &NoteStream::Features.id(), all).await?.events)
+    }
+}
