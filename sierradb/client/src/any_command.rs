@@ -1,7 +1,8 @@
 //! Typed methods for requests that [`Command`](crate::Command) cannot express.
 
-use sierradb_protocol::command::{AclDryRun, AclGenPass};
-use sierradb_protocol::{AnyCommand, Value};
+use sierradb_protocol::command::{AclDryRun, AclGenPass, EAll, EAllOrdered};
+use sierradb_protocol::reply::EventPage;
+use sierradb_protocol::{AnyCommand, Cursor, Value};
 
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
@@ -46,6 +47,22 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
                 }
             }
         }
+    }
+
+    /// Returns a page of up to `count` events from all partitions, 100 by default, in one order that is the same in
+    /// every replay (`EALL … ORDERED`). Cursors work as in [`eall`](SierraAsyncClientExt::eall).
+    ///
+    /// An event follows all events that its node had acknowledged or returned before the append began. Between nodes,
+    /// this holds only as far as their clocks agree. Unlike `eall`, the read stops while any bucket is unavailable.
+    ///
+    /// In a cluster, the first such read needs all nodes to be up. After it, they cannot be downgraded below 0.6.0.
+    fn eall_ordered(
+        &self,
+        cursor: Cursor,
+        count: Option<u64>,
+    ) -> impl Future<Output = Result<EventPage, ClientError>> + Send {
+        let command = AnyCommand::EAllOrdered(EAllOrdered::new(EAll { cursor, count }));
+        async move { Ok(EventPage::read(&self.run_any(command).await?)?) }
     }
 
     /// Returns a random 256-bit password in hexadecimal (`ACL GENPASS`).

@@ -247,6 +247,19 @@ impl SierraClient {
         self.wait(self.client.eall(cursor, count))
     }
 
+    /// Returns a page of events from all partitions in one order. See [`SierraAnyCommandExt::eall_ordered`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server rejects the request or the connection fails.
+    pub fn eall_ordered(
+        &self,
+        cursor: Cursor,
+        count: Option<u64>,
+    ) -> Result<EventPage, ClientError> {
+        self.wait(self.client.eall_ordered(cursor, count))
+    }
+
     /// Returns a page of streams. See [`SierraAsyncClientExt::estreams`].
     ///
     /// # Errors

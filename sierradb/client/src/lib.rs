@@ -5,8 +5,8 @@
 //!
 //! - [`SierraAsyncClientExt`] appends and reads events.
 //! - [`SierraOperatorExt`] inspects the server and the cluster.
-//! - [`SierraAnyCommandExt`] loads streams with only the fields that an aggregate needs, and sends other requests that
-//!   [`Command`] has no variant for.
+//! - [`SierraAnyCommandExt`] loads streams with only the fields that an aggregate needs, reads all events in one order,
+//!   and sends other requests that [`Command`] has no variant for.
 //!
 //! [`SubscriptionManager`] subscribes to streams and partitions, and [`blocking`] is the synchronous API. The Cargo
 //! feature `tls` enables `rediss://` URLs.
@@ -80,8 +80,8 @@ pub use options::{EAppendOptions, EMAppendEvent};
 pub use read::EReadRequest;
 pub use request::{EPScanRequest, EScanRequest, ScanStart};
 pub use sierradb_protocol::command::{
-    AclDryRun, AclGenPass, CheckedHello, EPSub, EScanFields, ESub, FollowFrom, PushKind,
-    StreamSource,
+    AclDryRun, AclGenPass, CheckedHello, EAll, EAllOrdered, EPSub, EScanFields, ESub, FollowFrom,
+    PushKind, StreamSource,
 };
 pub use sierradb_protocol::reply::{
     Appended, AppendedEvent, BucketLeader, BucketState, ClusterNode, ClusterStatus, Event,

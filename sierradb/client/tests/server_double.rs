@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sierradb_client::{
-    ClientError, ClientOptions, EAppendOptions, EMAppendEvent, ErrorCode, ExpectedVersion,
+    ClientError, ClientOptions, Cursor, EAppendOptions, EMAppendEvent, ErrorCode, ExpectedVersion,
     PartitionSet, SierraAnyCommandExt, SierraAsyncClientExt, SierraClient,
 };
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -350,4 +350,22 @@ async fn a_stream_is_loaded_from_a_server_that_does_not_know_fields() {
         events.into_iter().map(|it| (it.stream_version, it.event_name, it.payload)).collect();
     assert_eq!(found, [(0, Bytes::from("UserCreated"), Bytes::from(r#"{"name":"john"}"#))]);
     served.await.expect("the script was followed");
+}
+
+#[tokio::test]
+async fn an_ordered_read_is_retried_while_the_cluster_is_unavailable() {
+    let line = "EALL 0 COUNT 5 ORDERED";
+    let page = format!("%3\r\n+cursor\r\n+0\r\n+has_more\r\n#t\r\n+events\r\n*1\r\n{EVENT}");
+    let (url, served) = serve(vec![
+        vec![(line, "-TRYAGAIN node 2 did not confirm\r\n".into())],
+        vec![(line, "-CLUSTERDOWN partition unavailable\r\n".into())],
+        vec![(line, page), ("EALL 0 ORDERED", "-INVALIDARG upgrade all nodes first\r\n".into())],
+    ])
+    .await;
+    let client = SierraClient::connect(&url).await.expect("the double answers");
+    let page = client.eall_ordered(Cursor::default(), Some(5)).await.expect("the third attempt");
+    assert_eq!((page.events.len(), page.has_more), (1, true));
+    let refused = client.eall_ordered(page.cursor, None).await.expect_err("refused");
+    assert_eq!(refused.code(), Some(ErrorCode::InvalidArg));
+    served.await.expect("the scripts were followed");
 }
