@@ -12,6 +12,7 @@ mod evidence;
 mod export;
 mod missing;
 mod model;
+mod notes;
 mod rot;
 mod runs;
 mod scrub;

@@ -1,4 +1,4 @@
-//! The times that a server gives to events never fall within a bucket, whatever its clock does.
+//! The times that a server gives to events never decrease, within a bucket or across buckets, whatever its clock does.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use std::path::Path;
@@ -12,13 +12,15 @@ use sierradb_io::Io;
 use sierradb_io::sim::{SimHost, run};
 use uuid::Uuid;
 
+use crate::support::one_event;
+
 const DIR: &str = "/data";
 const KEY: Uuid = Uuid::from_u128(1);
 
-async fn open(host: &SimHost) -> (Io, Database) {
+async fn open(host: &SimHost, bucket_count: u16) -> (Io, Database) {
     let options = DatabaseOptions {
-        partition_count: 1,
-        bucket_count: 1,
+        partition_count: bucket_count,
+        bucket_count,
         segment_size_bytes: 64 << 10,
         min_free_bytes: 0,
         ..DatabaseOptions::default()
@@ -54,7 +56,7 @@ async fn times(db: &Database) -> Vec<u64> {
 #[test]
 fn times_go_on_behind_a_checkpoint_though_the_clock_was_set_back() {
     run(1, |host| async move {
-        let (io, db) = open(&host).await;
+        let (io, db) = open(&host, 1).await;
         for id in 0..10 {
             append(&db, id).await;
             io.sleep(Duration::from_secs(1)).await;
@@ -64,7 +66,7 @@ fn times_go_on_behind_a_checkpoint_though_the_clock_was_set_back() {
         for id in 10..13 {
             host.kill();
             host.clock_jump(-3_600_000);
-            let (io, db) = open(&host).await;
+            let (io, db) = open(&host, 1).await;
             append(&db, id).await;
             let times = times(&db).await;
             assert!(times.is_sorted(), "{times:?}");
@@ -72,5 +74,28 @@ fn times_go_on_behind_a_checkpoint_though_the_clock_was_set_back() {
             io.sleep(Duration::from_secs(6)).await;
         }
         assert!(host.mark_hits("recovery.checkpoint_used") >= 3);
+    });
+}
+
+#[test]
+fn append_times_rise_across_buckets_and_restarts_while_the_clock_goes_back() {
+    run(2, |host| async move {
+        let mut times = Vec::new();
+        for round in 0..3 {
+            let (_, db) = open(&host, 2).await;
+            // Each round begins in the bucket that does not have the newest event.
+            for id in 4 * round..4 * round + 4 {
+                let keys = (0..128).map(|bit| Uuid::from_u128(1 << bit));
+                let mut keys = keys.map(|key| (key, db.partition_of_key(key)));
+                let (key, partition) = keys.find(|it| u64::from(it.1.get()) == id % 2).unwrap();
+                db.append_events(one_event(key, id, 10)).await.unwrap();
+                let read = db.read_timed(partition, ReadRange::from(id / 2, 1)).await.unwrap();
+                times.push(read.first().unwrap().0);
+                host.clock_jump(-60_000);
+            }
+            assert!(db.order_clock_ahead() > Duration::from_secs(200));
+            host.kill();
+        }
+        assert!(times.is_sorted_by(|earlier, later| earlier < later), "{times:?}");
     });
 }

@@ -172,6 +172,22 @@ fn the_texts_of_trouble_are_those_of_the_contract() {
             Refusal::TooManyQueued,
             "TRYAGAIN too many appends waiting for EXEC on this node: retry the transaction later",
         ),
+        (
+            Refusal::FeatureUnconfirmed { feature: "order", node: 2 },
+            "TRYAGAIN the first use of the feature 'order' needs every node, and node 2 did not confirm; retry when it is up, or remove it from the cluster",
+        ),
+        (
+            Refusal::FeatureUnsupported { feature: "order", node: 2 },
+            "INVALIDARG node 2 runs a release without the feature 'order'; upgrade all nodes first",
+        ),
+        (
+            Refusal::FeatureNeedsPartitions { feature: "order" },
+            "INVALIDARG the feature 'order' needs partition.count plus bucket.count to be at most 65535; use dump and import to move to a database with fewer partitions",
+        ),
+        (
+            Refusal::OrderUnsettled { bucket: 1, cause: "I/O error".into() },
+            "TRYAGAIN the order is not final, because appends to bucket 1 have no outcome: I/O error",
+        ),
         (Refusal::ShuttingDown, "TRYAGAIN server is shutting down"),
         (
             Refusal::PartitionUnavailable,

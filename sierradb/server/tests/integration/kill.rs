@@ -20,6 +20,7 @@ mod histories;
 mod joining;
 mod members;
 mod operator;
+mod ordered;
 mod raw;
 mod released;
 mod rot;

@@ -22,6 +22,7 @@ mod incomplete;
 mod large;
 mod machine;
 mod operate;
+mod ordered;
 mod output;
 mod owner;
 mod positions;

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::command::test_support::*;
-use crate::command::{EAll, EStreams};
+use crate::command::{AnyCommand, EAll, EAllOrdered, EStreams};
 use crate::cursor::Cursor;
 use crate::partition::PartitionSet;
 
@@ -65,12 +65,36 @@ fn faults_are_named() {
             "INVALIDARG invalid partition selector 'x': expected *, or partition ids, ranges or UUIDs separated by commas; for streams, use ESUB or EREAD STREAMS",
         ),
         ("EALL x", "INVALIDARG invalid cursor 'x': expected 0, or the cursor of an earlier reply"),
-        ("EALL 0 PREFIX a", "INVALIDARG unknown option 'PREFIX' for EALL: expected COUNT"),
+        (
+            "EALL 0 PREFIX a",
+            "INVALIDARG unknown option 'PREFIX' for EALL: expected ORDERED or COUNT",
+        ),
+        ("EALL 0 ORDERED ORDERED", "INVALIDARG ordered already specified"),
+        ("EALL 0 ORDERED COUNT", "INVALIDARG missing value for COUNT"),
+        (
+            "EALL ORDERED",
+            "INVALIDARG invalid cursor 'ORDERED': expected 0, or the cursor of an earlier reply",
+        ),
+        (
+            "ESTREAMS 0 ORDERED",
+            "INVALIDARG unknown option 'ORDERED' for ESTREAMS: expected PREFIX or COUNT",
+        ),
         ("ESTREAMS 0 PREFIX", "INVALIDARG missing value for PREFIX"),
     ];
     for (line, expected) in rows {
         assert_eq!(refused(line), expected, "{line}");
     }
+}
+
+#[test]
+fn ordered_may_stand_before_or_after_count_and_only_it_leaves_the_base_set() {
+    let all = EAll { cursor: Cursor::default(), count: Some(5) };
+    let ordered = AnyCommand::EAllOrdered(EAllOrdered::new(all.clone()));
+    assert_eq!(parsed_any("EALL 0 ORDERED COUNT 5"), ordered);
+    assert_eq!(parsed_any("eall 0 count 5 ordered"), ordered);
+    assert!(ordered.spec().may_be_repeated());
+    assert_eq!(parsed_any("EALL 0 COUNT 5"), AnyCommand::Base(Command::EAll(all)));
+    assert_eq!(refused("EALL 0 ORDERED"), "ERR syntax error");
 }
 
 proptest! {
@@ -88,6 +112,8 @@ proptest! {
         let turn = if next.is_empty() { 0 } else { turn };
         let cursor = Cursor { turn, next };
         assert_round_trip(&Command::EAll(EAll { cursor: cursor.clone(), count }));
+        let ordered = AnyCommand::EAllOrdered(EAllOrdered::new(EAll { cursor: cursor.clone(), count }));
+        prop_assert_eq!(AnyCommand::from_args(&ordered.to_args()), Ok(ordered));
         assert_round_trip(&Command::EStreams(EStreams { cursor, prefix, count }));
         let Command::ESub(mut streams) = parsed("ESUB a b") else { panic!("ESUB") };
         streams.from = from;

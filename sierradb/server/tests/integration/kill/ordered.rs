@@ -1,0 +1,91 @@
+//! `EALL … ORDERED` in a cluster: its first use enables a feature on all nodes, and later uses need only a quorum.
+
+use std::ops::Range;
+
+use uuid::Uuid;
+
+use crate::kill::fleet::{READY, Unit, eventually, grown};
+use crate::kill::raw::Reply;
+
+/// Retries `request` while the node is unavailable. Any other error fails the test.
+fn call(unit: &Unit, request: &str) -> Reply {
+    eventually(request, || match unit.ask(&[], request)? {
+        Reply::Error(error) => {
+            let is_transient = |code| error.starts_with(code);
+            assert!(
+                ["TRYAGAIN", "CLUSTERDOWN", "TIMEOUT"].into_iter().any(is_transient),
+                "{error}"
+            );
+            None
+        }
+        reply => Some(reply),
+    })
+}
+
+/// Appends events that are named by their numbers, each to a new stream and after the reply to the previous one.
+fn append_chain(unit: &Unit, numbers: Range<u64>) {
+    for number in numbers {
+        let id = Uuid::from_u64_pair(1, number);
+        call(unit, &format!("EAPPEND s{number} {number} EVENT_ID {id}"));
+    }
+}
+
+fn assert_replays(unit: &Unit, events: u64) {
+    let (mut cursor, mut found) = ("0".to_owned(), Vec::<u64>::new());
+    loop {
+        let page = call(unit, &format!("EALL {cursor} ORDERED COUNT 7"));
+        let names = page.list("events").iter().map(|event| event.text("event_name"));
+        found.extend(names.map(|name| name.parse::<u64>().unwrap()));
+        cursor = page.text("cursor");
+        if page.number("has_more") == 0 {
+            return assert_eq!(found, Vec::from_iter(0..events));
+        }
+    }
+}
+
+fn features(unit: &Unit) -> String {
+    let Reply::Text(info) = call(unit, "INFO server") else { panic!("INFO returns text") };
+    let info = String::from_utf8(info).unwrap();
+    info.lines().find_map(|line| line.strip_prefix("features:")).unwrap().to_owned()
+}
+
+fn wait_for_nodes(unit: &Unit, count: i64) {
+    let is_reached = || call(unit, "ECLUSTER STATUS").number("nodes_up") == count;
+    eventually("the number of nodes that are up", || is_reached().then_some(()));
+}
+
+#[test]
+fn the_first_ordered_read_needs_all_nodes_and_later_ones_survive_the_loss_of_one() {
+    let [mut first, second, mut third] = grown(&[]);
+    append_chain(&second, 0..20);
+
+    third.kill();
+    wait_for_nodes(&first, 2);
+    let Some(Reply::Error(error)) = first.ask(&[], "EALL 0 ORDERED") else { panic!("no error") };
+    assert!(error.starts_with("TRYAGAIN ") && error.contains("node 2 did not confirm"), "{error}");
+    assert_eq!([&first, &second].map(features), ["", ""]);
+
+    third.start().logs(READY);
+    for unit in [&first, &second, &third] {
+        assert_replays(unit, 20);
+    }
+    assert_eq!([&first, &second, &third].map(features), ["notes order"; 3]);
+
+    // The first node leads the buckets, so this also changes their leaders.
+    append_chain(&second, 20..30);
+    first.kill();
+    append_chain(&second, 30..40);
+    assert_replays(&second, 40);
+    // After a restart, a node learns from the notes that the node which is down has the feature too.
+    third.kill().start().logs(READY);
+    assert_replays(&third, 40);
+
+    first.start().logs(READY);
+    assert_replays(&first, 40);
+    for unit in [&first, &second, &third] {
+        let is_complete = || call(unit, "DBSIZE") == Reply::Number(40);
+        eventually("DBSIZE counts no notes", || is_complete().then_some(()));
+        let Some(Reply::Error(error)) = unit.ask(&[], "EPSCAN 32") else { panic!("no error") };
+        assert!(error.starts_with("INVALIDARG partition 32 does not exist"), "{error}");
+    }
+}

@@ -1,0 +1,171 @@
+//! `EALL … ORDERED` on a single-node server.
+
+use std::ops::Range;
+
+use sierradb_protocol::{ErrorCode, Value};
+
+use crate::wire::harness::{Client, TestServer, get, items, ok, text};
+
+const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
+
+/// Appends events that are named by their numbers, each after the reply to the previous one. Their streams are spread
+/// over the partitions, and their timestamps decrease.
+fn append_chain(client: &mut Client, numbers: Range<usize>, payload_len: impl Fn(usize) -> usize) {
+    for number in numbers {
+        let (stream, timestamp) = (number * 7 % 23, 1_000 - number);
+        let payload = "x".repeat(payload_len(number));
+        let line = format!("EAPPEND s{stream} {number} TIMESTAMP {timestamp} PAYLOAD '{payload}'");
+        assert!(matches!(client.call(&line), Value::Map(_)));
+    }
+}
+
+fn numbers(page: &Value) -> Vec<usize> {
+    let events = items(&get(page, "events"));
+    events.iter().map(|event| text(&get(event, "event_name")).parse().unwrap()).collect()
+}
+
+/// Reads one page, and advances `cursor`.
+fn read_page(client: &mut Client, cursor: &mut String, options: &str) -> Value {
+    let page = client.call(&format!("EALL {cursor} {options}"));
+    *cursor = text(&get(&page, "cursor"));
+    page
+}
+
+/// Reads in order until `has_more` is false.
+fn read_rest(client: &mut Client, cursor: &mut String, count: usize) -> Vec<usize> {
+    let mut found = Vec::new();
+    loop {
+        let page = read_page(client, cursor, &format!("ORDERED COUNT {count}"));
+        assert!((1..=count).contains(&numbers(&page).len()));
+        found.extend(numbers(&page));
+        if get(&page, "has_more") == Value::Boolean(false) {
+            return found;
+        }
+    }
+}
+
+fn assert_replays(client: &mut Client, events: usize) {
+    for count in [1, 7, 1_000] {
+        let found = read_rest(client, &mut "0".to_owned(), count);
+        assert_eq!(found, Vec::from_iter(0..events), "COUNT {count}");
+    }
+}
+
+#[test]
+fn dependent_appends_come_in_order_for_any_page_size_and_after_a_restart() {
+    let mut server = TestServer::with("[bucket]\ncount = 8");
+    let (mut client, mut cursor) = (server.resp3(), "0".to_owned());
+    let empty = read_page(&mut client, &mut cursor, "ORDERED");
+    assert_eq!((numbers(&empty), get(&empty, "has_more")), (vec![], Value::Boolean(false)));
+    append_chain(&mut client, 0..60, |_| 10);
+    client.call(&format!("EMAPPEND {KEY} a 60 b 61 a 62"));
+    append_chain(&mut client, 63..120, |_| 10);
+    assert_replays(&mut client, 120);
+    assert_eq!(numbers(&server.connect().call("EALL 0 ORDERED")), Vec::from_iter(0..100), "RESP2");
+    let none = client.call("EALL 0 ORDERED COUNT 0");
+    assert_eq!((numbers(&none), get(&none, "has_more")), (vec![], Value::Boolean(true)));
+    assert_eq!(read_rest(&mut client, &mut cursor, 50), Vec::from_iter(0..120));
+
+    server.restart();
+    let mut client = server.resp3();
+    append_chain(&mut client, 120..140, |_| 10);
+    assert_eq!(read_rest(&mut client, &mut cursor, 50), Vec::from_iter(120..140));
+    assert_replays(&mut client, 140);
+
+    let info = text(&client.call("INFO server"));
+    assert!(info.contains("\r\nfeatures:\r\n"), "a single node needs no feature: {info}");
+    assert!(info.contains("\r\norder_clock_ahead_ms:"), "{info}");
+}
+
+#[test]
+fn an_ordered_read_sees_the_appends_before_it_in_a_pipeline() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    let appends: String = (0..20).map(|number| format!("EAPPEND s{number} {number}\r\n")).collect();
+    client.raw(format!("{appends}EALL 0 ORDERED\r\n").as_bytes());
+    (0..20).for_each(|_| drop(client.reply()));
+    let mut found = numbers(&client.reply());
+    found.sort_unstable();
+    assert_eq!(found, Vec::from_iter(0..20));
+}
+
+#[test]
+fn large_events_keep_their_place_and_only_the_first_may_exceed_the_byte_limit() {
+    for (max_bytes, large) in [(1_000, 3_000), (2_000_000, 700_000)] {
+        let server = TestServer::with(&format!("[network]\nreply_max_bytes = {max_bytes}"));
+        let mut client = server.resp3();
+        let payload_len = |number: usize| [10, large, 300, 0, large / 5, 10, 10][number % 7];
+        append_chain(&mut client, 0..28, payload_len);
+        assert_replays(&mut client, 28);
+        let (mut cursor, mut left) = ("0".to_owned(), 28);
+        while left > 0 {
+            let page = numbers(&read_page(&mut client, &mut cursor, "ORDERED"));
+            let bytes: usize = page.iter().copied().map(payload_len).sum();
+            assert!(page.len() == 1 || bytes <= max_bytes, "{page:?}");
+            left -= page.len();
+        }
+    }
+}
+
+#[test]
+fn ordered_and_plain_reads_continue_from_each_others_cursors() {
+    let server = TestServer::start();
+    let (mut client, mut cursor) = (server.resp3(), "0".to_owned());
+    append_chain(&mut client, 0..60, |_| 10);
+    let first = numbers(&read_page(&mut client, &mut cursor, "ORDERED COUNT 15"));
+    assert_eq!(first, Vec::from_iter(0..15));
+    let plain = numbers(&read_page(&mut client, &mut cursor, "COUNT 15"));
+    let rest = read_rest(&mut client, &mut cursor, 7);
+    assert_eq!(plain.len(), 15);
+    assert!(plain.iter().all(|number| *number >= 15), "{plain:?}");
+    assert_eq!(rest, Vec::from_iter((15..60).filter(|number| !plain.contains(number))));
+    let refused = TestServer::start().resp3().refused(&format!("EALL {cursor} ORDERED"));
+    assert!(refused.starts_with("INVALIDARG the cursor belongs to another database"), "{refused}");
+}
+
+#[test]
+fn an_ordered_read_stops_at_corruption() {
+    let mut server = TestServer::with("[segment]\nsize_bytes = 131072\npreallocate = 'reserve'");
+    let mut client = server.resp3();
+    let payload = "x".repeat(20_000);
+    for number in (0..80).step_by(2) {
+        client.call(&format!("EAPPEND large {number} PAYLOAD {payload}"));
+        append_chain(&mut client, number + 1..number + 2, |_| 10);
+    }
+    server.restart_after(|dir| {
+        let buckets = std::fs::read_dir(dir.join("buckets")).unwrap();
+        let mut segments = buckets.map(|bucket| bucket.unwrap().path().join("0000000002.seg"));
+        let segment = segments.find(|segment| segment.exists()).unwrap();
+        let mut bytes = std::fs::read(&segment).unwrap();
+        bytes[70_000] ^= 1;
+        std::fs::write(&segment, bytes).unwrap();
+    });
+    let (mut client, mut cursor, mut found) = (server.resp3(), "0".to_owned(), Vec::new());
+    let code = loop {
+        let page = client.call(&format!("EALL {cursor} ORDERED"));
+        if let Value::Error { code, .. } = page {
+            break code;
+        }
+        assert_eq!(get(&page, "has_more"), Value::Boolean(true));
+        assert!(!numbers(&page).is_empty());
+        found.extend(numbers(&page));
+        cursor = text(&get(&page, "cursor"));
+    };
+    assert_eq!(code, ErrorCode::ReadErr);
+    // The flipped bit is in the tenth large event, number 18. Its time is unknown, so 17 cannot be placed either.
+    assert_eq!(found, Vec::from_iter(0..17));
+}
+
+#[test]
+fn an_ordered_read_needs_permission_to_read_all_streams() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    append_chain(&mut client, 0..3, |_| 10);
+    assert_eq!(client.call("ACL SETUSER some on nopass ~s* +@all"), ok());
+    assert_eq!(client.call("ACL SETUSER every on nopass %R~* +eall"), ok());
+    assert_eq!(client.call("AUTH some any"), ok());
+    let refused = client.refused("EALL 0 ORDERED");
+    assert!(refused.starts_with("NOPERM User some has no permissions to read all"), "{refused}");
+    assert_eq!(client.call("AUTH every any"), ok());
+    assert_eq!(numbers(&client.call("EALL 0 ORDERED")), [0, 1, 2]);
+}
