@@ -294,6 +294,10 @@ impl Store {
         let streams =
             sealed.clone().map(|segment| segment.index.new_streams_at_most()).sum::<u64>()
                 + live.clone().map(|it| u64::from(it.index.new_stream_count())).sum::<u64>();
+        let live_events: u64 = live.clone().map(|it| u64::from(it.index.len())).sum();
+        let hidden = self.hidden_partition(bucket.id);
+        let note_spans = live.clone().filter_map(|it| it.index.partition_span(hidden?.get()));
+        let live_notes: u64 = note_spans.map(|it| it.next_sequence - it.first_sequence).sum();
         BucketStats {
             events,
             streams: streams.saturating_sub(note_streams),
@@ -303,7 +307,7 @@ impl Store {
                 + live.map(|segment| segment.used_len).sum::<u64>(),
             append_in_flight: count(in_flight),
             syncs: bucket.syncs.load(Ordering::Relaxed),
-            live_events: segments.live.iter().map(|it| u64::from(it.index.len())).sum(),
+            live_events: live_events - live_notes,
             live_index_bytes: count(live_bytes),
             refusing,
             damaged_ranges: count(damaged.len()),

@@ -110,3 +110,31 @@ impl Database {
         Ok(self.read_stream(hidden, &NoteStream::Features.id(), all).await?.events)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use sierradb_io::sim::run;
+
+    use super::*;
+    use crate::base::options::DatabaseOptions;
+
+    #[test]
+    fn statistics_do_not_count_notes() {
+        run(1, |host| async move {
+            let io = host.boot();
+            let options = DatabaseOptions {
+                partition_count: 1,
+                bucket_count: 1,
+                segment_size_bytes: 128 << 10,
+                min_free_bytes: 0,
+                ..DatabaseOptions::default()
+            };
+            let database =
+                Database::open_with(io.clone(), "/data".as_ref(), options).await.unwrap();
+            database.require_features(Feature::Notes.into()).await.unwrap();
+            database.append_events(note::tick(&io, 0)).await.unwrap();
+            let stats = &database.stats().buckets[0];
+            assert_eq!((stats.events, stats.streams, stats.live_events), (0, 0, 0));
+        });
+    }
+}
