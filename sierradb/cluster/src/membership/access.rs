@@ -126,6 +126,7 @@ impl Shared {
         let mut greeting = self.greeting().clone();
         if let Some(extras) = &mut greeting.extras {
             extras.access = access;
+            extras.order_clock_ns = self.database.order_clock_ns();
             extras.enabled = self.database.features().names().map(str::to_owned).collect();
         }
         greeting

@@ -78,6 +78,9 @@ pub(super) struct Extras {
     pub(super) supported: Vec<String>,
     /// The names of those that the sender has enabled.
     pub(super) enabled: Vec<String>,
+    /// The sender's order clock. A single server closes times without ticks, so the nodes that join it later cannot learn
+    /// those times from the log of one bucket.
+    pub(super) order_clock_ns: u64,
 }
 
 /// What a node says beside that, if it can follow changes of members.
@@ -114,6 +117,7 @@ impl Greeting {
                 users: None,
                 supported: Feature::ALL.map(|it| it.name().to_owned()).into(),
                 enabled: Vec::new(),
+                order_clock_ns: 0,
             }),
         }
     }
@@ -146,6 +150,11 @@ impl Greeting {
     /// The [`PROTOCOL`] of its node.
     pub(crate) fn protocol(&self) -> u32 {
         self.extras.as_ref().map_or(0, |extras| extras.protocol)
+    }
+
+    /// The order clock of its node, or 0.
+    pub(crate) fn order_clock_ns(&self) -> u64 {
+        self.extras.as_ref().map_or(0, |extras| extras.order_clock_ns)
     }
 
     /// Its directory, if that is of no cluster yet and waits for a place in one.

@@ -125,6 +125,7 @@ impl Shared {
         });
         match heard {
             Ok(_) => {
+                self.database.raise_order_clock(greeting.order_clock_ns());
                 let for_rivals =
                     vec![self.greeting_back(None).encode(), greeting.rejection_of_rivals()];
                 self.link.accept_peer(peer, epoch, for_rivals);
