@@ -36,7 +36,7 @@ pub enum BackupError {
     NoBackup { dir: PathBuf },
     #[error("the backup in {dir} is corrupt: {cause}", dir = dir.display())]
     Damaged { dir: PathBuf, cause: String },
-    #[error("the backup in {dir} has format {format}, but this version reads only format 1; use the version that wrote it", dir = dir.display())]
+    #[error("the backup in {dir} has format {format}, but this version reads only formats 1 and 2; use the version that wrote it", dir = dir.display())]
     Format { dir: PathBuf, format: String },
     #[error("{dir} is a backup of another database, or of this one before it was restored; back up into a new directory", dir = dir.display())]
     OtherDatabase { dir: PathBuf },
