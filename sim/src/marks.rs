@@ -30,7 +30,7 @@ const fn members(name: &'static str, seeds: u64) -> MustHit {
 }
 
 /// Marks of all lanes.
-pub const MUST_HIT: [MustHit; 57] = [
+pub const MUST_HIT: [MustHit; 60] = [
     disk("append.cold_read", 50),
     disk("append.group_commit", 200),
     disk("append.refused_full", 2_000),
@@ -76,6 +76,9 @@ pub const MUST_HIT: [MustHit; 57] = [
     everything("append.group_commit", 1_000),
     everything("appends.exhausted", 400),
     everything("checkpoint.extended", 50),
+    everything("feature.enabling", 50),
+    everything("order.second_round", 100),
+    everything("order.tick", 50),
     everything("recovery.checkpoint_used", 50),
     everything("recovery.damage", 500),
     everything("recovery.torn_tail_zeroed", 100),

@@ -28,7 +28,7 @@ const fn promise(
 }
 
 /// All of them.
-pub const PROMISES: [Promise; 29] = [
+pub const PROMISES: [Promise; 31] = [
     promise(
         "P1",
         "An acknowledged append is never lost, moved or changed",
@@ -171,7 +171,7 @@ pub const PROMISES: [Promise; 29] = [
     ),
     promise(
         "P21",
-        "Server-assigned timestamps never decrease within a bucket, and a search by time finds the first event at or after that time",
+        "Server-assigned timestamps rise within a bucket and stay near the wall clocks, and a search by time finds the first event at or after that time",
         &["times"],
         "K W N E F S Z C",
         &[Everything, Disk],
@@ -229,6 +229,20 @@ pub const PROMISES: [Promise; 29] = [
         "P29",
         "INFO, metrics, health checks and exit codes agree with the data, and raise no false alarm",
         &["monitor"],
+        "all",
+        &[Everything],
+    ),
+    promise(
+        "P30",
+        "All ordered reads are prefixes of one sequence, in which an append comes after everything that its node had acknowledged or shown",
+        &["order"],
+        "all",
+        &[Everything],
+    ),
+    promise(
+        "P31",
+        "Clients neither see nor count notes, and no note is stored before every node requires its feature flags, which are never lost",
+        &["notes"],
         "all",
         &[Everything],
     ),

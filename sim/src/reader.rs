@@ -29,6 +29,12 @@ pub struct StoredFrame {
     pub len: u64,
     /// Its events; none unless it is a transaction.
     pub events: Vec<Seen>,
+    /// Whether its events are notes, which servers write for themselves in a partition beyond the visible ones.
+    pub is_note: bool,
+    /// The term of its leader.
+    pub term: u64,
+    /// The append time of a transaction, in nanoseconds since 1970; otherwise 0.
+    pub append_time_ns: u64,
     /// The members that it names, if it does.
     pub change: Option<Arc<Change>>,
 }
@@ -77,6 +83,8 @@ pub struct LogReader {
     next_index: u64,
     term: u64,
     chain: u32,
+    /// The number of visible partitions, from the segment header.
+    partitions: u64,
     /// The last one that was read.
     change: Option<Arc<Change>>,
 }
@@ -112,6 +120,7 @@ impl LogReader {
             next_index: 2,
             term: 1,
             chain: 0,
+            partitions: 0,
             change: None,
         }
     }
@@ -191,7 +200,7 @@ impl LogReader {
         if le::<8>(&header, 24) != self.next_index || le32(&header, 40) != self.chain {
             return wrong("it does not continue the previous segment");
         }
-        (self.segment, self.offset) = (number, HEADER_LEN);
+        (self.segment, self.offset, self.partitions) = (number, HEADER_LEN, le::<4>(&header, 56));
         Ok(())
     }
 
@@ -225,7 +234,16 @@ impl LogReader {
         let events = if header[62] == 2 { events(&header, &body)? } else { Vec::new() };
         let change = (header[62] == 3).then(|| Arc::new(change((index, term), &body)));
         self.change = change.clone().or(self.change.take());
-        let frame = StoredFrame { segment: self.segment, offset: self.offset, len, events, change };
+        let frame = StoredFrame {
+            segment: self.segment,
+            offset: self.offset,
+            len,
+            is_note: events.first().is_some_and(|it| u64::from(it.partition) >= self.partitions),
+            term,
+            append_time_ns: if events.is_empty() { 0 } else { le::<8>(&body, 16) },
+            events,
+            change,
+        };
         (self.offset, self.next_index, self.term) = (self.offset + len, index + 1, term);
         self.chain = le32(&header, 4);
         Ok(frame)

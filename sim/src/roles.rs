@@ -13,6 +13,7 @@ mod link;
 mod members;
 mod monitor;
 mod offline;
+mod order;
 mod seat;
 mod service;
 pub mod table;
@@ -121,6 +122,8 @@ roles! {
     Offline in offline,
     /// A monitoring system that compares what the servers report with the model.
     Monitor in monitor,
+    /// An application that reads all events in one order.
+    Order in order,
 }
 
 /// Adds roles to a run: those of `only`, or else a random half.

@@ -90,7 +90,7 @@ impl Bundle {
             let files = Files { host: &host, dir: format!("{DIR}/buckets/{bucket:05}").into() };
             let Some(mut reader) = LogReader::at_segment(bucket, &files, segment) else { continue };
             while let Ok(frame) = reader.next_frame(&files) {
-                for seen in frame.events {
+                for seen in frame.events.into_iter().filter(|_| !frame.is_note) {
                     let ends = log.partitions.entry(seen.partition).or_insert((seen.sequence, 0));
                     ends.1 = seen.sequence;
                     log.events.insert(seen.id, seen);

@@ -10,7 +10,8 @@ use sierradb_io::sim::SimHost;
 use super::gapless::Progress;
 use super::invention;
 use super::ledger::{Ledger, Place};
-use super::times;
+use super::notes::Notes;
+use super::times::{self, Timeline};
 use crate::disks::Device;
 use crate::history::{Acked, Seen};
 use crate::reader::{End, Image, LogReader, StoredFrame, frame_at, segment_name};
@@ -81,8 +82,9 @@ pub struct Ghost {
     reopened: BTreeSet<(usize, u64)>,
     /// What was read, by bucket, if the log may replace it.
     steps: BTreeMap<usize, Vec<Step>>,
-    /// By bucket, the last time that a server gave.
-    times: BTreeMap<usize, u64>,
+    timeline: Timeline,
+    /// The notes. They are in neither `events` nor `progress`.
+    notes: Notes,
 }
 
 /// A frame that was read.
@@ -124,7 +126,8 @@ impl Ghost {
             generated: Vec::new(),
             frames: Vec::new(),
             steps: BTreeMap::new(),
-            times: BTreeMap::new(),
+            timeline: Timeline::default(),
+            notes: Notes::default(),
         }
     }
 
@@ -165,8 +168,13 @@ impl Ghost {
             }
         }
         let Some(first) = replaced else { return Ok(()) };
+        let bucket_id = u16::try_from(bucket).unwrap_or(u16::MAX);
         for step in steps.drain(first..).rev() {
+            if !step.events.is_empty() {
+                self.timeline.take_back(bucket_id);
+            }
             for id in step.events.iter().rev() {
+                self.notes.take_back(*id);
                 require(ledger.place(*id).is_none(), "acked", "lost/replaced", || {
                     format!("event {id:032x} was seen by a client but was replaced on disk")
                 })?;
@@ -179,9 +187,8 @@ impl Ghost {
             }
             *reader = step.before;
         }
-        self.times.remove(&bucket);
-        let (bucket_id, end) = (u16::try_from(bucket).ok(), (reader.segment(), reader.offset()));
-        let is_of_it = |place: &FramePlace| Some(place.bucket) == bucket_id;
+        let end = (reader.segment(), reader.offset());
+        let is_of_it = |place: &FramePlace| place.bucket == bucket_id;
         self.frames.retain(|place| !is_of_it(place) || (place.segment, place.offset) < end);
         self.tips.retain(|(it, _), _| *it != bucket);
         for place in self.frames.iter().filter(|place| is_of_it(place)) {
@@ -219,6 +226,15 @@ impl Ghost {
             offset: frame.offset,
             len: frame.len,
         };
+        if frame.events.is_empty() {
+            return Ok(());
+        }
+        self.timeline.add(place.bucket, &frame)?;
+        self.tips.insert((bucket, place.segment), (place.offset + place.len, place.len));
+        self.frames.push(place.clone());
+        if frame.is_note {
+            return frame.events.iter().try_for_each(|note| self.notes.add(place.bucket, note));
+        }
         let mut events = Vec::with_capacity(frame.events.len());
         for seen in frame.events {
             let (op, nth) = invention::origin(ledger, &seen)?;
@@ -226,9 +242,7 @@ impl Ghost {
             self.progress.next(&seen)?;
             let draft = ledger.op(op).submission.events.get(nth);
             if draft.is_some_and(|draft| draft.timestamp_ns.is_none()) {
-                let last = self.times.entry(bucket).or_default();
-                times::given(bucket, *last, &seen)?;
-                *last = seen.timestamp_ns;
+                times::given(frame.append_time_ns, &seen)?;
             }
             let id = seen.id;
             if draft.is_some_and(|draft| draft.id != id) {
@@ -250,8 +264,6 @@ impl Ghost {
                     "the frame at {place:?} holds {events:?} of submission {op}, which has {whole} events"
                 )
             })?;
-            self.tips.insert((bucket, place.segment), (place.offset + place.len, place.len));
-            self.frames.push(place);
         }
         Ok(())
     }
@@ -310,6 +322,21 @@ impl Ghost {
     /// Everything durable, by event id.
     pub fn events(&self) -> &BTreeMap<u128, Seen> {
         &self.events
+    }
+
+    /// The durable notes.
+    pub fn notes(&self) -> &Notes {
+        &self.notes
+    }
+
+    /// The append times of all that is durable.
+    pub fn timeline(&self) -> &Timeline {
+        &self.timeline
+    }
+
+    /// The sum of the buckets' last terms. There have been no more leaders than that.
+    pub fn terms(&self) -> u64 {
+        self.readers.iter().map(|(_, reader)| reader.position().0).sum()
     }
 
     /// The ids of the durable events of a partition, or of one stream in it, in order.

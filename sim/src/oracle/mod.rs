@@ -20,6 +20,8 @@ pub mod index_scan;
 pub mod invention;
 pub mod ledger;
 pub mod members;
+pub mod notes;
+pub mod order;
 pub mod poison;
 pub mod quorum;
 pub mod recovery;

@@ -1,8 +1,18 @@
-//! P21: server-assigned timestamps never decrease within a bucket, and a search by time finds the first matching event.
+//! P21: append times rise within a bucket and stay near the wall clocks, server-assigned timestamps equal them, and a search
+//! by time finds the first matching event.
+
+use std::collections::BTreeMap;
 
 use super::ghost::Ghost;
 use crate::history::{Seen, StreamKey};
+use crate::lane::everything::fleet::Launch;
+use crate::nemesis::act::Act;
+use crate::reader::StoredFrame;
 use crate::violation::{Checked, require};
+use crate::workload::stage::{Stage, now_ms};
+
+/// A leader may close the order up to this long after the newest entry of its log.
+pub const LEASE_NS: u64 = 1_000_000_000;
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
@@ -34,16 +44,104 @@ impl Searched {
     }
 }
 
-/// The log of a bucket goes on with an event whose time the server gave, in nanoseconds; `last` is that of the one before it.
+/// A transaction in a log.
+#[derive(Debug, Clone, Copy)]
+struct Stamp {
+    term: u64,
+    time_ns: u64,
+    is_note: bool,
+}
+
+/// The append times of the durable transactions.
+#[derive(Debug, Default)]
+pub struct Timeline {
+    logs: BTreeMap<u16, Vec<Stamp>>,
+    by_id: BTreeMap<u128, u64>,
+}
+
+impl Timeline {
+    /// Adds the next transaction in the log of `bucket`.
+    ///
+    /// # Errors
+    /// If its time does not rise, or if a new leader has used a time that an earlier one may have closed.
+    pub fn add(&mut self, bucket: u16, frame: &StoredFrame) -> Checked {
+        let (log, time_ns) = (self.logs.entry(bucket).or_default(), frame.append_time_ns);
+        if let Some(last) = log.last() {
+            let detail = || {
+                format!(
+                    "bucket {bucket}: the time {time_ns} in term {} follows {last:?}",
+                    frame.term
+                )
+            };
+            require(time_ns > last.time_ns, "times", "fell", detail)?;
+            // A note proves that all nodes had enabled ordered reads before this term.
+            let has_lease = frame.term > last.term && log.iter().any(|it| it.is_note);
+            let is_after_lease = !has_lease || time_ns > last.time_ns + LEASE_NS;
+            require(is_after_lease, "order", "lease-ignored", detail)?;
+        }
+        log.push(Stamp { term: frame.term, time_ns, is_note: frame.is_note });
+        self.by_id.extend(frame.events.iter().map(|event| (event.id, time_ns)));
+        Ok(())
+    }
+
+    /// Forgets the last transaction in the log of `bucket`.
+    pub fn take_back(&mut self, bucket: u16) {
+        self.logs.entry(bucket).or_default().pop();
+    }
+
+    /// The append time of an event.
+    pub fn time_of(&self, id: u128) -> Option<u64> {
+        self.by_id.get(&id).copied()
+    }
+
+    /// The append time of the last transaction in a bucket, or 0.
+    pub fn newest_ns(&self, bucket: u16) -> u64 {
+        self.logs.get(&bucket).and_then(|log| log.last()).map_or(0, |last| last.time_ns)
+    }
+}
+
+/// Checks an event whose timestamp the server has assigned.
 ///
 /// # Errors
-/// If it is earlier.
-pub fn given(bucket: usize, last: u64, seen: &Seen) -> Checked {
-    require(seen.timestamp_ns >= last, "times", "fell", || {
+/// If that is not the append time of its transaction.
+pub fn given(append_time_ns: u64, seen: &Seen) -> Checked {
+    require(seen.timestamp_ns == append_time_ns, "times", "not-append-time", || {
         format!(
-            "bucket {bucket}: event {:032x} has timestamp {}, but an earlier event has {last}",
+            "event {:032x} has timestamp {}, but was appended at {append_time_ns}",
             seen.id, seen.timestamp_ns
         )
+    })
+}
+
+/// Checks the time of an append that was sent at `sent_ms` and is acknowledged now. It is after the fastest wall clock by
+/// at most one lease for each leader so far. On a single server, it is not before the wall clock either.
+///
+/// # Errors
+/// If the clock faults of the run do not explain it.
+pub fn near_wall_clock(stage: &Stage, sent_ms: u64, time_ns: u64) -> Checked {
+    let (first, now_ms) = (stage.fleet.machine(0), now_ms());
+    let clock = &first.host.config().clock;
+    let start_ms = i128::from(clock.epoch_ms) + i128::from(clock.offset_ms);
+    // Clocks drift by less than a thousandth.
+    let slack_ms = i128::from(now_ms / 1_000 + 2 * stage.fleet.spec.settings.tick_ms + 2);
+    let mut least = start_ms + i128::from(sent_ms) - slack_ms;
+    let mut most = start_ms + i128::from(now_ms) + slack_ms;
+    for it in stage.fleet.spec.nemesis.iter().filter(|it| it.at_ms <= now_ms) {
+        match it.act {
+            Act::ClockJump { by_ms, .. } if by_ms > 0 => most += i128::from(by_ms),
+            Act::ClockJump { by_ms, .. } => least += i128::from(by_ms),
+            Act::ClockFreeze { for_ms, .. } => least -= i128::from(for_ms),
+            _ => {}
+        }
+    }
+    if first.launch.get() != Launch::Single {
+        least = 0; // a batch of forwarded appends has the arrival time of its first one
+        most += i128::from(stage.world.ghost.borrow().terms() * (LEASE_NS / NANOS_PER_MILLI));
+    }
+    // A restored log need not have the terms of all leaders that have raised its times.
+    let time_ms = i128::from(time_ns / NANOS_PER_MILLI);
+    require(least <= time_ms && (time_ms <= most || stage.era() > 0), "times", "far-off", || {
+        format!("an append has the time {time_ms} ms; the clocks explain {least} to {most}")
     })
 }
 
@@ -72,21 +170,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_that_falls_is_noticed() {
-        let seen = |timestamp_ns| Seen {
-            id: 1,
-            partition: 0,
-            sequence: 0,
-            version: 0,
-            partition_key: 0,
-            transaction_id: None,
-            timestamp_ns,
-            stream: bytes::Bytes::new(),
-            name: bytes::Bytes::new(),
-            metadata: bytes::Bytes::new(),
-            payload: bytes::Bytes::new(),
+    fn times_must_rise_and_new_leaders_must_pass_the_lease_after_a_note() {
+        let mut timeline = Timeline::default();
+        let mut add = |term, append_time_ns, is_note| {
+            let (segment, offset, len, events, change) = (1, 0, 0, Vec::new(), None);
+            let frame =
+                StoredFrame { segment, offset, len, events, is_note, term, append_time_ns, change };
+            timeline.add(0, &frame).err().map(|violation| violation.signature)
         };
-        assert_eq!(given(0, 5, &seen(5)), Ok(()));
-        assert_eq!(given(0, 5, &seen(4)).unwrap_err().signature, "times/fell");
+        assert_eq!(add(1, 5, false), None);
+        assert_eq!(add(1, 5, false).as_deref(), Some("times/fell"));
+        assert_eq!(add(2, 6, true), None);
+        assert_eq!(add(3, 6 + LEASE_NS, false).as_deref(), Some("order/lease-ignored"));
+        assert_eq!(add(3, 7 + LEASE_NS, false), None);
     }
 }

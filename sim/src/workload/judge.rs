@@ -13,6 +13,7 @@ use crate::history::{Acked, Draft, Failure, Seen, StreamKey, Submission};
 use crate::oracle::damage::{self, Damage};
 use crate::oracle::ghost::Ghost;
 use crate::oracle::ledger::{Fate, Ledger, OpId};
+use crate::oracle::order::Order;
 use crate::oracle::times::{self, Searched};
 use crate::oracle::{acked, atomic, gapless, idempotent, invention, space, version_lin};
 use crate::violation::{Checked, Violation, require};
@@ -36,6 +37,8 @@ pub struct World {
     pub ledger: RefCell<Ledger>,
     /// What the device holds.
     pub ghost: RefCell<Ghost>,
+    /// What ordered reads have shown.
+    pub order: RefCell<Order>,
     /// Damage done to segments.
     pub damage: RefCell<Damage>,
     /// Whether the disk was filled up in this boot.
@@ -92,6 +95,7 @@ impl World {
             places: Places::new(places),
             ledger: RefCell::new(Ledger::default()),
             ghost: RefCell::new(Ghost::new(dir, buckets)),
+            order: RefCell::default(),
             damage: RefCell::new(damage),
             is_full: RefCell::new(false),
         }
@@ -116,6 +120,8 @@ impl World {
     /// # Errors
     /// If that log has an event in another place than a client saw it in.
     pub fn restart_on(&self, machine: usize) -> Checked {
+        self.check_order()?;
+        self.order.take();
         self.disks.restart_on(machine);
         *self.ghost.borrow_mut() = Ghost::new(Path::new(DIR), self.buckets);
         self.advance()?;
@@ -126,6 +132,23 @@ impl World {
         progress.sequences().iter().for_each(|(it, next)| ledger.raise_sequence(*it, *next));
         progress.versions().iter().for_each(|(it, next)| ledger.raise_version(it, *next));
         Ok(())
+    }
+
+    /// An ordered read has returned `events`, which were passed to [`World::event`], and the positions `next`.
+    ///
+    /// # Errors
+    /// If that contradicts the append times or an earlier ordered read.
+    pub fn ordered_page(&self, events: &[Seen], next: &[u64]) -> Checked {
+        self.order.borrow_mut().add_page(&self.ghost.borrow(), events, next)?;
+        self.check_order()
+    }
+
+    /// Compares the ordered reads so far with the events that clients have seen since.
+    ///
+    /// # Errors
+    /// If an event has appeared before one that was returned.
+    pub fn check_order(&self) -> Checked {
+        self.order.borrow_mut().check_claims(&self.ghost.borrow(), &self.ledger.borrow())
     }
 
     /// Whether all that is stored must be readable in the end.

@@ -15,7 +15,7 @@ use super::run::Course;
 use super::{leaks, replicas};
 use crate::config::Trouble;
 use crate::net::WorldNet;
-use crate::oracle::index_scan;
+use crate::oracle::{index_scan, notes};
 use crate::trace::{AUDIT, Actor};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer::{self, Awaited};
@@ -130,6 +130,8 @@ async fn read_back(stage: &Stage) -> Checked {
     if !is_exact {
         return Ok(());
     }
+    world.check_order()?;
+    notes::check_manifests(stage, true)?;
     if !stage.fleet.spec.seed.is_multiple_of(2) {
         replicas::compare(stage).await?;
     }

@@ -177,6 +177,8 @@ impl Operator<'_> {
         let counts: Vec<u64> = catalog.logs.iter().map(|end| end.events).collect();
         let is_complete = catalog.ends == catalog.logs
             && catalog.snapshots.last().is_some_and(|it| it.events == counts)
+            && catalog.number("format")
+                == if reference.notes(&counts).next().is_some() { 2 } else { 1 }
             && catalog.number("partition_count") == u64::from(settings.partitions)
             && catalog.number("segment_size_bytes") == settings.segment_size_bytes
             && segments(&catalog.logs).filter(|it| catalog.length(*it).is_none()).count()

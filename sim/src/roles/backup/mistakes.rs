@@ -85,7 +85,7 @@ impl Mistake {
                 let key = draw.pick(&["partition_count", "segment_size_bytes"])?;
                 (field(key, (catalog.number(key) * 2).to_string()), "of another database")
             }
-            Self::OtherFormat => (field("format", "2".to_owned()), "has format 2"),
+            Self::OtherFormat => (field("format", "3".to_owned()), "has format 3"),
             Self::Diverged => (log(checksum ^ 1, events), "has diverged"),
             Self::Ahead => (log(checksum, events + 1_000_000), "has diverged"),
         };

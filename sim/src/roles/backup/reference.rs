@@ -18,7 +18,9 @@ pub(super) const FRAME_HEADER_LEN: u64 = 64;
 /// One frame of a log.
 pub(super) struct Frame {
     pub(super) at: Position,
+    /// Its events, which may be notes.
     pub(super) events: Vec<Seen>,
+    pub(super) is_note: bool,
 }
 
 /// The known part of one log.
@@ -110,7 +112,7 @@ impl Log {
             let (next_index, term, checksum) =
                 (field(40) + 1, field(48), self.reader.chain().into());
             let at = Position { segment, start, end, next_index, term, checksum, events };
-            self.frames.push(Frame { at, events: frame.events });
+            self.frames.push(Frame { at, events: frame.events, is_note: frame.is_note });
         }
         require(self.frames.iter().any(|frame| frame.at == *end), "backup", "catalog/end", || {
             format!("no frame of {} ends at {end:?}", files.dir.display())
@@ -208,10 +210,19 @@ impl Reference {
         })
     }
 
-    /// The events of a snapshot, bucket by bucket.
+    /// The frames of a snapshot, bucket by bucket.
+    pub(super) fn frames<'a>(&'a self, counts: &'a [u64]) -> impl Iterator<Item = &'a Frame> {
+        self.logs.iter().zip(counts).flat_map(|(log, events)| log.up_to(*events))
+    }
+
+    /// The events of a snapshot without its notes.
     pub(super) fn events<'a>(&'a self, counts: &'a [u64]) -> impl Iterator<Item = &'a Seen> {
-        let frames = self.logs.iter().zip(counts).flat_map(|(log, events)| log.up_to(*events));
-        frames.flat_map(|frame| &frame.events)
+        self.frames(counts).filter(|frame| !frame.is_note).flat_map(|frame| &frame.events)
+    }
+
+    /// The notes of a snapshot.
+    pub(super) fn notes<'a>(&'a self, counts: &'a [u64]) -> impl Iterator<Item = &'a Seen> {
+        self.frames(counts).filter(|frame| frame.is_note).flat_map(|frame| &frame.events)
     }
 
     /// The events and bytes that a copy from `starts` to `counts` has copied after each frame.

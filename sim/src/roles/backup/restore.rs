@@ -18,6 +18,7 @@ use super::operator::{Operator, Survey};
 use super::reference::Reference;
 use super::salvage;
 use crate::disks::DIR;
+use crate::oracle::notes::required_flags;
 use crate::reader::{noted, segment_name};
 use crate::violation::{Checked, Violation, require};
 
@@ -234,10 +235,15 @@ impl Operator<'_> {
             format!("expected {:?}, found {history:?}", loss.next_sequences)
         })?;
         self.check_manifest(catalog, &target)?;
+        let is_disturbed = run.is_none_or(Run::is_disturbed);
+        // After a disk error, the first startup adds the flags.
+        let flags = required_flags(&target.host, &target.dir);
+        require(flags == loss.flags || is_disturbed, "notes", "flag-not-restored", || {
+            format!("the restored notes need {:?}, but the manifest requires {flags:?}", loss.flags)
+        })?;
         let dir = &target.dir;
         let verified = async |io: &Io| verify(io, dir, VerifyOptions::default(), &mut |_| {}).await;
         let report = machine::with_io(self.seat, verified).await;
-        let is_disturbed = run.is_none_or(Run::is_disturbed);
         let is_sound =
             |it: Soundness| it == Soundness::Sound || (is_disturbed && it == Soundness::Repairable);
         self.seat.stage.count("restores");
@@ -318,7 +324,7 @@ fn is_spare(report: &Report) -> bool {
 /// Whether a directory has a manifest that a server accepts.
 fn is_committed(target: &View) -> bool {
     let manifest = target.file("manifest").and_then(|it| decode(&it));
-    manifest.is_some_and(|it| it.get("requires").is_some_and(String::is_empty))
+    manifest.is_some_and(|it| it.get("requires").is_some_and(|it| it != "end-of-restore"))
 }
 
 fn require_no_snapshot(survey: &Survey, output: &Output) -> Checked {

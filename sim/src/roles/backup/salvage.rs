@@ -13,6 +13,7 @@ use super::files::{View, range};
 use super::reference::{FRAME_HEADER_LEN, Frame, Log, Reference};
 use super::restore::Job;
 use crate::history::Seen;
+use crate::oracle::notes::{Flags, needed_flags};
 use crate::reader::{LogReader, segment_name};
 use crate::violation::{Violation, require};
 
@@ -27,6 +28,8 @@ pub(super) struct Loss {
     placeholders: BTreeMap<u16, Vec<u64>>,
     /// The number of lost events without a placeholder.
     missing: u64,
+    /// The feature flags that the remaining notes need.
+    pub(super) flags: Flags,
 }
 
 impl Loss {
@@ -37,7 +40,8 @@ impl Loss {
         for seen in reference.events(&job.snapshot.events) {
             next_sequences.get_mut(usize::from(seen.partition)).into_iter().for_each(|it| *it += 1);
         }
-        Self { next_sequences, placeholders: BTreeMap::new(), missing: 0 }
+        let flags = needed_flags(reference.notes(&job.snapshot.events));
+        Self { next_sequences, placeholders: BTreeMap::new(), missing: 0, flags }
     }
 
     /// Checks the `lines` that list the losses. Returns what the summary must say about them.
@@ -84,10 +88,16 @@ pub(super) fn check(
     reference: &Reference,
 ) -> Result<Loss, Violation> {
     let place = |seen: &Seen| (seen.partition, seen.sequence);
-    let originals: BTreeMap<_, _> =
-        reference.events(&job.snapshot.events).map(|it| (place(it), it)).collect();
+    let originals: BTreeMap<_, _> = reference
+        .frames(&job.snapshot.events)
+        .flat_map(|it| &it.events)
+        .map(|it| (place(it), it))
+        .collect();
     let mut loss = Loss::none(job, reference);
-    loss.next_sequences.fill(0);
+    // Lost notes are replaced and reported like events, but the file `history` leaves their partitions out.
+    let partitions = loss.next_sequences.len();
+    loss.next_sequences = vec![0; partitions + reference.logs.len()];
+    let mut notes = Vec::new();
     let context = || format!("{:?} with {:?}", job.snapshot, job.survey.corrupt);
     for ((bucket, log), events) in (0..).zip(&reference.logs).zip(&job.snapshot.events) {
         let (files, mut reader) = (target.bucket(bucket), LogReader::new(bucket));
@@ -107,6 +117,7 @@ pub(super) fn check(
             if is_placeholder {
                 loss.placeholders.entry(seen.partition).or_default().push(seen.sequence);
             }
+            notes.extend((usize::from(seen.partition) >= partitions).then_some(seen));
         }
         let is_kept = |seen: &Seen| {
             loss.next_sequences
@@ -128,6 +139,8 @@ pub(super) fn check(
         })?;
     }
     loss.missing = job.snapshot.total() - loss.next_sequences.iter().sum::<u64>();
+    loss.next_sequences.truncate(partitions);
+    loss.flags = needed_flags(notes.iter());
     Ok(loss)
 }
 

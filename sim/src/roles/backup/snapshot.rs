@@ -1,7 +1,7 @@
 //! Compares a snapshot with the model.
 //!
 //! A snapshot has every event that was acknowledged before it began. If it has an event, it also has every event that was
-//! acknowledged before that one was sent. It ends between transactions.
+//! acknowledged before that one was sent. It ends between transactions. Its counts include notes.
 
 use super::operator::Start;
 use super::reference::Reference;
@@ -14,7 +14,10 @@ use crate::workload::judge::World;
 pub(super) fn floors(world: &World) -> Vec<u64> {
     let ledger = world.ledger.borrow();
     let partitions = |bucket| (bucket..world.partitions).step_by(world.buckets.into());
-    let floor = |bucket| partitions(bucket).map(|it| ledger.sequence_floor(it)).sum();
+    let notes = |bucket| u64::from(bucket == 0 && world.order.borrow().is_enabled);
+    let floor = |bucket| {
+        partitions(bucket).map(|it| ledger.sequence_floor(it)).sum::<u64>() + notes(bucket)
+    };
     (0..world.buckets).map(floor).collect()
 }
 
@@ -46,7 +49,8 @@ pub(super) fn check(
         kept.get_mut(usize::from(seen.partition)).into_iter().for_each(|count| *count += 1);
     }
     require(
-        kept.iter().sum::<u64>() == counts.iter().sum::<u64>(),
+        kept.iter().sum::<u64>() + reference.notes(counts).count() as u64
+            == counts.iter().sum::<u64>(),
         "backup",
         "inside-transaction",
         || format!("a snapshot with {counts:?} events ends inside a transaction"),

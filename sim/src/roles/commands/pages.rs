@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use sierradb_protocol::command::{EAll, ERead, EStreams, ReadSources};
-use sierradb_protocol::{Cursor, CursorFault, Refusal, Value};
+use sierradb_protocol::{Cursor, CursorFault, ErrorCode, Refusal, Value};
 
 use super::client::{Client, Pending};
 use super::log::{self, Bounds, Source, Starts, data_bytes};
@@ -203,15 +203,16 @@ impl Client<'_> {
         Ok((Cursor { turn, next }, has_more))
     }
 
+    /// Returns the events and the new positions, which are empty if the cursor was refused.
     pub(super) fn judge_all(
         &mut self,
         pending: &Pending,
         command: &EAll,
         reply: Reply<'_>,
-    ) -> Checked {
+    ) -> Result<(Vec<Seen>, Vec<u64>), Violation> {
         let bounds = self.bounds(pending)?;
         let Some(starts) = self.cursor_starts(&command.cursor, &bounds, reply)? else {
-            return Ok(());
+            return Ok(Default::default());
         };
         let (events, field) = reply.events(self.world)?;
         let (Cursor { next, .. }, has_more) = self.read_page(reply, |_, _| ("events", field))?;
@@ -225,7 +226,32 @@ impl Client<'_> {
         };
         ensure(is_right, "has-more", || {
             format!("has_more is {has_more} at {next:?}, within {bounds:?}")
-        })
+        })?;
+        Ok((events, next))
+    }
+
+    /// An ordered page follows the rules of `EALL`. It also needs every disk, and every node for its first use.
+    pub(super) fn judge_ordered(
+        &mut self,
+        pending: &Pending,
+        command: &EAll,
+        reply: Reply<'_>,
+    ) -> Checked {
+        if let Value::Error { code: ErrorCode::TryAgain, text } = reply.value {
+            let is_unsettled =
+                text.contains("order is not final") && !self.is_calm_since(pending.sent_ms);
+            // A node that has died, or has abandoned its join, stays in the table.
+            let is_unconfirmed =
+                text.contains("did not confirm") && self.seat.fleet().has_changed();
+            if is_unsettled || is_unconfirmed {
+                return Ok(());
+            }
+        }
+        if self.is_excused(pending, reply)? {
+            return Ok(());
+        }
+        let (events, next) = self.judge_all(pending, command, reply)?;
+        self.world.ordered_page(&events, &next)
     }
 
     pub(super) fn judge_streams(

@@ -130,6 +130,7 @@ impl Client<'_> {
             ) => return self.judge_channels(pending, command, reply),
             AnyCommand::Base(command) => self.run(pending, command, reply)?,
             AnyCommand::EScanFields(it) => self.judge_rows(pending, it, reply)?,
+            AnyCommand::EAllOrdered(it) => self.judge_ordered(pending, &it.all, reply)?,
             AnyCommand::CheckedHello(it) => {
                 self.judge_hello(&it.hello, Some(it.database_id), reply)?
             }
@@ -266,7 +267,7 @@ impl Client<'_> {
             | Command::EPSeek(_)
             | Command::Memory(Memory::Usage { .. }) => self.judge_read(pending, command, reply),
             Command::ERead(read) => self.judge_pull(pending, read, reply),
-            Command::EAll(all) => self.judge_all(pending, all, reply),
+            Command::EAll(all) => self.judge_all(pending, all, reply).map(drop),
             Command::EStreams(streams) => self.judge_streams(pending, streams, reply),
             Command::ESub(_) | Command::EPSub(_) => self.judge_subscribe(pending, command, reply),
             Command::EAck(ack) => self.judge_ack(*ack, pending.received, reply),

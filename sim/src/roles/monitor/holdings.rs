@@ -37,8 +37,10 @@ impl Segment {
 #[derive(Debug, Default)]
 pub(super) struct Holdings {
     readers: BTreeMap<u16, (PathBuf, LogReader)>,
-    /// The events, in log order within each bucket.
+    /// The events without notes, in log order within each bucket.
     pub(super) events: Vec<Seen>,
+    /// The latest append time.
+    pub(super) newest_ns: u64,
     /// The segments by bucket and number, which is the order of a scrub.
     pub(super) segments: BTreeMap<(u16, u64), Segment>,
     /// The sizes of the merged index files.
@@ -78,10 +80,13 @@ impl Holdings {
                     Segment { bucket, number, path, ..Segment::default() }
                 });
                 segment.frames.push((frame.offset, frame.len));
-                segment.events += frame.events.len() as u64;
+                self.newest_ns = self.newest_ns.max(frame.append_time_ns);
                 let trailing = self.trailing_bytes.entry(bucket).or_default();
                 *trailing = if frame.events.is_empty() { *trailing + frame.len } else { 0 };
-                self.events.extend(frame.events);
+                if !frame.is_note {
+                    segment.events += frame.events.len() as u64;
+                    self.events.extend(frame.events);
+                }
             }
             let is_run = |path: &Path| {
                 let name = path.file_name().unwrap_or_default().to_string_lossy();

@@ -16,6 +16,7 @@ use super::tools::{Exit, FAILED};
 use super::{http, watch};
 use crate::disks::DIR;
 use crate::lane::everything::fleet::{Halt, Standing};
+use crate::oracle::notes::required_flags;
 use crate::reader::segment_name;
 use crate::roles::{Link, Seat};
 use crate::violation::{Checked, Violation};
@@ -210,6 +211,11 @@ impl Inspection<'_> {
         metrics.check_agreement(&info, &RESTLESS)?;
         info.expect_all(&[("segments.quarantined", 0), ("partitions.append_in_flight", 0)])?;
         info.expect("persistence.aof_last_write_status", "ok")?;
+        let flags = required_flags(&self.seat.fleet().machine(link.machine).host, DIR);
+        info.expect("server.features", Vec::from_iter(flags).join(" "))?;
+        // The clock is less far ahead by the time of `INFO`.
+        let ahead_s = info.number("server.order_clock_ahead_ms")? / 1_000;
+        metrics.expect_between("sierradb_order_clock_ahead_seconds", ahead_s, ahead_s + 1)?;
         if let Some(Member { holdings, .. }) = layout.members.get(&node) {
             holdings.check(&info, true)?;
             holdings.check_index(&info)?;

@@ -15,7 +15,8 @@ use super::check::{ensure, same, same_items, succeeds};
 use super::directory::{Directory, narrow, wide};
 use super::formats::{Log, Sizes};
 use crate::history::Seen;
-use crate::violation::{Checked, Violation};
+use crate::oracle::notes::{needed_flags, required_flags};
+use crate::violation::{Checked, Violation, require};
 
 /// The payloads, metadata and tags of this role's events contain this text. A redacted export must not.
 pub(super) const SECRET: &str = "top secret!";
@@ -139,6 +140,11 @@ pub(super) async fn read_back(
     logs: &[Log],
 ) -> Result<Uuid, Violation> {
     let database = succeeds("read-back/open", open(bench, sizes).await)?;
+    let (needed, required) =
+        (needed_flags(logs.iter().flat_map(Log::notes)), required_flags(&bench.host, dir()));
+    require(needed.is_subset(&required), "notes", "flag-not-restored", || {
+        format!("the notes need {needed:?}, but after a startup the manifest requires {required:?}")
+    })?;
     for log in logs {
         let mut next_sequence = 0;
         for partition in (log.bucket..sizes.partitions).step_by(sizes.buckets.into()).rev() {
@@ -149,6 +155,7 @@ pub(super) async fn read_back(
             next_sequence = wide(stored.len());
         }
         read_streams(&database, log).await?;
+        require_hidden(&database, log).await?;
         let key = uuid_v7_with_partition_hash_in(&bench.io, log.bucket);
         let event = new_event(key, &key.to_string(), Vec::new())?;
         let transaction = succeeds("append/invalid", Transaction::new(key, key, [event]))?;
@@ -176,7 +183,8 @@ async fn read_partition(database: &Database, partition: u16) -> Result<Vec<Seen>
 
 /// Looks up the last events of some streams, by version and by id.
 async fn read_streams(database: &Database, log: &Log) -> Checked {
-    let heads: BTreeMap<_, _> = log.events().map(|it| ((it.partition, &it.stream), it)).collect();
+    let heads: BTreeMap<_, _> =
+        log.visible_events().map(|it| ((it.partition, &it.stream), it)).collect();
     for head in heads.values().step_by(heads.len().div_ceil(CHECKED_STREAMS).max(1)) {
         let Ok(stream) = StreamId::from_bytes(head.stream.clone()) else { continue };
         let version = database.stream_version(PartitionId::new(head.partition), &stream).await;
@@ -187,6 +195,17 @@ async fn read_streams(database: &Database, log: &Log) -> Checked {
         same("read-back/by-id", place.map(|it| it.partition_sequence), Some(head.sequence))?;
     }
     Ok(())
+}
+
+/// Requires that the last note of a log can be read neither by its id nor in its partition.
+async fn require_hidden(database: &Database, log: &Log) -> Checked {
+    let Some(note) = log.notes().last() else { return Ok(()) };
+    let by_id = database.read_event(Uuid::from_u128(note.id)).await;
+    let scanned =
+        database.read_partition(PartitionId::new(note.partition), ReadRange::from(0, 1)).await;
+    require(matches!((&by_id, &scanned), (Ok(None), Err(_))), "notes", "visible", || {
+        format!("an embedded database returns {by_id:?} and {scanned:?}")
+    })
 }
 
 /// Returns an event as the independent reader would.

@@ -7,7 +7,7 @@ use sierradb::{BucketReport, Finding, LogEnding, PartitionReport, Problem, Verif
 
 use super::case::{Case, Later};
 use super::directory::{bucket_file, used_len, wide};
-use super::formats::{Frame, is_valid_slot, recorded_end, slots};
+use super::formats::{Frame, Sizes, is_valid_slot, recorded_end, slots};
 
 /// The two newest rolled segments need no index file.
 const MAX_ROLLED_SEGMENTS: usize = 2;
@@ -101,6 +101,9 @@ impl<'a> Prediction<'a> {
             prediction.recorded_end();
         }
         prediction.merged_indexes();
+        // Gaps among notes are findings, but the counts leave notes out.
+        let visible = Sizes::of(case.original).partitions;
+        prediction.partitions.retain(|partition, _| *partition < visible);
         if case.affected().next().is_some() {
             let is_passed = case.stop().is_none();
             prediction.report.ending =
@@ -247,7 +250,7 @@ impl<'a> Prediction<'a> {
     fn take(&mut self, frames: &[Frame]) {
         for frame in frames {
             self.report.frames += 1;
-            self.report.events += wide(frame.events.len());
+            self.report.events += if frame.is_note { 0 } else { wide(frame.events.len()) };
             self.report.frame_bytes += frame.len;
             self.report.last_index = frame.index;
             self.reached = (frame.segment, frame.end());

@@ -26,7 +26,9 @@ pub(super) struct Frame {
     pub(super) mask: u64,
     pub(super) commit_hint: u64,
     pub(super) header_crc: u64,
+    /// Its events, which may be notes.
     pub(super) events: Vec<Seen>,
+    pub(super) is_note: bool,
 }
 
 impl Frame {
@@ -69,6 +71,7 @@ impl Log {
                 commit_hint: field(32, 8),
                 header_crc: field(4, 4),
                 events: stored.events,
+                is_note: stored.is_note,
             });
         }
         Self { bucket, frames }
@@ -92,8 +95,18 @@ impl Log {
         self.frames.last().map_or(1, |frame| frame.index)
     }
 
+    /// Returns its events and its notes.
     pub(super) fn events(&self) -> impl Iterator<Item = &Seen> {
         self.frames.iter().flat_map(|frame| &frame.events)
+    }
+
+    /// Returns the events that clients can see.
+    pub(super) fn visible_events(&self) -> impl Iterator<Item = &Seen> {
+        self.frames.iter().filter(|frame| !frame.is_note).flat_map(|frame| &frame.events)
+    }
+
+    pub(super) fn notes(&self) -> impl Iterator<Item = &Seen> {
+        self.frames.iter().filter(|frame| frame.is_note).flat_map(|frame| &frame.events)
     }
 }
 

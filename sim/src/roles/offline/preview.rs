@@ -194,7 +194,9 @@ pub(super) async fn check_startup(bench: &mut Bench, case: Case<'_>) -> Checked 
     let refusal = database.refusal(bucket);
     ensure!(refusal.is_some() == stop.is_some(), "startup/refusal", "{refusal:?} with {stop:?}");
     let any = (0..8).filter_map(|_| bench.draw.pick(&case.log.frames));
-    for frame in any.chain(case.affected().take(4)).filter(|it| !it.events.is_empty()) {
+    for frame in
+        any.chain(case.affected().take(4)).filter(|it| !it.events.is_empty() && !it.is_note)
+    {
         let (partition, sequence) = frame.position();
         let range = ReadRange::from(sequence, frame.events.len());
         let read = database.read_partition(PartitionId::new(partition), range).await;

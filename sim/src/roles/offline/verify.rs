@@ -125,7 +125,7 @@ pub(super) fn check_counts(report: &VerifyReport, log: &Log) -> Checked {
     same(
         "verify/counts",
         found,
-        Some((frames, wide(log.events().count()), bytes, log.last_index())),
+        Some((frames, wide(log.visible_events().count()), bytes, log.last_index())),
     )
 }
 

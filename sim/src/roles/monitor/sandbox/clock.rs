@@ -16,13 +16,20 @@ pub(super) const SECOND: u64 = 1_000_000;
 pub(super) struct ManualClock {
     now_us: AtomicU64,
     wall_us: AtomicU64,
+    /// The latest wall time before a step.
+    before_step_us: AtomicU64,
     moved: Notify,
 }
 
 impl ManualClock {
     pub(super) fn new() -> Self {
         let (now_us, wall_us) = (1_000 * SECOND, 1_767_225_600 * SECOND);
-        Self { now_us: now_us.into(), wall_us: wall_us.into(), moved: Notify::new() }
+        Self {
+            now_us: now_us.into(),
+            wall_us: wall_us.into(),
+            before_step_us: 0.into(),
+            moved: Notify::new(),
+        }
     }
 
     pub(super) fn now_us(&self) -> u64 {
@@ -52,8 +59,14 @@ impl ManualClock {
         None
     }
 
+    /// How far the wall clock is behind the latest time that it has shown.
+    pub(super) fn set_back_us(&self) -> u64 {
+        self.before_step_us.load(Ordering::Relaxed).saturating_sub(self.wall_us())
+    }
+
     /// Moves the wall clock alone.
     pub(super) fn step_wall(&self, millis: i64) {
+        self.before_step_us.fetch_max(self.wall_us(), Ordering::Relaxed);
         self.wall_us.store(self.wall_us().saturating_add_signed(millis * 1_000), Ordering::Relaxed);
     }
 }

@@ -173,6 +173,11 @@ impl Sandbox {
         // The disk already has the frame of an append that waits for its fsync, and perhaps a new segment.
         if process.appends_in_flight == 0 && process.refusing == 0 {
             self.holdings.check(info, false)?;
+            info.expect("server.features", "")?;
+            // An append that a full disk has refused has raised the clock too.
+            let ahead_us = (self.holdings.newest_ns / 1_000).saturating_sub(self.clock.wall_us());
+            let most_ms = self.clock.set_back_us().div_ceil(1_000);
+            info.expect_between("server.order_clock_ahead_ms", ahead_us / 1_000, most_ms)?;
 
             let most = (1 << 30) - HEADROOM_BYTES;
             info.expect_between("segments.disk_free_bytes", most - 16 * MIN_FREE_BYTES, most)?;

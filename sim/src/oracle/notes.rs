@@ -1,0 +1,118 @@
+//! P31: notes, the events that servers write for themselves, and the feature flags that must be enabled before them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sierradb_io::sim::SimHost;
+
+use super::gapless::Progress;
+use super::quorum::Durable;
+use crate::disks::DIR;
+use crate::history::Seen;
+use crate::lane::everything::fleet::{Launch, Machine, Standing};
+use crate::reader::noted;
+use crate::roles::Role;
+use crate::violation::{Checked, require};
+use crate::workload::stage::Stage;
+
+/// The partition key of the notes of bucket 0. The last two bytes are the bucket.
+const FIRST_KEY: u128 = 0x6e6f_7465_7300_8000_8000_0000_0000_0000;
+
+/// The names of feature flags.
+pub type Flags = BTreeSet<String>;
+
+/// The notes in the durable logs.
+#[derive(Debug, Default)]
+pub struct Notes {
+    by_id: BTreeMap<u128, Seen>,
+    progress: Progress,
+}
+
+impl Notes {
+    /// Adds the next note in the log of `bucket`.
+    ///
+    /// # Errors
+    /// If servers write no such note, or if it leaves a gap.
+    pub fn add(&mut self, bucket: u16, note: &Seen) -> Checked {
+        let is_known = match (&*note.stream, &*note.name) {
+            (b"ticks", b"tick") => true,
+            (b"features", b"enabled-order") => bucket == 0 && note.version == 0,
+            _ => false,
+        };
+        let is_valid = is_known
+            && note.partition_key == FIRST_KEY | u128::from(bucket)
+            && note.payload.is_empty()
+            && note.metadata.is_empty();
+        require(is_valid, "notes", "invalid", || format!("bucket {bucket} has {note:?}"))?;
+        self.by_id.insert(note.id, note.clone());
+        self.progress.next(note)
+    }
+
+    /// Forgets the last event of a log, if it is a note.
+    pub fn take_back(&mut self, id: u128) {
+        if let Some(note) = self.by_id.remove(&id) {
+            self.progress.take_back(&note);
+        }
+    }
+
+    /// All notes.
+    pub fn iter(&self) -> impl Iterator<Item = &Seen> {
+        self.by_id.values()
+    }
+}
+
+/// The flags that a directory with these notes must require.
+pub fn needed_flags<'a>(notes: impl Iterator<Item = &'a Seen>) -> Flags {
+    let enabled = |note: &'a Seen| str::from_utf8(&note.name).ok()?.strip_prefix("enabled-");
+    let names: BTreeSet<&str> =
+        notes.flat_map(|it| [Some("notes"), enabled(it)]).flatten().collect();
+    names.into_iter().map(str::to_owned).collect()
+}
+
+/// The flags that the durable manifest in `dir` requires.
+pub fn required_flags(host: &SimHost, dir: impl AsRef<std::path::Path>) -> Flags {
+    let manifest = host.durable_image(dir.as_ref().join("manifest")).unwrap_or_default();
+    let manifest = String::from_utf8_lossy(&manifest);
+    let names = manifest.lines().find_map(|line| line.strip_prefix("requires ="));
+    names.unwrap_or_default().split_whitespace().map(str::to_owned).collect()
+}
+
+/// Checks that the members require the flags that the notes need, and no flags unless a request could have enabled them.
+///
+/// A node that has joined learns the flags from its first greeting. Until the cluster `is_settled`, it needs them only once
+/// it has a replica.
+///
+/// # Errors
+/// If a manifest lacks a flag, or has one without a reason.
+pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
+    let (fleet, world) = (&stage.fleet, &stage.world);
+    world.advance()?;
+    let needed = needed_flags(world.ghost.borrow().notes().iter());
+    let sends_ordered =
+        |role: &Role| matches!(role, Role::Commands(_) | Role::Users(_) | Role::Order(_));
+    for machine in fleet.with_standing(Standing::Member).into_iter().map(|it| fleet.machine(it)) {
+        let (name, required) = (&machine.name, required_flags(&machine.host, DIR));
+        let may_have_flags =
+            machine.launch.get() != Launch::Single && fleet.spec.roles.iter().any(sends_ordered);
+        require(may_have_flags || required.is_empty(), "notes", "needless-flag", || {
+            format!("the manifest of {name} requires {required:?}, which nothing has used")
+        })?;
+        let is_exempt = || !is_settled && may_be_uninformed(machine, world.buckets);
+        require(needed.is_subset(&required) || is_exempt(), "notes", "flag-missing", || {
+            format!("the logs need {needed:?}, but the manifest of {name} requires {required:?}")
+        })?;
+    }
+    Ok(())
+}
+
+/// Whether a member has joined or replaced another one, and has no replica yet.
+fn may_be_uninformed(machine: &Machine, buckets: u16) -> bool {
+    let is_new = match machine.launch.get() {
+        Launch::Single => false,
+        Launch::Join(_) => true,
+        Launch::Founder(_) | Launch::First(_) => machine.disk_changes.get() > 0,
+    };
+    let has_replica = |bucket| {
+        noted(&Durable::new(&machine.host, DIR, bucket)).is_some_and(|state| state.replica != 0)
+    };
+    is_new && !(0..buckets).any(has_replica)
+}

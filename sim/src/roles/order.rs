@@ -1,0 +1,139 @@
+//! An application that reads all events with `EALL … ORDERED`, and appends events that are caused by earlier ones.
+//!
+//! The [`writer`] and the [`reader`] run side by side, each through nodes of its own choice. The first ordered read of a
+//! cluster enables its feature flags, usually during the faults. [`hidden`] then tries to see the notes that the cluster
+//! writes, and the [`finale`] checks what needs an idle cluster.
+
+mod finale;
+mod hidden;
+mod reader;
+mod writer;
+
+use serde::{Deserialize, Serialize};
+use sierradb_io::Prng;
+
+use self::reader::Reader;
+use self::writer::Writer;
+use super::{RoleKind, Script, Seat, Timed};
+use crate::mutants::{Mutant, server, servers};
+use crate::nemesis::act::{Act, Scheduled};
+use crate::spec::RunSpec;
+use crate::violation::{Checked, Violation};
+
+#[rustfmt::skip]
+pub(super) const BUGS: &[Mutant] = &[
+    servers(1, "clock_per_bucket", "each bucket takes its append times from a clock of its own", 100),
+    server("in_flight_ignored", "an ordered read does not wait for earlier appends that are in flight", 200),
+    servers(3, "closed_without_tick", "a leader closes a time that its log does not protect from later leaders", 100),
+    servers(3, "new_leader_skips_lease", "a new leader appends at times that its predecessor may have closed", 100),
+    servers(5, "forwarded_without_clock", "a node ignores the clock in forwarded appends and their replies", 100),
+    servers(3, "flag_before_confirmation", "a feature is used before all nodes have enabled it", 100),
+    servers(3, "notes_counted", "DBSIZE counts the streams of notes", 100),
+    Mutant { beside: Some(RoleKind::Backup), ..servers(3, "moment_without_notes", "a backup snapshot does not count notes", 100) },
+    Mutant { beside: Some(RoleKind::Backup), ..servers(3, "restore_loses_flag", "a restored database does not require the features that its notes need", 100) },
+];
+
+/// The number of chains of appends, and of the reader's steps, while faults strike.
+const STEPS: (u64, u64) = (10, 16);
+
+/// One step of this role.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Step {
+    action: Action,
+    /// The source of all its details.
+    seed: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Action {
+    /// Appends to one bucket after the other through one node. It runs beside the other steps.
+    Chain,
+    /// Polls for new events, from just before the newest ones.
+    Follow,
+    /// Continues a replay from the beginning.
+    Replay,
+    /// Tries to read and count notes.
+    Probe,
+    /// Waits for the end of the faults, and replays through every member.
+    Settle,
+    /// Polls an idle cluster, once all other clients have ended.
+    Idle,
+    /// Reads with one node stopped, once all other clients have ended.
+    Outage,
+}
+
+pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+    let faults_ms = spec.settings.faults_ms;
+    // The wall clocks alone give the right order unless they disagree.
+    for _ in 0..draw.below(4) {
+        let node = u8::try_from(draw.below(spec.machines().into())).unwrap_or(0);
+        let size_ms = draw.pick(&[20, 900, 3_000, 30_000]).copied().unwrap_or(0);
+        let act =
+            Act::ClockJump { node, by_ms: if draw.chance(1, 2) { size_ms } else { -size_ms } };
+        spec.nemesis.push(Scheduled { at_ms: draw.below(faults_ms), act });
+    }
+    let mut timed: Vec<_> = (0..STEPS.0).map(|_| (draw.below(faults_ms), Action::Chain)).collect();
+    let first_read_ms = draw.below(faults_ms * 2 / 3 + 1);
+    for _ in 0..STEPS.1 {
+        let reads = [Action::Follow, Action::Follow, Action::Follow, Action::Replay, Action::Probe];
+        let action = draw.pick(&reads).copied().unwrap_or(Action::Follow);
+        timed.push((draw.between(first_read_ms, faults_ms), action));
+    }
+    timed.sort_by_key(|(at_ms, _)| *at_ms);
+    for (action, one_in) in [(Action::Settle, 1), (Action::Idle, 3), (Action::Outage, 4)] {
+        timed.extend(draw.chance(1, one_in).then_some((faults_ms, action)));
+    }
+    let step = |(at_ms, action)| Timed { at_ms, step: Step { action, seed: draw.next_u64() } };
+    vec![timed.into_iter().map(step).collect()]
+}
+
+pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
+    let (mut writer, mut reader) = (Writer::new(seat), Reader::new(seat));
+    let writes = async {
+        for Timed { at_ms, step } in script.iter().filter(|it| it.step.action == Action::Chain) {
+            seat.at(*at_ms).await;
+            if !seat.stage.is_quiet() {
+                writer.chain(&mut Prng::new(step.seed)).await?;
+            }
+        }
+        Ok::<_, Violation>(())
+    };
+    let reads = async {
+        for Timed { at_ms, step } in script.iter().filter(|it| it.step.action != Action::Chain) {
+            seat.at(*at_ms).await;
+            let draw = &mut Prng::new(step.seed);
+            seat.does(format_args!("{:?}", step.action));
+            match step.action {
+                _ if seat.stage.is_quiet() => break,
+                Action::Follow => reader.follow(draw).await?,
+                Action::Replay => reader.replay(draw).await?,
+                Action::Probe => hidden::probe(seat, seat.fleet().member(draw.next_u64())).await?,
+                Action::Chain | Action::Settle | Action::Idle | Action::Outage => {}
+            }
+        }
+        Ok(())
+    };
+    futures_util::future::try_join(writes, reads).await?;
+    drop(writer);
+
+    let mut is_alone = false;
+    for Timed { step, .. } in script {
+        let draw = &mut Prng::new(step.seed);
+        seat.does(format_args!("{:?}", step.action));
+        if matches!(step.action, Action::Idle | Action::Outage) && reader.is_enabled() && !is_alone
+        {
+            reader.disconnect();
+            seat.alone().await;
+            is_alone = true;
+        }
+        match step.action {
+            Action::Settle => finale::settle(&mut reader, draw).await?,
+            Action::Idle if is_alone => finale::poll_idle(&mut reader, draw).await?,
+            Action::Outage if is_alone => finale::stop_one(&mut reader, draw).await?,
+            _ => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,98 @@
+//! Tries to read and to count the notes that the independent reader has found. A client must notice none of them.
+
+use sierradb_protocol::{ErrorCode, Value};
+use uuid::Uuid;
+
+use crate::history::Seen;
+use crate::oracle::notes;
+use crate::roles::{Link, Seat};
+use crate::violation::{Checked, require};
+
+/// A partition number that is neither visible nor hidden.
+const NO_PARTITION: u16 = 60_000;
+
+/// Commands that name a partition, with the arguments that follow it.
+const BY_PARTITION: [(&str, &str); 4] =
+    [("EPSCAN", " - +"), ("EPSEQ", ""), ("EPSEEK", " TIME 0"), ("EREAD PARTITIONS", " FROM 0")];
+
+pub(super) async fn probe(seat: &Seat, machine: usize) -> Checked {
+    notes::check_manifests(&seat.stage, false)?;
+    let Some(note) = seat.stage.world.ghost.borrow().notes().iter().last().cloned() else {
+        return Ok(());
+    };
+    let Some(mut link) = seat.connect(machine).await else { return Ok(()) };
+    read(&mut link, &note).await?;
+    count(seat, &mut link).await?;
+    seat.stage.count("order: notes probed");
+    Ok(())
+}
+
+async fn read(link: &mut Link, note: &Seen) -> Checked {
+    let (id, key) = (Uuid::from_u128(note.id), Uuid::from_u128(note.partition_key));
+    let stream = String::from_utf8_lossy(&note.stream);
+    for request in [format!("EGET {id}"), format!("ESVER {stream} PARTITION_KEY {key}")] {
+        let reply = link.ask_line(&request).await;
+        let is_hidden = match &reply {
+            None | Some(Value::Null) => true,
+            Some(Value::Error { code, .. }) => {
+                matches!(code, ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::ReadErr)
+            }
+            Some(_) => false,
+        };
+        require(is_hidden, "notes", "visible", || format!("{request} got {reply:?}"))?;
+    }
+    for (command, rest) in BY_PARTITION {
+        let hidden = link.ask_line(&format!("{command} {}{rest}", note.partition)).await;
+        let missing = link.ask_line(&format!("{command} {NO_PARTITION}{rest}")).await;
+        let is_hidden = match (&hidden, &missing) {
+            // A server that shuts down refuses every request.
+            (None | Some(Value::Error { code: ErrorCode::TryAgain, .. }), _) => true,
+            (Some(Value::Error { .. }), None) => true,
+            (
+                Some(Value::Error { code, text }),
+                Some(Value::Error { code: other, text: expected }),
+            ) => {
+                let expected =
+                    expected.replace(&NO_PARTITION.to_string(), &note.partition.to_string());
+                *other == ErrorCode::TryAgain || (code, text) == (other, &expected)
+            }
+            (Some(_), _) => false,
+        };
+        require(is_hidden, "notes", "visible", || {
+            format!(
+                "{command} got {hidden:?} for a hidden partition, and {missing:?} for a missing one"
+            )
+        })?;
+    }
+    Ok(())
+}
+
+/// No count may exceed that of the clients' durable events. The role `monitor` checks the exact figures of idle servers.
+async fn count(seat: &Seat, link: &mut Link) -> Checked {
+    let size = link.ask_line("DBSIZE").await.and_then(|reply| reply.number::<u64>().ok());
+    let info = link.ask_line("INFO all").await.and_then(|reply| reply.bytes().ok());
+    let info = String::from_utf8_lossy(info.as_deref().unwrap_or_default());
+    let field = |prefix: &str| {
+        let value = info.lines().find_map(|line| line.strip_prefix(prefix))?;
+        value.split(',').next()?.parse::<u64>().ok()
+    };
+    if !link.is_open() {
+        return Ok(()); // a new era may have begun
+    }
+    let world = &seat.stage.world;
+    world.advance()?;
+    let ghost = world.ghost.borrow();
+    let events = ghost.events().len() as u64;
+    let streams = ghost.progress().versions().values().filter(|next| **next > 0).count() as u64;
+    let counts = [
+        ("DBSIZE", size, streams),
+        ("keys", field("db0:keys="), streams),
+        ("events", field("events:"), events),
+        ("live_events", field("live_events:"), events),
+    ];
+    counts.into_iter().try_for_each(|(name, found, most)| {
+        require(found <= Some(most), "notes", "counted", || {
+            format!("{name} is {found:?} on n{}, but clients have stored {most}", link.machine + 1)
+        })
+    })
+}
