@@ -143,8 +143,11 @@ async fn build(
         database = open_indexed(io, dir, &moment, on_report).await?;
     }
     let (events, fork) = (count_events(&database), fork_of(&database, &moment));
-    manifest.requires = database.features();
+    let features = database.needed_features().await;
     database.close().await;
+    if !mutant!(io, restore_loses_flag) {
+        manifest.requires = features?;
+    }
     let missing_events = moment.event_count().saturating_sub(events?.iter().sum());
     if missing_events > 0 && !options.accept_holes {
         let cause = format!("{missing_events} events were copied but cannot be read back");

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use sierradb_io::mutant;
 use sierradb_protocol::PartitionId;
 
 use super::database::Database;
@@ -27,13 +26,16 @@ impl Store {
         self.hidden_partition(bucket.id).filter(|hidden| self.feed.watermark(*hidden) > 0)
     }
 
+    fn has_notes(&self) -> bool {
+        self.buckets().iter().any(|it| self.used_hidden_partition(it).is_some())
+    }
+
     /// Adds the features that the notes need to the manifest. A restored or rebuilt manifest lacks them.
     ///
     /// # Errors
     /// [`OpenError::Format`] if the notes name a feature that this release does not have.
     pub(super) async fn recover_features(self: &Arc<Self>) -> Result<(), OpenError> {
-        let has_notes = self.buckets().iter().any(|it| self.used_hidden_partition(it).is_some());
-        if !has_notes || mutant!(self.io, restore_loses_flag) {
+        if !self.has_notes() {
             return Ok(());
         }
         let database = Database::of(Arc::clone(self)).with_notes();
@@ -98,6 +100,16 @@ impl Database {
             Ok(())
         };
         on_own_thread(&store.io, work).await
+    }
+
+    /// The features that the notes need, even if a disk error has kept the startup from adding them to the manifest.
+    pub(crate) async fn needed_features(&self) -> Result<Features, ReadError> {
+        if !self.store.has_notes() {
+            return Ok(Features::default());
+        }
+        let notes = self.with_notes().local_feature_notes().await?;
+        // Notes can name only features of this release, or the startup would have failed.
+        Ok(note::enabled_by(&notes).unwrap_or_default().union(Feature::Notes.into()))
     }
 
     /// The stream [`NoteStream::Features`], as far as this node has it.

@@ -235,15 +235,15 @@ impl Operator<'_> {
             format!("expected {:?}, found {history:?}", loss.next_sequences)
         })?;
         self.check_manifest(catalog, &target)?;
-        let is_disturbed = run.is_none_or(Run::is_disturbed);
-        // After a disk error, the first startup adds the flags.
+        // The manifest of an interrupted restore may not be durable.
         let flags = required_flags(&target.host, &target.dir);
-        require(flags == loss.flags || is_disturbed, "notes", "flag-not-restored", || {
+        require(flags == loss.flags || run.is_none(), "notes", "flag-not-restored", || {
             format!("the restored notes need {:?}, but the manifest requires {flags:?}", loss.flags)
         })?;
         let dir = &target.dir;
         let verified = async |io: &Io| verify(io, dir, VerifyOptions::default(), &mut |_| {}).await;
         let report = machine::with_io(self.seat, verified).await;
+        let is_disturbed = run.is_none_or(Run::is_disturbed);
         let is_sound =
             |it: Soundness| it == Soundness::Sound || (is_disturbed && it == Soundness::Repairable);
         self.seat.stage.count("restores");
