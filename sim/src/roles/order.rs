@@ -22,15 +22,15 @@ use crate::violation::{Checked, Violation};
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    servers(1, "clock_per_bucket", "each bucket takes its append times from a clock of its own", 100),
-    server("in_flight_ignored", "an ordered read does not wait for earlier appends that are in flight", 200),
-    servers(3, "closed_without_tick", "a leader closes a time that its log does not protect from later leaders", 100),
-    servers(3, "new_leader_skips_lease", "a new leader appends at times that its predecessor may have closed", 100),
-    servers(5, "forwarded_without_clock", "a node ignores the clock in forwarded appends and their replies", 100),
-    servers(3, "flag_before_confirmation", "a feature is used before all nodes have enabled it", 100),
-    servers(3, "notes_counted", "DBSIZE counts the streams of notes", 100),
-    Mutant { beside: Some(RoleKind::Backup), ..servers(3, "moment_without_notes", "a backup snapshot does not count notes", 100) },
-    Mutant { beside: Some(RoleKind::Backup), ..servers(3, "restore_loses_flag", "a restored database does not require the features that its notes need", 100) },
+    servers(1, "clock_per_bucket", "each bucket takes its append times from a clock of its own", 5),
+    server("in_flight_ignored", "an ordered read does not wait for earlier appends that are in flight", 430),
+    servers(3, "closed_without_tick", "a leader closes a time that its log does not protect from later leaders", 10),
+    servers(3, "new_leader_skips_lease", "a new leader appends at times that its predecessor may have closed", 5),
+    servers(5, "forwarded_without_clock", "a node ignores the clock in forwarded appends and their replies", 5),
+    servers(3, "flag_before_confirmation", "a feature is used before all nodes have enabled it", 85),
+    servers(3, "notes_counted", "DBSIZE counts the streams of notes", 5),
+    Mutant { beside: Some(RoleKind::Backup), ..servers(3, "moment_without_notes", "a backup snapshot does not count notes", 10) },
+    Mutant { beside: Some(RoleKind::Backup), ..servers(3, "restore_loses_flag", "a restored database does not require the features that its notes need", 20) },
 ];
 
 /// The number of chains of appends, and of the reader's steps, while faults strike.
