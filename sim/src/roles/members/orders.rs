@@ -105,11 +105,11 @@ fn record(
         }
     }
     wish.in_doubt = wish.in_doubt.or(is_in_doubt.then_some(verb));
-    if wish.verb != Verb::Remove
-        && wish.in_doubt != Some(Verb::Remove)
-        && operator.dead != Some(machine)
-    {
-        operator.seat.fleet().machine(machine).standing.set(Standing::Member);
+    // Of two orders to remove a node, the first may be refused and the second acknowledged.
+    let is_leaving = wish.verb == Verb::Remove || wish.in_doubt == Some(Verb::Remove);
+    if operator.dead != Some(machine) {
+        let standing = if is_leaving { Standing::Changing } else { Standing::Member };
+        operator.seat.fleet().machine(machine).standing.set(standing);
     }
     Ok(())
 }
