@@ -14,6 +14,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup update stable
+      - run: rustup component add llvm-tools
       - run: cargo install cargo-fuzz --locked
       # Failing seeds of earlier nights are tried again, and new fuzz inputs build on the old.
       - uses: actions/cache@v4

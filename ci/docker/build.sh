@@ -4,7 +4,7 @@ set -euo pipefail
 out=$(realpath --canonicalize-missing "${1:?usage: build.sh <folder>}")
 cd "$(dirname "$0")/../.."
 
-cargo build --profile dist --locked --package sierradb-server --bin sierradb
+cargo ci dist
 mkdir -p "$out"
 install -m 755 "${CARGO_TARGET_DIR:-target}/dist/sierradb" "$out/sierradb"
 strip "$out/sierradb"

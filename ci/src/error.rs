@@ -47,6 +47,17 @@ pub(crate) enum Failure {
         "{source}; PostgreSQL refuses to run as root and was started as `nobody`, who must be able to reach its programs and target/bench"
     )]
     Unprivileged { source: Box<Failure> },
+    /// A server that was asked to shut down failed.
+    #[error("a server failed during its shutdown, with {status}")]
+    Shutdown { status: ExitStatus },
+    /// The options of a benchmark select nothing.
+    #[error(
+        "no row of the selected groups contains the text of --only; run without it to see the names"
+    )]
+    NoRows,
+    /// A server completed no request in a turn of a benchmark.
+    #[error("{name} completed no request in its turn; raise --seconds")]
+    NoReplies { name: String },
     /// Dropping files from the page cache had no effect.
     #[error("cold loads read nothing from the disk; put {} on a file system that is not in memory", path.display())]
     NotCold { path: PathBuf },

@@ -16,9 +16,11 @@ mod clients;
 mod conda;
 mod coverage;
 mod deny;
+mod dist;
 mod error;
 mod fuzz;
 mod lint;
+mod llvm;
 mod nightly;
 mod shell;
 mod sim;
@@ -61,6 +63,8 @@ enum Stage {
     Clients(clients::Options),
     /// SierraDB compared with Redis, Valkey and PostgreSQL: rates, CPU time, latency, memory, startup
     Bench(Box<bench::Options>),
+    /// Builds the server for packages, with profile-guided optimization
+    Dist,
     /// Licences, sources and known faults of all dependencies
     Deny,
     /// That the release server holds no simulated disk and no mutants
@@ -94,6 +98,7 @@ fn run(stage: Stage) -> Result<(), Failure> {
         Stage::Clients(options) => clients::try_all(&root, &options),
         Stage::Bench(_) if cfg!(debug_assertions) => run_optimised(&root),
         Stage::Bench(options) => bench::run(&root, &options),
+        Stage::Dist => dist::run(&root),
         Stage::Deny => deny::run(&root),
         Stage::Binary => binary::run(&root),
     }

@@ -31,8 +31,10 @@ mod run;
 pub(crate) mod server;
 mod sides;
 mod streams;
+mod training;
 mod warm;
 
 pub(crate) use options::Options;
 pub(crate) use process::End;
 pub(crate) use run::run;
+pub(crate) use training::train;

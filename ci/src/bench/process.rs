@@ -74,18 +74,20 @@ impl Process {
         Ok(self.child.try_wait().map_err(not_signalled)?.is_some())
     }
 
-    /// Ends the process and waits until it is gone.
+    /// Ends the process and waits until it is gone. A clean shutdown must end with exit code 0.
     pub(super) fn stop(&mut self, end: End) -> Result<(), Failure> {
-        if self.has_ended()? {
-            return Ok(());
+        if !self.has_ended()? {
+            self.signal(if end == End::Polite { Signal::TERM } else { Signal::KILL })?;
         }
-        self.signal(if end == End::Polite { Signal::TERM } else { Signal::KILL })?;
         let asked = Instant::now();
         while asked.elapsed() < STOP_MAX {
-            if self.has_ended()? {
-                return Ok(());
+            match self.child.try_wait().map_err(not_signalled)? {
+                Some(status) if end == End::Polite && !status.success() => {
+                    return Err(Failure::Shutdown { status });
+                }
+                Some(_) => return Ok(()),
+                None => thread::sleep(Duration::from_millis(2)),
             }
-            thread::sleep(Duration::from_millis(2));
         }
         Err(not_signalled(std::io::ErrorKind::TimedOut.into()))
     }
@@ -119,9 +121,12 @@ pub(super) fn settle(processes: &[&Process], watched: Duration) -> Result<(), Fa
         let before = used()?;
         thread::sleep(watched);
         if before.iter().zip(used()?).all(|(before, now)| now.saturating_sub(*before) < idle) {
-            break;
+            return Ok(());
         }
     }
+    println!(
+        "warning: a server is still busy after {SETTLE_MAX:?}, and will slow down the next turn"
+    );
     Ok(())
 }
 

@@ -105,6 +105,9 @@ impl Compared {
                 let round = turn(side, number as u64)?;
                 let (name, rate, cpu) = (&series.name, round.sample.rate, round.cpu_micros);
                 println!("{:54} {name}: {rate:.0}/s, {cpu:.1} µs CPU per request", row.name);
+                if rate <= 0.0 {
+                    return Err(Failure::NoReplies { name: name.clone() });
+                }
                 series.rounds.push(round);
             }
         }

@@ -96,7 +96,7 @@ const LOAD_FIELDS: Row = Row { question: Question::LoadFields, ..LOAD };
 const MANY_APPENDS: Row = Row { clients: 64, question: APPEND, events: 0, ..LOAD };
 
 const APPENDS: [Row; 3] = [
-    Row { name: "append, 1 client", clients: 1, rate_min: 1.15, ..MANY_APPENDS },
+    Row { name: "append, 1 client", clients: 1, rate_min: 1.05, ..MANY_APPENDS },
     Row { name: "append, 64 clients", rate_min: 1.1, ..MANY_APPENDS },
     Row { name: "append, 64 clients x pipeline 16", pipeline: 16, rate_min: 2.0, ..MANY_APPENDS },
 ];

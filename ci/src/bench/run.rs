@@ -6,8 +6,8 @@ use super::rounds::Results;
 use super::rows::Group;
 use super::sides::Bench;
 use super::{chart, cluster, cold, disk, footprint, grown, warm};
+use crate::dist;
 use crate::error::Failure;
-use crate::shell;
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,8 +16,12 @@ const DISK_PROBE: Duration = Duration::from_secs(1);
 
 /// Measures and writes the report.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
+    let has_rows = options.groups().iter().any(|group| !options.rows(*group).is_empty());
+    if options.only.is_some() && !options.cluster && !options.grown && !has_rows {
+        return Err(Failure::NoRows);
+    }
     if options.binary.is_none() && !options.noise {
-        shell::step(root, "cargo", &["build", "--profile", "dist", "--bin", "sierradb"])?;
+        dist::run(root)?;
     }
     let bench = Bench { root, options, dir: root.join("target/bench/data") };
     bench.clear()?;

@@ -150,7 +150,12 @@ impl Starting {
         let address = format!("127.0.0.1:{port}");
         command.arg("--dir").arg(dir).args(["--client-address", &address, "--log", "info"]);
         // Settings of the caller must not reach the server.
-        command.args(more).current_dir(dir).env_remove("SIERRA_DIR").stdout(Stdio::piped());
+        for (name, _) in std::env::vars_os() {
+            if name.as_encoded_bytes().starts_with(b"SIERRA_") {
+                command.env_remove(name);
+            }
+        }
+        command.args(more).current_dir(dir).stdout(Stdio::piped());
         command.envs(variables.iter().copied());
         let line = format!("{} --dir {}", binary.display(), dir.display());
         let since = Instant::now();

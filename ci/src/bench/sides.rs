@@ -26,7 +26,7 @@ pub(super) struct Side {
 impl Bench<'_> {
     /// The build to measure.
     pub(super) fn ours(&self) -> Result<Side, Failure> {
-        let built = || self.root.join("target/dist/sierradb");
+        let built = || crate::dist::binary(self.root);
         Side::sierradb("SierraDB", &self.options.binary.clone().unwrap_or_else(built))
     }
 

@@ -4,7 +4,6 @@ mod build;
 mod lcov;
 mod report;
 mod run;
-mod tools;
 
 pub(crate) use build::{is_wrapper, wrap_rustc};
 pub(crate) use run::{Options, run};

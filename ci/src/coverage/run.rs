@@ -3,8 +3,8 @@
 use super::build::{self, TARGET_DIR};
 use super::lcov::{self, Files};
 use super::report::{self, Count};
-use super::tools::{self, Tools};
 use crate::error::Failure;
+use crate::llvm::{self, Tools};
 use crate::shell;
 use std::path::{Path, PathBuf};
 
@@ -26,7 +26,7 @@ pub(crate) struct Options {
 
 /// Measures and reports the coverage. Fails if a seed fails or too few lines are reached.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
-    let tools = tools::find(root)?;
+    let tools = llvm::find(root)?;
     let simulator = build::simulator(root)?.to_string_lossy().into_owned();
     let out = root.join(TARGET_DIR).join("runs");
     if out.exists() {

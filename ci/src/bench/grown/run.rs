@@ -95,6 +95,9 @@ impl<'a> Run<'a> {
             }
             compared.push(Compared { row, rounds });
         }
+        if compared.is_empty() {
+            return Err(Failure::NoRows);
+        }
         let sides = [&young, &grown].into_iter().chain(&peers);
         let sides = sides.map(|side| side.filled.clone()).collect();
         drop((young, peers));

@@ -9,13 +9,13 @@ const PREFIX: &str = "target/ci-tools";
 
 /// The commands that start the two tools.
 #[derive(Debug)]
-pub(super) struct Tools {
-    pub(super) profdata: String,
-    pub(super) cov: String,
+pub(crate) struct Tools {
+    pub(crate) profdata: String,
+    pub(crate) cov: String,
 }
 
 /// Looks on `PATH`, in rustup's component `llvm-tools` and in [`PREFIX`], and otherwise installs them from conda-forge.
-pub(super) fn find(root: &Path) -> Result<Tools, Failure> {
+pub(crate) fn find(root: &Path) -> Result<Tools, Failure> {
     let major = llvm_major(&shell::output(root, "rustc", &["-vV"])?).ok_or_else(|| {
         Failure::Output { command: "rustc -vV".to_owned(), what: "no LLVM version".to_owned() }
     })?;

@@ -1,0 +1,58 @@
+//! `cargo ci dist`: builds the server for packages, with profile-guided optimization (PGO).
+//!
+//! The first build has counters. It runs a [training workload](crate::bench::train), and the second build uses the counts
+//! to inline and lay out the code. Both use the profile `dist`, because the counts are matched by symbol name.
+
+use crate::error::Failure;
+use crate::{bench, llvm, shell};
+use std::path::{Path, PathBuf};
+
+/// The path of the finished server.
+pub(crate) fn binary(root: &Path) -> PathBuf {
+    target_dir(root).join("dist/sierradb")
+}
+
+/// Builds the server twice, and copies the result to [`binary`].
+pub(crate) fn run(root: &Path) -> Result<(), Failure> {
+    let tools = llvm::find(root)?;
+    let work = target_dir(root).join("pgo");
+    let (counts, merged) = (work.join("counts"), work.join("sierradb.profdata"));
+    let [counts_text, merged_text] = [&counts, &merged].map(|path| path.to_string_lossy());
+
+    let instrumented = build(root, &work.join("instrumented"), "generate", &counts_text)?;
+    let data = work.join("data");
+    remove(&counts)?;
+    remove(&data)?;
+    bench::train(&instrumented, &data)?;
+    remove(&data)?;
+    shell::step(root, &tools.profdata, &["merge", "--output", &merged_text, &counts_text])?;
+    let optimized = build(root, &work.join("optimized"), "use", &merged_text)?;
+
+    let (folder, binary) = (target_dir(root).join("dist"), binary(root));
+    std::fs::create_dir_all(&folder).map_err(Failure::file(&folder))?;
+    std::fs::rename(&optimized, &binary).map_err(Failure::file(&binary))?;
+    println!("wrote {}", binary.display());
+    Ok(())
+}
+
+/// Builds the server in `dir` with `-Cprofile-<mode>=<path>`, and returns the path of its binary.
+fn build(root: &Path, dir: &Path, mode: &str, path: &str) -> Result<PathBuf, Failure> {
+    // With an explicit target, the flags do not apply to build scripts and procedural macros.
+    let host = shell::output(root, "rustc", &["--print", "host-tuple"])?;
+    let host = host.trim();
+    // `--config` adds to the flags of `.cargo/config.toml`, which RUSTFLAGS would replace.
+    let flags = format!("build.rustflags=[{:?}]", format!("-Cprofile-{mode}={path}"));
+    let dir_text = dir.to_string_lossy();
+    let mut arguments = vec!["build", "--locked", "--profile=dist", "--package=sierradb-server"];
+    arguments.extend(["--target", host, "--target-dir", &dir_text, "--config", &flags]);
+    shell::step(root, "cargo", &arguments)?;
+    Ok(dir.join(host).join("dist/sierradb"))
+}
+
+fn target_dir(root: &Path) -> PathBuf {
+    root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
+}
+
+fn remove(dir: &Path) -> Result<(), Failure> {
+    if dir.exists() { std::fs::remove_dir_all(dir).map_err(Failure::file(dir)) } else { Ok(()) }
+}
