@@ -53,7 +53,7 @@ const fn members(name: &'static str, breaks: &'static str, budget_seeds: u64) ->
 
 /// The bugs that the disk lane must catch.
 #[rustfmt::skip]
-pub const DISK: [Mutant; 30] = [
+pub const DISK: [Mutant; 29] = [
     mutant("skip_sync", "an append is acknowledged without an fsync", 5),
     mutant("ack_before_sync", "an append is acknowledged before its fsync completes", 5),
     mutant("sync_begun_early", "an fsync starts before its data is written", 5),
@@ -71,7 +71,6 @@ pub const DISK: [Mutant; 30] = [
     mutant("stale_checkpoint", "recovery trusts a checkpoint that extends past the end of the log", 100),
     mutant("index_before_data", "events become readable before they are synced", 100),
     mutant("no_index_crc", "index page checksums are not verified", 100),
-    mutant("early_page_unverified", "an index page that is read without waiting is not verified", 150),
     mutant("window_skips_frame", "a scan skips the first frame that it has not prefetched", 50),
     mutant("filter_miss", "an index lookup misses one key in a thousand", 50),
     mutant("append_time_forgotten", "timestamps go backwards after a restart with the clock set back", 50),
@@ -88,7 +87,7 @@ pub const DISK: [Mutant; 30] = [
 
 /// The bugs that the replica lane must catch.
 #[rustfmt::skip]
-pub const REPLICA: [Mutant; 31] = [
+pub const REPLICA: [Mutant; 30] = [
     replica("follower_acks_early", "a follower acknowledges entries before its fsync", 20),
     replica("leader_counts_early", "a leader counts itself towards the quorum before its fsync", 50),
     replica("leader_plans_early", "a new leader accepts appends before it has applied its log", 50),
@@ -117,14 +116,13 @@ pub const REPLICA: [Mutant; 31] = [
     replica("stranger_trusted", "a node whose disk was wiped is accepted as the old member", 200),
     replica("older_copy_trusted", "a node that runs on an old copy of its disk is accepted", 200),
     replica("unsettled_forgotten", "a timed-out append that may still commit is treated as lost", 400),
-    replica("extended_before_commit", "a replica caches events when it stores them, before they are committed", 200),
     replica("follower_shows_late", "a follower exposes an event only when the next one arrives", 50),
     replica("late_call_taken", "a delayed append is executed although a retry has superseded it", 200),
 ];
 
 /// The bugs that the clients of the lane `everything` must catch. Each role lists its own.
 #[rustfmt::skip]
-pub const SERVERS: [Mutant; 31] = [
+pub const SERVERS: [Mutant; 32] = [
     servers(1, "sync_skipped_rarely", "one fsync in a thousand is skipped", 200),
     servers(1, "resume_plus_one", "a subscription starts one event too late", 20),
     servers(1, "resume_minus_one", "a subscription starts one event too early", 20),
@@ -145,6 +143,7 @@ pub const SERVERS: [Mutant; 31] = [
     servers(1, "head_from_cache", "a stream seems to end where its cached events do", 40),
     servers(1, "cache_ignores_partition", "streams with the same id share their cached events across partitions", 150),
     servers(1, "extended_over_gap", "a commit extends a cached stream that lacks the previous event", 40),
+    servers(3, "extended_before_commit", "a replica caches events when it stores them, before they are committed", 400),
     servers(1, "range_end_ignored", "a scan continues past the end of its range", 20),
     servers(1, "seek_passes_one", "a search by time skips the first matching event", 50),
     servers(1, "page_passes_one", "the next page of EALL starts one event too late", 100),

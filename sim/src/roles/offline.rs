@@ -19,6 +19,7 @@ mod findings;
 mod foreign;
 mod forge;
 mod formats;
+mod index_pages;
 mod manifest;
 mod mistakes;
 mod node;
@@ -50,6 +51,7 @@ use crate::violation::{Checked, Violation};
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
     server("verify_ignores_ends", "`verify` does not notice that the end of a log is missing", 40),
+    server("early_page_unverified", "an index page that is read without waiting is not verified", 100),
     server("repair_not_synced", "a repair replaces segments before the new ones are synced", 40),
     server("repair_omits_last_gap", "a repair writes no placeholder events at the end of a partition", 60),
     server("repair_keeps_no_copy", "a repair truncates a log without saving the discarded bytes", 400),

@@ -7,7 +7,8 @@ use super::directory::Directory;
 use super::formats::{Log, Sizes, State};
 use super::node::{Node, Record};
 use super::{
-    database, export, foreign, forge, manifest, mistakes, preview, refusals, repair, verify,
+    database, export, foreign, forge, index_pages, manifest, mistakes, preview, refusals, repair,
+    verify,
 };
 use crate::violation::{Checked, Violation};
 
@@ -57,7 +58,8 @@ pub(super) async fn run(
         bench.actions.clear();
         round(bench, &original, &logs).await?;
     }
-    Ok(())
+    bench.actions.clear();
+    index_pages::drill(bench, &original, &logs).await
 }
 
 /// Recovers the first of `nodes` with those others that are intact and of the same cluster. Returns the result, if any.
