@@ -53,7 +53,7 @@ const fn members(name: &'static str, breaks: &'static str, budget_seeds: u64) ->
 
 /// The bugs that the disk lane must catch.
 #[rustfmt::skip]
-pub const DISK: [Mutant; 29] = [
+pub const DISK: [Mutant; 28] = [
     mutant("skip_sync", "an append is acknowledged without an fsync", 5),
     mutant("ack_before_sync", "an append is acknowledged before its fsync completes", 5),
     mutant("sync_begun_early", "an fsync starts before its data is written", 5),
@@ -71,7 +71,6 @@ pub const DISK: [Mutant; 29] = [
     mutant("stale_checkpoint", "recovery trusts a checkpoint that extends past the end of the log", 100),
     mutant("index_before_data", "events become readable before they are synced", 100),
     mutant("no_index_crc", "index page checksums are not verified", 100),
-    mutant("window_skips_frame", "a scan skips the first frame that it has not prefetched", 50),
     mutant("filter_miss", "an index lookup misses one key in a thousand", 50),
     mutant("append_time_forgotten", "timestamps go backwards after a restart with the clock set back", 50),
     mutant("open_heads_forgotten", "cache eviction drops the stream versions of in-flight appends", 100),

@@ -26,13 +26,14 @@ use sierradb_io::Prng;
 
 use self::client::Client;
 use super::{Script, Seat, Timed};
-use crate::mutants::{Mutant, server};
+use crate::mutants::{Mutant, server, servers};
 use crate::spec::RunSpec;
 use crate::violation::Checked;
 use crate::workload::stage::now_ms;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
+    servers(1, "window_skips_frame", "a scan skips the first frame that it has not prefetched", 250),
     server("wrong_database_served", "a client that expects another database stays connected", 50),
     server("reset_keeps_subscriptions", "subscriptions continue after RESET", 20),
     server("prefix_ignored", "ESTREAMS lists streams that do not have the prefix", 20),
