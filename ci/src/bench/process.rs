@@ -160,6 +160,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_clean_shutdown_must_end_with_exit_code_0() {
+        // `sleep` does not handle SIGTERM, so the signal ends it.
+        let stop = |end| Process::spawn(Command::new("sleep").arg("60")).unwrap().stop(end);
+        assert!(matches!(stop(End::Polite), Err(Failure::Shutdown { .. })));
+        stop(End::Kill).unwrap();
+    }
+
+    #[test]
     fn cpu_time_includes_children_that_have_ended() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194560 900 800 5 5 1 20 300 4000 20 0 1 0 99";
         assert_eq!(cpu_ticks(stat), 4_321);

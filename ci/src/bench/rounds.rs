@@ -143,6 +143,14 @@ mod tests {
     use crate::bench::rows::Group;
 
     #[test]
+    fn a_turn_without_replies_fails_the_run() {
+        let silent = Round { sample: Sample::default(), cpu_micros: 0.0 };
+        let sides = [("peer".to_owned(), ())];
+        let compared = Compared::in_turns(&Group::Appends.rows()[0], 1, sides, |(), _| Ok(silent));
+        assert!(matches!(compared, Err(Failure::NoReplies { .. })));
+    }
+
+    #[test]
     fn sides_rotate_and_ratios_refer_to_the_fastest_peer() {
         let sides = [("ours", 60.0), ("fast", 40.0), ("slow", 20.0)];
         let sides = sides.map(|(name, rate)| (name.to_owned(), rate));

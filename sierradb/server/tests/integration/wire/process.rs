@@ -381,6 +381,28 @@ fn threads(process: &Process) -> Vec<String> {
 
 #[cfg(target_os = "linux")]
 #[test]
+fn a_cluster_node_keeps_loads_of_short_streams_on_its_worker() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = command(dir.path(), &["--dir", "./data", "--client-address", "127.0.0.1:0"]);
+    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    command.args(["--cluster-address", &format!("/ip4/127.0.0.1/tcp/{port}")]);
+    command.env("SIERRA_CLUSTER_ALLOW_JOIN", "true").env("SIERRA_THREADS_SERVE", "1");
+    let process = Process::launch(command);
+    let mut clients = [process.resp3(), process.resp3()];
+    for (events, is_long) in [(10, false), (30, true)] {
+        for _ in 0..events {
+            assert!(matches!(clients[0].call(&format!("EAPPEND s{events} E")), Value::Map(_)));
+        }
+        for client in &mut clients {
+            let reply = client.call(&format!("ESCAN s{events} - +"));
+            assert_eq!(items(&get(&reply, "events")).len(), events);
+        }
+        assert_eq!(threads(&process).contains(&"scans".to_owned()), is_long);
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
 fn long_scans_of_several_clients_use_a_second_thread_and_read_as_any() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = command(dir.path(), &["--dir", "./data", "--client-address", "127.0.0.1:0"]);
