@@ -105,6 +105,9 @@ impl Compared {
                 let round = turn(side, number as u64)?;
                 let (name, rate, cpu) = (&series.name, round.sample.rate, round.cpu_micros);
                 println!("{:54} {name}: {rate:.0}/s, {cpu:.1} µs CPU per request", row.name);
+                if rate <= 0.0 {
+                    return Err(Failure::NoReplies { name: name.clone() });
+                }
                 series.rounds.push(round);
             }
         }
@@ -138,6 +141,14 @@ pub(super) fn median<T, V: Copy + Default>(
 mod tests {
     use super::*;
     use crate::bench::rows::Group;
+
+    #[test]
+    fn a_turn_without_replies_fails_the_run() {
+        let silent = Round { sample: Sample::default(), cpu_micros: 0.0 };
+        let sides = [("peer".to_owned(), ())];
+        let compared = Compared::in_turns(&Group::Appends.rows()[0], 1, sides, |(), _| Ok(silent));
+        assert!(matches!(compared, Err(Failure::NoReplies { .. })));
+    }
 
     #[test]
     fn sides_rotate_and_ratios_refer_to_the_fastest_peer() {
