@@ -19,6 +19,8 @@
 //! | Append with an expected version, or several events atomically | [`Database::append_expecting`] |
 //! | Append to several streams atomically, or with a custom partition key | [`Transaction`], [`Database::append_events`] |
 //! | Read a range of events | [`Database::read_stream`], [`Database::read_partition`] |
+//! | Find events by name, stream prefix, tag, time or key | [`Database::search`] |
+//! | Append only if no event matches | [`Transaction::with_conditions`] |
 //! | Subscribe to events | [`Database::follow_stream`], [`Database::follow_all`] |
 //! | Change the settings | [`DatabaseOptions`] |
 //! | Back up, check or repair a data directory | [`backup`], [`verify()`], [`repair`] |
@@ -58,6 +60,9 @@ pub use base::event::{
 pub use base::extension::{Extension, ExtensionError};
 #[doc(hidden)]
 pub use base::features::{Feature, Features};
+#[doc(hidden)]
+pub use base::extension::encode_tags;
+pub use base::search::{Matches, Search};
 pub use base::feed::{Watch, WatchAll};
 #[doc(hidden)]
 pub use base::note;
@@ -77,7 +82,7 @@ pub use follow::{Source, Sources, Subject, Turn};
 #[doc(hidden)]
 pub use read::cached::Immediate;
 pub use sierradb_protocol::{
-    CurrentVersion, EventName, ExpectedVersion, PartitionId, PartitionSelector, StreamId,
+    Condition, Filter, FilterError, Key, Selector, CurrentVersion, EventName, ExpectedVersion, PartitionId, PartitionSelector, StreamId,
 };
 pub use store::database::Database;
 #[doc(hidden)]

@@ -50,6 +50,7 @@ pub(crate) mod folders;
 mod launcher;
 pub(crate) mod ordered;
 mod replicas;
+mod search;
 mod stream_count;
 
 use folders::{create, create_dirs, lock, make_missing};

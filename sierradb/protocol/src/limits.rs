@@ -32,3 +32,18 @@ pub const SUGGEST_MAX_BYTES: usize = 32;
 
 /// Most random bits of a password from `ACL GENPASS`, as in Redis. A request for more is refused.
 pub const PASSWORD_MAX_BITS: u16 = 4_096;
+
+/// Longest tag, and longest value of `NAME` or `PREFIX` in a filter, in bytes. A longer one is refused.
+pub const TAG_MAX_BYTES: usize = 255;
+
+/// Most tags of an event, or of one alternative or condition. More are refused.
+pub const TAGS_MAX: usize = 64;
+
+/// Most names, and most prefixes, of one alternative or condition. More are refused.
+pub const SELECTOR_VALUES_MAX: usize = 64;
+
+/// Most alternatives of a filter. More are refused.
+pub const ALTERNATIVES_MAX: usize = 64;
+
+/// Most conditions of a write. More are refused.
+pub const CONDITIONS_MAX: usize = 64;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use sierradb_io::DiskError;
-use sierradb_protocol::{CurrentVersion, EventNameError, ExpectedVersion, StreamId};
+use sierradb_protocol::{CurrentVersion, EventNameError, ExpectedVersion, FilterError, StreamId};
 use uuid::Uuid;
 
 use crate::base::extension::ExtensionError;
@@ -44,6 +44,8 @@ pub enum InvalidTransaction {
         #[source]
         source: ExtensionError,
     },
+    #[error(transparent)]
+    Condition(#[from] FilterError),
 }
 
 /// The error of a failed append.
@@ -64,6 +66,19 @@ pub enum AppendError {
         partition_key: Uuid,
         stream_id: StreamId,
     },
+    /// An event matches a [`Condition::Absent`](crate::Condition::Absent). Read again before deciding whether to retry.
+    #[error(
+        "event {sequence} of partition {partition_id} has {matched}: expected none from {from} on"
+    )]
+    ConditionFailed { partition_id: u16, sequence: u64, matched: String, from: u64 },
+    /// A condition begins after the end of its partition, so its sequence did not come from a read of this database.
+    #[error("sequence {from} is beyond the end of partition {partition_id}")]
+    BeyondEnd { partition_id: u16, from: u64 },
+    /// In a cluster, the leader of the bucket runs a release that cannot check conditions.
+    #[error(
+        "the leader of bucket {bucket_id} runs an older release that cannot check conditions; upgrade all nodes"
+    )]
+    OldLeader { bucket_id: u16 },
     /// An event id is already used by a different transaction. An exact retry succeeds instead.
     #[error("event id {event_id} is already used in partition {partition_id} by a different event")]
     Duplicate { event_id: Uuid, partition_id: u16 },
@@ -131,6 +146,9 @@ impl AppendError {
             | Self::Outrun { .. }
             | Self::NoLeader { .. } => true,
             Self::WrongVersion { .. }
+            | Self::ConditionFailed { .. }
+            | Self::BeyondEnd { .. }
+            | Self::OldLeader { .. }
             | Self::Duplicate { .. }
             | Self::KeyMismatch { .. }
             | Self::Invalid(_)

@@ -5,6 +5,8 @@ use sierradb_protocol::PartitionId;
 use smallvec::SmallVec;
 use uuid::Uuid;
 
+use super::extension;
+
 /// A stored event. Its byte fields share the buffer that the event was read into, so cloning is cheap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventRecord {
@@ -38,10 +40,15 @@ pub struct EventRecord {
 const FIXED_LEN: usize = 136;
 
 impl EventRecord {
-    /// The size that counts against [`ReadRange::max_bytes`]. It includes ids and names, but no protocol framing.
+    /// The size that counts against [`ReadRange::max_bytes`]. It includes ids, names and tags, but no protocol framing.
     pub fn data_len(&self) -> usize {
         let parts = [&self.stream_id, &self.event_name, &self.metadata, &self.payload];
-        parts.iter().fold(FIXED_LEN, |sum, part| sum + part.len())
+        parts.iter().fold(FIXED_LEN + self.extensions.len(), |sum, part| sum + part.len())
+    }
+
+    /// The tags of the event in UTF-8, sorted and without duplicates.
+    pub fn tags(&self) -> impl Iterator<Item = &[u8]> {
+        extension::tags(&self.extensions)
     }
 }
 
@@ -76,11 +83,16 @@ pub struct EventRef<'a> {
     pub(crate) body: &'a Bytes,
 }
 
-impl EventRef<'_> {
+impl<'a> EventRef<'a> {
+    /// As [`EventRecord::tags`].
+    pub fn tags(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        extension::tags(self.extensions)
+    }
+
     /// As [`EventRecord::data_len`].
     pub fn data_len(&self) -> usize {
         let parts = [self.stream_id, self.event_name, self.metadata, self.payload];
-        parts.iter().fold(FIXED_LEN, |sum, part| sum + part.len())
+        parts.iter().fold(FIXED_LEN + self.extensions.len(), |sum, part| sum + part.len())
     }
 
     /// Returns an owned event. Its bytes are shared, not copied.

@@ -275,6 +275,24 @@ pub(crate) fn check_readable(extensions: &[u8]) -> Result<(), ExtensionError> {
     Ok(())
 }
 
+/// The tags among `extensions`, ascending. Tags have the lowest type, so they come first.
+pub(crate) fn tags(extensions: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let readable = entries(extensions).map_while(Result::ok);
+    readable.take_while(|entry| entry.kind == TAG).map(|entry| entry.value)
+}
+
+/// Encodes `tags` as the extensions of an event, sorted and without duplicates. A transaction checks their limits.
+///
+/// # Errors
+/// [`ExtensionError::TooLong`] if they do not fit into an event.
+#[doc(hidden)]
+pub fn encode_tags(tags: &[Bytes]) -> Result<Bytes, ExtensionError> {
+    let mut list: Vec<_> = tags.iter().map(|value| Entry { kind: TAG, value }).collect();
+    list.sort_unstable_by_key(|entry| entry.value);
+    list.dedup();
+    encode(&list)
+}
+
 /// The idempotency key among `extensions`.
 ///
 /// # Errors

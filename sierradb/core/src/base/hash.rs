@@ -37,6 +37,21 @@ pub(crate) fn idempotency_hash(seed: u64, partition: u16, key: &[u8]) -> u64 {
     joined(seed, [IDEMPOTENCY_KEY, low, high], key)
 }
 
+/// The kinds of values that the secondary index knows by their hash.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Term {
+    Name = 3,
+    Category = 4,
+    Tag = 5,
+    Key = 6,
+}
+
+/// Hash of a value in the secondary index: `xxh3_64(seed, kind ‖ partition ‖ value)`.
+pub(crate) fn term_hash(seed: u64, kind: Term, partition: u16, value: &[u8]) -> u64 {
+    let [low, high] = partition.to_le_bytes();
+    joined(seed, [kind as u8, low, high], value)
+}
+
 /// Hash of a stream, which is the pair of partition and stream id: `xxh3_64(seed, partition ‖ id)`.
 pub(crate) fn stream_hash(seed: u64, partition: u16, stream_id: &[u8]) -> u64 {
     joined(seed, partition.to_le_bytes(), stream_id)

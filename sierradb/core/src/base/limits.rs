@@ -251,6 +251,24 @@ pub const SCAN_TURN_BYTES: usize = 64 << 10;
 /// Events located at a time during a scan.
 pub const SCAN_CHUNK_EVENTS: usize = 256;
 
+/// The work after which a search returns what it has. An index lookup, an event and [`SEARCH_UNIT_BYTES`] each count as one.
+pub(crate) const SEARCH_WORK: u64 = 8_192;
+
+/// The same for one disk read of a condition. The planner then asks for the rest, unless the append has timed out.
+pub(crate) const CONDITION_WORK: u64 = 8 * SEARCH_WORK;
+
+/// The bytes of events that count as one unit of a search's work.
+pub(crate) const SEARCH_UNIT_BYTES: usize = 512;
+
+/// A search yields to other tasks after this much work.
+pub(crate) const SEARCH_TURN_WORK: u64 = 1_024;
+
+/// A search reads through this many events between two candidates, which is cheaper than another lookup.
+pub(crate) const SEARCH_GAP_EVENTS: u64 = 4;
+
+/// The most secondary index files that a bucket keeps open. Beyond that, the least recently used one is closed.
+pub(crate) const OPEN_SECONDARY_FILES: u64 = 128;
+
 /// Appends of a bucket that are read for at once, and for each of them the event ids, or streams, looked up at once.
 pub const COLD_READS_AT_ONCE: usize = 16;
 

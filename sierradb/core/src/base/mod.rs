@@ -30,6 +30,7 @@ pub(crate) mod membership;
 pub mod note;
 pub(crate) mod options;
 pub(crate) mod order;
+pub(crate) mod search;
 pub(crate) mod sorted;
 pub(crate) mod stats;
 pub(crate) mod transaction;

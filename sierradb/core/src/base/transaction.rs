@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sierradb_io::{Io, Mono};
-use sierradb_protocol::{EventName, ExpectedVersion, PartitionId, PartitionSelector, StreamId};
+use sierradb_protocol::{Condition, Key, EventName, ExpectedVersion, PartitionId, PartitionSelector, StreamId};
 use uuid::Uuid;
 
 use crate::base::error::InvalidTransaction;
@@ -160,6 +160,14 @@ pub struct Transaction {
     is_detached: bool,
     /// Whether it goes to the hidden partition of the bucket that its key names.
     is_note: bool,
+    conditions: Option<Box<Conditions>>,
+}
+
+/// The conditions of a transaction. Few transactions have any, so they are boxed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Conditions {
+    list: Vec<Condition>,
+    key_name: Option<StreamId>,
 }
 
 impl Transaction {
@@ -230,6 +238,7 @@ impl Transaction {
             has_default_key,
             is_detached,
             is_note,
+            conditions: None,
         })
     }
 
@@ -276,12 +285,54 @@ impl Transaction {
         Ok(Self { is_detached: true, ..Self::with_default_key(&key, drafts)? })
     }
 
-    /// Whether its key is the default one of the stream of `event`.
-    pub(crate) fn has_default_key_of(&self, event: &EventDraft) -> bool {
-        let is_first =
-            |first: &EventDraft| std::ptr::eq(first, event) || first.stream_id == event.stream_id;
+    /// Whether its key is the default key of `stream_id`.
+    pub(crate) fn has_default_key_of(&self, stream_id: &StreamId) -> bool {
+        let is_first = |first: &EventDraft| {
+            std::ptr::eq(&first.stream_id, stream_id) || first.stream_id == *stream_id
+        };
         self.has_default_key && self.events.first().is_some_and(is_first)
-            || default_partition_key(event.stream_id.as_bytes()) == self.partition_key
+            || default_partition_key(stream_id.as_bytes()) == self.partition_key
+    }
+
+    /// Sets the conditions that must hold at the transaction's place in the log. They see only events with its partition key.
+    ///
+    /// A retry of a stored transaction returns the original result and does not check them again.
+    ///
+    /// # Errors
+    /// [`InvalidTransaction::Condition`] if they exceed a limit.
+    pub fn with_conditions(self, conditions: &[Condition]) -> Result<Self, InvalidTransaction> {
+        Condition::check_all(conditions)?;
+        let list: Vec<_> = conditions.iter().map(Condition::detached).collect();
+        let conditions = (!list.is_empty()).then(|| Box::new(Conditions { list, key_name: None }));
+        Ok(Self { conditions, ..self })
+    }
+
+    /// Its conditions.
+    pub fn conditions(&self) -> &[Condition] {
+        self.conditions.as_ref().map_or(&[], |conditions| &conditions.list)
+    }
+
+    /// Gives the conditions the name that the partition key was derived from, which speeds up those without tags.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_key_name(mut self, name: &StreamId) -> Self {
+        if let Some(conditions) = &mut self.conditions {
+            conditions.key_name = Some(name.detached());
+        }
+        self
+    }
+
+    /// The name that [`Transaction::with_key_name`] has set.
+    #[doc(hidden)]
+    pub fn key_name(&self) -> Option<&StreamId> {
+        self.conditions.as_ref()?.key_name.as_ref()
+    }
+
+    /// Its partition key, with a name if one is known.
+    pub(crate) fn key(&self) -> Key {
+        let first = self.events.first().map(|event| &event.stream_id);
+        let name = self.key_name().into_iter().chain(first).find(|it| self.has_default_key_of(it));
+        name.map_or(Key::Uuid(self.partition_key), |name| Key::Name(name.detached()))
     }
 
     /// Gives its events memory of their own, if they have not: a payload of ten bytes would keep all that was received

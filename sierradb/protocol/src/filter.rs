@@ -1,0 +1,255 @@
+//! Filters for reads, and conditions for writes.
+//!
+//! A [`Selector`] describes events by name, stream id and tags. A [`Filter`] is a list of alternative selectors, and a
+//! [`Condition`] says that no event matches one.
+
+use std::fmt;
+
+use bytes::Bytes;
+
+use crate::limits::{
+    ALTERNATIVES_MAX, CONDITIONS_MAX, SELECTOR_VALUES_MAX, TAG_MAX_BYTES, TAGS_MAX,
+};
+use crate::quote::Quoted;
+use crate::stream_id::StreamId;
+use crate::version::ExpectedVersion;
+
+/// How many values of each kind the description of a selector shows.
+const SHOWN_VALUES: usize = 3;
+
+/// The reason why a filter, a condition or the tags of an event are not valid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each message names its fields")]
+pub enum FilterError {
+    #[error("{word} {value} is not valid: it must be 1 to {TAG_MAX_BYTES} bytes of UTF-8")]
+    Value { word: &'static str, value: Quoted },
+    #[error("{word} is given more than {limit} times")]
+    TooMany { word: &'static str, limit: usize },
+    #[error("OR separates more than {ALTERNATIVES_MAX} alternatives")]
+    TooManyAlternatives,
+    #[error("OR needs NAME, PREFIX or TAG on both sides")]
+    EmptyAlternative,
+}
+
+/// Describes events by name, stream id and tags. An event must pass all three tests, and an empty list passes every event.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Selector {
+    /// The event has one of these names.
+    pub names: Vec<Bytes>,
+    /// Its stream id begins with one of these.
+    pub prefixes: Vec<Bytes>,
+    /// It has all of these tags.
+    pub tags: Vec<Bytes>,
+}
+
+impl Selector {
+    /// Creates a selector that matches every event.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a name that the event may have.
+    #[must_use]
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.names.push(name.into().into());
+        self
+    }
+
+    /// Adds a text that the stream id may begin with.
+    #[must_use]
+    pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
+        self.prefixes.push(prefix.into().into());
+        self
+    }
+
+    /// Adds a tag that the event must have.
+    #[must_use]
+    pub fn tag(mut self, tag: impl Into<String>) -> Self {
+        self.tags.push(tag.into().into());
+        self
+    }
+
+    /// Whether it matches every event.
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty() && self.prefixes.is_empty() && self.tags.is_empty()
+    }
+
+    /// Whether it matches an event with this stream id and name, for whose tags `has_tag` is true.
+    pub fn matches(&self, stream_id: &[u8], name: &[u8], has_tag: impl Fn(&[u8]) -> bool) -> bool {
+        (self.names.is_empty() || self.names.iter().any(|it| it == name))
+            && (self.prefixes.is_empty() || self.prefixes.iter().any(|it| stream_id.starts_with(it)))
+            && self.tags.iter().all(|tag| has_tag(tag))
+    }
+
+    /// Checks its values and their number.
+    ///
+    /// # Errors
+    /// [`FilterError`] names the first argument that breaks a limit.
+    pub fn check(&self) -> Result<(), FilterError> {
+        check_values("NAME", &self.names, SELECTOR_VALUES_MAX)?;
+        check_values("PREFIX", &self.prefixes, SELECTOR_VALUES_MAX)?;
+        check_tags(&self.tags)
+    }
+
+    /// Returns a copy that does not share memory with the request that it was parsed from.
+    #[must_use]
+    pub fn detached(&self) -> Self {
+        let copy = |values: &[Bytes]| values.iter().map(|it| Bytes::copy_from_slice(it)).collect();
+        Self { names: copy(&self.names), prefixes: copy(&self.prefixes), tags: copy(&self.tags) }
+    }
+}
+
+/// Says what a matching event has, as in `tag 'course:7' and name 'Enrolled' or 'Left'`.
+impl fmt::Display for Selector {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kinds = [
+            ("tag", &self.tags, " and "),
+            ("name", &self.names, " or "),
+            ("stream prefix", &self.prefixes, " or "),
+        ];
+        let describe = |(kind, values, joint): (&str, &Vec<Bytes>, &str)| {
+            let shown = values.iter().take(SHOWN_VALUES).map(|it| Quoted::new(it).to_string());
+            let more = values.len().saturating_sub(SHOWN_VALUES);
+            let shown: Vec<_> = shown.chain((more > 0).then(|| format!("{more} more"))).collect();
+            (!shown.is_empty()).then(|| format!("{kind} {}", shown.join(joint)))
+        };
+        let parts: Vec<_> = kinds.into_iter().filter_map(describe).collect();
+        match parts.is_empty() {
+            true => formatter.write_str("the same partition key"),
+            false => formatter.write_str(&parts.join(" and ")),
+        }
+    }
+}
+
+/// Selects the events that a read returns. The default selects all.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Filter {
+    /// The event matches at least one of these. An empty list passes every event.
+    pub alternatives: Vec<Selector>,
+    /// Its timestamp is not earlier than this, in milliseconds since the Unix epoch.
+    pub since_ms: Option<u64>,
+    /// Whether the events are returned with empty payloads.
+    pub omits_payload: bool,
+}
+
+impl From<Selector> for Filter {
+    fn from(selector: Selector) -> Self {
+        if selector.is_empty() { Self::default() } else { Self::default().or(selector) }
+    }
+}
+
+impl Filter {
+    /// Adds an alternative.
+    #[must_use]
+    pub fn or(mut self, selector: Selector) -> Self {
+        self.alternatives.push(selector);
+        self
+    }
+
+    /// Leaves out events with a timestamp before `since_ms`.
+    #[must_use]
+    pub fn since(self, since_ms: u64) -> Self {
+        Self { since_ms: Some(since_ms), ..self }
+    }
+
+    /// Returns events with empty payloads.
+    #[must_use]
+    pub fn without_payload(self) -> Self {
+        Self { omits_payload: true, ..self }
+    }
+
+    /// Whether it changes nothing about a read.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Checks its alternatives.
+    ///
+    /// # Errors
+    /// [`FilterError`] names the first argument that breaks a limit.
+    pub fn check(&self) -> Result<(), FilterError> {
+        if self.alternatives.len() > ALTERNATIVES_MAX {
+            return Err(FilterError::TooManyAlternatives);
+        }
+        if self.alternatives.iter().any(Selector::is_empty) {
+            return Err(FilterError::EmptyAlternative);
+        }
+        self.alternatives.iter().try_for_each(Selector::check)
+    }
+
+    /// As [`Selector::detached`].
+    #[must_use]
+    pub fn detached(&self) -> Self {
+        Self { alternatives: self.alternatives.iter().map(Selector::detached).collect(), ..*self }
+    }
+}
+
+/// Something that must hold at the place of a write in the log. It sees only events with the partition key of the write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Condition {
+    /// A stream has the expected version before the write.
+    Stream {
+        /// The stream. The write does not have to append to it.
+        stream_id: StreamId,
+        /// Its version.
+        expected: ExpectedVersion,
+    },
+    /// No event from a sequence on matches.
+    Absent {
+        /// The events that must not exist.
+        selector: Selector,
+        /// The first sequence that counts.
+        from: u64,
+    },
+}
+
+impl Condition {
+    /// Checks the conditions of one write.
+    ///
+    /// # Errors
+    /// [`FilterError`] names the first argument that breaks a limit.
+    pub fn check_all(conditions: &[Self]) -> Result<(), FilterError> {
+        if conditions.len() > CONDITIONS_MAX {
+            return Err(FilterError::TooMany { word: "CHECK", limit: CONDITIONS_MAX });
+        }
+        conditions.iter().try_for_each(|condition| match condition {
+            Self::Stream { .. } => Ok(()),
+            Self::Absent { selector, .. } => selector.check(),
+        })
+    }
+
+    /// As [`Selector::detached`].
+    #[must_use]
+    pub fn detached(&self) -> Self {
+        match self {
+            Self::Stream { stream_id, expected } => {
+                Self::Stream { stream_id: stream_id.detached(), expected: *expected }
+            }
+            Self::Absent { selector, from } => {
+                Self::Absent { selector: selector.detached(), from: *from }
+            }
+        }
+    }
+}
+
+/// Checks the tags of an event or a selector.
+///
+/// # Errors
+/// [`FilterError`] if there are too many, or one is not valid.
+pub fn check_tags(tags: &[Bytes]) -> Result<(), FilterError> {
+    check_values("TAG", tags, TAGS_MAX)
+}
+
+fn check_values(word: &'static str, values: &[Bytes], limit: usize) -> Result<(), FilterError> {
+    if values.len() > limit {
+        return Err(FilterError::TooMany { word, limit });
+    }
+    let is_valid = |it: &Bytes| (1..=TAG_MAX_BYTES).contains(&it.len()) && str::from_utf8(it).is_ok();
+    match values.iter().find(|value| !is_valid(value)) {
+        Some(value) => Err(FilterError::Value { word, value: Quoted::new(value) }),
+        None => Ok(()),
+    }
+}

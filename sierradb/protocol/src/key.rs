@@ -1,0 +1,75 @@
+//! Partition keys that are given by name, and the rule that derives a key from a name.
+
+use uuid::Uuid;
+
+use crate::id::default_partition_key;
+use crate::stream_id::StreamId;
+
+/// A partition key in a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Key {
+    /// `KEY <name>`: the key that a stream with this name gets by default.
+    Name(StreamId),
+    /// `PARTITION_KEY <key>`.
+    Uuid(Uuid),
+}
+
+impl Key {
+    /// The partition key, with all of a name counting. A server applies its [`KeyRule`] first.
+    pub fn uuid(&self) -> Uuid {
+        match self {
+            Self::Name(name) => default_partition_key(name.as_bytes()),
+            Self::Uuid(key) => *key,
+        }
+    }
+}
+
+/// Decides which part of a stream id gives the stream its default partition key.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyRule {
+    /// The whole stream id.
+    #[default]
+    WholeName,
+    /// The text between the first `{` and the next `}`. If there is none or it is empty, the whole stream id.
+    Braces,
+}
+
+impl KeyRule {
+    /// Its name in settings and in `INFO`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::WholeName => "whole-name",
+            Self::Braces => "braces",
+        }
+    }
+
+    /// The rule with this name.
+    pub fn named(name: &str) -> Option<Self> {
+        [Self::WholeName, Self::Braces].into_iter().find(|rule| rule.name() == name)
+    }
+
+    /// The part of `name` that counts.
+    pub fn text(self, name: &[u8]) -> &[u8] {
+        let in_braces = || {
+            let rest = name.get(name.iter().position(|byte| *byte == b'{')? + 1..)?;
+            rest.get(..rest.iter().position(|byte| *byte == b'}')?).filter(|it| !it.is_empty())
+        };
+        match self {
+            Self::WholeName => name,
+            Self::Braces => in_braces().unwrap_or(name),
+        }
+    }
+
+    /// The default partition key of the stream `name`.
+    pub fn key_of(self, name: &[u8]) -> Uuid {
+        default_partition_key(self.text(name))
+    }
+
+    /// Reduces the name of `key` to the part that counts.
+    pub fn resolve(self, key: &Key) -> Key {
+        let Key::Name(name) = key else { return key.clone() };
+        let text = bytes::Bytes::copy_from_slice(self.text(name.as_bytes()));
+        Key::Name(StreamId::from_bytes(text).unwrap_or_else(|_| name.detached()))
+    }
+}
