@@ -289,7 +289,7 @@ impl Store {
         let segments = bucket.segment_set.read();
         let count = |len: usize| u64::try_from(len).unwrap_or(u64::MAX);
         let live_bytes: usize =
-            segments.live.iter().map(|segment| segment.index.memory_bytes()).sum();
+            segments.live.iter().map(|it| it.index.memory_bytes() + it.secondary.memory_bytes()).sum();
         let sealed = segments.sealed.iter();
         let live = segments.live.iter();
         let streams =

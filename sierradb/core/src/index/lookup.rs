@@ -49,6 +49,7 @@ pub(crate) use super::lookup::segments::{
     Damage, FoundStream, LiveSegment, Place, Places, SealedSegment, Segments, StreamPlace, overlap,
 };
 use super::lookup::sources::Sealed;
+use super::secondary::files::SecondaryFiles;
 use crate::base::error::ReadError;
 use crate::base::event::EventPlace;
 use crate::base::feed::Feed;
@@ -70,6 +71,8 @@ pub(crate) struct SegmentSet {
     segments: RwLock<Segments>,
     pub(crate) heads: HeadCache,
     pub(crate) streams: StreamCache,
+    /// `None` in offline tools, which do not search.
+    pub(crate) secondary: Option<SecondaryFiles>,
     /// The most disk reads of frames that a scan has in flight.
     pub(crate) prefetched_frames: u64,
     /// Wakes those who merge indexes and keep filters: the sources have changed, or a run has failed.
@@ -129,6 +132,7 @@ impl SegmentSet {
             feed,
             heads: HeadCache::new(segments.last_sealed()),
             streams: StreamCache::default(),
+secondary: None,
             prefetched_frames: PREFETCHED_FRAMES,
             segments: RwLock::new(segments),
             sources_changed: Arc::default(),

@@ -5,6 +5,7 @@
 //! - `file` builds and reads the index file (`.idx`) of a sealed segment, and the runs that merge many such files.
 //! - `lookup` combines both for one bucket. It searches the live indexes first, and then the runs and index files from
 //!   newest to oldest. It also caches stream heads, and tracks corrupt frames and index files that need a rebuild.
+//! - `secondary` finds candidates for filters and conditions. It has its own files and invariants.
 //!
 //! # Invariants
 //! - Indexes contain only committed events, and can always be rebuilt from an intact log.
@@ -19,5 +20,6 @@
 pub(crate) mod file;
 pub(crate) mod lookup;
 pub(crate) mod memory;
+pub(crate) mod secondary;
 #[cfg(test)]
 mod testing;

@@ -37,6 +37,7 @@ use crate::directory::log_ends::{Ends, files_of};
 use crate::directory::log_space::LogSpace;
 use crate::directory::manifest::Manifest;
 use crate::directory::state_file::{FLAG_QUARANTINED, FLAG_REPAIRING, Found, Slots, State};
+use crate::index::secondary::files::SecondaryFiles;
 use crate::index::lookup::sources::Sealed;
 use crate::index::lookup::{Damage, LiveSegment, SegmentSet, Segments};
 use crate::index::memory::recent::RecentFrames;
@@ -404,6 +405,8 @@ impl Replay<'_> {
             SegmentSet::new(names, manifest.hash_seed, settings.feed.clone(), segments);
         segment_set.tune(io);
         segment_set.sources_changed = Arc::clone(&settings.sources_changed);
+        let (cache, changed) = (settings.cache.clone(), settings.sources_changed.clone());
+        segment_set.secondary = Some(SecondaryFiles::new(io, self.dir.clone(), cache, changed));
         let log = Log {
             dir: self.dir,
             active,

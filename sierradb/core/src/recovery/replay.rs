@@ -40,6 +40,7 @@ use crate::index::memory::live::LiveIndex;
 use crate::recovery::tail_scan::{Nature, TailScan};
 use crate::recovery::terms::Span;
 use crate::replica::tail::{Tail, TailSegment};
+use crate::index::secondary::memory::LiveSecondary;
 use crate::segment::around::Unreadable;
 use crate::segment::event_codec::append_time_ns;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentHeader};
@@ -348,6 +349,7 @@ impl<'a> Replay<'a> {
                 let live = LiveSegment {
                     delta: DeltaBuilder::new(&recalled.index),
                     index: recalled.index,
+secondary: LiveSecondary::default(),
                     used_len: end.end_offset,
                     checkpointed_len: end.end_offset,
                     next_delta_offset: recalled.next_delta_offset,

@@ -14,6 +14,8 @@
 use bytes::{Bytes, BytesMut};
 
 use super::filter::SHAPE_LEN;
+use crate::index::secondary::postings::POSTING_LEN;
+use crate::index::secondary::rows::CHUNK_LEN;
 
 /// Length of a page.
 pub(crate) const PAGE_LEN: usize = 4096;
@@ -58,6 +60,12 @@ pub(crate) enum Section {
     RunStreams,
     /// The parts of a run's filter.
     FilterShapes,
+    /// In a secondary index: the sequences of tags and keys.
+    Postings,
+    /// In a secondary index: the names and categories of events.
+    Rows,
+    /// In a secondary index: its dictionaries, partitions and fences.
+    Directory,
 }
 
 /// What is looked up by hash.
@@ -125,6 +133,9 @@ impl Section {
             Self::RunEvents => 11,
             Self::RunStreams => 12,
             Self::FilterShapes => 13,
+Self::Postings => 14,
+Self::Rows => 15,
+Self::Directory => 16,
         }
     }
 
@@ -136,13 +147,15 @@ impl Section {
             Self::RunEvents => 10,
             Self::RunStreams => 34,
             Self::FilterShapes => SHAPE_LEN,
+Self::Postings => POSTING_LEN,
+Self::Rows => CHUNK_LEN,
             Self::Log | Self::Partitions => 24,
             Self::Fences => 4,
             Self::StreamPostings
             | Self::PartitionPostings
             | Self::EventFilter
             | Self::StreamFilter
-            | Self::Footer => 1,
+            | Self::Directory | Self::Footer => 1,
         }
     }
 
@@ -158,6 +171,9 @@ impl std::fmt::Display for Section {
             Self::Events | Self::RunEvents => "events",
             Self::Streams | Self::RunStreams => "streams",
             Self::FilterShapes => "filter shapes",
+Self::Postings => "postings",
+Self::Rows => "rows",
+Self::Directory => "directory",
             Self::StreamPostings => "stream postings",
             Self::PartitionPostings => "partition postings",
             Self::Log => "log",

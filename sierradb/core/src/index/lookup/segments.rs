@@ -17,12 +17,14 @@ use crate::index::file::sealed::SealedIndex;
 use crate::index::memory::live::{EventAt, LiveIndex};
 use crate::index::memory::recent::RecentFrames;
 use crate::index::memory::streams::StreamRef;
+use crate::index::secondary::memory::LiveSecondary;
 
 /// A segment without an index file: the active one, or a rolled one.
 #[derive(Debug)]
 pub(crate) struct LiveSegment {
     pub(crate) file: Arc<DataFile>,
     pub(crate) index: LiveIndex,
+    pub(crate) secondary: LiveSecondary,
     /// What the index learned since the last checkpoint.
     pub(crate) delta: DeltaBuilder,
     /// End of the last committed frame.

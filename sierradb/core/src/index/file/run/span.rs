@@ -12,6 +12,11 @@ pub(crate) struct Span {
 }
 
 impl Span {
+    /// The span of one segment.
+    pub(crate) fn single(number: u64) -> Self {
+        Self { first: number, last: number }
+    }
+
     /// The span of the run whose file has this name.
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let (first, last) = name.strip_suffix(".idx")?.split_once('-')?;

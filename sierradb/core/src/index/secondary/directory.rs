@@ -1,0 +1,131 @@
+//! The directory and the footer of an `.sdx` file. Numbers are little-endian.
+//!
+//! The directory has four lists, each after its length (u32): the names and the categories (hash u32, code u8), the
+//! partitions (id u16, first and next sequence u64, first chunk u32), and the key of the last posting of each page.
+//!
+//! The footer is the last page: `SIERRSDX`, the version (u16), the identity of the segments (u128), and the extents of the
+//! postings, the rows and the directory.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::Xxh3;
+
+use super::postings::{KEY_LEN, PostingKey};
+use super::rows::Codes;
+use crate::index::file::footer::Footer;
+use crate::index::file::page::{Extent, take};
+use crate::index::lookup::SealedSegment;
+
+const MAGIC: [u8; 8] = *b"SIERRSDX";
+const VERSION: u16 = 1;
+
+/// A hash of the contents of segments, which tells whether a file was built from them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Identity(u128);
+
+impl Identity {
+    pub(crate) fn of(segments: &[Arc<SealedSegment>]) -> Self {
+        let mut hash = Xxh3::new();
+        for segment in segments {
+            let &Footer { hash_seed, last_index, used_len, end_chain, segment_digest, .. } =
+                segment.index.footer();
+            for number in [hash_seed, last_index, used_len, end_chain.into()] {
+                hash.update(&number.to_le_bytes());
+            }
+            hash.update(&segment_digest.to_le_bytes());
+        }
+        Self(hash.digest128())
+    }
+}
+
+/// The last page of a file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SecondaryFooter {
+    pub(super) identity: Identity,
+    pub(super) postings: Extent,
+    pub(super) rows: Extent,
+    pub(super) directory: Extent,
+}
+
+impl SecondaryFooter {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut out = MAGIC.to_vec();
+        out.extend(VERSION.to_le_bytes());
+        out.extend(self.identity.0.to_le_bytes());
+        [self.postings, self.rows, self.directory].into_iter().for_each(|it| it.encode(&mut out));
+        out
+    }
+
+    /// Decodes the footer in page number `page`. The sections must fill the pages before it.
+    pub(crate) fn decode(mut bytes: &[u8], page: u32) -> Option<Self> {
+        let bytes = &mut bytes;
+        let is_known = take(bytes)? == MAGIC && take(bytes)? == VERSION.to_le_bytes();
+        let identity = Identity(u128::from_le_bytes(take(bytes)?));
+        let (postings, rows) = (Extent::decode(bytes)?, Extent::decode(bytes)?);
+        let directory = Extent::decode(bytes)?;
+        let end = [postings, rows, directory].into_iter().try_fold(0, |end, extent| {
+            extent.first_page.checked_add(extent.pages).filter(|_| extent.first_page == end)
+        });
+        (is_known && end == Some(page)).then_some(Self { identity, postings, rows, directory })
+    }
+}
+
+/// What a file has of one partition.
+#[derive(Debug, Clone)]
+pub(super) struct Covered {
+    pub(super) sequences: Range<u64>,
+    /// The number of its first chunk of rows. A merged file has no rows.
+    pub(super) first_chunk: u32,
+}
+
+/// The part of a file that stays in memory while it is open.
+#[derive(Debug, Default)]
+pub(crate) struct Directory {
+    pub(super) codes: Codes,
+    pub(super) partitions: BTreeMap<u16, Covered>,
+    pub(super) fences: Vec<PostingKey>,
+}
+
+impl Directory {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let length = |len: usize| u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes();
+        let mut out = Vec::new();
+        for dictionary in [&self.codes.names.0, &self.codes.categories.0] {
+            out.extend(length(dictionary.len()));
+            for (hash, code) in dictionary {
+                out.extend(hash.to_le_bytes());
+                out.push(*code);
+            }
+        }
+        out.extend(length(self.partitions.len()));
+        for (partition, Covered { sequences, first_chunk }) in &self.partitions {
+            out.extend(partition.to_le_bytes());
+            out.extend([sequences.start, sequences.end].into_iter().flat_map(u64::to_le_bytes));
+            out.extend(first_chunk.to_le_bytes());
+        }
+        out.extend(length(self.fences.len()));
+        self.fences.iter().for_each(|fence| fence.encode(&mut out));
+        out
+    }
+
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let bytes = &mut bytes;
+        let code = |it: &mut &[u8]| Some((u32::from_le_bytes(take(it)?), u8::from_le_bytes(take(it)?)));
+        let mut codes = Codes::default();
+        codes.names.0 = list(bytes, code)?;
+        codes.categories.0 = list(bytes, code)?;
+        let partitions = list(bytes, |it| {
+            let partition = u16::from_le_bytes(take(it)?);
+            let sequences = u64::from_le_bytes(take(it)?)..u64::from_le_bytes(take(it)?);
+            Some((partition, Covered { sequences, first_chunk: u32::from_le_bytes(take(it)?) }))
+        })?;
+        let fences = list(bytes, |it| Some(PostingKey::decode(&take::<KEY_LEN>(it)?)))?;
+        bytes.is_empty().then_some(Self { codes, partitions, fences })
+    }
+}
+
+fn list<T, C: FromIterator<T>>(bytes: &mut &[u8], item: impl Fn(&mut &[u8]) -> Option<T>) -> Option<C> {
+    (0..u32::from_le_bytes(take(bytes)?)).map(|_| item(bytes)).collect()
+}

@@ -1,0 +1,131 @@
+//! Reads an `.sdx` file: pages of postings, pages of rows, the directory and the footer.
+//!
+//! `0000000007.sdx` indexes one segment. `0000000001-0000000016.sdx` has the merged postings of several, and no rows.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use sierradb_io::{Disk, OpenOptions};
+
+use super::directory::{Directory, Identity, SecondaryFooter};
+use super::postings::{self, POSTING_LEN, PostingKey};
+use super::rows::{RowQuery, chunk_of};
+use crate::cache::block_cache::BlockCache;
+use crate::index::file::footer::FooterFault;
+use crate::index::file::page::{PAGE_LEN, Section};
+use crate::index::file::pages::{IndexError, Pages};
+use crate::index::file::run::Span;
+
+/// The name of the file for `span`.
+pub(crate) fn file_name(Span { first, last }: Span) -> String {
+    if first == last { format!("{first:010}.sdx") } else { format!("{first:010}-{last:010}.sdx") }
+}
+
+/// The span of the file with this name.
+pub(crate) fn span_of(name: &str) -> Option<Span> {
+    let numbers = name.strip_suffix(".sdx")?;
+    let span = match numbers.parse() {
+        Ok(number) => Span::single(number),
+        Err(_) => Span::parse(&format!("{numbers}.idx"))?,
+    };
+    (file_name(span) == name).then_some(span)
+}
+
+/// An open file.
+#[derive(Debug)]
+pub(crate) struct SecondaryFile {
+    pub(crate) span: Span,
+    pub(super) pages: Pages,
+    pub(super) footer: SecondaryFooter,
+    pub(super) directory: Directory,
+}
+
+impl SecondaryFile {
+    /// Opens the file for `span` in `dir`.
+    ///
+    /// # Errors
+    /// [`IndexError::Mismatch`] if it was built from other segments, and other variants if it cannot be read.
+    pub(crate) async fn open(
+        disk: &dyn Disk,
+        dir: &Path,
+        (span, identity): (Span, Identity),
+        cache: Arc<BlockCache>,
+    ) -> Result<Self, IndexError> {
+        let invalid = |what| IndexError::Footer(FooterFault::Content { what });
+        let file = disk.open(&dir.join(file_name(span)), OpenOptions::READ).await?;
+        let count = u32::try_from(file.len().await?.div_ceil(PAGE_LEN as u64)).unwrap_or(0);
+        let last = count.checked_sub(1).ok_or(invalid("the file is empty"))?;
+        let pages = Pages::new(file, cache, span.page_owner(), count);
+        let footer = SecondaryFooter::decode(&pages.entries_uncached(Section::Footer, last).await?, last);
+        let footer = footer.ok_or(invalid("unknown version or invalid sections"))?;
+        if footer.identity != identity {
+            return Err(IndexError::Mismatch { field: "identity match", expected: 1, found: 0 });
+        }
+        let directory = Directory::decode(&pages.section(Section::Directory, footer.directory).await?);
+        let directory = directory.filter(|it| it.fences.len() == footer.postings.pages as usize);
+        Ok(Self { span, pages, footer, directory: directory.ok_or(invalid("invalid directory"))? })
+    }
+
+    /// The first candidates for a tag or key from `next` on.
+    ///
+    /// # Errors
+    /// [`IndexError`] if a page cannot be read, or the file does not cover `next`.
+    pub(crate) async fn by_term(&self, partition: u16, hash: u64, next: u64) -> Result<Range<u64>, IndexError> {
+        let (sequences, _) = self.covered(partition, next)?;
+        let key = PostingKey::new(hash, next);
+        let page = self.directory.fences.partition_point(|fence| *fence < key);
+        let mut posting = None;
+        if let Some(page) = u32::try_from(page).ok().filter(|it| *it < self.footer.postings.pages) {
+            let bytes = self.pages.entries(Section::Postings, page).await?;
+            let entries = bytes.as_chunks::<POSTING_LEN>().0;
+            let first = entries.get(entries.partition_point(|it| PostingKey::decode(it) < key));
+            posting = first.and_then(|it @ [.., count]| PostingKey::decode(it).sequences(hash, *count));
+        }
+        Ok(postings::candidates(posting, next..sequences.end))
+    }
+
+    /// The same for names, categories and a time, in the file of one segment.
+    ///
+    /// # Errors
+    /// As [`Self::by_term`].
+    pub(crate) async fn by_rows(&self, partition: u16, query: &RowQuery, next: u64) -> Result<Range<u64>, IndexError> {
+        let (Range { start, end }, first_chunk) = self.covered(partition, next)?;
+        let Some(test) = self.directory.codes.test(query) else { return Ok(end..end) };
+        let (nth, first) = chunk_of(start, next);
+        let (chunk, per_page) = (nth.saturating_add(first_chunk as usize), Section::Rows.capacity());
+        let page = u32::try_from(chunk / per_page).unwrap_or(u32::MAX);
+        let page = self.footer.rows.first_page.saturating_add(page);
+        let bytes = self.pages.entries(Section::Rows, page).await?;
+        match bytes.as_chunks().0.get(chunk % per_page..) {
+            Some(chunks @ [_, ..]) => Ok(test.candidates(chunks, first, next..end)),
+            Some([]) | None => Err(IndexError::content(Section::Rows, page, "rows are missing")),
+        }
+    }
+
+    fn covered(&self, partition: u16, sequence: u64) -> Result<(Range<u64>, u32), IndexError> {
+        let covered = self.directory.partitions.get(&partition);
+        let covered = covered.filter(|it| it.sequences.contains(&sequence));
+        let page = self.footer.directory.first_page;
+        let missing = IndexError::content(Section::Directory, page, "a sequence is not covered");
+        covered.map(|it| (it.sequences.clone(), it.first_chunk)).ok_or(missing)
+    }
+
+    pub(crate) fn page_count(&self) -> u32 {
+        self.pages.count()
+    }
+
+    /// Verifies a page as it is on disk now.
+    ///
+    /// # Errors
+    /// [`IndexError`] if it is corrupt or cannot be read.
+    pub(crate) async fn check_page(&self, page: u32) -> Result<(), IndexError> {
+        let section = match page {
+            _ if page < self.footer.rows.first_page => Section::Postings,
+            _ if page < self.footer.directory.first_page => Section::Rows,
+            _ if page + 1 < self.page_count() => Section::Directory,
+            _ => Section::Footer,
+        };
+        self.pages.entries_uncached(section, page).await.map(drop)
+    }
+}

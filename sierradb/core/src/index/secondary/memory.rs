@@ -1,0 +1,127 @@
+//! The secondary index of an unsealed segment.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::postings::{self, PostingKey};
+use super::rows::{CHUNK_LEN, CHUNK_ROWS, Chunk, Codes, RowQuery, chunk_of, set_row};
+use super::terms::Terms;
+use crate::index::file::page::Section;
+
+/// About how much memory a posting takes in its tree.
+const POSTING_MEMORY_BYTES: usize = 24;
+
+/// The rows and postings of consecutive frames.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct MemoryIndex {
+    pub(super) codes: Codes,
+    pub(super) partitions: BTreeMap<u16, PartitionRows>,
+    pub(super) postings: BTreeMap<PostingKey, u8>,
+    /// Whether any event has a tag.
+    has_tags: bool,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct PartitionRows {
+    pub(super) sequences: Range<u64>,
+    pub(super) chunks: Vec<Chunk>,
+}
+
+impl MemoryIndex {
+    /// Adds the next transaction of a partition.
+    pub(crate) fn push(&mut self, partition: u16, first_sequence: u64, terms: &Terms) {
+        let rows = self.partitions.entry(partition).or_default();
+        if rows.sequences.end != first_sequence {
+            *rows = PartitionRows { sequences: first_sequence..first_sequence, chunks: Vec::new() };
+        }
+        for class in &terms.classes {
+            let nth = (rows.sequences.end - rows.sequences.start) % CHUNK_ROWS as u64;
+            if nth == 0 {
+                rows.chunks.push([0; CHUNK_LEN]);
+            }
+            if let (Some(chunk), Ok(nth)) = (rows.chunks.last_mut(), usize::try_from(nth)) {
+                set_row(chunk, nth, self.codes.add(*class), terms.newest_ns);
+            }
+            rows.sequences.end += 1;
+        }
+        let end = rows.sequences.end;
+        for (hash, position) in &terms.tags {
+            self.has_tags = true;
+            self.post(*hash, first_sequence + u64::from(*position));
+        }
+        if let Some(hash) = terms.key {
+            (first_sequence..end).for_each(|sequence| self.post(hash, sequence));
+        }
+    }
+
+    fn post(&mut self, hash: u64, sequence: u64) {
+        let mut count = 1;
+        if let Some(before) = sequence.checked_sub(1).map(|it| PostingKey::new(hash, it))
+            && self.postings.get(&before).is_some_and(|count| *count < u8::MAX)
+        {
+            count += self.postings.remove(&before).unwrap_or(0);
+        }
+        // Two tags of an event can share a hash. The second must not shorten the posting of the first.
+        self.postings.entry(PostingKey::new(hash, sequence)).or_insert(count);
+    }
+
+    /// The sequences of a partition that it covers.
+    pub(crate) fn sequences(&self, partition: u16) -> Range<u64> {
+        self.partitions.get(&partition).map_or(0..0, |rows| rows.sequences.clone())
+    }
+
+    /// The number of events that it covers.
+    pub(crate) fn events(&self) -> u64 {
+        self.partitions.values().map(|rows| rows.sequences.end - rows.sequences.start).sum()
+    }
+
+    pub(crate) fn has_tags(&self) -> bool {
+        self.has_tags
+    }
+
+    /// The first candidates for a tag or key from `next` on, which it must cover.
+    pub(crate) fn by_term(&self, partition: u16, hash: u64, next: u64) -> Range<u64> {
+        let first = self.postings.range(PostingKey::new(hash, next)..).next();
+        let posting = first.and_then(|(key, count)| key.sequences(hash, *count));
+        postings::candidates(posting, next..self.sequences(partition).end)
+    }
+
+    /// The same for names, categories and a time.
+    pub(crate) fn by_rows(&self, partition: u16, query: &RowQuery, next: u64) -> Range<u64> {
+        let rows = self.partitions.get(&partition).expect("it covers the partition");
+        let Range { start, end } = rows.sequences;
+        let Some(test) = self.codes.test(query) else { return end..end };
+        let (nth, first) = chunk_of(start, next);
+        let chunks = rows.chunks.get(nth..).unwrap_or_default();
+        // The caller holds the lock that commits need, so one lookup reads no more than a page of a file would have.
+        let chunks = chunks.get(..Section::Rows.capacity()).unwrap_or(chunks);
+        test.candidates(chunks, first, next..end)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        let chunks: usize = self.partitions.values().map(|rows| rows.chunks.capacity()).sum();
+        chunks * CHUNK_LEN + self.postings.len() * POSTING_MEMORY_BYTES
+    }
+}
+
+/// The secondary index of an unsealed segment. A checkpoint does not contain it, so after a restart it has two parts.
+#[derive(Debug, Default)]
+pub(crate) struct LiveSecondary {
+    /// Covers the frames that were replayed or committed since the bucket was opened. A seal shares it.
+    pub(crate) recent: Arc<MemoryIndex>,
+    /// Covers the frames before those, once a scan has built it.
+    pub(crate) earlier: Option<MemoryIndex>,
+}
+
+impl LiveSecondary {
+    /// The part that covers a sequence.
+    pub(crate) fn part_with(&self, partition: u16, sequence: u64) -> Option<&MemoryIndex> {
+        let mut parts = std::iter::once(self.recent.as_ref()).chain(&self.earlier);
+        parts.find(|part| part.sequences(partition).contains(&sequence))
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.recent.memory_bytes() + self.earlier.as_ref().map_or(0, MemoryIndex::memory_bytes)
+    }
+}

@@ -1,0 +1,28 @@
+//! The secondary index, which tells a search which sequences of a partition may hold an event with a name, a category,
+//! a timestamp, a tag or a partition key.
+//!
+//! # How it works
+//! - `terms` extracts the hashes of these values from a transaction.
+//! - `rows` has 14 bits per event for its name and category, and the newest timestamp of each chunk of rows.
+//! - `postings` lists the sequences of each tag and of each chosen partition key.
+//! - `memory` holds rows and postings of an unsealed segment. Commits extend it, and `scan` builds it from the log.
+//! - `file` reads the `.sdx` file of a sealed segment, `directory` is its table of contents, and `write` creates it.
+//!   Postings are also merged into files that cover many segments. `files` opens both kinds on demand.
+//!
+//! # Invariants
+//! - The index only rules events out. A reader checks each candidate against the event itself.
+//! - Where the index is missing, stale or corrupt, every event is a candidate.
+//! - The same segment and hash seed always produce the same file, whether it is built from memory or by a scan.
+//!
+//! A lookup returns a range of candidates: there are none between the position asked for and its start, and it says
+//! nothing about sequences after its end. The range may be empty, but it always ends after that position.
+
+pub(crate) mod directory;
+pub(crate) mod file;
+pub(crate) mod files;
+pub(crate) mod memory;
+pub(crate) mod postings;
+pub(crate) mod rows;
+pub(crate) mod scan;
+pub(crate) mod terms;
+pub(crate) mod write;

@@ -1,0 +1,146 @@
+//! One row of 14 bits per event: 8 bits for the code of its name, and 6 for the code of its category.
+//!
+//! The rows of a partition are stored by sequence, in chunks of 284. A chunk has its rows as little-endian bits in 497
+//! bytes, and then the latest timestamp of their transactions.
+
+use std::ops::Range;
+
+use super::terms::Class;
+
+/// The rows of a chunk. Eight chunks fill a page.
+pub(crate) const CHUNK_ROWS: usize = 284;
+/// The bytes of a chunk.
+pub(crate) const CHUNK_LEN: usize = CHUNK_ROWS * ROW_BITS / 8 + size_of::<u64>();
+const ROW_BITS: usize = 14;
+const NAME_BITS: u32 = 8;
+const NAME_CODES: u32 = 1 << NAME_BITS;
+const CATEGORY_CODES: u32 = 64;
+
+pub(crate) type Chunk = [u8; CHUNK_LEN];
+
+/// Sets a row that was zero.
+pub(crate) fn set_row(chunk: &mut Chunk, nth: usize, row: u32, timestamp_ns: u64) {
+    let bit = nth * ROW_BITS;
+    if let Some(bits) = chunk.get_mut(bit / 8..).and_then(<[u8]>::first_chunk_mut) {
+        *bits = (u32::from_le_bytes(*bits) | row << (bit % 8)).to_le_bytes();
+    }
+    if let Some(newest) = chunk.last_chunk_mut() {
+        *newest = u64::from_le_bytes(*newest).max(timestamp_ns).to_le_bytes();
+    }
+}
+
+fn row(chunk: &Chunk, nth: usize) -> u32 {
+    let bit = nth * ROW_BITS;
+    let bits = chunk.get(bit / 8..).and_then(<[u8]>::first_chunk).copied().unwrap_or_default();
+    u32::from_le_bytes(bits) >> (bit % 8) & ((1 << ROW_BITS) - 1)
+}
+
+/// Maps hashes to `CODES` codes. The first hashes get a code each, and later ones share those codes.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Dictionary<const CODES: u32>(
+    /// Hashes and their codes, sorted by hash.
+    pub(crate) Vec<(u32, u8)>,
+);
+
+impl<const CODES: u32> Dictionary<CODES> {
+    /// `Err` has the place for a hash that has not been added.
+    fn find(&self, hash: u32) -> Result<u32, usize> {
+        match self.0.binary_search_by_key(&hash, |entry| entry.0) {
+            Ok(at) => Ok(self.0.get(at).map_or(0, |entry| entry.1.into())),
+            Err(_) if self.0.len() >= CODES as usize => Ok(hash % CODES),
+            Err(at) => Err(at),
+        }
+    }
+
+    fn add(&mut self, hash: u32) -> u32 {
+        self.find(hash).unwrap_or_else(|at| {
+            let code = u8::try_from(self.0.len()).expect("a dictionary has at most 256 codes");
+            self.0.insert(at, (hash, code));
+            code.into()
+        })
+    }
+
+    /// The codes of `hashes`, or all codes if there are no hashes.
+    fn codes(&self, hashes: &[u32]) -> CodeSet {
+        let mut set = CodeSet([if hashes.is_empty() { u64::MAX } else { 0 }; 4]);
+        for code in hashes.iter().filter_map(|hash| self.find(*hash).ok()) {
+            if let Some(word) = set.0.get_mut(code as usize / 64) {
+                *word |= 1 << (code % 64);
+            }
+        }
+        set
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct CodeSet([u64; 4]);
+
+impl CodeSet {
+    fn has(&self, code: u32) -> bool {
+        self.0.get(code as usize / 64).is_some_and(|word| word >> (code % 64) & 1 == 1)
+    }
+}
+
+/// The dictionaries of one segment.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Codes {
+    pub(crate) names: Dictionary<NAME_CODES>,
+    pub(crate) categories: Dictionary<CATEGORY_CODES>,
+}
+
+impl Codes {
+    /// The row of an event.
+    pub(crate) fn add(&mut self, class: Class) -> u32 {
+        self.names.add(class.name) | self.categories.add(class.category) << NAME_BITS
+    }
+
+    /// Translates `query` into these codes. Returns `None` if no event of the segment can match.
+    pub(crate) fn test(&self, query: &RowQuery) -> Option<RowTest> {
+        let names = self.names.codes(&query.names);
+        let categories = self.categories.codes(&query.categories);
+        let is_possible = names != CodeSet::default() && categories != CodeSet::default();
+        is_possible.then_some(RowTest { names, categories, since_ns: query.since_ns })
+    }
+}
+
+/// The hashes of the names and categories that an event may have. An empty list allows all.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct RowQuery {
+    pub(crate) names: Vec<u32>,
+    pub(crate) categories: Vec<u32>,
+    pub(crate) since_ns: u64,
+}
+
+/// A [`RowQuery`] in the codes of one segment.
+pub(crate) struct RowTest {
+    names: CodeSet,
+    categories: CodeSet,
+    since_ns: u64,
+}
+
+impl RowTest {
+    /// The first candidates among the sequences `wanted`, as far as `chunks` go. Those begin with sequence `first`.
+    pub(crate) fn candidates(&self, chunks: &[Chunk], first: u64, wanted: Range<u64>) -> Range<u64> {
+        let mut next = wanted.start;
+        for (start, chunk) in (first..).step_by(CHUNK_ROWS).zip(chunks) {
+            let end = wanted.end.min(start + CHUNK_ROWS as u64);
+            if chunk.last_chunk().is_none_or(|newest| u64::from_le_bytes(*newest) >= self.since_ns) {
+                let passes = |sequence: &u64| {
+                    let row = row(chunk, usize::try_from(sequence - start).unwrap_or(0));
+                    self.names.has(row % NAME_CODES) && self.categories.has(row >> NAME_BITS)
+                };
+                if let Some(found) = (next..end).find(passes) {
+                    return found..(found..end).find(|it| !passes(it)).unwrap_or(end);
+                }
+            }
+            next = next.max(end);
+        }
+        next..next
+    }
+}
+
+/// The number of the chunk that has `sequence`, and its first sequence, if the first chunk begins with `first`.
+pub(crate) fn chunk_of(first: u64, sequence: u64) -> (usize, u64) {
+    let nth = (sequence - first) / CHUNK_ROWS as u64;
+    (usize::try_from(nth).unwrap_or(usize::MAX), first + nth * CHUNK_ROWS as u64)
+}

@@ -1,0 +1,62 @@
+//! Builds the secondary index of a segment from its frames.
+
+use std::sync::Arc;
+
+use sierradb_io::File;
+use tokio::task::yield_now;
+
+use super::memory::MemoryIndex;
+use super::terms::{Indexed, Terms};
+use crate::segment::event_codec::{EventError, timed_event_keys};
+use crate::segment::file::ActiveSegment;
+use crate::segment::frame::FrameHeader;
+use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_segment_header};
+
+/// The reason why a segment could not be indexed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ScanFailure {
+    #[error(transparent)]
+    Header(#[from] ReadHeaderError),
+    #[error(transparent)]
+    Frames(#[from] ScanError),
+    #[error(transparent)]
+    Events(#[from] EventError),
+    #[error("the segment ends before its last committed frame")]
+    Short,
+}
+
+/// Indexes the frames of `file` before `end_offset`, and verifies each of them.
+///
+/// # Errors
+/// [`ScanFailure`] at the first frame that cannot be read.
+pub(crate) async fn scan(
+    file: &Arc<dyn File>,
+    end_offset: u64,
+    seed: u64,
+) -> Result<MemoryIndex, ScanFailure> {
+    let segment = ActiveSegment::new(read_segment_header(file.as_ref()).await?);
+    let mut reader = FrameReader::open(Arc::clone(file), segment).await.map_err(ScanError::from)?;
+    let mut index = MemoryIndex::default();
+    let goes_on = |reader: &FrameReader| reader.segment().end().end_offset < end_offset;
+    while goes_on(&reader) {
+        reader.load().await?.ok_or(ScanFailure::Short)?;
+        while goes_on(&reader)
+            && let Some(frame) = reader.next_loaded()?
+        {
+            add(&mut index, seed, &frame.header, &frame.body)?;
+        }
+        yield_now().await;
+    }
+    Ok(index)
+}
+
+fn add(index: &mut MemoryIndex, seed: u64, header: &FrameHeader, body: &[u8]) -> Result<(), EventError> {
+    if header.kind.has_events() {
+        let (key, _, events) = timed_event_keys(header, body)?;
+        let events = events.map(|event| event.map(|event| Indexed::from(&event)));
+        let events = events.collect::<Result<smallvec::SmallVec<[_; 1]>, _>>()?;
+        let terms = Terms::of_stored(seed, header.partition, key, &events);
+        index.push(header.partition, header.first_sequence, &terms);
+    }
+    Ok(())
+}

@@ -1,0 +1,88 @@
+//! The hashes under which the secondary index knows the events of a transaction.
+
+use sierradb_protocol::id::default_partition_key;
+use smallvec::SmallVec;
+use uuid::Uuid;
+
+use crate::base::extension;
+use crate::base::hash::{Term, term_hash};
+use crate::index::lookup::live_hash;
+use crate::segment::event_codec::EventKeys;
+
+/// The hashes of an event's name and category.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Class {
+    pub(crate) name: u32,
+    pub(crate) category: u32,
+}
+
+/// The part of a stream id before its first separator, or `None` if it has no separator.
+pub(crate) fn category_of(stream_id: &[u8]) -> Option<&[u8]> {
+    stream_id.get(..stream_id.iter().position(|byte| matches!(byte, b'-' | b':' | b'/' | b'{'))?)
+}
+
+/// The hash of a name or category, which is the same in all partitions.
+pub(crate) fn class_hash(seed: u64, kind: Term, value: &[u8]) -> u32 {
+    live_hash(term_hash(seed, kind, 0, value))
+}
+
+/// What the secondary index stores about one transaction.
+#[derive(Debug, Default)]
+pub(crate) struct Terms {
+    /// The latest timestamp of its events.
+    pub(crate) newest_ns: u64,
+    /// One for each event.
+    pub(crate) classes: SmallVec<[Class; 1]>,
+    /// The hash of each tag, with the position of its event.
+    pub(crate) tags: Vec<(u64, u16)>,
+    /// The hash of the partition key, unless all events are in the one stream that has this key by default.
+    pub(crate) key: Option<u64>,
+}
+
+/// The fields of an event that are indexed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Indexed<'a> {
+    pub(crate) stream_id: &'a [u8],
+    pub(crate) name: &'a [u8],
+    pub(crate) extensions: &'a [u8],
+    pub(crate) timestamp_ns: u64,
+}
+
+impl<'a> From<&EventKeys<'a>> for Indexed<'a> {
+    fn from(&EventKeys { stream_id, name, extensions, timestamp_ns, .. }: &EventKeys<'a>) -> Self {
+        Self { stream_id, name, extensions, timestamp_ns }
+    }
+}
+
+impl Terms {
+    /// The terms of stored events.
+    pub(crate) fn of_stored(seed: u64, partition: u16, key: Uuid, events: &[Indexed<'_>]) -> Self {
+        let is_default = events.first().is_some_and(|it| default_partition_key(it.stream_id) == key);
+        Self::new(seed, partition, (key, is_default), events.iter().copied())
+    }
+
+    /// The terms of `events`. `is_default` says whether `key` is the default key of the first event's stream.
+    pub(crate) fn new<'a>(
+        seed: u64,
+        partition: u16,
+        (key, mut is_default): (Uuid, bool),
+        events: impl Iterator<Item = Indexed<'a>>,
+    ) -> Self {
+        let (mut terms, mut first_stream) = (Self::default(), None);
+        for (position, event) in (0..=u16::MAX).zip(events) {
+            is_default &= first_stream.is_none_or(|first| first == event.stream_id);
+            first_stream.get_or_insert(event.stream_id);
+            let category = category_of(event.stream_id).unwrap_or_default();
+            terms.classes.push(Class {
+                name: class_hash(seed, Term::Name, event.name),
+                category: class_hash(seed, Term::Category, category),
+            });
+            terms.newest_ns = terms.newest_ns.max(event.timestamp_ns);
+            for tag in extension::tags(event.extensions) {
+                terms.tags.push((term_hash(seed, Term::Tag, partition, tag), position));
+            }
+        }
+        terms.key = (!is_default).then(|| term_hash(seed, Term::Key, partition, key.as_bytes()));
+        terms
+    }
+}

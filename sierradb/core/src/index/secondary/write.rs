@@ -1,0 +1,137 @@
+//! Creates `.sdx` files: from the index of one segment, or by merging the postings of other files.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::directory::{Covered, Directory, Identity, SecondaryFooter};
+use super::file::SecondaryFile;
+use super::memory::MemoryIndex;
+use super::postings::{POSTING_LEN, PostingKey};
+use super::rows::Chunk;
+use crate::index::file::page::{PageWriter, Section};
+use crate::index::file::pages::SectionReader;
+use crate::index::file::run::{MergeError, Output, Span};
+
+/// A merge passes its pages on whenever it has this many.
+const OUTPUT_PAGES: usize = 64;
+
+struct Writer {
+    pages: PageWriter,
+    directory: Directory,
+    last: Option<PostingKey>,
+    entry: Vec<u8>,
+}
+
+impl Writer {
+    fn new(span: Span) -> Self {
+        let mut pages = PageWriter::new(span.page_owner());
+        pages.begin(Section::Postings);
+        Self { pages, directory: Directory::default(), last: None, entry: Vec::new() }
+    }
+
+    /// Adds the next posting, and returns whether it has filled a page.
+    fn posting(&mut self, key: PostingKey, count: u8) -> bool {
+        self.entry.clear();
+        key.encode(&mut self.entry);
+        self.entry.push(count);
+        self.pages.entry(&self.entry);
+        self.last = Some(key);
+        if self.pages.at_page_start() {
+            self.directory.fences.extend(self.last.take());
+        }
+        self.last.is_none()
+    }
+
+    fn finish<'a>(mut self, identity: Identity, chunks: impl Iterator<Item = &'a Chunk>) -> Vec<Bytes> {
+        self.directory.fences.extend(self.last);
+        let mut pages = self.pages;
+        let postings = pages.end();
+        pages.begin(Section::Rows);
+        chunks.for_each(|chunk| pages.entry(chunk));
+        let rows = pages.end();
+        pages.begin(Section::Directory);
+        pages.bytes(&self.directory.encode());
+        let directory = pages.end();
+        pages.begin(Section::Footer);
+        pages.bytes(&SecondaryFooter { identity, postings, rows, directory }.encode());
+        pages.end();
+        pages.finish()
+    }
+}
+
+/// The pages of the file for the one segment that `index` covers.
+pub(crate) fn pages_of(index: &MemoryIndex, (span, identity): (Span, Identity)) -> Vec<Bytes> {
+    let mut writer = Writer::new(span);
+    for (key, count) in &index.postings {
+        writer.posting(*key, *count);
+    }
+    writer.directory.codes = index.codes.clone();
+    let mut first_chunk = 0;
+    for (partition, rows) in &index.partitions {
+        let covered = Covered { sequences: rows.sequences.clone(), first_chunk };
+        writer.directory.partitions.insert(*partition, covered);
+        first_chunk += u32::try_from(rows.chunks.len()).expect("a segment has fewer events");
+    }
+    writer.finish(identity, index.partitions.values().flat_map(|rows| &rows.chunks))
+}
+
+/// The postings of one input of a merge.
+struct Input<'a> {
+    file: &'a SecondaryFile,
+    reader: SectionReader,
+    loaded: Vec<u8>,
+    taken: usize,
+}
+
+impl Input<'_> {
+    async fn next(&mut self) -> Result<Option<(PostingKey, u8)>, MergeError> {
+        if self.taken == self.loaded.len() {
+            self.loaded.clear();
+            self.taken = 0;
+            let read = self.reader.read(self.file.pages.file(), &mut self.loaded).await;
+            read.map_err(|source| MergeError::Input { span: self.file.span, source })?;
+        }
+        let entry = self.loaded.get(self.taken..).and_then(<[u8]>::first_chunk::<POSTING_LEN>);
+        let Some(entry @ [.., count]) = entry else { return Ok(None) };
+        self.taken += POSTING_LEN;
+        Ok(Some((PostingKey::decode(entry), *count)))
+    }
+}
+
+/// Merges the postings of `files`, which cover `span` in order.
+///
+/// # Errors
+/// [`MergeError`]. The output is incomplete then.
+pub(crate) async fn merge(
+    files: &[Arc<SecondaryFile>],
+    (span, identity): (Span, Identity),
+    output: &mut impl Output,
+) -> Result<(), MergeError> {
+    let (mut writer, mut inputs, mut heads) = (Writer::new(span), Vec::new(), BinaryHeap::new());
+    for (nth, file) in files.iter().enumerate() {
+        for (partition, Covered { sequences, .. }) in &file.directory.partitions {
+            let first = Covered { sequences: sequences.clone(), first_chunk: 0 };
+            writer.directory.partitions.entry(*partition).or_insert(first).sequences.end = sequences.end;
+        }
+        let reader = file.pages.reader(Section::Postings, file.footer.postings);
+        let mut input = Input { file, reader, loaded: Vec::new(), taken: 0 };
+        heads.extend(input.next().await?.map(|head| Reverse((head, nth))));
+        inputs.push(input);
+    }
+    while let Some(Reverse(((key, count), nth))) = heads.pop() {
+        if writer.posting(key, count) && writer.directory.fences.len().is_multiple_of(OUTPUT_PAGES) {
+            for pages in writer.pages.take_closed() {
+                output.put(pages).await?;
+            }
+        }
+        let input = inputs.get_mut(nth).expect("each head comes from an input");
+        heads.extend(input.next().await?.map(|head| Reverse((head, nth))));
+    }
+    for pages in writer.finish(identity, std::iter::empty()) {
+        output.put(pages).await?;
+    }
+    Ok(())
+}
