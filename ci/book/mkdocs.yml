@@ -33,6 +33,11 @@ nav:
       - Concepts: guide/concepts.md
       - Clients: guide/clients.md
       - Event sourcing: guide/event-sourcing.md
+      - Finding events: guide/finding-events.md
+      - Writing with conditions: guide/conditions.md
+      - Keys from names: guide/keys.md
+      - Snapshots of aggregates: guide/snapshots.md
+      - The Python library eventsourcing: guide/python.md
       - Embedding in Rust: guide/embedded.md
       - Migrating from 0.3.1: guide/migration.md
       - Frequently asked questions: guide/questions.md

@@ -1,7 +1,7 @@
 //! Fuzzes the round trip between arguments and commands.
 
 use bytes::Bytes;
-use sierradb_protocol::{AnyCommand, Value};
+use sierradb_protocol::{AnyCommand, Condition, FilterError, Value, check_tags};
 
 /// Longest text of an error: some words cut to 128 bytes, each byte replaced by three at worst, and our own words.
 const ERROR_MAX_BYTES: usize = 2048;
@@ -10,11 +10,12 @@ const ERROR_MAX_BYTES: usize = 2048;
 ///
 /// # Panics
 ///
-/// If a command is not read back as it was written, or a refusal is longer than it may be.
+/// If a command is not read back as it was written, if it breaks a limit of filters, or if a refusal is longer than it may be.
 pub fn command_parse(bytes: &[u8]) {
     let words: Vec<_> = bytes.split(|byte| *byte == b'\n').map(Bytes::copy_from_slice).collect();
     match AnyCommand::from_args(&words) {
         Ok(command) => {
+            assert_eq!(check_limits(&command), Ok(()), "the parser enforces every limit");
             let written = command.to_args();
             assert_eq!(
                 AnyCommand::from_args(&written).as_ref(),
@@ -27,6 +28,19 @@ pub fn command_parse(bytes: &[u8]) {
             let Value::Error { text, .. } = reply else { panic_not_an_error() };
             assert!(text.len() <= ERROR_MAX_BYTES, "{} bytes: {text}", text.len());
         }
+    }
+}
+
+fn check_limits(command: &AnyCommand) -> Result<(), FilterError> {
+    match command {
+        AnyCommand::EReadFiltered(read) => read.filter.check(),
+        AnyCommand::EAllFiltered(read) => read.filter.check(),
+        AnyCommand::EPSubFiltered(subscription) => subscription.filter.check(),
+        AnyCommand::EWrite(write) => {
+            Condition::check_all(&write.conditions)?;
+            write.events.iter().try_for_each(|event| check_tags(&event.tags))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -49,6 +49,8 @@ pub struct Draft {
     pub payload: Bytes,
     /// Metadata.
     pub metadata: Bytes,
+    /// Tags, sorted and without duplicates.
+    pub tags: Vec<Bytes>,
 }
 
 /// A transaction as a client submits it. Retries submit it again.
@@ -87,6 +89,8 @@ pub struct Seen {
     pub metadata: Bytes,
     /// Payload.
     pub payload: Bytes,
+    /// Tags, in the order in which the reader saw them.
+    pub tags: Vec<Bytes>,
 }
 
 /// The answer to a successful append.

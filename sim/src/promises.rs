@@ -28,7 +28,7 @@ const fn promise(
 }
 
 /// All of them.
-pub const PROMISES: [Promise; 31] = [
+pub const PROMISES: [Promise; 34] = [
     promise(
         "P1",
         "An acknowledged append is never lost, moved or changed",
@@ -243,6 +243,27 @@ pub const PROMISES: [Promise; 31] = [
         "P31",
         "Clients neither see nor count notes, and no note is stored before every node requires its feature flags, which are never lost",
         &["notes"],
+        "all",
+        &[Everything],
+    ),
+    promise(
+        "P32",
+        "A filtered read or subscription returns exactly the events that match, and its position skips none of them",
+        &["filter"],
+        "all",
+        &[Everything],
+    ),
+    promise(
+        "P33",
+        "The conditions of a stored write hold at its place in the log, a refusal rests on a committed event, and a repeat gets the first reply",
+        &["conditions"],
+        "all",
+        &[Everything],
+    ),
+    promise(
+        "P34",
+        "Every command on every node gives a name the same key, also after a join or a restore",
+        &["keys"],
         "all",
         &[Everything],
     ),

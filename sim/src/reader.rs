@@ -326,6 +326,17 @@ fn take(left: &mut Bytes, len: usize) -> Option<Bytes> {
     (len <= left.len()).then(|| left.split_to(len))
 }
 
+/// The values of the extensions of type 1.
+fn tags(mut extensions: Bytes) -> Option<Vec<Bytes>> {
+    let mut tags = Vec::new();
+    while !extensions.is_empty() {
+        let head = take(&mut extensions, 4)?;
+        let value = take(&mut extensions, le16(&head, 2).into())?;
+        tags.extend((le16(&head, 0) == 1).then_some(value));
+    }
+    Some(tags)
+}
+
 fn events(header: &[u8], body: &Bytes) -> Result<Vec<Seen>, End> {
     let broken = || End::Wrong("a transaction whose events do not fill its body".to_owned());
     let mut left = part(body, 24..body.len()).ok_or_else(broken)?;
@@ -343,7 +354,7 @@ fn events(header: &[u8], body: &Bytes) -> Result<Vec<Seen>, End> {
         ];
         let [stream, name, extensions, metadata, payload] =
             lens.map(|len| take(&mut left, usize::try_from(len).unwrap_or(usize::MAX)));
-        extensions.ok_or_else(broken)?;
+
         events.push(Seen {
             id: u128::from_be_bytes(
                 fixed.get(..16).and_then(|id| id.try_into().ok()).ok_or_else(broken)?,
@@ -358,6 +369,7 @@ fn events(header: &[u8], body: &Bytes) -> Result<Vec<Seen>, End> {
             name: name.ok_or_else(broken)?,
             metadata: metadata.ok_or_else(broken)?,
             payload: payload.ok_or_else(broken)?,
+            tags: extensions.and_then(tags).ok_or_else(broken)?,
         });
     }
     if left.is_empty() { Ok(events) } else { Err(broken()) }

@@ -9,6 +9,7 @@
 
 mod backup;
 mod commands;
+mod find;
 mod link;
 mod members;
 mod monitor;
@@ -124,6 +125,8 @@ roles! {
     Monitor in monitor,
     /// An application that reads all events in one order.
     Order in order,
+    /// An application that writes under conditions and reads with filters.
+    Find in find,
 }
 
 /// Adds roles to a run: those of `only`, or else a random half.

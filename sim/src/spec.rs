@@ -13,6 +13,9 @@ use crate::roles::Role;
 use crate::workload::generate::PlacesSize;
 use crate::workload::plan::{ClientPlan, Request};
 
+/// The setting that decides which part of a stream id gives its default key.
+pub const KEY_RULE: &str = "partition.key_rule";
+
 /// Everything a run is made of.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -291,6 +294,11 @@ impl RunSpec {
             Trouble::Garbage | Trouble::Lying => false,
             Trouble::Crashes | Trouble::Derived | Trouble::Errors | Trouble::Full => true,
         }
+    }
+
+    /// Whether its database takes default keys from the text in braces.
+    pub fn has_brace_keys(&self) -> bool {
+        self.settings.extra.get(KEY_RULE).is_some_and(|rule| rule == "'braces'")
     }
 
     /// Where its events go.

@@ -77,7 +77,7 @@ impl Watch {
 
 /// Index and checkpoint files promise nothing that a failed write could break.
 fn is_promised(path: &Path) -> bool {
-    path.extension().is_none_or(|ext| ext != "idx" && ext != "ckp")
+    path.extension().is_none_or(|ext| ext != "idx" && ext != "sdx" && ext != "ckp")
 }
 
 struct WatchedDisk {

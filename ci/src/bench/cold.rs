@@ -6,9 +6,8 @@
 
 use super::load::{self, Load, Until};
 use super::options::Setting;
-use super::postgres::Postgres;
+use super::postgres::{self, Postgres};
 use super::process::{End, Process, rest, settle};
-use super::programs::{self, POSTGRES};
 use super::request::APPEND;
 use super::rounds::{Compared, IDLE_TIME, Results, Round, Sample};
 use super::rows::{Group, LOAD_EVENTS, Row};
@@ -69,10 +68,7 @@ fn engines(bench: &Bench<'_>) -> Result<[(String, Engine); 2], Failure> {
     if let Some(baseline) = bench.baseline()? {
         return Ok([bench.ours()?, baseline].map(sierradb));
     }
-    let binary = POSTGRES.find(bench.root)?;
-    // The other programs are next to the real file, not next to a link to it.
-    let binary = std::fs::canonicalize(&binary).map_err(Failure::file(binary))?;
-    let name = programs::title(&binary);
+    let (name, binary) = postgres::find(bench.root)?;
     let measured = if bench.options.noise {
         (again(&name), Engine::Postgres(binary.clone()))
     } else {

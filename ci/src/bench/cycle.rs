@@ -91,7 +91,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     fn cycles() -> Cycles {
-        Cycles::new(Kind::SierraDb, &Group::Cycle.rows()[0], 1_000)
+        Cycles::new(Kind::SierraDb, Group::Cycle.rows()[0], 1_000)
     }
 
     #[test]

@@ -1,7 +1,8 @@
-//! PostgreSQL as an event store: one table with a unique index on stream and version, read by `pgbench`.
+//! PostgreSQL as an event store: one table with a unique index on stream and version, read and written by `pgbench`.
 
 use super::histogram::Histogram;
 use super::process::{End, Process};
+use super::programs::{self, POSTGRES};
 use super::request::{EVENT_NAME, PAYLOAD_BYTES};
 use super::rounds::Sample;
 use super::server::{START_MAX, free_address};
@@ -22,6 +23,11 @@ const USER: &str = "postgres";
 /// All other settings keep their defaults. Autovacuum would read the table into the caches.
 const SETTINGS: [&str; 3] =
     ["--listen_addresses=127.0.0.1", "--unix_socket_directories=", "--autovacuum=off"];
+const CREATE_TABLE: &str = "CREATE TABLE events (event_id uuid NOT NULL, recorded_at timestamptz NOT NULL, \
+    stream_version bigint NOT NULL, stream_id text NOT NULL, event_name text NOT NULL, payload text NOT NULL)";
+const CREATE_INDEX: &str = "CREATE UNIQUE INDEX ON events (stream_id, stream_version)";
+/// Inserts are not timed for this long, because each new connection must first fill its caches.
+const REGISTER_WARM_UP: Duration = Duration::from_millis(500);
 
 /// A running server, which is shut down when this is dropped.
 pub(super) struct Postgres {
@@ -29,6 +35,14 @@ pub(super) struct Postgres {
     address: SocketAddr,
     binary: PathBuf,
     dir: PathBuf,
+}
+
+/// The name and the binary of the server, which is installed if it is missing.
+pub(super) fn find(root: &Path) -> Result<(String, PathBuf), Failure> {
+    let binary = POSTGRES.find(root)?;
+    // The other programs are next to the real file, not next to a link to it.
+    let binary = std::fs::canonicalize(&binary).map_err(Failure::file(binary))?;
+    Ok((programs::title(&binary), binary))
 }
 
 impl Postgres {
@@ -69,18 +83,46 @@ impl Postgres {
     /// Inserts `events` events into each stream, in the order in which the other servers get them.
     pub(super) fn fill(&self, streams: u64, events: u64) -> Result<(), Failure> {
         let last = streams * events - 1;
-        let create = "CREATE TABLE events (event_id uuid NOT NULL, recorded_at timestamptz NOT NULL, \
-            stream_version bigint NOT NULL, stream_id text NOT NULL, event_name text NOT NULL, payload text NOT NULL)";
         let insert = format!(
             "INSERT INTO events SELECT gen_random_uuid(), now(), n / {streams}, \
              lpad((n % {streams})::text, {NAME_LEN}, '0'), '{EVENT_NAME}', repeat('x', {PAYLOAD_BYTES}) \
              FROM generate_series(0, {last}) AS n"
         );
-        let index = "CREATE UNIQUE INDEX ON events (stream_id, stream_version)";
+        // Without the vacuum, the first read of a page would also write it.
+        self.execute(&[CREATE_TABLE, &insert, CREATE_INDEX, "VACUUM (FREEZE, ANALYZE) events"])
+    }
+
+    /// Creates an empty table for [`Self::register`]. Its unique event id does the work of a write id.
+    pub(super) fn create_registrations(&self) -> Result<(), Failure> {
+        let rules = "ALTER TABLE events ADD tag text UNIQUE, ADD UNIQUE (event_id)";
+        self.execute(&[CREATE_TABLE, CREATE_INDEX, rules])
+    }
+
+    /// Lets `clients` insert events with new streams and tags for at least `time`. Each insert is a durable transaction.
+    pub(super) fn register(
+        &self,
+        clients: usize,
+        time: Duration,
+        round: u64,
+    ) -> Result<Sample, Failure> {
+        // The hash is a bijection, so the ids are in random order and never repeat.
+        let script = format!(
+            "\\set sent :sent + 1\n\
+             \\set id hash_murmur2(({round} << 48) + (:client_id << 32) + :sent, 0)\n\
+             INSERT INTO events SELECT lpad(id, 32, '0')::uuid, now(), 0, 'user-' || id, '{EVENT_NAME}', \
+             '{}', 'mail0:' || id FROM to_hex(:id::bigint) AS id\n",
+            "x".repeat(PAYLOAD_BYTES)
+        );
+        // `pgbench` takes whole seconds, and they include the time to connect.
+        let seconds = (time + REGISTER_WARM_UP).as_secs() + 1;
+        let options = [format!("--client={clients}"), format!("--time={seconds}")];
+        self.pgbench(&script, &options, REGISTER_WARM_UP)
+    }
+
+    fn execute(&self, statements: &[&str]) -> Result<(), Failure> {
         let mut psql = self.client("psql");
         psql.args(["--no-psqlrc", "--set=ON_ERROR_STOP=1"]);
-        // Without the vacuum, the first read of a page would also write it.
-        for statement in [create, &insert, index, "VACUUM (FREEZE, ANALYZE) events"] {
+        for statement in statements {
             psql.args(["--command", statement]);
         }
         run(&mut psql)
@@ -98,11 +140,26 @@ impl Postgres {
              \\set wrong_number_of_events 1 / 0\n\
              \\endif\n"
         );
+        let sample = self.pgbench(&script, &[format!("--transactions={loads}")], Duration::ZERO)?;
+        if sample.requests != loads {
+            let what = format!("{} of {loads} loads were logged", sample.requests);
+            return Err(Failure::Output { command: "pgbench".to_owned(), what });
+        }
+        Ok(sample)
+    }
+
+    /// Runs a script, in which the variable `sent` starts at 0.
+    fn pgbench(
+        &self,
+        script: &str,
+        options: &[String],
+        warm_up: Duration,
+    ) -> Result<Sample, Failure> {
         let (path, log) = (self.dir.with_extension("sql"), self.dir.with_extension("times"));
         std::fs::write(&path, script).map_err(Failure::file(&path))?;
         let mut pgbench = self.client("pgbench");
         pgbench.args(["--no-vacuum", "--protocol=prepared", "--define=sent=0", "--log"]);
-        pgbench.arg(format!("--transactions={loads}")).arg("--file").arg(&path);
+        pgbench.args(options).arg("--file").arg(&path);
         pgbench.arg("--log-prefix").arg(&log).stdout(std::process::Stdio::null());
         let mut client = Process::spawn(&mut pgbench)?;
         let log = log.with_added_extension(client.child.id().to_string());
@@ -113,9 +170,7 @@ impl Postgres {
             Err(source) => return Err(Failure::Start { command, source }),
         }
         let times = std::fs::read_to_string(&log).map_err(Failure::file(&log))?;
-        parse_log(&times)
-            .filter(|it| it.requests == loads)
-            .ok_or(Failure::Output { command, what: times })
+        parse_log(&times, warm_up).ok_or(Failure::Output { command, what: times })
     }
 
     /// A client program that connects to this server, whatever the caller's environment says.
@@ -165,19 +220,26 @@ fn run(program: &mut Command) -> Result<(), Failure> {
 }
 
 /// Each line has the client, the transaction, its latency in µs, the script, and the second and µs of its end.
-fn parse_log(text: &str) -> Option<Sample> {
+/// Timing starts when the first transaction after the warm-up has ended.
+fn parse_log(text: &str, warm_up: Duration) -> Option<Sample> {
     let (mut latency, mut ends) = (Histogram::new(), Vec::new());
+    let mut first_end = None;
     for line in text.lines() {
         let numbers: Option<Vec<u64>> = line.split(' ').map(|word| word.parse().ok()).collect();
         let [_, _, micros, _, end_seconds, end_micros] = *numbers?.as_slice() else { return None };
+        let end = Duration::from_secs(end_seconds) + Duration::from_micros(end_micros);
+        if end < *first_end.get_or_insert(end) + warm_up {
+            continue;
+        }
         if !ends.is_empty() {
             latency.record(Duration::from_micros(micros));
         }
-        ends.push(Duration::from_secs(end_seconds) + Duration::from_micros(end_micros));
+        ends.push(end);
     }
     let elapsed = ends.last()?.checked_sub(*ends.first()?)?;
     let rate = (ends.len() - 1) as f64 / elapsed.as_secs_f64().max(1e-9);
-    Some(Sample { rate, p50: latency.p50(), p99: latency.p99(), requests: ends.len() as u64 })
+    let requests = text.lines().count() as u64;
+    Some(Sample { rate, p50: latency.p50(), p99: latency.p99(), requests })
 }
 
 #[cfg(test)]
@@ -186,10 +248,20 @@ mod tests {
 
     #[test]
     fn the_first_load_is_not_timed() {
-        let sample =
-            parse_log("0 1 900000 0 7 750000\n0 2 250000 0 8 0\n0 3 250000 0 8 250000\n").unwrap();
+        let sample = parse_log(
+            "0 1 900000 0 7 750000\n0 2 250000 0 8 0\n0 3 250000 0 8 250000\n",
+            Duration::ZERO,
+        )
+        .unwrap();
         assert_eq!((sample.rate, sample.requests), (4.0, 3));
         assert!(sample.p99 < Duration::from_millis(300));
-        assert!(parse_log("0 1 failed 0 7 750000\n").is_none());
+        assert!(parse_log("0 1 failed 0 7 750000\n", Duration::ZERO).is_none());
+    }
+
+    #[test]
+    fn the_warm_up_is_counted_but_not_timed() {
+        let log = "0 1 9 0 7 0\n0 2 9 0 8 0\n0 3 9 0 8 500000\n";
+        let sample = parse_log(log, Duration::from_secs(1)).unwrap();
+        assert_eq!((sample.rate, sample.requests), (2.0, 3));
     }
 }

@@ -2,18 +2,20 @@
 
 use super::options::Options;
 use super::page::{Mark, Page};
-use super::request::PAYLOAD_BYTES;
+use super::request::{APPEND, PAYLOAD_BYTES};
 use super::rounds::{Compared, Results};
 use super::rows::TURN_TIME;
 use std::time::Duration;
 
 /// The share of another build's rate that a build must reach.
 const BESIDE_RATE_MIN: f64 = 0.95;
+/// The most CPU time per append that a build may take, relative to another build.
+const BESIDE_APPEND_CPU_MAX: f64 = 1.05;
 
 /// The whole report, and how many limits were missed.
 pub(super) fn markdown(results: &Results, options: &Options) -> (String, usize) {
     let text = format!(
-        "# Benchmark\n\n{}\n\nFigures are medians of alternating rounds. A turn takes {:?}, except for cold loads. Payloads have \
+        "# Benchmark\n\n{}\n\nFigures are medians of alternating rounds. A turn takes {:?}, except for cold loads, replays and PostgreSQL. Payloads have \
          {PAYLOAD_BYTES} B, and loads choose from {} streams. All servers acknowledge an append after its fsync. The client \
          runs on the same cores as the server.\n",
         machine(),
@@ -22,7 +24,13 @@ pub(super) fn markdown(results: &Results, options: &Options) -> (String, usize) 
     );
     let mut page = Page { text, ..Page::default() };
     if !results.compared.is_empty() {
-        let head = ["peer", "rate", "rate in each round", "CPU time per request"];
+        let head = [
+            "peer",
+            "rate",
+            "rate in each round",
+            "CPU time per request",
+            "CPU time, range of the rounds",
+        ];
         page.head("Ratio to the fastest peer (limit)", head.map(String::from));
         for compared in &results.compared {
             ratios(&mut page, compared, options);
@@ -41,19 +49,22 @@ pub(super) fn markdown(results: &Results, options: &Options) -> (String, usize) 
 }
 
 fn ratios(page: &mut Page, compared: &Compared, options: &Options) {
+    let is_append = compared.row.question == APPEND;
     let (rate_min, cpu_max) = match options.beside {
-        Some(_) => (Some(BESIDE_RATE_MIN), None),
+        Some(_) => (Some(BESIDE_RATE_MIN), is_append.then_some(BESIDE_APPEND_CPU_MAX)),
         None if options.noise => (None, None),
-        None => (Some(compared.row.rate_min), compared.row.cpu_max),
+        None => (compared.row.rate_min, compared.row.cpu_max),
     };
     let pairs = compared.ours.rounds.iter().zip(&compared.best.rounds);
     let rounds = pairs.map(|(a, b)| format!("{:.2}", a.sample.rate / b.sample.rate.max(1e-9)));
     let (rate, cpu) = (compared.rate_ratio(), compared.cpu_ratio());
+    let (cpu_lowest, cpu_highest) = compared.cpu_ratio_range();
     let cells = [
         compared.best.name.clone(),
         format!("**{rate:.2}**{}", page.judge(rate, rate_min.map(Mark::AtLeast))),
         Vec::from_iter(rounds).join(" "),
         format!("**{cpu:.2}**{}", page.judge(cpu, cpu_max.map(Mark::AtMost))),
+        format!("{cpu_lowest:.2} to {cpu_highest:.2}"),
     ];
     page.line(compared.row.name, cells);
 }

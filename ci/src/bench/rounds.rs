@@ -124,6 +124,13 @@ impl Compared {
     pub(super) fn cpu_ratio(&self) -> f64 {
         self.ours.cpu_micros() / self.best.cpu_micros().max(1e-9)
     }
+
+    /// The lowest and the highest ratio of the CPU times within one round.
+    pub(super) fn cpu_ratio_range(&self) -> (f64, f64) {
+        let pairs = self.ours.rounds.iter().zip(&self.best.rounds);
+        let ratios = pairs.map(|(ours, best)| ours.cpu_micros / best.cpu_micros.max(1e-9));
+        ratios.fold((f64::INFINITY, 0.0), |(low, high), it| (low.min(it), high.max(it)))
+    }
 }
 
 /// The middle one of the items' values.
@@ -146,7 +153,7 @@ mod tests {
     fn a_turn_without_replies_fails_the_run() {
         let silent = Round { sample: Sample::default(), cpu_micros: 0.0 };
         let sides = [("peer".to_owned(), ())];
-        let compared = Compared::in_turns(&Group::Appends.rows()[0], 1, sides, |(), _| Ok(silent));
+        let compared = Compared::in_turns(Group::Appends.rows()[0], 1, sides, |(), _| Ok(silent));
         assert!(matches!(compared, Err(Failure::NoReplies { .. })));
     }
 
@@ -155,7 +162,7 @@ mod tests {
         let sides = [("ours", 60.0), ("fast", 40.0), ("slow", 20.0)];
         let sides = sides.map(|(name, rate)| (name.to_owned(), rate));
         let mut order = Vec::new();
-        let compared = Compared::in_turns(&Group::Appends.rows()[0], 2, sides, |rate, _| {
+        let compared = Compared::in_turns(Group::Appends.rows()[0], 2, sides, |rate, _| {
             order.push(*rate);
             Ok(Round {
                 sample: Sample { rate: *rate, ..Sample::default() },
@@ -165,5 +172,6 @@ mod tests {
         .unwrap();
         assert_eq!(order, [60.0, 40.0, 20.0, 40.0, 20.0, 60.0]);
         assert_eq!((compared.rate_ratio(), compared.cpu_ratio()), (1.5, 1.25));
+        assert_eq!(compared.cpu_ratio_range(), (1.25, 1.25));
     }
 }

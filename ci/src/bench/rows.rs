@@ -1,6 +1,7 @@
 //! The workloads, and the limits for the ratio of SierraDB to its peer.
 
 use super::request::{APPEND, Question};
+use super::{conditions, replays};
 use std::time::Duration;
 
 /// The measured time of one turn, unless `--seconds` is given.
@@ -27,6 +28,10 @@ pub(super) enum Group {
     Cycle,
     /// Loads from the disk, against PostgreSQL
     Cold,
+    /// EWRITE with tags and conditions, against EAPPEND and PostgreSQL
+    Conditions,
+    /// EALL with ORDERED against plain EALL, and with a large filter against a small one
+    Replays,
     /// Memory per event and startup time
     Footprint,
 }
@@ -41,9 +46,15 @@ pub(super) struct Row {
     /// The number of events that each reply must hold.
     pub(super) events: u64,
     /// The lowest acceptable ratio of the rates.
-    pub(super) rate_min: f64,
+    pub(super) rate_min: Option<f64>,
     /// The highest acceptable ratio of the CPU times per request.
     pub(super) cpu_max: Option<f64>,
+}
+
+/// A row that names its own two sides. The first is measured against the second.
+pub(super) struct Pair<S> {
+    pub(super) row: Row,
+    pub(super) sides: [(&'static str, S); 2],
 }
 
 /// The program that sends a row's requests.
@@ -58,21 +69,23 @@ pub(super) enum Client {
 }
 
 impl Group {
-    pub(super) fn rows(self) -> &'static [Row] {
+    pub(super) fn rows(self) -> Vec<&'static Row> {
         match self {
-            Self::Appends => &APPENDS,
-            Self::Reads => &READS,
-            Self::Warm => &WARM,
-            Self::Fields => &FIELDS,
-            Self::Cycle => &CYCLE,
-            Self::Cold => &COLD,
-            Self::Footprint => &[],
+            Self::Appends => APPENDS.iter().collect(),
+            Self::Reads => READS.iter().collect(),
+            Self::Warm => WARM.iter().collect(),
+            Self::Fields => FIELDS.iter().collect(),
+            Self::Cycle => CYCLE.iter().collect(),
+            Self::Cold => COLD.iter().collect(),
+            Self::Conditions => conditions::PAIRS.iter().map(|pair| &pair.row).collect(),
+            Self::Replays => replays::PAIRS.iter().map(|pair| &pair.row).collect(),
+            Self::Footprint => Vec::new(),
         }
     }
 
-    /// Appends have fewer rounds, because three servers take turns and SierraDB rests after each of its turns.
+    /// Groups that write have fewer rounds, because SierraDB rests after each of its turns.
     pub(super) fn default_rounds(self) -> usize {
-        if self == Self::Appends { 3 } else { 5 }
+        if matches!(self, Self::Appends | Self::Conditions) { 3 } else { 5 }
     }
 }
 
@@ -82,23 +95,28 @@ impl Row {
     }
 }
 
-const LOAD: Row = Row {
+pub(super) const LOAD: Row = Row {
     name: "",
     client: Client::Light,
     clients: 16,
     pipeline: 1,
     question: Question::Load,
     events: LOAD_EVENTS,
-    rate_min: 1.0,
+    rate_min: Some(1.0),
     cpu_max: None,
 };
 const LOAD_FIELDS: Row = Row { question: Question::LoadFields, ..LOAD };
-const MANY_APPENDS: Row = Row { clients: 64, question: APPEND, events: 0, ..LOAD };
+pub(super) const MANY_APPENDS: Row = Row { clients: 64, question: APPEND, events: 0, ..LOAD };
 
 const APPENDS: [Row; 3] = [
-    Row { name: "append, 1 client", clients: 1, rate_min: 1.05, ..MANY_APPENDS },
-    Row { name: "append, 64 clients", rate_min: 1.1, ..MANY_APPENDS },
-    Row { name: "append, 64 clients x pipeline 16", pipeline: 16, rate_min: 2.0, ..MANY_APPENDS },
+    Row { name: "append, 1 client", clients: 1, rate_min: Some(1.05), ..MANY_APPENDS },
+    Row { name: "append, 64 clients", rate_min: Some(1.1), ..MANY_APPENDS },
+    Row {
+        name: "append, 64 clients x pipeline 16",
+        pipeline: 16,
+        rate_min: Some(2.0),
+        ..MANY_APPENDS
+    },
 ];
 
 const READS: [Row; 2] = [
@@ -107,7 +125,7 @@ const READS: [Row; 2] = [
         clients: 64,
         question: Question::Scan { count: 100 },
         events: 100,
-        rate_min: 0.6,
+        rate_min: Some(0.6),
         ..LOAD
     },
     Row {
@@ -115,55 +133,60 @@ const READS: [Row; 2] = [
         clients: 64,
         question: Question::Head,
         events: 0,
-        rate_min: 0.7,
+        rate_min: Some(0.7),
         ..LOAD
     },
 ];
 
 const WARM: [Row; 4] = [
-    Row { name: "warm load, 16 clients", rate_min: 1.1, cpu_max: Some(0.9), ..LOAD },
+    Row { name: "warm load, 16 clients", rate_min: Some(1.1), cpu_max: Some(0.9), ..LOAD },
     Row {
         name: "warm load, 16 clients x pipeline 16",
         pipeline: 16,
-        rate_min: 1.15,
+        rate_min: Some(1.15),
         cpu_max: Some(0.85),
         ..LOAD
     },
     Row {
         name: "warm load, redis-benchmark, 16 clients",
         client: Client::RedisBenchmark,
-        rate_min: 0.55,
+        rate_min: Some(0.55),
         ..LOAD
     },
     Row {
         name: "warm load, redis-benchmark, 16 clients x pipeline 16",
         client: Client::RedisBenchmark,
         pipeline: 16,
-        rate_min: 0.42,
+        rate_min: Some(0.42),
         ..LOAD
     },
 ];
 
 const FIELDS: [Row; 4] = [
-    Row { name: "FIELDS load, 16 clients", rate_min: 1.1, cpu_max: Some(0.85), ..LOAD_FIELDS },
+    Row {
+        name: "FIELDS load, 16 clients",
+        rate_min: Some(1.1),
+        cpu_max: Some(0.85),
+        ..LOAD_FIELDS
+    },
     Row {
         name: "FIELDS load, 16 clients x pipeline 16",
         pipeline: 16,
-        rate_min: 1.15,
+        rate_min: Some(1.15),
         cpu_max: Some(0.65),
         ..LOAD_FIELDS
     },
     Row {
         name: "FIELDS load, redis-benchmark, 16 clients",
         client: Client::RedisBenchmark,
-        rate_min: 0.9,
+        rate_min: Some(0.9),
         ..LOAD_FIELDS
     },
     Row {
         name: "FIELDS load, redis-benchmark, 16 clients x pipeline 16",
         client: Client::RedisBenchmark,
         pipeline: 16,
-        rate_min: 1.3,
+        rate_min: Some(1.3),
         ..LOAD_FIELDS
     },
 ];
@@ -173,18 +196,18 @@ const CYCLE: [Row; 1] = [Row {
     client: Client::Cycle,
     clients: 64,
     question: Question::Latest { count: LOAD_EVENTS },
-    rate_min: 0.95,
+    rate_min: Some(0.95),
     cpu_max: Some(1.1),
     ..LOAD
 }];
 
 const COLD: [Row; 2] = [
-    Row { name: "cold load of 10 events, 1 client", clients: 1, rate_min: 1.7, ..LOAD },
+    Row { name: "cold load of 10 events, 1 client", clients: 1, rate_min: Some(1.7), ..LOAD },
     Row {
         name: "cold load of 100 events, 1 client",
         clients: 1,
         events: 100,
-        rate_min: 1.7,
+        rate_min: Some(1.7),
         ..LOAD
     },
 ];

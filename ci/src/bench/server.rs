@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// A server must be ready after so long, also with data to look through.
 pub(super) const START_MAX: Duration = Duration::from_secs(300);
 /// A single request fails after so long.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// The setting for the size of the stream cache.
 pub(super) const STREAM_CACHE_KEY: &str = "cache.stream_bytes";
 /// The system chooses one.

@@ -24,15 +24,23 @@ const SHAPES: [(usize, usize, u64); 3] = [(64, 16, 23), (64, 1, 8), (1, 1, 1)];
 const CLUSTER_DIVISOR: u64 = 4;
 
 /// Requests with their counts. `{stream}` and `{partition}` are random, and `{new}` differs in each request.
-const APPENDS: [(&str, u64); 3] = [
+const APPENDS: [(&str, u64); 5] = [
     ("EAPPEND order-{stream} Placed PAYLOAD {payload}", 320_000),
     ("EAPPEND cart-{new} Opened EXPECTED_VERSION empty PAYLOAD {payload} METADATA {}", 64_000),
     (
         "EMAPPEND 550e8400-e29b-41d4-a716-446655440000 from-{stream} Debited PAYLOAD {payload} to-{stream} Credited PAYLOAD {payload}",
         16_000,
     ),
+    (
+        "EWRITE signup-{new} KEY users CHECK TAG mail:{new} EVENT user-{new} Registered TAG mail:{new} PAYLOAD {payload}",
+        64_000,
+    ),
+    (
+        "EWRITE * KEY course-{partition} CHECK STREAM seat-{new} empty CHECK NAME Enrolled TAG student:{new} EVENT seat-{new} Enrolled TAG course:{stream} TAG student:{new} PAYLOAD {payload}",
+        16_000,
+    ),
 ];
-const READS: [(&str, u64); 8] = [
+const READS: [(&str, u64); 14] = [
     ("ESCAN order-{stream} - +", 64_000),
     ("ESCAN order-{stream} - + FIELDS 3 stream_version event_name payload", 64_000),
     ("ESCAN order-{stream} + - COUNT 10", 32_000),
@@ -41,6 +49,12 @@ const READS: [(&str, u64); 8] = [
     ("EPSCAN {partition} 100 + COUNT 100", 2_000),
     ("EREAD PARTITIONS {partition} FROM 0 COUNT 100", 2_000),
     ("EALL 0 COUNT 100", 2_000),
+    ("EALL 0 ORDERED COUNT 100", 2_000),
+    ("EALL 0 NAME Opened COUNT 100", 1_000),
+    ("EALL 0 ORDERED NAME Opened OR PREFIX order- COUNT 100", 500),
+    ("EREAD PARTITIONS {partition} FROM 0 PREFIX cart- COUNT 100", 1_000),
+    ("EREAD KEY course-{partition} TAG course:{stream}", 8_000),
+    ("EREAD KEY users COUNT 100", 1_000),
 ];
 
 /// Fills in a request's placeholders.

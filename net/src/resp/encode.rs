@@ -340,13 +340,13 @@ impl Sink for Encoder<'_> {
     }
 
     #[inline]
-    fn event_map(&mut self, event: &EventFields<'_>) {
-        self.put_event_map(event);
+    fn event_map(&mut self, event: &EventFields<'_>, tags: &[&[u8]]) {
+        self.put_event_map(event, tags);
     }
 
     #[inline]
-    fn event_row(&mut self, event: &EventFields<'_>, fields: FieldList) {
-        self.put_event_row(event, fields);
+    fn event_row(&mut self, event: &EventFields<'_>, fields: FieldList, tags: &[&[u8]]) {
+        self.put_event_row(event, fields, tags);
     }
 
     fn error(&mut self, code: ErrorCode, text: &str) {

@@ -1,12 +1,16 @@
 //! Typed methods for requests that [`Command`](crate::Command) cannot express.
 
-use sierradb_protocol::command::{AclDryRun, AclGenPass, EAll, EAllOrdered};
-use sierradb_protocol::reply::EventPage;
-use sierradb_protocol::{AnyCommand, Cursor, Value};
+use sierradb_protocol::command::{AclDryRun, AclGenPass, EAll, EAllOrdered, EGet};
+use sierradb_protocol::reply::{EventPage, FoundEvents, FoundPage, TaggedEvent, Written};
+use sierradb_protocol::{AnyCommand, Command, Cursor, Value};
+use uuid::Uuid;
 
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
 use crate::load::LoadedEvent;
+use crate::query::{AllQuery, KeyEvents, KeyQuery, PartitionQuery};
+use crate::snapshot::{self, LastEvent, Loaded};
+use crate::write::EWriteRequest;
 
 /// Sends any request, including those that [`Command`](crate::Command) has no variant for.
 ///
@@ -63,6 +67,102 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
     ) -> impl Future<Output = Result<EventPage, ClientError>> + Send {
         let command = AnyCommand::EAllOrdered(EAllOrdered::new(EAll { cursor, count }));
         async move { Ok(EventPage::read(&self.run_any(command).await?)?) }
+    }
+
+    /// Returns a page of the matching events of all partitions (`EALL` with a filter).
+    ///
+    /// The server searches for a limited time. Continue from the page's cursor while `has_more` is true, even if the
+    /// page is empty.
+    fn eall_filtered(
+        &self,
+        query: AllQuery,
+    ) -> impl Future<Output = Result<FoundPage, ClientError>> + Send {
+        async move { Ok(FoundPage::read(&self.run_any(query.into_command()?).await?)?) }
+    }
+
+    /// Returns a page of the matching events of some partitions (`EREAD PARTITIONS` with a filter).
+    ///
+    /// Continue from `next` while `has_more` is true, even if the page is empty. Fails with [`ClientError::Ahead`] if a
+    /// position is past the end of its partition.
+    fn eread_filtered(
+        &self,
+        query: PartitionQuery,
+    ) -> impl Future<Output = Result<FoundEvents, ClientError>> + Send {
+        query.page(self)
+    }
+
+    /// Returns a page of the matching events of one partition key (`EREAD KEY`). Pages work as in
+    /// [`eread_filtered`](Self::eread_filtered).
+    fn eread_key(
+        &self,
+        query: KeyQuery,
+    ) -> impl Future<Output = Result<KeyEvents, ClientError>> + Send {
+        query.page(self)
+    }
+
+    /// Reads all matching events of one partition key into memory, with as many requests as it takes. Use it for the
+    /// decision before an [`ewrite`](Self::ewrite).
+    ///
+    /// The query's limits apply to each request, and it never waits for new events.
+    fn read_key(
+        &self,
+        query: KeyQuery,
+    ) -> impl Future<Output = Result<KeyEvents, ClientError>> + Send {
+        query.all_pages(self)
+    }
+
+    /// Returns the event with this id and its tags, or `None` if there is none (`EGET`).
+    fn eget_tagged(
+        &self,
+        event_id: Uuid,
+    ) -> impl Future<Output = Result<Option<TaggedEvent>, ClientError>> + Send {
+        async move {
+            let reply = self.run(Command::EGet(EGet { event_id })).await?;
+            Ok((reply != Value::Null).then(|| TaggedEvent::read(&reply)).transpose()?)
+        }
+    }
+
+    /// Stores events atomically if all conditions hold (`EWRITE`). Otherwise it stores nothing and fails with
+    /// [`ErrorCode::WrongVer`](crate::ErrorCode::WrongVer).
+    ///
+    /// If the same write is stored already, the call returns the original reply with `repeated` set, and the conditions
+    /// are not checked again. The client's own retries can also cause that.
+    fn ewrite(
+        &self,
+        write: EWriteRequest,
+    ) -> impl Future<Output = Result<Written, ClientError>> + Send {
+        async move { Ok(Written::read(&self.run_any(write.into_command()?).await?)?) }
+    }
+
+    /// Saves the state of an aggregate as an event in the stream `snapshot-<stream_id>`, for [`load`](Self::load).
+    ///
+    /// `state` must include exactly the events up to `last`. `schema` names its format; change it whenever the format
+    /// or the way of applying events changes. Returns false, and stores nothing, if another client saved a snapshot
+    /// of this stream during the call.
+    fn save_snapshot(
+        &self,
+        stream_id: &str,
+        schema: &str,
+        last: LastEvent,
+        state: impl Into<Vec<u8>>,
+    ) -> impl Future<Output = Result<bool, ClientError>> + Send {
+        snapshot::save(self, stream_id, schema, last, state.into())
+    }
+
+    /// Returns the newest snapshot of a stream and the events after it. If that snapshot has another schema, or its last
+    /// event is no longer in the stream, this returns no state and all events.
+    ///
+    /// `interval` is the number of events after which the application saves a snapshot. It affects only speed: every load
+    /// reads the last `interval + 1` events, and takes one round trip if the snapshot's last event is among them.
+    ///
+    /// The stream must have the default partition key, and an id of at most 246 bytes.
+    fn load(
+        &self,
+        stream_id: &str,
+        schema: &str,
+        interval: u64,
+    ) -> impl Future<Output = Result<Loaded, ClientError>> + Send {
+        snapshot::load(self, stream_id, schema, interval)
     }
 
     /// Returns a random 256-bit password in hexadecimal (`ACL GENPASS`).

@@ -20,6 +20,9 @@
     reason = "a client runs in an application, whose threads wait here"
 )]
 
+mod aggregates;
+mod filtered;
+
 use std::sync::Arc;
 
 use sierradb_protocol::reply::{
@@ -37,6 +40,8 @@ use crate::load::LoadedEvent;
 use crate::options::{EAppendOptions, EMAppendEvent};
 use crate::request::ScanStart;
 use crate::subscription::{SierraMessage, Subscription};
+
+pub use filtered::Events;
 
 /// A blocking wrapper around [`crate::SierraClient`], with the same retries and guarantees.
 ///

@@ -2,15 +2,16 @@
 //!
 //! All clones of a [`SierraClient`] pipeline their requests over one RESP3 connection. After a connection error or
 //! `CLUSTERDOWN`, the client drops that connection, and the next attempt tries the configured nodes in turn. Transient
-//! errors are retried with exponential backoff and jitter. A blocking `EREAD` uses a separate connection, because it
+//! errors are retried with exponential backoff and jitter. A blocking read uses a separate connection, because it
 //! would delay every request sent after it.
 //!
 //! Invariants:
 //!
-//! - Events get their ids before the first attempt, so every retry of an append sends the same ids.
+//! - Events get their ids before the first attempt, so every retry of an append sends the same ids. A write id
+//!   takes their place.
 //! - Every new connection passes the database id check ([`Identity`]) before it carries an application's request.
 //! - Once an attempt leaves the outcome of an append unknown, the call reports that error, unless a later attempt
-//!   succeeds or is rejected with `WRONGVER`, `DUPEVENT` or `INVALIDARG`.
+//!   succeeds or is rejected with `WRONGVER`, `DUPEVENT` or, except for `EWRITE`, `INVALIDARG`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,7 @@ use crate::convert;
 use crate::error::{ClientError, is_transient};
 use crate::identity::Identity;
 use crate::limits::{CONNECT_TIMEOUT, KEEPALIVE, RESPONSE_TIMEOUT, RETRY_FOR};
-use crate::repeat::{blocks_for, with_event_ids};
+use crate::repeat::{blocks_for, is_verdict, with_event_ids};
 use crate::subscription::SubscriptionManager;
 
 /// An async client for a single server or a cluster.
@@ -268,7 +269,7 @@ impl SierraClient {
     }
 
     async fn attempt(&self, command: &AnyCommand) -> Result<Value, ClientError> {
-        if let Some(wait) = command.as_base().and_then(blocks_for) {
+        if let Some(wait) = blocks_for(command) {
             return self.wait_for_events(command, wait).await;
         }
         let (number, mut connection) = self.connection().await?;
@@ -324,10 +325,7 @@ impl SierraAsyncClientExt for SierraClient {
 
 impl SierraAnyCommandExt for SierraClient {
     async fn run_any(&self, command: AnyCommand) -> Result<Value, ClientError> {
-        let command = match command {
-            AnyCommand::Base(command) => with_event_ids(command).into(),
-            added => added,
-        };
+        let command = with_event_ids(command);
         let is_append = command.spec().flags.contains(&Flag::Write);
         let mut attempts = Attempts::new(self.shared.retry_for);
         // What an attempt left open stays so, whatever those behind it say.
@@ -339,19 +337,17 @@ impl SierraAnyCommandExt for SierraClient {
             };
             let goes_on = error.passes_by_itself() && command.spec().may_be_repeated();
             if !goes_on || !attempts.next().await {
-                return Err(if is_verdict(&error) { error } else { open.unwrap_or(error) });
+                return Err(if is_verdict(&command, &error) {
+                    error
+                } else {
+                    open.unwrap_or(error)
+                });
             }
             if is_append && error.is_outcome_unknown() {
                 open.get_or_insert(error);
             }
         }
     }
-}
-
-/// Whether the server has looked at an append and will never store it, nor has it before.
-fn is_verdict(error: &ClientError) -> bool {
-    use ErrorCode::{DupEvent, InvalidArg, WrongVer};
-    matches!(error.code(), Some(WrongVer | DupEvent | InvalidArg))
 }
 
 impl ClientError {

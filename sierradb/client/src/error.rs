@@ -3,7 +3,7 @@
 
 use redis::RedisError;
 use sierradb_protocol::reply::ReplyError;
-use sierradb_protocol::{ErrorCode, EventNameError, Quoted, StreamId, StreamIdError};
+use sierradb_protocol::{ErrorCode, EventNameError, FilterError, Quoted, StreamId, StreamIdError};
 use uuid::Uuid;
 
 /// An error from a client call.
@@ -32,6 +32,9 @@ pub enum ClientError {
     /// An event name is invalid.
     #[error(transparent)]
     EventName(#[from] EventNameError),
+    /// A filter, a condition or a tag is invalid.
+    #[error(transparent)]
+    Filter(#[from] FilterError),
     /// The start of a scan is neither `-` nor a number.
     #[error("invalid scan start {word}: expected - or a number")]
     ScanStart { word: Quoted },
@@ -68,8 +71,8 @@ pub enum ClientError {
 impl ClientError {
     /// Returns true if the same call may succeed later. See [`ErrorCode::is_retryable`].
     ///
-    /// Repeating an append is safe only if you have set the id of every event, because each call generates new ids for
-    /// the others. See [`ClientError::is_outcome_unknown`].
+    /// Repeating an append is safe only if you have set a write id or the id of every event, because each call
+    /// generates new ids otherwise. See [`ClientError::is_outcome_unknown`].
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Refused { code, .. } => code.is_retryable(),
@@ -78,6 +81,7 @@ impl ClientError {
             | Self::Reply(_)
             | Self::StreamId(_)
             | Self::EventName(_)
+            | Self::Filter(_)
             | Self::ScanStart { .. }
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }
@@ -97,6 +101,7 @@ impl ClientError {
             Self::UnknownCode { .. }
             | Self::StreamId(_)
             | Self::EventName(_)
+            | Self::Filter(_)
             | Self::ScanStart { .. }
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }
@@ -120,6 +125,7 @@ impl ClientError {
             | Self::Reply(_)
             | Self::StreamId(_)
             | Self::EventName(_)
+            | Self::Filter(_)
             | Self::ScanStart { .. }
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }

@@ -5,8 +5,8 @@
 //!
 //! - [`SierraAsyncClientExt`] appends and reads events.
 //! - [`SierraOperatorExt`] inspects the server and the cluster.
-//! - [`SierraAnyCommandExt`] loads streams with only the fields that an aggregate needs, reads all events in one order,
-//!   and sends other requests that [`Command`] has no variant for.
+//! - [`SierraAnyCommandExt`] reads with filters or in one order, writes with conditions and tags, loads aggregates and
+//!   saves their snapshots. It also sends other requests that [`Command`] has no variant for.
 //!
 //! [`SubscriptionManager`] subscribes to streams and partitions, and [`blocking`] is the synchronous API. The Cargo
 //! feature `tls` enables `rediss://` URLs.
@@ -19,8 +19,8 @@
 //!
 //! | Error | What to do |
 //! |---|---|
-//! | [`ErrorCode::WrongVer`] | Another writer changed the stream. Read it again and repeat the decision. |
-//! | [`ClientError::is_outcome_unknown`] | The append may be stored. Retry with the same event ids, or read to find out. |
+//! | [`ErrorCode::WrongVer`] | An expected version or a condition does not hold. Read again and repeat the decision. |
+//! | [`ClientError::is_outcome_unknown`] | The append may be stored. Retry with the same event ids or write id, or read to find out. |
 //! | [`ClientError::is_retryable`] | The same call may succeed later. |
 //! | [`ClientError::OtherDatabase`] | The database was restored or replaced. Rebuild any state derived from its events. |
 //! | Any other | Fix the request, or ask an operator to check the server. |
@@ -62,13 +62,16 @@ mod load;
 mod operate;
 mod options;
 mod positions;
+mod query;
 mod read;
 mod repeat;
 mod request;
 mod routes;
+mod snapshot;
 mod subscription;
 #[cfg(feature = "tls")]
 mod tls;
+mod write;
 
 pub use any_command::SierraAnyCommandExt;
 pub use client::{ClientOptions, SierraClient};
@@ -76,7 +79,8 @@ pub use commands::SierraAsyncClientExt;
 pub use error::ClientError;
 pub use load::LoadedEvent;
 pub use operate::SierraOperatorExt;
-pub use options::{EAppendOptions, EMAppendEvent};
+pub use options::{EAppendOptions, EMAppendEvent, EWriteEvent};
+pub use query::{AllQuery, KeyEvents, KeyQuery, PartitionQuery};
 pub use read::EReadRequest;
 pub use request::{EPScanRequest, EScanRequest, ScanStart};
 pub use sierradb_protocol::command::{
@@ -85,11 +89,15 @@ pub use sierradb_protocol::command::{
 };
 pub use sierradb_protocol::reply::{
     Appended, AppendedEvent, BucketLeader, BucketState, ClusterNode, ClusterStatus, Event,
-    EventBatch, EventPage, EventRow, HelloReply, ListedStream, MultiAppended, PartitionPlace,
-    PulledEvents, ReplicaState, RowBatch, StreamInfo, StreamPage,
+    EventBatch, EventPage, EventRow, FoundEvents, FoundPage, HelloReply, ListedStream,
+    MultiAppended, PartitionPlace, PulledEvents, ReplicaState, RowBatch, StreamInfo, StreamPage,
+    TaggedEvent, Written,
 };
 pub use sierradb_protocol::{
-    AnyCommand, Command, Cursor, ErrorCode, EventField, ExpectedVersion, FieldList, PartitionId,
-    PartitionSelector, PartitionSet, StreamId, Value,
+    AnyCommand, Command, Cursor, ErrorCode, EventField, ExpectedVersion, FieldList, Filter,
+    FilterError, Key, KeyRule, PartitionId, PartitionSelector, PartitionSet, Selector, StreamId,
+    Value,
 };
+pub use snapshot::{LastEvent, Loaded};
 pub use subscription::{SierraMessage, Subscription, SubscriptionManager};
+pub use write::EWriteRequest;

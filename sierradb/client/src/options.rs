@@ -1,8 +1,8 @@
 //! Builders of events to append.
 
 use bytes::Bytes;
-use sierradb_protocol::command::AppendEvent;
-use sierradb_protocol::{EventName, ExpectedVersion, StreamId};
+use sierradb_protocol::command::{AppendEvent, WriteEvent};
+use sierradb_protocol::{EventName, ExpectedVersion, StreamId, check_tags};
 use uuid::Uuid;
 
 use crate::error::ClientError;
@@ -45,6 +45,15 @@ pub struct EMAppendEvent {
     parts: EventParts,
 }
 
+/// One event of an [`EWriteRequest`](crate::EWriteRequest).
+#[derive(Debug, Clone)]
+pub struct EWriteEvent {
+    stream_id: String,
+    event_name: String,
+    tags: Vec<Bytes>,
+    parts: EventParts,
+}
+
 impl EAppendOptions {
     /// Creates the default options: a generated event id, the server's time, no version check, and an empty payload and
     /// metadata.
@@ -81,6 +90,26 @@ impl EMAppendEvent {
 
     pub(crate) fn into_event(self) -> Result<AppendEvent, ClientError> {
         self.parts.into_event(&self.stream_id, &self.event_name)
+    }
+}
+
+impl EWriteEvent {
+    /// Creates an event named `event_name` for the stream `stream_id`. Both are validated when the write is sent.
+    pub fn new(stream_id: impl Into<String>, event_name: impl Into<String>) -> Self {
+        let (tags, parts) = (Vec::new(), EventParts::default());
+        Self { stream_id: stream_id.into(), event_name: event_name.into(), tags, parts }
+    }
+
+    /// Adds a tag, by which filters and conditions can find the event. An event has at most 64 tags of 1 to 255 bytes.
+    #[must_use]
+    pub fn tag(mut self, tag: impl Into<String>) -> Self {
+        self.tags.push(tag.into().into());
+        self
+    }
+
+    pub(crate) fn into_event(self) -> Result<WriteEvent, ClientError> {
+        check_tags(&self.tags)?;
+        Ok(WriteEvent::new(self.parts.into_event(&self.stream_id, &self.event_name)?, self.tags))
     }
 }
 
@@ -131,3 +160,4 @@ macro_rules! event_options {
 
 event_options!(EAppendOptions);
 event_options!(EMAppendEvent);
+event_options!(EWriteEvent);

@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use sierradb_protocol::command::{EPSub, ERead, ESub, FollowFrom, PushKind, ReadSources};
+use sierradb_protocol::command::{
+    EPSub, EPSubFiltered, ERead, EReadFiltered, ESub, FilteredSources, FollowFrom, PushKind,
+    ReadSources,
+};
 use sierradb_protocol::reply::{Event, PulledEvents};
 use sierradb_protocol::{
-    Command, PartitionId, PartitionItem, PartitionSelector, PartitionSet, StreamId,
+    AnyCommand, Command, Filter, KeyRule, PartitionId, PartitionItem, PartitionSelector,
+    PartitionSet, StreamId,
 };
 
 use crate::error::ClientError;
@@ -15,13 +19,19 @@ use crate::error::ClientError;
 #[derive(Debug, Clone)]
 pub(crate) enum Positions {
     Streams { request: ESub, next: BTreeMap<StreamId, u64> },
-    Partitions { request: EPSub, next: BTreeMap<PartitionId, u64> },
+    Partitions { request: EPSub, filter: Filter, next: BTreeMap<PartitionId, u64> },
 }
 
 impl Positions {
     pub(crate) fn of_streams(request: ESub) -> Result<Self, ClientError> {
-        // Positions are told by stream id alone, on the wire as here.
-        let ids = request.sources.iter().map(|source| (&source.stream_id, source.key()));
+        // Positions are tracked by stream id. The client does not know the server's key rule, so two entries for one id
+        // must have the same key under both rules.
+        let ids = request.sources.iter().map(|source| {
+            let key = |rule: KeyRule| {
+                source.partition_key.unwrap_or_else(|| rule.key_of(source.stream_id.as_bytes()))
+            };
+            (&source.stream_id, [KeyRule::WholeName, KeyRule::Braces].map(key))
+        });
         let mut keys = BTreeMap::new();
         for (id, key) in ids {
             if keys.insert(id, key).is_some_and(|other| other != key) {
@@ -32,30 +42,36 @@ impl Positions {
         Ok(Self::Streams { request, next })
     }
 
-    pub(crate) fn of_partitions(request: EPSub) -> Self {
-        Self::Partitions { request, next: BTreeMap::new() }
+    pub(crate) fn of_partitions(request: EPSub, filter: Filter) -> Self {
+        Self::Partitions { request, filter, next: BTreeMap::new() }
     }
 
     /// What asks where the latest event is now, if somebody must know: a subscription that begins again must not begin
     /// later than the first time.
-    pub(crate) fn question(&self) -> Option<Command> {
-        let sources = match self {
+    pub(crate) fn question(&self) -> Option<AnyCommand> {
+        let (window, push, count) = (None, PushKind::default(), Some(0));
+        match self {
             Self::Streams { request, next } => {
                 let is_known = |id: &StreamId| next.contains_key(id);
                 let is_open = request.from.otherwise().is_none()
                     && request.sources.iter().any(|source| !is_known(&source.stream_id));
-                let request =
-                    || ESub { window: None, push: PushKind::default(), ..request.clone() };
-                is_open.then(|| ReadSources::Streams(request()))
+                is_open.then(|| {
+                    let sources = ReadSources::Streams(ESub { window, push, ..request.clone() });
+                    Command::ERead(ERead { sources, count, bytes: None, block_ms: None }).into()
+                })
             }
-            Self::Partitions { request, next } => {
+            Self::Partitions { request, filter, next } => {
                 let is_open = request.from.otherwise().is_none() && next.is_empty();
-                let request =
-                    || EPSub { window: None, push: PushKind::default(), ..request.clone() };
-                is_open.then(|| ReadSources::Partitions(request()))
+                is_open.then(|| {
+                    let sources =
+                        FilteredSources::Partitions(EPSub { window, push, ..request.clone() });
+                    // The user may have permission to read partitions only with this filter.
+                    let mut read = EReadFiltered::new(sources, filter.clone());
+                    read.count = count;
+                    AnyCommand::EReadFiltered(read)
+                })
             }
-        }?;
-        Some(Command::ERead(ERead { sources, count: Some(0), bytes: None, block_ms: None }))
+        }
     }
 
     /// Takes the answer: positions of all sources.
@@ -93,7 +109,7 @@ impl Positions {
                 let only = request.from.otherwise().filter(|_| request.sources.len() == 1);
                 next.get(&id).copied().or(only)
             }
-            Self::Partitions { request, next } => {
+            Self::Partitions { request, next, .. } => {
                 let selector = PartitionSelector::from_word(name)?;
                 let PartitionSelector::Id(id) = selector else { return None };
                 let mut entries = request.from.entries().iter().rev();
@@ -120,20 +136,21 @@ impl Positions {
 
     /// The request that goes on from here. `PUSH event`: the redis crate takes a `subscribe` push for the reply of
     /// whatever request is under way.
-    pub(crate) fn command(&self) -> Command {
+    pub(crate) fn command(&self) -> AnyCommand {
         let push = PushKind::Event;
         match self {
             Self::Streams { request, next } => {
                 let entries = next.iter().map(|(id, at)| (id.clone(), *at));
                 let from = go_on(&request.from, entries.collect());
-                Command::ESub(ESub { from, push, ..request.clone() })
+                Command::ESub(ESub { from, push, ..request.clone() }).into()
             }
-            Self::Partitions { request, next } => {
+            Self::Partitions { request, filter, next } => {
                 let entries = next.iter().map(|(id, at)| (PartitionSelector::Id(*id), *at));
                 // Of several entries for one partition the last counts.
                 let entries = request.from.entries().iter().copied().chain(entries);
                 let from = go_on(&request.from, entries.collect());
-                Command::EPSub(EPSub { from, push, ..request.clone() })
+                let request = EPSub { from, push, ..request.clone() };
+                AnyCommand::EPSubFiltered(EPSubFiltered::new(request, filter.clone()))
             }
         }
     }
@@ -157,7 +174,7 @@ fn go_on<Name: Clone>(asked: &FollowFrom<Name>, entries: Vec<(Name, u64)>) -> Fo
 mod tests {
     use super::*;
 
-    fn words(command: &Command) -> String {
+    fn words(command: &AnyCommand) -> String {
         let words = command.to_args();
         let words: Vec<_> = words.iter().map(|word| String::from_utf8_lossy(word)).collect();
         words.join(" ")
@@ -165,9 +182,14 @@ mod tests {
 
     fn parsed(line: &str) -> Positions {
         let words: Vec<_> = line.split(' ').map(|word| word.to_owned().into()).collect();
-        match Command::from_args(&words).expect(line) {
-            Command::ESub(request) => Positions::of_streams(request).expect("one key each"),
-            Command::EPSub(request) => Positions::of_partitions(request),
+        match AnyCommand::from_args(&words).expect(line) {
+            AnyCommand::Base(Command::ESub(request)) => {
+                Positions::of_streams(request).expect("one key each")
+            }
+            AnyCommand::Base(Command::EPSub(request)) => {
+                Positions::of_partitions(request, Filter::default())
+            }
+            AnyCommand::EPSubFiltered(it) => Positions::of_partitions(it.subscription, it.filter),
             other => panic!("{other:?}"),
         }
     }
@@ -244,6 +266,17 @@ mod tests {
         assert!(partitions.question().is_some());
         partitions.answer(&PulledEvents { events: vec![], next: vec![("1".into(), 4)] });
         assert_eq!(words(&partitions.command()), "EPSUB 1,2 FROM MAP 1=4 PUSH event");
+    }
+
+    #[test]
+    fn a_filter_is_part_of_every_request() {
+        let mut positions = parsed("EPSUB 1 PREFIX order- OR TAG t");
+        let question = words(&positions.question().expect("it starts at the latest event"));
+        assert!(question.contains("PREFIX order- OR TAG t"), "{question}");
+        positions.answer(&PulledEvents { events: vec![], next: vec![("1".into(), 4)] });
+        assert!(positions.pass(&event("order-7", 0, 1, 9)));
+        let again = "EPSUB 1 FROM MAP 1=10 PUSH event PREFIX order- OR TAG t";
+        assert_eq!(words(&positions.command()), again);
     }
 
     #[test]

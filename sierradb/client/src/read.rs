@@ -7,7 +7,7 @@ use sierradb_protocol::command::{
     EPSub, ERead, ESub, FollowFrom, PushKind, ReadSources, StreamSource,
 };
 use sierradb_protocol::reply::{PulledEvents, read_ahead};
-use sierradb_protocol::{Command, PartitionSelector, PartitionSet, Quoted, StreamId};
+use sierradb_protocol::{Command, PartitionSelector, PartitionSet, Quoted, StreamId, Value};
 
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
@@ -61,12 +61,7 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
                 Ok(ReadSources::Streams(ESub { from, ..streams }))
             }
             ReadSources::Partitions(partitions) => {
-                let partition = |(name, at): (Bytes, u64)| {
-                    let selector = PartitionSelector::from_word(&name);
-                    let word = || ClientError::PartitionName { word: Quoted::new(&name) };
-                    Ok((selector.ok_or_else(word)?, at))
-                };
-                let from = from(named.map(partition).collect::<Result<_, ClientError>>()?);
+                let from = partition_positions(named)?;
                 Ok(ReadSources::Partitions(EPSub { from, ..partitions }))
             }
         });
@@ -101,21 +96,41 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
     /// Returns [`ClientError::Ahead`] if a position is past the end of its stream or partition. Also fails if a stream
     /// id or partition is invalid, the server rejects the request, or the connection fails.
     pub async fn execute(self) -> Result<PulledEvents, ClientError> {
-        let wait = u64::try_from(self.wait.as_millis()).unwrap_or(u64::MAX);
         let read = ERead {
             sources: self.sources?,
             count: self.count,
             bytes: self.max_bytes,
-            block_ms: Some(wait).filter(|wait| *wait > 0),
+            block_ms: block_ms(self.wait),
         };
         let reply = self.client.run(Command::ERead(read)).await?;
         let pulled = PulledEvents::read(&reply)?;
-        // Positions come from earlier replies: in the same database none of them lies beyond the end.
-        let Some((name, end)) = read_ahead(&reply)?.into_iter().next() else { return Ok(pulled) };
-        let next = pulled.next.iter().find(|(it, _)| *it == name).map_or(end, |(_, at)| *at);
-        let name = String::from_utf8_lossy(&name).into_owned();
-        Err(ClientError::Ahead { name, next, end })
+        check_not_ahead(&reply, &pulled.next)?;
+        Ok(pulled)
     }
+}
+
+/// Returns the argument of `BLOCK`. It is never 0, which would wait forever.
+pub(crate) fn block_ms(wait: Duration) -> Option<u64> {
+    Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)).filter(|wait| *wait > 0)
+}
+
+/// Fails if an `EREAD` reply reports a position past the end. Positions come from earlier replies, so this does not
+/// happen within one database.
+pub(crate) fn check_not_ahead(reply: &Value, next: &[(Bytes, u64)]) -> Result<(), ClientError> {
+    let Some((name, end)) = read_ahead(reply)?.into_iter().next() else { return Ok(()) };
+    let next = next.iter().find(|(it, _)| *it == name).map_or(end, |(_, at)| *at);
+    Err(ClientError::Ahead { name: String::from_utf8_lossy(&name).into_owned(), next, end })
+}
+
+/// Converts the positions of an earlier reply to the start of a read of partitions.
+pub(crate) fn partition_positions(
+    positions: impl IntoIterator<Item = (impl AsRef<[u8]>, u64)>,
+) -> Result<FollowFrom<PartitionSelector>, ClientError> {
+    let entries = positions.into_iter().map(|(name, at)| {
+        let invalid = || ClientError::PartitionName { word: Quoted::new(name.as_ref()) };
+        Ok((PartitionSelector::from_word(name.as_ref()).ok_or_else(invalid)?, at))
+    });
+    Ok(from(entries.collect::<Result<_, ClientError>>()?))
 }
 
 fn from<Name>(entries: Vec<(Name, u64)>) -> FollowFrom<Name> {

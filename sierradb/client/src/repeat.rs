@@ -2,39 +2,68 @@
 
 use std::time::Duration;
 
-use sierradb_protocol::Command;
+use sierradb_protocol::command::EWrite;
 use sierradb_protocol::id::default_partition_key;
+use sierradb_protocol::{AnyCommand, Command, ErrorCode, Key};
 
 use crate::ambient::event_id;
+use crate::error::ClientError;
 
-/// The same command; events to be appended have ids, so that the server knows them again.
-pub(crate) fn with_event_ids(mut command: Command) -> Command {
+/// Gives ids to the events that `command` appends, so that the server recognizes a retry.
+///
+/// An id contains a hint at its partition. The client does not know the server's key rule and assumes `whole-name`. A
+/// wrong hint only makes `EGET` slower.
+pub(crate) fn with_event_ids(mut command: AnyCommand) -> AnyCommand {
     match &mut command {
-        Command::EAppend(append) => {
+        AnyCommand::Base(Command::EAppend(append)) => {
             let stream = &append.event.stream_id;
             let key = append.partition_key;
             let key = key.unwrap_or_else(|| default_partition_key(stream.as_bytes()));
             append.event.event_id.get_or_insert_with(|| event_id(key));
         }
-        Command::EMAppend(append) => {
+        AnyCommand::Base(Command::EMAppend(append)) => {
             for event in &mut append.events {
                 event.event_id.get_or_insert_with(|| event_id(append.partition_key));
             }
         }
+        AnyCommand::EWrite(write) => assign_ids(write),
         _ => {}
     }
     command
 }
 
-/// How long the server may hold the reply back on purpose.
-pub(crate) fn blocks_for(command: &Command) -> Option<Duration> {
-    match command {
-        Command::ERead(read) => match read.block_ms? {
-            0 => Some(Duration::MAX),
-            wait => Some(Duration::from_millis(wait)),
-        },
-        _ => None,
+fn assign_ids(write: &mut EWrite) {
+    // The server reads `*` as the absence of a write id.
+    write.write_id.take_if(|id| *id == "*");
+    if write.write_id.is_some() {
+        return;
     }
+    let key = write.key.as_ref().map(Key::uuid);
+    for event in write.events.iter_mut().map(|tagged| &mut tagged.event) {
+        let key = key.unwrap_or_else(|| default_partition_key(event.stream_id.as_bytes()));
+        event.event_id.get_or_insert_with(|| event_id(key));
+    }
+}
+
+/// Returns true if `error` proves that neither this attempt nor an earlier one has stored the append.
+pub(crate) fn is_verdict(command: &AnyCommand, error: &ClientError) -> bool {
+    match error.code() {
+        Some(ErrorCode::WrongVer | ErrorCode::DupEvent) => true,
+        // During an upgrade, a write is refused if its bucket has an older leader. The previous leader may have stored it.
+        Some(ErrorCode::InvalidArg) => !matches!(command, AnyCommand::EWrite(_)),
+        _ => false,
+    }
+}
+
+/// Returns how long the server may wait for events before it replies.
+pub(crate) fn blocks_for(command: &AnyCommand) -> Option<Duration> {
+    let block_ms = match command {
+        AnyCommand::Base(Command::ERead(read)) => read.block_ms,
+        AnyCommand::EReadFiltered(read) => read.block_ms,
+        AnyCommand::EAllFiltered(read) => read.block_ms,
+        _ => None,
+    };
+    block_ms.map(|wait| if wait == 0 { Duration::MAX } else { Duration::from_millis(wait) })
 }
 
 #[cfg(test)]
@@ -43,21 +72,25 @@ mod tests {
 
     use super::*;
 
-    fn parsed(line: &str) -> Command {
+    fn parsed(line: &str) -> AnyCommand {
         let words: Vec<_> = line.split(' ').map(|word| word.to_owned().into()).collect();
-        Command::from_args(&words).expect(line)
+        AnyCommand::from_args(&words).expect(line)
     }
 
     #[test]
     fn events_without_an_id_get_one_of_their_partition() {
-        let Command::EAppend(append) = with_event_ids(parsed("EAPPEND user-123 E")) else {
+        let AnyCommand::Base(Command::EAppend(append)) =
+            with_event_ids(parsed("EAPPEND user-123 E"))
+        else {
             panic!("an append")
         };
         let id = append.event.event_id.expect("it has one");
         assert_eq!(uuid_to_partition_hash(id), 61013);
         let key = "550e8400-e29b-41d4-a716-446655440000";
         let line = format!("EMAPPEND {key} a E EVENT_ID {key} b E");
-        let Command::EMAppend(append) = with_event_ids(parsed(&line)) else { panic!("an append") };
+        let AnyCommand::Base(Command::EMAppend(append)) = with_event_ids(parsed(&line)) else {
+            panic!("an append")
+        };
         let ids: Vec<_> =
             append.events.iter().map(|event| event.event_id.expect("an id")).collect();
         assert_eq!(ids.first().map(ToString::to_string).as_deref(), Some(key));
@@ -70,5 +103,30 @@ mod tests {
         let wait = blocks_for(&parsed("EREAD STREAMS s BLOCK 50"));
         assert_eq!(wait, Some(Duration::from_millis(50)));
         assert_eq!(blocks_for(&parsed("EREAD STREAMS s BLOCK 0")), Some(Duration::MAX));
+        assert_eq!(blocks_for(&parsed("EALL 0 NAME E")), None);
+        assert_eq!(blocks_for(&parsed("EALL 0 ORDERED BLOCK 50")), wait);
+        assert_eq!(blocks_for(&parsed("EREAD KEY k TAG t BLOCK 50")), wait);
+    }
+
+    #[test]
+    fn a_write_gets_event_ids_unless_it_has_a_write_id() {
+        let named = parsed("EWRITE w KEY k EVENT a E");
+        assert_eq!(with_event_ids(named.clone()), named);
+        let AnyCommand::EWrite(mut write) = parsed("EWRITE * KEY user-123 EVENT a E EVENT b E")
+        else {
+            panic!("a write")
+        };
+        write.write_id = Some("*".into());
+        assign_ids(&mut write);
+        let hints = write.events.iter().map(|it| it.event.event_id.map(uuid_to_partition_hash));
+        assert_eq!(hints.collect::<Vec<_>>(), [Some(61013); 2]);
+    }
+
+    #[test]
+    fn a_write_that_an_older_leader_refuses_may_have_been_stored_before() {
+        let (write, append) = (parsed("EWRITE w EVENT a E"), parsed("EAPPEND a E"));
+        let invalid = ClientError::refused("INVALIDARG", "");
+        assert!(is_verdict(&append, &invalid) && !is_verdict(&write, &invalid));
+        assert!(is_verdict(&write, &ClientError::refused("WRONGVER", "")));
     }
 }

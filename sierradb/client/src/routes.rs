@@ -7,12 +7,16 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use redis::{PushInfo, PushKind};
-use sierradb_protocol::reply::Frame;
+use sierradb_protocol::reply::{Frame, read_frame_tags};
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
 use crate::convert;
+
+/// A frame, and the tags of its event if it has one.
+pub(crate) type TaggedFrame = (Frame, Vec<Bytes>);
 
 /// Where frames go; clones share it.
 #[derive(Debug, Clone)]
@@ -41,9 +45,9 @@ struct Table {
 #[derive(Debug)]
 struct Route {
     /// None once the connection has ended.
-    sender: Option<mpsc::Sender<Frame>>,
+    sender: Option<mpsc::Sender<TaggedFrame>>,
     /// The other end until somebody asks for it.
-    unclaimed: Option<mpsc::Receiver<Frame>>,
+    unclaimed: Option<mpsc::Receiver<TaggedFrame>>,
 }
 
 impl Routes {
@@ -54,7 +58,7 @@ impl Routes {
 
     /// The queue of a subscription; what came for it before is in there. If the connection has ended meanwhile, so
     /// does the queue behind that.
-    pub(crate) fn claim(&self, id: Uuid) -> Option<mpsc::Receiver<Frame>> {
+    pub(crate) fn claim(&self, id: Uuid) -> Option<mpsc::Receiver<TaggedFrame>> {
         let mut table = self.lock();
         let is_closed = table.is_closed;
         let route = table.by_id.entry(id).or_insert_with(|| Route::new(self.capacity));
@@ -76,7 +80,7 @@ impl Routes {
             return self.close();
         }
         let Ok(value) = convert::value(redis::Value::Push { kind, data }) else { return };
-        let Ok(frame) = Frame::read(&value) else { return };
+        let (Ok(frame), Ok(tags)) = (Frame::read(&value), read_frame_tags(&value)) else { return };
         let id = match &frame {
             Frame::Subscribed { .. } => return,
             Frame::Event { subscription_id, .. }
@@ -85,7 +89,7 @@ impl Routes {
         };
         let mut table = self.lock();
         let route = table.by_id.entry(id).or_insert_with(|| Route::new(self.capacity));
-        let sent = route.sender.as_ref().map(|sender| sender.try_send(frame));
+        let sent = route.sender.as_ref().map(|sender| sender.try_send((frame, tags)));
         // Full: the server broke its window, and a gap would go unnoticed, so the queue ends here. Closed: nobody
         // listens any more; the entry stays, or the next frame would open a queue again.
         if let Some(Err(mpsc::error::TrySendError::Full(_))) = sent {
@@ -133,7 +137,7 @@ mod tests {
         let id = Uuid::from_u128(1);
         routes.push(end_frame(id));
         let mut queue = routes.claim(id).unwrap();
-        assert!(matches!(queue.try_recv(), Ok(Frame::Ended { .. })));
+        assert!(matches!(queue.try_recv(), Ok((Frame::Ended { .. }, _))));
         assert!(routes.claim(id).is_none(), "a queue is claimed once");
         routes.remove(id);
         assert!(routes.claim(id).is_some());

@@ -6,7 +6,7 @@
 //! acknowledged, in batches of half a window.
 //!
 //! A [`Subscription`] tracks the next position of each source in [`Positions`]. If the connection breaks, or the server
-//! ends the subscription with a transient error, it subscribes again from those positions.
+//! ends the subscription with a transient error, it subscribes again from those positions, with the same filter.
 //!
 //! Invariants:
 //!
@@ -14,26 +14,27 @@
 //! - "Latest" is resolved to fixed positions before the first subscribe, so a reconnect cannot move the start.
 //! - [`Subscription::next_message`] is cancel safe, because pending work is stored in the subscription.
 
+mod manager;
+
 use std::num::NonZeroU32;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use redis::aio::MultiplexedConnection;
-use sierradb_protocol::command::{EAck, EPSub, ESub, EUnsub, FollowFrom, PushKind, StreamSource};
-use sierradb_protocol::reply::{Event, Frame, PulledEvents};
-use sierradb_protocol::{Command, PartitionId, PartitionSelector, PartitionSet, StreamId, Value};
+use sierradb_protocol::command::{EAck, EUnsub};
+use sierradb_protocol::reply::{Event, Frame, TaggedEvent};
+use sierradb_protocol::{AnyCommand, Command, Value};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc};
 use uuid::Uuid;
 
-use crate::ambient::{Attempts, runtime};
+use crate::ambient::Attempts;
 use crate::client::SierraClient;
-use crate::commands::SierraAsyncClientExt;
 use crate::convert;
 use crate::error::ClientError;
-use crate::limits::{CONNECT_TIMEOUT, SUBSCRIPTION_WINDOW};
+use crate::limits::SUBSCRIPTION_WINDOW;
 use crate::positions::Positions;
-use crate::routes::{Routes, Sink};
+use crate::routes::{Routes, Sink, TaggedFrame};
 
 /// Creates subscriptions that share one connection. Get one from [`SierraClient::subscription_manager`].
 #[derive(Debug, Clone)]
@@ -77,7 +78,7 @@ type ComingFeed = Pin<Box<dyn Future<Output = Result<Feed, ClientError>> + Send>
 /// The subscription as one server knows it.
 struct Feed {
     id: Uuid,
-    frames: mpsc::Receiver<Frame>,
+    frames: mpsc::Receiver<TaggedFrame>,
     lane: Lane,
     /// Cursor of the last event handed out, and how many since the last acknowledgement.
     last: Option<u64>,
@@ -96,136 +97,6 @@ pub struct SierraMessage {
     pub cursor: u64,
     /// The event.
     pub event: Event,
-}
-
-impl SubscriptionManager {
-    pub(crate) async fn open(client: SierraClient) -> Result<Self, ClientError> {
-        let hub = Arc::new(Hub { client, runtime: runtime(), lane: Mutex::default() });
-        let mut attempts = Attempts::new(hub.client.retry_for().min(CONNECT_TIMEOUT));
-        loop {
-            match hub.lane().await {
-                Ok(_) => return Ok(Self { hub }),
-                Err(error) if error.passes_by_itself() && attempts.next().await => {}
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    /// Subscribes to the new events of a stream that has the default partition key.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the stream id is invalid, the server rejects the request, or the connection fails.
-    pub async fn subscribe_to_stream(&mut self, id: &str) -> Result<Subscription, ClientError> {
-        self.subscribe_to_streams(&[id], FollowFrom::Latest).await
-    }
-
-    /// Subscribes to a stream that has the default partition key, starting at `version` (inclusive).
-    ///
-    /// # Errors
-    ///
-    /// Fails if the stream id is invalid, the server rejects the request, or the connection fails.
-    pub async fn subscribe_to_stream_from_version(
-        &mut self,
-        id: &str,
-        version: u64,
-    ) -> Result<Subscription, ClientError> {
-        self.subscribe_to_streams(&[id], FollowFrom::At(version)).await
-    }
-
-    /// Subscribes to several streams that have their default partition keys. For other keys, use
-    /// [`SubscriptionManager::esub`].
-    ///
-    /// # Errors
-    ///
-    /// Fails if a stream id is invalid, the server rejects the request, or the connection fails.
-    pub async fn subscribe_to_streams(
-        &mut self,
-        ids: &[&str],
-        from: FollowFrom<StreamId>,
-    ) -> Result<Subscription, ClientError> {
-        let source =
-            |id: &&str| Ok(StreamSource { stream_id: StreamId::new(*id)?, partition_key: None });
-        let sources = ids.iter().map(source).collect::<Result<_, ClientError>>()?;
-        self.esub(ESub { sources, from, window: None, push: PushKind::Event }).await
-    }
-
-    /// Subscribes to all partitions, starting at `sequence` (inclusive) in each. `Some(0)` delivers all events, and
-    /// `None` only new ones.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server rejects the request or the connection fails.
-    pub async fn subscribe_to_all_partitions(
-        &mut self,
-        sequence: Option<u64>,
-    ) -> Result<Subscription, ClientError> {
-        let from = sequence.map_or(FollowFrom::Latest, FollowFrom::At);
-        let partitions = PartitionSet::All;
-        self.epsub(EPSub { partitions, from, window: None, push: PushKind::Event }).await
-    }
-
-    /// Subscribes to all partitions, each starting at its sequence in `positions` (inclusive). Partitions that are not
-    /// listed start at 0.
-    ///
-    /// Use this to resume a projection that saves, for each partition, the last processed sequence plus one.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server rejects the request or the connection fails.
-    pub async fn subscribe_to_all_partitions_from(
-        &mut self,
-        positions: impl IntoIterator<Item = (PartitionId, u64)>,
-    ) -> Result<Subscription, ClientError> {
-        let entries = positions.into_iter().map(|(id, next)| (PartitionSelector::Id(id), next));
-        let entries: Vec<_> = entries.collect();
-        let from = match entries.as_slice() {
-            [] => FollowFrom::At(0),
-            _ => FollowFrom::Map { entries, default: Some(0) },
-        };
-        let partitions = PartitionSet::All;
-        self.epsub(EPSub { partitions, from, window: None, push: PushKind::Event }).await
-    }
-
-    /// Subscribes to streams with a full `ESUB` request.
-    ///
-    /// The client ignores `request.push`. The window defaults to [`SUBSCRIPTION_WINDOW`] and is capped at that value.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`ClientError::TwoKeys`] if a stream id is listed with two partition keys. Also fails if the server
-    /// rejects the request or the connection fails.
-    pub async fn esub(&mut self, request: ESub) -> Result<Subscription, ClientError> {
-        let window = bounded(request.window);
-        let request = ESub { window: Some(window), ..request };
-        self.subscribe(Positions::of_streams(request)?, window).await
-    }
-
-    /// Subscribes to partitions with a full `EPSUB` request. `push` and `window` are treated as in
-    /// [`SubscriptionManager::esub`].
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server rejects the request or the connection fails.
-    pub async fn epsub(&mut self, request: EPSub) -> Result<Subscription, ClientError> {
-        let window = bounded(request.window);
-        let request = EPSub { window: Some(window), ..request };
-        self.subscribe(Positions::of_partitions(request), window).await
-    }
-
-    async fn subscribe(
-        &mut self,
-        mut positions: Positions,
-        window: NonZeroU32,
-    ) -> Result<Subscription, ClientError> {
-        let hub = Arc::clone(&self.hub);
-        if let Some(question) = positions.question() {
-            let answer = hub.client.run(question).await?;
-            positions.answer(&PulledEvents::read(&answer)?);
-        }
-        let feed = Some(hub.feed(positions.command()).await?);
-        Ok(Subscription { hub, window, positions, feed, coming: None, handed_out: 0 })
-    }
 }
 
 impl Hub {
@@ -247,7 +118,7 @@ impl Hub {
     }
 
     /// Subscribes, for as long as it may yet succeed.
-    async fn feed(&self, command: Command) -> Result<Feed, ClientError> {
+    async fn feed(&self, command: AnyCommand) -> Result<Feed, ClientError> {
         let mut attempts = Attempts::new(self.client.retry_for());
         loop {
             let error = match self.try_feed(&command).await {
@@ -260,9 +131,9 @@ impl Hub {
         }
     }
 
-    async fn try_feed(&self, command: &Command) -> Result<Feed, ClientError> {
+    async fn try_feed(&self, command: &AnyCommand) -> Result<Feed, ClientError> {
         let mut lane = self.lane().await?;
-        let reply = match run(&mut lane.connection, command.clone()).await {
+        let reply = match convert::run(&mut lane.connection, command).await {
             Err(error @ ClientError::Connection(_)) => {
                 lane.routes.close();
                 return Err(error);
@@ -295,32 +166,42 @@ impl Subscription {
     ///   again, the subscription waits until the source reaches that position.
     /// - Returns [`ClientError::OtherDatabase`] if it reconnects and finds that the database was restored or replaced.
     pub async fn next_message(&mut self) -> Result<Option<SierraMessage>, ClientError> {
+        let cursor = self.handed_out;
+        Ok(Some(SierraMessage { cursor, event: self.next_event().await?.event }))
+    }
+
+    /// Waits for the next event and returns it with its tags. Otherwise it works like
+    /// [`next_message`](Self::next_message), and it is cancel safe too.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`next_message`](Self::next_message).
+    pub async fn next_event(&mut self) -> Result<TaggedEvent, ClientError> {
         loop {
             self.acknowledge_half().await?;
             let feed = self.feed().await?;
             match feed.frames.recv().await {
-                Some(Frame::Event { cursor, event, .. }) => {
+                Some((Frame::Event { cursor, event, .. }, tags)) => {
                     feed.last = Some(cursor);
                     feed.unacknowledged += 1;
                     if self.positions.pass(&event) {
-                        let cursor = self.handed_out;
                         self.handed_out += 1;
-                        return Ok(Some(SierraMessage { cursor, event: *event }));
+                        return Ok(TaggedEvent::new(*event, tags));
                     }
                 }
-                Some(Frame::Ended { code, text, .. }) => {
+                Some((Frame::Ended { code, text, .. }, _)) => {
                     self.end_feed();
                     let ended = ClientError::Refused { code, text };
                     if !ended.passes_by_itself() {
                         return Err(ended);
                     }
                 }
-                Some(Frame::Ahead { ends, .. }) => {
+                Some((Frame::Ahead { ends, .. }, _)) => {
                     if let Some(error) = self.positions.beyond(&ends) {
                         return Err(error);
                     }
                 }
-                Some(Frame::Subscribed { .. }) => {}
+                Some((Frame::Subscribed { .. }, _)) => {}
                 None => self.lose_feed(),
             }
         }
@@ -446,10 +327,6 @@ impl std::fmt::Debug for Subscription {
         shown.field("positions", &self.positions).field("handed_out", &self.handed_out);
         shown.finish_non_exhaustive()
     }
-}
-
-fn bounded(window: Option<NonZeroU32>) -> NonZeroU32 {
-    window.unwrap_or(SUBSCRIPTION_WINDOW).min(SUBSCRIPTION_WINDOW)
 }
 
 async fn run(

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sierradb_client::{
-    ClientError, ClientOptions, Cursor, EAppendOptions, EMAppendEvent, ErrorCode, ExpectedVersion,
-    PartitionSet, SierraAnyCommandExt, SierraAsyncClientExt, SierraClient,
+    ClientError, ClientOptions, Cursor, EAppendOptions, EMAppendEvent, EWriteEvent, EWriteRequest,
+    ErrorCode, ExpectedVersion, KeyQuery, PartitionSet, Selector, SierraAnyCommandExt,
+    SierraAsyncClientExt, SierraClient,
 };
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -368,4 +369,44 @@ async fn an_ordered_read_is_retried_while_the_cluster_is_unavailable() {
     let refused = client.eall_ordered(page.cursor, None).await.expect_err("refused");
     assert_eq!(refused.code(), Some(ErrorCode::InvalidArg));
     served.await.expect("the scripts were followed");
+}
+
+#[tokio::test]
+async fn a_write_is_retried_and_a_later_refusal_does_not_hide_an_unknown_outcome() {
+    let request = "EWRITE * KEY k CHECK STREAM s empty EVENT a E EVENT_ID - TAG t";
+    let (url, served) = serve(vec![vec![
+        (request, "-TIMEOUT the commit took too long\r\n".into()),
+        (
+            request,
+            "-INVALIDARG the leader of bucket 0 runs a release without conditions\r\n".into(),
+        ),
+    ]])
+    .await;
+    let client = SierraClient::connect(&url).await.unwrap();
+    let write = EWriteRequest::new().key("k").check_stream("s", ExpectedVersion::Empty);
+    let invalid = client.ewrite(write.clone().event(EWriteEvent::new("a", "E").tag(""))).await;
+    assert!(matches!(invalid, Err(ClientError::Filter(_))), "{invalid:?}");
+    let error = client.ewrite(write.event(EWriteEvent::new("a", "E").tag("t"))).await.unwrap_err();
+    assert!(error.is_outcome_unknown(), "{error}");
+    served.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_read_of_a_key_continues_after_an_empty_page() {
+    let page = |events: &str, next: u64, has_more: char| {
+        format!(
+            "%3\r\n+events\r\n{events}+next\r\n%1\r\n$2\r\n21\r\n:{next}\r\n+has_more\r\n#{has_more}\r\n"
+        )
+    };
+    let tagged = format!("*1\r\n{}+tags\r\n*1\r\n$1\r\nt\r\n", EVENT.replacen("%11", "%12", 1));
+    let (url, served) = serve(vec![vec![
+        ("EREAD KEY k TAG t", page("*0\r\n", 500, 't')),
+        ("EREAD KEY k FROM 500 TAG t", page(&tagged, 812, 'f')),
+    ]])
+    .await;
+    let client = SierraClient::connect(&url).await.unwrap();
+    let found = client.read_key(KeyQuery::new("k").filter(Selector::new().tag("t"))).await.unwrap();
+    assert_eq!((found.events.len(), found.next, found.has_more), (1, 812, false));
+    assert_eq!(found.events.first().unwrap().tags, ["t"]);
+    served.await.unwrap();
 }

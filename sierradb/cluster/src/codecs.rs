@@ -10,6 +10,7 @@ use uuid::Uuid;
 pub use record::{decode_record, decode_table, decode_welcome};
 
 use crate::message::raft::{append_frame, count_messages};
+use crate::message::read::Question;
 use crate::message::rpc::{Content, Envelope, Refused};
 use crate::message::transactions;
 
@@ -32,6 +33,10 @@ pub fn decode_request(body: &[u8]) -> bool {
     match envelope.content {
         // What a transaction or an error may not hold is found out here, not in the log.
         Content::Append { transactions, .. } => is_parcel(transactions),
+        Content::AppendIf { conditions, transactions, .. } => {
+            transactions::take_conditional(transactions, conditions).is_ok()
+        }
+        Content::Read(Question::Search { search, .. }) => search.into_search().is_some(),
         Content::Appended(answers) => {
             let is_known = |refused: Refused| refused.into_error().is_some();
             answers.into_iter().filter_map(Result::err).all(is_known)

@@ -40,6 +40,7 @@ mod start;
 pub use membership::access::{Access, AccessSource, Anonymous, PeerAccess};
 pub use membership::bootstrap::JoinError;
 pub use membership::features::EnableError;
+pub use membership::key_rule::with_brace_keys;
 pub use membership::overview::{BucketView, NodeView};
 pub use membership::placement::{Move, Placement, PlacementNode, moves, place, score};
 pub use membership::rebalance::{Holders, rebalance};

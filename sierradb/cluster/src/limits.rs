@@ -99,6 +99,15 @@ pub const PIECE_EVENTS: usize = 32;
 /// A piece that took less time was quick.
 pub const PIECE_QUICK: Duration = Duration::from_millis(100);
 
+/// Sequences that are searched for another node after a search of the whole range has taken longer than [`READ_WITHIN`].
+pub const SLOW_SEARCH_EVENTS: u64 = 32;
+
+/// The most events that are read at a time from a node of an older release, to be filtered on this node.
+pub const UNFILTERED_EVENTS: usize = 1024;
+
+/// The most bytes of those events, except for one larger event.
+pub const UNFILTERED_BYTES: usize = 1 << 20;
+
 /// Appends that travel to their leader together.
 pub const PARCEL_APPENDS: usize = 256;
 

@@ -258,6 +258,11 @@ impl Shared {
         self.greetings().get(&peer).map_or(0, Greeting::protocol)
     }
 
+    /// Whether a peer understands searches and conditions; `None` if it is not trusted now.
+    pub(crate) fn knows_filters(&self, peer: NodeId) -> Option<bool> {
+        self.greetings().get(&peer).map(|greeting| greeting.protocol() >= 1)
+    }
+
     pub(crate) fn layout(&self) -> Arc<Layout> {
         Arc::clone(&lock(&self.layout))
     }

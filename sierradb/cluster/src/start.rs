@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sierradb::replica::{Members, ReplicaLog};
-use sierradb::{Database, DatabaseOptions, OpenError};
-use sierradb_io::{ClusterLink, Io, LinkEpoch, NodeId};
+use sierradb::{Database, DatabaseOptions, Feature, OpenError};
+use sierradb_io::{ClusterLink, Io, LinkEpoch, NodeId, mutant};
 use uuid::Uuid;
 
 use crate::limits::{DEFAULT_COPY_BYTES_PER_SECOND, DEFAULT_REPLACE_AFTER};
@@ -282,6 +282,12 @@ impl OpenNode {
             self.charter.segment_size_bytes = self.database.segment_size_bytes();
             self.charter.max_transaction_bytes = self.database.max_transaction_bytes();
         }
+        let is_joining = matches!(self.options.beginning, Beginning::Joining(_));
+        if is_joining && !self.record.is_formed() && self.has_entries() {
+            return Err(JoinError::NotEmpty { dir }.into());
+        }
+        self.settle_key_rule().await?;
+        self.settle_order_clock();
         match self.options.beginning.clone() {
             Beginning::Alone { factor } if let Some(table) = &mut self.record.table => {
                 if (table.version, table.charter.founders) == (0, 1) {
@@ -295,9 +301,6 @@ impl OpenNode {
                     Charter { identity: self.database.identity(), ..self.charter.clone() };
                 self.record.set_table(Table::first(charter, [self.record.incarnation].into_iter()));
             }
-            Beginning::Joining(_) if self.has_entries() => {
-                return Err(JoinError::NotEmpty { dir }.into());
-            }
             Beginning::Joining(welcome) => {
                 self.record.incarnation = welcome.incarnation;
                 self.record.cluster_name = welcome.cluster_name().map(str::to_owned);
@@ -308,6 +311,39 @@ impl OpenNode {
             }
         }
         Ok(self.record.store(&self.io, &dir).await.map_err(JoinError::from)?)
+    }
+
+    /// Gives the directory the key rule of its cluster, or a new cluster the rule of its only directory.
+    async fn settle_key_rule(&mut self) -> Result<(), StartError> {
+        let (is_formed, dir) = (self.record.is_formed(), self.options.dir.clone());
+        match self.options.beginning {
+            Beginning::Alone { .. } if !is_formed => self.charter.take_key_rule(&self.database),
+            Beginning::Together { .. } => {}
+            _ if mutant!(self.io, joiner_keeps_own_rule) => return Ok(()),
+            Beginning::Alone { .. } | Beginning::Joining(_) => {}
+        }
+        let has_brace_keys = self.database.features().contains(Feature::BraceKeys);
+        if has_brace_keys == self.charter.has_brace_keys() {
+            return Ok(());
+        }
+        // A member lacks the flag only if its manifest was rebuilt.
+        if has_brace_keys || !is_formed && self.has_entries() {
+            return Err(JoinError::OtherKeyRule { dir }.into());
+        }
+        Ok(self.database.require_features(Feature::BraceKeys.into()).await?)
+    }
+
+    /// Raises the order clock above every time that was closed while the database ran on a single server.
+    fn settle_order_clock(&mut self) {
+        match &self.options.beginning {
+            Beginning::Joining(welcome) => self.record.raise_first_order(welcome.order_clock_ns()),
+            // A directory without peers may have run as a single server since its last startup as a node.
+            _ if self.record.peers().is_empty() => {
+                self.record.raise_first_order(self.database.newest_event_ns());
+            }
+            Beginning::Together { .. } | Beginning::Alone { .. } => {}
+        }
+        self.database.raise_order_clock(self.record.first_order_ns.unwrap_or(0));
     }
 
     /// Waits for a table, if there is none. Returns the links of nodes that need not greet again.

@@ -82,7 +82,7 @@ pub use follow::{Source, Sources, Subject, Turn};
 #[doc(hidden)]
 pub use read::cached::Immediate;
 pub use sierradb_protocol::{
-    Condition, Filter, FilterError, Key, Selector, CurrentVersion, EventName, ExpectedVersion, PartitionId, PartitionSelector, StreamId,
+    Condition, Filter, FilterError, Key, KeyRule, Selector, CurrentVersion, EventName, ExpectedVersion, PartitionId, PartitionSelector, StreamId,
 };
 pub use store::database::Database;
 #[doc(hidden)]

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The number of entries in the event map.
+/// The number of fields of an event.
 pub(crate) const FIELD_COUNT: usize = EventField::ALL.len();
 
 /// One entry of the event map.
@@ -31,6 +31,8 @@ pub enum EventField {
     Metadata,
     /// Its payload.
     Payload,
+    /// Its tags. An event map has this entry only if there are some.
+    Tags,
 }
 
 impl EventField {
@@ -47,6 +49,7 @@ impl EventField {
         Self::EventName,
         Self::Metadata,
         Self::Payload,
+        Self::Tags,
     ];
 
     /// Returns the key of this field in the event map.
@@ -63,6 +66,7 @@ impl EventField {
             Self::EventName => "event_name",
             Self::Metadata => "metadata",
             Self::Payload => "payload",
+            Self::Tags => "tags",
         }
     }
 

@@ -79,7 +79,8 @@ impl Selector {
     /// Whether it matches an event with this stream id and name, for whose tags `has_tag` is true.
     pub fn matches(&self, stream_id: &[u8], name: &[u8], has_tag: impl Fn(&[u8]) -> bool) -> bool {
         (self.names.is_empty() || self.names.iter().any(|it| it == name))
-            && (self.prefixes.is_empty() || self.prefixes.iter().any(|it| stream_id.starts_with(it)))
+            && (self.prefixes.is_empty()
+                || self.prefixes.iter().any(|it| stream_id.starts_with(it)))
             && self.tags.iter().all(|tag| has_tag(tag))
     }
 
@@ -247,9 +248,14 @@ fn check_values(word: &'static str, values: &[Bytes], limit: usize) -> Result<()
     if values.len() > limit {
         return Err(FilterError::TooMany { word, limit });
     }
-    let is_valid = |it: &Bytes| (1..=TAG_MAX_BYTES).contains(&it.len()) && str::from_utf8(it).is_ok();
-    match values.iter().find(|value| !is_valid(value)) {
-        Some(value) => Err(FilterError::Value { word, value: Quoted::new(value) }),
-        None => Ok(()),
+    values.iter().try_for_each(|value| check_value(word, value))
+}
+
+/// Checks one value of the option `word`, which is `NAME`, `PREFIX` or `TAG`.
+pub(crate) fn check_value(word: &'static str, value: &[u8]) -> Result<(), FilterError> {
+    if (1..=TAG_MAX_BYTES).contains(&value.len()) && str::from_utf8(value).is_ok() {
+        Ok(())
+    } else {
+        Err(FilterError::Value { word, value: Quoted::new(value) })
     }
 }

@@ -64,6 +64,22 @@ pub const fn uuid_v7_with_partition_hash_from(
     Uuid::from_u128(bits)
 }
 
+/// The id of the event at `position`, from 0, of the write that has the partition key `key` and the id `write_id`.
+///
+/// It is a version 8 UUID with the partition hash of `key`. Its other bits come from the SHA-1 of the key, the write id and
+/// the position as two big-endian bytes. This must never change, or a retry after an upgrade would store its events twice.
+pub fn event_id_of_write(key: Uuid, write_id: &[u8], position: u16) -> Uuid {
+    let hash = Sha1::new_with_prefix(key.as_bytes())
+        .chain_update(write_id)
+        .chain_update(position.to_be_bytes())
+        .finalize();
+    let mut bytes = [0; 16];
+    bytes.iter_mut().zip(hash).for_each(|(byte, hashed)| *byte = hashed);
+    let id = Builder::from_custom_bytes(bytes).into_uuid().as_u128();
+    let hash_bits = u128::from(u16::MAX) << HASH_SHIFT;
+    Uuid::from_u128((id & !hash_bits) | (key.as_u128() & hash_bits))
+}
+
 /// A UUID as an argument may write it: with hyphens, as 32 hex digits, in braces or as a URN, in any case, with
 /// blanks around. Any version.
 pub fn parse_uuid(word: &[u8]) -> Option<Uuid> {
@@ -95,6 +111,18 @@ mod tests {
         fn a_default_key_is_the_version_5_uuid_of_its_stream(id in proptest::collection::vec(any::<u8>(), 0..300)) {
             prop_assert_eq!(default_partition_key(&id), Uuid::new_v5(&NAMESPACE_PARTITION_KEY, &id));
         }
+    }
+
+    #[test]
+    fn the_ids_of_a_write_never_change_and_depend_on_all_inputs() {
+        let key = Uuid::parse_str("550e8400-e29b-41d4-a716-446655440000").unwrap();
+        let id = event_id_of_write(key, b"signup-17", 1);
+        assert_eq!(id.to_string(), "5524f438-dbff-8bc5-a716-404d90c9926d");
+        assert_eq!(id.get_version_num(), 8);
+        assert_eq!(uuid_to_partition_hash(id), uuid_to_partition_hash(key));
+        assert_ne!(id, event_id_of_write(key, b"signup-17", 0));
+        assert_ne!(id, event_id_of_write(key, b"signup-18", 1));
+        assert_ne!(id, event_id_of_write(Uuid::from_u128(key.as_u128() + 1), b"signup-17", 1));
     }
 
     #[test]

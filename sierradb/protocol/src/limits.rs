@@ -47,3 +47,6 @@ pub const ALTERNATIVES_MAX: usize = 64;
 
 /// Most conditions of a write. More are refused.
 pub const CONDITIONS_MAX: usize = 64;
+
+/// Longest write id in bytes. A longer one is refused.
+pub const WRITE_ID_MAX_BYTES: usize = 255;

@@ -7,7 +7,11 @@ use crate::command::instead::CommandNote;
 use crate::command::usage::own_usage;
 use crate::error_code::ErrorCode;
 use crate::field::{EventField, FIELD_COUNT};
-use crate::limits::{CLIENT_NAME_MAX_BYTES, PASSWORD_MAX_BITS, TIMESTAMP_MAX_MS};
+use crate::filter::FilterError;
+use crate::limits::{
+    CLIENT_NAME_MAX_BYTES, PASSWORD_MAX_BITS, STREAM_ID_MAX_BYTES, TIMESTAMP_MAX_MS,
+    WRITE_ID_MAX_BYTES,
+};
 use crate::quote::Quoted;
 use crate::stream_id::{EventNameError, StreamIdError};
 use crate::value::Sink;
@@ -120,7 +124,7 @@ pub enum ParseError {
     #[error("MAP entry {word} names a stream that is not listed before FROM")]
     MapEntryNotSubscribed { word: Quoted },
     #[error(
-        "expected STREAMS or PARTITIONS, got {word}: to read a stream, use EREAD STREAMS {word}"
+        "expected STREAMS, PARTITIONS, KEY or PARTITION_KEY, got {word}: to read a stream, use EREAD STREAMS {word}"
     )]
     ReadSources { word: Quoted },
     #[error("invalid cursor {word}: expected 0, or the cursor of an earlier reply")]
@@ -143,6 +147,42 @@ pub enum ParseError {
     UnknownField { word: Quoted },
     #[error("field '{name}' is listed twice after FIELDS: list each field once")]
     RepeatedField { name: &'static str },
+    #[error(
+        "EREAD STREAMS does not support {option}: filters need PARTITIONS, KEY or PARTITION_KEY"
+    )]
+    FilterWithStreams { option: &'static str },
+    #[error("invalid FROM {word} for a key: expected LATEST or a number")]
+    InvalidKeyFrom { word: Quoted },
+    #[error(
+        "invalid KEY {word}: expected 1 to {STREAM_ID_MAX_BYTES} bytes of UTF-8 without null bytes"
+    )]
+    InvalidKeyName { word: Quoted },
+    #[error("a write has one key: give KEY or PARTITION_KEY only once")]
+    SecondKey,
+    #[error("invalid write id {word}: expected 1 to {WRITE_ID_MAX_BYTES} bytes, or * for none")]
+    InvalidWriteId { word: Quoted },
+    #[error(
+        "missing write id before {word}: the first argument of EWRITE is a write id, or * for none"
+    )]
+    MissingWriteId { word: Quoted },
+    #[error(
+        "EVENT_ID is allowed only with the write id *: any other write id determines the event ids"
+    )]
+    EventIdWithWriteId,
+    #[error("missing EVENT: a write needs at least one EVENT <stream_id> <event_name>")]
+    MissingEvent,
+    #[error("{word} must come before the first EVENT")]
+    ClauseAfterEvent { word: Quoted },
+    #[error("CHECK needs a condition: expected STREAM, TAG, NAME, PREFIX or FROM")]
+    EmptyCheck,
+    #[error("STREAM cannot share a CHECK with other options: give each condition its own CHECK")]
+    SharedCheck,
+    #[error("OR is not allowed in a CHECK: give each alternative its own CHECK")]
+    OrInCheck,
+    #[error("invalid version {word} in CHECK STREAM: expected a number, exists or empty")]
+    InvalidCheckVersion { word: Quoted },
+    #[error(transparent)]
+    Filter(#[from] FilterError),
     #[error(transparent)]
     StreamId(StreamIdError),
     #[error(transparent)]
@@ -219,6 +259,20 @@ impl ParseError {
             | Self::FieldCountMismatch { .. }
             | Self::UnknownField { .. }
             | Self::RepeatedField { .. }
+            | Self::FilterWithStreams { .. }
+            | Self::InvalidKeyFrom { .. }
+            | Self::InvalidKeyName { .. }
+            | Self::SecondKey
+            | Self::InvalidWriteId { .. }
+            | Self::MissingWriteId { .. }
+            | Self::EventIdWithWriteId
+            | Self::MissingEvent
+            | Self::ClauseAfterEvent { .. }
+            | Self::EmptyCheck
+            | Self::SharedCheck
+            | Self::OrInCheck
+            | Self::InvalidCheckVersion { .. }
+            | Self::Filter(_)
             | Self::StreamId(_)
             | Self::EventName(_) => ErrorCode::InvalidArg,
         }

@@ -92,6 +92,20 @@ pub enum Refusal {
         stream_id: StreamId,
     },
     #[error(
+        "event {sequence} of partition {partition} has {matched}: expected none from {from} on"
+    )]
+    ConditionFailed { partition: PartitionId, sequence: u64, matched: String, from: u64 },
+    #[error("sequence {from} is beyond the end of partition {partition}")]
+    BeyondEnd { partition: PartitionId, from: u64 },
+    #[error("streams {first} and {second} have different keys: give the write a KEY")]
+    DifferentKeys { first: Quoted, second: Quoted },
+    #[error("stream {stream_id} belongs to key {expected}, not {got}")]
+    ForeignKey { stream_id: Quoted, expected: Uuid, got: Uuid },
+    #[error(
+        "the leader of bucket {bucket} runs a release without conditions; upgrade all nodes first"
+    )]
+    OldLeader { bucket: u16 },
+    #[error(
         "event id {event_id} is already used in partition {partition} by a different event{}",
         describe_first(.first.as_deref())
     )]
@@ -249,7 +263,7 @@ impl Refusal {
             | Self::EventDenied { .. } => ErrorCode::NoPerm,
             Self::WrongLogin => ErrorCode::WrongPass,
             Self::NotLoggedIn | Self::HelloNotLoggedIn => ErrorCode::NoAuth,
-            Self::WrongVersion { .. } => ErrorCode::WrongVer,
+            Self::WrongVersion { .. } | Self::ConditionFailed { .. } => ErrorCode::WrongVer,
             Self::DuplicateEvent { .. } | Self::RepeatedEvent { .. } => ErrorCode::DupEvent,
             Self::NoSuchPartition(_)
             | Self::TransactionTooLarge { .. }
@@ -258,6 +272,10 @@ impl Refusal {
             | Self::NoEventId
             | Self::StrictVersioning { .. }
             | Self::OtherPartitionKey { .. }
+            | Self::BeyondEnd { .. }
+            | Self::DifferentKeys { .. }
+            | Self::ForeignKey { .. }
+            | Self::OldLeader { .. }
             | Self::Invalid { .. }
             | Self::FeatureUnsupported { .. }
             | Self::FeatureNeedsPartitions { .. }

@@ -66,20 +66,23 @@ pub trait Sink {
         self.word(id.hyphenated().encode_lower(&mut Uuid::encode_buffer()));
     }
 
-    /// An event as a map of all its fields. An encoder may override this with a faster way to the same output.
-    fn event_map(&mut self, event: &EventFields<'_>) {
-        self.map(EventField::ALL.len());
-        for &field in EventField::ALL {
+    /// An event as a map of all its fields, with `tags` only if there are some. An encoder may override this with a faster
+    /// way to the same output.
+    fn event_map(&mut self, event: &EventFields<'_>, tags: &[&[u8]]) {
+        let is_present = |field: &&EventField| **field != EventField::Tags || !tags.is_empty();
+        let fields = EventField::ALL.iter().filter(is_present);
+        self.map(fields.clone().count());
+        for &field in fields {
             self.word(field.name());
-            event.write_field(field, self);
+            event.write_field(field, tags, self);
         }
     }
 
     /// An event as an array of the values of `fields`. An encoder may override this in the same way.
-    fn event_row(&mut self, event: &EventFields<'_>, fields: FieldList) {
+    fn event_row(&mut self, event: &EventFields<'_>, fields: FieldList, tags: &[&[u8]]) {
         self.array(fields.as_slice().len());
         for &field in fields.as_slice() {
-            event.write_field(field, self);
+            event.write_field(field, tags, self);
         }
     }
 }

@@ -11,6 +11,14 @@ pub(crate) fn of_append(error: AppendError) -> Refusal {
         AppendError::WrongVersion { current, expected, partition_key, stream_id } => {
             Refusal::WrongVersion { current, expected, partition_key, stream_id }
         }
+        AppendError::ConditionFailed { partition_id, sequence, matched, from } => {
+            let partition = PartitionId::new(partition_id);
+            Refusal::ConditionFailed { partition, sequence, matched, from }
+        }
+        AppendError::BeyondEnd { partition_id, from } => {
+            Refusal::BeyondEnd { partition: PartitionId::new(partition_id), from }
+        }
+        AppendError::OldLeader { bucket_id } => Refusal::OldLeader { bucket: bucket_id },
         AppendError::Duplicate { event_id, partition_id } => {
             let partition = PartitionId::new(partition_id);
             Refusal::DuplicateEvent { event_id, partition, first: None }

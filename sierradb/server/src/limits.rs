@@ -297,3 +297,9 @@ pub(crate) const ORDERED_READS_AT_ONCE: usize = 8;
 
 /// An ordered read encodes this many events at a time, and then lets other tasks run if the reply has grown enough.
 pub(crate) const ORDERED_ENCODED_EVENTS: usize = 128;
+
+/// A filtered read searches for this many milliseconds, and then replies with the position that it has reached.
+pub(crate) const SEARCH_TIME_MS: u64 = 1_000;
+
+/// A blocking ordered read waits this long before it closes a new horizon, if the last one let it make no progress.
+pub(crate) const ORDERED_RETRY_PAUSE: Duration = Duration::from_millis(10);

@@ -6,10 +6,12 @@
 //!
 //! Invariants:
 //! - A directory that has peers never starts as a single-node server, because its history would diverge from theirs.
-//! - A joining node adopts the partition count, bucket count and segment size of its cluster, whatever its own settings say.
+//! - A joining node adopts the partition count, bucket count, segment size and key rule of its cluster, whatever its own
+//!   settings say.
 //! - A joining node asks for a node index only after it has bound its ports and written to its directory.
 
 mod access;
+pub(crate) mod key_rule;
 mod links;
 mod place;
 
@@ -17,8 +19,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use sierradb::DatabaseOptions;
-use sierradb_cluster::{Beginning, Belonging, Charter, JoinError, Node, NodeOptions, Welcome};
+use sierradb_cluster::{
+    Beginning, Belonging, Charter, JoinError, Node, NodeOptions, Welcome, with_brace_keys,
+};
 use sierradb_io::{Io, NodeId, TaskName};
+use sierradb_protocol::KeyRule;
 use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -123,6 +128,11 @@ async fn start_on(
             (own, Beginning::Alone { factor: cluster.factor })
         }
     };
+    let has_peers = member.is_some_and(|member| member.has_peers);
+    let has_own_rule = matches!(beginning, Beginning::Alone { .. }) && !has_peers;
+    if has_own_rule {
+        key_rule::create(io, config).await?;
+    }
     let options = NodeOptions {
         client_address: config.network.client_address.clone(),
         cluster_name: if is_named { cluster.name.clone() } else { String::new() },
@@ -134,7 +144,9 @@ async fn start_on(
     let opened = Node::open(io.clone(), own, options).await?;
     let (secret, peer_id) = identity(io, &config.dir).await?;
     let links = port.links_of_node(cluster, (own, opened.cluster()), secret)?;
-    Ok(Some((opened.join(Arc::new(links)).await?, peer_id)))
+    let node = opened.join(Arc::new(links)).await?;
+    key_rule::settle_node(config, &node, has_own_rule).await?;
+    Ok(Some((node, peer_id)))
 }
 
 /// The sizes that are fixed in a cluster count, whatever is configured here.
@@ -187,7 +199,7 @@ pub(crate) fn node_of(index: u16) -> NodeId {
     NodeId(u32::from(index) + 1)
 }
 
-/// Equal on all nodes with the same name and fixed sizes, and on no others.
+/// Equal on all nodes with the same name, fixed sizes and key rule, and on no others.
 fn cluster_id(config: &Config, cluster: &ClusterConfig) -> u128 {
     let sizes = &config.database;
     let numbers = [
@@ -198,5 +210,6 @@ fn cluster_id(config: &Config, cluster: &ClusterConfig) -> u128 {
         sizes.segment_size_bytes,
     ];
     let numbers: Vec<u8> = numbers.into_iter().flat_map(u64::to_le_bytes).collect();
-    xxh3_128(&[numbers.as_slice(), cluster.name.as_bytes()].concat())
+    let id = xxh3_128(&[numbers.as_slice(), cluster.name.as_bytes()].concat());
+    if config.key_rule == KeyRule::Braces { with_brace_keys(id) } else { id }
 }

@@ -22,6 +22,7 @@ use sierradb_cluster::JoinError;
 use sierradb_io::{Io, Listener, NetError, Shutdown, TaskName, site};
 use sierradb_net::limits::OWN_OUTPUT_BYTES;
 use sierradb_net::{Acceptor, OutputBudget, TlsError};
+use sierradb_protocol::KeyRule;
 use tokio::sync::oneshot;
 
 use crate::client_port::ClientPort;
@@ -33,7 +34,7 @@ use crate::debug::watch::watch;
 use crate::host;
 use crate::http::{HttpPort, send_traces};
 use crate::limits::{DRAIN_TIMEOUT, OUTPUT_LEAST_BYTES};
-use crate::member;
+use crate::member::{self, key_rule};
 use crate::memory::budget::Budget;
 use crate::memory::uploads::Uploads;
 use crate::metrics::Metrics;
@@ -89,6 +90,12 @@ pub enum StartError {
         "data directory {dir} belongs to the first node of its own cluster and cannot join another; remove --join, or use an empty directory", dir = dir.display()
     )]
     Founder { dir: PathBuf },
+    #[error(
+        "partition.key_rule is {configured} but the data directory was created with {stored}; it cannot be changed"
+    )]
+    KeyRule { configured: &'static str, stored: &'static str },
+    #[error("failed to record the key rule in the log: {cause}")]
+    KeyRuleUnrecorded { cause: String },
     #[error("startup was interrupted")]
     Interrupted,
 }
@@ -97,8 +104,15 @@ impl StartError {
     /// Whether only other settings help. What may pass, as a port that is taken, does not count.
     pub(crate) fn is_of_settings(&self) -> bool {
         match self {
-            Self::Config { .. } | Self::Member { .. } | Self::Founder { .. } => true,
-            Self::Join(JoinError::Outrun { .. } | JoinError::NoPlace { .. }) => true,
+            Self::Config { .. }
+            | Self::Member { .. }
+            | Self::Founder { .. }
+            | Self::KeyRule { .. } => true,
+            Self::Join(
+                JoinError::Outrun { .. }
+                | JoinError::NoPlace { .. }
+                | JoinError::OtherKeyRule { .. },
+            ) => true,
             Self::Open(error) => matches!(
                 error,
                 OpenError::Options { .. }
@@ -115,6 +129,7 @@ impl StartError {
             | Self::OpenFiles { .. }
             | Self::Links { .. }
             | Self::NotAdmitted { .. }
+            | Self::KeyRuleUnrecorded { .. }
             | Self::Interrupted => false,
         }
     }
@@ -374,10 +389,11 @@ async fn open_store(
 
 /// Opens what is on disk, on a thread that may wait for the disk.
 async fn open(io: &Io, config: &Config) -> Result<(Store, String), StartError> {
-    let (sender, receiver) = oneshot::channel();
+    key_rule::create(io, config).await?;
+    let ((sender, receiver), rule) = (oneshot::channel(), config.key_rule);
     let (world, dir, options) = (io.clone(), config.dir.clone(), config.database.clone());
     let body = async move {
-        let opened = open_here(world, &dir, options).await;
+        let opened = open_here(world, &dir, options, rule).await;
         // Nobody to tell only if the start was given up meanwhile; dropping the database is then what is left.
         drop(sender.send(opened));
     };
@@ -390,13 +406,18 @@ async fn open_here(
     io: Io,
     dir: &Path,
     options: sierradb::DatabaseOptions,
+    rule: KeyRule,
 ) -> Result<(Database, String), StartError> {
     let database = Database::open_with(io.clone(), dir, options).await?;
-    match node_key::peer_id(&io, dir).await {
+    let prepared = async {
+        key_rule::settle(rule, &database).await?;
+        node_key::peer_id(&io, dir).await.map_err(|error| no_identity(dir, &error))
+    };
+    match prepared.await {
         Ok(peer_id) => Ok((database, peer_id)),
         Err(error) => {
             database.close().await;
-            Err(no_identity(dir, &error))
+            Err(error)
         }
     }
 }

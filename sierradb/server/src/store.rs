@@ -13,7 +13,8 @@ use std::ops::Deref;
 use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
 use sierradb::{
     AppendError, Arrival, Database, EventBatch, EventPlace, EventRecord, EventVisitor, Feature,
-    Horizon, PendingAppend, ReadError, ReadRange, Stats, TimedEvent, Transaction, Visited,
+    Horizon, Matches, PendingAppend, ReadError, ReadRange, Search, Stats, TimedEvent, Transaction,
+    Visited,
 };
 use sierradb_cluster::{BucketView, Node, NodeView};
 use sierradb_io::NodeId;
@@ -220,6 +221,25 @@ impl Store {
             }
             Some(_) | None => here,
         }
+    }
+
+    /// Searches a partition, on this node if it has all events that the reader was woken for.
+    pub(crate) async fn search(
+        &self,
+        partition: PartitionId,
+        search: &Search,
+        range: ReadRange,
+    ) -> Result<Matches, ReadError> {
+        let Some(node) = &self.node else {
+            return self.database.search(partition, search, range).await;
+        };
+        if self.is_level(partition)
+            && let Ok(here) = self.database.search(partition, search, range).await
+            && node.may_serve_locally(partition).await
+        {
+            return Ok(here);
+        }
+        Box::pin(node.search(partition, search, range)).await
     }
 
     /// Finishes what is in work and gives the directory free.

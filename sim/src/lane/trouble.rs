@@ -164,8 +164,9 @@ impl Run<'_> {
 
     /// Index and checkpoint files may be lost or damaged without harm.
     fn damage_derived(&mut self) {
-        let is_derived =
-            |path: &Path| path.extension().is_some_and(|ext| ext == "idx" || ext == "ckp");
+        let is_derived = |path: &Path| {
+            path.extension().is_some_and(|ext| ext == "idx" || ext == "sdx" || ext == "ckp")
+        };
         for (path, len) in self.world.host.files() {
             // A start reads most pages of a small run. The first one, with its ids, only a look-up meets.
             let is_run = path.file_name().is_some_and(|name| name.to_string_lossy().contains('-'));

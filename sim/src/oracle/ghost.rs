@@ -344,6 +344,15 @@ impl Ghost {
         self.ids.get(&(partition, stream.cloned())).map_or(&[], Vec::as_slice)
     }
 
+    /// The durable events of a partition from a sequence on.
+    pub fn events_from(&self, partition: u16, sequence: u64) -> impl Iterator<Item = &Seen> {
+        let ids = self
+            .ids_of(partition, None)
+            .iter()
+            .skip(usize::try_from(sequence).unwrap_or(usize::MAX));
+        ids.filter_map(|id| self.events.get(id))
+    }
+
     /// Tells the ledger the ids that the server has generated for durable events.
     pub fn name_events(&mut self, ledger: &mut Ledger) {
         for seen in self.generated.drain(..).filter_map(|id| self.events.get(&id)) {

@@ -36,6 +36,7 @@ fn differing(submission: &Submission, draft: &Draft, seen: &Seen) -> Option<&'st
         ("name", draft.name.as_bytes() == seen.name),
         ("metadata", draft.metadata == seen.metadata),
         ("payload", draft.payload == seen.payload),
+        ("list of tags", draft.tags == seen.tags),
         ("timestamp", draft.timestamp_ns.is_none_or(|at| at == seen.timestamp_ns)),
     ];
     checks.into_iter().find(|(_, equal)| !equal).map(|(field, _)| field)

@@ -12,7 +12,9 @@
 
 pub mod acked;
 pub mod atomic;
+pub mod conditions;
 pub mod damage;
+pub mod filter;
 pub mod gapless;
 pub mod ghost;
 pub mod idempotent;

@@ -35,7 +35,9 @@ impl Notes {
     pub fn add(&mut self, bucket: u16, note: &Seen) -> Checked {
         let is_known = match (&*note.stream, &*note.name) {
             (b"ticks", b"tick") => true,
-            (b"features", b"enabled-order") => bucket == 0 && note.version == 0,
+            (b"features", b"enabled-order" | b"enabled-brace-keys") => {
+                bucket == 0 && note.version < 2
+            }
             _ => false,
         };
         let is_valid = is_known
@@ -87,13 +89,19 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
     let (fleet, world) = (&stage.fleet, &stage.world);
     world.advance()?;
     let needed = needed_flags(world.ghost.borrow().notes().iter());
-    let sends_ordered =
-        |role: &Role| matches!(role, Role::Commands(_) | Role::Users(_) | Role::Order(_));
+    let sends_ordered = |role: &Role| {
+        matches!(role, Role::Commands(_) | Role::Users(_) | Role::Order(_) | Role::Find(_))
+    };
     for machine in fleet.with_standing(Standing::Member).into_iter().map(|it| fleet.machine(it)) {
         let (name, required) = (&machine.name, required_flags(&machine.host, DIR));
         let may_have_flags =
             machine.launch.get() != Launch::Single && fleet.spec.roles.iter().any(sends_ordered);
-        require(may_have_flags || required.is_empty(), "notes", "needless-flag", || {
+        let is_needed = |flag: &String| match flag.as_str() {
+            "brace-keys" => fleet.spec.has_brace_keys(),
+            "notes" => may_have_flags || fleet.spec.has_brace_keys(),
+            _ => may_have_flags,
+        };
+        require(required.iter().all(is_needed), "notes", "needless-flag", || {
             format!("the manifest of {name} requires {required:?}, which nothing has used")
         })?;
         let is_exempt = || !is_settled && may_be_uninformed(machine, world.buckets);

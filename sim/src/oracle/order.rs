@@ -25,7 +25,8 @@ pub struct Order {
     pub is_enabled: bool,
 }
 
-fn key(ghost: &Ghost, event: &Seen) -> Key {
+/// The position of a durable event in the order.
+pub(super) fn key(ghost: &Ghost, event: &Seen) -> Key {
     (ghost.timeline().time_of(event.id).unwrap_or(0), event.partition, event.sequence)
 }
 

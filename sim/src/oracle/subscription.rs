@@ -128,6 +128,7 @@ mod tests {
 
     fn at(sequence: u64) -> Seen {
         Seen {
+            tags: Vec::new(),
             id: u128::from(sequence),
             partition: 1,
             sequence,

@@ -10,6 +10,7 @@
 mod appends;
 mod client;
 mod encoding;
+mod filtered;
 mod finale;
 mod log;
 mod others;

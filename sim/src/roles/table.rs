@@ -11,7 +11,7 @@ use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind, Spec};
 const MOST_REPETITIONS: u64 = 3;
 
 /// The keys of the event map, from section 3 of `wire.md`.
-const FIELD_NAMES: [&str; 11] = [
+const FIELD_NAMES: [&str; 12] = [
     "event_id",
     "partition_key",
     "partition_id",
@@ -23,7 +23,10 @@ const FIELD_NAMES: [&str; 11] = [
     "event_name",
     "metadata",
     "payload",
+    "tags",
 ];
+/// Keywords that are repeated together with their values.
+const REPEATED_KEYWORDS: [&str; 4] = ["CHECK", "NAME", "PREFIX", "TAG"];
 
 /// A command without subcommands, or one subcommand.
 #[derive(Debug, Clone, Copy)]
@@ -104,13 +107,17 @@ impl Entry {
         if argument.optional && !values.includes(draw, self, argument) {
             return;
         }
-        request.extend(argument.token.map(|token| Bytes::from_static(token.as_bytes())));
+        let token = argument.token.map(|token| Bytes::from_static(token.as_bytes()));
+        request.extend(token.clone());
         if argument.token == Some("FIELDS") {
             request.extend(draw_fields(draw));
             return;
         }
         let count = if argument.multiple { draw.between(1, MOST_REPETITIONS) } else { 1 };
-        for _ in 0..count {
+        for nth in 0..count {
+            if nth > 0 && argument.token.is_some_and(|it| REPEATED_KEYWORDS.contains(&it)) {
+                request.extend(token.clone());
+            }
             let parts = match argument.kind {
                 ArgumentKind::PureToken => &[],
                 ArgumentKind::Block(parts) => parts,

@@ -54,6 +54,8 @@ pub(super) const BUGS: &[Mutant] = &[
     server("users_edit_lost", "a change to a user overwrites an edit of the users file", 30),
     server("users_not_saved", "ACL SAVE does not write the users file", 30),
     server("lost_users_start_open", "a server whose users have vanished starts without a login", 60),
+    server("later_prefixes_unjudged", "only the first PREFIX of a filter needs a permission", 30),
+    server("check_unjudged", "the conditions of a write need no permission", 30),
     server("right_login_waits", "wrong passwords hold up a login with the right one", 30),
     Mutant { beside: Some(super::RoleKind::Members), ..server("new_node_open", "a new node serves without a login although its cluster requires one", 200) },
 ];

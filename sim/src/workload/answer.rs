@@ -1,7 +1,7 @@
 //! Parses a server's replies and passes them to the checkers.
 
 use sierradb_protocol::reply::{
-    Appended, Event, EventBatch, MultiAppended, PulledEvents, ReplyError, StreamInfo, read_event,
+    Appended, FoundEvents, MultiAppended, ReplyError, StreamInfo, TaggedBatch, TaggedEvent,
     read_position,
 };
 use sierradb_protocol::{Cursor, ErrorCode, Value};
@@ -96,7 +96,7 @@ pub fn subscription_id(value: &Value) -> Option<Uuid> {
 }
 
 /// An event as the history has it.
-pub fn seen(event: &Event) -> Seen {
+pub fn seen(event: &TaggedEvent) -> Seen {
     Seen {
         id: event.event_id.as_u128(),
         partition: event.partition_id.get(),
@@ -109,11 +109,12 @@ pub fn seen(event: &Event) -> Seen {
         name: event.event_name.clone(),
         metadata: event.metadata.clone(),
         payload: event.payload.clone(),
+        tags: event.tags.clone(),
     }
 }
 
 /// Copied before use: it tells of a reply, and most replies are fine.
-pub(super) fn unreadable(value: &Value) -> impl Fn(ReplyError) -> Violation + Copy {
+pub(crate) fn unreadable(value: &Value) -> impl Fn(ReplyError) -> Violation + Copy {
     move |error| Violation::new("wire", "reply", format!("{error}: {:.300}", format!("{value:?}")))
 }
 
@@ -153,7 +154,8 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
             world.appended(attempt, partition, &acked)
         }
         Awaited::Event { id, pinned } => {
-            let found = read_event(value).map_err(fault)?.map(|event| seen(&event));
+            let found = (*value != Value::Null).then(|| TaggedEvent::read(value));
+            let found = found.transpose().map_err(fault)?.as_ref().map(seen);
             world.looked_up(id, pinned.is_some(), found.as_ref())
         }
         Awaited::Stream(scan) => {
@@ -168,7 +170,7 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
             world.partition_scanned(&scan, &events, has_more).map(drop)
         }
         Awaited::Pull(scan) => {
-            let pulled = PulledEvents::read(value).map_err(fault)?;
+            let pulled = FoundEvents::read(value).map_err(fault)?;
             let events: Vec<_> = pulled.events.iter().map(seen).collect();
             // How much comes at a time is the server's business; nothing at all means that nothing is there.
             let end = world.partition_scanned(&scan, &events, !events.is_empty())?;
@@ -206,7 +208,7 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
 /// # Errors
 /// If the reply is no scan's.
 pub fn batch(value: &Value, is_backward: bool) -> Result<(Vec<Seen>, bool), Violation> {
-    let batch = EventBatch::read(value).map_err(unreadable(value))?;
+    let batch = TaggedBatch::read(value).map_err(unreadable(value))?;
     let mut events: Vec<_> = batch.events.iter().map(seen).collect();
     if is_backward {
         events.reverse();
@@ -226,7 +228,8 @@ fn single(answer: &Appended, is_duplicate: bool) -> (u16, Acked) {
     (answer.partition_id.get(), acked)
 }
 
-fn multi(answer: &MultiAppended, is_duplicate: bool) -> (u16, Acked) {
+/// The partition and the events of a reply to EMAPPEND or EWRITE.
+pub(crate) fn multi(answer: &MultiAppended, is_duplicate: bool) -> (u16, Acked) {
     let event = |it: &sierradb_protocol::reply::AppendedEvent| {
         (it.event_id.as_u128(), it.stream_version, it.timestamp_ms * MS)
     };
@@ -304,7 +307,8 @@ fn refused(stage: &Stage, client: usize, awaited: Awaited, code: ErrorCode, text
     }
 }
 
-fn failure(code: ErrorCode, text: &str) -> Option<Failure> {
+/// The kind of an error that an append may get.
+pub(crate) fn failure(code: ErrorCode, text: &str) -> Option<Failure> {
     Some(match code {
         ErrorCode::WrongVer => {
             let (_, rest) = text.split_once("current stream version is ")?;

@@ -162,6 +162,7 @@ fn submission(
         let tag = origin.tag();
         drafts.push(Draft {
             id: event_id(home, origin, nth),
+            tags: Vec::new(),
             expected: expected(event.expect, next),
             stream,
             name: format!("Event{}", (tag + nth) % 3),
@@ -178,6 +179,7 @@ fn submission(
         };
         drafts.push(Draft {
             id: event_id(home, origin, nth),
+            tags: Vec::new(),
             expected: Expected::Any,
             stream,
             name: "Event".to_owned(),

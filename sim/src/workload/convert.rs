@@ -116,5 +116,6 @@ pub(super) fn seen(record: &EventRecord) -> Seen {
         name: record.event_name.clone(),
         metadata: record.metadata.clone(),
         payload: record.payload.clone(),
+        tags: record.tags().map(Bytes::copy_from_slice).collect(),
     }
 }

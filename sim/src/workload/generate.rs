@@ -129,6 +129,7 @@ impl Places {
                 let next = ledger.version_floor(&(home.partition, stream.clone()));
                 Draft {
                     id: self.event_id(draw, &home, op, nth),
+                    tags: Vec::new(),
                     expected: expected(draw, next),
                     stream,
                     name: format!("Event{}", draw.below(3)),
@@ -162,6 +163,7 @@ impl Places {
         let first = home.streams.first().cloned().unwrap_or_default();
         let event = |nth: u64| Draft {
             id: self.event_id(draw, home, op, nth),
+            tags: Vec::new(),
             expected: Expected::Any,
             stream: match nth.is_multiple_of(2) {
                 true => first.clone(),

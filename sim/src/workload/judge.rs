@@ -5,6 +5,7 @@ use std::path::Path;
 
 use sierradb_io::sim::SimHost;
 use sierradb_protocol::reply::StreamInfo;
+use uuid::Uuid;
 
 use super::generate::{Places, PlacesSize};
 use crate::config::Trouble;
@@ -149,6 +150,15 @@ impl World {
     /// If an event has appeared before one that was returned.
     pub fn check_order(&self) -> Checked {
         self.order.borrow_mut().check_claims(&self.ghost.borrow(), &self.ledger.borrow())
+    }
+
+    /// The partition key that a request must give for a stream, unless it can leave it out.
+    pub fn key_of(&self, stream: &StreamKey) -> Option<Uuid> {
+        self.places.key_of(stream).or_else(|| {
+            let ghost = self.ghost.borrow();
+            let first = ghost.ids_of(stream.0, Some(&stream.1.clone().into())).first()?;
+            Some(Uuid::from_u128(ghost.events().get(first)?.partition_key))
+        })
     }
 
     /// Whether all that is stored must be readable in the end.

@@ -41,6 +41,7 @@ fn event(fields: &Value) -> Option<Seen> {
         let encoded = || STANDARD.decode(fields.get(in_base64)?.as_str()?).ok().map(Bytes::from);
         text(name).or_else(encoded)
     };
+    let tag = |it: &Value| Some(Bytes::from(it.as_str()?.to_owned()));
     Some(Seen {
         id: id("event_id")?,
         partition: u16::try_from(number("partition_id")?).ok()?,
@@ -53,5 +54,9 @@ fn event(fields: &Value) -> Option<Seen> {
         name: text("event_name")?,
         metadata: bytes("metadata", "metadata_base64")?,
         payload: bytes("payload", "payload_base64")?,
+        tags: match fields.get("tags") {
+            Some(tags) => tags.as_array()?.iter().map(tag).collect::<Option<_>>()?,
+            None => Vec::new(),
+        },
     })
 }

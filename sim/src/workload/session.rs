@@ -6,7 +6,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use sierradb_protocol::command::{Auth, Command, EAck, EUnsub, Hello, RespVersion};
-use sierradb_protocol::reply::{EventPage, Frame, FrameEnd, StreamPage};
+use sierradb_protocol::reply::{
+    FoundPage, Frame, FrameEnd, StreamPage, TaggedEvent, read_frame_tags,
+};
 use sierradb_protocol::{ErrorCode, Value};
 use uuid::Uuid;
 
@@ -389,7 +391,7 @@ impl Session {
                 require(is_end, "wire", "unsubscribed", || format!("got the reply {value:?}"))
             }
             Awaited::EventPage(cursor) if !matches!(value, Value::Error { .. }) => {
-                let page = EventPage::read(value).map_err(answer::unreadable(value))?;
+                let page = FoundPage::read(value).map_err(answer::unreadable(value))?;
                 self.event_tour.page(&self.stage.world, &cursor, page)
             }
             Awaited::StreamPage(cursor) if !matches!(value, Value::Error { .. }) => {
@@ -483,7 +485,8 @@ impl Session {
             // A disk that lost or damaged events ends before what was seen of it; others look for that.
             Frame::Subscribed { .. } | Frame::Ahead { .. } => {}
             Frame::Event { cursor, event, .. } => {
-                let seen = answer::seen(&event);
+                let tags = read_frame_tags(value).map_err(answer::unreadable(value))?;
+                let seen = answer::seen(&TaggedEvent::new(event, tags));
                 self.stage.world.event(&seen)?;
                 self.stage.pushes.set(self.stage.pushes.get() + 1);
                 follower.event(cursor, &seen)?;

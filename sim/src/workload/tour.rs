@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use sierradb_protocol::reply::{EventPage, ListedStream, StreamPage};
+use sierradb_protocol::reply::{FoundPage, ListedStream, StreamPage};
 use sierradb_protocol::{Cursor, PartitionId};
 use uuid::Uuid;
 
@@ -46,7 +46,7 @@ impl EventTour {
     ///
     /// # Errors
     /// If it is not what comes next, or the last one and something is missing.
-    pub fn page(&mut self, world: &World, asked: &Cursor, page: EventPage) -> Checked {
+    pub fn page(&mut self, world: &World, asked: &Cursor, page: FoundPage) -> Checked {
         let events: Vec<_> = page.events.iter().map(seen).collect();
         events.iter().try_for_each(|event| world.event(event).map(drop))?;
         if *asked != self.cursor {

@@ -12,6 +12,7 @@ mod plan;
 mod report;
 mod rows;
 mod run;
+mod search;
 mod sources;
 
 pub(super) use options::Growth;

@@ -11,6 +11,8 @@ const SCATTERED_SHARE: u64 = 10;
 const HUNDRED_SHARE: u64 = 4;
 /// Fills are multiples of this, which leaves no stream incomplete.
 const STEP: u64 = CYCLE * 100 / HUNDRED_SHARE;
+/// A fill has this many events with the rare name, and as many with the rare tag, if it is large enough.
+const RARE_EVENTS: u64 = 1_000;
 
 // The adjacent events of a stream travel in one pipeline.
 const _: () = assert!(CYCLE.is_multiple_of(PIPELINE as u64));
@@ -34,6 +36,13 @@ pub(super) enum Set {
     Hundred,
     /// As many as chance gives them; measured appends go here too.
     Random,
+}
+
+/// The property that sets a few events apart from all others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rare {
+    Name,
+    Tag,
 }
 
 /// A stream of a set, counted from 0.
@@ -70,6 +79,21 @@ impl Plan {
                 self.in_passes(Set::Hundred, cycle * HUNDRED_SHARE + place)
             }
             Some(_) => self.any(Set::Random, sent),
+        }
+    }
+
+    /// The number of events of each rare kind.
+    pub(super) fn rare_count(self) -> u64 {
+        RARE_EVENTS.min(self.events / 2)
+    }
+
+    /// Whether the event that follows `sent` others is rare. Rare events are spread evenly, so they share no blocks.
+    pub(super) fn rare(self, sent: u64) -> Option<Rare> {
+        let step = self.events / self.rare_count();
+        match sent % step {
+            _ if sent / step >= self.rare_count() => None,
+            0 => Some(Rare::Name),
+            place => (place == step / 2).then_some(Rare::Tag),
         }
     }
 
@@ -139,6 +163,16 @@ mod tests {
                         assert!(place.abs_diff(nth * part + part / 2) <= part / 2 + CYCLE);
                     }
                 }
+            }
+        }
+    }
+
+    #[test]
+    fn a_fill_has_as_many_rare_events_as_it_says() {
+        for plan in [0, 5_000, 12_000].map(|events| Plan::new(events, 1_000)) {
+            for kind in [Rare::Name, Rare::Tag] {
+                let found = (0..plan.events).filter(|sent| plan.rare(*sent) == Some(kind));
+                assert_eq!(found.count() as u64, plan.rare_count());
             }
         }
     }

@@ -10,6 +10,9 @@ use std::time::Duration;
 const BESIDE_CACHE_MIB: Mark = Mark::AtMost(600.0);
 const WRITTEN_PER_LOG_BYTE: Mark = Mark::AtMost(1.3);
 const START_SECONDS: Mark = Mark::AtMost(1.0);
+/// The limits of the secondary index, which apply only at the full scale. In a small log, the rare events are not rare.
+const SEARCHED_SHARE: Mark = Mark::AtMost(0.05);
+const INDEX_BYTES_PER_EVENT: Mark = Mark::AtMost(2.0);
 
 /// Everything a run found out.
 pub(super) struct Results {
@@ -19,6 +22,7 @@ pub(super) struct Results {
     pub(super) sides: Vec<Filled>,
     pub(super) compared: Vec<Compared>,
     pub(super) footprint: Footprint,
+    pub(super) searches: Searches,
     /// From a start of the grown server to its first answer.
     pub(super) after_stop: Duration,
     pub(super) after_kill: Duration,
@@ -69,6 +73,19 @@ pub(super) struct Footprint {
     pub(super) limit_bytes: Option<u64>,
 }
 
+/// The figures of the secondary index in the grown database.
+pub(super) struct Searches {
+    /// The size of all `.sdx` files after the fill.
+    pub(super) index_bytes: u64,
+    /// The events in sealed segments at that time.
+    pub(super) sealed_events: u64,
+    pub(super) rare_events: u64,
+    /// The bytes that the server read to return the events with the rare name.
+    pub(super) name_bytes: u64,
+    /// The same for the rare tag.
+    pub(super) tag_bytes: u64,
+}
+
 /// The whole report, and how many marks were missed.
 pub(super) fn markdown(results: &Results) -> (String, usize) {
     let text =
@@ -90,6 +107,7 @@ pub(super) fn markdown(results: &Results) -> (String, usize) {
     for compared in &results.compared {
         page.ratios(compared, results.scale);
     }
+    page.searches(results);
     page.facts(results);
     (page.text, page.missed)
 }
@@ -127,6 +145,26 @@ impl Page {
             });
         }
         self.line(compared.row.name, cells);
+    }
+
+    fn searches(&mut self, results: &Results) {
+        let Searches { index_bytes, sealed_events, rare_events, name_bytes, tag_bytes } =
+            results.searches;
+        let limit = |mark| (results.scale == Scale::Full).then_some(mark);
+        self.head("The secondary index", ["(limit)", "total"].map(String::from));
+        for (kind, bytes) in [("name", name_bytes), ("tag", tag_bytes)] {
+            let share = bytes as f64 / results.footprint.log_bytes.max(1) as f64;
+            let cell = format!("{share:.4}{}", self.judge(share, limit(SEARCHED_SHARE)));
+            let name = format!(
+                "share of the log that is read for {rare_events} events of one {kind} (`rchar`)"
+            );
+            self.line(&name, [cell, mib(bytes)]);
+        }
+        // Missing files must not pass for small ones.
+        let each =
+            if index_bytes == 0 { f64::NAN } else { index_bytes as f64 / sealed_events as f64 };
+        let cell = format!("{each:.2}{}", self.judge(each, limit(INDEX_BYTES_PER_EVENT)));
+        self.line("bytes of `.sdx` files per event in sealed segments", [cell, mib(index_bytes)]);
     }
 
     fn facts(&mut self, results: &Results) {

@@ -1,13 +1,14 @@
 //! Runs the benchmark: fills the databases, then measures each workload.
 
 use super::options::{Growth, Scale};
-use super::plan::{PIPELINE, Plan, Set};
-use super::report::{self, Compared, Filled, Footprint, Log, Results, Round};
+use super::plan::{PIPELINE, Plan, Rare, Set};
+use super::report::{self, Compared, Filled, Footprint, Log, Results, Round, Searches};
 use super::rows::{ROWS, Row, Work};
+use super::search;
 use super::sources::{EventId, Fill, LookUps, ToStreams};
 use crate::bench::load::{self, Load, Until};
 use crate::bench::options::Setting;
-use crate::bench::process::{End, settle, system_figure};
+use crate::bench::process::{End, rest, settle, system_figure};
 use crate::bench::request::Kind;
 use crate::bench::server::{STREAM_CACHE_KEY, Server};
 use crate::bench::sides::{self, Bench};
@@ -73,6 +74,8 @@ impl<'a> Run<'a> {
         let mut grown = self.fill("grown", self.start(&grown_dir)?, plan)?;
         let written_bytes = grown.server.process.figure("io", "wchar")?;
         let dirtied_bytes = grown.server.process.figure("io", "write_bytes")?;
+        let live_events = grown.server.info_figure("segments", "live_events")?;
+        let index_bytes = search::file_bytes(&grown_dir, "sdx")?;
         let mut young = self.fill_anew("young", young_plan)?;
         let many_events = young_plan.events * MANY_PER_CENT / 100;
         let (mut compared, mut seed) = (Vec::new(), 0);
@@ -116,6 +119,13 @@ impl<'a> Run<'a> {
         load::run(&[server.address], many(KILL_EVENTS), &mut appends)?;
         let (server, after_kill) = self.restart(server, End::Kill, &grown_dir, plan)?;
         server.stop(End::Polite)?;
+        let searches = Searches {
+            index_bytes,
+            sealed_events: plan.events.saturating_sub(live_events),
+            rare_events: plan.rare_count(),
+            name_bytes: self.search(&grown_dir, plan, Rare::Name)?,
+            tag_bytes: self.search(&grown_dir, plan, Rare::Tag)?,
+        };
         let method = self.method(many_events);
         let scale = self.growth.scale;
         Ok(report::markdown(&Results {
@@ -124,6 +134,7 @@ impl<'a> Run<'a> {
             sides,
             compared,
             footprint,
+            searches,
             after_stop,
             after_kill,
         }))
@@ -260,6 +271,17 @@ impl<'a> Run<'a> {
         let mut loads = ToStreams::loads(server.kind, plan, Set::Scattered, 0);
         load::run(&[server.address], alone(1), &mut loads)?;
         Ok((server, since.elapsed()))
+    }
+
+    /// The bytes that a newly started server reads to return the rare events of one kind.
+    fn search(&self, dir: &Path, plan: Plan, rare: Rare) -> Result<u64, Failure> {
+        // The reads of a scrub would be counted too.
+        let mut settings = self.settings();
+        settings.push(Setting::new("scrub.interval_hours", 0));
+        let server = self.ours.start(dir, &settings)?;
+        rest(&[&server.process])?;
+        let bytes = search::bytes_read(&server, rare, plan.rare_count())?;
+        server.stop(End::Polite).map(|()| bytes)
     }
 
     fn method(&self, many_events: u64) -> String {

@@ -1,8 +1,10 @@
 //! Requests to more streams than could be encoded ahead: one is encoded, and gets another name each time.
 
-use super::plan::{Plan, Set};
+use super::plan::{Plan, Rare, Set};
 use crate::bench::load::Source;
-use crate::bench::request::{APPEND, Kind, Question, Template, command, encode};
+use crate::bench::request::{
+    APPEND, EVENT_NAME, Kind, PAYLOAD_BYTES, Question, Template, command, encode,
+};
 use crate::bench::streams::mix;
 
 /// More than any stream has: a load is of the whole stream, and an event too many shows.
@@ -11,6 +13,8 @@ const LOAD: Question = Question::Scan { count: 1_000 };
 const BEFORE_ID: &[u8] = b"+event_id\r\n+";
 /// One id in so many is remembered: some in every page of the log, and 140 MB of them at the full scale.
 const ID_STEP: u64 = 5;
+pub(super) const RARE_NAME: &str = "Refunded";
+pub(super) const RARE_TAG: &str = "customer:7";
 
 /// An event's id as text.
 pub(super) type EventId = [u8; 36];
@@ -18,6 +22,8 @@ pub(super) type EventId = [u8; 36];
 /// The appends of a plan.
 pub(super) struct Fill {
     template: Template<12>,
+    /// The writes with the rare name and the rare tag. Peers get ordinary events instead.
+    rare: Option<[Template<12>; 2]>,
     plan: Plan,
     ids_seen: u64,
     /// Made by the server, as most ids are. Peers tell none.
@@ -27,13 +33,27 @@ pub(super) struct Fill {
 impl Fill {
     pub(super) fn new(kind: Kind, plan: Plan) -> Self {
         let template = Template::new(|name| encode(kind, APPEND, name));
-        Self { template, plan, ids_seen: 0, ids: Vec::new() }
+        let payload = "x".repeat(PAYLOAD_BYTES);
+        let named =
+            Template::new(|name| command(&["EAPPEND", name, RARE_NAME, "PAYLOAD", &payload]));
+        let tagged = Template::new(|name| {
+            command(&[
+                "EWRITE", "*", "EVENT", name, EVENT_NAME, "TAG", RARE_TAG, "PAYLOAD", &payload,
+            ])
+        });
+        let rare = (kind == Kind::SierraDb).then_some([named, tagged]);
+        Self { template, rare, plan, ids_seen: 0, ids: Vec::new() }
     }
 }
 
 impl Source for Fill {
     fn request(&mut self, sent: u64, _: usize) -> &[u8] {
-        self.template.with(&self.plan.stream(sent).name())
+        let template = match (self.plan.rare(sent), &mut self.rare) {
+            (Some(Rare::Name), Some([named, _])) => named,
+            (Some(Rare::Tag), Some([_, tagged])) => tagged,
+            _ => &mut self.template,
+        };
+        template.with(&self.plan.stream(sent).name())
     }
 
     /// An id that the end of a read cuts in two is passed over: a sample does not miss it.
@@ -112,7 +132,7 @@ mod tests {
     fn a_name_takes_the_place_of_the_last_one() {
         for kind in [Kind::SierraDb, Kind::Redis] {
             let mut fill = Fill::new(kind, Plan::new(10_000, 1));
-            assert_eq!(fill.request(48 * 102, 0), encode(kind, APPEND, "adja-0000102"));
+            assert_eq!(fill.request(48 * 102 + 1, 0), encode(kind, APPEND, "adja-0000102"));
             assert_eq!(fill.request(47, 0), encode(kind, APPEND, "rand-0000000"));
         }
     }

@@ -40,8 +40,13 @@ impl KeyLine {
 }
 
 impl Encoder<'_> {
-    pub(super) fn put_event_map(&mut self, event: &EventFields<'_>) {
-        let start = if self.is_resp3() { b"%11\r\n+event_id\r\n" } else { b"*22\r\n+event_id\r\n" };
+    pub(super) fn put_event_map(&mut self, event: &EventFields<'_>, tags: &[&[u8]]) {
+        let start = match (self.is_resp3(), tags.is_empty()) {
+            (true, true) => b"%11\r\n+event_id\r\n",
+            (true, false) => b"%12\r\n+event_id\r\n",
+            (false, true) => b"*22\r\n+event_id\r\n",
+            (false, false) => b"*24\r\n+event_id\r\n",
+        };
         self.last_key.set(event.partition_key);
         if self.staged_len + MAP_START_MAX_BYTES > STAGE_BYTES {
             self.flush();
@@ -68,9 +73,24 @@ impl Encoder<'_> {
         self.put_bulk(event.event_name, b"\r\n+metadata\r\n");
         self.put_bulk(event.metadata, b"\r\n+payload\r\n");
         self.put_bulk(event.payload, b"\r\n");
+        if !tags.is_empty() {
+            self.put_tags_entry(tags);
+        }
     }
 
-    pub(super) fn put_event_row(&mut self, event: &EventFields<'_>, fields: FieldList) {
+    #[inline(never)]
+    fn put_tags_entry(&mut self, tags: &[&[u8]]) {
+        self.put(b"+tags\r\n");
+        self.array(tags.len());
+        tags.iter().for_each(|tag| self.put_bulk(tag, b"\r\n"));
+    }
+
+    pub(super) fn put_event_row(
+        &mut self,
+        event: &EventFields<'_>,
+        fields: FieldList,
+        tags: &[&[u8]],
+    ) {
         let fields = fields.as_slice();
         self.array(fields.len());
         for &field in fields {
@@ -79,7 +99,7 @@ impl Encoder<'_> {
                 let line = self.last_key.line;
                 self.put(&line);
             } else {
-                event.write_field(field, self);
+                event.write_field(field, tags, self);
             }
         }
     }

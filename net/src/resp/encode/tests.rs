@@ -149,13 +149,25 @@ fn sample_event(number: u64, data: &[u8]) -> EventFields<'_> {
 /// Checks that the encoder's own methods for events write the same bytes as the default methods of `Sink`, which a
 /// `Value` is built with. A bulk string of `offset` bytes comes first.
 fn assert_same_as_generic(events: &[EventFields<'_>], fields: Option<FieldList>, offset: usize) {
+    let longest = [b't'; 255];
+    for tags in [&[][..], &[&b"course:7"[..]], &[&longest[..]; 64]] {
+        assert_same_with_tags(events, tags, fields, offset);
+    }
+}
+
+fn assert_same_with_tags(
+    events: &[EventFields<'_>],
+    tags: &[&[u8]],
+    fields: Option<FieldList>,
+    offset: usize,
+) {
     let write = |sink: &mut dyn Sink| {
         sink.array(1 + events.len());
         sink.bulk(&vec![b'.'; offset]);
         for event in events {
             match fields {
-                Some(fields) => event.write_row(fields, sink),
-                None => event.write_to(sink),
+                Some(fields) => event.write_row(fields, tags.iter().copied(), sink),
+                None => event.write_tagged(tags.iter().copied(), sink),
             }
         }
     };
@@ -199,9 +211,12 @@ fn a_row_is_no_longer_than_its_estimate() {
     let event = sample_event(u64::MAX >> 1, &[b'x'; 1_000]);
     let singles = EventField::ALL.iter().copied().map(FieldList::new);
     for fields in singles.chain(FieldList::of(EventField::ALL.iter().copied())) {
-        let mut out = BytesMut::new();
-        event.write_row(fields, &mut Encoder::new(&mut out, Dialect::Resp3));
-        assert!(out.len() <= event.row_len(fields), "{fields:?}");
+        for count in [0, 1, 64] {
+            let tags = || std::iter::repeat_n(&[b't'; 255][..], count);
+            let mut out = BytesMut::new();
+            event.write_row(fields, tags(), &mut Encoder::new(&mut out, Dialect::Resp3));
+            assert!(out.len() <= event.row_len(fields, tags()), "{fields:?}");
+        }
     }
 }
 

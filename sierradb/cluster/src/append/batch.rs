@@ -12,6 +12,7 @@ use sierradb::{AppendError, AppendResult, Arrival, PartitionId, Transaction};
 use uuid::Uuid;
 
 use crate::limits::{PARCEL_APPENDS, PARCEL_BYTES};
+use crate::message::filter::conditions_bytes;
 
 pub(crate) type Answer = Result<AppendResult, AppendError>;
 
@@ -41,12 +42,12 @@ impl AppendBatch {
     /// Whether `transaction` should travel with the others.
     pub(crate) fn has_room(&self, transaction: &Transaction) -> bool {
         self.transactions.len() < PARCEL_APPENDS
-            && self.bytes.saturating_add(transaction.size_bytes()) <= PARCEL_BYTES
+            && self.bytes.saturating_add(size_bytes(transaction)) <= PARCEL_BYTES
     }
 
     /// Puts a transaction for `partition` in; the claim gets its answer.
     pub(crate) fn put(&mut self, partition: PartitionId, transaction: Transaction) -> Claim {
-        self.bytes = self.bytes.saturating_add(transaction.size_bytes());
+        self.bytes = self.bytes.saturating_add(size_bytes(&transaction));
         let number = self.transactions.len();
         let first = transaction.events().first().map(|first| first.event_id);
         self.marks.push((partition.get(), first.unwrap_or_default()));
@@ -54,6 +55,11 @@ impl AppendBatch {
         self.answers.0.lock().slots.push(Slot::default());
         Claim { answers: Arc::clone(&self.answers.0), number }
     }
+}
+
+/// The size of a transaction with its conditions.
+fn size_bytes(transaction: &Transaction) -> u64 {
+    transaction.size_bytes().saturating_add(conditions_bytes(transaction))
 }
 
 /// Where the answers of one batch lie until they are fetched.

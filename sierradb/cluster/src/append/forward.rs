@@ -14,11 +14,11 @@
 //!   the leader. A deposed leader may not know the newest events.
 //! - While an earlier attempt may still be stored, the deadline yields "outcome unknown", never a refusal.
 //! - Appends of a bucket take effect in the order of its [queue](crate::append::queue), with or without retries.
+//! - An append with conditions is sent only to a leader that checks them. The other appends of its batch go on.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use sierradb::{AppendError, AppendResult, Arrival, PendingAppend, Transaction};
 use sierradb_io::{Fut, Mono, NodeId, TaskName, mutant, site};
 use tokio::sync::oneshot;
@@ -27,7 +27,7 @@ use crate::append::batch::{Answer, Answers, AppendBatch};
 use crate::append::queue::Place;
 use crate::limits::{CALL_TIMEOUT, LEADER_WAIT};
 use crate::message::rpc::{Appended, Content, Refused};
-use crate::message::transactions;
+use crate::message::transactions::{self, DraftError};
 use crate::node::{Node, Shared};
 use crate::replication::handle::ReplicaHandle;
 use crate::rpc::calls::Calls;
@@ -174,6 +174,20 @@ impl ForwardedAppend {
         self.left.extend(left);
     }
 
+    fn has_conditions(&self) -> bool {
+        self.left.iter().any(|open| !open.transaction.conditions().is_empty())
+    }
+
+    /// Ends the appends with conditions, because the leader runs an older release.
+    fn end_conditional(&mut self, now: Mono) {
+        let (bucket_id, waited) = (self.bucket_id, now.since(self.arrival.now));
+        for open in self.left.extract_if(.., |open| !open.transaction.conditions().is_empty()) {
+            let refusal = Some(AppendError::OldLeader { bucket_id });
+            let error = too_late(bucket_id, waited, open.unresolved, refusal);
+            self.answers.give(open.number, Err(error));
+        }
+    }
+
     /// Answers what is left: it is too late.
     fn give_up(&mut self, now: Mono, is_stopped: bool) {
         let waited = now.since(self.arrival.now);
@@ -199,7 +213,7 @@ impl Shared {
         let io = &self.io;
         let leader = self.who_plans(forwarded.bucket_id);
         let mut attempt = leader.and_then(|leader| self.attempt(&mut forwarded, leader));
-        loop {
+        while !forwarded.left.is_empty() {
             let mut failed = None;
             if let Some(Attempt { leader, outcomes }) = attempt.take() {
                 failed = Some(leader);
@@ -266,12 +280,20 @@ impl Shared {
         }
     }
 
-    /// Begins an attempt with `leader`; `None` if others come first.
+    /// Begins an attempt with `leader`; `None` if others come first, its release is not known yet, or no append is left.
     fn attempt(
         self: &Arc<Self>,
         forwarded: &mut ForwardedAppend,
         leader: (NodeId, u64),
     ) -> Option<Attempt> {
+        let (node, _) = leader;
+        if node != self.id() && forwarded.has_conditions() && !self.knows_filters(node)? {
+            self.io.mark(site!("append.old_leader"));
+            forwarded.end_conditional(self.io.clock().now());
+            if forwarded.left.is_empty() {
+                return None;
+            }
+        }
         let begun = self.begin_attempt(forwarded, leader)?;
         (forwarded.was_sent, forwarded.looked_back) = (true, None);
         Some(begun)
@@ -306,10 +328,15 @@ impl Shared {
             return Some(Attempt { leader, outcomes: Box::pin(outcomes) });
         }
         let begin = |after| {
-            let transactions = transactions::put_all(transactions, is_again);
-            let asked =
-                self.calls.ask_numbered(node, Content::Append { term, after, transactions });
-            asked.ok()
+            let request = match transactions::request((term, after), transactions, is_again) {
+                Content::AppendIf { transactions, .. }
+                    if mutant!(self.io, forwarded_conditions_dropped) =>
+                {
+                    Content::Append { term, after, transactions }
+                }
+                request => request,
+            };
+            self.calls.ask_numbered(node, request).ok()
         };
         let told = forwarded.place.set_out(leader, begin)?;
         self.io.mark(site!("append.passed_on"));
@@ -407,6 +434,8 @@ fn rests_on_log(error: &AppendError) -> bool {
         AppendError::WrongVersion { .. }
             | AppendError::Duplicate { .. }
             | AppendError::KeyMismatch { .. }
+            | AppendError::ConditionFailed { .. }
+            | AppendError::BeyondEnd { .. }
     )
 }
 
@@ -448,11 +477,11 @@ pub(crate) fn answer(
     shared: &Arc<Shared>,
     (peer, number): (NodeId, u64),
     (term, after): (u64, u64),
-    transactions: Bytes,
+    transactions: Result<Vec<Transaction>, DraftError>,
 ) {
     let clock = shared.io.clock();
     let arrival = Arrival { now: clock.now(), wall_ns: clock.wall_ns() };
-    let transactions = match transactions::take_all(transactions) {
+    let transactions = match transactions {
         Ok(transactions) => transactions,
         Err(error) => {
             tracing::warn!(node = peer.0.saturating_sub(1), %error, "failed to decode an append forwarded by another node; it was not stored. Check that the nodes run compatible versions");
@@ -497,14 +526,15 @@ mod tests {
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
 
-    use sierradb::{ExpectedVersion, NewEvent, PartitionId, ReadError, StreamId};
+    use sierradb::{
+        Condition, ExpectedVersion, NewEvent, PartitionId, ReadError, Selector, StreamId,
+    };
     use uuid::Uuid;
 
     use super::*;
     use crate::append::queue::AppendQueue;
 
-    /// The answer to an append whose leader met damage, and that comes to this `end`.
-    fn after_damage(end: impl FnOnce(&mut ForwardedAppend)) -> Poll<Answer> {
+    fn transaction() -> Transaction {
         let key = Uuid::from_u128(1);
         let event = NewEvent {
             event_id: Uuid::from_u128(2),
@@ -515,7 +545,30 @@ mod tests {
             payload: Vec::new(),
             metadata: Vec::new(),
         };
-        let append = (PartitionId::new(3), Transaction::new(key, key, vec![event]).unwrap());
+        Transaction::new(key, key, vec![event]).unwrap()
+    }
+
+    #[test]
+    fn an_old_leader_ends_only_conditional_appends_and_an_open_one_stays_unknown() {
+        let absent = [Condition::Absent { selector: Selector::new(), from: 0 }];
+        let checked = transaction().with_conditions(&absent).unwrap();
+        let (queue, arrival) =
+            (Arc::new(AppendQueue::default()), Arrival { now: Mono(0), wall_ns: 0 });
+        let claims = [checked.clone(), checked, transaction()]
+            .map(|it| queue.put((PartitionId::new(3), it), arrival).0);
+        let mut forwarded = ForwardedAppend::new(0, queue.take().unwrap(), CALL_TIMEOUT);
+        forwarded.settle(vec![Outcome::Open(AppendError::Closing)], |_| 3);
+        forwarded.end_conditional(Mono(0));
+        let [open, unsent, plain] =
+            claims.map(|claim| pin!(claim).poll(&mut Context::from_waker(Waker::noop())));
+        assert!(matches!(open, Poll::Ready(Err(AppendError::OutcomeUnknown { .. }))), "{open:?}");
+        assert_eq!(unsent, Poll::Ready(Err(AppendError::OldLeader { bucket_id: 0 })));
+        assert_eq!(plain, Poll::Pending);
+    }
+
+    /// The answer to an append whose leader met damage, and that comes to this `end`.
+    fn after_damage(end: impl FnOnce(&mut ForwardedAppend)) -> Poll<Answer> {
+        let append = (PartitionId::new(3), transaction());
         let queue = Arc::new(AppendQueue::default());
         let (claim, _) = queue.put(append, Arrival { now: Mono(0), wall_ns: 0 });
         let mut forwarded = ForwardedAppend::new(0, queue.take().unwrap(), CALL_TIMEOUT);

@@ -40,9 +40,13 @@ pub enum JoinError {
     )]
     Removed { dir: PathBuf, node: u32 },
     #[error(
-        "data directory {dir} belongs to a cluster that was created with a different cluster.name, node.count, replication.factor, bucket.count, partition.count or segment.size_bytes. Keep the original settings, even after adding or removing nodes", dir = dir.display()
+        "data directory {dir} belongs to a cluster that was created with a different cluster.name, node.count, replication.factor, bucket.count, partition.count, partition.key_rule or segment.size_bytes. Keep the original settings, even after adding or removing nodes", dir = dir.display()
     )]
     OtherSettings { dir: PathBuf },
+    #[error(
+        "data directory {dir} was created with another partition.key_rule than its cluster; it cannot be changed. Use the same rule on all nodes, or start this node with an empty directory", dir = dir.display()
+    )]
+    OtherKeyRule { dir: PathBuf },
     #[error("`sierradb recover` was interrupted in data directory {dir}; run it again", dir = dir.display())]
     Recovering { dir: PathBuf },
     #[error(

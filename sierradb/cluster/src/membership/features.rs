@@ -90,7 +90,10 @@ impl Node {
             expected =
                 notes.last().map_or(expected, |it| ExpectedVersion::Exact(it.stream_version));
         }
-        shared.enable_everywhere(feature).await?;
+        // Every member has enabled the key rule at its startup.
+        if feature != Feature::BraceKeys {
+            shared.enable_everywhere(feature).await?;
+        }
         match self.append_events(note::enabled(&shared.io, feature, expected)).await {
             Ok(_) => Ok(true),
             Err(AppendError::WrongVersion { .. }) => Ok(false),
@@ -147,7 +150,9 @@ impl Shared {
     /// # Errors
     /// The reason why this node cannot work with the peer.
     pub(crate) async fn share_features(&self, greeting: &Greeting) -> Result<(), &'static str> {
-        let features = Features::named(greeting.enabled()).ok();
+        // The key rule of a running node never changes.
+        let names = greeting.enabled().filter(|name| *name != Feature::BraceKeys.name());
+        let features = Features::named(names).ok();
         let features = features.filter(|_| self.is_supported_by(greeting));
         let is_stored = self.store_features(features.ok_or(FEATURE_UNSUPPORTED)?).await;
         is_stored.then_some(()).ok_or(NOT_NOTED)

@@ -2,7 +2,7 @@
 //!
 //! The node [`table`] is stored in the log of bucket 0 and changed through the [`registry`]. Each node keeps a copy in
 //! its [`record`], and checks the greetings of its peers against it ([`trust`]). A new directory becomes a member through
-//! [`bootstrap`] or a [`welcome`].
+//! [`bootstrap`] or a [`welcome`]. The id of the cluster tells it the [`key_rule`].
 //!
 //! The table determines the target placement of each bucket ([`placement`], [`rebalance`]). The leader of a bucket moves
 //! its replicas toward that target one step at a time ([`plan`], [`reconcile`]), and each node creates and deletes its
@@ -23,6 +23,7 @@ pub(crate) mod gossip;
 pub(crate) mod handover;
 pub(crate) mod hosting;
 pub(crate) mod ids;
+pub(crate) mod key_rule;
 pub(crate) mod overview;
 pub(crate) mod placement;
 pub(crate) mod plan;

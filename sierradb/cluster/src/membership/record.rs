@@ -8,6 +8,7 @@ use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
+use sierradb::limits::MAX_TIMESTAMP_NS;
 use sierradb_io::{DiskError, DiskErrorKind, Fut, Io, NodeId, OpenOptions, TaskName};
 use tokio::sync::oneshot;
 use uuid::Uuid;
@@ -49,6 +50,10 @@ pub(crate) struct Record {
     /// The name of the cluster, as told when this node joined. It counts where the settings have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_name: Option<String>,
+    /// The order clock of the cluster when this directory founded or joined it. Every startup raises the clock to it: a
+    /// single server closes times without ticks, so the log of one bucket does not show them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) first_order_ns: Option<u64>,
     /// All nodes, by number, once they have found each other; none before.
     pub(crate) members: BTreeMap<String, Member>,
     /// The latest table that this node knows. Release 0.4.0 does not write it.
@@ -96,6 +101,7 @@ impl Record {
             is_outrun: false,
             is_access_unchecked: false,
             cluster_name: None,
+            first_order_ns: None,
             members: BTreeMap::new(),
             table: None,
         }
@@ -114,6 +120,12 @@ impl Record {
         self.lives.push(u32::from_le_bytes(chance(io)).into());
         let forgotten = self.lives.len().saturating_sub(REMEMBERED_LIVES);
         self.lives.drain(..forgotten);
+    }
+
+    /// Raises [`Self::first_order_ns`] to `time_ns`.
+    pub(crate) fn raise_first_order(&mut self, time_ns: u64) {
+        let time_ns = Some(time_ns.min(MAX_TIMESTAMP_NS)).filter(|it| *it > 0);
+        self.first_order_ns = self.first_order_ns.max(time_ns);
     }
 
     /// Goes by `table` from now on. What was heard of directories that stay is kept.

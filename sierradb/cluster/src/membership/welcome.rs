@@ -31,6 +31,8 @@ struct Details {
     cluster_name: String,
     /// The last known cluster address of each other member.
     addresses: Vec<(u32, String)>,
+    /// The order clock of the node that gave the welcome.
+    order_clock_ns: u64,
 }
 
 impl Welcome {
@@ -48,7 +50,9 @@ impl Welcome {
             };
             let Some(table) = greeting.table().cloned() else { continue };
             table.row(link.local())?;
-            let details = |cluster_name| Details { cluster_name, addresses: Vec::new() };
+            let order_clock_ns = greeting.order_clock_ns();
+            let details =
+                |cluster_name| Details { cluster_name, addresses: Vec::new(), order_clock_ns };
             return Some(Self {
                 node: link.local().0,
                 incarnation,
@@ -73,6 +77,11 @@ impl Welcome {
     /// The name of its cluster, if the node that gave the welcome was configured with one or was told of it.
     pub fn cluster_name(&self) -> Option<&str> {
         self.details.as_ref().map(|it| it.cluster_name.as_str()).filter(|name| !name.is_empty())
+    }
+
+    /// The order clock of the node that gave the welcome, or 0.
+    pub(crate) fn order_clock_ns(&self) -> u64 {
+        self.details.as_ref().map_or(0, |details| details.order_clock_ns)
     }
 
     /// Whether it comes from a released version, which tells neither addresses nor a name.
@@ -116,7 +125,9 @@ impl Shared {
     pub(super) fn welcome(&self, node: NodeId, incarnation: Uuid, table: Table) -> Welcome {
         let cluster_name = self.greeting().extras.as_ref().map(|it| it.cluster_name.clone());
         let addresses = self.addresses().iter().map(|(node, at)| (node.0, at.clone())).collect();
-        let details = cluster_name.map(|cluster_name| Details { cluster_name, addresses });
+        let order_clock_ns = self.database.order_clock_ns();
+        let details =
+            cluster_name.map(|cluster_name| Details { cluster_name, addresses, order_clock_ns });
         Welcome {
             node: node.0,
             incarnation,

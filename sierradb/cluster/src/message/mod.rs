@@ -1,7 +1,7 @@
 //! The wire format of messages between nodes.
 //!
 //! [`raft`] encodes messages between replicas. [`rpc`] wraps all other requests and replies, whose bodies are defined
-//! there and in [`transactions`], [`read`] and [`report`].
+//! there and in [`transactions`], [`read`], [`filter`] and [`report`].
 //!
 //! # Invariants
 //!
@@ -9,6 +9,7 @@
 //! - Releases interoperate: new fields go at the end of a message, and new kinds of message are sent only to peers whose
 //!   greeting shows that they understand them.
 
+pub(crate) mod filter;
 pub(crate) mod raft;
 pub(crate) mod read;
 pub(crate) mod report;

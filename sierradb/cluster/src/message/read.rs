@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use sierradb::{Direction, EventBatch, EventRecord, PartitionId, ReadRange};
 use uuid::Uuid;
 
+use super::filter::WireSearch;
+
 /// What is to be read.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Question {
@@ -37,6 +39,12 @@ pub(crate) enum Question {
         partition: u16,
         range: Range,
     },
+    /// A filtered read of a partition, from protocol 1 on.
+    Search {
+        partition: u16,
+        search: WireSearch,
+        range: Range,
+    },
 }
 
 /// Which events, and how many.
@@ -63,6 +71,12 @@ pub(crate) enum Found {
     NotNow,
     /// Events with their append times.
     Timed(Vec<(u64, Event)>),
+    /// The fields of a `Matches`, with the append time before each event.
+    Matches {
+        events: Vec<(u64, Event)>,
+        next: u64,
+        has_more: bool,
+    },
 }
 
 /// An event.

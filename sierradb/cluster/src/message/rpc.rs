@@ -13,6 +13,7 @@ use sierradb::{
 use smallvec::SmallVec;
 use uuid::Uuid;
 
+use super::filter::WireConditions;
 use super::read::{Found, Question};
 use super::report::Report;
 use crate::append::batch::Mark;
@@ -97,13 +98,25 @@ pub(crate) enum Content {
     Close { bucket_id: u16, time_ns: u64 },
     /// The fields of a `ClosedBucket`; `None` if the node could not close the time.
     Closed(Option<(u64, Vec<u64>)>),
+    /// As `Append`, with the conditions of each transaction, from protocol 1 on. It is a message of its own, so that an
+    /// older release can never store the transactions unchecked.
+    AppendIf {
+        term: u64,
+        after: u64,
+        conditions: Vec<WireConditions>,
+        #[serde(skip)]
+        transactions: Bytes,
+    },
 }
 
 impl Content {
     /// Whether the sender's order clock follows it. These messages pass a cause from one node to another. They must never
     /// get optional trailing fields, which would take the place of the clock.
     fn carries_clock(&self) -> bool {
-        matches!(self, Self::Append { .. } | Self::Appended(_) | Self::Found(_))
+        matches!(
+            self,
+            Self::Append { .. } | Self::AppendIf { .. } | Self::Appended(_) | Self::Found(_)
+        )
     }
 }
 
@@ -242,6 +255,9 @@ pub(crate) enum Refused {
     NotLeader { bucket_id: u16 },
     Unknown { bucket_id: u16, cause: String },
     Unread { bucket_id: u16, segment: u64, offset: u64, cause: String },
+    // Only a transaction with conditions can get these two, so older releases never receive them.
+    ConditionFailed { partition_id: u16, sequence: u64, matched: String, from: u64 },
+    BeyondEnd { partition_id: u16, from: u64 },
 }
 
 impl From<ExpectedVersion> for Expected {
@@ -320,6 +336,10 @@ impl Refused {
             AppendError::TooLarge { size_bytes, limit_bytes } => {
                 Self::TooLarge { size_bytes, limit_bytes }
             }
+            AppendError::ConditionFailed { partition_id, sequence, matched, from } => {
+                Self::ConditionFailed { partition_id, sequence, matched, from }
+            }
+            AppendError::BeyondEnd { partition_id, from } => Self::BeyondEnd { partition_id, from },
             AppendError::Busy { partition_id } => Self::Busy { partition_id },
             AppendError::DiskFull { free_bytes, needed_bytes } => {
                 Self::DiskFull { free_bytes, needed_bytes }
@@ -359,6 +379,10 @@ impl Refused {
             Self::TooLarge { size_bytes, limit_bytes } => {
                 AppendError::TooLarge { size_bytes, limit_bytes }
             }
+            Self::ConditionFailed { partition_id, sequence, matched, from } => {
+                AppendError::ConditionFailed { partition_id, sequence, matched, from }
+            }
+            Self::BeyondEnd { partition_id, from } => AppendError::BeyondEnd { partition_id, from },
             Self::Busy { partition_id } => AppendError::Busy { partition_id },
             Self::DiskFull { free_bytes, needed_bytes } => {
                 AppendError::DiskFull { free_bytes, needed_bytes }
@@ -385,7 +409,9 @@ impl Envelope {
     /// The same, with the sender's order clock after the content if it carries one. Older releases ignore these bytes.
     pub(crate) fn encode_with_clock(mut self, clock_ns: u64) -> Bytes {
         let transactions = match &mut self.content {
-            Content::Append { transactions, .. } => std::mem::take(transactions),
+            Content::Append { transactions, .. } | Content::AppendIf { transactions, .. } => {
+                std::mem::take(transactions)
+            }
             _ => Bytes::new(),
         };
         let answers =
@@ -424,7 +450,9 @@ impl Envelope {
             postcard::take_from_bytes(before.get(start..).unwrap_or_default())?;
         let clock_ns = rest.try_get_u64_le().ok().filter(|_| envelope.content.carries_clock());
         match &mut envelope.content {
-            Content::Append { transactions, .. } => *transactions = bytes.slice(..start),
+            Content::Append { transactions, .. } | Content::AppendIf { transactions, .. } => {
+                *transactions = bytes.slice(..start);
+            }
             _ if start > 0 => return Err(postcard::Error::DeserializeBadEncoding),
             _ => {}
         }
@@ -494,6 +522,13 @@ mod tests {
         for error in [
             AppendError::TooLarge { size_bytes: 9, limit_bytes: 8 },
             AppendError::Busy { partition_id: 7 },
+            AppendError::ConditionFailed {
+                partition_id: 7,
+                sequence: 9,
+                matched: "tag 'a'".into(),
+                from: 8,
+            },
+            AppendError::BeyondEnd { partition_id: 7, from: 900 },
             AppendError::DiskFull { free_bytes: 1, needed_bytes: 2 },
             AppendError::Read(ReadError::Damaged { bucket_id: 3, segment: 2, offset: 64, cause }),
         ] {

@@ -14,6 +14,7 @@
 //! | … | stream id, name | | … | payload, metadata, extensions |
 //!
 //! By hand, since it is made and read for two of three events: what is read are slices of the frame it came in.
+//! Conditions travel separately, as [`WireConditions`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use sierradb::{
@@ -21,7 +22,8 @@ use sierradb::{
 };
 use uuid::Uuid;
 
-use super::rpc::ENVELOPE_BYTES;
+use super::filter::WireConditions;
+use super::rpc::{Content, ENVELOPE_BYTES};
 
 /// Bytes of a transaction before its events, and of an event before its stream id.
 const HEAD_BYTES: usize = 20;
@@ -40,6 +42,8 @@ pub(crate) enum DraftError {
     Expected { kind: u8 },
     #[error("invalid stream id or event name")]
     Name,
+    #[error("the number of condition lists differs from the number of transactions")]
+    Conditions,
     #[error(transparent)]
     Transaction(#[from] InvalidTransaction),
 }
@@ -48,6 +52,20 @@ impl From<TryGetError> for DraftError {
     fn from(_: TryGetError) -> Self {
         Self::Short
     }
+}
+
+/// The request to append `transactions` in `term`, after the request with the number `after`.
+pub(crate) fn request<'a>(
+    (term, after): (u64, u64),
+    transactions: impl Iterator<Item = &'a Transaction> + Clone,
+    is_again: bool,
+) -> Content {
+    let encoded = put_all(transactions.clone(), is_again);
+    if transactions.clone().all(|it| it.conditions().is_empty()) {
+        return Content::Append { term, after, transactions: encoded };
+    }
+    let conditions = transactions.map(Into::into).collect();
+    Content::AppendIf { term, after, conditions, transactions: encoded }
 }
 
 /// Transactions one behind the other. With `is_again` their ids may be stored already.
@@ -108,6 +126,21 @@ pub(crate) fn take_all(mut bytes: Bytes) -> Result<Vec<Transaction>, DraftError>
     Ok(transactions)
 }
 
+/// The transactions in `bytes`, each with its element of `conditions`.
+///
+/// # Errors
+/// [`DraftError`] if a transaction or a condition is not valid.
+pub(crate) fn take_conditional(
+    bytes: Bytes,
+    conditions: Vec<WireConditions>,
+) -> Result<Vec<Transaction>, DraftError> {
+    let transactions = take_all(bytes)?;
+    if transactions.len() != conditions.len() {
+        return Err(DraftError::Conditions);
+    }
+    conditions.into_iter().zip(transactions).map(|(it, plain)| it.attach_to(plain)).collect()
+}
+
 fn take(bytes: &mut Bytes) -> Result<Transaction, DraftError> {
     let (key, count) = (Uuid::from_u128(bytes.try_get_u128()?), bytes.try_get_u32_le()?);
     let count = usize::try_from(count).unwrap_or(usize::MAX);
@@ -160,7 +193,10 @@ fn take_event(bytes: &mut Bytes) -> Result<EventDraft, DraftError> {
 mod tests {
     use proptest::prelude::*;
 
+    use sierradb::{Condition, Selector, encode_tags};
+
     use super::*;
+    use crate::message::rpc::Envelope;
 
     fn draft(number: u128, expected: ExpectedVersion, payload: &'static [u8]) -> EventDraft {
         EventDraft {
@@ -193,6 +229,32 @@ mod tests {
         assert_eq!(take_all(put_all(sent.iter(), false)).unwrap(), sent);
         let again = take_all(put_all(sent.iter(), true)).unwrap();
         assert_eq!(again, sent.map(|it| it.again()));
+    }
+
+    #[test]
+    fn conditions_and_tags_reach_the_leader_also_in_a_retry() {
+        let [plain, _] = transactions();
+        let (key, name) = (plain.partition_key(), StreamId::new("school").unwrap());
+        let extensions = encode_tags(&[Bytes::from_static(b"course:7")]).unwrap();
+        let tagged = EventDraft { extensions, ..draft(4, ExpectedVersion::Any, b"") };
+        let conditions = [
+            Condition::Stream { stream_id: name.clone(), expected: ExpectedVersion::Exact(3) },
+            Condition::Absent { selector: Selector::new().tag("course:7").name("A"), from: 812 },
+        ];
+        let checked = Transaction::from_drafts(key, key, vec![tagged]).unwrap();
+        let sent = [plain, checked.with_conditions(&conditions).unwrap().with_key_name(&name)];
+        assert!(matches!(request((1, 0), sent[..1].iter(), false), Content::Append { .. }));
+
+        let frame = Envelope { number: 2, content: request((1, 0), sent.iter(), true) };
+        let (received, clock_ns) =
+            Envelope::decode_with_clock(&frame.encode_with_clock(5)).unwrap();
+        let Content::AppendIf { conditions, transactions, .. } = received.content else {
+            panic!("the conditions are missing");
+        };
+        let too_few = take_conditional(transactions.clone(), conditions[..1].to_vec());
+        assert_eq!(too_few, Err(DraftError::Conditions));
+        assert_eq!(take_conditional(transactions, conditions).unwrap(), sent.map(|it| it.again()));
+        assert_eq!(clock_ns, 5);
     }
 
     #[test]

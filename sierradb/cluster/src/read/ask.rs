@@ -12,7 +12,7 @@ use crate::limits::{CALL_TIMEOUT, LEADER_WAIT};
 use crate::message::read::{Found, Question};
 use crate::message::rpc::Content;
 use crate::node::{Node, Shared};
-use crate::read::pieces;
+use crate::read::{pieces, search};
 
 impl Node {
     /// As [`Database::read_event`](sierradb::Database::read_event), of all that is committed.
@@ -185,13 +185,16 @@ impl Shared {
         }
     }
 
-    /// A question in words that `node` knows.
-    fn worded_for(&self, node: NodeId, question: &Question) -> Question {
+    /// A question in words that `node` knows; `None` if its greeting must arrive first.
+    fn worded_for(&self, node: NodeId, question: &Question) -> Option<Question> {
         let is_outdated = || self.peers().get(&node).is_some_and(|peer| peer.is_outdated);
-        match *question {
+        Some(match *question {
+            Question::Search { partition, range, .. } if !self.knows_filters(node)? => {
+                search::unfiltered(partition, range)
+            }
             Question::EventIn { event_id, .. } if is_outdated() => Question::Event { event_id },
             _ => question.clone(),
-        }
+        })
     }
 
     /// Waits until all that is committed by now is visible here. Refused while the disk keeps this node behind.
@@ -241,10 +244,10 @@ impl Shared {
             open.retain(|node| !unable.contains(node));
             open.sort_by_key(|node| Some(*node) != leader);
             for node in std::mem::take(&mut open) {
-                let asked = self.calls.ask(node, Content::Read(self.worded_for(node, &question)));
-                let told = match asked {
-                    Ok(asked) => self.io.timeout(CALL_TIMEOUT, asked).await,
-                    Err(_) => None,
+                let worded = self.worded_for(node, &question);
+                let told = match worded.map(|it| self.calls.ask(node, Content::Read(it))) {
+                    Some(Ok(asked)) => self.io.timeout(CALL_TIMEOUT, asked).await,
+                    Some(Err(_)) | None => None,
                 };
                 match told {
                     Some(Ok(Content::Found(answer @ Found::Failed(_)))) => {
@@ -332,6 +335,9 @@ impl Shared {
                 self.catch_up_for_another(partition).await?;
                 let events = database.read_timed(partition, range.into()).await?.into_iter();
                 Found::Timed(events.map(|(time_ns, event)| (time_ns, event.into())).collect())
+            }
+            Question::Search { partition, search, range } => {
+                self.search_for_another(PartitionId::new(partition), search, range.into()).await?
             }
             Question::Version { partition, stream_id } => {
                 let partition = PartitionId::new(partition);

@@ -3,7 +3,7 @@
 //! A read first asks the leader for the commit index ([`committed`]), and runs locally once the replica has applied
 //! that entry. If the local replica is missing, suspended or lagging, [`ask`] sends the read to another node, which
 //! replies in [`pieces`]. For such buckets, [`watermarks`] polls other nodes so that local subscribers wake up.
-//! [`ordered`] has the steps of a read in one order over all buckets.
+//! [`ordered`] has the steps of a read in one order over all buckets, and [`search`] has filtered reads.
 //!
 //! # Invariant
 //!
@@ -14,4 +14,5 @@ pub(crate) mod committed;
 pub(crate) mod ordered;
 pub(crate) mod pieces;
 mod same_id;
+mod search;
 pub(crate) mod watermarks;

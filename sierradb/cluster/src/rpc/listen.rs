@@ -13,6 +13,7 @@ use crate::membership::trust::{BOOT_WENT_BACK, Greeting, NODE_ID_TAKEN, NOT_NOTE
 use crate::membership::{features, registry};
 use crate::message::raft::take as take_message;
 use crate::message::rpc::{Content, Envelope};
+use crate::message::transactions::{take_all, take_conditional};
 use crate::node::Shared;
 use crate::read::{ask, ordered, watermarks};
 use crate::repair::{entry_repair, log_recovery};
@@ -222,6 +223,15 @@ impl Shared {
         }
     }
 
+    /// Whether a forwarded append is handled. It is not if a later request of its sender has overtaken it.
+    fn takes_append(&self, (peer, epoch): (NodeId, LinkEpoch), number: u64) -> bool {
+        let is_next = self.calls.is_next(peer, epoch, number);
+        if !is_next {
+            self.io.mark(site!("append.overtaken"));
+        }
+        is_next || mutant!(self.io, late_call_taken)
+    }
+
     fn take_call(
         self: &Arc<Self>,
         (peer, epoch): (NodeId, LinkEpoch),
@@ -229,11 +239,13 @@ impl Shared {
     ) {
         match content {
             Content::Append { term, after, transactions } => {
-                let is_next = self.calls.is_next(peer, epoch, number);
-                if !is_next {
-                    self.io.mark(site!("append.overtaken"));
+                if self.takes_append((peer, epoch), number) {
+                    forward::answer(self, (peer, number), (term, after), take_all(transactions));
                 }
-                if is_next || mutant!(self.io, late_call_taken) {
+            }
+            Content::AppendIf { term, after, conditions, transactions } => {
+                if self.takes_append((peer, epoch), number) {
+                    let transactions = take_conditional(transactions, conditions);
                     forward::answer(self, (peer, number), (term, after), transactions);
                 }
             }

@@ -228,6 +228,7 @@ impl Admission {
             }
             Err(Verdict::Answered(answer)) => (PendingAppend::ready(answer), Wakes::default()),
             Err(Verdict::Cold(need)) => self.wait(job, Some(need), view),
+            Err(Verdict::AfterCommit) => self.wait(job, None, view),
             Err(Verdict::Attached { index }) => match self.retry(&job.transaction, index) {
                 Ok(answer) => (self.hold_new(index, answer, job.begun), Wakes::default()),
                 Err(Applied) => self.wait(job, None, view),

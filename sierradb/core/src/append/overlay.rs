@@ -1,4 +1,4 @@
-//! The stream heads, sequences and event ids of the entries in flight.
+//! The stream heads, tags and event ids of the entries in flight.
 //!
 //! The overlay belongs to the planner. Nobody else sees it; not even an error may show what it holds, for an entry
 //! in flight may still vanish. An entry leaves the overlay only after the index shows it, so that "overlay, then
@@ -99,13 +99,15 @@ pub(crate) struct Overlay {
     /// With more streams than these, committed ones are forgotten.
     max_streams: usize,
     ids: Map<(u16, Uuid), u64>,
+    /// For the hash of each tag, the last sequence that has it.
+    tags: Map<u64, u64>,
 }
 
 impl Overlay {
     pub(crate) fn new(hash_seed: u64) -> Self {
         let ids = sierradb_io::map(hash_seed);
         let (kept_heads, max_streams) = (KEPT_HEADS, KEPT_HEADS);
-        Self { streams: HashTable::new(), kept_heads, max_streams, ids }
+        Self { streams: HashTable::new(), kept_heads, max_streams, ids, tags: sierradb_io::map(hash_seed) }
     }
 
     /// Keeps only so many heads of committed entries.
@@ -167,10 +169,28 @@ impl Overlay {
         self.ids.swap_remove(&(partition, event_id));
     }
 
+    /// The last sequence in flight that may have the tag with this hash.
+    pub(crate) fn last_with_tag(&self, hash: u64) -> Option<u64> {
+        self.tags.get(&hash).copied()
+    }
+
+    /// An event in flight has the tag with this hash.
+    pub(crate) fn add_tag(&mut self, hash: u64, sequence: u64) {
+        self.tags.insert(hash, sequence);
+    }
+
+    /// That event is in the index now. Forgets the tag unless a later event has it.
+    pub(crate) fn release_tag(&mut self, hash: u64, sequence: u64) {
+        if self.last_with_tag(hash) == Some(sequence) {
+            self.tags.swap_remove(&hash);
+        }
+    }
+
     /// Forgets everything.
     pub(crate) fn clear(&mut self) {
         self.streams.clear();
         self.ids.clear();
+        self.tags.clear();
     }
 
     /// Whether no id is in flight.
@@ -180,7 +200,7 @@ impl Overlay {
 
     /// Whether nothing behind entry `committed_index` is here. Looks at every stream.
     pub(crate) fn is_idle(&self, committed_index: u64) -> bool {
-        self.has_no_ids() && self.streams.iter().all(|it| it.head.index <= committed_index)
+        self.has_no_ids() && self.tags.is_empty() && self.streams.iter().all(|it| it.head.index <= committed_index)
     }
 }
 

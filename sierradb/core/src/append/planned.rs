@@ -11,6 +11,7 @@ use uuid::Uuid;
 use crate::base::event::{AppendResult, AppendedEvent};
 use crate::base::transaction::{EventDraft, IdOrigin};
 use crate::index::lookup::StreamPlace;
+use crate::index::secondary::terms::Terms;
 use crate::segment::event_codec::{
     EventFlags, NewEventRef, TRANSACTION_HEADER_LEN, put_transaction,
 };
@@ -26,6 +27,8 @@ pub(crate) struct Planned {
     pub(crate) append_time_ns: u64,
     /// What each of its events got.
     pub(crate) events: SmallVec<[PlannedEvent; 1]>,
+    /// What the secondary index stores about it.
+    pub(crate) terms: Terms,
     /// Bytes of its body.
     pub(crate) body_len: u32,
     /// Its events, if one has an id that the caller gave: a retry is compared with them. Else none.

@@ -4,8 +4,9 @@
 //! The planner assigns sequences, versions and timestamps before anything is written. It sees committed events through
 //! a [`View`], and tracks entries in flight in its overlay. It checks, in this order:
 //! 1. whether the event ids are already stored or in flight ([`super::idempotency`]);
-//! 2. that each stream's partition key matches that of the stream's first event;
-//! 3. the expected version of each event, counting earlier events of the same transaction.
+//! 2. the [conditions] of the transaction;
+//! 3. that each stream's partition key matches that of the stream's first event;
+//! 4. the expected version of each event, counting earlier events of the same transaction.
 //!
 //! If a check needs data from disk, the planner returns [`Verdict::Cold`]. The caller reads the data and plans again
 //! with the resulting [`Facts`].
@@ -16,9 +17,11 @@
 //! - A rejection that depends on an entry in flight is held until that entry commits ([`Verdict::Held`]), so an error
 //!   never reveals an event that may still be lost.
 
+pub(crate) mod conditions;
 mod earlier;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use sierradb_io::MutantFlag;
@@ -26,6 +29,7 @@ use sierradb_protocol::{ExpectedVersion, PartitionId, StreamId};
 use smallvec::SmallVec;
 use uuid::Uuid;
 
+use self::conditions::{SearchNeed, Searched};
 use self::earlier::Earlier;
 use super::idempotency::{self, Identity};
 use super::overlay::{Head, OverlaidHead, Overlay, StreamName};
@@ -38,6 +42,7 @@ use crate::base::order::OrderClock;
 use crate::base::transaction::{EventDraft, IdOrigin, Transaction};
 use crate::index::lookup::heads::StreamKey;
 use crate::index::lookup::{FoundStream, StreamPlace, live_hash};
+use crate::index::secondary::terms::{Indexed, Terms, may_be_default};
 use crate::segment::frame::{EntryFields, Frame};
 
 /// What is committed, as far as memory knows it.
@@ -57,6 +62,10 @@ pub(crate) trait View {
     /// Head of a stream in the sealed segments, if memory can tell; the outer `None` is no answer. `key` is the one
     /// that the stream is expected to have.
     fn sealed_head(&self, name: StreamName<'_>, key: Uuid) -> Option<Option<Head>>;
+    /// The next sequence of a partition.
+    fn committed_end(&self, partition: PartitionId) -> u64;
+    /// Whether memory proves that none of `sequences` has the tag with this hash.
+    fn live_lacks_tag(&self, partition: PartitionId, hash: u64, sequences: Range<u64>) -> bool;
 }
 
 /// What had to be read for a transaction.
@@ -70,6 +79,8 @@ pub(crate) struct Facts {
     pub(crate) ids: BTreeMap<Uuid, Option<Arc<Frame>>>,
     /// Candidates in unsealed segments that were looked at: (segment, offset).
     pub(crate) seen: BTreeSet<(u64, u64)>,
+    /// By the position of their condition.
+    pub(crate) searches: BTreeMap<usize, Searched>,
 }
 
 impl Facts {
@@ -89,6 +100,8 @@ pub(crate) struct ColdNeed {
     pub(crate) partition_key: Uuid,
     pub(crate) streams: BTreeSet<StreamId>,
     pub(crate) ids: BTreeSet<Uuid>,
+    /// By the position of their condition.
+    pub(crate) searches: BTreeMap<usize, SearchNeed>,
 }
 
 impl ColdNeed {
@@ -96,6 +109,11 @@ impl ColdNeed {
     pub(crate) fn with(mut self, other: Self) -> Self {
         self.streams.extend(other.streams);
         self.ids.extend(other.ids);
+        for (nth, need) in other.searches {
+            let start = need.start;
+            let own = self.searches.entry(nth).or_insert(need);
+            own.start = own.start.max(start);
+        }
         self
     }
 }
@@ -111,6 +129,8 @@ pub(crate) enum Verdict {
     Held { index: u64, error: AppendError },
     /// Its answer depends on what only the disk knows.
     Cold(ColdNeed),
+    /// An entry in flight may break a condition, so it is planned again after the next commit.
+    AfterCommit,
 }
 
 /// The planner of one bucket.
@@ -133,6 +153,7 @@ pub(crate) struct Planner {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
     pub(crate) identity: idempotency::Bugs,
+    pub(crate) conditions: conditions::Bugs,
     /// Making room takes heads of entries in flight away, too.
     pub(crate) tidies_open: MutantFlag,
 }
@@ -234,10 +255,18 @@ impl Planner {
         // Facts are of no use once a segment was sealed that they do not cover.
         let facts = facts.filter(|facts| facts.through_segment >= view.last_sealed());
         let mut attempt = Attempt { transaction, partition, facts, view, need: None };
+        if self.bugs.conditions.checks_repeats.is_on() {
+            self.check_conditions(&mut attempt)?;
+        }
         self.check_identity(&mut attempt)?;
+        // Nothing may be judged before it is known whether this is a retry.
         if attempt.need.is_some() {
-            // Nothing may be said before it is known whether this is a retry. Ask for all that is cold at once.
-            self.add_cold_streams(&mut attempt);
+            self.add_cold_conditions(&mut attempt);
+        } else {
+            self.check_conditions(&mut attempt)?;
+        }
+        if attempt.need.is_some() {
+            self.add_cold_streams(&mut attempt); // one read fetches all that is cold
         }
         if let Some(need) = attempt.need {
             return Err(Verdict::Cold(need));
@@ -257,6 +286,7 @@ impl Planner {
     ) -> Option<ColdNeed> {
         let mut attempt = Attempt { transaction, partition, facts: None, view, need: None };
         self.check_identity(&mut attempt).ok()?;
+        self.add_cold_conditions(&mut attempt);
         self.add_cold_streams(&mut attempt);
         attempt.need
     }
@@ -285,7 +315,7 @@ impl Planner {
 
     fn add_cold_streams(&self, attempt: &mut Attempt<'_>) {
         for draft in &attempt.transaction.events {
-            if self.head(attempt, draft).is_none() {
+            if self.head(attempt, &draft.stream_id, Some(draft)).is_none() {
                 attempt.need().streams.insert(draft.stream_id.detached());
             }
         }
@@ -329,7 +359,7 @@ impl Planner {
         let Attempt { transaction, .. } = *attempt;
         if let [draft] = transaction.events.as_slice() {
             // Nearly always; one event has none before it.
-            let Some(stream) = self.head(attempt, draft) else {
+            let Some(stream) = self.head(attempt, &draft.stream_id, Some(draft)) else {
                 attempt.need().streams.insert(draft.stream_id.detached());
                 return Ok(SmallVec::new());
             };
@@ -338,7 +368,7 @@ impl Planner {
         let mut earlier = Earlier::none(&transaction.events);
         let mut numbered = SmallVec::with_capacity(transaction.events.len());
         for (position, draft) in transaction.events.iter().enumerate() {
-            let Some(mut stream) = self.head(attempt, draft) else {
+            let Some(mut stream) = self.head(attempt, &draft.stream_id, Some(draft)) else {
                 attempt.need().streams.insert(draft.stream_id.detached());
                 continue;
             };
@@ -359,8 +389,8 @@ impl Planner {
         draft: &EventDraft,
         stream: &Judged,
     ) -> Result<PlannedEvent, Verdict> {
-        check_key(transaction, draft, stream)?;
-        check_version(transaction, draft, stream.standing)?;
+        check_key(transaction, &draft.stream_id, stream)?;
+        check_version(transaction, (&draft.stream_id, draft.expected), stream.standing)?;
         Ok(PlannedEvent {
             id_hash: live_hash(event_id_hash(self.hash_seed, &draft.event_id)),
             version: stream.standing.next,
@@ -370,9 +400,8 @@ impl Planner {
         })
     }
 
-    /// How the stream of `draft` stands. `None`: only the disk knows.
-    fn head(&self, attempt: &Attempt<'_>, draft: &EventDraft) -> Option<Judged> {
-        let stream_id = &draft.stream_id;
+    /// How a stream stands, for the event `draft` or for a condition. `None`: only the disk knows.
+    fn head(&self, attempt: &Attempt<'_>, stream_id: &StreamId, draft: Option<&EventDraft>) -> Option<Judged> {
         let partition = attempt.partition.get();
         let hash = stream_hash(self.hash_seed, partition, stream_id.as_bytes());
         let name = StreamName { partition, stream_id, hash };
@@ -380,7 +409,7 @@ impl Planner {
         if let Some(kept) = overlaid.filter(|overlaid| overlaid.index <= self.committed_index) {
             return Some(Judged::committed(kept, hash));
         }
-        if let Some(overlaid) = overlaid.filter(|overlaid| is_welcome(attempt, draft, overlaid)) {
+        if let Some(overlaid) = overlaid.filter(|it| draft.is_some_and(|draft| is_welcome(attempt, draft, it))) {
             return Some(Judged::in_flight(overlaid, 0, hash));
         }
         let live = attempt.view.live_stream(name);
@@ -423,6 +452,9 @@ impl Planner {
             for event in planned.events.iter().filter(|event| !event.is_known_in(segment)) {
                 self.overlay.release_head(event.stream_hash, planned.index);
             }
+            for (hash, position) in &planned.terms.tags {
+                self.overlay.release_tag(*hash, planned.fields.first_sequence + u64::from(*position));
+            }
             for event_id in planned.given_ids() {
                 self.overlay.release_id(planned.fields.partition, event_id);
             }
@@ -464,18 +496,14 @@ impl Judged {
     }
 }
 
-fn check_key(
-    transaction: &Transaction,
-    draft: &EventDraft,
-    stream: &Judged,
-) -> Result<(), Verdict> {
+fn check_key(transaction: &Transaction, stream_id: &StreamId, stream: &Judged) -> Result<(), Verdict> {
     let got = transaction.partition_key;
     let is_same = |key: &StreamKey| match key {
-        StreamKey::Default => transaction.has_default_key_of(draft),
+        StreamKey::Default => transaction.has_default_key_of(stream_id),
         StreamKey::Chosen(key) => *key == got,
     };
     let Some(key) = stream.key.filter(|key| !is_same(key)) else { return Ok(()) };
-    let (stream_id, expected) = (draft.stream_id.detached(), key.of(&draft.stream_id));
+    let (stream_id, expected) = (stream_id.detached(), key.of(stream_id));
     let error = AppendError::KeyMismatch { stream_id, expected, got };
     let Standing { committed_next, in_flight, .. } = stream.standing;
     Err(match in_flight {
@@ -486,16 +514,12 @@ fn check_key(
 
 fn check_version(
     transaction: &Transaction,
-    draft: &EventDraft,
+    (stream_id, expected): (&StreamId, ExpectedVersion),
     standing: Standing,
 ) -> Result<(), Verdict> {
-    let error = |current| AppendError::WrongVersion {
-        current,
-        expected: draft.expected,
-        partition_key: transaction.partition_key,
-        stream_id: draft.stream_id.detached(),
-    };
-    match judge(draft.expected, standing) {
+    let partition_key = transaction.partition_key;
+    let error = |current| AppendError::WrongVersion { current, expected, partition_key, stream_id: stream_id.detached() };
+    match judge(expected, standing) {
         Judgement::Met => Ok(()),
         Judgement::Refused { current } => Err(Verdict::Answered(Err(error(current)))),
         Judgement::Held { current, index } => Err(Verdict::Held { index, error: error(current) }),
@@ -539,8 +563,13 @@ impl Planner {
             }
         }
         let (first_sequence, hint) = (self.take_sequences(partition, count), self.committed_index);
+        let terms = terms_of(self.hash_seed, (transaction, partition), append_time_ns);
+        for (hash, position) in &terms.tags {
+            self.overlay.add_tag(*hash, first_sequence + u64::from(*position));
+        }
         Planned {
             index,
+            terms,
             fields: EntryFields::transaction(partition.get(), count, first_sequence, hint),
             partition_key,
             append_time_ns,
@@ -550,6 +579,12 @@ impl Planner {
         }
     }
 
+    /// The next sequence of a partition, with the entries in flight.
+    fn next_sequence(&self, partition: PartitionId) -> u64 {
+        let slot = usize::from(partition.get() / self.bucket_count);
+        *self.next_sequences.get(slot).expect("partitions are checked on arrival")
+    }
+
     fn take_sequences(&mut self, partition: PartitionId, count: u16) -> u64 {
         let slot = usize::from(partition.get() / self.bucket_count);
         let next = self.next_sequences.get_mut(slot).expect("partitions are checked on arrival");
@@ -557,6 +592,18 @@ impl Planner {
         *next += u64::from(count);
         first
     }
+}
+
+fn terms_of(seed: u64, (transaction, partition): (&Transaction, PartitionId), append_time_ns: u64) -> Terms {
+    let Transaction { partition_key: key, events, .. } = transaction;
+    let is_default = may_be_default(*key) && events.first().is_some_and(|it| transaction.has_default_key_of(&it.stream_id));
+    let indexed = events.iter().map(|draft| Indexed {
+        stream_id: draft.stream_id.as_bytes(),
+        name: draft.event_name.as_bytes(),
+        extensions: &draft.extensions,
+        timestamp_ns: draft.timestamp_ns.unwrap_or(append_time_ns),
+    });
+    Terms::new(seed, partition.get(), (*key, is_default), indexed)
 }
 
 #[cfg(test)]

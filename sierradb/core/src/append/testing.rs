@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use sierradb_protocol::PartitionId;
 use uuid::Uuid;
 
 use super::overlay::{Head, StreamName};
@@ -33,6 +34,14 @@ impl View for Committed {
 
     fn live_candidates(&self, _event_id: Uuid) -> Vec<(u64, u64)> {
         Vec::new()
+    }
+
+    fn committed_end(&self, _partition: PartitionId) -> u64 {
+        0
+    }
+
+    fn live_lacks_tag(&self, _partition: PartitionId, _hash: u64, _sequences: std::ops::Range<u64>) -> bool {
+        false
     }
 
     fn last_sealed(&self) -> u64 {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use sierradb_io::{Io, mutant};
-use sierradb_protocol::PartitionId;
+use sierradb_protocol::{KeyRule, PartitionId};
 
 use super::copy::{Copied, LogWriter};
 use super::error::BackupError;
@@ -48,6 +48,8 @@ pub struct Restored {
     pub holes: Vec<HoleLoss>,
     /// Further events of the snapshot that are lost. They were the last of their partitions, and have no placeholders.
     pub missing_events: u64,
+    /// The key rule of the database. A server needs the same rule in its settings.
+    pub key_rule: KeyRule,
 }
 
 /// Makes `dir`, which is empty or missing, the data directory of one server with the newest snapshot of the mirror in `from`
@@ -143,7 +145,7 @@ async fn build(
         database = open_indexed(io, dir, &moment, on_report).await?;
     }
     let (events, fork) = (count_events(&database), fork_of(&database, &moment));
-    let features = database.needed_features().await;
+    let (features, key_rule) = (database.needed_features().await, database.key_rule());
     database.close().await;
     if !mutant!(io, restore_loses_flag) {
         manifest.requires = features?;
@@ -154,7 +156,7 @@ async fn build(
         return Err(BackupError::Unrestored { dir: target.to_owned(), cause });
     }
     staging.commit(&manifest, &fork).await?;
-    Ok(Restored { moment, holes, missing_events })
+    Ok(Restored { moment, holes, missing_events, key_rule })
 }
 
 /// Copies one log until it has `events`. Durable on return.
@@ -181,12 +183,13 @@ async fn finish_committed(io: &Io, dir: &Path, moment: Moment) -> Result<Restore
     let database = open(io, dir, &moment).await?;
     let is_same = fork_of(&database, &moment) == fork
         && count_events(&database).is_ok_and(|events| events == moment.events);
+    let key_rule = database.key_rule();
     database.close().await;
     if !is_same {
         return Err(not_empty());
     }
     staging::finish(io, dir).await;
-    Ok(Restored { moment, holes: Vec::new(), missing_events: 0 })
+    Ok(Restored { moment, holes: Vec::new(), missing_events: 0, key_rule })
 }
 
 async fn open(io: &Io, dir: &Path, moment: &Moment) -> Result<Database, OpenError> {

@@ -13,17 +13,20 @@ pub enum Feature {
     Notes,
     /// The leaders of a cluster follow the rules for ordered reads.
     Order,
+    /// The text in braces decides the default partition key of a stream. Only a new database gets this feature.
+    BraceKeys,
 }
 
 impl Feature {
     /// All features of this release.
-    pub const ALL: [Self; 2] = [Self::Notes, Self::Order];
+    pub const ALL: [Self; 3] = [Self::Notes, Self::Order, Self::BraceKeys];
 
     /// Its name in the manifest and in messages.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Notes => "notes",
             Self::Order => "order",
+            Self::BraceKeys => "brace-keys",
         }
     }
 

@@ -266,6 +266,9 @@ pub(crate) const SEARCH_TURN_WORK: u64 = 1_024;
 /// A search reads through this many events between two candidates, which is cheaper than another lookup.
 pub(crate) const SEARCH_GAP_EVENTS: u64 = 4;
 
+/// The events of a key's own stream whose sequences a search looks up at a time.
+pub(crate) const SEARCH_OWN_STREAM_EVENTS: usize = 32;
+
 /// The most secondary index files that a bucket keeps open. Beyond that, the least recently used one is closed.
 pub(crate) const OPEN_SECONDARY_FILES: u64 = 128;
 

@@ -26,6 +26,8 @@ use crate::base::hash::{event_id_hash, idempotency_hash, stream_hash};
 use crate::checkpoint::delta::{DeltaBuilder, LogPosition};
 use crate::index::lookup::{DataFile, LiveSegment, live_hash};
 use crate::index::memory::live::{LiveEvent, LiveFrame, LiveIndex, LiveStream};
+use crate::index::secondary::memory::LiveSecondary;
+use crate::index::secondary::terms::{Indexed, Terms};
 use crate::read::extend::extend_streams;
 use crate::segment::event_codec::{EventError, timed_event_keys};
 use crate::segment::frame::{self, Frame, FrameHeader};
@@ -131,7 +133,7 @@ impl Bucket {
                 version: event.version,
                 key_hash: None,
             });
-            active.push(at, events);
+            active.push(at, events, &planned.terms);
             let is_half = mutant!(self.io, half_transaction) && entry.event_count > 1;
             let next_sequence = entry.first_sequence + u64::from(entry.event_count);
             let partition = PartitionId::new(entry.partition);
@@ -153,10 +155,15 @@ impl Bucket {
     }
 
     pub(crate) fn maintain_if_due(&self) {
-        let is_due = {
+        let (is_due, has_tags) = {
             let segments = self.segment_set.read();
-            segments.live.last().is_some_and(LiveSegment::wants_delta)
+            let active = segments.live.last();
+            (active.is_some_and(LiveSegment::wants_delta), active.is_some_and(|it| it.secondary.recent.has_tags()))
         };
+        // Conditions on tags are likely to follow, also on a replica that becomes the leader.
+        if has_tags && let Some(files) = &self.segment_set.secondary {
+            files.want_earlier();
+        }
         if is_due {
             self.maintain_wake.notify_one();
         }
@@ -229,6 +236,7 @@ impl LiveSegment {
         Self {
             file,
             index,
+            secondary: LiveSecondary::default(),
             delta,
             used_len: crate::segment::file::FIRST_FRAME_OFFSET,
             checkpointed_len: crate::segment::file::FIRST_FRAME_OFFSET,
@@ -243,7 +251,9 @@ impl LiveSegment {
         &mut self,
         frame: LiveFrame,
         events: impl IntoIterator<Item = LiveEvent<'a>>,
+        terms: &Terms,
     ) {
+        self.secondary.push(frame.partition, frame.first_sequence, terms);
         self.index.push_frame(frame, events);
         self.delta.push_frame(&self.index, frame);
     }
@@ -280,7 +290,7 @@ impl LiveSegment {
     ) -> Result<u64, EventError> {
         let (mut read, mut lives) =
             (Vec::with_capacity(frames.len()), Vec::with_capacity(frames.len()));
-        let mut streams = Vec::with_capacity(frames.len());
+        let (mut streams, mut indexed) = (Vec::with_capacity(frames.len()), Vec::new());
         let (mut time_ns, hash_seed) = (0, self.index.hash_seed());
         for (header, offset, body) in frames {
             let mut taken = None;
@@ -288,14 +298,15 @@ impl LiveSegment {
                 let (partition_key, append_time_ns, events) = timed_event_keys(header, body)?;
                 time_ns = append_time_ns.max(time_ns);
                 let (partition, first_sequence) = (header.partition, header.first_sequence);
-                let before = lives.len();
+                indexed.clear();
                 for event in events {
                     let event = event?;
                     streams.push((partition, stream_hash(hash_seed, partition, event.stream_id)));
                     lives.push(live_event(hash_seed, partition, &event));
+                    indexed.push(Indexed::from(&event));
                 }
                 let frame = LiveFrame { offset, partition, first_sequence, partition_key };
-                taken = Some((frame, lives.len() - before));
+                taken = Some((frame, Terms::of_stored(hash_seed, partition, partition_key, &indexed)));
             }
             let end_offset = offset + header.frame_len();
             let chain = header.header_crc;
@@ -305,8 +316,8 @@ impl LiveSegment {
         self.index.recognize(&mut lives, &streams);
         let mut lives = lives.into_iter();
         for (taken, end) in read {
-            if let Some((frame, count)) = taken {
-                self.push(frame, lives.by_ref().take(count));
+            if let Some((frame, terms)) = taken {
+                self.push(frame, lives.by_ref().take(terms.classes.len()), &terms);
             }
             self.end_frame(end);
         }

@@ -26,5 +26,6 @@ pub(crate) mod log_writer;
 pub(crate) mod open_buckets;
 pub(crate) mod running;
 pub(crate) mod seal;
+mod search;
 pub(crate) mod times;
 pub(crate) mod writer;

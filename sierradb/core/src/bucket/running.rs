@@ -10,7 +10,7 @@
 //! - The admission lock is taken before the segment lock, and is never held across an await.
 
 use std::cell::OnceCell;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLockReadGuard};
@@ -127,6 +127,14 @@ impl View for LiveView<'_> {
 
     fn last_sealed(&self) -> u64 {
         self.segments().last_sealed()
+    }
+
+    fn committed_end(&self, partition: PartitionId) -> u64 {
+        self.segment_set.watermark(self.segments(), partition)
+    }
+
+    fn live_lacks_tag(&self, partition: PartitionId, hash: u64, sequences: Range<u64>) -> bool {
+        self.segments().live_lacks_tag(partition.get(), hash, sequences)
     }
 
     fn sealed_lack_event(&self, event_id: Uuid) -> bool {
@@ -391,8 +399,12 @@ impl Bucket {
             facts.seen.extend(found.seen);
             facts.ids.insert(event_id, found.frame.map(|frame| Arc::new(Frame::clone(&frame))));
             if is_used {
-                break; // which decides, whatever the others are
+                return Ok(facts); // which decides, whatever the others are
             }
+        }
+        for (nth, need) in &need.searches {
+            let searched = Box::pin(self.search_for_condition(partition, need)).await.map_err(AppendError::Read)?;
+            facts.searches.insert(*nth, searched);
         }
         Ok(facts)
     }

@@ -28,6 +28,7 @@ use crate::index::file::pages::IndexError;
 use crate::index::file::sealed::{Expect, SealedIndex};
 use crate::index::lookup::sources::Source;
 use crate::index::lookup::{DataFile, SealedSegment};
+use crate::index::secondary::scan::ScanFailure;
 use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader};
 use crate::segment::reader::{ReadHeaderError, ScanError, read_segment_header};
 
@@ -229,7 +230,9 @@ pub(crate) async fn seal_next(
     let path = dir.join(SegmentFile::Index.name(file.number));
     let expect: Option<Expect> = None; // just written from these very frames
     let index = SealedIndex::open(io, &path, expect, cache.clone()).await?;
-    let mut source = Source::of_segment(&Arc::new(SealedSegment { file: file.clone(), index }));
+    let sealed = Arc::new(SealedSegment { file: file.clone(), index });
+    store_secondary(bucket, &sealed).await;
+    let mut source = Source::of_segment(&sealed);
     for keys in Keys::ALL {
         // At once, since every new stream asks it. Whoever keeps filters sees to the budget, and to errors.
         source.set_filter(keys, source.index.read_filter(keys).await.ok());
@@ -243,6 +246,25 @@ pub(crate) async fn seal_next(
         tracing::debug!(bucket = bucket.id, segment = file.number, %error, "failed to remove the checkpoint of a sealed segment");
     }
     Ok(true)
+}
+
+/// Writes the secondary index of the oldest rolled segment. If that does not happen here, a background task does it later.
+async fn store_secondary(bucket: &Bucket, segment: &Arc<SealedSegment>) {
+    let Some(files) = &bucket.segment_set.secondary else { return };
+    let whole = {
+        let segments = bucket.segment_set.read();
+        let live = segments.live.first().filter(|live| !live.secondary.is_partial);
+        live.map(|live| Arc::clone(&live.secondary.recent))
+    };
+    let stored = match whole {
+        Some(index) => files.store(segment, &index).await.map_err(ScanFailure::Store),
+        // Conditions would have to scan the segment until the background task gets to it.
+        None if files.wants_earlier() => files.rebuild(segment).await,
+        None => Ok(()),
+    };
+    if let Err(error) = stored {
+        tracing::debug!(bucket = bucket.id, segment = segment.file.number, %error, "failed to write a secondary index; retrying in the background");
+    }
 }
 
 /// Builds the index of sealed segment `number` again from its data and puts it in the place of the damaged one.

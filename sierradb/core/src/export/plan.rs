@@ -1,7 +1,8 @@
 //! Decides which files of a data directory are exported, and in which order.
 //!
-//! Only known names are: whatever else lies there, the node's key above all, stays where it is. A checkpoint comes before
-//! its segment, so that the frames that it names are there even if the directory is being served meanwhile.
+//! Only known names are: whatever else lies there, the node's key above all, stays where it is. That includes secondary
+//! indexes, which hold names and tags. A checkpoint comes before its segment, so that the frames that it names are there even
+//! if the directory is being served meanwhile.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -153,8 +154,10 @@ mod tests {
         jobs.iter().map(|job| format!("{} {:?}", job.file, job.take)).collect()
     }
 
-    const NAMES: [&str; 7] = [
+    const NAMES: [&str; 9] = [
+        "0000000001-0000000016.sdx",
         "0000000001.idx",
+        "0000000001.sdx",
         "0000000001.seg",
         "0000000002.ckp",
         "0000000002.seg",

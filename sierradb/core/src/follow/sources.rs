@@ -75,10 +75,16 @@ impl Turn<'_> {
 
     /// The events of `batch`, which was read since this turn began, are delivered. Whether others were committed meanwhile.
     pub fn delivered(self, batch: &EventBatch) -> bool {
+        let next = self.source.next_after(batch);
+        self.passed(next, batch.has_more)
+    }
+
+    /// As [`Self::delivered`], for a search that has examined everything before `next`.
+    pub fn passed(self, next: u64, has_more: bool) -> bool {
         let is_overtaken =
-            !batch.has_more && self.feed.watermark(self.source.partition) > self.seen;
+            !has_more && self.feed.watermark(self.source.partition) > self.seen;
         let skipped = u64::from(is_overtaken && self.skips_overtaken.is_on());
-        self.source.advance(self.source.next_after(batch) + skipped, batch.has_more, self.seen);
+        self.source.advance(next + skipped, has_more, self.seen);
         is_overtaken
     }
 

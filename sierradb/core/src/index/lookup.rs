@@ -94,6 +94,12 @@ pub(crate) struct Bugs {
     passes_failed_run: MutantFlag,
     /// A scan skips the first frame that it has not prefetched.
     pub(crate) skips_frame: MutantFlag,
+    /// A search misses candidates at the end of a segment's last chunk of rows.
+    pub(crate) misses_chunk_end: MutantFlag,
+    /// A search skips the unsealed segments.
+    pub(crate) skips_unsealed: MutantFlag,
+    /// A search skips the events that have no secondary index.
+    pub(crate) skips_unindexed: MutantFlag,
 }
 
 impl Bugs {
@@ -104,6 +110,9 @@ impl Bugs {
             ignores_check_word: mutant_flag!(io, check_word_ignored),
             passes_failed_run: mutant_flag!(io, failed_run_passed),
             skips_frame: mutant_flag!(io, window_skips_frame),
+            misses_chunk_end: mutant_flag!(io, chunk_end_missed),
+            skips_unsealed: mutant_flag!(io, unsealed_skipped),
+            skips_unindexed: mutant_flag!(io, unindexed_skipped),
         }
     }
 }
@@ -185,6 +194,11 @@ secondary: None,
     pub(crate) fn end_of_partition(&self, partition: PartitionId) -> (u64, Option<Damage>) {
         let segments = self.read();
         (self.feed.watermark(partition), segments.damage.clone())
+    }
+
+    /// The watermark of a partition, which cannot change while the caller holds `_segments`.
+    pub(crate) fn watermark(&self, _segments: &Segments, partition: PartitionId) -> u64 {
+        self.feed.watermark(partition)
     }
 
     /// Notes damage of the log at a place, for operators.

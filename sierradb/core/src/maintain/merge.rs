@@ -103,11 +103,11 @@ pub(super) async fn keep_merging(indexes: &Indexes, stop: &Shutdown) {
 }
 
 /// The turn of one bucket.
-struct Merger<'a> {
-    indexes: &'a Indexes,
-    bucket: &'a Bucket,
-    dir: &'a Path,
-    stop: &'a Shutdown,
+pub(super) struct Merger<'a> {
+    pub(super) indexes: &'a Indexes,
+    pub(super) bucket: &'a Bucket,
+    pub(super) dir: &'a Path,
+    pub(super) stop: &'a Shutdown,
 }
 
 impl Merger<'_> {
@@ -184,7 +184,7 @@ impl Merger<'_> {
     }
 
     /// A run of `bytes`, of which some are `written`, must leave as much to appends as all runs take.
-    async fn check_space(&self, bytes: u64, written: u64) -> Result<(), MergeError> {
+    pub(super) async fn check_space(&self, bytes: u64, written: u64) -> Result<(), MergeError> {
         let free = self.bucket.io.disk().space(self.dir).await?.free_bytes;
         let of_bucket = |bucket: &Bucket| -> u64 {
             bucket.segment_set.read().sealed.runs().map(|run| run.file_bytes()).sum()
@@ -197,11 +197,11 @@ impl Merger<'_> {
 }
 
 /// Writes a run without getting in the way of logs.
-struct Paced<'a> {
-    merger: &'a Merger<'a>,
-    draft: Draft,
-    expected_bytes: u64,
-    synced_len: u64,
+pub(super) struct Paced<'a> {
+    pub(super) merger: &'a Merger<'a>,
+    pub(super) draft: Draft,
+    pub(super) expected_bytes: u64,
+    pub(super) synced_len: u64,
 }
 
 impl Output for Paced<'_> {

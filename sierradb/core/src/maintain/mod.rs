@@ -4,8 +4,8 @@
 //! - `run` ([`Maintenance`]) seals rolled segments and rebuilds corrupt index files. It also extends checkpoints
 //!   (`checkpoint`), and saves the ends of the logs and the lists of corrupt positions (`notes`).
 //! - `space` ([`SpaceWatch`]) checks the free disk space, and preallocates space ahead of each log.
-//! - `indexes` ([`Indexes`]) merges index files into runs (`merge`) and keeps filters in memory (`filters`). `retries`
-//!   provides the backoff after failures.
+//! - `indexes` ([`Indexes`]) merges index files into runs (`merge`) and keeps filters in memory (`filters`). It also
+//!   builds missing secondary indexes (`secondary`). `retries` provides the backoff after failures.
 //! - `scrub` ([`Scrub`]) slowly reads all stored data to find bit rot.
 //!
 //! # Invariants
@@ -26,6 +26,7 @@ mod notes;
 mod retries;
 mod run;
 mod scrub;
+mod secondary;
 mod space;
 
 pub(crate) use indexes::Indexes;

@@ -1,6 +1,6 @@
 //! The scrub: a slow background scan that finds bit rot while other replicas or backups are still intact.
 //!
-//! A *pass* verifies the committed frames of every segment and the pages of its index file, bucket by bucket. The
+//! A *pass* verifies the committed frames of every segment and the pages of its index files, bucket by bucket. The
 //! segments are spread evenly over the scrub interval, and reads are rate limited. Findings take the same path as those
 //! of a normal read: a corrupt frame is recorded, and in a cluster fetched from another node, and a corrupt index file
 //! is rebuilt. In a cluster, each intact segment is then [compared](crate::replica::ReplicaLog::scrubbed) with the
@@ -29,7 +29,6 @@ use crate::bucket::open_buckets::OpenBuckets;
 use crate::bucket::running::Bucket;
 use crate::index::file::page::PAGE_LEN;
 use crate::index::file::pages::IndexError;
-use crate::index::file::sealed::SealedIndex;
 use crate::index::lookup::sources::Index;
 use crate::index::lookup::{DataFile, SealedSegment};
 use crate::segment::around::Unreadable;
@@ -252,16 +251,35 @@ impl Scrub {
             bucket.segment_set.note_damage(file.number, offset, &cause);
         }
         if let Some(sealed) = sealed
-            && let Err(error) = self.read_index(&sealed.index).await
+            && let Err(error) = self.read_pages(sealed.index.footer().pages, |it| sealed.index.check_page(it)).await
         {
             report(bucket, &Index::Segment(Arc::clone(sealed)), &error);
         }
+        if sealed.is_some() {
+            self.read_secondary(bucket, file.number).await;
+        }
     }
 
-    async fn read_index(&self, index: &SealedIndex) -> Result<(), IndexError> {
+    /// Reads the secondary index of a segment, and the merged ones that end with it.
+    async fn read_secondary(&self, bucket: &Bucket, number: u64) {
+        let Some(files) = &bucket.segment_set.secondary else { return };
+        let sealed = bucket.segment_set.read().sealed.clone();
+        for span in files.spans_around(number, number).filter(|span| files.has(*span)) {
+            if let Some(file) = files.get(&sealed, span).await
+                && let Err(error) = self.read_pages(file.page_count(), |it| file.check_page(it)).await
+            {
+                files.failed(span, &error);
+            }
+        }
+    }
+
+    async fn read_pages<F>(&self, pages: u32, check: impl Fn(u32) -> F) -> Result<(), IndexError>
+    where
+        F: Future<Output = Result<(), IndexError>>,
+    {
         let mut unpaid = 0;
-        for page in 0..index.footer().pages {
-            index.check_page(page).await?;
+        for page in 0..pages {
+            check(page).await?;
             unpaid += PAGE_LEN as u64;
             if unpaid >= SCRUB_PIECE_BYTES {
                 self.pay(std::mem::take(&mut unpaid)).await;

@@ -8,7 +8,7 @@
 //! 4. `pick` finds the requested events within each frame.
 //!
 //! `cached` is the short path for a stream whose events are all in the stream cache, and `extend` adds newly committed
-//! events to that cache.
+//! events to that cache. `search` is a filtered scan: it reads only the sequences that `candidates` and `own_stream` leave.
 //!
 //! # Invariants
 //! - The end of the range is fixed when the scan starts, and never exceeds what is committed at that time.
@@ -22,8 +22,11 @@
 
 pub(crate) mod ahead;
 pub(crate) mod cached;
+mod candidates;
 pub(crate) mod extend;
 mod locate;
 mod outlet;
+mod own_stream;
 pub(crate) mod pick;
 pub(crate) mod scan;
+pub(crate) mod search;

@@ -349,7 +349,7 @@ impl<'a> Replay<'a> {
                 let live = LiveSegment {
                     delta: DeltaBuilder::new(&recalled.index),
                     index: recalled.index,
-secondary: LiveSecondary::default(),
+secondary: LiveSecondary::partial(),
                     used_len: end.end_offset,
                     checkpointed_len: end.end_offset,
                     next_delta_offset: recalled.next_delta_offset,

@@ -201,6 +201,7 @@ impl<'a> Case<'a> {
         }
         case.ledger.believe_sealed(&before.sealed).await;
         case.ledger.believe_hints().await?;
+        case.ledger.place_lost_notes().await?;
         case.ledger.forget_streams();
         Ok(case)
     }

@@ -12,7 +12,7 @@ use sierradb_protocol::{PartitionId, StreamId};
 use uuid::Uuid;
 
 use super::error::RepairError;
-use crate::base::note;
+use crate::base::note::{self, NoteStream};
 use crate::index::lookup::SegmentSet;
 use crate::index::memory::live::LiveIndex;
 use crate::segment::event_codec::{append_time_ns, timed_event_keys};
@@ -179,6 +179,29 @@ impl<'a> Ledger<'a> {
         let partition_key = Some(partition_key);
         let now = Seen { next_version: run.next_version, partition_key, gaps };
         self.streams.insert((partition, run.stream_id), now);
+    }
+
+    /// Assigns the lost notes whose stream is still unknown to the streams of notes that have no later note. Otherwise they
+    /// would get a stream of their own, which would count as a stream of a client.
+    ///
+    /// # Errors
+    /// If a stream cannot be looked up.
+    pub(super) async fn place_lost_notes(&mut self) -> Result<(), RepairError> {
+        let bucket_id = self.segment_set.bucket_id();
+        let hidden = note::partition_of(bucket_id, self.partition_count);
+        let Some(partition) = hidden.map(PartitionId::get) else { return Ok(()) };
+        // Nearly all notes are ticks, which come last in that list.
+        for stream in NoteStream::ALL.into_iter().rev() {
+            if self.room(partition, 0) == 0 {
+                break;
+            }
+            let stream_id = stream.id().to_bytes();
+            let seen = self.seen(partition, &stream_id).await?;
+            let next_version = seen.next_version.saturating_add(self.room(partition, seen.gaps));
+            let run = Run { stream_id, first_version: seen.next_version, next_version };
+            self.add_to_end(Hint { partition, partition_key: note::key_of(bucket_id), run }, seen);
+        }
+        Ok(())
     }
 
     /// Only the gaps are wanted from now on.

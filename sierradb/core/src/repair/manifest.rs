@@ -8,7 +8,9 @@ use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 use uuid::Uuid;
 
 use super::error::{RepairError, lock};
+use super::notes::has_notes;
 use crate::base::error::OpenError;
+use crate::base::features::Feature;
 use crate::base::options::DatabaseOptions;
 use crate::cache::block_cache::{BlockCache, CacheOptions};
 use crate::checkpoint::PAGE_LEN;
@@ -72,11 +74,15 @@ pub async fn rebuild_manifest(
         ..DatabaseOptions::default()
     };
     let fresh = Manifest::create(io, &options);
-    let manifest = Manifest {
+    let mut manifest = Manifest {
         hash_seed: accepted.hash_seed.unwrap_or(fresh.hash_seed),
         incarnation: accepted.incarnation.unwrap_or(fresh.incarnation),
         ..fresh
     };
+    // This flag keeps out releases without notes. Later releases read the other flags from the notes at startup.
+    if has_notes(io, dir, &manifest).await? {
+        manifest.requires = Feature::Notes.into();
+    }
     let kept = dir.join(DAMAGED_MANIFEST_NAME);
     match io.disk().rename(&dir.join(MANIFEST_NAME), &kept).await {
         // Without the sync, a power loss could keep the new manifest and undo the rename.

@@ -29,6 +29,7 @@ mod identity;
 mod keep;
 mod manifest;
 mod new_log;
+mod notes;
 mod remains;
 mod replace;
 mod survey;

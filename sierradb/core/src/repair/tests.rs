@@ -100,6 +100,26 @@ fn accept(dir: &Path, before: &[EventRecord]) -> (TailLoss, usize) {
 }
 
 #[test]
+fn the_placeholder_of_a_lost_note_begins_no_stream() {
+    let (dir, io) = (tempfile::tempdir().unwrap(), Io::os());
+    let db = options().open(dir.path()).unwrap();
+    os::wait(db.append_events(crate::note::tick(&io, 0))).unwrap();
+    assert_eq!(append(&db), Ok(0));
+    os::wait(db.close());
+    drop(db);
+    // More than one bit, so that the repair cannot correct it.
+    (100..104).for_each(|at| flip(&file(dir.path(), "0000000001.seg"), 4096 + at));
+    let at = dir.path().to_owned();
+    os::wait(async move {
+        let loss = find_hole_loss(&io, &at, 0).await.unwrap();
+        assert_eq!((loss.partitions.len(), loss.unknown_streams), (1, 0));
+        accept_hole(&io, &at, &loss).await.unwrap();
+    });
+    let db = options().open(dir.path()).unwrap();
+    assert_eq!(os::wait(db.store.stream_count()), Ok(1));
+}
+
+#[test]
 fn a_damaged_last_frame_is_given_up_by_name() {
     let (dir, before) = filled();
     let path = file(dir.path(), "0000000003.seg");

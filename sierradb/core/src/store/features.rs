@@ -1,16 +1,24 @@
 //! Enables [features](crate::base::features) in the manifest, and restores them from the notes at startup.
+//!
+//! The key rule `braces` is such a feature. It is in the first manifest of a database, so no crash can separate the two.
 
+use std::path::Path;
 use std::sync::Arc;
 
-use sierradb_protocol::PartitionId;
+use sierradb_io::Io;
+use sierradb_protocol::{ExpectedVersion, KeyRule, PartitionId};
 
 use super::database::Database;
+use super::folders::{create_dirs, lock};
 use super::{Store, on_own_thread};
-use crate::base::error::{OpenError, ReadError};
+use crate::base::error::{AppendError, OpenError, ReadError};
 use crate::base::event::{EventRecord, ReadRange};
 use crate::base::features::{Feature, Features};
 use crate::base::note::{self, NoteStream};
+use crate::base::options::DatabaseOptions;
 use crate::bucket::running::Bucket;
+use crate::directory::data_dir::{BUCKETS_NAME, STAGING_NAME, is_foreign};
+use crate::directory::log_ends::{self, files_of};
 use crate::directory::manifest::Manifest;
 
 impl Store {
@@ -48,14 +56,85 @@ impl Store {
             needs: format!("1.0 with '{name}'"),
         })?;
         if let Err(error) = database.require_features(features.union(Feature::Notes.into())).await {
+            // Without this flag, the database would report the wrong key rule.
+            if features.contains(Feature::BraceKeys) && database.key_rule() != KeyRule::Braces {
+                return Err(error);
+            }
             tracing::warn!(%error, "failed to add the enabled features to the manifest; do not downgrade this node. Check the disk, then restart");
         }
         Ok(())
     }
 }
 
+/// Whether `dir` holds no database, and no remains of a database, a backup or a restore.
+async fn is_unused(io: &Io, dir: &Path) -> Result<bool, OpenError> {
+    if Manifest::load(io, dir).await?.is_some()
+        || log_ends::has_notes(io, dir).await?
+        || files_of(io, dir).await?.iter().any(|entry| entry.name == STAGING_NAME)
+    {
+        return Ok(false);
+    }
+    Ok(files_of(io, &dir.join(BUCKETS_NAME)).await?.iter().all(|entry| is_foreign(&entry.name)))
+}
+
+impl Database {
+    /// The rule by which a server derives the default partition key of a stream. It is fixed when the database is created.
+    ///
+    /// The methods of this type do not apply it: [`Database::append`] always uses the whole stream id.
+    pub fn key_rule(&self) -> KeyRule {
+        match self.features().contains(Feature::BraceKeys) {
+            true => KeyRule::Braces,
+            false => KeyRule::WholeName,
+        }
+    }
+}
+
 #[doc(hidden)]
 impl Database {
+    /// Creates a database with the key rule `braces` in `dir`, without opening it. This changes nothing if `dir` has been
+    /// used before. It is durable on return.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub async fn create_with_brace_keys(
+        io: &Io,
+        dir: &Path,
+        options: DatabaseOptions,
+    ) -> Result<(), OpenError> {
+        options.validate()?;
+        let (world, dir) = (io.clone(), dir.to_owned());
+        let work = async move {
+            create_dirs(&world, &dir).await?;
+            let _lock = lock(&world, &dir).await?;
+            if is_unused(&world, &dir).await? {
+                // The first startup creates the folders of the buckets.
+                let requires = Feature::BraceKeys.into();
+                Manifest { requires, ..Manifest::create(&world, &options) }
+                    .store(&world, &dir)
+                    .await?;
+            }
+            Ok(())
+        };
+        on_own_thread(io, work).await
+    }
+
+    /// Appends the note for the key rule `braces` to a single-node database that has this rule and lacks the note. A restore
+    /// and a rebuilt manifest take the rule from that note.
+    ///
+    /// # Errors
+    /// [`AppendError`] if bucket 0 cannot be read or written.
+    pub async fn record_key_rule(&self) -> Result<(), AppendError> {
+        if self.key_rule() != KeyRule::Braces {
+            return Ok(());
+        }
+        let noted = self.needed_features().await.map_err(AppendError::Read)?;
+        if !noted.contains(Feature::BraceKeys) {
+            let note = note::enabled(&self.store.io, Feature::BraceKeys, ExpectedVersion::Any);
+            self.append_events(note).await?;
+        }
+        Ok(())
+    }
+
     /// Returns a handle that can also read the hidden partitions.
     #[must_use]
     pub fn with_notes(&self) -> Self {
@@ -128,21 +207,56 @@ mod tests {
     use sierradb_io::sim::run;
 
     use super::*;
-    use crate::base::options::DatabaseOptions;
+    use crate::directory::manifest::MANIFEST_NAME;
+    use crate::repair::{find_manifest, rebuild_manifest};
+
+    fn options() -> DatabaseOptions {
+        DatabaseOptions {
+            partition_count: 1,
+            bucket_count: 1,
+            segment_size_bytes: 128 << 10,
+            min_free_bytes: 0,
+            ..DatabaseOptions::default()
+        }
+    }
+
+    #[test]
+    fn an_existing_database_keeps_its_key_rule() {
+        run(1, |host| async move {
+            let (io, dir) = (host.boot(), Path::new("/data"));
+            Database::open_with(io.clone(), dir, options()).await.unwrap().close().await;
+            Database::create_with_brace_keys(&io, dir, options()).await.unwrap();
+            let database = Database::open_with(io.clone(), dir, options()).await.unwrap();
+            assert_eq!(database.key_rule(), KeyRule::WholeName);
+        });
+    }
+
+    #[test]
+    fn the_key_rule_is_noted_once_and_survives_a_rebuilt_manifest() {
+        run(1, |host| async move {
+            let (io, dir) = (host.boot(), Path::new("/data"));
+            Database::create_with_brace_keys(&io, dir, options()).await.unwrap();
+            for _ in 0..2 {
+                let database = Database::open_with(io.clone(), dir, options()).await.unwrap();
+                database.record_key_rule().await.unwrap();
+                assert_eq!(database.with_notes().local_feature_notes().await.unwrap().len(), 1);
+                database.close().await;
+            }
+            io.disk().remove(&dir.join(MANIFEST_NAME)).await.unwrap();
+            rebuild_manifest(&io, dir, &find_manifest(&io, dir).await.unwrap()).await.unwrap();
+            let rebuilt = Manifest::load(&io, dir).await.unwrap().unwrap();
+            assert!(rebuilt.requires.contains(Feature::Notes), "older releases must refuse it");
+            let database = Database::open_with(io.clone(), dir, options()).await.unwrap();
+            assert_eq!(database.key_rule(), KeyRule::Braces);
+        });
+    }
 
     #[test]
     fn statistics_do_not_count_notes() {
         run(1, |host| async move {
             let io = host.boot();
-            let options = DatabaseOptions {
-                partition_count: 1,
-                bucket_count: 1,
-                segment_size_bytes: 128 << 10,
-                min_free_bytes: 0,
-                ..DatabaseOptions::default()
-            };
             let database =
-                Database::open_with(io.clone(), "/data".as_ref(), options).await.unwrap();
+                Database::open_with(io.clone(), "/data".as_ref(), options()).await.unwrap();
             database.require_features(Feature::Notes.into()).await.unwrap();
             database.append_events(note::tick(&io, 0)).await.unwrap();
             let stats = &database.stats().buckets[0];

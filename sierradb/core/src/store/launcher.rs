@@ -95,6 +95,7 @@ impl Launcher {
         planner.keep_heads(io.knob(site!("planner.kept_heads"), kept_heads, 1));
         planner.bugs.identity.ignores_metadata = mutant_flag!(io, metadata_not_compared);
         planner.bugs.identity.ignores_rest = mutant_flag!(io, rest_not_compared);
+        planner.bugs.conditions = crate::append::planner::conditions::Bugs::of(io);
         planner.bugs.tidies_open = mutant_flag!(io, open_heads_forgotten);
         planner
     }

@@ -130,6 +130,7 @@ impl<'a> BucketCheck<'a> {
         }
         if self.depth != VerifyDepth::Quick {
             runs::check(self.io, &self.dir, &found, self.findings).await?;
+            super::secondary::check(self.io, &self.dir, &found, self.findings).await?;
         }
         while self.continuity.end_pass(self.findings) {
             self.pass_again(on_progress).await?;

@@ -24,6 +24,7 @@ mod indexes;
 pub(crate) mod report;
 pub(crate) mod run;
 mod runs;
+mod secondary;
 mod slots;
 
 #[cfg(test)]

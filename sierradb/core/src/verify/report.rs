@@ -192,6 +192,8 @@ pub enum Problem {
     Shortened { noted: String },
     #[error("the merged index {file} is unusable: {cause}; delete that file to rebuild it")]
     MergedIndex { file: String, cause: String },
+    #[error("the secondary index {file} is unusable: {cause}; delete that file to rebuild it")]
+    SecondaryIndex { file: String, cause: String },
 }
 
 /// How far a check is.

@@ -46,7 +46,7 @@ pub(super) async fn check(
 }
 
 /// The segments of `span`, if each has an index file that opens.
-async fn inputs(io: &Io, dir: &Path, found: &[FoundSegment], span: Span) -> Option<Sealed> {
+pub(super) async fn inputs(io: &Io, dir: &Path, found: &[FoundSegment], span: Span) -> Option<Sealed> {
     let (mut segments, cache) = (Vec::new(), no_cache());
     for number in span.first..=span.last {
         let raw =
@@ -65,20 +65,26 @@ async fn inputs(io: &Io, dir: &Path, found: &[FoundSegment], span: Span) -> Opti
 async fn compare(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<(), MergeError> {
     Run::open(io.disk(), dir, span, sealed, no_cache()).await?;
     let file = io.disk().open(&dir.join(span.file_name()), OpenOptions::READ).await?;
-    merge(io, sealed, span, &mut Compared { file, offset: 0 }).await
+    merge(io, sealed, span, &mut Compared::new(file)).await
 }
 
 /// A file that must have the pages that are put out.
-struct Compared {
+pub(super) struct Compared {
     file: Arc<dyn File>,
     offset: u64,
+}
+
+impl Compared {
+    pub(super) fn new(file: Arc<dyn File>) -> Self {
+        Self { file, offset: 0 }
+    }
 }
 
 impl Output for Compared {
     async fn put(&mut self, pages: Bytes) -> Result<(), MergeError> {
         if read(self.file.as_ref(), self.offset, pages.len()).await? != pages {
             return Err(MergeError::GivenUp {
-                why: "it does not match the index files of its segments",
+                why: "it does not match its segments",
             });
         }
         self.offset += pages.len() as u64;

@@ -6,13 +6,16 @@ use uuid::Uuid;
 use crate::args::{Args, Upper, parse_number, set_once};
 use crate::command::spec::{Argument, ArgumentKind as Kind};
 use crate::command::suggest::{Place, unknown_option};
+use crate::command::words::Words;
 use crate::cursor::Cursor;
 use crate::id::parse_uuid;
+use crate::key::Key;
 use crate::limits::TIMESTAMP_MAX_MS;
 use crate::parse_error::ParseError;
 use crate::partition::PartitionSelector;
 use crate::quote::Quoted;
 use crate::request::Word;
+use crate::stream_id::StreamId;
 
 pub(super) const STREAM_ID: Argument = Argument::new("stream_id", Kind::String);
 
@@ -33,6 +36,15 @@ pub(super) const PAYLOAD: Argument = Argument::option("PAYLOAD", "payload", Kind
 pub(super) const METADATA: Argument = Argument::option("METADATA", "metadata", Kind::String);
 
 pub(super) const COUNT: Argument = Argument::option("COUNT", "count", Kind::Integer);
+
+pub(super) const BYTES: Argument = Argument::option("BYTES", "bytes", Kind::Integer);
+
+pub(super) const BLOCK: Argument = Argument::option("BLOCK", "milliseconds", Kind::Integer);
+
+pub(super) const KEY_NAME: Argument = Argument::new("name", Kind::String).behind("KEY");
+
+pub(super) const KEY_UUID: Argument =
+    Argument::new("partition_key", Kind::String).behind("PARTITION_KEY");
 
 pub(super) const REV: Argument = Argument::token("REV", "rev").optional();
 
@@ -68,6 +80,47 @@ pub(super) const PUSH: Argument = Argument::option(
     "kind",
     Kind::OneOf(&[Argument::token("MESSAGE", "message"), Argument::token("EVENT", "event")]),
 );
+
+/// Collects `COUNT`, `BYTES` and `BLOCK`, which `EREAD` and `EALL` share.
+#[derive(Debug, Default)]
+pub(super) struct ReadLimits {
+    pub(super) count: Option<u64>,
+    pub(super) bytes: Option<u64>,
+    pub(super) block_ms: Option<u64>,
+}
+
+impl ReadLimits {
+    /// Takes the value of the upper-case `option`. Returns false if it is none of the three.
+    pub(super) fn take(&mut self, option: &[u8], args: &mut Args<'_>) -> Result<bool, ParseError> {
+        let (slot, option, what) = match option {
+            b"COUNT" => (&mut self.count, "COUNT", "count"),
+            b"BYTES" => (&mut self.bytes, "BYTES", "number of bytes"),
+            b"BLOCK" => (&mut self.block_ms, "BLOCK", "number of milliseconds"),
+            _ => return Ok(false),
+        };
+        set_once(slot, option, number(args, option, what)?)?;
+        Ok(true)
+    }
+}
+
+/// Parses the value of `KEY`.
+pub(super) fn key_name(args: &mut Args<'_>) -> Result<Key, ParseError> {
+    let word = args.value("KEY")?;
+    let name = StreamId::from_bytes(word.to_bytes());
+    name.map(Key::Name).map_err(|_invalid| ParseError::InvalidKeyName { word: Quoted::new(&word) })
+}
+
+/// Parses the value of `PARTITION_KEY`.
+pub(super) fn key_uuid(args: &mut Args<'_>) -> Result<Key, ParseError> {
+    args.uuid("PARTITION_KEY", "partition key").map(Key::Uuid)
+}
+
+pub(super) fn encode_key(key: &Key, words: &mut Words) {
+    match key {
+        Key::Name(name) => words.option_bytes("KEY", Some(&name.to_bytes())),
+        Key::Uuid(key) => words.option("PARTITION_KEY", Some(key)),
+    }
+}
 
 /// A partition, by its number or by a key.
 pub(super) fn partition(args: &mut Args<'_>) -> Result<PartitionSelector, ParseError> {

@@ -1,12 +1,14 @@
 //! `EALL`.
 
 use crate::args::{Args, Upper, set_once};
-use crate::command::arguments::{COUNT, CURSOR, count, cursor};
+use crate::command::arguments::{BLOCK, BYTES, COUNT, CURSOR, ReadLimits, cursor};
+use crate::command::filter_options::{FILTER, FilterOptions, encode_filter};
 use crate::command::spec::{Argument, BASE, Flag, Spec};
 use crate::command::suggest::{Place, unknown_option};
 use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
 use crate::cursor::Cursor;
+use crate::filter::Filter;
 use crate::limits::SCAN_COUNT_DEFAULT;
 use crate::parse_error::ParseError;
 
@@ -16,9 +18,21 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::ReadOnly],
     group: "event",
     since: "0.4.0",
+    also_in: &["blocking"],
     summary: "Reads the events of all partitions, one page at a time. Start with cursor 0.",
-    examples: &["EALL 0 COUNT 500", "EALL 0 ORDERED COUNT 500"],
-    arguments: &[CURSOR, Argument::token("ORDERED", "ordered").optional(), COUNT],
+    examples: &[
+        "EALL 0 COUNT 500",
+        "EALL 0 ORDERED COUNT 500",
+        "EALL 0 PREFIX order- NAME OrderPlaced OR TAG urgent",
+    ],
+    arguments: &[
+        CURSOR,
+        Argument::token("ORDERED", "ordered").optional(),
+        FILTER,
+        COUNT,
+        BYTES,
+        BLOCK,
+    ],
     parse_any: Some(EAll::parse),
     ..BASE
 };
@@ -38,6 +52,39 @@ pub struct EAll {
 pub struct EAllOrdered {
     /// The other arguments.
     pub all: EAll,
+}
+
+/// `EALL` with a filter, `BYTES` or `BLOCK`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EAllFiltered {
+    /// The cursor and the count.
+    pub all: EAll,
+    /// Selects the events to return.
+    pub filter: Filter,
+    /// Whether the events come in the order of [`EAllOrdered`].
+    pub is_ordered: bool,
+    /// The maximum bytes of event data. The first event is returned even if it is larger.
+    pub bytes: Option<u64>,
+    /// How long to wait for the first event, in milliseconds. With 0 the wait has no limit, and with `None` there is no wait.
+    pub block_ms: Option<u64>,
+}
+
+impl EAllFiltered {
+    /// Creates an unordered read that does not block.
+    pub fn new(all: EAll, filter: Filter) -> Self {
+        Self { all, filter, is_ordered: false, bytes: None, block_ms: None }
+    }
+
+    pub(crate) fn encode(&self, words: &mut Words) {
+        self.all.encode(words);
+        if self.is_ordered {
+            words.keyword("ORDERED");
+        }
+        encode_filter(&self.filter, words);
+        words.option("BYTES", self.bytes);
+        words.option("BLOCK", self.block_ms);
+    }
 }
 
 impl EAllOrdered {
@@ -60,18 +107,41 @@ impl EAll {
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         let cursor = cursor(args)?;
-        let (mut count, mut ordered) = (None, None);
+        let (mut limits, mut filter, mut ordered) =
+            (ReadLimits::default(), FilterOptions::default(), None);
         while let Some(word) = args.next_word() {
-            match Upper::of(&word).as_bytes() {
-                b"COUNT" => set_once(&mut count, "COUNT", self::count(args)?)?,
-                b"ORDERED" => set_once(&mut ordered, "ORDERED", ())?,
-                _ => {
-                    let expected = &["ORDERED", "COUNT"];
-                    return Err(unknown_option(args.command(), expected, &word, Place::Elsewhere));
-                }
+            let upper = Upper::of(&word);
+            let option = upper.as_bytes();
+            if option == b"ORDERED" {
+                set_once(&mut ordered, "ORDERED", ())?;
+            } else if !limits.take(option, args)? && !filter.take(option, args)? {
+                let expected = &[
+                    "ORDERED",
+                    "NAME",
+                    "PREFIX",
+                    "TAG",
+                    "OR",
+                    "SINCE",
+                    "NOPAYLOAD",
+                    "COUNT",
+                    "BYTES",
+                    "BLOCK",
+                ];
+                return Err(unknown_option(args.command(), expected, &word, Place::Elsewhere));
             }
         }
+        let (ReadLimits { count, bytes, block_ms }, filter) = (limits, filter.finish()?);
         let all = Self { cursor, count };
+        if !filter.is_empty() || bytes.is_some() || block_ms.is_some() {
+            let is_ordered = ordered.is_some();
+            return Ok(AnyCommand::EAllFiltered(EAllFiltered {
+                all,
+                filter,
+                is_ordered,
+                bytes,
+                block_ms,
+            }));
+        }
         Ok(match ordered {
             Some(()) => AnyCommand::EAllOrdered(EAllOrdered { all }),
             None => Command::EAll(all).into(),

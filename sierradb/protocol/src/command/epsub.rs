@@ -7,12 +7,14 @@ use bytes::Bytes;
 
 use crate::args::{Args, Upper};
 use crate::command::arguments::{FROM, PUSH, WINDOW};
+use crate::command::filter_options::{FILTER, FilterOptions, encode_filter};
 use crate::command::follow_from::{EntryFault, FollowFrom};
 use crate::command::follow_options::{FollowOptions, PushKind, encode_push};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::{Place, unknown_option};
-use crate::command::table::Command;
+use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
+use crate::filter::Filter;
 use crate::parse_error::ParseError;
 use crate::partition::{NoSuchPartition, PartitionId, PartitionSelector, PartitionSet};
 use crate::quote::Quoted;
@@ -25,9 +27,13 @@ pub(super) const SPEC: Spec = Spec {
     since: "0.3.1",
     also_in: &["read"],
     summary: "Subscribes to partitions. Sends stored events if FROM asks for them, then new events as they are committed.",
-    examples: &["EPSUB * FROM 0 WINDOW 1000", "EPSUB 1,2,3 FROM MAP 1=100 2=200 DEFAULT 0"],
-    arguments: &[Argument::new("partitions", Kind::String), FROM, WINDOW, PUSH],
-    parse: EPSub::parse,
+    examples: &[
+        "EPSUB * FROM 0 WINDOW 1000",
+        "EPSUB 1,2,3 FROM MAP 1=100 2=200 DEFAULT 0",
+        "EPSUB * FROM 0 PREFIX order- NAME OrderPlaced",
+    ],
+    arguments: &[Argument::new("partitions", Kind::String), FROM, WINDOW, PUSH, FILTER],
+    parse_any: Some(EPSub::parse),
     ..BASE
 };
 
@@ -42,6 +48,28 @@ pub struct EPSub {
     pub window: Option<NonZeroU32>,
     /// What the frames are called.
     pub push: PushKind,
+}
+
+/// `EPSUB` with a filter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EPSubFiltered {
+    /// The other arguments.
+    pub subscription: EPSub,
+    /// Selects the events to send.
+    pub filter: Filter,
+}
+
+impl EPSubFiltered {
+    /// Returns a subscription to those events of `subscription` that pass `filter`.
+    pub fn new(subscription: EPSub, filter: Filter) -> Self {
+        Self { subscription, filter }
+    }
+
+    pub(crate) fn encode(&self, words: &mut Words) {
+        self.subscription.encode(words);
+        encode_filter(&self.filter, words);
+    }
 }
 
 impl EPSub {
@@ -77,15 +105,25 @@ impl EPSub {
         Ok(())
     }
 
-    pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
+    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         let partitions = partition_set(args)?;
-        let mut options = FollowOptions::default();
+        let (mut options, mut filter) = (FollowOptions::default(), FilterOptions::default());
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"FROM" => options.take_from(args, partition)?,
                 option => {
-                    if !options.take(option, args)? {
-                        let expected = &["FROM", "WINDOW", "PUSH"];
+                    if !options.take(option, args)? && !filter.take(option, args)? {
+                        let expected = &[
+                            "FROM",
+                            "WINDOW",
+                            "PUSH",
+                            "NAME",
+                            "PREFIX",
+                            "TAG",
+                            "OR",
+                            "SINCE",
+                            "NOPAYLOAD",
+                        ];
                         let place = Place::Elsewhere;
                         return Err(unknown_option(args.command(), expected, &word, place));
                     }
@@ -93,7 +131,12 @@ impl EPSub {
             }
         }
         let (from, window, push) = options.finish();
-        Ok(Command::EPSub(Self { partitions, from, window, push }))
+        let (subscription, filter) = (Self { partitions, from, window, push }, filter.finish()?);
+        Ok(if filter.is_empty() {
+            Command::EPSub(subscription).into()
+        } else {
+            AnyCommand::EPSubFiltered(EPSubFiltered { subscription, filter })
+        })
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {

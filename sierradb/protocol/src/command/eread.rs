@@ -1,14 +1,20 @@
 //! `EREAD`.
 
-use crate::args::{Args, Upper, set_once};
-use crate::command::arguments::{COUNT, FROM, PARTITION_KEY, STREAM_ID, count, number};
+use crate::args::{Args, Upper};
+use crate::command::arguments::{
+    BLOCK, BYTES, COUNT, FROM, KEY_NAME, KEY_UUID, PARTITION_KEY, ReadLimits, STREAM_ID, key_name,
+    key_uuid,
+};
 use crate::command::epsub::EPSub;
+use crate::command::eread_filtered::{EReadFiltered, FilteredSources, key_start};
 use crate::command::esub::ESub;
+use crate::command::filter_options::{FILTER, FilterOptions, filter_option};
 use crate::command::follow_from::FollowFrom;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::{Place, unknown_option};
-use crate::command::table::Command;
+use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
+use crate::key::Key;
 use crate::limits::SCAN_COUNT_DEFAULT;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
@@ -20,11 +26,13 @@ pub(super) const SPEC: Spec = Spec {
     group: "event",
     since: "0.4.0",
     also_in: &["blocking"],
-    summary: "Reads several streams or partitions from given positions. With BLOCK, waits for new events.",
+    summary: "Reads several streams or partitions, or the events of one key, from given positions. With BLOCK, waits for new events.",
     examples: &[
         "EREAD STREAMS user-1 user-2",
         "EREAD STREAMS user-1 user-2 FROM MAP user-1=10 user-2=0 BLOCK 4000",
         "EREAD PARTITIONS * FROM LATEST BLOCK 4000",
+        "EREAD PARTITIONS * NAME OrderPlaced NAME OrderPaid",
+        "EREAD KEY school TAG course:7",
     ],
     arguments: &[
         Argument::new(
@@ -34,14 +42,17 @@ pub(super) const SPEC: Spec = Spec {
                     .behind("STREAMS")
                     .multiple(),
                 Argument::new("partitions", Kind::String).behind("PARTITIONS"),
+                KEY_NAME,
+                KEY_UUID,
             ]),
         ),
         FROM,
+        FILTER,
         COUNT,
-        Argument::option("BYTES", "bytes", Kind::Integer),
-        Argument::option("BLOCK", "milliseconds", Kind::Integer),
+        BYTES,
+        BLOCK,
     ],
-    parse: ERead::parse,
+    parse_any: Some(ERead::parse),
     ..BASE
 };
 
@@ -67,14 +78,10 @@ impl ERead {
         self.count.unwrap_or(SCAN_COUNT_DEFAULT)
     }
 
-    pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        let kind = args.word()?;
-        let mut sources = match Upper::of(&kind).as_bytes() {
-            b"STREAMS" => ReadSources::Streams(ESub::parse_sources(args)?),
-            b"PARTITIONS" => ReadSources::Partitions(EPSub::parse_selector(args)?),
-            _ => return Err(ParseError::ReadSources { word: Quoted::new(&kind) }),
-        };
-        let (mut has_from, mut count, mut bytes, mut block_ms) = (false, None, None, None);
+    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let mut sources = Sources::parse(args)?;
+        let (mut limits, mut filter) = (ReadLimits::default(), FilterOptions::default());
+        let mut has_from = false;
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"FROM" if has_from => return Err(ParseError::AlreadySpecified { option: "FROM" }),
@@ -82,24 +89,25 @@ impl ERead {
                     sources.parse_from(args)?;
                     has_from = true;
                 }
-                b"COUNT" => set_once(&mut count, "COUNT", self::count(args)?)?,
-                b"BYTES" => {
-                    set_once(&mut bytes, "BYTES", number(args, "BYTES", "number of bytes")?)?
-                }
-                b"BLOCK" => {
-                    let wait = number(args, "BLOCK", "number of milliseconds")?;
-                    set_once(&mut block_ms, "BLOCK", wait)?;
-                }
-                _ => {
-                    let expected = &["FROM", "COUNT", "BYTES", "BLOCK"];
-                    return Err(unknown_option(args.command(), expected, &word, Place::Elsewhere));
+                option => {
+                    let takes_filter = !matches!(sources, Sources::Streams(_));
+                    if !(limits.take(option, args)? || takes_filter && filter.take(option, args)?) {
+                        return Err(sources.unexpected(&word));
+                    }
                 }
             }
         }
-        if !has_from {
-            sources.start_at_the_beginning();
-        }
-        Ok(Command::ERead(Self { sources, count, bytes, block_ms }))
+        let (ReadLimits { count, bytes, block_ms }, filter) = (limits, filter.finish()?);
+        let plain = |sources| Ok(Command::ERead(Self { sources, count, bytes, block_ms }).into());
+        let sources = match sources {
+            Sources::Streams(streams) => return plain(ReadSources::Streams(streams)),
+            Sources::Partitions(partitions) if filter.is_empty() => {
+                return plain(ReadSources::Partitions(partitions));
+            }
+            Sources::Partitions(partitions) => FilteredSources::Partitions(partitions),
+            Sources::Key(key, from) => FilteredSources::Key { key, from },
+        };
+        Ok(AnyCommand::EReadFiltered(EReadFiltered { sources, filter, count, bytes, block_ms }))
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
@@ -132,19 +140,58 @@ pub enum ReadSources {
     Partitions(EPSub),
 }
 
-impl ReadSources {
-    fn parse_from(&mut self, args: &mut Args<'_>) -> Result<(), ParseError> {
-        match self {
-            Self::Streams(streams) => streams.parse_from(args),
-            Self::Partitions(partitions) => partitions.parse_from(args),
-        }
+/// The sources of any form of `EREAD`, while the request is parsed.
+enum Sources {
+    Streams(ESub),
+    Partitions(EPSub),
+    Key(Key, Option<u64>),
+}
+
+impl Sources {
+    /// Parses the sources. They start at position 0 until `FROM` changes that.
+    fn parse(args: &mut Args<'_>) -> Result<Self, ParseError> {
+        let kind = args.word()?;
+        Ok(match Upper::of(&kind).as_bytes() {
+            b"STREAMS" => {
+                Self::Streams(ESub { from: FollowFrom::At(0), ..ESub::parse_sources(args)? })
+            }
+            b"PARTITIONS" => {
+                Self::Partitions(EPSub { from: FollowFrom::At(0), ..EPSub::parse_selector(args)? })
+            }
+            b"KEY" => Self::Key(key_name(args)?, Some(0)),
+            b"PARTITION_KEY" => Self::Key(key_uuid(args)?, Some(0)),
+            _ => return Err(ParseError::ReadSources { word: Quoted::new(&kind) }),
+        })
     }
 
-    fn start_at_the_beginning(&mut self) {
+    fn parse_from(&mut self, args: &mut Args<'_>) -> Result<(), ParseError> {
         match self {
-            Self::Streams(streams) => streams.from = FollowFrom::At(0),
-            Self::Partitions(partitions) => partitions.from = FollowFrom::At(0),
+            Self::Streams(streams) => streams.parse_from(args)?,
+            Self::Partitions(partitions) => partitions.parse_from(args)?,
+            Self::Key(_, from) => *from = key_start(args)?,
         }
+        Ok(())
+    }
+
+    /// Returns the error for a `word` that is not an option of these sources.
+    fn unexpected(&self, word: &[u8]) -> ParseError {
+        let expected: &[&str] = match (self, filter_option(Upper::of(word).as_bytes())) {
+            (Self::Streams(_), Some(option)) => return ParseError::FilterWithStreams { option },
+            (Self::Streams(_), None) => &["FROM", "COUNT", "BYTES", "BLOCK"],
+            (Self::Partitions(_) | Self::Key(..), _) => &[
+                "FROM",
+                "NAME",
+                "PREFIX",
+                "TAG",
+                "OR",
+                "SINCE",
+                "NOPAYLOAD",
+                "COUNT",
+                "BYTES",
+                "BLOCK",
+            ],
+        };
+        unknown_option(SPEC.name, expected, word, Place::Elsewhere)
     }
 }
 

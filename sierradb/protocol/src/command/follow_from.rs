@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::args::{Args, Upper, parse_number, set_once};
 use crate::command::eread::READ_OPTIONS;
+use crate::command::filter_options::filter_option;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
@@ -103,7 +104,9 @@ impl<Name> FollowFrom<Name> {
 }
 
 fn is_keyword(upper: &[u8]) -> bool {
-    matches!(upper, b"FROM" | b"WINDOW" | b"PUSH" | b"DEFAULT") || READ_OPTIONS.contains(&upper)
+    matches!(upper, b"FROM" | b"WINDOW" | b"PUSH" | b"DEFAULT")
+        || READ_OPTIONS.contains(&upper)
+        || filter_option(upper).is_some()
 }
 
 /// `<name>=<number>`, split at the last `=`.

@@ -123,7 +123,8 @@ impl Spec {
         self.flags.contains(&Flag::PubSub) || self.flags.contains(&Flag::InSubscriberMode)
     }
 
-    /// True if a client may send it again when it does not know whether it arrived. Appends must have event ids then.
+    /// True if a client may send it again when it does not know whether it arrived. Appends must then have event ids or
+    /// a write id.
     pub fn may_be_repeated(&self) -> bool {
         self.flags.contains(&Flag::Repeatable) || self.flags.contains(&Flag::ReadOnly)
     }

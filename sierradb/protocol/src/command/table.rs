@@ -20,7 +20,7 @@ use crate::command::client::{self, ClientCommand};
 use crate::command::command_query::{self, CommandQuery};
 use crate::command::config::{self, ConfigQuery};
 use crate::command::eack::{self, EAck};
-use crate::command::eall::{self, EAll, EAllOrdered};
+use crate::command::eall::{self, EAll, EAllFiltered, EAllOrdered};
 use crate::command::eappend::{self, EAppend};
 use crate::command::ebackup::{self, EBackup};
 use crate::command::ecluster::{self, ECluster};
@@ -29,8 +29,9 @@ use crate::command::emappend::{self, EMAppend};
 use crate::command::epscan::{self, EPScan};
 use crate::command::epseek::{self, EPSeek};
 use crate::command::epseq::{self, EPSeq};
-use crate::command::epsub::{self, EPSub};
+use crate::command::epsub::{self, EPSub, EPSubFiltered};
 use crate::command::eread::{self, ERead};
+use crate::command::eread_filtered::EReadFiltered;
 use crate::command::escan::{self, EScan, EScanFields};
 use crate::command::eseek::{self, ESeek};
 use crate::command::esinfo::{self, ESInfo};
@@ -38,6 +39,7 @@ use crate::command::estreams::{self, EStreams};
 use crate::command::esub::{self, ESub};
 use crate::command::esver::{self, ESVer};
 use crate::command::eunsub::{self, EUnsub};
+use crate::command::ewrite::{self, EWrite};
 use crate::command::hello::{self, CheckedHello, Hello};
 use crate::command::latency::{self, Latency};
 use crate::command::memory::{self, Memory};
@@ -147,6 +149,8 @@ commands! {
     EAll(EAll) = eall::SPEC, added {
         /// Read events of all partitions in one order.
         EAllOrdered(EAllOrdered),
+        /// Read the events of all partitions that pass a filter, or wait for them.
+        EAllFiltered(EAllFiltered),
     };
     /// Append one event.
     EAppend(EAppend) = eappend::SPEC;
@@ -167,9 +171,15 @@ commands! {
     /// Sequence of the last event of a partition.
     EPSeq(EPSeq) = epseq::SPEC;
     /// Follow partitions.
-    EPSub(EPSub) = epsub::SPEC;
+    EPSub(EPSub) = epsub::SPEC, added {
+        /// Follow the events of partitions that pass a filter.
+        EPSubFiltered(EPSubFiltered),
+    };
     /// Read events of several streams or partitions, or wait for them.
-    ERead(ERead) = eread::SPEC;
+    ERead(ERead) = eread::SPEC, added {
+        /// Read the events of partitions or of a key that pass a filter, or wait for them.
+        EReadFiltered(EReadFiltered),
+    };
     /// Read events of a stream.
     EScan(EScan) = escan::SPEC, added {
         /// Read selected fields of the events of a stream.
@@ -187,6 +197,10 @@ commands! {
     ESVer(ESVer) = esver::SPEC;
     /// End a subscription.
     EUnsub(EUnsub) = eunsub::SPEC;
+    = ewrite::SPEC, added {
+        /// Append events with tags, if all conditions hold.
+        EWrite(EWrite),
+    };
     /// Append what was queued since Multi, all or none.
     Exec = transaction::EXEC;
     /// Choose the protocol, log in, name the connection.

@@ -5,6 +5,8 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use crate::command::{AnyCommand, Command};
+use crate::filter::Selector;
+use crate::key::Key;
 use crate::stream_id::StreamId;
 use crate::version::ExpectedVersion;
 
@@ -71,4 +73,21 @@ pub(crate) fn any_expected() -> impl Strategy<Value = ExpectedVersion> {
         Just(ExpectedVersion::Empty),
         any::<u64>().prop_map(ExpectedVersion::Exact),
     ]
+}
+
+pub(crate) fn any_key() -> impl Strategy<Value = Key> {
+    prop_oneof![any_stream_id().prop_map(Key::Name), any_uuid().prop_map(Key::Uuid)]
+}
+
+/// Up to two tags, names or prefixes, some of which look like keywords.
+pub(crate) fn any_values() -> impl Strategy<Value = Vec<Bytes>> {
+    prop::collection::vec("[a-z é:]{1,9}|OR|TAG|EVENT|CHECK".prop_map(Bytes::from), 0..3)
+}
+
+pub(crate) fn any_selector() -> impl Strategy<Value = Selector> {
+    (any_values(), any_values(), any_values()).prop_map(|(names, prefixes, tags)| Selector {
+        names,
+        prefixes,
+        tags,
+    })
 }

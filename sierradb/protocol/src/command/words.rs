@@ -43,6 +43,11 @@ impl Words {
         }
     }
 
+    /// Writes the option `name` once for each of `values`.
+    pub(crate) fn each(&mut self, name: &'static str, values: &[Bytes]) {
+        values.iter().for_each(|value| self.option_bytes(name, Some(value)));
+    }
+
     pub(crate) fn finish(self) -> Vec<Bytes> {
         self.0
     }

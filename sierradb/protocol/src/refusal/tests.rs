@@ -235,3 +235,38 @@ fn a_wrong_version_tells_both_and_never_cuts_the_stream() {
         wrong_version(Empty, ExpectedVersion::Exact(4), "s").contains("is empty but expected 4")
     );
 }
+
+#[test]
+fn a_refused_write_is_explained() {
+    let (partition, [a, b]) = (PartitionId::new(21), [b"a", b"b"].map(|id| Quoted::new(id)));
+    let rows = [
+        (
+            Refusal::ConditionFailed {
+                partition,
+                sequence: 815,
+                matched: "tag 'course:7'".into(),
+                from: 812,
+            },
+            "WRONGVER event 815 of partition 21 has tag 'course:7': expected none from 812 on",
+        ),
+        (
+            Refusal::BeyondEnd { partition, from: 900 },
+            "INVALIDARG sequence 900 is beyond the end of partition 21",
+        ),
+        (
+            Refusal::DifferentKeys { first: a.clone(), second: b },
+            "INVALIDARG streams 'a' and 'b' have different keys: give the write a KEY",
+        ),
+        (
+            Refusal::ForeignKey { stream_id: a, expected: id(), got: Uuid::nil() },
+            &format!("INVALIDARG stream 'a' belongs to key {KEY}, not {}", Uuid::nil()),
+        ),
+        (
+            Refusal::OldLeader { bucket: 2 },
+            "INVALIDARG the leader of bucket 2 runs a release without conditions; upgrade all nodes first",
+        ),
+    ];
+    for (refusal, text) in rows {
+        assert_eq!(format!("{} {refusal}", refusal.code()), text);
+    }
+}

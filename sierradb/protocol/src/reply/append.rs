@@ -1,4 +1,6 @@
-//! Replies of EAPPEND and EMAPPEND.
+//! Replies of EAPPEND, EMAPPEND and EWRITE.
+
+use std::ops::Deref;
 
 use uuid::Uuid;
 
@@ -37,6 +39,16 @@ pub struct MultiAppended {
     pub last_partition_sequence: u64,
     /// Event by event, in the order of the request.
     pub events: Vec<AppendedEvent>,
+}
+
+/// The reply to `EWRITE`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Written {
+    /// The positions of the events.
+    pub appended: MultiAppended,
+    /// Whether an earlier attempt had already stored the events. That can also be a retry inside the cluster.
+    pub repeated: bool,
 }
 
 /// One event of a [`MultiAppended`].
@@ -92,6 +104,10 @@ impl MultiAppended {
     /// Writes the reply.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
         sink.map(5);
+        self.write_entries(sink);
+    }
+
+    fn write_entries<S: Sink + ?Sized>(&self, sink: &mut S) {
         sink.word("partition_key");
         sink.uuid(self.partition_key);
         sink.word("partition_id");
@@ -120,6 +136,39 @@ impl MultiAppended {
             last_partition_sequence: fields.get("last_partition_sequence")?.number()?,
             events: events.collect::<Result<_, _>>()?,
         })
+    }
+}
+
+impl Written {
+    /// Creates the reply from its fields.
+    pub fn new(appended: MultiAppended, repeated: bool) -> Self {
+        Self { appended, repeated }
+    }
+
+    /// Writes the reply.
+    pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
+        sink.map(6);
+        self.appended.write_entries(sink);
+        sink.word("repeated");
+        sink.boolean(self.repeated);
+    }
+
+    /// Reads the reply.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the value is an error or another reply.
+    pub fn read(value: &Value) -> Result<Self, ReplyError> {
+        let repeated = Fields::of(value)?.get("repeated")?.boolean()?;
+        Ok(Self { appended: MultiAppended::read(value)?, repeated })
+    }
+}
+
+impl Deref for Written {
+    type Target = MultiAppended;
+
+    fn deref(&self) -> &MultiAppended {
+        &self.appended
     }
 }
 

@@ -8,6 +8,7 @@ use uuid::Uuid;
 use crate::field::{EventField, FieldList};
 use crate::partition::PartitionId;
 use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::tags::{TAGS_OVERHEAD, tags_len, with_slice};
 use crate::value::{Sink, Value};
 
 /// One event on its way out, borrowed from wherever it lies.
@@ -70,7 +71,7 @@ const MAP_OVERHEAD: usize = 432;
 /// The most bytes that RESP needs for a UUID, for an integer, and around the data of a bulk string.
 const UUID_BYTES: usize = 39;
 const INTEGER_MAX_BYTES: usize = 22;
-const BULK_OVERHEAD: usize = 15;
+pub(super) const BULK_OVERHEAD: usize = 15;
 
 /// The most bytes of a row before its first value.
 const ROW_OVERHEAD: usize = 5;
@@ -84,7 +85,12 @@ impl EventFields<'_> {
 
     /// Returns an upper bound for the bytes that the row of `fields` takes in a reply.
     #[inline]
-    pub fn row_len(&self, fields: FieldList) -> usize {
+    pub fn row_len<'t>(
+        &self,
+        fields: FieldList,
+        tags: impl IntoIterator<Item = &'t [u8]>,
+    ) -> usize {
+        let tags_len = if fields.contains(EventField::Tags) { tags_len(tags) } else { 0 };
         let len = |field: &EventField| match field {
             EventField::EventId | EventField::PartitionKey | EventField::TransactionId => {
                 UUID_BYTES
@@ -97,23 +103,44 @@ impl EventFields<'_> {
             EventField::EventName => BULK_OVERHEAD + self.event_name.len(),
             EventField::Metadata => BULK_OVERHEAD + self.metadata.len(),
             EventField::Payload => BULK_OVERHEAD + self.payload.len(),
+            EventField::Tags => tags_len.max(TAGS_OVERHEAD),
         };
         fields.as_slice().iter().map(len).fold(ROW_OVERHEAD, usize::saturating_add)
     }
 
-    /// Writes the event map. Nothing is allocated here.
+    /// Writes the event map of an event without tags. Nothing is allocated here.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
-        sink.event_map(self);
+        sink.event_map(self, &[]);
+    }
+
+    /// Writes the event map, with the entry `tags` if there are some. Nothing is allocated here.
+    #[inline]
+    pub fn write_tagged<'t, S: Sink + ?Sized>(
+        &self,
+        tags: impl IntoIterator<Item = &'t [u8]>,
+        sink: &mut S,
+    ) {
+        with_slice(tags, |tags| sink.event_map(self, tags));
     }
 
     /// Writes the values of `fields` as an array.
-    pub fn write_row<S: Sink + ?Sized>(&self, fields: FieldList, sink: &mut S) {
-        sink.event_row(self, fields);
+    #[inline]
+    pub fn write_row<'t, S: Sink + ?Sized>(
+        &self,
+        fields: FieldList,
+        tags: impl IntoIterator<Item = &'t [u8]>,
+        sink: &mut S,
+    ) {
+        if fields.contains(EventField::Tags) {
+            with_slice(tags, |tags| sink.event_row(self, fields, tags));
+        } else {
+            sink.event_row(self, fields, &[]);
+        }
     }
 
-    /// Writes the value of one field.
+    /// Writes the value of one field. This is for implementations of [`Sink`].
     #[inline]
-    pub fn write_field<S: Sink + ?Sized>(&self, field: EventField, sink: &mut S) {
+    pub fn write_field<S: Sink + ?Sized>(&self, field: EventField, tags: &[&[u8]], sink: &mut S) {
         match field {
             EventField::EventId => sink.uuid(self.event_id),
             EventField::PartitionKey => sink.uuid(self.partition_key),
@@ -126,6 +153,10 @@ impl EventFields<'_> {
             EventField::EventName => sink.bulk(self.event_name),
             EventField::Metadata => sink.bulk(self.metadata),
             EventField::Payload => sink.bulk(self.payload),
+            EventField::Tags => {
+                sink.array(tags.len());
+                tags.iter().for_each(|tag| sink.bulk(tag));
+            }
         }
     }
 }
@@ -154,7 +185,10 @@ impl Event {
     ///
     /// If it is none, or a field is missing or of the wrong kind.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
-        let fields = Fields::of(value)?;
+        Self::from_fields(&Fields::of(value)?)
+    }
+
+    pub(super) fn from_fields(fields: &Fields<'_>) -> Result<Self, ReplyError> {
         Ok(Self {
             event_id: fields.get("event_id")?.uuid()?,
             partition_key: fields.get("partition_key")?.uuid()?,

@@ -53,8 +53,12 @@ impl<'a> Fields<'a> {
     ///
     /// If there is none.
     pub fn get(&self, name: &'static str) -> Result<&'a Value, ReplyError> {
-        let found = self.0.iter().find(|(key, _)| *key == name);
-        found.map(|(_, value)| *value).ok_or(ReplyError::Missing { name })
+        self.find(name).ok_or(ReplyError::Missing { name })
+    }
+
+    /// Returns the value of a key that may be absent.
+    pub(crate) fn find(&self, name: &str) -> Option<&'a Value> {
+        self.0.iter().find(|(key, _)| *key == name).map(|(_, value)| *value)
     }
 }
 

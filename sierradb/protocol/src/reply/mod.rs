@@ -19,8 +19,9 @@ mod pull;
 mod push;
 mod row;
 mod scan;
+mod tags;
 
-pub use append::{Appended, AppendedEvent, MultiAppended};
+pub use append::{Appended, AppendedEvent, MultiAppended, Written};
 pub use cluster::{
     BucketLeader, BucketState, ClusterNode, ClusterStatus, PartitionPlace, ReplicaState, read_each,
 };
@@ -31,12 +32,16 @@ pub use hello::HelloReply;
 pub use info::{InfoSelection, InfoText};
 pub use pull::{
     EventPage, ListedStream, PulledEvents, StreamInfo, StreamPage, read_ahead,
-    write_event_page_head, write_listed_stream, write_pulled_head, write_pulled_next,
-    write_stream_page_head,
+    write_event_page_head, write_found_head, write_found_next, write_listed_stream,
+    write_pulled_head, write_pulled_next, write_stream_page_head,
 };
-pub use push::{Frame, FrameEnd, write_ahead, write_end, write_event_frame, write_subscribed};
+pub use push::{
+    Frame, FrameEnd, read_frame_tags, write_ahead, write_end, write_event_frame, write_subscribed,
+    write_tagged_event_frame,
+};
 pub use row::{EventRow, RowBatch};
 pub use scan::{
     EventBatch, read_event, read_position, write_event, write_position, write_scan_ahead,
     write_scan_head,
 };
+pub use tags::{FoundEvents, FoundPage, TaggedBatch, TaggedEvent, tags_len};

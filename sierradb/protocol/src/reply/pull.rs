@@ -95,6 +95,25 @@ pub fn write_pulled_next<S: Sink + ?Sized>(
     }
 }
 
+/// Writes the start of the reply to an `EREAD` with a filter or a key. The events follow, and then [`write_found_next`].
+pub fn write_found_head<S: Sink + ?Sized>(sink: &mut S, events: usize, has_ahead: bool) {
+    sink.map(if has_ahead { 4 } else { 3 });
+    sink.word("events");
+    sink.array(events);
+}
+
+/// Writes the end of that reply: the entries of [`write_pulled_next`], and then `has_more`.
+pub fn write_found_next<S: Sink + ?Sized>(
+    sink: &mut S,
+    next: impl ExactSizeIterator<Item = (Bytes, u64)>,
+    ahead: impl ExactSizeIterator<Item = (Bytes, u64)>,
+    has_more: bool,
+) {
+    write_pulled_next(sink, next, ahead);
+    sink.word("has_more");
+    sink.boolean(has_more);
+}
+
 /// Writes positions by stream id or partition.
 pub(crate) fn write_positions<S: Sink + ?Sized>(
     sink: &mut S,
@@ -180,7 +199,7 @@ fn read_events(fields: &Fields<'_>) -> Result<Vec<Event>, ReplyError> {
     fields.get("events")?.items()?.iter().map(Event::read).collect()
 }
 
-fn read_cursor(fields: &Fields<'_>) -> Result<Cursor, ReplyError> {
+pub(super) fn read_cursor(fields: &Fields<'_>) -> Result<Cursor, ReplyError> {
     let cursor = fields.get("cursor")?;
     Cursor::from_word(&cursor.bytes()?).ok_or_else(|| cursor.unexpected("a cursor"))
 }

@@ -8,8 +8,9 @@ use uuid::Uuid;
 use crate::command::PushKind;
 use crate::error_code::ErrorCode;
 use crate::reply::event::{Event, EventFields};
-use crate::reply::fields::ReplyError;
+use crate::reply::fields::{Fields, ReplyError};
 use crate::reply::pull::{read_positions, write_positions};
+use crate::reply::tags::tags_of;
 use crate::value::{Sink, Value};
 
 /// One frame as a client gets it.
@@ -72,7 +73,7 @@ pub fn write_subscribed<S: Sink + ?Sized>(sink: &mut S, subscription_id: Uuid, c
     sink.integer(count);
 }
 
-/// Writes a frame with an event. Nothing is allocated here.
+/// Writes a frame with an event that has no tags. Nothing is allocated here.
 pub fn write_event_frame<S: Sink + ?Sized>(
     sink: &mut S,
     kind: PushKind,
@@ -80,11 +81,37 @@ pub fn write_event_frame<S: Sink + ?Sized>(
     cursor: u64,
     event: &EventFields<'_>,
 ) {
+    write_tagged_event_frame(sink, kind, subscription_id, cursor, event, []);
+}
+
+/// Writes a frame with an event and its tags. Nothing is allocated here.
+pub fn write_tagged_event_frame<'t, S: Sink + ?Sized>(
+    sink: &mut S,
+    kind: PushKind,
+    subscription_id: Uuid,
+    cursor: u64,
+    event: &EventFields<'_>,
+    tags: impl IntoIterator<Item = &'t [u8]>,
+) {
     sink.push(4);
     sink.word(kind.as_str());
     sink.uuid(subscription_id);
     sink.integer(cursor);
-    event.write_to(sink);
+    event.write_tagged(tags, sink);
+}
+
+/// Reads the tags of the event in a frame. A frame that is not a [`Frame::Event`] has none.
+///
+/// # Errors
+///
+/// Fails if the value is not a frame, or if its event is malformed.
+pub fn read_frame_tags(frame: &Value) -> Result<Vec<Bytes>, ReplyError> {
+    match frame.items()? {
+        [kind, _, _, event] if matches!(kind.text()?, "message" | "event") => {
+            tags_of(&Fields::of(event)?)
+        }
+        _ => Ok(Vec::new()),
+    }
 }
 
 /// Writes the frame that tells of sources which end before the positions asked for.

@@ -9,6 +9,7 @@ use uuid::Uuid;
 use crate::field::{EventField, FieldList};
 use crate::partition::PartitionId;
 use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::tags::{read_tags, tags_of};
 use crate::value::Value;
 
 /// The selected fields of one event. A field is `None` if it was not selected, or if the server sent null for it.
@@ -37,6 +38,8 @@ pub struct EventRow {
     pub metadata: Option<Bytes>,
     /// Its payload.
     pub payload: Option<Bytes>,
+    /// Its tags, sorted and without duplicates.
+    pub tags: Option<Vec<Bytes>>,
 }
 
 /// The reply to `ESCAN … FIELDS`.
@@ -66,7 +69,11 @@ impl EventRow {
         let map = Fields::of(value)?;
         let mut row = Self::default();
         for field in fields.as_slice() {
-            row.set(*field, map.get(field.name())?)?;
+            if *field == EventField::Tags {
+                row.tags = Some(tags_of(&map)?);
+            } else {
+                row.set(*field, map.get(field.name())?)?;
+            }
         }
         Ok(row)
     }
@@ -87,6 +94,7 @@ impl EventRow {
             EventField::EventName => self.event_name = Some(value.bytes()?),
             EventField::Metadata => self.metadata = Some(value.bytes()?),
             EventField::Payload => self.payload = Some(value.bytes()?),
+            EventField::Tags => self.tags = Some(read_tags(value)?),
         }
         Ok(())
     }
@@ -150,6 +158,7 @@ mod tests {
             event_name: has(EventField::EventName).then_some(event.event_name),
             metadata: has(EventField::Metadata).then_some(event.metadata),
             payload: has(EventField::Payload).then_some(event.payload),
+            tags: has(EventField::Tags).then(Vec::new),
         }
     }
 
@@ -163,7 +172,7 @@ mod tests {
         ) {
             let with_rows = Value::collect(|sink| {
                 write_scan_head(sink, has_more, events.len());
-                events.iter().for_each(|event| event.fields().write_row(fields, sink));
+                events.iter().for_each(|event| event.fields().write_row(fields, [], sink));
             });
             let with_maps = Value::collect(|sink| {
                 write_scan_head(sink, has_more, events.len());

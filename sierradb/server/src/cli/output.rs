@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io::Write;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use sierradb::repair::LostPartition;
 
 /// Exit code: the command did its work, or there was nothing to do.
 pub(super) const DONE: u8 = 0;
@@ -17,6 +18,16 @@ pub(super) const FAILED: u8 = 3;
 /// Prints an error to stderr and returns [`FAILED`].
 pub(super) fn fail(error: impl Display) -> std::io::Result<u8> {
     writeln!(std::io::stderr(), "error: {error}").map(|()| FAILED)
+}
+
+/// Whether a loss concerns the server's notes, whose partitions come after the `partition_count` visible ones.
+pub(super) fn is_of_notes(lost: &LostPartition, partition_count: u16) -> bool {
+    lost.partition_id >= partition_count
+}
+
+/// Describes a loss of notes without the number of their hidden partition.
+pub(super) fn describe_lost_notes(lost: &LostPartition) -> String {
+    format!("{} internal records of the server are affected; they hold no events", lost.events)
 }
 
 /// A progress bar on stderr. It is hidden unless stderr is a terminal.

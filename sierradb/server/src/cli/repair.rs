@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::path::Path;
 
+use sierradb::Database;
 use sierradb::repair::{
     HoleLoss, Holes, LOST_EVENT_NAME, LostPartition, ManifestPlan, RepairError, TailLoss,
     accept_hole, accept_tail_loss, find_hole_loss, find_holes, find_manifest, find_tail_loss,
@@ -12,7 +13,7 @@ use sierradb_cluster::Node;
 use sierradb_io::Io;
 
 use crate::cli::flags::RepairArgs;
-use crate::cli::output::{DONE, SHOWN, fail};
+use crate::cli::output::{DONE, SHOWN, describe_lost_notes, fail, is_of_notes};
 
 const REPAIRED_BY_OTHERS: &str = "other nodes have replicas of this bucket. Start this node, and it repairs the bucket from them. If those nodes are permanently lost, see `sierradb recover`";
 const NO_TAIL_LOSS: &str = "the log cannot be truncated while other nodes replicate it. Use --accept-hole, or first convert this node to a single-node server with `sierradb recover`";
@@ -78,9 +79,11 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
     if finish_repair(io, dir, bucket).await? {
         writeln!(std::io::stdout(), "finished a repair that had been interrupted")?;
     }
+    let sizes = Database::sizes_of(io, dir).await.map_err(RepairError::from)?;
+    let visible = sizes.map_or(u16::MAX, |sizes| sizes.partition_count);
     if args.accept_hole {
         let loss = find_hole_loss(io, dir, bucket).await?;
-        show_hole_loss(&loss)?;
+        show_hole_loss(&loss, visible)?;
         accept_hole(io, dir, &loss).await?;
         writeln!(
             std::io::stdout(),
@@ -92,20 +95,24 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
         Err(sound @ RepairError::LogSound { .. }) => {
             // A start reads the log to its end, but not all of it: the rest is read here.
             let holes = find_holes(io, dir, bucket).await?;
-            show_holes(&holes)?;
+            show_holes(&holes, visible)?;
             return if holes.hole_count > 0 { Ok(SHOWN) } else { Err(sound.into()) };
         }
         loss => loss?,
     };
-    show_loss(&loss)?;
+    show_loss(&loss, visible)?;
     if !args.accept_tail_loss {
-        show_holes(&find_holes(io, dir, bucket).await?)?;
+        show_holes(&find_holes(io, dir, bucket).await?, visible)?;
         let mut out = std::io::stdout();
         writeln!(out, "nothing was changed; there are two ways to repair the bucket:")?;
         match find_hole_loss(io, dir, bucket).await {
             Ok(loss) => {
                 let HoleLoss { kept_events, partitions, .. } = loss;
-                let lost: u64 = partitions.iter().map(|partition| partition.events).sum();
+                let lost: u64 = partitions
+                    .iter()
+                    .filter(|it| !is_of_notes(it, visible))
+                    .map(|it| it.events)
+                    .sum();
                 writeln!(
                     out,
                     "--accept-hole keeps {kept_events} events from segment {} onward, and replaces {lost} lost events with placeholder events",
@@ -131,7 +138,7 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
 }
 
 /// Prints what `--accept-hole` keeps and loses.
-fn show_hole_loss(loss: &HoleLoss) -> std::io::Result<()> {
+fn show_hole_loss(loss: &HoleLoss, partition_count: u16) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     let HoleLoss { bucket_id, segment, offset, cause, kept_events, .. } = loss;
     writeln!(out, "bucket {bucket_id} segment {segment} offset {offset}: {cause}")?;
@@ -140,6 +147,10 @@ fn show_hole_loss(loss: &HoleLoss) -> std::io::Result<()> {
         "{kept_events} events from segment {segment} onward are readable and will be kept"
     )?;
     for partition in &loss.partitions {
+        if is_of_notes(partition, partition_count) {
+            writeln!(out, "{}", describe_lost_notes(partition))?;
+            continue;
+        }
         let LostPartition { partition_id, first_sequence, last_sequence, events, .. } = partition;
         writeln!(
             out,
@@ -170,7 +181,7 @@ fn show_hole_loss(loss: &HoleLoss) -> std::io::Result<()> {
     Ok(())
 }
 
-fn show_loss(loss: &TailLoss) -> std::io::Result<()> {
+fn show_loss(loss: &TailLoss, partition_count: u16) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     let TailLoss { bucket_id, segment, offset, cause, last_index, .. } = loss;
     writeln!(out, "bucket {bucket_id} segment {segment} offset {offset}: {cause}")?;
@@ -182,6 +193,11 @@ fn show_loss(loss: &TailLoss) -> std::io::Result<()> {
     writeln!(out, "the log would end with index {last_index}; {named}")?;
     for frame in &loss.frames {
         let state = if frame.is_readable { "readable" } else { "damaged" };
+        if frame.partition_id >= partition_count {
+            let (segment, offset, index) = (frame.segment, frame.offset, frame.index);
+            writeln!(out, "segment {segment} offset {offset} index {index} internal {state}")?;
+            continue;
+        }
         writeln!(
             out,
             "segment {} offset {} index {} partition {} sequence {} events {} {state}",
@@ -198,6 +214,10 @@ fn show_loss(loss: &TailLoss) -> std::io::Result<()> {
         writeln!(out, "and {} more frames", loss.frame_count - listed)?;
     }
     for partition in &loss.partitions {
+        if is_of_notes(partition, partition_count) {
+            writeln!(out, "{}", describe_lost_notes(partition))?;
+            continue;
+        }
         let LostPartition { partition_id, first_sequence, last_sequence, events, .. } = partition;
         let readable = partition.readable_events;
         writeln!(
@@ -212,7 +232,7 @@ fn show_loss(loss: &TailLoss) -> std::io::Result<()> {
 }
 
 /// Prints the corrupt ranges that the server skips at startup. Reads of these ranges fail.
-fn show_holes(holes: &Holes) -> std::io::Result<()> {
+fn show_holes(holes: &Holes, partition_count: u16) -> std::io::Result<()> {
     if holes.hole_count == 0 {
         return Ok(());
     }
@@ -231,6 +251,10 @@ fn show_holes(holes: &Holes) -> std::io::Result<()> {
         writeln!(out, "and {} more", holes.hole_count - listed)?;
     }
     for partition in &holes.partitions {
+        if is_of_notes(partition, partition_count) {
+            writeln!(out, "{}", describe_lost_notes(partition))?;
+            continue;
+        }
         let LostPartition { partition_id, first_sequence, last_sequence, events, .. } = partition;
         writeln!(
             out,

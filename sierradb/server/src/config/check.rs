@@ -16,6 +16,7 @@ use crate::logging::LogControl;
 use crate::ops::log_filter;
 use sierradb_net::limits::MAX_LINK_FRAME_BYTES;
 use sierradb_net::{TlsFiles, host_and_port, socket_addr};
+use sierradb_protocol::KeyRule;
 
 /// Whoever reaches a node can try guesses at home, so a short secret is none.
 const CLUSTER_SECRET_MIN_BYTES: usize = 16;
@@ -66,6 +67,10 @@ pub struct Config {
     pub open_files: u64,
     /// Appends that expect `any` or `exists` are refused.
     pub strict_versioning: bool,
+    /// Whether an append is refused if its partition key does not follow from the names of its streams.
+    pub strict_keys: bool,
+    /// The rule for default partition keys. Once the store is open, it is the rule of the database.
+    pub key_rule: KeyRule,
     /// Whether events without an id are refused.
     pub require_event_id: bool,
     /// Password of user `default`.
@@ -332,6 +337,8 @@ pub fn check(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigErro
         serve_threads: to_usize(settings.number("threads.serve")),
         open_files: u64::MAX,
         strict_versioning: settings.switch("append.strict_versioning"),
+        strict_keys: settings.switch("append.strict_keys"),
+        key_rule: check_key_rule(&settings)?,
         require_event_id: settings.switch("append.require_event_id"),
         password: settings.text("auth.password"),
         users: settings.text("auth.users"),
@@ -544,6 +551,20 @@ fn check_sizes(
     }
     settings.default("threads.write", Value::Number(buckets));
     Ok(())
+}
+
+fn check_key_rule(settings: &Settings) -> Result<KeyRule, ConfigError> {
+    let name = settings.text("partition.key_rule");
+    let rule = name.as_deref().and_then(KeyRule::named).unwrap_or_default();
+    // The rule is stored as a note, and each bucket keeps its notes in one more partition.
+    let count = settings.number("partition.count") + settings.number("bucket.count");
+    if rule == KeyRule::Braces && u16::try_from(count).is_err() {
+        return fail(format!(
+            "partition.key_rule = \"braces\" requires that partition.count and bucket.count add up to at most {}; found {count}",
+            u16::MAX
+        ));
+    }
+    Ok(rule)
 }
 
 fn check_network(settings: &Settings) -> Result<NetworkConfig, ConfigError> {

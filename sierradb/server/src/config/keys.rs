@@ -71,6 +71,10 @@ pub const KEYS: &[Key] = &[
         "Refuse events without an `EVENT_ID`. Many client libraries retry requests automatically, \
          and a retry without an id can store the event twice",
     ),
+    key("append.strict_keys", Kind::Switch, Some("false")).help(
+        "Refuse appends whose partition key is not the default key of their streams. See \
+         `partition.key_rule`",
+    ),
     key("append.strict_versioning", Kind::Switch, Some("false"))
         .help("Refuse appends unless `EXPECTED_VERSION` is `empty` or a version number"),
     key("auth.password", Kind::Secret, None).help(
@@ -207,6 +211,10 @@ pub const KEYS: &[Key] = &[
     key("partition.count", number(1, 65_535), Some("32")).help(
         "Number of partitions, a multiple of `bucket.count`. Fixed when the data directory is \
          created",
+    ),
+    key("partition.key_rule", Kind::Word(&["whole-name", "braces"]), Some("whole-name")).help(
+        "Which part of a stream id decides its default partition key. With `braces`, `order-{7}` \
+         and `payment-{7}` share the key of `7`. Fixed when the data directory is created",
     ),
     key("replication.buffer_size", number(1, 1_000_000), Some("1000")).help(
         "Maximum number of appends in flight per bucket, also on a single-node server. Further \

@@ -2,13 +2,14 @@
 //!
 //! What a replay needs is there: when it came, what it asked, how it ended and which positions it got. Payloads and metadata
 //! are told by length and hash only, and of commands that touch no events nothing but the name: no password gets here.
+//! Tags and conditions are only counted, and write ids are left out.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use sierradb::AppendResult;
 use sierradb_io::Mono;
-use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, EScan, Spec};
+use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, EScan, EWrite, Spec};
 use sierradb_protocol::{ExpectedVersion, Range};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -93,6 +94,9 @@ pub(crate) fn request(command: &AnyCommand, target: &Target) -> Line {
     if let AnyCommand::EScanFields(it) = command {
         put_scan(&mut line, &it.scan);
     }
+    if let AnyCommand::EWrite(write) = command {
+        put_write(&mut line, write, target);
+    }
     let Some(command) = command.as_base() else { return line };
     match command {
         Command::EAppend(append) => {
@@ -136,26 +140,40 @@ fn put_range(line: &mut Line, range: Range, count: u64) {
     line.numbers("range", [range.first(), range.last(), count]);
 }
 
-fn put_events(line: &mut Line, events: &[AppendEvent]) {
-    line.list("events", events, |line, event| {
-        line.id("id", event.event_id);
-        line.text("stream", event.stream_id.as_str());
-        line.text("name", event.event_name.as_str());
-        match event.expected_version {
-            ExpectedVersion::Any => line.text("expected", "any"),
-            ExpectedVersion::Exists => line.text("expected", "exists"),
-            ExpectedVersion::Empty => line.text("expected", "empty"),
-            ExpectedVersion::Exact(version) => line.number("expected", version),
-        }
-        match event.timestamp_ms {
-            Some(timestamp_ms) => line.number("timestamp_ms", timestamp_ms),
-            None => line.null("timestamp_ms"),
-        }
-        line.number("payload_len", event.payload.len());
-        line.hash("payload_xxh3", xxh3_64(&event.payload));
-        line.number("metadata_len", event.metadata.len());
-        line.hash("metadata_xxh3", xxh3_64(&event.metadata));
+fn put_write(line: &mut Line, write: &EWrite, target: &Target) {
+    if let Target::Append(key, _) = target {
+        line.id("key", Some(key.partition_key()));
+    }
+    line.switch("has_write_id", write.write_id.is_some());
+    line.number("conditions", write.conditions.len());
+    line.list("events", &write.events, |line, written| {
+        put_event(line, &written.event);
+        line.number("tags", written.tags.len());
     });
+}
+
+fn put_events(line: &mut Line, events: &[AppendEvent]) {
+    line.list("events", events, put_event);
+}
+
+fn put_event(line: &mut Line, event: &AppendEvent) {
+    line.id("id", event.event_id);
+    line.text("stream", event.stream_id.as_str());
+    line.text("name", event.event_name.as_str());
+    match event.expected_version {
+        ExpectedVersion::Any => line.text("expected", "any"),
+        ExpectedVersion::Exists => line.text("expected", "exists"),
+        ExpectedVersion::Empty => line.text("expected", "empty"),
+        ExpectedVersion::Exact(version) => line.number("expected", version),
+    }
+    match event.timestamp_ms {
+        Some(timestamp_ms) => line.number("timestamp_ms", timestamp_ms),
+        None => line.null("timestamp_ms"),
+    }
+    line.number("payload_len", event.payload.len());
+    line.hash("payload_xxh3", xxh3_64(&event.payload));
+    line.number("metadata_len", event.metadata.len());
+    line.hash("metadata_xxh3", xxh3_64(&event.metadata));
 }
 
 fn put_positions(line: &mut Line, result: &AppendResult) {
@@ -177,6 +195,7 @@ fn put_outcome(line: &mut Line, reply: &Reply) {
     match reply {
         Reply::Appended(result)
         | Reply::AppendedMany(result, _)
+        | Reply::Written(result, _)
         | Reply::Executed(Some(result), _) => put_positions(line, result),
         Reply::AppendedLong(appended) => put_positions(line, &appended.0),
         Reply::Event(found) => line.list("found", found.as_slice(), |line, event| {

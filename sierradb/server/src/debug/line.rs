@@ -61,6 +61,13 @@ impl Line {
         self.array(name, ids, |text, id| write!(text, "\"{id}\""));
     }
 
+    /// An array of strings. Bytes that are not UTF-8 are replaced.
+    pub(crate) fn texts<'a>(&mut self, name: &str, texts: impl IntoIterator<Item = &'a [u8]>) {
+        self.array(name, texts, |text, item| {
+            write!(text, "{}", serde_json::Value::from(String::from_utf8_lossy(item)))
+        });
+    }
+
     pub(crate) fn numbers(&mut self, name: &str, numbers: impl IntoIterator<Item = u64>) {
         self.array(name, numbers, |text, number| write!(text, "{number}"));
     }

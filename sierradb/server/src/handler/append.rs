@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sierradb::{Arrival, DefaultKey, EventDraft, IdOrigin, InvalidTransaction, Transaction};
 use sierradb_io::{MutantFlag, mutant, mutant_flag};
 use sierradb_protocol::command::{AppendEvent, EAppend, EMAppend};
-use sierradb_protocol::{ExpectedVersion, PartitionId, Refusal, id};
+use sierradb_protocol::{ExpectedVersion, KeyRule, PartitionId, Quoted, Refusal, StreamId, id};
 use uuid::Uuid;
 
 use crate::config::Config;
@@ -21,13 +21,21 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 /// The partition key of an append.
 #[derive(Debug, Clone)]
 pub(crate) enum AppendKey {
-    /// The client's.
+    /// The client's, or one that comes from a part of a name.
     Chosen(Uuid),
-    /// None was given: that of its stream.
+    /// The key of a whole name.
     Default(DefaultKey),
 }
 
 impl AppendKey {
+    /// The default key of the stream `name`.
+    pub(crate) fn of_name(rule: KeyRule, name: &StreamId) -> Self {
+        match rule.text(name.as_bytes()) {
+            text if text.len() == name.as_bytes().len() => Self::Default(DefaultKey::of(name)),
+            text => Self::Chosen(id::default_partition_key(text)),
+        }
+    }
+
     pub(crate) fn partition_key(&self) -> Uuid {
         match self {
             Self::Chosen(key) => *key,
@@ -118,6 +126,8 @@ pub(crate) struct Drafting {
     partition_hash: u16,
     is_strict: bool,
     needs_id: bool,
+    /// The rule that keys must follow, if `append.strict_keys` is set.
+    strict_keys: Option<KeyRule>,
     forgets_ids: MutantFlag,
 }
 
@@ -130,8 +140,14 @@ impl Drafting {
                 ^ u16::from(mutant!(shared.io, generated_id_misplaced)),
             is_strict,
             needs_id,
+            strict_keys: shared.config.strict_keys.then(|| shared.database.key_rule()),
             forgets_ids: mutant_flag!(shared.io, new_event_id),
         }
+    }
+
+    /// Allows any expected version, for a write that has a condition instead.
+    pub(crate) fn without_strict_versioning(self) -> Self {
+        Self { is_strict: false, ..self }
     }
 
     pub(crate) fn arrival(self) -> Arrival {
@@ -156,19 +172,65 @@ impl Drafting {
         // Not collected: that would make room for four events where there is one nearly always.
         let mut drafts = Vec::with_capacity(events.len());
         for event in events {
-            if self.is_strict {
-                refuse_lenient(event.expected_version)?;
-            }
-            if self.needs_id && event.event_id.is_none() {
-                return Err(Refusal::NoEventId);
-            }
-            let (event_id, id_origin) = match event.event_id {
-                Some(given) if !self.assigns_id(&event) => (given, IdOrigin::Given),
-                _ => (next_id(), IdOrigin::Assigned),
-            };
-            drafts.push(draft(event, event_id, id_origin));
+            drafts.push(self.draft(event, &mut next_id)?);
         }
+        self.finish(key, drafts)
+    }
+
+    /// Checks one event against the settings, and gives it an id if it needs one.
+    #[inline]
+    pub(crate) fn draft(
+        self,
+        event: AppendEvent,
+        next_id: impl FnOnce() -> Uuid,
+    ) -> Result<EventDraft, Refusal> {
+        if self.is_strict {
+            refuse_lenient(event.expected_version)?;
+        }
+        if self.needs_id && event.event_id.is_none() {
+            return Err(Refusal::NoEventId);
+        }
+        let (event_id, id_origin) = match event.event_id {
+            Some(given) if !self.assigns_id(&event) => (given, IdOrigin::Given),
+            _ => (next_id(), IdOrigin::Assigned),
+        };
+        Ok(draft(event, event_id, id_origin))
+    }
+
+    /// Makes the transaction of `drafts`.
+    #[inline]
+    pub(crate) fn finish(
+        self,
+        key: &AppendKey,
+        drafts: Vec<EventDraft>,
+    ) -> Result<Transaction, Refusal> {
+        self.refuse_foreign_key(key, drafts.iter().map(|draft| &draft.stream_id))?;
         key.transaction(drafts).map_err(errors::of_transaction)
+    }
+
+    /// With `append.strict_keys`, checks that `key` is the default key of all `streams`.
+    pub(crate) fn refuse_foreign_key<'a>(
+        self,
+        key: &AppendKey,
+        streams: impl Iterator<Item = &'a StreamId>,
+    ) -> Result<(), Refusal> {
+        let Some(rule) = self.strict_keys else { return Ok(()) };
+        let (got, mut checked) = (key.partition_key(), None);
+        for stream_id in streams.map(StreamId::as_bytes) {
+            let text = rule.text(stream_id);
+            if checked.replace(text) == Some(text) {
+                continue;
+            }
+            let expected = id::default_partition_key(text);
+            if expected != got {
+                return Err(Refusal::ForeignKey {
+                    stream_id: Quoted::new(stream_id),
+                    expected,
+                    got,
+                });
+            }
+        }
+        Ok(())
     }
 }
 

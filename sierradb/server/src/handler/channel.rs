@@ -6,7 +6,7 @@ use sierradb_io::{Io, mutant};
 use sierradb_protocol::command::{
     Channel, EPSub, ESub, FollowFrom, Pattern, PubSub, PushKind, StreamSource, Topic,
 };
-use sierradb_protocol::{PartitionItem, PartitionSet, Quoted, Refusal, Value};
+use sierradb_protocol::{PartitionItem, PartitionSet, Quoted, Refusal, StreamId, Value};
 
 use crate::handler::Caller;
 use crate::limits::MAX_SUBSCRIPTIONS;
@@ -65,7 +65,7 @@ fn join(caller: &mut Caller<'_>, channels: Vec<(Form, Channel)>) -> Work {
             if let Err(refusal) = refuse_ahead(&database, &form, &sources).await {
                 return refusal.into();
             }
-            prepared.push(Prepared { id, sources, window, form });
+            prepared.push(Prepared { id, sources, search: None, window, form });
         }
         Reply::Joined(frames, prepared)
     });
@@ -78,7 +78,8 @@ async fn sources(io: &Io, database: &Store, channel: Channel) -> Result<Sources,
     let partitions = match channel.topic {
         Topic::Stream(stream_id, key) => {
             let from = channel.from.map_or(FollowFrom::Latest, FollowFrom::At);
-            let sources = vec![StreamSource { stream_id, partition_key: Some(key) }];
+            let partition_key = has_key_option(&channel.name, &stream_id).then_some(key);
+            let sources = vec![StreamSource { stream_id, partition_key }];
             return starts::streams(io, database, &ESub { sources, from, window, push }).await;
         }
         Topic::Partition(partition) => PartitionSet::Some(vec![PartitionItem::One(partition)]),
@@ -86,6 +87,14 @@ async fn sources(io: &Io, database: &Store, channel: Channel) -> Result<Sources,
     };
     let from = channel.from.map_or(FollowFrom::Latest, FollowFrom::At);
     starts::partitions(database, &EPSub { partitions, from, window, push }).await
+}
+
+/// Whether the name of a stream's channel gives a partition key. If not, the parser has filled in one that ignores the key
+/// rule.
+fn has_key_option(name: &[u8], stream_id: &StreamId) -> bool {
+    const OPTION: &[u8] = b"partition_key=";
+    let options = name.get(b"es:stream:".len() + stream_id.as_bytes().len()..).unwrap_or_default();
+    options.windows(OPTION.len()).any(|it| it.eq_ignore_ascii_case(OPTION))
 }
 
 /// A message cannot say that events will be passed over, so a channel that begins beyond the next one is refused.

@@ -1,19 +1,21 @@
 //! Finds the partitions that a command touches, and calls its handler.
 
-use sierradb::{Database, DefaultKey};
+use sierradb::{Database, Search};
+use sierradb_io::mutant;
 use sierradb_protocol::command::{AnyCommand, Command, ConfigQuery, Memory, ModuleQuery};
-use sierradb_protocol::{PartitionId, PartitionSelector, Refusal, StreamId, Value, id};
+use sierradb_protocol::{KeyRule, PartitionId, PartitionSelector, Refusal, StreamId, Value};
 use uuid::Uuid;
 
 use crate::errors;
 use crate::handler::append::AppendKey;
 use crate::handler::{
     Caller, acl, append, channel, client, config_get, diagnose, ebackup, ecluster, follow, info,
-    look, ordered, pull, read, seek, system, transaction,
+    look, ordered, pull, read, search, seek, system, transaction, write,
 };
 use crate::session::multi::Multi;
 use crate::session::order::Touches;
 use crate::session::{Reply, Work};
+use crate::shared::Shared;
 
 /// Where a command goes, found out once.
 pub(crate) enum Target {
@@ -50,14 +52,26 @@ impl Target {
 
 /// Where `command` goes.
 #[deny(clippy::wildcard_enum_match_arm)]
-pub(crate) fn target(database: &Database, command: &AnyCommand) -> Target {
+pub(crate) fn target(shared: &Shared, command: &AnyCommand) -> Target {
+    let database = &shared.database;
     // The lint above reports a new variant that is missing here.
     match command {
+        AnyCommand::Base(Command::ESVer(it)) if mutant!(shared.io, last_brace_taken) => {
+            let key = it.partition_key.or_else(|| key_of_last_brace(database, &it.stream_id));
+            stream_target(database, &it.stream_id, key)
+        }
         AnyCommand::Base(command) => base_target(database, command),
         AnyCommand::EScanFields(it) => {
             stream_target(database, &it.scan.stream_id, it.scan.partition_key)
         }
-        AnyCommand::EAllOrdered(_) => Target::ReadAny,
+        AnyCommand::EWrite(command) => match write::key_of(database.key_rule(), command) {
+            Ok(key) => append_target(database, key),
+            Err(refusal) => Target::Refused(refusal),
+        },
+        AnyCommand::EAllOrdered(_) | AnyCommand::EAllFiltered(_) | AnyCommand::EReadFiltered(_) => {
+            Target::ReadAny
+        }
+        AnyCommand::EPSubFiltered(_) => Target::Everything,
         AnyCommand::AclGenPass(_) => Target::Nothing,
         AnyCommand::AclDryRun(_) | AnyCommand::CheckedHello(_) => Target::Everything,
         _ => Target::Everything,
@@ -66,16 +80,25 @@ pub(crate) fn target(database: &Database, command: &AnyCommand) -> Target {
 
 /// The target of a read of one stream.
 fn stream_target(database: &Database, stream_id: &StreamId, key: Option<Uuid>) -> Target {
-    let key = key.unwrap_or_else(|| id::default_partition_key(stream_id.as_bytes()));
+    let key = key.unwrap_or_else(|| database.key_rule().key_of(stream_id.as_bytes()));
     Target::Read(database.partition_of_key(key))
+}
+
+/// A deliberate bug: the last pair of braces decides the key instead of the first.
+fn key_of_last_brace(database: &Database, stream_id: &StreamId) -> Option<Uuid> {
+    let name = stream_id.as_bytes();
+    let tail = name.get(name.iter().rposition(|byte| *byte == b'{')?..)?;
+    (database.key_rule() == KeyRule::Braces).then(|| KeyRule::Braces.key_of(tail))
+}
+
+fn append_target(database: &Database, key: AppendKey) -> Target {
+    let partition = database.partition_of_key(key.partition_key());
+    Target::Append(key, partition)
 }
 
 fn base_target(database: &Database, command: &Command) -> Target {
     let stream = |stream_id: &StreamId, key: Option<Uuid>| stream_target(database, stream_id, key);
-    let append = |key: AppendKey| {
-        let partition = database.partition_of_key(key.partition_key());
-        Target::Append(key, partition)
-    };
+    let append = |key: AppendKey| append_target(database, key);
     let selected = |selector: PartitionSelector| match selector.resolve(database.partition_count())
     {
         Ok(partition) => Target::Read(partition),
@@ -83,7 +106,7 @@ fn base_target(database: &Database, command: &Command) -> Target {
     };
     match command {
         Command::EAppend(command) => {
-            let default = || AppendKey::Default(DefaultKey::of(&command.event.stream_id));
+            let default = || AppendKey::of_name(database.key_rule(), &command.event.stream_id);
             append(command.partition_key.map_or_else(default, AppendKey::Chosen))
         }
         Command::EMAppend(command) => append(AppendKey::Chosen(command.partition_key)),
@@ -141,6 +164,16 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
             read::stream(it, at, command.scan, Some(command.fields))
         }),
         AnyCommand::EAllOrdered(command) => ordered::all(caller, command.all),
+        AnyCommand::EAllFiltered(it) if it.is_ordered => ordered::filtered(caller, it),
+        AnyCommand::EAllFiltered(command) => search::all(caller, command),
+        AnyCommand::EReadFiltered(command) => search::read(caller, command),
+        AnyCommand::EPSubFiltered(it) => {
+            follow::partitions(caller, it.subscription, Some(Search::new(it.filter.detached())))
+        }
+        AnyCommand::EWrite(command) => match target {
+            Target::Append(key, at) => write::run(caller, key, at, command),
+            _ => misled("EWRITE"),
+        },
         AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
         AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),
         AnyCommand::CheckedHello(it) => system::hello(caller, &it.hello, Some(it.database_id)),
@@ -179,7 +212,7 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::PSubscribe(globs) => channel::subscribe_patterns(caller, globs),
         Command::Memory(Memory::Stats) => diagnose::memory_stats(caller),
         Command::ESub(command) => follow::streams(caller, command),
-        Command::EPSub(command) => follow::partitions(caller, command),
+        Command::EPSub(command) => follow::partitions(caller, command, None),
         Command::ECluster(query) => ecluster::run(caller, query),
         Command::EBackup(query) => ebackup::run(caller, query),
         Command::Acl(command) => acl::run(caller, command),

@@ -1,10 +1,11 @@
 //! Explains a duplicate event id: which stored event has it, and which fields differ.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sierradb::EventRecord;
 use sierradb_io::mutant;
-use sierradb_protocol::command::AppendEvent;
+use sierradb_protocol::command::{AppendEvent, WriteEvent};
 use sierradb_protocol::{FirstEvent, PartitionId, Quoted, Refusal};
 use uuid::Uuid;
 
@@ -21,7 +22,7 @@ pub(crate) struct Given {
     /// Is told nothing of an event that it may not read.
     user: Arc<User>,
     partition_key: Uuid,
-    events: Vec<AppendEvent>,
+    events: Vec<WriteEvent>,
 }
 
 impl Given {
@@ -33,8 +34,19 @@ impl Given {
     ) -> Option<Box<Self>> {
         let given = || events.iter().filter(|event| event.event_id.is_some());
         given().next()?;
-        let (shared, events) = (Arc::clone(shared), given().cloned().collect());
-        Some(Box::new(Self { shared, user: Arc::clone(user?), partition_key, events }))
+        let events = given().map(|event| WriteEvent::new(event.clone(), Vec::new())).collect();
+        Self::of_write((shared, user), partition_key, events)
+    }
+
+    /// As [`Given::of`], for events with tags.
+    pub(super) fn of_write(
+        (shared, user): (&Arc<Shared>, Option<&Arc<User>>),
+        partition_key: Uuid,
+        events: Vec<WriteEvent>,
+    ) -> Option<Box<Self>> {
+        events.iter().find(|it| it.event.event_id.is_some())?;
+        let (shared, user) = (Arc::clone(shared), Arc::clone(user?));
+        Some(Box::new(Self { shared, user, partition_key, events }))
     }
 
     /// The refusal, with what is known of the event that has the id.
@@ -44,7 +56,7 @@ impl Given {
         let stored = stored.and_then(|read| read.ok().flatten());
         let stored = stored.filter(|event| event.partition_id == partition);
         let stored = stored.filter(|event| self.user.may(Access::Read, &event.stream_id));
-        let sent = self.events.iter().find(|event| event.event_id == Some(event_id));
+        let sent = self.events.iter().find(|it| it.event.event_id == Some(event_id));
         let sent = sent.filter(|_| !mutant!(self.shared.io, duplicate_unexplained));
         let first = stored.zip(sent).map(|(stored, sent)| {
             Box::new(FirstEvent {
@@ -59,7 +71,9 @@ impl Given {
 }
 
 /// Names of what the client sent otherwise than it is stored.
-fn differences(stored: &EventRecord, sent: &AppendEvent, partition_key: Uuid) -> Vec<&'static str> {
+fn differences(stored: &EventRecord, sent: &WriteEvent, partition_key: Uuid) -> Vec<&'static str> {
+    let tags: BTreeSet<&[u8]> = sent.tags.iter().map(|tag| &**tag).collect();
+    let sent = &sent.event;
     let time = stored.timestamp_ns / NANOS_PER_MILLI;
     let all = [
         ("partition key", stored.partition_key == partition_key),
@@ -68,6 +82,7 @@ fn differences(stored: &EventRecord, sent: &AppendEvent, partition_key: Uuid) ->
         ("timestamp", sent.timestamp_ms.is_none_or(|sent| sent == time)),
         ("payload", stored.payload == sent.payload),
         ("metadata", stored.metadata == sent.metadata),
+        ("tags", stored.tags().eq(tags)),
     ];
     all.into_iter().filter(|(_, is_same)| !is_same).map(|(name, _)| name).collect()
 }

@@ -1,5 +1,6 @@
 //! ESUB, EPSUB, EACK and EUNSUB.
 
+use sierradb::Search;
 use sierradb_io::mutant;
 use sierradb_protocol::Refusal;
 use sierradb_protocol::command::{EAck, EPSub, ESub, EUnsub, PushKind};
@@ -40,15 +41,17 @@ pub(crate) fn streams(caller: &mut Caller<'_>, command: ESub) -> Work {
     let window = Window::new(limit.map(|limit| u64::from(limit.get())));
     let future = Box::pin(async move {
         match starts::streams(&io, &database, &command).await {
-            Ok(sources) => Reply::Subscribed(Box::new(Prepared { id, sources, window, form })),
+            Ok(sources) => {
+                Reply::Subscribed(Box::new(Prepared { id, sources, search: None, window, form }))
+            }
             Err(refusal) => refusal.into(),
         }
     });
     Work::Alone { future }
 }
 
-/// EPSUB.
-pub(crate) fn partitions(caller: &mut Caller<'_>, command: EPSub) -> Work {
+/// EPSUB. With a `search`, only matching events are sent.
+pub(crate) fn partitions(caller: &mut Caller<'_>, command: EPSub, search: Option<Search>) -> Work {
     if let Err(refusal) = one_more(caller) {
         return Work::Done(refusal.into());
     }
@@ -58,7 +61,9 @@ pub(crate) fn partitions(caller: &mut Caller<'_>, command: EPSub) -> Work {
     let window = Window::new(command.window.map(|limit| u64::from(limit.get())));
     let future = Box::pin(async move {
         match starts::partitions(&database, &command).await {
-            Ok(sources) => Reply::Subscribed(Box::new(Prepared { id, sources, window, form })),
+            Ok(sources) => {
+                Reply::Subscribed(Box::new(Prepared { id, sources, search, window, form }))
+            }
             Err(refusal) => refusal.into(),
         }
     });

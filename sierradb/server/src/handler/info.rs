@@ -138,6 +138,7 @@ impl Report<'_> {
         text.line("uptime_in_days", uptime / 86_400);
         text.line("config_file", &config.config_file);
         text.line("features", self.shared.database.features());
+        text.line("key_rule", self.shared.database.key_rule().name());
         text.line("order_clock_ahead_ms", self.shared.database.order_clock_ahead().as_millis());
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb::{AppendError, Arrival, PendingAppend};
+use sierradb::{AppendError, PendingAppend};
 use sierradb_net::Dialect;
 use sierradb_protocol::PartitionId;
 use sierradb_protocol::Refusal;
@@ -16,7 +16,6 @@ use crate::handler::{Caller, Given};
 use crate::limits::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
 use crate::session::{Answer, Reply, Work, reply_to_append};
 use crate::shared::Shared;
-use crate::users::User;
 
 /// Whether these events are many, or long.
 pub(crate) fn is_large(events: &[AppendEvent]) -> bool {
@@ -34,23 +33,43 @@ pub(crate) fn append(
     answer: Option<Answer>,
 ) -> Work {
     let drafting = Drafting::of(caller.shared, caller.arrival(), &key);
-    // Drawn here: the ids of a connection do not depend on what another thread does.
-    let ids = events.iter().filter(|event| drafting.assigns_id(event));
-    let ids = ids.map(|_| drafting.event_id(caller.ids)).collect();
+    let next_id = draw_ids(caller, drafting, events.iter());
     let size_bytes = events.iter().map(AppendEvent::size_bytes).sum();
-    let shared = Arc::clone(caller.shared);
-    let dialect = caller.state.dialect;
-    let large = Large {
-        shared: Arc::clone(&shared),
-        user: caller.state.user.clone(),
-        key,
-        events,
-        ids,
-        drafting,
-    };
+    let (shared, user) = (Arc::clone(caller.shared), caller.state.user.clone());
+    start(caller, partition, size_bytes, move || {
+        let streams = || events.iter().map(|event| event.stream_id.detached()).collect();
+        let answer = answer.unwrap_or_else(|| Answer::Many(streams()));
+        let given = Given::of((&shared, user.as_ref()), key.partition_key(), &events);
+        let transaction = drafting.transaction(&key, events.into_iter(), next_id)?;
+        let pending = shared.database.begin_append(transaction, drafting.arrival());
+        Ok(Begun { pending, answer, given })
+    })
+}
+
+/// Generates ids for the events that have none, and returns a function that hands them out.
+///
+/// They are drawn in advance, so that the ids of a connection do not depend on the timing of another thread.
+pub(super) fn draw_ids<'a>(
+    caller: &mut Caller<'_>,
+    drafting: Drafting,
+    events: impl Iterator<Item = &'a AppendEvent>,
+) -> Box<dyn FnMut() -> Uuid + Send> {
+    let without_id = events.filter(|event| drafting.assigns_id(event));
+    let ids: Vec<_> = without_id.map(|_| drafting.event_id(caller.ids)).collect();
+    let mut ids = ids.into_iter();
+    Box::new(move || ids.next().expect("as many were drawn as are needed"))
+}
+
+/// Runs `begin` on another thread, and replies when the append has ended.
+pub(super) fn start(
+    caller: &Caller<'_>,
+    partition: PartitionId,
+    size_bytes: usize,
+    begin: impl FnOnce() -> Result<Begun, Refusal> + Send + 'static,
+) -> Work {
+    let (shared, dialect) = (Arc::clone(caller.shared), caller.state.dialect);
     let future = async move {
-        let arrival = drafting.arrival();
-        match apart(&shared.io, move || large.begin(arrival, answer)).await {
+        match apart(&shared.io, begin).await {
             Ok(begun) => begun.reply(&shared, partition, dialect).await,
             Err(refusal) => refusal.into(),
         }
@@ -58,36 +77,11 @@ pub(crate) fn append(
     Work::LargeAppend { future: Box::pin(future), partition, size_bytes }
 }
 
-/// What is to be appended.
-struct Large {
-    shared: Arc<Shared>,
-    user: Option<Arc<User>>,
-    key: AppendKey,
-    events: Vec<AppendEvent>,
-    /// For events without one.
-    ids: Vec<Uuid>,
-    drafting: Drafting,
-}
-
-/// It has its place among the appends of its partition.
-struct Begun {
-    pending: PendingAppend,
-    answer: Answer,
-    given: Option<Box<Given>>,
-}
-
-impl Large {
-    fn begin(self, arrival: Arrival, answer: Option<Answer>) -> Result<Begun, Refusal> {
-        let Self { shared, user, key, events, ids, drafting } = self;
-        let streams = || events.iter().map(|event| event.stream_id.detached()).collect();
-        let answer = answer.unwrap_or_else(|| Answer::Many(streams()));
-        let given = Given::of((&shared, user.as_ref()), key.partition_key(), &events);
-        let mut ids = ids.into_iter();
-        let next_id = || ids.next().expect("as many were drawn as are needed");
-        let transaction = drafting.transaction(&key, events.into_iter(), next_id)?;
-        let pending = shared.database.begin_append(transaction, arrival);
-        Ok(Begun { pending, answer, given })
-    }
+/// An append that has its place among those of its partition.
+pub(super) struct Begun {
+    pub(super) pending: PendingAppend,
+    pub(super) answer: Answer,
+    pub(super) given: Option<Box<Given>>,
 }
 
 impl Begun {
@@ -100,6 +94,9 @@ impl Begun {
         match (result, answer) {
             (Ok(result), Answer::Many(streams)) => {
                 apart(&shared.io, move || Reply::appended_long(result, &streams, dialect)).await
+            }
+            (Ok(result), Answer::Written(streams)) => {
+                apart(&shared.io, move || Reply::written_long(result, &streams, dialect)).await
             }
             (result, answer) => reply_to_append(result, answer),
         }

@@ -1,7 +1,7 @@
 //! Merges the partitions by append time, partition and sequence. It does no I/O: it says which partitions to read next.
 //!
 //! An event is returned only while the next event of every partition is known, so the order does not depend on the size
-//! of reads or pages.
+//! of reads or pages. With a filter, only matches count as events, and positions advance past the others.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -25,8 +25,10 @@ pub(super) struct Merge {
 }
 
 struct Partition {
-    /// The sequence of the next event to return.
+    /// The sequence of the next event to return, or `read_to` if that event is not known yet.
     next: u64,
+    /// The sequence at which the last read ended.
+    read_to: u64,
     end: u64,
     /// The events from `next` on.
     events: VecDeque<TimedEvent>,
@@ -54,6 +56,7 @@ impl Merge {
     ) -> Self {
         let begin = |(next, &end)| Partition {
             next,
+            read_to: next,
             end,
             events: VecDeque::new(),
             asked: 0,
@@ -86,8 +89,9 @@ impl Merge {
         let Some((_, event)) = partition.events.pop_front() else {
             return Step::Read(vec![self.plan_read(id, 1, 1)]);
         };
-        partition.next += 1;
-        match partition.events.front() {
+        let head = partition.events.front();
+        partition.next = head.map_or(partition.read_to, |(_, event)| event.partition_sequence);
+        match head {
             Some(&(time_ns, _)) => self.add_head(id, time_ns),
             None if partition.next < partition.end => self.unread.push(id),
             None => {}
@@ -104,11 +108,19 @@ impl Merge {
         (PartitionId::new(id), ReadRange { end: partition.end - 1, max_bytes, ..range })
     }
 
-    /// Adds the result of a read, which has at least one event.
-    pub(super) fn add(&mut self, partition: PartitionId, events: Vec<TimedEvent>) {
+    /// Adds the result of a read that has examined all events before `read_to`.
+    pub(super) fn add(&mut self, partition: PartitionId, events: Vec<TimedEvent>, read_to: u64) {
         let (id, share_bytes) = (partition.get(), self.share_bytes);
-        let (time_ns, first) = events.first().expect("the caller has checked it");
-        let (time_ns, partition) = (*time_ns, self.partition(id));
+        let partition = self.partition(id);
+        partition.read_to = read_to;
+        let Some(&(time_ns, ref first)) = events.first() else {
+            partition.next = read_to;
+            if read_to < partition.end {
+                self.unread.push(id);
+            }
+            return;
+        };
+        partition.next = first.partition_sequence;
         partition.is_large = !partition.is_large && first.data_len() > share_bytes;
         if !partition.is_large {
             partition.events = events.into();
@@ -128,7 +140,7 @@ impl Merge {
 
     /// Takes back the event that was returned last. The merge must not be continued after that.
     pub(super) fn take_back(&mut self, event: &EventRecord) {
-        self.partition(event.partition_id.get()).next -= 1;
+        self.partition(event.partition_id.get()).next = event.partition_sequence;
     }
 
     /// The next sequence of each partition, and whether any has more events.
@@ -167,14 +179,15 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn pages_of_any_size_give_the_sorted_events_up_to_the_horizon(
+        fn pages_of_any_size_give_the_sorted_matches_up_to_the_horizon(
             mut logs in prop::collection::vec(prop::collection::vec((0..40_u64, 0..900_usize), 0..30), 1..6),
             (time_ns, page, max_bytes) in (0..45_u64, 1..20_usize, 1..4_000_usize),
+            (min_len, work) in (prop_oneof![Just(0), 0..900_usize], 1..40_usize),
         ) {
             logs.iter_mut().for_each(|log| log.sort_unstable());
             let mut wanted = Vec::new();
             for (id, log) in (0_u16..).zip(&logs) {
-                wanted.extend((0_u64..).zip(log).map(|(sequence, (time, _))| (*time, id, sequence)));
+                wanted.extend((0_u64..).zip(log).filter(|(_, it)| it.1 >= min_len).map(|(sequence, (time, _))| (*time, id, sequence)));
             }
             wanted.retain(|(time, ..)| *time <= time_ns);
             wanted.sort_unstable();
@@ -187,8 +200,14 @@ mod tests {
                         Step::Event(event) => found.push((event.partition_id.get(), event.partition_sequence)),
                         Step::Read(reads) => for (id, range) in reads {
                             let all = (0_u64..).zip(&logs[usize::from(id.get())]);
-                            let read = all.filter(|(sequence, _)| *sequence >= range.start).take(range.max_events);
-                            merge.add(id, read.map(|(sequence, (time, len))| (*time, event(id, sequence, *len))).collect());
+                            let (mut read, mut read_to) = (Vec::new(), range.start);
+                            for (sequence, (time, len)) in all.filter(|it| it.0 >= range.start).take(work) {
+                                if read.len() < range.max_events {
+                                    read.extend((*len >= min_len).then(|| (*time, event(id, sequence, *len))));
+                                    read_to = sequence + 1;
+                                }
+                            }
+                            merge.add(id, read, read_to);
                         },
                         Step::End => break,
                     }

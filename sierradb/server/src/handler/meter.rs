@@ -11,6 +11,7 @@ use bytes::BytesMut;
 use sierradb_io::Fut;
 use sierradb_net::limits::{OUTPUT_GROWTH, OWN_OUTPUT_BYTES};
 use sierradb_net::{OutputBudget, OutputLease};
+use sierradb_protocol::Refusal;
 
 use crate::session::Reply;
 
@@ -85,6 +86,15 @@ impl Meter {
     #[inline]
     pub(crate) fn allows(&mut self, bytes: usize) -> bool {
         (bytes <= self.allowed && !self.is_short) || self.grows_to(bytes)
+    }
+
+    /// Asks for the memory of a finished reply. Without that memory the read is repeated, and the result is never sent.
+    pub(crate) fn admit(&mut self, reply: Result<Reply, Refusal>) -> Reply {
+        match reply {
+            Ok(reply) if self.allows(reply.held_bytes()) => reply,
+            Ok(_too_long) => Reply::OK,
+            Err(refusal) => refusal.into(),
+        }
     }
 
     /// Whether there was no memory for it.

@@ -33,9 +33,11 @@ mod page;
 mod pull;
 pub(crate) mod read;
 mod scan;
+mod search;
 mod seek;
 mod system;
 pub(crate) mod transaction;
+mod write;
 
 pub(crate) use caller::Caller;
 pub(crate) use dispatch::{Target, run, target};

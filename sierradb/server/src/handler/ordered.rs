@@ -2,13 +2,14 @@
 //!
 //! The read first closes the time of the newest event in every bucket, and then [merges](super::merge) the events up to
 //! that time. Unlike a plain `EALL` it cannot go on without a partition, so it ends at the first one that it cannot read.
+//! A blocking read that finds nothing waits for new events, and then closes a new time.
 
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use sierradb::{ReadError, ReadRange};
+use sierradb::{Horizon, ReadError, ReadRange, Search, Sources, TimedEvent};
 use sierradb_net::Dialect;
-use sierradb_protocol::command::EAll;
+use sierradb_protocol::command::{EAll, EAllFiltered};
 use sierradb_protocol::reply::write_event_page_head;
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
 
@@ -16,67 +17,119 @@ use super::Caller;
 use super::merge::{Merge, Step};
 use super::meter::{LongRead, Meter, measured};
 use super::page::Page;
-use super::pull::{refuse_ahead, sources_at};
+use super::pull::{refuse_ahead, sources_at, time_left, wait_at_most};
+use super::search::{Limits, SearchTime};
 use crate::errors;
-use crate::limits::{ORDERED_ENCODED_EVENTS, ORDERED_READS_AT_ONCE};
+use crate::limits::{ORDERED_ENCODED_EVENTS, ORDERED_READS_AT_ONCE, ORDERED_RETRY_PAUSE};
 use crate::session::{Reply, Work};
 use crate::shared::Shared;
+use crate::subscription::read::search_partition;
 
-/// Starts the read.
+/// Starts a read without a filter.
 pub(super) fn all(caller: &Caller<'_>, command: EAll) -> Work {
-    let read =
-        Ordered { shared: Arc::clone(caller.shared), dialect: caller.state.dialect, command };
+    let limits = Limits::new(caller, command.count(), None, None);
+    start(caller, command.cursor, None, limits)
+}
+
+/// Starts a read with a filter, BYTES or BLOCK.
+pub(super) fn filtered(caller: &Caller<'_>, command: EAllFiltered) -> Work {
+    let limits = Limits::new(caller, command.all.count(), command.bytes, command.block_ms);
+    let search = (!command.filter.is_empty()).then(|| Search::new(command.filter.detached()));
+    start(caller, command.all.cursor, search, limits)
+}
+
+fn start(caller: &Caller<'_>, cursor: Cursor, search: Option<Search>, limits: Limits) -> Work {
+    let (shared, dialect) = (Arc::clone(caller.shared), caller.state.dialect);
+    let read = Ordered { shared, dialect, cursor, search, limits };
     Work::Read { future: Box::pin(measured(caller.shared.output.clone(), read)), partition: None }
 }
 
 struct Ordered {
     shared: Arc<Shared>,
     dialect: Dialect,
-    command: EAll,
+    cursor: Cursor,
+    search: Option<Search>,
+    limits: Limits,
 }
 
 impl LongRead for Ordered {
     async fn read(&self, meter: &mut Meter) -> Reply {
-        match self.page(meter).await {
-            Ok(reply) if meter.allows(reply.held_bytes()) => reply,
-            Ok(_too_long) => Reply::OK, // never sent
-            Err(refusal) => refusal.into(),
-        }
+        let reply = self.page(meter).await;
+        meter.admit(reply)
     }
 }
 
 impl Ordered {
     async fn page(&self, meter: &mut Meter) -> Result<Reply, Refusal> {
         let shared = &self.shared;
-        let sources = sources_at(shared, &self.command.cursor).await?;
-        let horizon = shared.database.horizon().await?;
-        for (id, end) in (0..=u16::MAX).zip(&horizon.ends).filter(|(_, end)| **end < u64::MAX) {
-            shared.database.note_watermark(PartitionId::new(id), *end);
-        }
+        let mut sources = sources_at(shared, &self.cursor).await?;
+        let mut horizon = self.horizon().await?;
         refuse_ahead(shared, &sources).await?;
-        let max_bytes = shared.config.network.reply_max_bytes;
-        let mut merge = Merge::new(&horizon, sources.iter().map(|it| it.next), max_bytes);
+        let _blocked = self.limits.block_ms.map(|_| shared.metrics.block());
         let mut page = Page::new(self.dialect);
-        let filled = self.fill(&mut merge, &mut page, meter).await;
-        // After some events, the next request meets the error again.
-        if page.items() == 0 {
+        let (next, has_more) = loop {
+            let held_bytes = shared.config.network.reply_max_bytes;
+            let mut merge = Merge::new(&horizon, sources.iter().map(|it| it.next), held_bytes);
+            let filled = self.fill(&mut merge, &mut page, meter).await;
+            // After some events, the next request meets the error again.
+            if page.items() > 0 || meter.is_short() {
+                break merge.finish();
+            }
             filled.map_err(errors::of_read)?;
-        }
-        let (next, has_more) = merge.finish();
+            let (next, has_more) = merge.finish();
+            if !self.wait(&mut sources, &next, has_more).await.map_err(errors::of_read)? {
+                break (next, has_more);
+            }
+            horizon = self.horizon().await?;
+        };
         let cursor = Cursor::sealed(0, next, shared.database.identity());
         let place = (&cursor, has_more);
         Ok(page.finish(|sink, events| write_event_page_head(sink, place, events), |_| {}))
     }
 
-    /// Writes events to `page` until it is full or the merge ends.
+    async fn horizon(&self) -> Result<Horizon, Refusal> {
+        let store = &self.shared.database;
+        let horizon = store.horizon().await?;
+        for (id, end) in (0..=u16::MAX).zip(&horizon.ends).filter(|(_, end)| **end < u64::MAX) {
+            store.note_watermark(PartitionId::new(id), *end);
+        }
+        Ok(horizon)
+    }
+
+    /// Moves `sources` to `next` after a merge that found nothing, and waits for events from there on. Returns false if
+    /// the request must reply instead.
+    async fn wait(
+        &self,
+        sources: &mut Sources,
+        next: &[u64],
+        has_more: bool,
+    ) -> Result<bool, ReadError> {
+        let (shared, Limits { count, block_ms, received, .. }) = (&*self.shared, self.limits);
+        let Some(left) = time_left(&shared.io, block_ms, received).filter(|_| count > 0) else {
+            return Ok(false);
+        };
+        let has_moved = sources.iter().zip(next).any(|(source, next)| source.next != *next);
+        for (source, next) in sources.iter_mut().zip(next) {
+            source.advance(*next, false, 0);
+        }
+        let feed = shared.database.watch_all();
+        // Events that are visible but beyond the horizon would end the wait at once.
+        if !has_moved && (has_more || sources.is_behind(|partition| feed.watermark(partition))) {
+            shared.io.sleep(ORDERED_RETRY_PAUSE.min(left)).await;
+        }
+        wait_at_most(shared, sources, left).await
+    }
+
+    /// Writes events to `page` until it is full, the merge ends, or the search time is used up.
     async fn fill(
         &self,
         merge: &mut Merge,
         page: &mut Page,
         meter: &mut Meter,
     ) -> Result<(), ReadError> {
-        let max_bytes = self.shared.config.network.reply_max_bytes;
-        let mut wanted = usize::try_from(self.command.count()).unwrap_or(usize::MAX);
+        let (io, max_bytes) = (&self.shared.io, self.limits.max_bytes);
+        let time = self.search.as_ref().map(|_| SearchTime::start(io));
+        let mut wanted = usize::try_from(self.limits.count).unwrap_or(usize::MAX);
         let (mut bytes, mut events) = (0, Vec::new());
         loop {
             let (mut reads, mut is_done, before) = (Vec::new(), false, bytes);
@@ -101,34 +154,61 @@ impl Ordered {
             }
             page.add(&events);
             events.clear();
-            if is_done {
+            let is_late = || page.items() > 0 && time.is_some_and(|time| time.is_over(io));
+            if is_done || (!reads.is_empty() && is_late()) {
                 return Ok(());
             }
             page.take_turn().await;
-            self.read_for(merge, reads).await?;
+            if !self.read_for(merge, reads, time).await? {
+                return Ok(());
+            }
         }
     }
 
+    /// Adds the results of `reads` to `merge`. Returns false if the search time ran out, which ends the merge.
     async fn read_for(
         &self,
         merge: &mut Merge,
         reads: Vec<(PartitionId, ReadRange)>,
-    ) -> Result<(), ReadError> {
-        let store = &self.shared.database;
+        time: Option<SearchTime>,
+    ) -> Result<bool, ReadError> {
         let read = |(partition, range)| async move {
-            (partition, store.read_timed(partition, range).await)
+            (partition, range, self.read_one(partition, range).await)
         };
         let mut results = stream::iter(reads).map(read).buffered(ORDERED_READS_AT_ONCE);
-        while let Some((partition, events)) = results.next().await {
-            let events = events?;
+        while let Some((partition, range, read)) = results.next().await {
+            let (events, read_to) = read?;
             // The bucket was replaced or repaired since its end was read.
-            if events.is_empty() {
-                return Err(ReadError::NoLeader {
-                    bucket_id: partition.get() % store.bucket_count(),
-                });
+            if read_to == range.start {
+                let bucket_id = partition.get() % self.shared.database.bucket_count();
+                return Err(ReadError::NoLeader { bucket_id });
             }
-            merge.add(partition, events);
+            let is_unfinished = events.is_empty() && read_to <= range.end;
+            merge.add(partition, events, read_to);
+            if let Some(time) = time {
+                tokio::task::yield_now().await;
+                // The next request must find the first match of every partition again. So a read that stopped after a
+                // finished search could stop at the same place for ever.
+                if is_unfinished && time.is_over(&self.shared.io) {
+                    return Ok(false);
+                }
+            }
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Returns the next events or matches of a partition, and the sequence at which to continue.
+    async fn read_one(
+        &self,
+        partition: PartitionId,
+        range: ReadRange,
+    ) -> Result<(Vec<TimedEvent>, u64), ReadError> {
+        let Some(search) = &self.search else {
+            let events = self.shared.database.read_timed(partition, range).await?;
+            let read_to = events.last().map_or(range.start, |(_, it)| it.partition_sequence + 1);
+            return Ok((events, read_to));
+        };
+        let found = Box::pin(search_partition(&self.shared, partition, search, range)).await?;
+        Ok((found.append_times_ns.into_iter().zip(found.events).collect(), found.next))
     }
 }

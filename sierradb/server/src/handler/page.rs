@@ -40,7 +40,7 @@ impl Page {
     /// Adds events.
     pub(super) fn add(&mut self, events: &[EventRecord]) {
         let mut encoder = Encoder::new(&mut self.bytes, self.dialect);
-        events.iter().for_each(|event| fields(event).write_to(&mut encoder));
+        events.iter().for_each(|event| fields(event).write_tagged(event.tags(), &mut encoder));
         self.items += events.len();
     }
 

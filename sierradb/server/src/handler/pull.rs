@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures_util::future::join_all;
 use sierradb::{EventRecord, ReadError, ReadRange, Source, Sources, Subject};
-use sierradb_io::{Mono, mutant, mutant_flag};
+use sierradb_io::{Io, Mono, mutant, mutant_flag};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{EAll, ERead, EStreams, ReadSources};
 use sierradb_protocol::reply::{
@@ -77,11 +77,7 @@ impl LongRead for Pull {
             Asked::All(command) => self.page(command, meter).await,
             Asked::Streams(command) => self.streams(command).await,
         };
-        match made {
-            Ok(reply) if meter.allows(reply.held_bytes()) => reply,
-            Ok(_too_long) => Reply::OK, // never sent
-            Err(refusal) => refusal.into(),
-        }
+        meter.admit(made)
     }
 }
 
@@ -123,13 +119,13 @@ impl Pull {
 }
 
 /// A page that is written as far as there is memory for it.
-struct Metered<'a> {
-    page: Page,
-    meter: &'a mut Meter,
+pub(super) struct Metered<'a> {
+    pub(super) page: Page,
+    pub(super) meter: &'a mut Meter,
 }
 
 impl Metered<'_> {
-    fn allows(&mut self, events: &[EventRecord]) -> bool {
+    pub(super) fn allows(&mut self, events: &[EventRecord]) -> bool {
         let more: usize = events.iter().map(EventRecord::data_len).sum();
         self.meter.allows(self.page.len() + more)
     }
@@ -175,11 +171,7 @@ async fn pull(
         let ahead = ahead::find(database, waiting.map(|(source, _)| source)).await;
         // Who waits for what may never come is told soon.
         let wait = if ahead.is_empty() { wait } else { wait.map(shortened) };
-        let left = wait.map(|wait| match wait {
-            0 => Duration::MAX,
-            wait => Duration::from_millis(wait).saturating_sub(io.clock().now().since(now)),
-        });
-        let Some(left) = left.filter(|left| is_empty && count > 0 && !left.is_zero()) else {
+        let Some(left) = time_left(io, wait, now).filter(|_| is_empty && count > 0) else {
             return Ok((sources, ahead));
         };
         // Only the wait may be given up: what is read has already moved the positions.
@@ -193,19 +185,28 @@ async fn pull(
 ///
 /// The server keeps nothing between requests, so the choice is a hash of the positions. It changes whenever the client
 /// makes progress, and so a source that could fill every reply does not starve the others.
-fn first_source(sources: &Sources) -> usize {
+pub(super) fn first_source(sources: &Sources) -> usize {
     let progress = sources.iter().fold(0u64, |sum, source| sum.wrapping_add(source.next));
     let hash = xxhash_rust::xxh3::xxh3_64(&progress.to_le_bytes());
     if progress == 0 { 0 } else { usize::try_from(hash >> 32).unwrap_or(0) }
 }
 
 /// How long an EREAD waits whose position lies beyond the next event; 0 is as long as it takes.
-fn shortened(wait_ms: u64) -> u64 {
+pub(super) fn shortened(wait_ms: u64) -> u64 {
     if wait_ms == 0 { AHEAD_WAIT_MS } else { wait_ms.min(AHEAD_WAIT_MS) }
 }
 
+/// How much longer a request may block, or `None` if it must reply now. `BLOCK 0` has no limit.
+pub(super) fn time_left(io: &Io, block_ms: Option<u64>, received: Mono) -> Option<Duration> {
+    let left = match block_ms? {
+        0 => Duration::MAX,
+        ms => Duration::from_millis(ms).saturating_sub(io.clock().now().since(received)),
+    };
+    (!left.is_zero()).then_some(left)
+}
+
 /// False if the time was over, or the server stops.
-async fn wait_at_most(
+pub(super) async fn wait_at_most(
     shared: &Shared,
     sources: &Sources,
     left: Duration,
@@ -291,7 +292,7 @@ pub(super) async fn refuse_ahead(shared: &Shared, sources: &Sources) -> Result<(
 
 /// In a cluster, this node may not have heard yet of what others have answered. Cuts the sources of which it cannot be
 /// known.
-async fn learn_ends(shared: &Shared, sources: &mut Sources) {
+pub(super) async fn learn_ends(shared: &Shared, sources: &mut Sources) {
     if shared.database.node().is_none() || mutant!(shared.io, pull_stale) {
         return;
     }
@@ -314,7 +315,7 @@ async fn learn_ends(shared: &Shared, sources: &mut Sources) {
 }
 
 /// A source that seems to be read to its end may end there because the disk is damaged: a read at that place says so.
-async fn look_for_cuts(shared: &Shared, sources: &mut Sources) {
+pub(super) async fn look_for_cuts(shared: &Shared, sources: &mut Sources) {
     let mut why = None;
     let feed = shared.database.watch_all();
     let has_ended = |source: &&mut Source| {
@@ -331,18 +332,18 @@ async fn look_for_cuts(shared: &Shared, sources: &mut Sources) {
 
 /// How much a reply may still take.
 #[derive(Debug, Clone, Copy)]
-struct Room {
-    events: usize,
-    bytes: usize,
+pub(super) struct Room {
+    pub(super) events: usize,
+    pub(super) bytes: usize,
 }
 
 impl Room {
-    fn new(count: u64, bytes: usize) -> Self {
+    pub(super) fn new(count: u64, bytes: usize) -> Self {
         // The first event comes however large it is: with room for none, a read would never get on.
         Self { events: usize::try_from(count).unwrap_or(usize::MAX), bytes: bytes.max(1) }
     }
 
-    fn take(&mut self, events: &[EventRecord]) {
+    pub(super) fn take(&mut self, events: &[EventRecord]) {
         self.events = self.events.saturating_sub(events.len());
         let bytes: usize = events.iter().map(EventRecord::data_len).sum();
         self.bytes = self.bytes.saturating_sub(bytes);
@@ -382,7 +383,7 @@ async fn gather(shared: &Shared, sources: &mut Sources, mut room: Room, page: &m
 }
 
 /// Gives the source that was read last the next turn, so that its large event starts the next page.
-fn repeat_turn(sources: &mut Sources) {
+pub(super) fn repeat_turn(sources: &mut Sources) {
     let last = sources.turn() + sources.iter().count().saturating_sub(1);
     *sources = std::mem::replace(sources, Sources::new(Vec::new())).beginning_with(last);
 }

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use sierradb::{EventRef, EventVisitor, Immediate, ReadRange, Subject, Visited};
 use sierradb_io::{MutantFlag, mutant};
 use sierradb_net::{Dialect, Encoder, OutputBudget};
-use sierradb_protocol::reply::{write_scan_ahead, write_scan_head};
+use sierradb_protocol::reply::{tags_len, write_scan_ahead, write_scan_head};
 use sierradb_protocol::{FieldList, PartitionId, Sink, StreamId};
 
 use crate::errors;
@@ -170,7 +170,7 @@ impl EventVisitor for Writer<'_> {
     fn event(&mut self, stored: &EventRef<'_>) {
         let event = fields_in_place(stored);
         let len = match self.fields {
-            Some(fields) => event.row_len(fields),
+            Some(fields) => event.row_len(fields, stored.tags()),
             None => stored.data_len() + EVENT_WORDS_BYTES,
         };
         if !self.meter.allows(self.encoder.total_len() + self.left_out + len) {
@@ -179,13 +179,17 @@ impl EventVisitor for Writer<'_> {
         }
         if self.expected > 0 {
             // Events of a stream are often of about the same length.
-            let each = if self.fields.is_some() { len } else { event.encoded_len() };
+            let each = if self.fields.is_some() {
+                len
+            } else {
+                event.encoded_len() + tags_len(stored.tags())
+            };
             let room = each.saturating_mul(std::mem::take(&mut self.expected));
             self.encoder.expect(room.saturating_add(HEAD_ROOM).min(SCAN_ROOM_MAX_BYTES));
         }
         match self.fields {
-            Some(fields) => event.write_row(fields, &mut self.encoder),
-            None => event.write_to(&mut self.encoder),
+            Some(fields) => event.write_row(fields, stored.tags(), &mut self.encoder),
+            None => event.write_tagged(stored.tags(), &mut self.encoder),
         }
     }
 }

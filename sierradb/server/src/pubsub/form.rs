@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use sierradb_net::Dialect;
 use sierradb_protocol::command::PushKind;
-use sierradb_protocol::reply::{EventFields, write_event_frame};
+use sierradb_protocol::reply::{EventFields, write_tagged_event_frame};
 use sierradb_protocol::{Sink, glob_matches_exactly};
 use uuid::Uuid;
 
@@ -48,21 +48,22 @@ impl Form {
     }
 
     /// Writes the frames of an event that is shown.
-    pub(crate) fn write<S: Sink>(
+    pub(crate) fn write<'t, S: Sink>(
         &self,
         sink: &mut S,
         id: Uuid,
         cursor: u64,
         event: &EventFields<'_>,
+        tags: impl IntoIterator<Item = &'t [u8]>,
     ) {
         match self {
-            Self::Push(kind) => write_event_frame(sink, *kind, id, cursor, event),
+            Self::Push(kind) => write_tagged_event_frame(sink, *kind, id, cursor, event, tags),
             Self::Channel { name, has_window } => {
-                let payload = json::event(event, has_window.then_some((id, cursor)));
+                let payload = json::event(event, tags, has_window.then_some((id, cursor)));
                 write_message(sink, name, &payload);
             }
             Self::Pattern { name, glob } => {
-                let payload = json::event(event, None);
+                let payload = json::event(event, tags, None);
                 for channel in names(event).iter().filter(|it| glob_matches_exactly(glob, it)) {
                     write_parts(sink, &[b"pmessage", name, channel, payload.as_bytes()]);
                 }
@@ -128,7 +129,7 @@ mod tests {
 
     fn frames(form: &Form) -> Vec<Vec<String>> {
         let mut sink = ValueBuilder::default();
-        form.write(&mut sink, Uuid::nil(), 5, &EVENT);
+        form.write(&mut sink, Uuid::nil(), 5, &EVENT, []);
         let text = |value: &Value| value.text().unwrap_or_default().to_owned();
         sink.finish()
             .iter()

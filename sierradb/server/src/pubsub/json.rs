@@ -8,7 +8,11 @@ use uuid::Uuid;
 use crate::debug::line::Line;
 
 /// The names and values of the event map; with a window also the subscription, and the cursor that EACK wants.
-pub(crate) fn event(event: &EventFields<'_>, to_acknowledge: Option<(Uuid, u64)>) -> String {
+pub(crate) fn event<'t>(
+    event: &EventFields<'_>,
+    tags: impl IntoIterator<Item = &'t [u8]>,
+    to_acknowledge: Option<(Uuid, u64)>,
+) -> String {
     let mut line = Line::new();
     if let Some((id, cursor)) = to_acknowledge {
         line.id("subscription_id", Some(id));
@@ -25,6 +29,10 @@ pub(crate) fn event(event: &EventFields<'_>, to_acknowledge: Option<(Uuid, u64)>
     line.text("event_name", &String::from_utf8_lossy(event.event_name));
     put_bytes(&mut line, ["metadata", "metadata_base64"], event.metadata);
     put_bytes(&mut line, ["payload", "payload_base64"], event.payload);
+    let mut tags = tags.into_iter().peekable();
+    if tags.peek().is_some() {
+        line.texts("tags", tags);
+    }
     line.finish()
 }
 
@@ -64,7 +72,8 @@ mod tests {
             metadata: b"{\"a\":1}",
             payload: &[0xFF, 0x00],
         };
-        let found: serde_json::Value = serde_json::from_str(&event(&fields, None)).unwrap();
+        let found: serde_json::Value =
+            serde_json::from_str(&event(&fields, [b"a\"".as_slice(), b"b"], None)).unwrap();
         let expected = serde_json::json!({
             "event_id": "00000000-0000-0000-0000-000000000001",
             "partition_key": "00000000-0000-0000-0000-000000000002",
@@ -77,6 +86,7 @@ mod tests {
             "event_name": "E",
             "metadata": "{\"a\":1}",
             "payload_base64": "/wA=",
+            "tags": ["a\"", "b"],
         });
         assert_eq!(found, expected);
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
 use sierradb_io::mutant;
 use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, Spec};
-use sierradb_protocol::{PartitionId, Refusal, StreamId, id};
+use sierradb_protocol::{PartitionId, Refusal, StreamId};
 use uuid::Uuid;
 
 use crate::clients::Client;
@@ -103,7 +103,8 @@ impl Multi {
         let spec = command.spec();
         let what = match command {
             AnyCommand::Base(Command::EAppend(append)) => {
-                let default = || id::default_partition_key(append.event.stream_id.as_bytes());
+                let rule = self.place.shared.database.key_rule();
+                let default = || rule.key_of(append.event.stream_id.as_bytes());
                 self.share(append.partition_key.unwrap_or_else(default))?;
                 self.keep(vec![append.event])?;
                 What::One

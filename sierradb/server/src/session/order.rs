@@ -102,6 +102,8 @@ pub(crate) struct Ticket {
     pub(crate) dialect: Dialect,
     /// Its reply is not sent.
     pub(crate) is_muted: bool,
+    /// The client asked it to wait, so it is left out of SLOWLOG.
+    pub(crate) may_block: bool,
     /// The stream it is about, should it turn out slow.
     pub(crate) stream_id: Option<StreamId>,
 }
@@ -279,6 +281,7 @@ pub(crate) fn reply_to_append(result: Result<AppendResult, AppendError>, answer:
     match (result, answer) {
         (Ok(result), Answer::One) => Reply::Appended(result),
         (Ok(result), Answer::Many(streams)) => Reply::AppendedMany(result, streams),
+        (Ok(result), Answer::Written(streams)) => Reply::Written(result, streams),
         (Ok(result), Answer::Parts(parts)) => Reply::Executed(Some(result), parts),
         (Ok(_), Answer::Ready(reply)) => *reply,
         (Err(error), _) => errors::of_append(error).into(),

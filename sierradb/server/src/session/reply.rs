@@ -1,12 +1,12 @@
 //! A pending reply, kept as a value and encoded when it is next in order.
 
 use bytes::{Bytes, BytesMut};
-use sierradb::{AppendResult, EventRecord, EventRef, Sources};
+use sierradb::{AppendResult, EventRecord, EventRef, Search, Sources};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{CommandQuery, Spec};
 use sierradb_protocol::reply::{
-    Appended, AppendedEvent, EventFields, HelloReply, MultiAppended, write_command_reply,
-    write_event, write_help, write_position,
+    Appended, AppendedEvent, EventFields, HelloReply, MultiAppended, Written, write_command_reply,
+    write_help, write_position,
 };
 use sierradb_protocol::{ErrorCode, Sink, StreamId, Value};
 use uuid::Uuid;
@@ -34,7 +34,9 @@ pub(crate) enum Reply {
     Appended(AppendResult),
     /// EMAPPEND was stored; the stream ids as the client wrote them, in order.
     AppendedMany(AppendResult, Box<[StreamId]>),
-    /// The same, written already: it is long.
+    /// EWRITE was stored; its stream ids, in order.
+    Written(AppendResult, Box<[StreamId]>),
+    /// A long reply to EMAPPEND or EWRITE that is already encoded.
     AppendedLong(Box<(AppendResult, BytesMut)>),
     /// EXEC: where its events stand, if it has some, and how each command is answered.
     Executed(Option<AppendResult>, Vec<Part>),
@@ -69,6 +71,8 @@ pub(crate) enum Answer {
     One,
     /// As EMAPPEND; the stream ids as the client wrote them, in order.
     Many(Box<[StreamId]>),
+    /// As EWRITE; its stream ids, in order.
+    Written(Box<[StreamId]>),
     /// As EXEC.
     Parts(Vec<Part>),
     /// It was none, and has run.
@@ -87,6 +91,8 @@ pub(crate) struct Part {
 pub(crate) struct Prepared {
     pub(crate) id: Uuid,
     pub(crate) sources: Sources,
+    /// Its filter, if it has one.
+    pub(crate) search: Option<Search>,
     pub(crate) window: Window,
     pub(crate) form: Form,
 }
@@ -98,7 +104,14 @@ impl Reply {
     /// EMAPPEND was stored; `streams` are its stream ids, in order.
     pub(crate) fn appended_long(result: AppendResult, streams: &[StreamId], to: Dialect) -> Self {
         let mut bytes = BytesMut::new();
-        write_many(&mut Encoder::new(&mut bytes, to), &result, 0, streams);
+        many(&result, 0, streams).write_to(&mut Encoder::new(&mut bytes, to));
+        Self::AppendedLong(Box::new((result, bytes)))
+    }
+
+    /// As [`Reply::appended_long`], for EWRITE.
+    pub(crate) fn written_long(result: AppendResult, streams: &[StreamId], to: Dialect) -> Self {
+        let mut bytes = BytesMut::new();
+        written(&result, streams).write_to(&mut Encoder::new(&mut bytes, to));
         Self::AppendedLong(Box::new((result, bytes)))
     }
 
@@ -143,10 +156,12 @@ impl Reply {
             Self::Tree(value) => value.write_to(sink),
             Self::Failed(code, text) | Self::Rejected(code, text) => sink.error(*code, text),
             Self::Appended(result) => write_appended(sink, result, 0),
-            Self::AppendedMany(result, streams) => write_many(sink, result, 0, streams),
+            Self::AppendedMany(result, streams) => many(result, 0, streams).write_to(sink),
+            Self::Written(result, streams) => written(result, streams).write_to(sink),
             Self::Executed(result, parts) => write_parts(sink, result.as_ref(), parts),
             Self::Queued => sink.word("QUEUED"),
-            Self::Event(event) => write_event(sink, event.as_deref().map(fields).as_ref()),
+            Self::Event(Some(event)) => fields(event).write_tagged(event.tags(), sink),
+            Self::Event(None) => sink.null(),
             Self::Position(position) => write_position(sink, *position),
             Self::Subscribed(prepared) => sink.uuid(prepared.id),
             Self::Joined(frames, _) => frames.iter().for_each(|frame| frame.write_to(sink)),
@@ -208,11 +223,11 @@ fn write_parts(sink: &mut Encoder<'_>, result: Option<&AppendResult>, parts: &mu
                 first += 1;
             }
             (Answer::Many(streams), Some(result)) => {
-                write_many(sink, result, first, streams);
+                many(result, first, streams).write_to(sink);
                 first += streams.len();
             }
             (Answer::Ready(reply), _) => reply.write(sink),
-            (Answer::One | Answer::Many(_) | Answer::Parts(_), _) => {
+            (Answer::One | Answer::Many(_) | Answer::Written(_) | Answer::Parts(_), _) => {
                 unreachable!("appends have a result, and transactions do not nest")
             }
         }
@@ -235,7 +250,7 @@ fn write_appended<S: Sink>(sink: &mut S, result: &AppendResult, at: usize) {
 }
 
 /// Events of a transaction from number `at` on, as EMAPPEND answers.
-fn write_many<S: Sink>(sink: &mut S, result: &AppendResult, at: usize, streams: &[StreamId]) {
+fn many(result: &AppendResult, at: usize, streams: &[StreamId]) -> MultiAppended {
     let first_partition_sequence = result.first_partition_sequence + to_u64(at);
     let events =
         result.events.iter().skip(at).zip(streams).map(|(event, stream_id)| AppendedEvent {
@@ -244,14 +259,18 @@ fn write_many<S: Sink>(sink: &mut S, result: &AppendResult, at: usize, streams: 
             stream_version: event.stream_version,
             timestamp_ms: event.timestamp_ns / NANOS_PER_MILLI,
         });
-    let appended = MultiAppended {
+    MultiAppended {
         partition_key: result.partition_key,
         partition_id: result.partition_id,
         first_partition_sequence,
         last_partition_sequence: first_partition_sequence + to_u64(streams.len()).saturating_sub(1),
         events: events.collect(),
-    };
-    appended.write_to(sink);
+    }
+}
+
+/// The reply to EWRITE.
+fn written(result: &AppendResult, streams: &[StreamId]) -> Written {
+    Written::new(many(result, 0, streams), result.duplicate)
 }
 
 fn to_u64(count: usize) -> u64 {

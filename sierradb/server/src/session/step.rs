@@ -203,7 +203,7 @@ impl Session {
     fn admit(&mut self, command: AnyCommand, now: Mono) {
         let target = match command {
             AnyCommand::Base(Command::Exec) => handler::transaction::taken(&mut self.state),
-            _ => handler::target(&self.shared.database, &command),
+            _ => handler::target(&self.shared, &command),
         };
         if self.order.admits(target.touches()) {
             self.start(command, target, now);
@@ -316,7 +316,14 @@ impl Session {
 
     fn ticket(&mut self, command: Option<&'static Spec>, started: Mono) -> Ticket {
         let is_muted = self.state.next_is_muted();
-        Ticket { command, started, dialect: self.state.dialect, is_muted, stream_id: None }
+        Ticket {
+            command,
+            started,
+            dialect: self.state.dialect,
+            is_muted,
+            may_block: false,
+            stream_id: None,
+        }
     }
 
     /// Starts the request that waits once it is its turn, if its user still may; true if it waits no more.
@@ -353,6 +360,7 @@ impl Session {
         let spec = command.spec();
         let mut before = self.ticket(Some(spec), now);
         before.stream_id = stream_of(&command).cloned();
+        before.may_block = may_block(&command);
         self.note(|| journal::request(&command, &target), now);
         let sets_replies =
             matches!(command.as_base(), Some(Command::Client(ClientCommand::Reply(_))));
@@ -419,15 +427,14 @@ impl Session {
         let mut due = Some(first);
         let mut subscribed = Vec::new();
         while let Some((ticket, mut reply)) = due {
-            let Ticket { command, started, dialect, is_muted, stream_id } = ticket;
+            let Ticket { command, started, dialect, is_muted, may_block, stream_id } = ticket;
             self.tally(&mut tally, Outcome { command, started, ended: reply.ended() }, &reply);
             if let Some(journal) = &mut self.journal {
                 journal.answered(&reply, now);
             }
             if self.shared.tuning.is_noted(now.0.saturating_sub(started.0))
-                && let Some(command) = command.filter(|it| it.name != "EREAD")
+                && let Some(command) = command.filter(|_| !may_block)
             {
-                // EREAD is left out: it waits because it was asked to.
                 self.note_slow(command, stream_id, started, now);
             }
             let is_lost =
@@ -508,7 +515,7 @@ impl Session {
 
     /// Lets the frames of a subscription begin, behind the reply with its id.
     fn subscribe(&mut self, prepared: Prepared, out: &Outgoing) {
-        let Prepared { id, sources, window, form } = prepared;
+        let Prepared { id, sources, search, window, form } = prepared;
         let lane = Arc::clone(self.subscriptions.lane());
         let mut sender = out.push_sender();
         sender.leaves_no_waker = mutant_flag!(self.shared.io, end_wakes_nobody);
@@ -528,7 +535,7 @@ impl Session {
             Arc::clone(&self.shared),
             subscription,
             Arc::clone(&self.client),
-            sources,
+            (sources, search),
             count,
         );
         self.shared.io.spawner().spawn(name, Box::pin(body));
@@ -565,10 +572,22 @@ fn login_of(command: &AnyCommand) -> Option<&Auth> {
     }
 }
 
+/// Whether a request is an EREAD, or an EALL with BLOCK.
+fn may_block(command: &AnyCommand) -> bool {
+    match command {
+        AnyCommand::Base(Command::ERead(_)) | AnyCommand::EReadFiltered(_) => true,
+        AnyCommand::EAllFiltered(all) => all.block_ms.is_some(),
+        _ => false,
+    }
+}
+
 /// The stream that a command is about, if it is about one.
 fn stream_of(command: &AnyCommand) -> Option<&StreamId> {
     if let AnyCommand::EScanFields(it) = command {
         return Some(&it.scan.stream_id);
+    }
+    if let AnyCommand::EWrite(write) = command {
+        return write.events.first().map(|it| &it.event.stream_id);
     }
     match command.as_base()? {
         Command::EAppend(append) => Some(&append.event.stream_id),

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use sierradb::{EventBatch, ReadError, Source, Sources, Subject};
+use sierradb::{ReadError, Source, Sources, Subject};
 use sierradb_io::mutant;
 use uuid::Uuid;
 
@@ -18,7 +18,7 @@ use crate::clients::Client;
 use crate::limits::{LAG_SUBSCRIPTIONS, LAG_TIMEOUT};
 use crate::shared::Shared;
 use crate::subscription::handle::Subscription;
-use crate::subscription::read::read_on;
+use crate::subscription::read::{Found, read_on};
 
 /// Unconfirmed batches whose times a subscription remembers. Beyond that, neighbours are merged, which can only make
 /// the reported age greater.
@@ -95,14 +95,14 @@ impl<'a> Position<'a> {
     }
 
     /// Records that the frames of `batch`, which was read from `source`, are queued.
-    pub(crate) fn advance(&self, source: &Source, batch: &EventBatch) {
+    pub(crate) fn advance(&self, source: &Source, batch: &Found) {
         let subscription = &self.tracked.subscription;
         let (next_cursor, confirmed) = (subscription.next_cursor(), subscription.confirmed_next());
         let is_it =
             |it: &&mut Source| it.partition == source.partition && it.subject == source.subject;
         let mut progress = lock(&self.tracked.progress);
         if let Some(place) = progress.sources.iter_mut().find(is_it) {
-            place.next = source.next_after(batch);
+            place.next = batch.next;
         }
         if let Some(first) = batch.events.first().filter(|_| next_cursor > progress.next_cursor) {
             let sent = SentBatch { next_cursor, oldest_timestamp_ns: first.timestamp_ns };

@@ -7,7 +7,8 @@
 //!
 //! Invariants:
 //! - The events of a stream or partition are delivered in order, once each, and only after they are committed.
-//! - A position advances only after the frames of its batch are queued.
+//! - A position advances only after the frames of its batch are queued. With a filter it also passes the events that did
+//!   not match.
 //! - A slow subscriber falls behind and later reads from the log. It never delays appends.
 
 pub(crate) mod ahead;

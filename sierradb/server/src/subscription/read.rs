@@ -1,8 +1,55 @@
 //! Reads the next events of a stream or partition, for subscriptions and EREAD.
 
-use sierradb::{Direction, EventBatch, ReadError, ReadRange, Source, Sources, Subject, WatchAll};
+use sierradb::{
+    Direction, EventBatch, EventRecord, Matches, ReadError, ReadRange, Search, Source, Sources,
+    Subject, WatchAll,
+};
+use sierradb_io::mutant;
+use sierradb_protocol::PartitionId;
 
+use crate::shared::Shared;
 use crate::store::Store;
+
+/// The result of one read of a source, with or without a filter.
+pub(crate) struct Found {
+    pub(crate) events: Vec<EventRecord>,
+    /// The position after the read. With a filter it can be far behind the last event.
+    pub(crate) next: u64,
+    pub(crate) has_more: bool,
+}
+
+/// Reads the next events of a source, or its next matches if there is a `search`. Only partitions can be searched.
+pub(crate) async fn find_on(
+    shared: &Shared,
+    source: &Source,
+    search: Option<&Search>,
+    (max_events, max_bytes): (usize, usize),
+) -> Result<Found, ReadError> {
+    let Some(search) = search else {
+        let batch = read_on(&shared.database, source, max_events, max_bytes).await?;
+        let next = source.next_after(&batch);
+        return Ok(Found { events: batch.events, next, has_more: batch.has_more });
+    };
+    let range = ReadRange { max_bytes, ..ReadRange::from(source.next, max_events) };
+    let Matches { events, next, has_more, .. } =
+        Box::pin(search_partition(shared, source.partition, search, range)).await?;
+    Ok(Found { events, next, has_more })
+}
+
+/// Runs one bounded step of a search. The returned position is never before the start of `range`.
+pub(crate) async fn search_partition(
+    shared: &Shared,
+    partition: PartitionId,
+    search: &Search,
+    range: ReadRange,
+) -> Result<Matches, ReadError> {
+    let mut matches = shared.database.search(partition, search, range).await?;
+    if matches.has_more && mutant!(shared.io, filter_next_jumps) {
+        matches.next = matches.next.max(shared.database.watch_all().watermark(partition));
+    }
+    matches.next = matches.next.max(range.start);
+    Ok(matches)
+}
 
 /// The next events of a source, up to the watermark known here.
 pub(crate) async fn read_on(

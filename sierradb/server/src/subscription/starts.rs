@@ -3,9 +3,10 @@
 
 use sierradb::{Source, Sources, Subject};
 use sierradb_io::{Io, mutant};
-use sierradb_protocol::Refusal;
 use sierradb_protocol::command::{EPSub, ESub};
 use sierradb_protocol::limits::POSITION_MAX;
+use sierradb_protocol::{PartitionId, Refusal};
+use uuid::Uuid;
 
 use crate::errors;
 use crate::store::Store;
@@ -14,7 +15,8 @@ use crate::store::Store;
 pub(crate) async fn streams(io: &Io, database: &Store, command: &ESub) -> Result<Sources, Refusal> {
     let mut sources = Vec::with_capacity(command.sources.len());
     for (source, start) in command.starts() {
-        let partition = database.partition_of_key(source.key());
+        let default = || database.key_rule().key_of(source.stream_id.as_bytes());
+        let partition = database.partition_of_key(source.partition_key.unwrap_or_else(default));
         let stream_id = source.stream_id.detached();
         let next = match start {
             Some(version) if mutant!(io, resume_plus_one) => version + 1,
@@ -36,11 +38,29 @@ pub(crate) async fn streams(io: &Io, database: &Store, command: &ESub) -> Result
 pub(crate) async fn partitions(database: &Store, command: &EPSub) -> Result<Sources, Refusal> {
     let mut sources = Vec::new();
     for (partition, start) in command.starts(database.partition_count())? {
-        let next = match start {
-            Some(start) => start,
-            None => database.next_sequence(partition).await.map_err(errors::of_read)?,
-        };
-        sources.push(Source::new(partition, Subject::Partition, next.min(POSITION_MAX)));
+        sources.push(partition_from(database, partition, start).await?);
     }
     Ok(Sources::new(sources))
+}
+
+/// The one source of a read by partition key.
+pub(crate) async fn key(
+    database: &Store,
+    key: Uuid,
+    start: Option<u64>,
+) -> Result<Sources, Refusal> {
+    let source = partition_from(database, database.partition_of_key(key), start).await?;
+    Ok(Sources::new(vec![source]))
+}
+
+async fn partition_from(
+    database: &Store,
+    partition: PartitionId,
+    start: Option<u64>,
+) -> Result<Source, Refusal> {
+    let next = match start {
+        Some(start) => start,
+        None => database.next_sequence(partition).await.map_err(errors::of_read)?,
+    };
+    Ok(Source::new(partition, Subject::Partition, next.min(POSITION_MAX)))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::Either;
-use sierradb::{EventBatch, ReadError, Source, Sources};
+use sierradb::{ReadError, Search, Source, Sources};
 use sierradb_cluster::limits::LEADER_WAIT;
 use sierradb_io::{mutant, mutant_flag, site};
 use sierradb_net::{Encoder, PushClosed};
@@ -21,7 +21,7 @@ use crate::shared::Shared;
 use crate::subscription::ahead::{self, Ahead};
 use crate::subscription::handle::Subscription;
 use crate::subscription::lag::Position;
-use crate::subscription::read::{read_on, wait_for_events};
+use crate::subscription::read::{Found, find_on, read_on, wait_for_events};
 use crate::subscription::share::Share;
 
 /// Runs until the subscription ended or cannot go on. `count` is how many its connection has with it.
@@ -29,11 +29,11 @@ pub(crate) async fn follow(
     shared: Arc<Shared>,
     subscription: Arc<Subscription>,
     client: Arc<Client>,
-    sources: Sources,
+    (sources, search): (Sources, Option<Search>),
     count: u64,
 ) {
     let position = Position::enter(&shared, &subscription, client, &sources);
-    follow_to_the_end(&shared, &subscription, sources, position, count).await;
+    follow_to_the_end(&shared, &subscription, (sources, search.as_ref()), position, count).await;
     if subscription.form.channel().is_some() {
         shared.bridge.leave(subscription.id);
     }
@@ -42,14 +42,14 @@ pub(crate) async fn follow(
 async fn follow_to_the_end(
     shared: &Shared,
     subscription: &Subscription,
-    mut sources: Sources,
+    (mut sources, search): (Sources, Option<&Search>),
     position: Option<Position<'_>>,
     count: u64,
 ) {
     let ended = tokio::select! {
         biased; // the end first: what is read after it has nobody to go to
         () = subscription.ends.cancelled() => Ended::ByServer(Refusal::ShuttingDown),
-        ended = run(shared, subscription, &mut sources, position, count) => ended,
+        ended = run(shared, subscription, (&mut sources, search), position, count) => ended,
     };
     if subscription.form.channel().is_some() {
         return end_channel(shared, subscription, ended).await;
@@ -122,11 +122,11 @@ impl From<ReadError> for Ended {
 async fn run(
     shared: &Shared,
     subscription: &Subscription,
-    sources: &mut Sources,
+    followed: (&mut Sources, Option<&Search>),
     position: Option<Position<'_>>,
     count: u64,
 ) -> Ended {
-    match deliver(shared, subscription, sources, position, count).await {
+    match deliver(shared, subscription, followed, position, count).await {
         Ok(never) => match never {},
         Err(ended) => ended,
     }
@@ -135,7 +135,7 @@ async fn run(
 async fn deliver(
     shared: &Shared,
     subscription: &Subscription,
-    sources: &mut Sources,
+    (sources, search): (&mut Sources, Option<&Search>),
     position: Option<Position<'_>>,
     count: u64,
 ) -> Result<std::convert::Infallible, Ended> {
@@ -168,7 +168,9 @@ async fn deliver(
             }
         };
         let batch =
-            match read(shared, subscription, turn.source(), share.batch(&shared.output)).await {
+            match read(shared, subscription, turn.source(), search, share.batch(&shared.output))
+                .await
+            {
                 Ok(batch) => batch,
                 Err(error) => {
                     turn.failed(error); // who subscribes again gets on with the others
@@ -194,7 +196,7 @@ async fn deliver(
             }
             let cursor = subscription.take_cursor();
             let frame = encode(subscription, event.data_len(), |sink| {
-                subscription.form.write(sink, subscription.id, cursor, &fields);
+                subscription.form.write(sink, subscription.id, cursor, &fields, event.tags());
             });
             shared.metrics.push_bytes.add_len(frame.len());
             subscription.sender.send(frame, lease.clone()).await?;
@@ -205,7 +207,7 @@ async fn deliver(
         if let Some(position) = &position {
             position.advance(turn.source(), &batch);
         }
-        if turn.delivered(&batch) {
+        if turn.passed(batch.next, batch.has_more) {
             shared.io.mark(site!("subscription.overtaken"));
         }
     }
@@ -283,13 +285,14 @@ async fn read(
     shared: &Shared,
     subscription: &Subscription,
     source: &Source,
+    search: Option<&Search>,
     (events, bytes): (usize, usize),
-) -> Result<EventBatch, ReadError> {
+) -> Result<Found, ReadError> {
     loop {
         let room = usize::try_from(subscription.room()).unwrap_or(usize::MAX);
         let events = room.min(events);
         shared.turns.next().await;
-        match read_on(&shared.database, source, events, bytes).await {
+        match find_on(shared, source, search, (events, bytes)).await {
             Err(ReadError::NoLeader { .. }) => shared.io.sleep(LEADER_WAIT).await,
             other => return other,
         }

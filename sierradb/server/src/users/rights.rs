@@ -1,13 +1,14 @@
 //! The permissions that each request requires.
 //!
-//! What shows events of whole partitions needs all streams: leaving some out would make gaps in sequences. What only counts
-//! needs none. `EGET` itself looks only for events that its user may read.
+//! A read of whole partitions needs all streams, unless each alternative of its filter has prefixes that the user may read.
+//! The server never narrows a read by itself. A command that only counts needs no streams. `EGET` itself looks only for
+//! events that its user may read.
 
 use sierradb_io::{Io, mutant};
 use sierradb_protocol::command::{
-    AnyCommand, Command, EBackup, ESub, Entry, Memory, Pattern, PubSub, ReadSources, Topic,
+    AnyCommand, Command, EBackup, ESub, EWrite, Entry, Memory, Pattern, PubSub, ReadSources, Topic,
 };
-use sierradb_protocol::{Quoted, Refusal, StreamId};
+use sierradb_protocol::{Condition, Filter, Quoted, Refusal, Selector, StreamId};
 
 use super::user::{Access, User, plain_head};
 
@@ -31,6 +32,10 @@ pub(crate) fn judge(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Re
         AnyCommand::EScanFields(_) if mutant!(io, fields_unjudged) => Ok(()),
         AnyCommand::EScanFields(it) => stream(user, Access::Read, &it.scan.stream_id),
         AnyCommand::EAllOrdered(it) => judge_streams(io, user, &Command::EAll(it.all.clone())),
+        AnyCommand::EReadFiltered(it) => judge_filter(io, user, &it.filter),
+        AnyCommand::EAllFiltered(it) => judge_filter(io, user, &it.filter),
+        AnyCommand::EPSubFiltered(it) => judge_filter(io, user, &it.filter),
+        AnyCommand::EWrite(write) => judge_write(io, user, write),
         AnyCommand::AclDryRun(_) | AnyCommand::AclGenPass(_) | AnyCommand::CheckedHello(_) => {
             Ok(())
         }
@@ -48,6 +53,35 @@ pub(crate) fn judge_name(user: &User, entry: Entry) -> Result<(), Refusal> {
 
 fn command_denied(user: &User, entry: Entry) -> Refusal {
     Refusal::CommandDenied { user: user.name.clone(), command: entry.name() }
+}
+
+fn judge_filter(io: &Io, user: &User, filter: &Filter) -> Result<(), Refusal> {
+    if filter.alternatives.is_empty() {
+        return all_from(user, b"");
+    }
+    filter.alternatives.iter().try_for_each(|selector| judge_selector(io, user, selector))
+}
+
+/// The user must be allowed to read every stream in which `selector` can match an event.
+fn judge_selector(io: &Io, user: &User, selector: &Selector) -> Result<(), Refusal> {
+    if selector.prefixes.is_empty() {
+        return all_from(user, b"");
+    }
+    let judged = if mutant!(io, later_prefixes_unjudged) { 1 } else { usize::MAX };
+    selector.prefixes.iter().take(judged).try_for_each(|prefix| all_from(user, prefix))
+}
+
+fn judge_write(io: &Io, user: &User, write: &EWrite) -> Result<(), Refusal> {
+    write.events.iter().try_for_each(|it| stream(user, Access::Write, &it.event.stream_id))?;
+    write.conditions.iter().try_for_each(|condition| match condition {
+        _ if mutant!(io, check_unjudged) => Ok(()),
+        // An append with an expected version reveals the version of a stream too.
+        Condition::Stream { stream_id, .. } if user.may(Access::Write, stream_id.as_bytes()) => {
+            Ok(())
+        }
+        Condition::Stream { stream_id, .. } => stream(user, Access::Read, stream_id),
+        Condition::Absent { selector, .. } => judge_selector(io, user, selector),
+    })
 }
 
 fn judge_streams(io: &Io, user: &User, command: &Command) -> Result<(), Refusal> {
@@ -128,7 +162,12 @@ fn judge_streams(io: &Io, user: &User, command: &Command) -> Result<(), Refusal>
 
 /// Whether a request uses its user's rights for longer than it takes to answer it at once.
 pub(crate) fn lasts(command: &AnyCommand) -> bool {
-    let AnyCommand::Base(command) = command else { return false };
+    let command = match command {
+        AnyCommand::Base(command) => command,
+        AnyCommand::EReadFiltered(read) => return read.block_ms.is_some(),
+        AnyCommand::EAllFiltered(all) => return all.block_ms.is_some(),
+        other => return matches!(other, AnyCommand::EPSubFiltered(_)),
+    };
     match command {
         Command::ERead(read) => read.block_ms.is_some(),
         Command::ESub(_) | Command::EPSub(_) | Command::Multi => true,

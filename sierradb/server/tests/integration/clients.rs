@@ -11,6 +11,8 @@ mod examples;
 mod follow;
 mod foreign;
 #[cfg(test)]
+mod guide;
+#[cfg(test)]
 mod identity;
 #[cfg(test)]
 mod programs;

@@ -24,6 +24,7 @@ mod ordered;
 mod raw;
 mod released;
 mod rot;
+mod rules;
 mod same_id;
 mod writers;
 

@@ -11,14 +11,17 @@
 mod append;
 mod backup;
 mod bundle;
+mod conditions;
 mod connection;
 mod directory;
+mod filters;
 mod follow;
 mod harness;
 mod hostile;
 #[cfg(feature = "http")]
 mod http;
 mod incomplete;
+mod keys;
 mod large;
 mod machine;
 mod operate;
@@ -36,4 +39,5 @@ mod threads;
 mod tls;
 mod transaction;
 mod transfer;
+mod transfer_tags;
 mod users;

@@ -287,7 +287,7 @@ impl<'a> Reader<'a> {
         let floor = world.ledger.borrow().version_floor(stream);
         let stream_id = StreamId::new(stream.1.as_str())
             .map_err(|error| Violation::new("workload", "stream-id", error.to_string()))?;
-        let partition_key = world.places.key_of(stream);
+        let partition_key = world.key_of(stream);
         let command = ESVer { stream_id: stream_id.clone(), partition_key };
         let value = self.ask(Command::ESVer(command)).await?;
         answer::take(

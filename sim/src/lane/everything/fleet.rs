@@ -15,7 +15,7 @@ use sierradb_io::sim::SimHost;
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::disks::DIR;
-use crate::spec::RunSpec;
+use crate::spec::{KEY_RULE, RunSpec};
 use crate::workload::session::PORT;
 use crate::workload::stage::{now_ms, sleep_ms};
 
@@ -320,6 +320,9 @@ impl Fleet {
             Launch::Join(host) => {
                 set("cluster.join", format!("'{}'", self.machine(host).address()));
             }
+        }
+        if matches!(machine.launch.get(), Launch::Join(_)) {
+            settings.remove(KEY_RULE); // it must take the rule of the cluster
         }
         settings.extend(machine.own_settings.borrow().clone());
         settings.iter().map(|(key, value)| format!("{key} = {value}\n")).collect()

@@ -42,7 +42,7 @@ const READS: &str = "dbsize eall eget epscan epseek epseq eread escan eseek esin
 /// `-@read` revokes these commands, but `+@read` does not grant them.
 const DELIVERIES: &str = "ebackup|read epsub esub psubscribe subscribe";
 
-const WRITES: &str = "eappend emappend";
+const WRITES: &str = "eappend emappend ewrite";
 
 const SUBSCRIPTIONS: &str = "eack epsub esub eunsub";
 
@@ -84,7 +84,7 @@ pub fn contains(category: &str, name: &str) -> bool {
         "transaction" => is_in("discard exec multi unwatch watch"),
         "keyspace" => is_in("dbsize estreams"),
         "stream" => (is_in(READS) && name != "dbsize") || is_in(WRITES) || is_in(SUBSCRIPTIONS),
-        "blocking" => name == "eread",
+        "blocking" => is_in("eall eread"),
         _ => false,
     }
 }

@@ -4,21 +4,14 @@ use bytes::Bytes;
 use sierradb_protocol::command::{
     AnyCommand, Command, ESub, Entry, Memory, Pattern, ReadSources, Topic,
 };
-use sierradb_protocol::{Quoted, StreamId};
+use sierradb_protocol::{Condition, Filter, Quoted, Selector, StreamId};
 
 use super::pattern::{Access, literal_head};
 use super::user::User;
 
 /// Commands that need read access through the pattern `*`.
-const NEED_ALL_STREAMS: [&str; 7] = [
-    "eall",
-    "ebackup|moment",
-    "ebackup|read",
-    "epscan",
-    "epsub",
-    "pubsub|channels",
-    "pubsub|numsub",
-];
+const NEED_ALL_STREAMS: [&str; 5] =
+    ["ebackup|moment", "ebackup|read", "epscan", "pubsub|channels", "pubsub|numsub"];
 
 /// A permission that a request needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +20,8 @@ pub enum Need {
     Command(String),
     /// Access to one stream.
     Stream(Access, Vec<u8>),
+    /// Read or append access to one stream.
+    Check(Vec<u8>),
     /// Read access to all streams with this prefix.
     Prefix(Vec<u8>),
 }
@@ -36,7 +31,7 @@ impl Need {
     pub fn denial(&self, user: &str) -> String {
         let what = match self {
             Self::Command(name) => format!("run the '{name}' command"),
-            Self::Stream(Access::Read, id) => format!("read the stream {}", Quoted::new(id)),
+            Self::Stream(Access::Read, id) | Self::Check(id) => format!("read the stream {}", Quoted::new(id)),
             Self::Stream(Access::Append, id) => format!("append to the stream {}", Quoted::new(id)),
             Self::Prefix(_) => "read all streams that this request can return: name specific streams, or grant the user ~*".to_owned(),
         };
@@ -69,6 +64,14 @@ fn stream_needs(command: &AnyCommand) -> Vec<Need> {
     let command = match command {
         AnyCommand::Base(command) => command,
         AnyCommand::EScanFields(it) => return vec![read(&it.scan.stream_id)],
+        AnyCommand::EAllOrdered(_) => return filter_needs(&Filter::default()),
+        AnyCommand::EAllFiltered(it) => return filter_needs(&it.filter),
+        AnyCommand::EReadFiltered(it) => return filter_needs(&it.filter),
+        AnyCommand::EPSubFiltered(it) => return filter_needs(&it.filter),
+        AnyCommand::EWrite(it) => {
+            let appends = it.events.iter().map(|it| append(&it.event.stream_id));
+            return appends.chain(it.conditions.iter().flat_map(condition_needs)).collect();
+        }
         _ => return Vec::new(),
     };
     match command {
@@ -80,6 +83,7 @@ fn stream_needs(command: &AnyCommand) -> Vec<Need> {
         Command::ESeek(it) => vec![read(&it.stream_id)],
         Command::Memory(Memory::Usage { stream_id, .. }) => vec![read(stream_id)],
         Command::ESub(it) => read_each(it),
+        Command::EAll(_) | Command::EPSub(_) => filter_needs(&Filter::default()),
         Command::ERead(it) => match &it.sources {
             ReadSources::Streams(streams) => read_each(streams),
             ReadSources::Partitions(_) => vec![Need::Prefix(Vec::new())],
@@ -99,6 +103,27 @@ fn stream_needs(command: &AnyCommand) -> Vec<Need> {
     }
 }
 
+fn filter_needs(filter: &Filter) -> Vec<Need> {
+    match filter.alternatives.as_slice() {
+        [] => selector_needs(&Selector::new()),
+        alternatives => alternatives.iter().flat_map(selector_needs).collect(),
+    }
+}
+
+fn selector_needs(selector: &Selector) -> Vec<Need> {
+    match selector.prefixes.as_slice() {
+        [] => vec![Need::Prefix(Vec::new())],
+        prefixes => prefixes.iter().map(|it| Need::Prefix(it.to_vec())).collect(),
+    }
+}
+
+fn condition_needs(condition: &Condition) -> Vec<Need> {
+    match condition {
+        Condition::Stream { stream_id, .. } => vec![Need::Check(stream_id.as_bytes().to_vec())],
+        Condition::Absent { selector, .. } => selector_needs(selector),
+    }
+}
+
 fn channel_pattern_need(glob: &Bytes) -> Need {
     let is_valid = Pattern::from_word(glob.clone()).is_ok();
     let streams = glob.strip_prefix(b"es:stream:").filter(|_| is_valid);
@@ -111,6 +136,9 @@ impl User {
         needs.iter().find(|need| !match need {
             Need::Command(name) => self.may_run(name),
             Need::Stream(access, stream) => self.may(*access, stream),
+            Need::Check(stream) => {
+                self.may(Access::Read, stream) || self.may(Access::Append, stream)
+            }
             Need::Prefix(prefix) => self.may_read_all_from(prefix),
         })
     }

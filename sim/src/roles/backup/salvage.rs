@@ -50,16 +50,21 @@ impl Loss {
         for (partition, sequences) in &self.placeholders {
             let (first, last) = (sequences.first().unwrap_or(&0), sequences.last().unwrap_or(&0));
             lost += sequences.len() as u64;
-            expected.push(format!(
-                "partition {partition} has lost {} events between sequences {first} and {last};",
-                sequences.len()
-            ));
+            let count = sequences.len();
+            expected.push(match usize::from(*partition) < self.next_sequences.len() {
+true => format!("partition {partition} has lost {count} events between sequences {first} and {last};"),
+false => format!("{count} internal records of the server are affected"),
+});
         }
         if self.missing > 0 {
             expected
                 .push(format!("{} events at the ends of their partitions are lost", self.missing));
         }
-        let is_loss = |line: &&str| line.starts_with("partition ") || line.contains("at the ends");
+        let is_loss = |line: &&str| {
+            line.starts_with("partition ")
+                || line.contains("at the ends")
+                || line.contains("internal records")
+        };
         let is_exact = lines.lines().filter(is_loss).count() == expected.len()
             && expected.iter().all(|text| lines.lines().any(|line| line.starts_with(text)));
         output.require(is_exact, "output/losses", || format!("{expected:?}"))?;

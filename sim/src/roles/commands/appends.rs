@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use sierradb_protocol::command::{AppendEvent, Command};
+use bytes::Bytes;
+use sierradb_protocol::command::{AppendEvent, Command, EWrite};
 use sierradb_protocol::id::{default_partition_key, uuid_to_partition_hash};
 use sierradb_protocol::{
-    CurrentVersion, ErrorCode, ExpectedVersion, FirstEvent, PartitionId, Quoted, Refusal, Value,
+    Condition, CurrentVersion, ErrorCode, ExpectedVersion, FirstEvent, PartitionId, Quoted,
+    Refusal, StreamId, Value,
 };
 use uuid::Uuid;
 
@@ -14,8 +16,8 @@ use super::log::{self, MS, Source};
 use super::replies::{
     Reply, bulk, ensure, map, number, number_after, refused, shown, simple, uuid,
 };
-use crate::history::{Acked, Draft, Expected, Failure, Seen, Submission};
-use crate::oracle::ledger::GENERATED_ID;
+use crate::history::{Acked, Draft, Failure, Seen, Submission};
+use crate::oracle::conditions::{self, Conditional};
 use crate::violation::{Checked, Violation};
 use crate::workload::judge::{Attempt, World};
 
@@ -28,6 +30,7 @@ pub(super) struct Append {
     attempt: Attempt,
     key: Uuid,
     events: Vec<AppendEvent>,
+    conditions: Vec<Condition>,
     /// Whether no earlier request had any of its event ids.
     is_new: bool,
 }
@@ -47,15 +50,33 @@ pub(super) fn events_of(command: &Command) -> Option<(Uuid, &[AppendEvent])> {
 impl Append {
     /// Registers the first attempt. Ids that the ledger knows must belong to stored events with other content.
     pub(super) fn begin(world: &World, key: Uuid, events: Vec<AppendEvent>) -> Self {
+        Self::begin_write(
+            world,
+            key,
+            events.into_iter().map(|it| (it, Vec::new())).collect(),
+            Vec::new(),
+        )
+    }
+
+    /// The same for events with tags, and with conditions.
+    pub(super) fn begin_write(
+        world: &World,
+        key: Uuid,
+        tagged: Vec<(AppendEvent, Vec<Bytes>)>,
+        conditions: Vec<Condition>,
+    ) -> Self {
         let partition = PartitionId::of_key(key, world.partitions).get();
-        let drafts = events.iter().map(draft).collect();
+        let (drafts, events): (_, Vec<_>) = tagged
+            .into_iter()
+            .map(|(event, tags)| (conditions::draft(&event, tags), event))
+            .unzip();
         let submission = Submission { partition, partition_key: key.as_u128(), events: drafts };
         let mut ledger = world.ledger.borrow_mut();
         let mut ids = events.iter().filter_map(|it| it.event_id);
         let is_new = ids.all(|id| ledger.submissions_of(id.as_u128()).is_empty());
         let op = if is_new { ledger.submit(submission) } else { ledger.submit_in_vain(submission) };
         drop(ledger);
-        Self { attempt: world.begin(op, world.disks.boots()), key, events, is_new }
+        Self { attempt: world.begin(op, world.disks.boots()), key, events, conditions, is_new }
     }
 
     pub(super) fn is_safe_to_retry(&self) -> bool {
@@ -74,58 +95,70 @@ impl Append {
         world.ghost.borrow().events().get(&id).filter(|_| self.is_new).cloned()
     }
 
+    fn model(&self) -> Conditional {
+        Conditional { op: self.attempt.op, conditions: self.conditions.clone() }
+    }
+
     fn ended(&self, world: &World) -> Attempt {
         Attempt { boot: world.disks.boots(), ..self.attempt }
     }
 }
 
-fn draft(event: &AppendEvent) -> Draft {
-    Draft {
-        id: event.event_id.map_or(GENERATED_ID, |it| it.as_u128()),
-        stream: event.stream_id.as_str().to_owned(),
-        expected: match event.expected_version {
-            ExpectedVersion::Any => Expected::Any,
-            ExpectedVersion::Exists => Expected::Exists,
-            ExpectedVersion::Empty => Expected::Empty,
-            ExpectedVersion::Exact(version) => Expected::Exact(version),
-        },
-        name: String::from_utf8_lossy(event.event_name.as_bytes()).into_owned(),
-        timestamp_ns: event.timestamp_ms.map(|ms| ms * MS),
-        payload: event.payload.clone(),
-        metadata: event.metadata.clone(),
+/// The partition key of a write. No name of this role has braces, so the key rule does not matter.
+pub(super) fn key_of(write: &EWrite) -> Result<Uuid, Refusal> {
+    let mut streams =
+        write.events.iter().map(|it| &it.event.stream_id).chain(checked_streams(&write.conditions));
+    let first = streams.next().map_or(&[][..], StreamId::as_bytes);
+    match (&write.key, streams.find(|it| it.as_bytes() != first)) {
+        (Some(key), _) => Ok(key.uuid()),
+        (None, None) => Ok(default_partition_key(first)),
+        (None, Some(second)) => Err(Refusal::DifferentKeys {
+            first: Quoted::new(first),
+            second: Quoted::new(second.as_bytes()),
+        }),
     }
+}
+
+fn checked_streams(conditions: &[Condition]) -> impl Iterator<Item = &StreamId> {
+    conditions.iter().filter_map(|it| match it {
+        Condition::Stream { stream_id, .. } => Some(stream_id),
+        Condition::Absent { .. } => None,
+    })
 }
 
 /// Compares the reply to one append with its stored events, which it takes from the front of `events`.
 pub(super) fn check_reply(command: &Command, events: &mut &[Seen], reply: Reply<'_>) -> Checked {
     let count = events_of(command).map_or(0, |(_, events)| events.len());
     let own = events.split_off(..count).unwrap_or_default();
+    reply.is("append", map(reply_fields(own, matches!(command, Command::EAppend(_)))))
+}
+
+/// The entries of the reply to an append that has stored the events `own`. `EAPPEND` has a form of its own.
+fn reply_fields(own: &[Seen], is_single: bool) -> Vec<(&'static str, Value)> {
     let (Some(first), Some(last)) = (own.first(), own.last()) else {
-        return Err(reply.malformed());
+        return Vec::new();
     };
     let key = ("partition_key", uuid(first.partition_key));
     let partition = ("partition_id", number(first.partition.into()));
     let id = |it: &Seen| ("event_id", uuid(it.id));
     let version = |it: &Seen| ("stream_version", number(it.version));
     let time = |it: &Seen| ("timestamp", number(it.timestamp_ns / MS));
-    if matches!(command, Command::EAppend(_)) {
+    if is_single {
         let sequence = ("partition_sequence", number(first.sequence));
-        return reply
-            .is("append", map([id(first), key, partition, sequence, version(first), time(first)]));
+        return vec![id(first), key, partition, sequence, version(first), time(first)];
     }
     let stream = |it: &Seen| match it.stream.iter().any(u8::is_ascii_control) {
         true => ("stream_id", bulk(&it.stream)),
         false => ("stream_id", simple(&String::from_utf8_lossy(&it.stream))),
     };
     let each = own.iter().map(|it| map([id(it), stream(it), version(it), time(it)]));
-    let fields = [
+    vec![
         key,
         partition,
         ("first_partition_sequence", number(first.sequence)),
         ("last_partition_sequence", number(last.sequence)),
         ("events", Value::Array(each.collect())),
-    ];
-    reply.is("append", map(fields))
+    ]
 }
 
 impl Client<'_> {
@@ -158,6 +191,30 @@ impl Client<'_> {
         append.map_or(Ok(()), |it| {
             self.world.refused(it.ended(self.world), &Failure::Busy, "refused")
         })
+    }
+
+    /// Judges the reply to `EWRITE`.
+    pub(super) fn judge_write(
+        &mut self,
+        pending: &mut Pending,
+        write: &EWrite,
+        reply: Reply<'_>,
+    ) -> Checked {
+        let (Some(append), Ok(_)) = (pending.append.clone(), key_of(write)) else {
+            return reply.is_refusal(&key_of(write).err().ok_or_else(|| reply.malformed())?);
+        };
+        let Some(events) = self.judge_outcome(pending, reply)? else { return Ok(()) };
+        let repeated = reply.read("repeated", Value::boolean)?;
+        // A node of a cluster may repeat a write by itself.
+        let is_only = self.world.ledger.borrow().op(append.attempt.op).attempts == 1
+            && self.is_single_server();
+        ensure(if repeated { !is_only } else { !append.attempt.was_stored }, "repeated", || {
+            shown(reply.value)
+        })?;
+        let mut fields = reply_fields(&events, false);
+        fields.push(("repeated", Value::Boolean(repeated)));
+        reply.is("append", map(fields))?;
+        append.model().check_stored(self.world)
     }
 
     /// Judges whether the append was stored or refused. Returns its events if it was stored.
@@ -230,6 +287,7 @@ impl Client<'_> {
         for event in &append.events {
             let expected = event.expected_version;
             if self.is_on("append.strict_versioning")
+                && append.conditions.is_empty()
                 && matches!(expected, ExpectedVersion::Any | ExpectedVersion::Exists)
             {
                 return Some(Refusal::StrictVersioning { expected });
@@ -238,15 +296,36 @@ impl Client<'_> {
                 return Some(Refusal::NoEventId);
             }
         }
+        if let Some(refusal) =
+            self.foreign_key(append.key, append.events.iter().map(|it| &it.stream_id))
+        {
+            return Some(refusal);
+        }
         let (mut ids, mut given) =
             (BTreeSet::new(), append.events.iter().filter_map(|it| it.event_id));
         if let Some(event_id) = given.find(|id| !ids.insert(*id)) {
             return Some(Refusal::RepeatedEvent { event_id });
         }
+        if let Some(refusal) = self.foreign_key(append.key, checked_streams(&append.conditions)) {
+            return Some(refusal);
+        }
         let size_bytes = append.events.iter().map(|it| it.size_bytes() as u64).sum();
         let limit_bytes = self.transaction_limit();
         (size_bytes > limit_bytes)
             .then_some(Refusal::TransactionTooLarge { size_bytes, limit_bytes })
+    }
+
+    /// The refusal of the first stream whose name does not give the key `got`, if the server has `append.strict_keys`.
+    fn foreign_key<'s>(
+        &self,
+        got: Uuid,
+        streams: impl Iterator<Item = &'s StreamId>,
+    ) -> Option<Refusal> {
+        let mut keys =
+            streams.map(|it| (Quoted::new(it.as_bytes()), default_partition_key(it.as_bytes())));
+        let (stream_id, expected) =
+            keys.find(|it| it.1 != got && self.is_on("append.strict_keys"))?;
+        Some(Refusal::ForeignKey { stream_id, expected, got })
     }
 
     /// The kind of an error, if the log or a fault explains it.
@@ -257,6 +336,15 @@ impl Client<'_> {
         code: ErrorCode,
         error: &Value,
     ) -> Result<Option<Failure>, Violation> {
+        if let Value::Error { text, .. } = error
+            && !append.attempt.was_stored
+        {
+            let partition = PartitionId::of_key(append.key, self.world.partitions).get();
+            let floor = pending.floors.get(&partition).copied().unwrap_or(0);
+            if append.model().explains(self.world, floor, (code, text))? {
+                return Ok(Some(Failure::Busy));
+            }
+        }
         Ok(match code {
             ErrorCode::WrongVer => self.explain_version(pending, append, error),
             ErrorCode::DupEvent => {
@@ -340,6 +428,8 @@ impl Client<'_> {
             ("timestamp", sent.timestamp_ms.is_none_or(|ms| ms == stored.timestamp_ns / MS)),
             ("payload", stored.payload == sent.payload),
             ("metadata", stored.metadata == sent.metadata),
+            // Only appends without tags reuse ids.
+            ("tags", stored.tags.is_empty()),
         ];
         let first = FirstEvent {
             differs: fields.iter().filter(|(_, is_same)| !is_same).map(|(name, _)| *name).collect(),

@@ -18,9 +18,10 @@ const UPLOAD_BYTES: u64 = 512 << 20;
 const UPLOAD_PATIENCE_MS: u64 = 10_000;
 
 /// Settings that the other clients could not work with.
-const SETTINGS: [(&str, &str); 4] = [
+const SETTINGS: [(&str, &str); 5] = [
     ("append.strict_versioning", "true"),
     ("append.require_event_id", "true"),
+    ("append.strict_keys", "true"),
     ("network.default_protocol", "3"),
     ("network.reply_max_bytes", "400"),
 ];

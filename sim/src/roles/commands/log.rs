@@ -18,6 +18,8 @@ pub(super) const MS: u64 = 1_000_000;
 
 /// What an event counts towards the size of a reply, besides its texts and data.
 const FIXED_BYTES: usize = 136;
+/// What a tag counts, besides its text.
+const TAG_BYTES: usize = 4;
 
 /// The number of events in each partition.
 pub(super) type Ends = BTreeMap<u16, u64>;
@@ -103,7 +105,8 @@ pub(super) fn ceilings(world: &World) -> Ends {
 /// What an event counts towards `network.reply_max_bytes`.
 pub(super) fn data_bytes(seen: &Seen) -> u64 {
     let parts = [&seen.stream, &seen.name, &seen.metadata, &seen.payload];
-    parts.iter().fold(FIXED_BYTES, |sum, part| sum + part.len()) as u64
+    let tags: usize = seen.tags.iter().map(|tag| TAG_BYTES + tag.len()).sum();
+    parts.iter().fold(FIXED_BYTES + tags, |sum, part| sum + part.len()) as u64
 }
 
 pub(super) fn stream_starts(world: &World, command: &ESub) -> Starts {

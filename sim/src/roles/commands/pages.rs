@@ -130,11 +130,20 @@ impl Client<'_> {
             || format!("the reply ends at {next:?}, within {bounds:?}"),
         )?;
         self.check_ahead(&starts, &ahead, &bounds)?;
-        let Some(block_ms) = command.block_ms.filter(|_| events.is_empty() && !is_full) else {
-            return Ok(());
-        };
+        let block_ms = command.block_ms.filter(|_| events.is_empty() && !is_full);
+        self.check_waited(pending, block_ms, !ahead.is_empty())
+    }
+
+    /// Checks that a read with an empty reply has waited for `block_ms`.
+    pub(super) fn check_waited(
+        &self,
+        pending: &Pending,
+        block_ms: Option<u64>,
+        is_ahead: bool,
+    ) -> Checked {
+        let Some(block_ms) = block_ms else { return Ok(()) };
         let block_ms = if block_ms == 0 { u64::MAX } else { block_ms };
-        let due_ms = if ahead.is_empty() { block_ms } else { block_ms.min(AHEAD_WAIT_MS) };
+        let due_ms = if is_ahead { block_ms.min(AHEAD_WAIT_MS) } else { block_ms };
         let waited_ms = now_ms() - pending.sent_ms;
         // A server that shuts down replies early, and the clocks tick and drift.
         let slack_ms = 2 * self.seat.spec().settings.tick_ms + 2;
@@ -144,7 +153,7 @@ impl Client<'_> {
     }
 
     /// The positions of a request's cursor. `None` if the server has rightly refused it.
-    fn cursor_starts(
+    pub(super) fn cursor_starts(
         &self,
         cursor: &Cursor,
         bounds: &Bounds,
@@ -178,7 +187,7 @@ impl Client<'_> {
     }
 
     /// Checks the form of a page with `items`. Returns its cursor without the seal, and `has_more`.
-    fn read_page(
+    pub(super) fn read_page(
         &mut self,
         reply: Reply<'_>,
         items: impl FnOnce(&Self, &[u64]) -> (&'static str, Value),
@@ -230,24 +239,22 @@ impl Client<'_> {
         Ok((events, next))
     }
 
-    /// An ordered page follows the rules of `EALL`. It also needs every disk, and every node for its first use.
+    /// Whether a fault explains the refusal of an ordered read, which needs every disk, and every node for its first use.
+    pub(super) fn is_unordered(&self, pending: &Pending, reply: Reply<'_>) -> bool {
+        let Value::Error { code: ErrorCode::TryAgain, text } = reply.value else { return false };
+        // A node that has died, or has abandoned its join, stays in the table.
+        (text.contains("did not confirm") && self.seat.fleet().has_changed())
+            || (text.contains("order is not final") && !self.is_calm_since(pending.sent_ms))
+    }
+
+    /// An ordered page follows the rules of `EALL`.
     pub(super) fn judge_ordered(
         &mut self,
         pending: &Pending,
         command: &EAll,
         reply: Reply<'_>,
     ) -> Checked {
-        if let Value::Error { code: ErrorCode::TryAgain, text } = reply.value {
-            let is_unsettled =
-                text.contains("order is not final") && !self.is_calm_since(pending.sent_ms);
-            // A node that has died, or has abandoned its join, stays in the table.
-            let is_unconfirmed =
-                text.contains("did not confirm") && self.seat.fleet().has_changed();
-            if is_unsettled || is_unconfirmed {
-                return Ok(());
-            }
-        }
-        if self.is_excused(pending, reply)? {
+        if self.is_unordered(pending, reply) || self.is_excused(pending, reply)? {
             return Ok(());
         }
         let (events, next) = self.judge_all(pending, command, reply)?;

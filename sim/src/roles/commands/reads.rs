@@ -7,6 +7,7 @@ use super::client::{Client, Pending};
 use super::log::{Bounds, MS, Source, data_bytes};
 use super::replies::{Reply, bulk, check_event, ensure, event_row, map, number, shown, uuid};
 use crate::history::Seen;
+use crate::oracle::filter::Wanted;
 use crate::violation::{Checked, Violation};
 
 /// What a scan asks for.
@@ -127,7 +128,7 @@ impl Client<'_> {
 
     fn judge_get(&self, id: u128, bounds: &Bounds, reply: Reply<'_>) -> Checked {
         if *reply.value != Value::Null {
-            let seen = reply.event(self.world)?;
+            let seen = reply.event(self.world, &Wanted::default())?;
             let is_right = seen.id == id && self.may_read(&seen.stream) != Some(false);
             return ensure(is_right, "get", || format!("got {}", shown(&seen)));
         }

@@ -1,12 +1,13 @@
 //! Builds expected replies, and compares a reply with one, including the types of all its parts.
 
 use bytes::Bytes;
-use sierradb_protocol::reply::{Event, Fields};
+use sierradb_protocol::reply::{Fields, TaggedEvent};
 use sierradb_protocol::{ErrorCode, EventField, FieldList, Refusal, Value};
 use uuid::Uuid;
 
 use super::log::MS;
 use crate::history::Seen;
+use crate::oracle::filter::Wanted;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
 use crate::workload::judge::World;
@@ -63,17 +64,29 @@ impl<'a> Reply<'a> {
     }
 
     /// Reads an event map, and checks it against the ledger and the log.
-    pub(super) fn event(self, world: &World) -> Result<Seen, Violation> {
-        let seen = answer::seen(&Event::read(self.value).map_err(|_| self.malformed())?);
-        self.is("event", map(event_entries(&seen)))?;
+    pub(super) fn event(self, world: &World, wanted: &Wanted) -> Result<Seen, Violation> {
+        let seen = answer::seen(&TaggedEvent::read(self.value).map_err(|_| self.malformed())?);
+        let is_shown = |(name, _): &(&str, Value)| *name != "tags" || !seen.tags.is_empty();
+        self.is("event", map(event_entries(&seen).into_iter().filter(is_shown)))?;
+        let seen = wanted.complete(world, seen)?;
         check_event(world, &seen)?;
         Ok(seen)
     }
 
     /// The events in the field `events`, and that field.
     pub(super) fn events(self, world: &World) -> Result<(Vec<Seen>, Value), Violation> {
+        self.matches(world, &Wanted::default())
+    }
+
+    /// The same for a read with a filter.
+    pub(super) fn matches(
+        self,
+        world: &World,
+        wanted: &Wanted,
+    ) -> Result<(Vec<Seen>, Value), Violation> {
         let items = self.read("events", Value::items)?;
-        let events = items.iter().map(|it| self.part(it).event(world)).collect::<Result<_, _>>()?;
+        let events =
+            items.iter().map(|it| self.part(it).event(world, wanted)).collect::<Result<_, _>>()?;
         Ok((events, Value::Array(items.to_vec())))
     }
 }
@@ -102,7 +115,7 @@ pub(super) fn event_row(seen: &Seen, fields: FieldList) -> Value {
 }
 
 /// The entries of the event map.
-fn event_entries(seen: &Seen) -> [(&'static str, Value); 11] {
+fn event_entries(seen: &Seen) -> [(&'static str, Value); 12] {
     [
         ("event_id", uuid(seen.id)),
         ("partition_key", uuid(seen.partition_key)),
@@ -115,6 +128,7 @@ fn event_entries(seen: &Seen) -> [(&'static str, Value); 11] {
         ("event_name", bulk(&seen.name)),
         ("metadata", bulk(&seen.metadata)),
         ("payload", bulk(&seen.payload)),
+        ("tags", Value::Array(seen.tags.iter().map(bulk).collect())),
     ]
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, Memory, table};
-use sierradb_protocol::{ErrorCode, Refusal, Value};
+use sierradb_protocol::{ErrorCode, Filter, Refusal, Value};
 use uuid::Uuid;
 
 use super::appends::events_of;
@@ -131,6 +131,14 @@ impl Client<'_> {
             AnyCommand::Base(command) => self.run(pending, command, reply)?,
             AnyCommand::EScanFields(it) => self.judge_rows(pending, it, reply)?,
             AnyCommand::EAllOrdered(it) => self.judge_ordered(pending, &it.all, reply)?,
+            AnyCommand::EAllFiltered(it) => self.judge_search_all(pending, it, reply)?,
+            AnyCommand::EReadFiltered(it) => self.judge_search(pending, it, reply)?,
+            AnyCommand::EPSubFiltered(_) if self.is_excused(pending, reply)? => {}
+            AnyCommand::EPSubFiltered(it) => {
+                let command = Command::EPSub(it.subscription.clone());
+                self.judge_subscribe(pending, (&command, it.filter.clone()), reply)?
+            }
+            AnyCommand::EWrite(it) => self.judge_write(pending, it, reply)?,
             AnyCommand::CheckedHello(it) => {
                 self.judge_hello(&it.hello, Some(it.database_id), reply)?
             }
@@ -269,7 +277,9 @@ impl Client<'_> {
             Command::ERead(read) => self.judge_pull(pending, read, reply),
             Command::EAll(all) => self.judge_all(pending, all, reply).map(drop),
             Command::EStreams(streams) => self.judge_streams(pending, streams, reply),
-            Command::ESub(_) | Command::EPSub(_) => self.judge_subscribe(pending, command, reply),
+            Command::ESub(_) | Command::EPSub(_) => {
+                self.judge_subscribe(pending, (command, Filter::default()), reply)
+            }
             Command::EAck(ack) => self.judge_ack(*ack, pending.received, reply),
             Command::EUnsub(it) => self.judge_unsubscribe(it.subscription_id, reply),
             Command::PubSub(query) => self.judge_pubsub(query, reply),

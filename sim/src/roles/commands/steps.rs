@@ -2,15 +2,16 @@
 
 use bytes::Bytes;
 use sierradb_io::Prng;
-use sierradb_protocol::command::{AnyCommand, AppendEvent, Auth, Command, EAck};
+use sierradb_protocol::command::{AnyCommand, AppendEvent, Auth, Command, EAck, EWrite};
 use sierradb_protocol::{Refusal, Value};
 use uuid::Uuid;
 
-use super::appends::{Append, events_of};
+use super::appends::{Append, events_of, key_of};
 use super::client::Client;
 use super::log::{self, MS};
 use super::replies::{Dialect, Reply};
 use super::{Kind, encoding, pick, size};
+use crate::oracle::conditions;
 use crate::roles::table::{self, Entry};
 use crate::roles::words;
 use crate::violation::Checked;
@@ -167,6 +168,7 @@ impl Client<'_> {
             Ok(AnyCommand::Base(command)) if events_of(&command).is_some() => {
                 self.append(draw, request, &command)
             }
+            Ok(AnyCommand::EWrite(write)) => self.write(draw, request, &write),
             _ => drop(self.push(draw, request)),
         }
         Ok(())
@@ -178,7 +180,21 @@ impl Client<'_> {
             return;
         }
         let append = Append::begin(self.world, key, events.to_vec());
-        if append.is_safe_to_retry() && events.len() < 10 {
+        self.push_append(draw, request, &append);
+    }
+
+    fn write(&mut self, draw: &mut Prng, request: Vec<Bytes>, write: &EWrite) {
+        let Ok(key) = key_of(write) else { return drop(self.push(draw, request)) };
+        let events: Vec<_> = write.events.iter().map(|it| it.event.clone()).collect();
+        if self.link.is_some() && self.is_harmless(key, &events) {
+            let tagged = conditions::events_of(write, key);
+            let append = Append::begin_write(self.world, key, tagged, write.conditions.clone());
+            self.push_append(draw, request, &append);
+        }
+    }
+
+    fn push_append(&mut self, draw: &mut Prng, request: Vec<Bytes>, append: &Append) {
+        if append.is_safe_to_retry() && request.len() < 100 {
             self.retries.push((request.clone(), append.clone()));
         }
         self.push(draw, request).into_iter().for_each(|it| it.append = Some(append.clone()));
@@ -331,7 +347,9 @@ impl Client<'_> {
         let is_skip = draw.chance(1, 2);
         self.push(draw, words(if is_skip { "CLIENT REPLY SKIP" } else { "CLIENT REPLY OFF" }));
         for _ in 0..draw.below(4) {
-            let entry = entry(draw, |it| it.command.group == "event" && it.command.name != "EREAD");
+            let entry = entry(draw, |it| {
+                it.command.group == "event" && !matches!(it.command.name, "EREAD" | "EALL")
+            });
             let request = self.drawn(draw, entry);
             self.submit(draw, request).await?;
         }

@@ -17,6 +17,7 @@ use super::replies::{
 };
 use super::session::Session;
 use crate::history::Seen;
+use crate::oracle::filter::Wanted;
 use crate::violation::{Checked, Violation};
 use crate::workload::judge::World;
 use crate::workload::message::{self, Message};
@@ -26,7 +27,7 @@ mod commands;
 /// The name and the form of a subscription's frames.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Form {
-    Frames(PushKind),
+    Frames(PushKind, Wanted),
     Channel(Bytes),
     Pattern { name: Bytes, glob: Bytes },
 }
@@ -83,7 +84,10 @@ impl Form {
     /// Whether an event of `position` before `end` is still to be delivered.
     fn owes(&self, world: &World, position: &Position, end: u64) -> bool {
         let mut events = (position.most..end).map_while(|it| position.source.at(world, it));
-        events.any(|it| self.matches(&it).is_none_or(|channels| !channels.is_empty()))
+        events.any(|it| match self {
+            Self::Frames(_, wanted) => wanted.passes(&it),
+            _ => self.matches(&it).is_none_or(|channels| !channels.is_empty()),
+        })
     }
 }
 
@@ -245,7 +249,7 @@ impl Client<'_> {
             (_, "end" | "error", _) => (kind, subscription.received),
             (Some(count), ..) => ("subscribe", count),
             (None, "ahead", _) if !subscription.has_told_ahead => (kind, subscription.received),
-            (None, _, Form::Frames(PushKind::Event)) => ("event", subscription.received),
+            (None, _, Form::Frames(PushKind::Event, _)) => ("event", subscription.received),
             (None, ..) => ("message", subscription.received),
         };
         let expected = [simple(due_kind), uuid(id.as_u128()), number(count)];
@@ -270,12 +274,13 @@ impl Client<'_> {
                 self.take_end(kind, &String::from_utf8_lossy(text))
             }
             ("event" | "message", Some(body)) => {
+                let Form::Frames(_, wanted) = &subscription.form else { return Err(stray()) };
                 let is_map = matches!(body, Value::Map(_));
                 let seen = Reply {
                     value: body,
                     dialect: if is_map { Dialect::Resp3 } else { Dialect::Resp2 },
                 }
-                .event(world)?;
+                .event(world, wanted)?;
                 subscription.deliver(world, &seen, permitted)?;
                 let dialect = self.session.dialect;
                 let is_right = (matches!(frame, Value::Push(_)), is_map)

@@ -43,6 +43,7 @@ pub(in crate::roles) struct Samples<'a> {
     sources: Vec<Source>,
     received: u64,
     has_event_id: bool,
+    has_write_id: bool,
 }
 
 impl<'a> Samples<'a> {
@@ -61,12 +62,14 @@ impl<'a> Samples<'a> {
             sources: Vec::new(),
             received: 0,
             has_event_id: false,
+            has_write_id: false,
         }
     }
 
     /// Draws a request for `entry`.
     pub(in crate::roles) fn request(&mut self, draw: &mut Prng, entry: Entry) -> Vec<Bytes> {
         self.sources.clear();
+        self.has_write_id = false;
         if !self.keeps_key {
             self.choose_key(draw);
         }
@@ -265,6 +268,10 @@ impl<'a> Samples<'a> {
             "bytes" => pick(draw, &[0, 1, 200, 500, 2_000, 100_000]),
             "milliseconds" => pick(draw, &[1, 30, 100, 300, 1_500]),
             "size" => pick(draw, &[1, 2, 5, 30, u32::MAX.into()]),
+            "sequence" => {
+                let floor = self.seat.stage.world.ledger.borrow().sequence_floor(self.partition());
+                pick(draw, &[floor, floor, floor, floor / 2, floor + 1, floor + 1_000])
+            }
             "position" | "default" => self.position(draw),
             "cursor" => {
                 let last = self.received.saturating_sub(1);
@@ -278,10 +285,11 @@ impl<'a> Samples<'a> {
 
     /// A value for an argument of the commands that store and read events.
     fn event_value(&mut self, draw: &mut Prng, entry: Entry, name: &str) -> Option<String> {
-        let is_append = matches!(entry.command.name, "EAPPEND" | "EMAPPEND");
+        let is_append = matches!(entry.command.name, "EAPPEND" | "EMAPPEND" | "EWRITE");
         Some(match name {
+            "name" if !matches!(entry.command.name, "EREAD" | "EWRITE") => return None,
             "stream_id" => self.next_stream(draw, entry),
-            "event_name" => pick(draw, &["Created", "Changed", "Gelöscht"]).to_owned(),
+            "event_name" => pick(draw, &["Created", "Changed", "Gelöscht", "Event0"]).to_owned(),
             "event_id" => match self.stored(draw).filter(|_| !is_append && draw.chance(7, 8)) {
                 Some(seen) => Uuid::from_u128(seen.id).to_string(),
                 None => self.new_event_id(draw).to_string(),
@@ -293,6 +301,14 @@ impl<'a> Samples<'a> {
             "partition_key" if draw.chance(1, 8) => self.key.simple().to_string(),
             "partition_key" => self.key.to_string(),
             "version" => self.expected_version(draw),
+            "write_id" if draw.chance(1, 3) => "*".to_owned(),
+            "write_id" => {
+                self.has_write_id = true;
+                self.tag()
+            }
+            "name" => self.streams.first()?.clone(),
+            "tag" => pick(draw, &["a", "course:1", "größe 9", "x\r\n"]).to_owned(),
+            "text" => pick(draw, &["k", "k0-", "k1-s0", "app", "cart-", "none"]).to_owned(),
             "metadata" => self.tag(),
             "partition" => self.next_partition(draw),
             "partitions" => self.partitions(draw),
@@ -375,13 +391,14 @@ impl Values for Samples<'_> {
     fn includes(&mut self, draw: &mut Prng, _entry: Entry, argument: &Argument) -> bool {
         match argument.name {
             "event_id" => {
-                self.has_event_id = draw.chance(2, 3);
+                self.has_event_id = draw.chance(2, 3) && !self.has_write_id;
                 self.has_event_id
             }
             // The ledger recognises an event without an id by its metadata.
             "metadata" if !self.has_event_id => true,
             "partition_key" if self.needs_key() => draw.chance(19, 20),
-            "version" => draw.chance(1, 3),
+            "version" | "filter" | "tag" | "text" | "event_name" => draw.chance(1, 3),
+            "key" => self.needs_key() || draw.chance(1, 2),
             "arguments" | "from" => draw.chance(4, 5),
             _ => draw.chance(1, 2),
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sierradb_protocol::reply::{EventPage, Fields};
+use sierradb_protocol::reply::{Fields, FoundPage};
 use sierradb_protocol::{ErrorCode, Value};
 use tokio::sync::MutexGuard;
 use uuid::Uuid;
@@ -37,7 +37,7 @@ impl Memory {
         let (mut cursor, mut positions) = ("0".to_owned(), Positions::new());
         for count in PAGES {
             let reply = link.ask_line(&format!("EALL {cursor} COUNT {count}")).await;
-            let Some(page) = reply.and_then(|it| EventPage::read(&it).ok()) else { break };
+            let Some(page) = reply.and_then(|it| FoundPage::read(&it).ok()) else { break };
             let events = page.events.iter();
             positions.extend(events.map(|it| (it.partition_id.get(), it.partition_sequence + 1)));
             cursor = page.cursor.to_string();
@@ -146,7 +146,7 @@ async fn check_rewound(
 
 /// The first sequence of each partition in a page.
 fn first_sequences(seat: &Seat, reply: &Value) -> Result<Positions, Violation> {
-    let page = EventPage::read(reply)
+    let page = FoundPage::read(reply)
         .map_err(|error| Violation::new("era", "cursor-refused", error.to_string()))?;
     let mut firsts = Positions::new();
     for event in page.events.iter().map(seen) {

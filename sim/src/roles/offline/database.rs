@@ -217,6 +217,7 @@ pub(super) fn seen(event: EventRecord) -> Seen {
         version: event.stream_version,
         partition_key: event.partition_key.as_u128(),
         transaction_id: None,
+        tags: event.tags().map(bytes::Bytes::copy_from_slice).collect(),
         timestamp_ns: event.timestamp_ns,
         stream: event.stream_id,
         name: event.event_name,

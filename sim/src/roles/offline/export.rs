@@ -214,7 +214,8 @@ fn comparable_parts(
 
 fn check_event((plain, redacted): (&Seen, &Seen), filler: Filler) -> Checked {
     let (payload, metadata) = (redacted.payload.clone(), redacted.metadata.clone());
-    same("export/event", redacted, &Seen { payload, metadata, ..plain.clone() })?;
+    let tags = redacted.tags.clone();
+    same("export/event", redacted, &Seen { payload, metadata, tags, ..plain.clone() })?;
     for (plain, redacted) in
         [(&plain.payload, &redacted.payload), (&plain.metadata, &redacted.metadata)]
     {

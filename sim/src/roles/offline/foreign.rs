@@ -13,7 +13,16 @@ const CONTENT: &[u8] = b"This file does not belong to the database.";
 pub(super) async fn drill(bench: &mut Bench, original: &Directory, log: &Log) -> Checked {
     let own: Vec<&String> = original.files.keys().collect();
     let mut names = vec!["README".to_owned(), "buckets/.DS_Store".to_owned()];
-    let unpadded = ["1.seg", "1.idx", "1.ckp", "1-4.idx", "1-4.idx.tmp", "+000000001.seg"];
+    let unpadded = [
+        "1.seg",
+        "1.idx",
+        "1.ckp",
+        "1-4.idx",
+        "1-4.idx.tmp",
+        "1.sdx",
+        "1-4.sdx.tmp",
+        "+000000001.seg",
+    ];
     names.extend(unpadded.map(|name| bucket_file(log.bucket, name)));
     for suffix in [".bak", "~", " (copy)", ".gz"] {
         names.extend(bench.draw.pick(&own).map(|name| format!("{name}{suffix}")));

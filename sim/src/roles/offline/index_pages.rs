@@ -1,10 +1,11 @@
-//! Corrupts one page of an index file, and requires that every stream still loads completely.
+//! Corrupts one page of an index file, and requires that loads and searches still return everything.
 //!
 //! A load requests its index pages ahead of time, on another path than lookups that wait. That path must verify them too.
 
 use std::collections::BTreeMap;
 
-use sierradb::{PartitionId, ReadRange, StreamId};
+use sierradb::{Database, PartitionId, ReadRange, Search, StreamId};
+use sierradb_protocol::Selector;
 
 use super::bench::Bench;
 use super::check::{same_items, succeeds};
@@ -12,15 +13,22 @@ use super::database::{open, seen};
 use super::directory::{Directory, PAGE, span, used_len, wide};
 use super::formats::{Log, Sizes, flip};
 use crate::history::Seen;
-use crate::violation::Checked;
+use crate::oracle::filter::selects;
+use crate::violation::{Checked, Violation};
 
 /// The number of pages that one drill tries.
 const ROUNDS: usize = 4;
 /// The bits that are flipped in a page.
 const FLIPS: usize = 6;
+/// The searches that follow the loads.
+const SEARCHES: usize = 6;
 
 pub(super) async fn drill(bench: &mut Bench, original: &Directory, logs: &[Log]) -> Checked {
-    let names: Vec<&String> = original.files.keys().filter(|name| name.ends_with(".idx")).collect();
+    let names: Vec<&String> = original
+        .files
+        .keys()
+        .filter(|name| name.ends_with(".idx") || name.ends_with(".sdx"))
+        .collect();
     for _ in 0..ROUNDS {
         let Some(name) = bench.draw.pick(&names) else { return Ok(()) };
         let bytes = original.bytes(name);
@@ -59,6 +67,42 @@ async fn load_streams(bench: &mut Bench, sizes: Sizes, logs: &[Log]) -> Checked 
         }
         same_items("index-page/events", &found, &stored)?;
     }
+    for _ in 0..SEARCHES {
+        let Some(log) = bench.draw.pick(logs) else { break };
+        let events: Vec<&Seen> = log.visible_events().collect();
+        let Some(sample) = bench.draw.pick(&events) else { continue };
+        let mut selector = Selector::new();
+        match sample.tags.first() {
+            Some(tag) => selector.tags.push(tag.clone()),
+            None if bench.draw.chance(1, 2) => selector.names.push(sample.name.clone()),
+            None => selector.prefixes.push(sample.stream.clone()),
+        }
+        let is_match = |it: &&Seen| it.partition == sample.partition && selects(&selector, it);
+        let stored: Vec<Seen> = events.iter().copied().filter(is_match).cloned().collect();
+        same_items(
+            "index-page/matches",
+            &search(&database, sample.partition, selector).await?,
+            &stored,
+        )?;
+    }
     database.close().await;
     Ok(())
+}
+
+async fn search(
+    database: &Database,
+    partition: u16,
+    selector: Selector,
+) -> Result<Vec<Seen>, Violation> {
+    let (search, mut found, mut next) = (Search::new(selector), Vec::new(), 0);
+    loop {
+        let page = database
+            .search(PartitionId::new(partition), &search, ReadRange::from(next, usize::MAX))
+            .await;
+        let page = succeeds("index-page/search", page)?;
+        found.extend(page.events.into_iter().map(seen));
+        if !page.has_more || page.next <= std::mem::replace(&mut next, page.next) {
+            return Ok(found);
+        }
+    }
 }

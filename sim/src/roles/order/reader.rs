@@ -1,7 +1,7 @@
 //! Sends `EALL … ORDERED`, and judges each page and each error. [`crate::oracle::order`] checks the order across pages.
 
 use sierradb_io::Prng;
-use sierradb_protocol::reply::EventPage;
+use sierradb_protocol::reply::FoundPage;
 use sierradb_protocol::{Cursor, ErrorCode, Value};
 
 use crate::config::Trouble;
@@ -129,13 +129,13 @@ impl<'a> Reader<'a> {
         &mut self,
         cursor: &Cursor,
         draw: &mut Prng,
-    ) -> Result<Option<EventPage>, Violation> {
+    ) -> Result<Option<FoundPage>, Violation> {
         let Some(mut link) = self.link.take().filter(Link::is_open) else { return Ok(None) };
         let host = &self.seat.fleet().machine(link.machine).host;
         let sent = Sent {
             floors: self.floors(),
             calm_since_ms: self.calm_since_ms(),
-            is_enabled: self.is_enabled() && !notes::required_flags(host, DIR).is_empty(),
+            is_enabled: self.is_enabled() && notes::required_flags(host, DIR).contains("order"),
         };
         let count = draw.pick(&[1, 2, 7, 40, 300]).copied().unwrap_or(1);
         let (request, sent_ms) = (format!("EALL {cursor} ORDERED COUNT {count}"), now_ms());
@@ -174,9 +174,9 @@ impl<'a> Reader<'a> {
         sent: &Sent,
         (cursor, count): (&Cursor, usize),
         reply: &Value,
-    ) -> Result<EventPage, Violation> {
+    ) -> Result<FoundPage, Violation> {
         let (stage, world) = (&self.seat.stage, &self.seat.stage.world);
-        let page = EventPage::read(reply)
+        let page = FoundPage::read(reply)
             .map_err(|error| Violation::new("wire", "reply", error.to_string()))?;
         let events: Vec<Seen> = page.events.iter().map(answer::seen).collect();
         let mut next = cursor.next.clone();

@@ -20,6 +20,8 @@ use crate::violation::require;
 
 /// The requests that are drawn for one pipeline.
 const PIPELINE: usize = 12;
+/// The requests with filters or conditions that are added to it.
+const FILTERED: usize = 3;
 
 /// An event that has been acknowledged or read.
 pub(super) struct Stored {
@@ -89,6 +91,7 @@ pub(super) async fn send_drawn(
         needs(request).is_some_and(|it| user.lacks(&it).is_some() || requests::is_harmless(request))
     };
     let mut drawn: Vec<_> = (0..PIPELINE).map(|_| requests::draw(draw)).filter(may_send).collect();
+    drawn.extend((0..FILTERED).map(|_| requests::draw_filtered(draw, &user)).filter(may_send));
     drawn.push(words(pick(draw, &["SLOWLOG GET", "ACL WHOAMI", "ROLE"])));
     ask_judged(admin, connection, &drawn).await.map(drop)
 }

@@ -5,9 +5,12 @@ use sierradb_io::Prng;
 use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind};
 
 use super::pick;
+use crate::oracle::rights::Access;
 use crate::oracle::rights::categories::contains;
 use crate::oracle::rights::needs::name_of;
+use crate::oracle::rights::user::User;
 use crate::roles::table::{self, Entry, Values};
+use crate::roles::words;
 
 /// Streams of a run, and others with similar names.
 pub(super) const STREAMS: [&str; 11] = [
@@ -18,12 +21,15 @@ pub(super) const STREAMS: [&str; 11] = [
 const PREFIXES: [&str; 7] = ["k", "k0", "k0-", "k0-s0", "k1-s", "rare-", "sh"];
 
 /// The commands whose permissions depend on their streams. Those with several streams or two forms come twice.
-const STREAM_COMMANDS: &str = "EALL EAPPEND EBACKUP EMAPPEND EMAPPEND EPSCAN EPSUB EREAD EREAD ESCAN ESCAN ESEEK ESINFO ESTREAMS \
-                               ESUB ESUB ESVER MEMORY PSUBSCRIBE PSUBSCRIBE PUBSUB SUBSCRIBE SUBSCRIBE";
+const STREAM_COMMANDS: &str = "EALL EALL EAPPEND EBACKUP EMAPPEND EMAPPEND EPSCAN EPSUB EREAD EREAD ESCAN ESCAN ESEEK ESINFO ESTREAMS \
+                               ESUB ESUB ESVER EWRITE MEMORY PSUBSCRIBE PSUBSCRIBE PUBSUB SUBSCRIBE SUBSCRIBE";
 
 /// Commands besides reads that change neither a server nor the connection.
 const HARMLESS: &str = "acl|cat acl|users acl|whoami client|id client|info command|count config|get echo ecluster|status \
                         memory|usage ping pubsub|channels pubsub|numpat pubsub|numsub role select slowlog|get time";
+
+/// A position that no partition or stream reaches.
+const FAR: &str = "1000000000";
 
 struct Arguments;
 
@@ -31,8 +37,8 @@ impl Values for Arguments {
     fn value(&mut self, draw: &mut Prng, _entry: Entry, argument: &Argument) -> Bytes {
         let (stream, prefix) = (pick(draw, &STREAMS), pick(draw, &PREFIXES));
         let text = match (argument.name, argument.kind) {
-            ("stream_id", _) => stream,
-            ("prefix", _) => prefix,
+            ("stream_id" | "name", _) => stream,
+            ("prefix" | "text", _) => prefix,
             ("channel", _) if draw.chance(3, 4) => return format!("es:stream:{stream}").into(),
             ("channel", _) => pick(draw, &["es:all", "es:partition:0"]),
             ("pattern", _) if draw.chance(3, 4) => {
@@ -47,7 +53,7 @@ impl Values for Arguments {
             ("cursor" | "partition" | "partitions" | "index" | "bucket", _) => "0",
             ("start_version" | "start_sequence", _) => "-",
             ("end_version" | "end_sequence", _) => "+",
-            ("version", _) => "any",
+            ("version", _) => "exists",
             ("protover", _) => "3",
             ("node" | "client_id", _) => "60000",
             (_, ArgumentKind::UnixTime) => "1729247400000",
@@ -60,8 +66,8 @@ impl Values for Arguments {
     fn includes(&mut self, draw: &mut Prng, _entry: Entry, argument: &Argument) -> bool {
         match argument.name {
             "count" => true, // it keeps replies small
-            "prefix" => draw.chance(3, 4),
-            "fields" => draw.chance(1, 2),
+            "prefix" | "text" => draw.chance(3, 4),
+            "fields" | "filter" | "condition" => draw.chance(1, 2),
             _ => draw.chance(1, 4),
         }
     }
@@ -80,11 +86,41 @@ pub(super) fn draw(draw: &mut Prng) -> Vec<Bytes> {
     request
 }
 
+/// A request whose filter or condition decides whether it is allowed. Most of its prefixes are readable for `user`.
+pub(super) fn draw_filtered(draw: &mut Prng, user: &User) -> Vec<Bytes> {
+    let readable: Vec<&str> =
+        PREFIXES.into_iter().filter(|it| user.may_read_all_from(it.as_bytes())).collect();
+    let mut prefix = || {
+        let any = pick(draw, &PREFIXES);
+        draw.pick(&readable).copied().filter(|_| draw.chance(2, 3)).unwrap_or(any)
+    };
+    let (first, second, other) = (prefix(), prefix(), pick(draw, &STREAMS));
+    let own =
+        STREAMS.into_iter().find(|it| user.may(Access::Append, it.as_bytes())).unwrap_or(other);
+    let lines = [
+        format!("EALL 0 PREFIX {first} PREFIX {second} COUNT 2"),
+        format!("EALL 0 PREFIX {first} OR NAME Event0 COUNT 2"),
+        format!("EREAD KEY {other} PREFIX {first} OR PREFIX {second} COUNT 2"),
+        format!("EREAD PARTITIONS * FROM 0 PREFIX {first} PREFIX {second} COUNT 2"),
+        format!("EPSUB * PREFIX {first} PREFIX {second}"),
+        // The log is never this long, so these writes store nothing if they are allowed.
+        format!(
+            "EWRITE * KEY {own} CHECK PREFIX {first} PREFIX {second} FROM {FAR} EVENT {own} Denied"
+        ),
+        format!("EWRITE * KEY {own} CHECK STREAM {other} {FAR} EVENT {own} Denied"),
+        format!("EWRITE * KEY {own} CHECK TAG a FROM {FAR} EVENT {own} Denied"),
+    ];
+    words(draw.pick(&lines).map_or("PING", String::as_str))
+}
+
 /// Whether a request may be sent when it could be allowed.
 pub(super) fn is_harmless(request: &[Bytes]) -> bool {
     name_of(request).is_some_and(|name| {
         let is_read =
             contains("read", &name) && !contains("pubsub", &name) && !contains("admin", &name);
-        is_read || name.ends_with("|help") || HARMLESS.split(' ').any(|it| it == name)
+        is_read
+            || request.iter().any(|it| it == FAR)
+            || name.ends_with("|help")
+            || HARMLESS.split(' ').any(|it| it == name)
     })
 }

@@ -55,9 +55,10 @@ enum Activity {
     Queued,
 }
 
-const ACTIVITIES: [Activity; 8] = [
+const ACTIVITIES: [Activity; 9] = [
     Activity::Subscribed("ESUB idle-1"),
     Activity::Subscribed("EPSUB 0 WINDOW 1"),
+    Activity::Subscribed("EPSUB 0 PREFIX idle-"),
     Activity::Subscribed("SUBSCRIBE es:stream:idle-1"),
     Activity::Subscribed("PSUBSCRIBE es:stream:idle-*"),
     Activity::Switched,

@@ -1,4 +1,4 @@
-//! Appends that cannot be planned yet, because they need a disk read, are queued after others of their partition, or
+//! Appends that cannot be planned yet, because they need a disk read or a commit, are queued after others of their partition, or
 //! exceed the in-flight limit.
 
 use std::collections::VecDeque;
@@ -40,7 +40,7 @@ impl Waiting {
     /// Whether it is not worth a look before what is read for it is there. A single stream may be known by then: others
     /// in front went there as well.
     fn awaits_read(&self) -> bool {
-        let is_much = |need: &ColdNeed| !need.ids.is_empty() || need.streams.len() > 1;
+        let is_much = |need: &ColdNeed| !need.ids.is_empty() || !need.searches.is_empty() || need.streams.len() > 1;
         self.facts.is_none() && self.need.as_ref().is_some_and(is_much)
     }
 
@@ -180,6 +180,7 @@ impl Admission {
                     return Err(Box::new(waiting));
                 }
             },
+            Err(Verdict::AfterCommit) => return Err(Box::new(waiting)),
             Err(Verdict::Cold(need)) => {
                 waiting.ask_for(need);
                 return Err(Box::new(waiting));

@@ -44,6 +44,7 @@ fn push(outbox: &mut Outbox, index: u64, (byte, payload_len): (u8, u64), known_i
             stream_hash: 0,
             place
         }],
+        terms: crate::index::secondary::terms::Terms::default(),
         given: Vec::new(),
     };
     outbox.push(&planned, |body| planned.put_body(&drafts, body));

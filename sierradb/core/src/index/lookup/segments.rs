@@ -17,7 +17,7 @@ use crate::index::file::sealed::SealedIndex;
 use crate::index::memory::live::{EventAt, LiveIndex};
 use crate::index::memory::recent::RecentFrames;
 use crate::index::memory::streams::StreamRef;
-use crate::index::secondary::memory::LiveSecondary;
+use crate::index::secondary::memory::{LiveSecondary, MemoryIndex};
 
 /// A segment without an index file: the active one, or a rolled one.
 #[derive(Debug)]
@@ -136,6 +136,33 @@ impl Segments {
             }
         }
         candidates
+    }
+
+    /// The secondary index in memory that covers a sequence.
+    pub(crate) fn live_secondary(&self, partition: u16, sequence: u64) -> Option<&MemoryIndex> {
+        self.live.iter().rev().find_map(|segment| segment.secondary.part_with(partition, sequence))
+    }
+
+    /// For a sequence that no such index covers, the first one after it that one may. `None` if it is not in an unsealed segment.
+    pub(crate) fn live_unindexed_end(&self, partition: u16, sequence: u64) -> Option<u64> {
+        self.live.iter().find_map(|segment| {
+            let span = segment.index.partition_span(partition)?;
+            let recent = segment.secondary.recent.sequences(partition).start;
+            let end = if recent > sequence { recent } else { span.next_sequence };
+            (span.first_sequence..span.next_sequence).contains(&sequence).then_some(end)
+        })
+    }
+
+    /// Whether memory proves that none of `sequences`, which must be committed, has the tag with this hash.
+    pub(crate) fn live_lacks_tag(&self, partition: u16, hash: u64, mut sequences: Range<u64>) -> bool {
+        while !sequences.is_empty() {
+            let part = self.live_secondary(partition, sequences.start);
+            match part.map(|part| part.by_term(partition, hash, sequences.start)) {
+                Some(candidates) if candidates.is_empty() => sequences.start = candidates.end,
+                Some(_) | None => return false,
+            }
+        }
+        true
     }
 
     /// Number of the newest sealed segment; 0 if there is none.

@@ -111,6 +111,10 @@ impl SecondaryFile {
         covered.map(|it| (it.sequences.clone(), it.first_chunk)).ok_or(missing)
     }
 
+    pub(crate) fn postings_bytes(&self) -> u64 {
+        u64::from(self.footer.postings.pages) * PAGE_LEN as u64
+    }
+
     pub(crate) fn page_count(&self) -> u32 {
         self.pages.count()
     }

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use super::directory::Identity;
 use super::file::{SecondaryFile, file_name};
 use super::memory::MemoryIndex;
+use super::scan::{ScanFailure, scan};
 use super::write::pages_of;
 use crate::base::limits::{MAX_RUN_SEGMENTS, OPEN_SECONDARY_FILES, RUN_INPUTS};
 use crate::cache::block_cache::BlockCache;
@@ -27,13 +28,13 @@ use crate::index::lookup::sources::Sealed;
 /// The files of one bucket.
 #[derive(Debug)]
 pub(crate) struct SecondaryFiles {
-    pub(crate) io: Io,
+    io: Io,
     dir: PathBuf,
     cache: Arc<BlockCache>,
     /// Wakes the task that builds secondary indexes.
-    changed: Arc<Notify>,
+    wake: Arc<Notify>,
     /// The number of files that are merged into one.
-    pub(crate) fan_in: u64,
+    fan_in: u64,
     max_open: u64,
     /// Whether the unsealed segments should be indexed from their first frame.
     wants_earlier: AtomicBool,
@@ -46,16 +47,20 @@ struct State {
     open: BTreeMap<Span, (Arc<SecondaryFile>, u64)>,
     uses: u64,
     missing: BTreeSet<Span>,
+    /// The files that were listed or written, whether or not they are usable.
+    stored: BTreeSet<Span>,
+    /// Whether the directory was listed.
+    is_listed: bool,
 }
 
 impl SecondaryFiles {
-    pub(crate) fn new(io: &Io, dir: PathBuf, cache: Arc<BlockCache>, changed: Arc<Notify>) -> Self {
+    pub(crate) fn new(io: &Io, dir: PathBuf, cache: Arc<BlockCache>, wake: Arc<Notify>) -> Self {
         Self {
             io: io.clone(),
             dir,
             cache,
-            changed,
-            fan_in: io.knob(site!("index.run_inputs"), RUN_INPUTS, 2),
+            wake,
+            fan_in: io.knob(site!("secondary.fan_in"), RUN_INPUTS, 2),
             max_open: io.knob(site!("secondary.open_files"), OPEN_SECONDARY_FILES, 1),
             wants_earlier: AtomicBool::new(false),
             state: Mutex::default(),
@@ -77,10 +82,36 @@ impl SecondaryFiles {
         spans.filter(move |span| span.last <= last_sealed)
     }
 
+    /// The spans whose files are merged into that of `span`.
+    pub(crate) fn parts_of(&self, span: Span) -> impl Iterator<Item = Span> + use<> {
+        let width = span.count() / self.fan_in;
+        (0..self.fan_in).map(move |nth| Span { first: span.first + nth * width, last: span.first + (nth + 1) * width - 1 })
+    }
+
+    /// The files that are lacking and can be written now: merged ones first, because they are quick, then the newest.
+    pub(crate) fn due(&self, last_sealed: u64) -> Vec<Span> {
+        let (mut due, mut wanted, mut next) = (Vec::new(), Vec::new(), 1);
+        while let Some(widest) = self.spans_around(next, last_sealed).next() {
+            wanted.push(widest);
+            next = widest.last + 1;
+        }
+        while let Some(span) = wanted.pop() {
+            if span.count() == 1 || self.has(span) {
+                continue;
+            }
+            if self.parts_of(span).all(|part| self.has(part)) {
+                due.push(span);
+            }
+            wanted.extend(self.parts_of(span));
+        }
+        due.extend((1..=last_sealed).rev().map(Span::single).filter(|span| !self.has(*span)));
+        due
+    }
+
     /// The file for `span`, unless it is missing or cannot be opened now.
     pub(crate) async fn get(&self, sealed: &Sealed, span: Span) -> Option<Arc<SecondaryFile>> {
         {
-            let State { open, uses, missing } = &mut *self.state();
+            let State { open, uses, missing, .. } = &mut *self.state();
             *uses += 1;
             if let Some((file, used)) = open.get_mut(&span) {
                 *used = *uses;
@@ -122,22 +153,51 @@ impl SecondaryFiles {
             state.open.remove(&span)
         };
         drop(closed);
-        self.changed.notify_waiters();
+        self.wake.notify_waiters();
     }
 
-    /// Whether a reader could not use the file for `span`.
-    pub(crate) fn is_missing(&self, span: Span) -> bool {
-        self.state().missing.contains(&span)
+    /// Whether the file for `span` exists and no reader has found it unusable.
+    pub(crate) fn has(&self, span: Span) -> bool {
+        let state = self.state();
+        state.stored.contains(&span) && !state.missing.contains(&span)
     }
 
-    /// Forgets the file for `span`, which was replaced or removed.
-    pub(crate) fn forget(&self, span: Span) {
+    /// The spans that have a file, or `None` until [`Self::set_listed`] was called.
+    pub(crate) fn stored(&self) -> Option<Vec<Span>> {
+        let state = self.state();
+        state.is_listed.then(|| state.stored.iter().copied().collect())
+    }
+
+    /// Records the files that were in the directory.
+    pub(crate) fn set_listed(&self, spans: impl Iterator<Item = Span>) {
+        let mut state = self.state();
+        state.stored.extend(spans);
+        state.is_listed = true;
+    }
+
+    /// Records that the file for `span` was written anew, or removed.
+    pub(crate) fn changed(&self, span: Span, exists: bool) {
         let closed = {
             let mut state = self.state();
             state.missing.remove(&span);
+            if exists {
+                state.stored.insert(span);
+            } else {
+                state.stored.remove(&span);
+            }
             state.open.remove(&span)
         };
         drop(closed);
+    }
+
+    /// Writes the file of `segment` from its frames. On return it is durable.
+    ///
+    /// # Errors
+    /// [`ScanFailure`]. A temporary file may remain.
+    pub(crate) async fn rebuild(&self, segment: &Arc<SealedSegment>) -> Result<(), ScanFailure> {
+        let footer = segment.index.footer();
+        let index = scan(&segment.file.raw, footer.used_len, footer.hash_seed).await?;
+        self.store(segment, &index).await.map_err(ScanFailure::Store)
     }
 
     /// Writes the file of `segment`, all of which `index` covers. On return it is durable.
@@ -151,7 +211,7 @@ impl SecondaryFiles {
             draft.append(pages).await?;
         }
         draft.finish(self.io.disk()).await?;
-        self.forget(span);
+        self.changed(span, true);
         Ok(())
     }
 
@@ -159,7 +219,7 @@ impl SecondaryFiles {
     pub(crate) fn want_earlier(&self) {
         if !self.wants_earlier() {
             self.wants_earlier.store(true, Ordering::Release);
-            self.changed.notify_waiters();
+            self.wake.notify_waiters();
         }
     }
 

@@ -71,11 +71,6 @@ impl MemoryIndex {
         self.partitions.get(&partition).map_or(0..0, |rows| rows.sequences.clone())
     }
 
-    /// The number of events that it covers.
-    pub(crate) fn events(&self) -> u64 {
-        self.partitions.values().map(|rows| rows.sequences.end - rows.sequences.start).sum()
-    }
-
     pub(crate) fn has_tags(&self) -> bool {
         self.has_tags
     }
@@ -112,9 +107,26 @@ pub(crate) struct LiveSecondary {
     pub(crate) recent: Arc<MemoryIndex>,
     /// Covers the frames before those, once a scan has built it.
     pub(crate) earlier: Option<MemoryIndex>,
+    /// Whether there are such frames.
+    pub(crate) is_partial: bool,
 }
 
 impl LiveSecondary {
+    /// The index of a segment whose first frames are known from a checkpoint.
+    pub(crate) fn partial() -> Self {
+        Self { is_partial: true, ..Self::default() }
+    }
+
+    /// Whether some frames are in neither part.
+    pub(crate) fn lacks_earlier(&self) -> bool {
+        self.is_partial && self.earlier.is_none()
+    }
+
+    /// Adds a committed transaction.
+    pub(crate) fn push(&mut self, partition: u16, first_sequence: u64, terms: &Terms) {
+        Arc::make_mut(&mut self.recent).push(partition, first_sequence, terms);
+    }
+
     /// The part that covers a sequence.
     pub(crate) fn part_with(&self, partition: u16, sequence: u64) -> Option<&MemoryIndex> {
         let mut parts = std::iter::once(self.recent.as_ref()).chain(&self.earlier);

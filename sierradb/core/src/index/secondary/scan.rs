@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use sierradb_io::File;
+use sierradb_io::{DiskError, File};
 use tokio::task::yield_now;
 
 use super::memory::MemoryIndex;
@@ -23,6 +23,8 @@ pub(crate) enum ScanFailure {
     Events(#[from] EventError),
     #[error("the segment ends before its last committed frame")]
     Short,
+    #[error("failed to write the file: {0}")]
+    Store(#[source] DiskError),
 }
 
 /// Indexes the frames of `file` before `end_offset`, and verifies each of them.

@@ -26,6 +26,11 @@ pub(crate) fn class_hash(seed: u64, kind: Term, value: &[u8]) -> u32 {
     live_hash(term_hash(seed, kind, 0, value))
 }
 
+/// Whether `key` can be the default key of a stream. This is much cheaper than computing one.
+pub(crate) fn may_be_default(key: Uuid) -> bool {
+    key.get_version() == Some(uuid::Version::Sha1)
+}
+
 /// What the secondary index stores about one transaction.
 #[derive(Debug, Default)]
 pub(crate) struct Terms {
@@ -57,7 +62,7 @@ impl<'a> From<&EventKeys<'a>> for Indexed<'a> {
 impl Terms {
     /// The terms of stored events.
     pub(crate) fn of_stored(seed: u64, partition: u16, key: Uuid, events: &[Indexed<'_>]) -> Self {
-        let is_default = events.first().is_some_and(|it| default_partition_key(it.stream_id) == key);
+        let is_default = may_be_default(key) && events.first().is_some_and(|it| default_partition_key(it.stream_id) == key);
         Self::new(seed, partition, (key, is_default), events.iter().copied())
     }
 

@@ -44,7 +44,7 @@ fn faults_are_named() {
     let rows = [
         (
             "EREAD a b",
-            "INVALIDARG expected STREAMS or PARTITIONS, got 'a': to read a stream, use EREAD STREAMS 'a'",
+            "INVALIDARG expected STREAMS, PARTITIONS, KEY or PARTITION_KEY, got 'a': to read a stream, use EREAD STREAMS 'a'",
         ),
         ("EREAD STREAMS a COUNT x", "INVALIDARG invalid count 'x': expected a number"),
         (
@@ -66,8 +66,8 @@ fn faults_are_named() {
         ),
         ("EALL x", "INVALIDARG invalid cursor 'x': expected 0, or the cursor of an earlier reply"),
         (
-            "EALL 0 PREFIX a",
-            "INVALIDARG unknown option 'PREFIX' for EALL: expected ORDERED or COUNT",
+            "EALL 0 KEY a",
+            "INVALIDARG unknown option 'KEY' for EALL: expected ORDERED, NAME, PREFIX, TAG, OR, SINCE, NOPAYLOAD, COUNT, BYTES or BLOCK",
         ),
         ("EALL 0 ORDERED ORDERED", "INVALIDARG ordered already specified"),
         ("EALL 0 ORDERED COUNT", "INVALIDARG missing value for COUNT"),

@@ -162,10 +162,10 @@ fn fields_may_stand_before_between_or_after_the_other_options() {
 #[test]
 fn an_invalid_list_of_fields_is_explained() {
     let names = "event_id, partition_key, partition_id, transaction_id, partition_sequence, \
-                 stream_version, timestamp, stream_id, event_name, metadata or payload";
+                 stream_version, timestamp, stream_id, event_name, metadata, payload or tags";
     let invalid = |word: &str| {
         format!(
-            "invalid number of fields '{word}': expected a number between 1 and 11 and then that many names, each one of {names}"
+            "invalid number of fields '{word}': expected a number between 1 and 12 and then that many names, each one of {names}"
         )
     };
     let mismatch = |count: usize| {
@@ -177,7 +177,7 @@ fn an_invalid_list_of_fields_is_explained() {
     let rows = [
         ("FIELDS", "missing value for FIELDS".to_owned()),
         ("FIELDS 0", invalid("0")),
-        ("FIELDS 12 payload", invalid("12")),
+        ("FIELDS 13 payload", invalid("13")),
         ("FIELDS -1 payload", invalid("-1")),
         ("FIELDS payload", invalid("payload")),
         ("FIELDS 1", mismatch(1)),

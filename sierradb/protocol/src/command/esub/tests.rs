@@ -154,11 +154,11 @@ fn refusals_are_those_of_the_contract() {
         ),
         (
             "EPSUB * WINDOWS 5",
-            "unknown option 'WINDOWS' for EPSUB: expected FROM, WINDOW or PUSH; did you mean WINDOW?",
+            "unknown option 'WINDOWS' for EPSUB: expected FROM, WINDOW, PUSH, NAME, PREFIX, TAG, OR, SINCE or NOPAYLOAD; did you mean WINDOW?",
         ),
         (
             "EPSUB * FROM 5 DEFAULT 1",
-            "unknown option 'DEFAULT' for EPSUB: expected FROM, WINDOW or PUSH",
+            "unknown option 'DEFAULT' for EPSUB: expected FROM, WINDOW, PUSH, NAME, PREFIX, TAG, OR, SINCE or NOPAYLOAD",
         ),
         (
             "EACK bad 1",

@@ -43,8 +43,8 @@ proptest! {
         let name = crate::command::table::COMMANDS[name].name;
         let mut words = vec![Bytes::from_static(name.as_bytes())];
         words.extend(noise);
-        match Command::from_args(&words) {
-            Ok(command) => assert_round_trip(&command),
+        match AnyCommand::from_args(&words) {
+            Ok(command) => prop_assert_eq!(AnyCommand::from_args(&command.to_args()), Ok(command)),
             Err(error) => prop_assert!(!error.to_string().is_empty()),
         }
     }
@@ -66,6 +66,15 @@ fn any_word() -> impl Strategy<Value = Bytes> {
         "DEFAULT",
         "WINDOW",
         "PUSH",
+        "PARTITIONS",
+        "KEY",
+        "NAME",
+        "TAG",
+        "OR",
+        "SINCE",
+        "NOPAYLOAD",
+        "CHECK",
+        "STREAM",
         "event",
         "any",
         "-",

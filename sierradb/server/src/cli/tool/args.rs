@@ -154,6 +154,15 @@ pub struct DumpFilter {
     /// Print only the events of this partition, given as a number or a partition key
     #[arg(short, long, value_name = "N", conflicts_with = "stream")]
     pub partition: Option<String>,
+    /// Print only events with this name. If repeated, events with any of the names
+    #[arg(long, value_name = "NAME", conflicts_with = "segment")]
+    pub name: Vec<String>,
+    /// Print only events whose stream id begins with this text. If repeated, with any of the texts
+    #[arg(long, value_name = "TEXT", conflicts_with = "segment")]
+    pub prefix: Vec<String>,
+    /// Print only events with this tag. If repeated, events with all of the tags
+    #[arg(long, value_name = "TAG", conflicts_with = "segment")]
+    pub tag: Vec<String>,
     /// Print only events at or after this time: ISO 8601 (2024-10-18T10:30:00Z; UTC if it has no zone) or milliseconds since 1970
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub since: Option<u64>,
@@ -179,6 +188,10 @@ pub struct ImportArgs {
     /// if the stream already has other events
     #[arg(long)]
     pub renumber: bool,
+    /// Convert partition keys that follow from the other key rule to the server's rule (partition.key_rule). Other keys are
+    /// kept. A transaction whose events would get different keys is an error
+    #[arg(long)]
+    pub rekey: bool,
     /// The server to connect to
     #[command(flatten)]
     pub server: ServerArgs,

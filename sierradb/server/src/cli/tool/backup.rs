@@ -14,10 +14,11 @@ use sierradb::backup::{
 };
 use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, LostPartition};
 use sierradb_io::Io;
+use sierradb_protocol::KeyRule;
 
 use self::meter::Meter;
 use self::remote::Remote;
-use crate::cli::output::{DAMAGED, FAILED};
+use crate::cli::output::{DAMAGED, FAILED, describe_lost_notes, is_of_notes};
 use crate::cli::tool::console::{Console, Stdio};
 use crate::cli::tool::time::format_time;
 use crate::cli::tool::{ServerArgs, parse_time};
@@ -201,7 +202,7 @@ fn print_restored(
     args: &RestoreArgs,
     restored: &Restored,
 ) -> std::io::Result<()> {
-    let Restored { moment, holes, missing_events, .. } = restored;
+    let Restored { moment, holes, missing_events, key_rule, .. } = restored;
     let mut out = console.out();
     let mut lost_events = *missing_events;
     for HoleLoss { bucket_id, segment, offset, cause, partitions, unknown_streams, .. } in holes {
@@ -209,8 +210,12 @@ fn print_restored(
             out,
             "skipped corruption in bucket {bucket_id}, segment {segment}, offset {offset}: {cause}"
         )?;
-        for LostPartition { partition_id, first_sequence, last_sequence, events, .. } in partitions
-        {
+        for lost in partitions {
+            if is_of_notes(lost, moment.partition_count) {
+                writeln!(out, "{}", describe_lost_notes(lost))?;
+                continue;
+            }
+            let LostPartition { partition_id, first_sequence, last_sequence, events, .. } = lost;
             lost_events += events;
             writeln!(
                 out,
@@ -243,6 +248,9 @@ fn print_restored(
             out,
             "Start the server with partition.count = {partitions} and bucket.count = {buckets}."
         )?;
+    }
+    if *key_rule != KeyRule::default() {
+        writeln!(out, "Start the server with partition.key_rule = \"{}\".", key_rule.name())?;
     }
     writeln!(
         out,

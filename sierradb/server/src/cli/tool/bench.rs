@@ -78,6 +78,7 @@ impl Load<'_> {
                 let stream = StreamId::new(format!("bench-{}", next % self.args.streams));
                 let stream = stream.expect("a name of at most 26 letters");
                 next += u64::from(self.args.clients);
+                // The name has no braces, so both key rules give it this key.
                 let hash = id::uuid_to_partition_hash(id::default_partition_key(stream.as_bytes()));
                 let event = AppendEvent {
                     event_id: Some(ids.event_id(self.io.clock().wall_ns() / 1_000_000, hash)),

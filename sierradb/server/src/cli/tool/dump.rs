@@ -1,15 +1,25 @@
 //! `sierradb dump`: exports the events of a running server as JSON, one event per line.
+//!
+//! The server filters partitions by name, prefix and tag, so that it can use its indexes. If it refuses a filtered read, for
+//! example because it is older or has met corruption, `dump` scans that page and filters it by itself.
 
 use std::fmt;
 use std::io::{BufWriter, ErrorKind, Stdout, Write};
 use std::ops::RangeInclusive;
 
+use bytes::Bytes;
 use indicatif::ProgressBar;
 use sierradb_io::Io;
-use sierradb_protocol::command::{EPScan, EPSeek, EPSeq, ESVer, EScan, ESeek};
-use sierradb_protocol::reply::{Event, EventBatch, read_position};
+use sierradb_protocol::command::{
+    AnyCommand, EPScan, EPSeek, EPSeq, EPSub, EReadFiltered, ESVer, EScan, ESeek, FilteredSources,
+    FollowFrom, PushKind,
+};
+use sierradb_protocol::reply::{
+    Event, FoundEvents, ReplyError, TaggedBatch, TaggedEvent, read_position,
+};
 use sierradb_protocol::{
-    Command, ErrorCode, PartitionId, PartitionSelector, Range, RangeEnd, RangeStart, StreamId,
+    Command, ErrorCode, PartitionId, PartitionItem, PartitionSelector, PartitionSet, Range,
+    RangeEnd, RangeStart, Selector, StreamId,
 };
 
 use uuid::Uuid;
@@ -35,6 +45,13 @@ struct Part {
     last: u64,
 }
 
+/// The events of one reply.
+struct Page {
+    events: Vec<TaggedEvent>,
+    /// Where to continue, or `None` at the end of the source.
+    next: Option<u64>,
+}
+
 /// Why not all events were written.
 #[derive(Debug, thiserror::Error)]
 enum DumpError {
@@ -44,6 +61,8 @@ enum DumpError {
     Damaged(PeerError),
     #[error("{0}")]
     Argument(String),
+    #[error("the server sent an unexpected reply to a read: {0}")]
+    Reply(#[from] ReplyError),
     #[error("failed to write to stdout: {0}")]
     Out(#[from] std::io::Error),
 }
@@ -68,11 +87,12 @@ pub async fn run_dump_events(
 
 /// How many events were left out.
 async fn dump(io: &Io, server: &ServerArgs, filter: &DumpFilter) -> Result<u64, DumpError> {
+    let selector = filter.selector()?;
     let mut peer = Peer::connect(io, server).await?;
     let parts = parts(&mut peer, filter).await?;
     let bar = progress(parts.iter().map(|part| part.last + 1).sum(), "events");
-    let mut reader =
-        Reader { peer, filter, bar, out: BufWriter::new(std::io::stdout()), left_out: 0 };
+    let out = BufWriter::new(std::io::stdout());
+    let mut reader = Reader { peer, filter, selector, bar, out, left_out: 0 };
     for part in &parts {
         reader.read(part).await?;
     }
@@ -106,6 +126,7 @@ async fn parts(peer: &mut Peer, filter: &DumpFilter) -> Result<Vec<Part>, DumpEr
 struct Reader<'a> {
     peer: Peer,
     filter: &'a DumpFilter,
+    selector: Selector,
     bar: ProgressBar,
     out: BufWriter<Stdout>,
     left_out: u64,
@@ -126,14 +147,26 @@ impl Reader<'_> {
                 page => page?,
             };
             self.tell(source, gap.take(), next);
-            for event in page.events.iter().filter(|event| self.filter.fits(event)) {
-                writeln!(self.out, "{}", json::event(&event.fields(), None))?;
+            for event in page.events.iter().filter(|event| source.position(event) <= *last) {
+                self.print(event)?;
             }
-            self.bar.inc(u64::try_from(page.events.len()).unwrap_or(0));
-            let Some(event) = page.events.last().filter(|_| page.has_more) else { break };
-            next = source.position(event) + 1;
+            let after = page.next.unwrap_or(u64::MAX).min(last + 1);
+            self.bar.inc(after.saturating_sub(next));
+            next = after;
         }
         self.tell(source, gap.take(), next);
+        Ok(())
+    }
+
+    /// Prints `event` if it passes the filters.
+    fn print(&mut self, event: &TaggedEvent) -> std::io::Result<()> {
+        let tags = || event.tags.iter().map(|tag| &**tag);
+        let has_tag = |tag: &[u8]| tags().any(|it| it == tag);
+        if self.filter.fits(event)
+            && self.selector.matches(&event.stream_id, &event.event_name, has_tag)
+        {
+            writeln!(self.out, "{}", json::event(&event.fields(), tags(), None))?;
+        }
         Ok(())
     }
 
@@ -151,7 +184,39 @@ impl Reader<'_> {
         &mut self,
         source: &Source,
         range: RangeInclusive<u64>,
-    ) -> Result<EventBatch, DumpError> {
+    ) -> Result<Page, DumpError> {
+        if let Source::Partition(partition) = source
+            && !self.selector.is_empty()
+        {
+            match self.search(*partition, *range.start()).await {
+                Err(DumpError::Peer(PeerError::Refused { .. })) => {}
+                page => return page,
+            }
+        }
+        self.scan(source, range).await
+    }
+
+    /// Reads the next matches. They can lie after the end of the dump.
+    async fn search(&mut self, partition: PartitionSelector, from: u64) -> Result<Page, DumpError> {
+        let sources = FilteredSources::Partitions(EPSub {
+            partitions: PartitionSet::Some(vec![PartitionItem::One(partition)]),
+            from: FollowFrom::At(from),
+            window: None,
+            push: PushKind::default(),
+        });
+        let mut read = EReadFiltered::new(sources, self.selector.clone().into());
+        read.count = Some(PAGE_EVENTS);
+        self.peer.queue_any(&AnyCommand::EReadFiltered(read));
+        let found = FoundEvents::read(&self.peer.answer().await?)?;
+        let next = found.next.first().filter(|_| found.has_more).map(|(_, next)| *next);
+        Ok(Page { events: found.events, next })
+    }
+
+    async fn scan(
+        &mut self,
+        source: &Source,
+        range: RangeInclusive<u64>,
+    ) -> Result<Page, DumpError> {
         let question = source.page(range);
         let is_damage = |error: &PeerError| {
             matches!(error, PeerError::Refused { code: ErrorCode::ReadErr, .. })
@@ -165,9 +230,9 @@ impl Reader<'_> {
             true => DumpError::Damaged(error),
             false => error.into(),
         })?;
-        EventBatch::read(&reply).map_err(|error| {
-            DumpError::Argument(format!("the server sent an unexpected reply to a scan: {error}"))
-        })
+        let TaggedBatch { events, has_more, .. } = TaggedBatch::read(&reply)?;
+        let next = events.last().filter(|_| has_more).map(|event| source.position(event) + 1);
+        Ok(Page { events, next })
     }
 
     /// Names what was left out before `next`.
@@ -196,6 +261,16 @@ fn sources(peer: &Peer, filter: &DumpFilter) -> Result<Vec<Source>, DumpError> {
 }
 
 impl DumpFilter {
+    fn selector(&self) -> Result<Selector, DumpError> {
+        let values = |flag: &[String]| flag.iter().cloned().map(Bytes::from).collect();
+        let mut selector = Selector::new();
+        selector.names = values(&self.name);
+        selector.prefixes = values(&self.prefix);
+        selector.tags = values(&self.tag);
+        selector.check().map_err(|error| DumpError::Argument(error.to_string()))?;
+        Ok(selector)
+    }
+
     fn fits(&self, event: &Event) -> bool {
         self.since.is_none_or(|since| event.timestamp_ms >= since)
             && self.until.is_none_or(|until| event.timestamp_ms < until)

@@ -1,9 +1,9 @@
 //! `sierradb import`: appends events from JSON to a running server.
 //!
 //! A reader thread prepares the next batch while the current one is stored. `source` reads the bytes, `unpack` decompresses
-//! and decodes them, `values` finds the JSON objects, `line` parses each into an event, and `gather` groups events into
-//! appends and appends into batches. The sibling module `settle` pipelines a batch to the server and retries it, and `verdict`
-//! interprets the replies.
+//! and decodes them, `values` finds the JSON objects, `line` parses each into an event, `keys` chooses its partition key, and
+//! `gather` groups events into appends and appends into batches. The sibling module `settle` pipelines a batch to the server
+//! and retries it, and `verdict` interprets the replies.
 //!
 //! Invariants:
 //!
@@ -12,9 +12,12 @@
 //! - Every append carries an expected version, so a retry cannot reorder the events of a stream.
 //! - Consecutive events with the same transaction id and partition key are one atomic append. A transaction that an input
 //!   error cuts short is not sent.
+//! - A partition key in the file is kept, unless `--rekey` converts it.
+//! - Only transactions with tags use `EWRITE`, so other events can be imported into an older server.
 
 mod fields;
 mod gather;
+mod keys;
 mod line;
 mod source;
 mod unpack;
@@ -30,7 +33,8 @@ use tokio::sync::mpsc;
 use crate::cli::output::{FAILED, print_above};
 use crate::cli::tool::ImportArgs;
 use crate::cli::tool::dump::progress;
-use crate::cli::tool::peer::PeerError;
+use crate::cli::tool::import::keys::Keys;
+use crate::cli::tool::peer::{Peer, PeerError};
 use crate::cli::tool::settle::{SettleError, Settler, Stored};
 use crate::cli::tool::verdict::Versions;
 
@@ -107,16 +111,21 @@ fn summary(Stored { new, before }: Stored) -> String {
 async fn import(io: &Io, args: &ImportArgs, outcome: &mut Outcome) -> Result<(), ImportError> {
     let source = Source::open(io, &args.file).await?;
     let versions = if args.renumber { Versions::New } else { Versions::Held };
-    let mut settler = Settler::connect(io, &args.server, versions).await?;
+    let mut peer = Peer::connect(io, &args.server).await?;
+    let keys = Keys::ask(&mut peer, args.rekey).await?;
+    let mut settler = Settler::new(io, &args.server, peer, versions);
     outcome.stored = Some(settler.stored);
     let bar = progress(source.len, "bytes");
     let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
-    let reading = gather(source, args.source.clone(), sender);
+    let reading = gather(source, args.source.clone(), keys, sender);
     io.spawner().dedicated(TaskName { role: "import", key: 0 }, Box::pin(reading));
     let mut told = io.clock().now();
     loop {
         let batch = batches.recv().await.ok_or(ImportError::NoEnd)??;
         outcome.has_made_ids |= batch.has_made_ids;
+        if let Some(warning) = &batch.warning {
+            print_above(&bar, warning);
+        }
         let settled = settler.settle(batch.appends, &|text| print_above(&bar, text)).await;
         outcome.stored = Some(settler.stored);
         settled?;

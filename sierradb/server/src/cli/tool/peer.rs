@@ -7,6 +7,7 @@ use redis_protocol::resp3::decode::complete::decode_bytes_mut;
 use redis_protocol::resp3::types::BytesFrame;
 use sierradb_io::{Io, Stream};
 use sierradb_net::{TlsConnector, TlsError, TlsFiles};
+use sierradb_protocol::command::AnyCommand;
 use sierradb_protocol::reply::HelloReply;
 use sierradb_protocol::{Command, ErrorCode, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -146,6 +147,11 @@ impl Peer {
 
     /// Adds a request to those that are sent next.
     pub(super) fn queue(&mut self, command: &Command) {
+        self.put(command.to_args());
+    }
+
+    /// As [`Peer::queue`], for a request that older servers may not know.
+    pub(super) fn queue_any(&mut self, command: &AnyCommand) {
         self.put(command.to_args());
     }
 

@@ -50,14 +50,9 @@ pub(super) struct Settler<'a> {
 }
 
 impl<'a> Settler<'a> {
-    pub(super) async fn connect(
-        io: &'a Io,
-        server: &'a ServerArgs,
-        versions: Versions,
-    ) -> Result<Self, PeerError> {
-        let peer = Some(Peer::connect(io, server).await?);
+    pub(super) fn new(io: &'a Io, server: &'a ServerArgs, peer: Peer, versions: Versions) -> Self {
         let (ends, stored) = (BTreeMap::new(), Stored::default());
-        Ok(Self { io, server, versions, peer, ends, stored })
+        Self { io, server, versions, peer: Some(peer), ends, stored }
     }
 
     /// Returns once all are stored, however often the connection breaks meanwhile. It fails after [`REPLY_TIMEOUT`] without
@@ -149,7 +144,7 @@ impl<'a> Settler<'a> {
                         continue;
                     }
                     if let Some(command) = self.versions.command(append, &mut streams) {
-                        peer.queue(&command);
+                        peer.queue_any(&command);
                         load.add(append);
                         waiting.push_back((append, trouble));
                     } else {

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use sierradb_protocol::command::{EAppend, EMAppend};
-use sierradb_protocol::reply::{Appended, Event, MultiAppended, ReplyError, read_event};
-use sierradb_protocol::{Command, ErrorCode, ExpectedVersion, PartitionId, StreamId, Value};
+use sierradb_protocol::command::{AnyCommand, AppendEvent, EAppend, EMAppend, EWrite, WriteEvent};
+use sierradb_protocol::reply::{Appended, MultiAppended, ReplyError, TaggedEvent};
+use sierradb_protocol::{Command, ErrorCode, ExpectedVersion, Key, PartitionId, StreamId, Value};
 use uuid::Uuid;
 
 use crate::cli::tool::import::{Append, Line};
@@ -79,7 +79,7 @@ impl Versions {
     ///
     /// A line whose version its stream has already should be stored. If it is not, a later line may still fit the end of the
     /// stream, and would be stored behind what is missing: so nothing is added to such a stream before the answer is there.
-    pub(super) fn command(self, append: &Append, streams: &mut Streams) -> Option<Command> {
+    pub(super) fn command(self, append: &Append, streams: &mut Streams) -> Option<AnyCommand> {
         let partition_key = append.lines.first()?.partition_key;
         let mut events = Vec::with_capacity(append.lines.len());
         let (mut is_old, mut waits) = (false, false);
@@ -102,11 +102,7 @@ impl Versions {
         } else if waits {
             return None;
         }
-        if events.len() > 1 {
-            return Some(Command::EMAppend(EMAppend { partition_key, events }));
-        }
-        let event = events.pop()?;
-        Some(Command::EAppend(EAppend { partition_key: Some(partition_key), event }))
+        request(append, partition_key, events)
     }
 
     /// Where the append lies: its partition, and the sequence of its last event.
@@ -138,7 +134,7 @@ impl Versions {
     ) -> Result<Vec<Line>, Trouble> {
         let mut rest = Vec::new();
         for (line, stored) in append.lines.iter().zip(stored) {
-            let Some(event) = read_event(stored).ok().flatten() else {
+            let Some(event) = TaggedEvent::read(stored).ok() else {
                 rest.push(line.clone());
                 continue;
             };
@@ -179,13 +175,36 @@ impl Versions {
                 );
                 Verdict::Misplaced { line, cause }
             }
+            PeerError::Refused { code: ErrorCode::Err, .. } if append.has_tags() => {
+                let cause = format!("{error}; events with tags need a server that supports EWRITE");
+                Verdict::Never { line, cause }
+            }
             _ => Verdict::Never { line, cause: error.to_string() },
         }
     }
 }
 
+/// The oldest command that can store `events`, which are those of `append` with their expected versions.
+fn request(
+    append: &Append,
+    partition_key: Uuid,
+    mut events: Vec<AppendEvent>,
+) -> Option<AnyCommand> {
+    if append.has_tags() {
+        let events = events.into_iter().zip(&append.lines);
+        let events = events.map(|(event, line)| WriteEvent::new(event, line.tags.clone()));
+        let key = Some(Key::Uuid(partition_key));
+        return Some(AnyCommand::EWrite(EWrite::new(None, key, Vec::new(), events.collect())));
+    }
+    if events.len() > 1 {
+        return Some(Command::EMAppend(EMAppend { partition_key, events }).into());
+    }
+    let event = events.pop()?;
+    Some(Command::EAppend(EAppend { partition_key: Some(partition_key), event }).into())
+}
+
 fn placed(append: &Append, answer: &Value) -> Result<((PartitionId, u64), Vec<u64>), ReplyError> {
-    if append.lines.len() == 1 {
+    if append.lines.len() == 1 && !append.has_tags() {
         let one = Appended::read(answer)?;
         return Ok(((one.partition_id, one.partition_sequence), vec![one.stream_version]));
     }
@@ -203,7 +222,7 @@ fn other_version(line: &Line, expected: u64, found: u64) -> Trouble {
     Trouble::Other { line: line.number, cause }
 }
 
-fn difference(line: &Line, stored: &Event) -> Option<&'static str> {
+fn difference(line: &Line, stored: &TaggedEvent) -> Option<&'static str> {
     let event = &line.event;
     let time = event.timestamp_ms.unwrap_or(stored.timestamp_ms);
     [
@@ -213,6 +232,7 @@ fn difference(line: &Line, stored: &Event) -> Option<&'static str> {
         ("timestamp", time == stored.timestamp_ms),
         ("payload", event.payload == stored.payload),
         ("metadata", event.metadata == stored.metadata),
+        ("set of tags", line.tags == stored.tags),
     ]
     .into_iter()
     .find_map(|(field, is_equal)| (!is_equal).then_some(field))
@@ -221,7 +241,6 @@ fn difference(line: &Line, stored: &Event) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use sierradb_protocol::EventName;
-    use sierradb_protocol::command::AppendEvent;
 
     use super::*;
 
@@ -234,6 +253,7 @@ mod tests {
             version,
             has_made_id: false,
             event: AppendEvent::new(stream, name),
+            tags: Vec::new(),
         };
         Append { lines: vec![line], bytes: 0 }
     }
@@ -243,7 +263,7 @@ mod tests {
         let stream = Stream { next, is_in_question: false };
         let mut streams = Streams::from([((Uuid::nil(), StreamId::new("s").unwrap()), stream)]);
         versions.map(|version| match Versions::Held.command(&append(version), &mut streams)? {
-            Command::EAppend(one) => Some(one.event.expected_version),
+            AnyCommand::Base(Command::EAppend(one)) => Some(one.event.expected_version),
             other => panic!("{other:?}"),
         })
     }

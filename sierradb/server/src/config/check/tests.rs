@@ -40,6 +40,15 @@ fn the_sample_of_the_readme_starts_on_one_node() {
 }
 
 #[test]
+fn the_key_rule_braces_is_opt_in_and_needs_room_for_notes() {
+    assert_eq!(checked("").unwrap().key_rule, KeyRule::WholeName);
+    assert_eq!(checked("partition.key_rule = 'braces'").unwrap().key_rule, KeyRule::Braces);
+    assert!(
+        error("partition.key_rule = 'braces'\npartition.count = 65532").ends_with("found 65536")
+    );
+}
+
+#[test]
 fn relations_that_do_not_hold_have_their_exact_texts() {
     for (text, expected) in [
         ("bucket.count = 64", "too few partitions (32) for 64 buckets"),

@@ -8,7 +8,7 @@ use super::*;
 
 fn ticket() -> Ticket {
     let (command, started, dialect) = (None, Mono(0), Dialect::Resp3);
-    Ticket { command, started, dialect, is_muted: false, stream_id: None }
+    Ticket { command, started, dialect, is_muted: false, may_block: false, stream_id: None }
 }
 
 fn done(number: u64) -> Work {

@@ -33,7 +33,7 @@ fn run(mut command: Command, input: &str) -> Output {
 }
 
 /// Exit code and stderr of an import of stdin.
-fn import(server: &TestServer, input: &str, more: &[&str]) -> (i32, String) {
+pub(crate) fn import(server: &TestServer, input: &str, more: &[&str]) -> (i32, String) {
     let words = [&["import", "-"], more].concat();
     ended(&run(tool(server, Path::new("/"), &words), input))
 }
@@ -45,14 +45,14 @@ fn ended(output: &Output) -> (i32, String) {
     (output.status.code().unwrap(), lines.collect())
 }
 
-fn dump(server: &TestServer, more: &[&str]) -> String {
+pub(crate) fn dump(server: &TestServer, more: &[&str]) -> String {
     let output = run(tool(server, Path::new("/"), &[&["dump"], more].concat()), "");
     assert_eq!(ended(&output), (0, String::new()));
     String::from_utf8(output.stdout).unwrap()
 }
 
 /// What a dump says, with the transactions named by their order: a new database gives them other ids.
-fn history(dump: &str) -> Vec<Json> {
+pub(crate) fn history(dump: &str) -> Vec<Json> {
     let mut transactions = Vec::new();
     let lines = dump.lines().map(|line| {
         let mut event: Json = serde_json::from_str(line).unwrap();

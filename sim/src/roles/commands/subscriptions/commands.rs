@@ -4,10 +4,11 @@ use bytes::Bytes;
 use sierradb_protocol::command::{
     AnyCommand, Channel, Command, EAck, Pattern, PubSub, PushKind, Topic,
 };
-use sierradb_protocol::{Quoted, Refusal, Value, glob_matches_exactly};
+use sierradb_protocol::{Filter, Quoted, Refusal, Value, glob_matches_exactly};
 use uuid::Uuid;
 
 use super::{Form, Subscription, confirmation};
+use crate::oracle::filter::Wanted;
 use crate::roles::commands::client::{Client, Pending};
 use crate::roles::commands::log::{self, Source, Starts};
 use crate::roles::commands::replies::{
@@ -38,7 +39,7 @@ impl Client<'_> {
     pub(in crate::roles::commands) fn judge_subscribe(
         &mut self,
         pending: &Pending,
-        command: &Command,
+        (command, filter): (&Command, Filter),
         reply: Reply<'_>,
     ) -> Checked {
         let (starts, window, push) = match command {
@@ -72,7 +73,12 @@ impl Client<'_> {
             id: Some(id),
             window: window.map(|it| it.get().into()),
             greeting: (push == PushKind::Message).then_some(count as u64 + 1),
-            ..Subscription::new(self.world, Form::Frames(push), starts, self.bounds(pending)?)
+            ..Subscription::new(
+                self.world,
+                Form::Frames(push, Wanted { filter, key: None }),
+                starts,
+                self.bounds(pending)?,
+            )
         });
         Ok(())
     }

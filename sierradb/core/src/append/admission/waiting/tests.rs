@@ -27,6 +27,14 @@ impl View for Sealed {
         Vec::new()
     }
 
+    fn committed_end(&self, _partition: PartitionId) -> u64 {
+        0
+    }
+
+    fn live_lacks_tag(&self, _partition: PartitionId, _hash: u64, _sequences: std::ops::Range<u64>) -> bool {
+        false
+    }
+
     fn last_sealed(&self) -> u64 {
         self.last.get()
     }

@@ -7,7 +7,7 @@ use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 /// What `dump` and the messages of channels write, and nothing else.
-const NAMES: [&str; 15] = [
+const NAMES: [&str; 16] = [
     "event_id",
     "partition_key",
     "partition_id",
@@ -21,12 +21,13 @@ const NAMES: [&str; 15] = [
     "metadata_base64",
     "payload",
     "payload_base64",
+    "tags",
     "subscription_id",
     "cursor",
 ];
 
 /// What others call them.
-const OTHER_NAMES: [(&str, &[&str]); 8] = [
+const OTHER_NAMES: [(&str, &[&str]); 9] = [
     ("payload", &["data", "body", "value", "content", "eventdata"]),
     ("event_name", &["type", "eventtype", "name", "event", "kind"]),
     ("stream_id", &["stream", "streamname", "aggregate", "aggregateid", "entityid", "subject"]),
@@ -35,6 +36,7 @@ const OTHER_NAMES: [(&str, &[&str]); 8] = [
     ("stream_version", &["version", "revision", "eventnumber", "streamrevision", "number"]),
     ("metadata", &["meta", "headers", "context"]),
     ("partition_key", &["key", "partition"]),
+    ("tags", &["tag", "labels"]),
 ];
 
 /// The fields of one object. Those that are null are absent.

@@ -2,7 +2,9 @@
 
 use sierradb_protocol::PartitionId;
 use tokio::sync::mpsc::Sender;
+use uuid::Uuid;
 
+use crate::cli::tool::import::keys::Keys;
 use crate::cli::tool::import::line::{Line, Place};
 use crate::cli::tool::import::source::Source;
 use crate::cli::tool::import::unpack::Unpack;
@@ -40,6 +42,8 @@ pub(in crate::cli::tool) struct Batch {
     pub(in crate::cli::tool) is_last: bool,
     /// An event in it has no id of its own.
     pub(in crate::cli::tool) has_made_ids: bool,
+    /// The warning about the first line of the file whose key follows from the other key rule.
+    pub(in crate::cli::tool) warning: Option<String>,
     bytes: usize,
 }
 
@@ -47,10 +51,14 @@ pub(in crate::cli::tool) struct Batch {
 pub(in crate::cli::tool) async fn gather(
     mut source: Source,
     name: Option<String>,
+    keys: Keys,
     sender: Sender<Result<Batch, InputError>>,
 ) {
     let mut gatherer = Gatherer {
         name: name.map(String::into_bytes),
+        keys,
+        has_warned: false,
+        last_key: Uuid::nil(),
         open: None,
         batch: Batch::default(),
         sender,
@@ -70,6 +78,10 @@ pub(in crate::cli::tool) async fn gather(
 struct Gatherer {
     /// Stands for the source in the ids of events that have none.
     name: Option<Vec<u8>>,
+    keys: Keys,
+    has_warned: bool,
+    /// The partition key of the previous line, before any conversion.
+    last_key: Uuid,
     /// A transaction that may go on.
     open: Option<Append>,
     batch: Batch,
@@ -118,8 +130,9 @@ impl Gatherer {
         let Found { line, nth, text } = found;
         // Files that begin with another event are other files, wherever they lie and whatever they are called.
         let source = self.name.get_or_insert_with(|| text.to_vec());
-        let line = Line::parse(text, Place { source, line: *line, nth: *nth })?;
-        let bytes = line.event.size_bytes();
+        let mut line = Line::parse(text, Place { source, line: *line, nth: *nth }, &self.keys)?;
+        self.choose_key(&mut line)?;
+        let bytes = line.size_bytes();
         self.batch.has_made_ids |= line.has_made_id;
         match &mut self.open {
             Some(append) if append.takes(&line) => {
@@ -144,6 +157,31 @@ impl Gatherer {
         Ok(())
     }
 
+    /// Converts the key of `line` or warns about it. A conversion must not split a transaction.
+    fn choose_key(&mut self, line: &mut Line) -> Result<(), String> {
+        let stream = &line.event.stream_id;
+        let had_same_key = self.last_key == line.partition_key;
+        self.last_key = line.partition_key;
+        line.partition_key = self.keys.converted(stream, line.partition_key)?;
+        if let Some(last) = self.open.as_ref().and_then(|append| append.lines.last())
+            && had_same_key
+            && last.transaction_id == line.transaction_id
+            && last.partition_key != line.partition_key
+        {
+            return Err(format!(
+                "streams {} and {stream} are in one transaction, but --rekey would give them different partition keys",
+                last.event.stream_id
+            ));
+        }
+        if !self.has_warned
+            && let Some(warning) = self.keys.warning(stream, line.partition_key)
+        {
+            self.has_warned = true;
+            self.batch.warning = Some(format!("warning: line {}: {warning}", line.number));
+        }
+        Ok(())
+    }
+
     fn close(&mut self) {
         if let Some(append) = self.open.take() {
             self.batch.bytes += append.bytes;
@@ -162,6 +200,11 @@ impl Append {
     pub(in crate::cli::tool) fn partition(&self, partition_count: u16) -> Option<PartitionId> {
         let first = self.lines.first()?;
         Some(PartitionId::of_key(first.partition_key, partition_count))
+    }
+
+    /// Whether one of its events has tags. Only `EWRITE` can store those.
+    pub(in crate::cli::tool) fn has_tags(&self) -> bool {
+        self.lines.iter().any(|line| !line.tags.is_empty())
     }
 
     fn takes(&self, line: &Line) -> bool {

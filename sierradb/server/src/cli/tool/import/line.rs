@@ -6,12 +6,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use sierradb_protocol::command::AppendEvent;
-use sierradb_protocol::id::{default_partition_key, parse_uuid};
-use sierradb_protocol::{EventName, StreamId};
+use sierradb_protocol::id::parse_uuid;
+use sierradb_protocol::{EventName, StreamId, check_tags};
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::cli::tool::import::fields::Fields;
+use crate::cli::tool::import::keys::Keys;
 use crate::cli::tool::time::{not_seconds, parse_time};
 
 /// One event to be appended.
@@ -27,6 +28,8 @@ pub(in crate::cli::tool) struct Line {
     /// Its id follows from its place.
     pub(in crate::cli::tool) has_made_id: bool,
     pub(in crate::cli::tool) event: AppendEvent,
+    /// Sorted and without duplicates, as the server returns them.
+    pub(in crate::cli::tool) tags: Vec<Bytes>,
 }
 
 /// Where an object stands, for the id of an event that has none.
@@ -45,7 +48,11 @@ impl Line {
     ///
     /// # Errors
     /// With a text that says what is wrong.
-    pub(in crate::cli::tool) fn parse(text: &[u8], place: Place<'_>) -> Result<Self, String> {
+    pub(in crate::cli::tool) fn parse(
+        text: &[u8],
+        place: Place<'_>,
+        keys: &Keys,
+    ) -> Result<Self, String> {
         let text = std::str::from_utf8(text).map_err(|error| {
             let column = error.valid_up_to() + 1;
             format!("invalid UTF-8 at byte {column} of the object: save the file as UTF-8")
@@ -63,7 +70,7 @@ impl Line {
         let event_id = id("event_id")?;
         Ok(Self {
             number: place.line,
-            partition_key: key.unwrap_or_else(|| default_partition_key(stream_id.as_bytes())),
+            partition_key: key.map_or_else(|| keys.default_of(&stream_id), Ok)?,
             transaction_id: id("transaction_id")?,
             version: fields
                 .get("stream_version")
@@ -77,7 +84,13 @@ impl Line {
                 metadata: bytes(&fields, ["metadata", "metadata_base64"])?,
                 ..AppendEvent::new(stream_id, name)
             },
+            tags: tags(&fields)?,
         })
+    }
+
+    /// The size of the event with its tags.
+    pub(super) fn size_bytes(&self) -> usize {
+        self.event.size_bytes() + self.tags.iter().map(Bytes::len).sum::<usize>()
     }
 }
 
@@ -140,6 +153,18 @@ fn timestamp(fields: &Fields<'_>) -> Result<Option<u64>, String> {
     time.map(Some).map_err(|cause| format!("timestamp: {cause}"))
 }
 
+fn tags(fields: &Fields<'_>) -> Result<Vec<Bytes>, String> {
+    let Some(json) = fields.get("tags") else { return Ok(Vec::new()) };
+    let tags: Vec<String> = serde_json::from_str(json).map_err(|error| {
+        format!("tags must be a JSON array of strings, such as [\"course:7\"]: {}", explain(&error))
+    })?;
+    let mut tags: Vec<_> = tags.into_iter().map(Bytes::from).collect();
+    tags.sort_unstable();
+    tags.dedup();
+    check_tags(&tags).map_err(|error| format!("tags: {error}"))?;
+    Ok(tags)
+}
+
 /// Of a text its characters, of other JSON the bytes as they stand.
 fn bytes(fields: &Fields<'_>, [name, in_base64]: [&str; 2]) -> Result<Bytes, String> {
     match (fields.get(name), fields.get(in_base64)) {
@@ -159,16 +184,18 @@ fn bytes(fields: &Fields<'_>, [name, in_base64]: [&str; 2]) -> Result<Bytes, Str
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use sierradb_protocol::PartitionId;
+    use sierradb_protocol::id::default_partition_key;
     use sierradb_protocol::reply::EventFields;
+    use sierradb_protocol::{KeyRule, PartitionId};
 
     use super::*;
     use crate::pubsub::json;
 
     const PLACE: Place<'_> = Place { source: b"a", line: 1, nth: 0 };
+    const KEYS: &Keys = &Keys { rule: Ok(KeyRule::WholeName), converts: false };
 
     fn parse(text: &str) -> Result<Line, String> {
-        Line::parse(text.as_bytes(), PLACE)
+        Line::parse(text.as_bytes(), PLACE, KEYS)
     }
 
     proptest! {
@@ -177,6 +204,7 @@ mod tests {
         fn what_dump_writes_is_read_again(
             payload in prop::collection::vec(any::<u8>(), 0..40),
             metadata in ".{0,20}",
+            tags in prop::collection::btree_set(".{1,20}", 0..3),
             (stream_id, event_name) in ("[^\0]{1,40}", ".{1,40}"),
             (numbers, id) in (any::<[u32; 3]>(), any::<u128>()),
         ) {
@@ -195,7 +223,8 @@ mod tests {
                 metadata: metadata.as_bytes(),
                 payload: &payload,
             };
-            let line = parse(&json::event(&fields, None)).unwrap();
+            let line = parse(&json::event(&fields, tags.iter().map(String::as_bytes), None)).unwrap();
+            prop_assert_eq!(line.tags, Vec::from_iter(tags));
             prop_assert_eq!((line.partition_key, line.transaction_id), (id, Some(id)));
             prop_assert_eq!(line.version, Some(stream_version));
             let event = line.event;
@@ -227,7 +256,7 @@ mod tests {
         for other in
             [Place { line: 2, ..PLACE }, Place { nth: 1, ..PLACE }, Place { source: b"b", ..PLACE }]
         {
-            let other = Line::parse(text.as_bytes(), other).unwrap();
+            let other = Line::parse(text.as_bytes(), other, KEYS).unwrap();
             assert_ne!(other.event.event_id, line.event.event_id);
         }
     }
@@ -248,6 +277,20 @@ mod tests {
     }
 
     #[test]
+    fn tags_are_an_array_of_valid_strings() {
+        let tags = |json: &str| {
+            parse(&format!(r#"{{"stream_id":"s","event_name":"E","tags":{json}}}"#))
+                .map(|it| it.tags)
+        };
+        assert_eq!(tags(r#"["b","a","b"]"#).unwrap(), ["a", "b"]);
+        assert_eq!([tags("[]"), tags("null")], [Ok(Vec::new()), Ok(Vec::new())]);
+        for json in [r#""a""#, "[7]", "{}"] {
+            assert!(tags(json).unwrap_err().starts_with("tags must be a JSON array of strings"));
+        }
+        assert!(tags(r#"[""]"#).unwrap_err().starts_with("tags: TAG '' is not valid"));
+    }
+
+    #[test]
     fn faults_are_named() {
         let refused = |text: &str| parse(text).unwrap_err();
         let with = |rest: &str| parse(&format!(r#"{{"stream_id":"s","event_name":"E",{rest}}}"#));
@@ -263,6 +306,8 @@ mod tests {
         assert_eq!(refused(r#"{"payload" 1}"#), "expected `:`, at byte 12 of the object");
         let both = with(r#""payload":"","payload_base64":"""#).unwrap_err();
         assert_eq!(both, "expected payload or payload_base64, not both");
-        assert!(Line::parse(b"{\"a\":\"\xE9\"}", PLACE).unwrap_err().contains("invalid UTF-8"));
+        assert!(
+            Line::parse(b"{\"a\":\"\xE9\"}", PLACE, KEYS).unwrap_err().contains("invalid UTF-8")
+        );
     }
 }

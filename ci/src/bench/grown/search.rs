@@ -1,0 +1,38 @@
+//! Measures the secondary index: its size, and how much the server reads to find the rare events of a fill.
+
+use super::plan::Rare;
+use super::sources::{RARE_NAME, RARE_TAG};
+use crate::bench::histogram::Histogram;
+use crate::bench::pages::Pages;
+use crate::bench::server::Server;
+use crate::error::Failure;
+use std::path::Path;
+
+/// The bytes that the server reads to return all `expected` events of one kind. It must not be reading anything else.
+///
+/// `rchar` counts reads that the page cache serves too, so only the server's own caches must be empty.
+pub(super) fn bytes_read(server: &Server, rare: Rare, expected: u64) -> Result<u64, Failure> {
+    let filter = match rare {
+        Rare::Name => format!("NAME {RARE_NAME}"),
+        Rare::Tag => format!("TAG {RARE_TAG}"),
+    };
+    let before = server.process.figure("io", "rchar")?;
+    Pages::connect(server.address, filter)
+        .and_then(|mut pages| pages.read_all(expected, &mut Histogram::new()))
+        .map_err(|source| Failure::Load { addresses: vec![server.address], source })?;
+    Ok(server.process.figure("io", "rchar")?.saturating_sub(before))
+}
+
+/// The total size of the files in and below `dir` that have this extension.
+pub(super) fn file_bytes(dir: &Path, extension: &str) -> Result<u64, Failure> {
+    let mut bytes = 0;
+    for entry in std::fs::read_dir(dir).map_err(Failure::file(dir))? {
+        let path = entry.map_err(Failure::file(dir))?.path();
+        if path.is_dir() {
+            bytes += file_bytes(&path, extension)?;
+        } else if path.extension().is_some_and(|it| it == extension) {
+            bytes += path.metadata().map_err(Failure::file(&path))?.len();
+        }
+    }
+    Ok(bytes)
+}

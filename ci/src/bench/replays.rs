@@ -1,0 +1,130 @@
+//! The group `replays`: one client reads a whole database with `EALL`, in order or through a filter.
+//!
+//! Both sides of a row read the same events from the same server. A reply can hold fewer events than `COUNT` allows, so
+//! the rate counts that many events as one request.
+
+use super::histogram::Histogram;
+use super::load::{self, Load, Source, Until};
+use super::pages::Pages;
+use super::process::{End, rest};
+use super::request::{PAYLOAD_BYTES, command};
+use super::rounds::{Compared, Results, Round, Sample};
+use super::rows::{Group, LOAD, LOAD_EVENTS, Pair, Row, TURN_TIME};
+use super::sides::Bench;
+use super::streams::mix;
+use crate::error::Failure;
+use std::io;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+/// The number of event names. Each is an alternative of the large filter.
+const NAMES: u64 = 10;
+/// One event in this many has the tag.
+const TAG_STEP: u64 = 10;
+const TAG: &str = "region:north";
+const REPLAY: Row = Row { clients: 1, rate_min: Some(0.7), ..LOAD };
+const ORDERED_AND_PLAIN: [(&str, Reader); 2] =
+    [("ORDERED", Reader::Ordered), ("plain EALL", Reader::Plain)];
+
+pub(super) const PAIRS: [Pair<Reader>; 3] = [
+    Pair {
+        row: Row { name: "EALL ORDERED, COUNT 100", events: 100, ..REPLAY },
+        sides: ORDERED_AND_PLAIN,
+    },
+    Pair {
+        row: Row { name: "EALL ORDERED, COUNT 1000", events: 1_000, ..REPLAY },
+        sides: ORDERED_AND_PLAIN,
+    },
+    Pair {
+        row: Row {
+            name: "EALL, 10 alternatives, COUNT 100",
+            events: 100,
+            rate_min: None,
+            ..REPLAY
+        },
+        sides: [("10 alternatives", Reader::TagPerName), ("1 alternative", Reader::Tag)],
+    },
+];
+
+/// The form of `EALL` that one side uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reader {
+    Plain,
+    Ordered,
+    /// Selects the events that have the tag.
+    Tag,
+    /// Selects the same events, with one alternative for each name.
+    TagPerName,
+}
+
+/// The writes that fill the database.
+struct Fill {
+    streams: u64,
+    bytes: Vec<u8>,
+}
+
+/// Fills one server, and measures the rows.
+pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
+    bench.clear()?;
+    let server = bench.ours()?.start(&bench.dir.join("replays"), &bench.options.set)?;
+    let (streams, address) = (bench.options.streams, server.address);
+    let events = streams * LOAD_EVENTS;
+    println!("filling SierraDB with {events} events");
+    let fill = Load { clients: 16, pipeline: 64, until: Until::Requests(events) };
+    load::run(&[address], fill, &mut Fill { streams, bytes: Vec::new() })?;
+    rest(&[&server.process])?;
+    let rounds = bench.options.round_count(Group::Replays.default_rounds());
+    for Pair { row, sides } in PAIRS.iter().filter(|pair| bench.options.selects(&pair.row)) {
+        let turn = |reader: Reader, time| {
+            replay(address, reader, row.events, events, time)
+                .map_err(|source| Failure::Load { addresses: vec![address], source })
+        };
+        // Otherwise the first turn would fill the caches for the other side.
+        sides.iter().try_for_each(|(_, reader)| turn(*reader, Duration::ZERO).map(drop))?;
+        let sides = sides.map(|(name, reader)| (name.to_owned(), reader));
+        results.compared.push(Compared::in_turns(row, rounds, sides, |reader, _| {
+            Round::measure(&server.process, || turn(*reader, bench.options.round_time(TURN_TIME)))
+        })?);
+    }
+    server.stop(End::Kill)
+}
+
+/// Reads a database of `stored` events from start to end, and repeats that until `time` has passed.
+fn replay(
+    address: SocketAddr,
+    reader: Reader,
+    count: u64,
+    stored: u64,
+    time: Duration,
+) -> io::Result<Sample> {
+    let (options, expected) = match reader {
+        Reader::Plain => (String::new(), stored),
+        Reader::Ordered => ("ORDERED".to_owned(), stored),
+        Reader::Tag => (format!("TAG {TAG}"), stored.div_ceil(TAG_STEP)),
+        Reader::TagPerName => {
+            let alternatives = (0..NAMES).map(|nth| format!("NAME Step{nth} TAG {TAG}"));
+            (Vec::from_iter(alternatives).join(" OR "), stored.div_ceil(TAG_STEP))
+        }
+    };
+    let mut pages = Pages::connect(address, format!("{options} COUNT {count}"))?;
+    let (since, mut latency, mut events) = (Instant::now(), Histogram::new(), 0);
+    while events == 0 || since.elapsed() < time {
+        events += pages.read_all(expected, &mut latency)?;
+    }
+    let requests = events / count;
+    let rate = requests as f64 / since.elapsed().as_secs_f64();
+    Ok(Sample { rate, p50: latency.p50(), p99: latency.p99(), requests })
+}
+
+impl Source for Fill {
+    fn request(&mut self, sent: u64, _: usize) -> &[u8] {
+        let (stream, name) = (mix(sent) % self.streams, mix(mix(sent)) % NAMES);
+        let event = format!("order-{stream} Step{name} PAYLOAD {}", "x".repeat(PAYLOAD_BYTES));
+        let line = match sent % TAG_STEP {
+            0 => format!("EWRITE * EVENT {event} TAG {TAG}"),
+            _ => format!("EAPPEND {event}"),
+        };
+        self.bytes = command(&Vec::from_iter(line.split(' ')));
+        &self.bytes
+    }
+}

@@ -1,0 +1,158 @@
+//! Saves snapshots of aggregates, and loads an aggregate from its newest snapshot.
+//!
+//! A snapshot is an ordinary event named `Snapshot` in the stream `snapshot-<stream_id>`. Its payload is the state, and
+//! its metadata is the text `<version> <event id> <schema>`. The version and the id name the last event that the state
+//! includes.
+//!
+//! Invariant: a load uses a snapshot only after it has found that event id at that version of the stream. So it never
+//! depends on a snapshot of events that a restore has removed.
+
+use bytes::Bytes;
+use sierradb_protocol::reply::{Appended, Event, ReplyError, RowBatch};
+use sierradb_protocol::{ErrorCode, EventField, ExpectedVersion, FieldList};
+use uuid::Uuid;
+
+use crate::any_command::SierraAnyCommandExt;
+use crate::error::ClientError;
+use crate::load::LoadedEvent;
+use crate::options::EAppendOptions;
+
+const EVENT_NAME: &str = "Snapshot";
+const FIELDS: FieldList = LoadedEvent::FIELDS.with(EventField::EventId);
+
+/// Identifies the last event that the state of an aggregate includes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LastEvent {
+    /// The version of the event.
+    pub stream_version: u64,
+    /// The id of the event.
+    pub event_id: Uuid,
+}
+
+impl From<Appended> for LastEvent {
+    fn from(appended: Appended) -> Self {
+        Self { stream_version: appended.stream_version, event_id: appended.event_id }
+    }
+}
+
+/// The data from which an application rebuilds an aggregate. [`load`](SierraAnyCommandExt::load) returns it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Loaded {
+    /// The state in the newest snapshot, or `None` if there is none or it cannot be used.
+    pub state: Option<Bytes>,
+    /// The events to apply to that state, oldest first. Without a state, these are all events of the stream.
+    pub events: Vec<LoadedEvent>,
+    /// The last event of the stream, or `None` if it has no events.
+    pub last: Option<LastEvent>,
+}
+
+impl Loaded {
+    /// Returns the expected version for an append that is based on this load.
+    pub fn expected_version(&self) -> ExpectedVersion {
+        self.last.map_or(ExpectedVersion::Empty, |last| ExpectedVersion::Exact(last.stream_version))
+    }
+}
+
+pub(crate) async fn save<C: SierraAnyCommandExt + ?Sized>(
+    client: &C,
+    stream_id: &str,
+    schema: &str,
+    last: LastEvent,
+    state: Vec<u8>,
+) -> Result<bool, ClientError> {
+    let snapshots = snapshot_stream(stream_id);
+    // A server with `append.strict_versioning` refuses an append without an expected version.
+    let version = client.esver(&snapshots, None).await?;
+    let options = EAppendOptions::new()
+        .expected_version(version.map_or(ExpectedVersion::Empty, ExpectedVersion::Exact))
+        .metadata(format!("{} {} {schema}", last.stream_version, last.event_id))
+        .payload(state);
+    match client.eappend(&snapshots, EVENT_NAME, options).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.code() == Some(ErrorCode::WrongVer) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+pub(crate) async fn load<C: SierraAnyCommandExt + ?Sized>(
+    client: &C,
+    stream_id: &str,
+    schema: &str,
+    interval: u64,
+) -> Result<Loaded, ClientError> {
+    let newest = client.escan(&snapshot_stream(stream_id), 0, None, Some(1)).reversed();
+    // The additional event is the snapshot's last one, whose id must be compared.
+    let recent = client.escan(stream_id, 0, None, Some(interval.saturating_add(1))).reversed();
+    let (newest, recent) = tokio::join!(biased; newest.execute(), recent.execute_fields(FIELDS));
+    let mut tail = Tail { client, stream_id, events: with_ids(recent?)? };
+    tail.events.reverse();
+    let snapshot = newest?.events.pop().and_then(|event| read_snapshot(event, schema));
+
+    if let Some((included, state)) = snapshot {
+        tail.extend_back_to(included.stream_version).await?;
+        if let Some(at) = tail.events.iter().position(|(event, _)| *event == included) {
+            return Ok(tail.into_loaded(Some(state), at + 1));
+        }
+    }
+    tail.extend_back_to(0).await?;
+    Ok(tail.into_loaded(None, 0))
+}
+
+fn snapshot_stream(stream_id: &str) -> String {
+    format!("snapshot-{stream_id}")
+}
+
+/// Returns the last included event and the state, if `event` is a snapshot with this schema.
+fn read_snapshot(event: Event, schema: &str) -> Option<(LastEvent, Bytes)> {
+    let (version, rest) = str::from_utf8(&event.metadata).ok()?.split_once(' ')?;
+    let (id, its_schema) = rest.split_once(' ')?;
+    let last = LastEvent { stream_version: version.parse().ok()?, event_id: id.parse().ok()? };
+    (event.event_name == EVENT_NAME && its_schema == schema).then_some((last, event.payload))
+}
+
+/// The last events of a stream, oldest first and without gaps.
+struct Tail<'a, C: ?Sized> {
+    client: &'a C,
+    stream_id: &'a str,
+    events: Vec<(LastEvent, LoadedEvent)>,
+}
+
+impl<C: SierraAnyCommandExt + ?Sized> Tail<'_, C> {
+    /// Adds the earlier events from version `start` on.
+    async fn extend_back_to(&mut self, start: u64) -> Result<(), ClientError> {
+        let first = self.events.first().map_or(0, |(event, _)| event.stream_version);
+        let (mut earlier, mut next) = (Vec::new(), start);
+        while next < first {
+            let scan = self.client.escan(self.stream_id, next, Some(first - 1), None);
+            let mut page = with_ids(scan.execute_fields(FIELDS).await?)?;
+            let (last, _) = page.last().ok_or_else(|| ReplyError::Unexpected {
+                expected: "the earlier events of the stream",
+                found: "an empty page".to_owned(),
+            })?;
+            next = last.stream_version + 1;
+            earlier.append(&mut page);
+        }
+        self.events.splice(..0, earlier);
+        Ok(())
+    }
+
+    /// Leaves out the first `included` events, which `state` includes.
+    fn into_loaded(self, state: Option<Bytes>, included: usize) -> Loaded {
+        let last = self.events.last().map(|(event, _)| *event);
+        let events = self.events.into_iter().skip(included).map(|(_, event)| event).collect();
+        Loaded { state, events, last }
+    }
+}
+
+fn with_ids(page: RowBatch) -> Result<Vec<(LastEvent, LoadedEvent)>, ReplyError> {
+    let events = page.rows.into_iter().map(|row| {
+        let event_id = row.event_id.ok_or(ReplyError::Missing { name: "event_id" })?;
+        let event = LoadedEvent::from_row(row)?;
+        Ok((LastEvent { stream_version: event.stream_version, event_id }, event))
+    });
+    events.collect()
+}
+
+#[cfg(test)]
+mod tests;

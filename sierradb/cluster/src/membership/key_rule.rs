@@ -1,0 +1,91 @@
+//! The key rule of a cluster, which is fixed when the cluster is created.
+//!
+//! The id of a cluster with the rule `braces` begins with a fixed mark. Every welcome, greeting and cluster record carries
+//! that id. So a node knows the rule as soon as it is a member, also if it has no peer to ask and its manifest was rebuilt.
+//!
+//! A backup has only the logs. The founders therefore write a note to bucket 0 before they first serve clients.
+
+use sierradb::{Database, Feature};
+use uuid::Uuid;
+
+use super::table::Charter;
+use crate::limits::{LEADER_WAIT, WAITING_TOLD};
+use crate::node::Node;
+
+/// The first bytes of the id of a cluster with the rule `braces`. Other ids are random or hashes, and have them with a
+/// probability of 2^-48.
+const BRACES_MARK: &[u8; 6] = b"braces";
+
+/// The id that a new cluster gets instead of `id` if it has the key rule `braces`.
+pub fn with_brace_keys(id: u128) -> u128 {
+    let mut bytes = id.to_be_bytes();
+    bytes.iter_mut().zip(BRACES_MARK).for_each(|(byte, mark)| *byte = *mark);
+    u128::from_be_bytes(bytes)
+}
+
+impl Charter {
+    /// Whether the cluster has the key rule `braces`.
+    pub(crate) fn has_brace_keys(&self) -> bool {
+        self.cluster.as_bytes().starts_with(BRACES_MARK)
+    }
+
+    /// Gives a cluster that is about to grow out of `database` the key rule of that database.
+    pub(crate) fn take_key_rule(&mut self, database: &Database) {
+        if database.features().contains(Feature::BraceKeys) {
+            self.cluster = Uuid::from_u128(with_brace_keys(self.cluster.as_u128()));
+        }
+    }
+}
+
+impl Node {
+    /// Makes sure that the log records the key rule. Call it before the node serves clients, and before
+    /// [`Node::access_checked`]. In a new cluster with the rule `braces`, it waits until bucket 0 has stored the note.
+    pub async fn record_key_rule(&self) {
+        let shared = &self.shared;
+        let is_alone = shared.layout().table.rows.len() == 1;
+        let is_new = match is_alone {
+            true => shared.database.stats().buckets.iter().all(|bucket| bucket.events == 0),
+            false => self.is_founder() && self.is_access_unchecked(),
+        };
+        if !shared.database.features().contains(Feature::BraceKeys) || !(is_new || is_alone) {
+            return;
+        }
+        let mut next_warning = shared.io.clock().now() + WAITING_TOLD;
+        while let Err(error) = self.enable(Feature::BraceKeys).await {
+            if !is_new {
+                tracing::warn!(%error, "failed to record the key rule in the log, so backups may lack it; repair bucket 0, then restart");
+                return;
+            }
+            if shared.dismissed.is_cancelled() {
+                return; // it cannot store events either
+            }
+            if shared.io.clock().now() >= next_warning {
+                next_warning = shared.io.clock().now() + WAITING_TOLD;
+                tracing::warn!(%error, "failed to record the key rule in the log; retrying. This node serves no clients until that succeeds");
+            }
+            shared.io.sleep(LEADER_WAIT).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_id_of_a_cluster_tells_its_key_rule() {
+        let charter = |id| Charter {
+            cluster: Uuid::from_u128(id),
+            identity: Uuid::nil(),
+            founders: 3,
+            factor: 3,
+            partition_count: 4,
+            bucket_count: 4,
+            segment_size_bytes: 1 << 20,
+            max_transaction_bytes: 1 << 10,
+        };
+        assert!(!charter(7).has_brace_keys());
+        assert!(charter(with_brace_keys(7)).has_brace_keys());
+        assert_ne!(with_brace_keys(7), with_brace_keys(8));
+    }
+}

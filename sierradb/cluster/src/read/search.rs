@@ -1,0 +1,181 @@
+//! Runs a linearizable filtered read: locally if this node has a healthy replica, otherwise on a node that has one.
+//!
+//! An older release cannot search. It is asked for all events instead, and this node filters them.
+
+use sierradb::{
+    Direction, EventBatch, EventRef, EventVisitor, Matches, PartitionId, ReadError, ReadRange,
+    Search,
+};
+use sierradb_io::site;
+
+use super::ask::nowhere;
+use crate::limits::{READ_WITHIN, SLOW_SEARCH_EVENTS, UNFILTERED_BYTES, UNFILTERED_EVENTS};
+use crate::message::filter::WireSearch;
+use crate::message::read::{Found, Question, Range};
+use crate::node::{Node, Shared};
+
+impl Node {
+    /// As [`Database::search`](sierradb::Database::search), of all that is committed. The append times are 0 if the events
+    /// come from a node of an older release, which cannot happen once the feature `order` is enabled.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn search(
+        &self,
+        partition: PartitionId,
+        search: &Search,
+        range: ReadRange,
+    ) -> Result<Matches, ReadError> {
+        let shared = &self.shared;
+        let here = match shared.caught_up(partition, true).await {
+            Ok(()) => shared.database.search(partition, search, range).await,
+            Err(error) => Err(error),
+        };
+        let Err(error) = here else { return here };
+        let question = Question::Search {
+            partition: partition.get(),
+            search: search.into(),
+            range: range.into(),
+        };
+        match shared.ask_others(partition, question).await {
+            Some(Found::Matches { events, next, has_more }) => {
+                let mut matches = Matches::default();
+                (matches.append_times_ns, matches.events) =
+                    events.into_iter().map(|(time_ns, event)| (time_ns, event.into())).unzip();
+                (matches.next, matches.has_more) = (next, has_more);
+                Ok(matches)
+            }
+            Some(Found::Events { events, has_more }) => {
+                shared.io.mark(site!("search.filtered_here"));
+                let events = events.into_iter().map(Into::into).collect();
+                Ok(filter(&EventBatch { events, has_more }, search, range))
+            }
+            Some(Found::Failed(cause)) => Err(nowhere(error, cause)),
+            Some(_) | None => Err(error),
+        }
+    }
+}
+
+impl Shared {
+    /// Searches for another node. If the disk is too slow to finish before the caller's timeout, this searches only the
+    /// start of the range.
+    pub(super) async fn search_for_another(
+        &self,
+        partition: PartitionId,
+        search: WireSearch,
+        range: ReadRange,
+    ) -> Result<Found, ReadError> {
+        let Some(search) = search.into_search() else {
+            return Ok(Found::Failed("the search exceeds a limit".to_owned()));
+        };
+        self.caught_up(partition, false).await?;
+        let whole = self.database.search(partition, &search, range);
+        let matches = match self.io.timeout(READ_WITHIN, whole).await {
+            Some(matches) => matches?,
+            None => {
+                self.io.mark(site!("search.cut_by_time"));
+                let end = range.end.min(range.start.saturating_add(SLOW_SEARCH_EVENTS - 1));
+                let start = ReadRange { end, ..range };
+                let mut matches = self.database.search(partition, &search, start).await?;
+                matches.has_more |= end < range.end && matches.next > end;
+                matches
+            }
+        };
+        let Matches { events, append_times_ns, next, has_more, .. } = matches;
+        let events = append_times_ns.into_iter().zip(events.into_iter().map(Into::into));
+        Ok(Found::Matches { events: events.collect(), next, has_more })
+    }
+}
+
+/// The question that replaces a search of `range` for a node of an older release.
+pub(super) fn unfiltered(partition: u16, range: Range) -> Question {
+    let range = ReadRange {
+        direction: Direction::Forward,
+        max_events: UNFILTERED_EVENTS,
+        max_bytes: UNFILTERED_BYTES,
+        ..range.into()
+    };
+    Question::Partition { partition, range: range.into() }
+}
+
+/// Collects matches until the limits of a range are reached.
+struct Collector<'a> {
+    search: &'a Search,
+    range: ReadRange,
+    matches: Matches,
+    bytes: usize,
+    is_full: bool,
+}
+
+impl EventVisitor for Collector<'_> {
+    fn expect(&mut self, _: usize) {}
+
+    fn event(&mut self, event: &EventRef<'_>) {
+        if self.is_full {
+            return;
+        }
+        if self.search.matches(event) {
+            let (record, count) = (self.search.record(event), self.matches.events.len());
+            self.bytes = self.bytes.saturating_add(record.data_len());
+            // The first match is returned whatever its size.
+            self.is_full =
+                count >= self.range.max_events || count > 0 && self.bytes > self.range.max_bytes;
+            if self.is_full {
+                return;
+            }
+            self.matches.events.push(record);
+            self.matches.append_times_ns.push(0);
+        }
+        self.matches.next = event.partition_sequence.saturating_add(1);
+    }
+}
+
+/// Searches `batch`, which holds the first events of `range`.
+fn filter(batch: &EventBatch, search: &Search, range: ReadRange) -> Matches {
+    let mut matches = Matches::default();
+    matches.next = range.start;
+    let mut collector = Collector { search, range, matches, bytes: 0, is_full: false };
+    batch.show(&mut collector);
+    collector.matches.has_more = collector.is_full || batch.has_more;
+    collector.matches
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use sierradb::{EventRecord, Selector};
+    use uuid::Uuid;
+
+    use super::*;
+
+    /// Filters the sequences 10 to 19, of which 12, 15 and 18 match.
+    fn found(range: ReadRange, has_more: bool) -> (Vec<u64>, u64, bool) {
+        let event = |partition_sequence: u64| EventRecord {
+            event_id: Uuid::nil(),
+            partition_key: Uuid::nil(),
+            partition_id: PartitionId::new(0),
+            transaction_id: Uuid::nil(),
+            partition_sequence,
+            stream_version: 0,
+            timestamp_ns: 0,
+            stream_id: "order-1".into(),
+            event_name: if partition_sequence.is_multiple_of(3) { "Paid" } else { "Seen" }.into(),
+            metadata: Bytes::new(),
+            payload: Bytes::new(),
+            extensions: Bytes::new(),
+        };
+        let batch = EventBatch { events: (10..20).map(event).collect(), has_more };
+        let matches = filter(&batch, &Search::new(Selector::new().name("Paid")), range);
+        let sequences = matches.events.iter().map(|event| event.partition_sequence);
+        (sequences.collect(), matches.next, matches.has_more)
+    }
+
+    #[test]
+    fn the_position_passes_examined_events_but_no_match_that_was_left_out() {
+        let all = ReadRange::from(10, usize::MAX);
+        assert_eq!(found(all, false), (vec![12, 15, 18], 20, false));
+        assert_eq!(found(all, true), (vec![12, 15, 18], 20, true));
+        assert_eq!(found(ReadRange::from(10, 2), false), (vec![12, 15], 18, true));
+        assert_eq!(found(ReadRange { max_bytes: 1, ..all }, false), (vec![12], 15, true));
+    }
+}

@@ -1,0 +1,132 @@
+//! Checks the conditions of a transaction.
+//!
+//! A condition on a stream is checked like an expected version. A condition that no event matches a selector holds if
+//! neither a committed event nor one in flight can match:
+//! - For committed events, the tags in memory often prove that. Otherwise the caller searches the log outside the lock, and
+//!   the planner then checks what was committed since.
+//! - If an entry in flight may match, the transaction waits for its commit. So a refusal always rests on a committed event.
+//!
+//! Later appends to the partition wait behind a waiting transaction, so the part of the log that is left to check shrinks.
+
+use sierradb_io::{Io, MutantFlag, mutant_flag};
+use sierradb_protocol::{Condition, Selector};
+
+use super::{Attempt, Planner, Verdict, check_key, check_version};
+use crate::base::error::AppendError;
+use crate::base::hash::{Term, term_hash};
+use crate::base::search::Search;
+
+/// A search that a condition needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SearchNeed {
+    pub(crate) search: Search,
+    /// No event before this sequence breaks the condition.
+    pub(crate) start: u64,
+}
+
+/// The result of such a search.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Searched {
+    /// The event with this sequence breaks the condition.
+    Match(u64),
+    /// No event before this sequence does.
+    ClearUntil(u64),
+}
+
+/// Deliberate bugs of conditions.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Bugs {
+    ignores_tags_in_flight: MutantFlag,
+    pub(super) checks_repeats: MutantFlag,
+    counts_other_keys: MutantFlag,
+    ignores_later_commits: MutantFlag,
+}
+
+impl Bugs {
+    /// Returns the bugs that are switched on in `io`.
+    pub(crate) fn of(io: &Io) -> Self {
+        Self {
+            ignores_tags_in_flight: mutant_flag!(io, tags_in_flight_unseen),
+            checks_repeats: mutant_flag!(io, repeat_checked_again),
+            counts_other_keys: mutant_flag!(io, other_key_counts),
+            ignores_later_commits: mutant_flag!(io, commit_during_check_missed),
+        }
+    }
+}
+
+impl Planner {
+    /// Checks all conditions as far as memory can, and adds the rest to the need of `attempt`.
+    pub(super) fn check_conditions(&self, attempt: &mut Attempt<'_>) -> Result<(), Verdict> {
+        let transaction = attempt.transaction;
+        let mut must_wait = false;
+        for (nth, condition) in transaction.conditions().iter().enumerate() {
+            match condition {
+                Condition::Stream { stream_id, expected } => match self.head(attempt, stream_id, None) {
+                    Some(stream) => {
+                        check_key(transaction, stream_id, &stream)?;
+                        check_version(transaction, (stream_id, *expected), stream.standing)?;
+                    }
+                    None => drop(attempt.need().streams.insert(stream_id.clone())),
+                },
+                Condition::Absent { selector, from } => {
+                    let partition_id = attempt.partition.get();
+                    if *from > self.next_sequence(attempt.partition) {
+                        return Err(Verdict::Answered(Err(AppendError::BeyondEnd { partition_id, from: *from })));
+                    }
+                    let start = self.check_committed(attempt, nth, (selector, *from))?;
+                    must_wait |= self.may_match_in_flight(attempt, selector, start);
+                }
+            }
+        }
+        if must_wait && attempt.need.is_none() { Err(Verdict::AfterCommit) } else { Ok(()) }
+    }
+
+    /// Adds what the conditions need from disk, without judging them.
+    pub(super) fn add_cold_conditions(&self, attempt: &mut Attempt<'_>) {
+        let transaction = attempt.transaction;
+        for (nth, condition) in transaction.conditions().iter().enumerate() {
+            match condition {
+                Condition::Stream { stream_id, .. } if self.head(attempt, stream_id, None).is_none() => {
+                    attempt.need().streams.insert(stream_id.clone());
+                }
+                Condition::Stream { .. } => {}
+                Condition::Absent { selector, from } => drop(self.check_committed(attempt, nth, (selector, *from))),
+            }
+        }
+    }
+
+    /// Checks condition `nth` against committed events, and returns the first sequence that is left to check.
+    fn check_committed(&self, attempt: &mut Attempt<'_>, nth: usize, (selector, from): (&Selector, u64)) -> Result<u64, Verdict> {
+        let (partition, bugs) = (attempt.partition, self.bugs.conditions);
+        let end = attempt.view.committed_end(partition);
+        let start = match attempt.facts.and_then(|facts| facts.searches.get(&nth)) {
+            Some(&Searched::Match(sequence)) => {
+                let (partition_id, matched) = (partition.get(), selector.to_string());
+                let error = AppendError::ConditionFailed { partition_id, sequence, matched, from };
+                return Err(Verdict::Answered(Err(error)));
+            }
+            Some(Searched::ClearUntil(_)) if bugs.ignores_later_commits.is_on() => return Ok(u64::MAX),
+            Some(&Searched::ClearUntil(sequence)) => sequence.max(from),
+            None => from,
+        };
+        let lacks = |hash| attempt.view.live_lacks_tag(partition, hash, start..end);
+        if start < end && !self.tag_hashes(partition.get(), selector).any(lacks) {
+            let mut search = Search::new(sierradb_protocol::Filter::from(selector.clone()).without_payload());
+            if !bugs.counts_other_keys.is_on() {
+                search = search.with_key(attempt.transaction.key());
+            }
+            attempt.need().searches.insert(nth, SearchNeed { search, start });
+        }
+        Ok(start.max(end))
+    }
+
+    fn may_match_in_flight(&self, attempt: &Attempt<'_>, selector: &Selector, start: u64) -> bool {
+        let is_blind = self.bugs.conditions.ignores_tags_in_flight.is_on();
+        let is_in_flight = |hash| !is_blind && self.overlay.last_with_tag(hash).is_some_and(|last| last >= start);
+        start < self.next_sequence(attempt.partition) && self.tag_hashes(attempt.partition.get(), selector).all(is_in_flight)
+    }
+
+    fn tag_hashes(&self, partition: u16, selector: &Selector) -> impl Iterator<Item = u64> {
+        selector.tags.iter().map(move |tag| term_hash(self.hash_seed, Term::Tag, partition, tag))
+    }
+}

@@ -1,0 +1,207 @@
+//! Builds the [secondary indexes](crate::index::secondary) that a seal or a commit has not built.
+//!
+//! These are the files of segments that were sealed by an older release or at startup, files that were lost or are unusable,
+//! the merged postings of many segments, and the part of an unsealed segment that was committed before a restart. No read
+//! or append waits for this work.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use sierradb_io::{DiskErrorKind, Shutdown, site};
+
+use super::indexes::Indexes;
+use super::merge::{Merger, Paced};
+use super::retries::Retries;
+use crate::base::limits::MERGE_BYTES_PER_SECOND;
+use crate::bucket::open_buckets::OpenBucket;
+use crate::bucket::running::Bucket;
+use crate::index::file::index_file::Draft;
+use crate::index::file::page::PAGE_LEN;
+use crate::index::file::run::{MergeError, Span};
+use crate::index::lookup::sources::Sealed;
+use crate::index::secondary::directory::Identity;
+use crate::index::secondary::file::{file_name, span_of};
+use crate::index::secondary::files::SecondaryFiles;
+use crate::index::secondary::scan::scan;
+use crate::index::secondary::write::merge;
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// Writes files until `stop`. Buckets take turns.
+pub(super) async fn keep_files(indexes: &Indexes, stop: &Shutdown) {
+    let mut retries = Retries::default();
+    while !stop.is_cancelled() {
+        let (changed, now) = (indexes.changed.notified(), indexes.io.clock().now());
+        let mut has_worked = false;
+        for open in indexes.buckets.each().take_while(|_| !stop.is_cancelled()) {
+            let OpenBucket { bucket, dir, stop, .. } = &*open;
+            let Some(files) = &bucket.segment_set.secondary else { continue };
+            let builder = Builder { merger: Merger { indexes, bucket, dir, stop }, files };
+            has_worked |= builder.build_next(&mut retries).await;
+        }
+        if !has_worked {
+            stop.run_until_cancelled(indexes.wait(changed, retries.next_after(now))).await;
+        }
+    }
+}
+
+/// Indexes the start of unsealed segments where that is wanted. Never ends.
+pub(super) async fn keep_earlier(indexes: &Indexes) {
+    let mut retries = Retries::default();
+    loop {
+        let (changed, now) = (indexes.changed.notified(), indexes.io.clock().now());
+        for open in indexes.buckets.each() {
+            if open.bucket.segment_set.secondary.as_ref().is_some_and(SecondaryFiles::wants_earlier) {
+                open.stop.run_until_cancelled(index_earlier(&open.bucket, &mut retries)).await;
+            }
+        }
+        indexes.wait(changed, retries.next_after(now)).await;
+    }
+}
+
+async fn index_earlier(bucket: &Bucket, retries: &mut Retries) {
+    let (segment_set, clock) = (&bucket.segment_set, bucket.io.clock());
+    let lacking: Vec<_> = {
+        let segments = segment_set.read();
+        let lacking = segments.live.iter().filter(|live| live.secondary.lacks_earlier());
+        lacking.map(|live| (Arc::clone(&live.file), live.used_len)).collect()
+    };
+    for (file, used_len) in lacking {
+        let span = Span::single(file.number);
+        if !retries.may_try(bucket.id, span, clock.now()) {
+            continue;
+        }
+        match scan(&file.raw, used_len, segment_set.hash_seed()).await {
+            Ok(index) => {
+                bucket.io.mark(site!("secondary.earlier_indexed"));
+                let mut segments = segment_set.write();
+                if let Some(live) = segments.live.iter_mut().find(|it| it.file.number == file.number) {
+                    live.secondary.earlier = Some(index);
+                }
+            }
+            Err(error) => note_failure(bucket, span, &error, retries),
+        }
+    }
+}
+
+fn note_failure(bucket: &Bucket, span: Span, error: &(dyn Error + 'static), retries: &mut Retries) {
+    bucket.io.mark(site!("secondary.build_failed"));
+    if retries.failed(bucket.id, span, bucket.io.clock().now()) {
+        tracing::warn!(bucket = bucket.id, segments = %span, error, "failed to build a secondary index; retrying. Filters and conditions are slower until then");
+    }
+}
+
+/// The turn of one bucket.
+struct Builder<'a> {
+    merger: Merger<'a>,
+    files: &'a SecondaryFiles,
+}
+
+impl Builder<'_> {
+    /// Tries to write one file that is due, and returns whether there was one.
+    async fn build_next(&self, retries: &mut Retries) -> bool {
+        let Merger { bucket, stop, .. } = self.merger;
+        let (sealed, now) = (bucket.segment_set.read().sealed.clone(), bucket.io.clock().now());
+        if sealed.is_empty() || bucket.is_read_only() || stop.is_cancelled() {
+            return false;
+        }
+        let may_try = |span: &Span| retries.may_try(bucket.id, *span, now);
+        let all = Span { first: 0, last: 0 };
+        let (span, outcome) = if self.files.stored().is_some() {
+            let Some(span) = self.files.due(sealed.last_number()).into_iter().find(may_try) else { return false };
+            (span, if span.count() == 1 { self.rebuild(&sealed, span).await } else { self.merge(&sealed, span).await })
+        } else if may_try(&all) {
+            (all, self.list(sealed.last_number()).await)
+        } else {
+            return false;
+        };
+        match outcome {
+            Ok(()) => self.remove_unused(sealed.last_number()).await,
+            Err(_) if stop.is_cancelled() => {}
+            Err(error) => note_failure(bucket, span, error.as_ref(), retries),
+        }
+        true
+    }
+
+    /// Finds the files of the last run, and removes those that it left unfinished.
+    async fn list(&self, last_sealed: u64) -> Result<(), Failure> {
+        let Merger { bucket, dir, .. } = self.merger;
+        let entries = bucket.io.disk().list(dir).await?;
+        self.files.set_listed(entries.iter().filter_map(|entry| span_of(&entry.name)));
+        for entry in entries {
+            // A seal may be writing the file of the next segment.
+            let draft = entry.name.strip_suffix(Draft::SUFFIX).and_then(span_of);
+            if draft.is_some_and(|span| span.count() > 1 || span.last <= last_sealed) {
+                self.remove(&entry.name).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn rebuild(&self, sealed: &Sealed, span: Span) -> Result<(), Failure> {
+        let Merger { bucket, stop, .. } = self.merger;
+        let Some([segment]) = sealed.segments_of(span) else { return Err("the segment is missing".into()) };
+        let footer = segment.index.footer();
+        self.merger.check_space(u64::from(footer.pages) * PAGE_LEN as u64, 0).await?;
+        let pause = Duration::from_micros(footer.used_len * 1_000_000 / MERGE_BYTES_PER_SECOND);
+        let due = bucket.io.clock().now() + pause;
+        // Only the scan may be cancelled: a file operation would go on after the bucket is closed.
+        let index = stop.run_until_cancelled(scan(&segment.file.raw, footer.used_len, footer.hash_seed)).await;
+        self.files.store(segment, &index.ok_or("the database is shutting down")??).await?;
+        bucket.io.mark(site!("secondary.rebuilt"));
+        stop.run_until_cancelled(bucket.io.clock().sleep_until(due)).await;
+        Ok(())
+    }
+
+    async fn merge(&self, sealed: &Sealed, span: Span) -> Result<(), Failure> {
+        let Merger { bucket, dir, .. } = self.merger;
+        let mut inputs = Vec::new();
+        for part in self.files.parts_of(span) {
+            match self.files.get(sealed, part).await {
+                Some(file) => inputs.push(file),
+                None if self.files.has(part) => return Err("an input cannot be opened".into()),
+                None => return Ok(()), // that input is due now
+            }
+        }
+        let identity = Identity::of(sealed.segments_of(span).ok_or("a segment is missing")?);
+        let expected_bytes = inputs.iter().map(|file| file.postings_bytes()).sum();
+        self.merger.check_space(expected_bytes, 0).await?;
+        let draft = Draft::create(bucket.io.disk(), dir, &file_name(span)).await?;
+        let mut output = Paced { merger: &self.merger, draft, expected_bytes, synced_len: 0 };
+        let merged = merge(&inputs, (span, identity), &mut output).await;
+        if let Err(MergeError::Input { span, source }) = &merged {
+            self.files.failed(*span, source);
+        }
+        if merged.is_err() {
+            self.remove(&format!("{}{}", file_name(span), Draft::SUFFIX)).await;
+        }
+        merged?;
+        output.draft.finish(bucket.io.disk()).await?;
+        self.files.changed(span, true);
+        bucket.io.mark(site!("secondary.merged"));
+        Ok(())
+    }
+
+    /// Removes merged files that a wider one has replaced, or that cover no span of this log.
+    async fn remove_unused(&self, last_sealed: u64) {
+        for span in self.files.stored().unwrap_or_default().into_iter().filter(|span| span.count() > 1) {
+            let mut around = self.files.spans_around(span.first.max(1), last_sealed);
+            if around.find(|it| self.files.has(*it) || *it == span) != Some(span) && self.remove(&file_name(span)).await {
+                self.files.changed(span, false);
+            }
+        }
+    }
+
+    /// Returns whether the file is gone.
+    async fn remove(&self, name: &str) -> bool {
+        let Merger { bucket, dir, .. } = self.merger;
+        match bucket.io.disk().remove(&dir.join(name)).await {
+            Err(error) if error.kind != DiskErrorKind::NotFound => {
+                tracing::debug!(bucket = bucket.id, %error, "failed to remove an unused secondary index");
+                false
+            }
+            Ok(()) | Err(_) => true,
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Asks the secondary index which sequences of a partition a search must read.
+//!
+//! Each value of a filter becomes a [`Probe`], which remembers its last lookup. A sequence is a candidate if it passes the
+//! probe of the partition key and all probes of one alternative. The positions that a search asks for never decrease.
+
+use std::ops::Range;
+
+use sierradb_io::MutantFlag;
+use sierradb_protocol::{PartitionId, Selector};
+use tokio::task::yield_now;
+
+use super::own_stream::OwnStream;
+use crate::base::hash::{Term, term_hash};
+use crate::base::limits::SEARCH_TURN_WORK;
+use crate::base::search::Search;
+use crate::index::file::run::Span;
+use crate::index::lookup::SegmentSet;
+use crate::index::secondary::rows::RowQuery;
+use crate::index::secondary::terms::{category_of, class_hash, may_be_default};
+
+/// The work that a search may do, and has done.
+pub(super) struct Work {
+    limit: u64,
+    done: u64,
+    /// The value of `done` when the search last yielded.
+    yielded_at: u64,
+}
+
+impl Work {
+    pub(super) fn new(limit: u64) -> Self {
+        Self { limit, done: 0, yielded_at: 0 }
+    }
+
+    pub(super) fn is_spent(&self) -> bool {
+        self.done >= self.limit
+    }
+
+    /// Counts `units`, and yields to other tasks when their turn has come.
+    pub(super) async fn add(&mut self, units: u64) {
+        self.done += units;
+        if self.done - self.yielded_at >= SEARCH_TURN_WORK {
+            self.yielded_at = self.done;
+            yield_now().await;
+        }
+    }
+}
+
+/// What the index says about the sequences from a position up to, but not including, a later one.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Step {
+    /// They may match.
+    Read(u64),
+    /// None of them matches.
+    Skip(u64),
+}
+
+impl Step {
+    fn of(candidates: &Range<u64>, position: u64) -> Self {
+        match candidates.start > position {
+            true => Self::Skip(candidates.start),
+            false => Self::Read(candidates.end),
+        }
+    }
+
+    fn or(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Read(own), Self::Read(other)) => Self::Read(own.max(other)),
+            (Self::Skip(own), Self::Skip(other)) => Self::Skip(own.min(other)),
+            (read @ Self::Read(_), Self::Skip(_)) | (Self::Skip(_), read @ Self::Read(_)) => read,
+        }
+    }
+}
+
+/// The candidates of one search.
+pub(super) struct Candidates<'a> {
+    segment_set: &'a SegmentSet,
+    partition: PartitionId,
+    /// The events of the key's own stream have no postings, so that stream is read beside them.
+    key: Option<(Probe, Option<OwnStream<'a>>)>,
+    alternatives: Vec<Vec<Probe>>,
+}
+
+impl<'a> Candidates<'a> {
+    pub(super) fn new(segment_set: &'a SegmentSet, partition: PartitionId, search: &'a Search) -> Self {
+        let seed = segment_set.hash_seed();
+        let term = |kind, value: &[u8]| Probe::new(Question::Term(term_hash(seed, kind, partition.get(), value)));
+        let everything = [Selector::new()];
+        let selectors = match search.filter().alternatives.as_slice() {
+            [] => everything.as_slice(),
+            selectors => selectors,
+        };
+        let probes = |selector: &Selector| {
+            let rows = row_query(seed, selector, search.since_ns());
+            let rows = (rows != RowQuery::default()).then(|| Probe::new(Question::Rows(rows)));
+            selector.tags.iter().map(|tag| term(Term::Tag, tag)).chain(rows).collect()
+        };
+        // Tags narrow a search enough. A key without a name cannot narrow it if some unknown stream has it by default.
+        let key = search.partition_key().filter(|key| {
+            selectors.iter().any(|it| it.tags.is_empty()) && (search.key_name().is_some() || !may_be_default(*key))
+        });
+        let own_stream = search.key_name().map(|name| OwnStream::new(segment_set, partition, name));
+        let key = key.map(|key| (term(Term::Key, key.as_bytes()), own_stream));
+        Self { segment_set, partition, key, alternatives: selectors.iter().map(probes).collect() }
+    }
+
+    /// The step from `position`, which must be committed.
+    pub(super) async fn step(&mut self, position: u64, work: &mut Work) -> Step {
+        let place = (self.segment_set, self.partition.get());
+        let mut key_end = u64::MAX;
+        if let Some((postings, own_stream)) = &mut self.key {
+            let mut step = postings.step(place, position, work).await;
+            if let Some(own_stream) = own_stream {
+                step = step.or(own_stream.step(position, work).await);
+            }
+            match step {
+                Step::Read(end) => key_end = end,
+                Step::Skip(_) => return step,
+            }
+        }
+        let mut any = Step::Skip(u64::MAX);
+        for probes in &mut self.alternatives {
+            let mut all = Step::Read(key_end);
+            for probe in probes {
+                let Step::Read(end) = all else { break };
+                all = match probe.step(place, position, work).await {
+                    Step::Read(own) => Step::Read(own.min(end)),
+                    skip @ Step::Skip(_) => skip,
+                };
+            }
+            any = any.or(all);
+        }
+        any
+    }
+}
+
+fn row_query(seed: u64, selector: &Selector, since_ns: u64) -> RowQuery {
+    let names = selector.names.iter().map(|name| class_hash(seed, Term::Name, name)).collect();
+    // A prefix without a separator fits streams of any number of categories.
+    let category = |prefix: &bytes::Bytes| Some(class_hash(seed, Term::Category, category_of(prefix)?));
+    let categories: Option<Vec<_>> = selector.prefixes.iter().map(category).collect();
+    RowQuery { names, categories: categories.unwrap_or_default(), since_ns }
+}
+
+enum Question {
+    /// The hash of a tag or a key.
+    Term(u64),
+    Rows(RowQuery),
+}
+
+/// One question to the index, with its last result.
+struct Probe {
+    question: Question,
+    known: Range<u64>,
+}
+
+impl Probe {
+    fn new(question: Question) -> Self {
+        Self { question, known: 0..0 }
+    }
+
+    async fn step(&mut self, place: (&SegmentSet, u16), position: u64, work: &mut Work) -> Step {
+        if position >= self.known.end {
+            self.known = self.question.look_up(place, position).await;
+            work.add(1).await;
+        }
+        Step::of(&self.known, position)
+    }
+}
+
+impl Question {
+    async fn look_up(&self, (segment_set, partition): (&SegmentSet, u16), position: u64) -> Range<u64> {
+        let bugs = &segment_set.bugs;
+        let unless = |bug: MutantFlag, it: Range<u64>| if bug.is_on() { it.end..it.end } else { it };
+        let sealed = {
+            let segments = segment_set.read();
+            if let Some(part) = segments.live_secondary(partition, position) {
+                let found = match self {
+                    Self::Term(hash) => part.by_term(partition, *hash, position),
+                    Self::Rows(query) => part.by_rows(partition, query, position),
+                };
+                return unless(bugs.skips_unsealed, found);
+            }
+            if let Some(end) = segments.live_unindexed_end(partition, position) {
+                segment_set.secondary.iter().for_each(|files| files.want_earlier());
+                return unless(bugs.skips_unindexed, position..end);
+            }
+            segments.sealed.clone()
+        };
+        // If no index has the position, reading it reports that.
+        let found = sealed.with_sequence(partition, position).zip(segment_set.secondary.as_ref());
+        let Some(((segment, entry), files)) = found else { return position..position + 1 };
+        let number = segment.file.number;
+        for span in files.spans_around(number, sealed.last_number()) {
+            if matches!(self, Self::Rows(_)) && span != Span::single(number) {
+                continue;
+            }
+            let Some(file) = files.get(&sealed, span).await else { continue };
+            let found = match self {
+                Self::Term(hash) => file.by_term(partition, *hash, position).await,
+                Self::Rows(query) => {
+                    let found = file.by_rows(partition, query, position).await;
+                    let is_missed = |it: &Range<u64>| bugs.misses_chunk_end.is_on() && it.end == entry.sequences().end;
+                    found.map(|it| if is_missed(&it) && it.start > position { it.end..it.end } else { it })
+                }
+            };
+            match found {
+                Ok(found) => return found,
+                Err(error) => files.failed(span, &error),
+            }
+        }
+        unless(bugs.skips_unindexed, position..entry.sequences().end)
+    }
+}

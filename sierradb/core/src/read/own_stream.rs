@@ -1,0 +1,89 @@
+//! Finds the sequences of the one stream that has a partition key by default. The secondary index has no postings for them.
+
+use std::collections::VecDeque;
+
+use sierradb_protocol::{PartitionId, StreamId};
+
+use super::candidates::{Step, Work};
+use super::scan::visit_stream;
+use crate::base::error::ReadError;
+use crate::base::event::{Direction, EventRef, EventVisitor, ReadRange};
+use crate::base::limits::SEARCH_OWN_STREAM_EVENTS;
+use crate::index::lookup::SegmentSet;
+
+/// A cursor over the sequences of a stream.
+pub(super) struct OwnStream<'a> {
+    segment_set: &'a SegmentSet,
+    partition: PartitionId,
+    stream_id: &'a StreamId,
+    /// Sequences that were read and not passed yet.
+    ahead: VecDeque<u64>,
+    /// The first version that was not read.
+    next_version: u64,
+    /// The step for all positions after `ahead`, once the stream has ended or cannot be read.
+    rest: Option<Step>,
+}
+
+/// The version and the sequence of each event.
+struct Numbers(Vec<(u64, u64)>);
+
+impl EventVisitor for Numbers {
+    fn expect(&mut self, events: usize) {
+        self.0.reserve(events);
+    }
+
+    fn event(&mut self, event: &EventRef<'_>) {
+        self.0.push((event.stream_version, event.partition_sequence));
+    }
+}
+
+impl<'a> OwnStream<'a> {
+    pub(super) fn new(segment_set: &'a SegmentSet, partition: PartitionId, stream_id: &'a StreamId) -> Self {
+        Self { segment_set, partition, stream_id, ahead: VecDeque::new(), next_version: 0, rest: None }
+    }
+
+    /// The step from `position`. It holds for the events that were committed before the first call.
+    pub(super) async fn step(&mut self, position: u64, work: &mut Work) -> Step {
+        loop {
+            while self.ahead.pop_front_if(|sequence| *sequence < position).is_some() {}
+            match (self.ahead.front(), self.rest) {
+                (Some(&next), _) if next == position => return Step::Read(next + 1),
+                (Some(&next), _) => return Step::Skip(next),
+                (None, Some(rest)) => return rest,
+                (None, None) => {}
+            }
+            // After an error every event is a candidate, and reading those reports the corruption where it matters.
+            self.rest = self.read_from(position, work).await.unwrap_or(Some(Step::Read(u64::MAX)));
+        }
+    }
+
+    /// Reads the next sequences from `position` on. Returns the last step if there are none.
+    async fn read_from(&mut self, position: u64, work: &mut Work) -> Result<Option<Step>, ReadError> {
+        let newest = ReadRange { direction: Direction::Backward, ..ReadRange::from(0, 1) };
+        let newest = self.read(newest, work).await?.pop();
+        let Some((mut high, _)) = newest.filter(|(_, sequence)| *sequence >= position) else {
+            return Ok(Some(Step::Skip(u64::MAX)));
+        };
+        // The first unread version is tried first, because a search that goes on continues there.
+        let (mut low, mut tried) = (self.next_version, self.next_version);
+        while low < high {
+            match self.read(ReadRange::from(tried, 1), work).await?.pop() {
+                Some((_, sequence)) if sequence < position => low = tried + 1,
+                Some(_) | None => high = tried,
+            }
+            tried = low.midpoint(high);
+        }
+        let numbers = self.read(ReadRange::from(low, SEARCH_OWN_STREAM_EVENTS), work).await?;
+        self.next_version = low + numbers.len() as u64;
+        self.ahead.extend(numbers.iter().map(|(_, sequence)| sequence));
+        Ok(numbers.is_empty().then_some(Step::Read(u64::MAX)))
+    }
+
+    async fn read(&self, range: ReadRange, work: &mut Work) -> Result<Vec<(u64, u64)>, ReadError> {
+        let mut numbers = Numbers(Vec::new());
+        let visit = visit_stream(self.segment_set, self.partition, self.stream_id, range, &mut numbers);
+        Box::pin(visit).await?;
+        work.add(numbers.0.len() as u64).await;
+        Ok(numbers.0)
+    }
+}

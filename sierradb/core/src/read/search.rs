@@ -1,0 +1,133 @@
+//! A filtered scan of a partition. It reads the candidates that the secondary index leaves, and checks each event.
+
+use std::ops::Range;
+
+use sierradb_protocol::PartitionId;
+
+use super::candidates::{Candidates, Step, Work};
+use super::scan::visit_partition;
+use crate::base::error::ReadError;
+use crate::base::event::{EventRef, EventVisitor, ReadRange};
+use crate::base::limits::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES, SEARCH_GAP_EVENTS, SEARCH_UNIT_BYTES};
+use crate::base::search::{Matches, Search};
+use crate::index::lookup::SegmentSet;
+use crate::segment::event_codec::append_time_of_body;
+
+/// Returns the matches in `range`, as far as about `work` units get. It always gets past the first sequence.
+///
+/// # Errors
+/// [`ReadError`] if the first sequence cannot be read or ruled out.
+pub(crate) async fn search(
+    segment_set: &SegmentSet,
+    partition: PartitionId,
+    search: &Search,
+    range: ReadRange,
+    work: u64,
+) -> Result<Matches, ReadError> {
+    let (watermark, damage) = segment_set.end_of_partition(partition);
+    let end = watermark.min(range.end.saturating_add(1));
+    // The log goes on after the corruption, so a search that ends there is not complete.
+    let hides_more = damage.filter(|_| range.end >= watermark && range.start <= range.end);
+    if let Some(damage) = hides_more.as_ref().filter(|_| range.start >= end) {
+        return Err(segment_set.damaged(damage));
+    }
+    let mut candidates = Candidates::new(segment_set, partition, search);
+    let (mut found, mut work) = (Collector::new(search, range), Work::new(work));
+    // Most searches for few events find them among the first candidates, so runs start short.
+    let mut run_events = range.max_events.clamp(1, SCAN_CHUNK_EVENTS);
+    while found.matches.next < end && !found.is_full && !work.is_spent() {
+        let (run, after) = next_run(&mut candidates, found.matches.next..end, run_events as u64, &mut work).await;
+        found.matches.next = run.start;
+        match read_run((segment_set, partition), run.end, &mut found, &mut work).await {
+            Ok(()) if found.matches.next == run.end => found.matches.next = after,
+            Err(error) if found.matches.next == range.start => return Err(error),
+            Ok(()) | Err(_) => break,
+        }
+        run_events = (2 * run_events).min(SCAN_CHUNK_EVENTS);
+    }
+    let has_more = found.matches.next < end || hides_more.is_some();
+    Ok(Matches { has_more, ..found.matches })
+}
+
+/// Returns the next sequences to read, which may be none, and the position up to which no other candidate follows.
+async fn next_run(candidates: &mut Candidates<'_>, left: Range<u64>, max_events: u64, work: &mut Work) -> (Range<u64>, u64) {
+    let (mut run, mut position) = (left.start..left.start, left.start);
+    loop {
+        match candidates.step(position, work).await {
+            Step::Read(end) => {
+                position = end.min(left.end).min(run.start + max_events);
+                run.end = position;
+            }
+            Step::Skip(end) => {
+                position = end.min(left.end);
+                if run.is_empty() {
+                    run = position..position;
+                }
+            }
+        }
+        let is_complete = position - run.end > SEARCH_GAP_EVENTS || position - run.start >= max_events;
+        if is_complete || position == left.end || work.is_spent() {
+            return (run, position);
+        }
+    }
+}
+
+/// Checks the events before `end`, until the page is full or the work is spent.
+async fn read_run(
+    (segment_set, partition): (&SegmentSet, PartitionId),
+    end: u64,
+    found: &mut Collector<'_>,
+    work: &mut Work,
+) -> Result<(), ReadError> {
+    while found.matches.next < end {
+        let part = ReadRange::from(found.matches.next, SCAN_CHUNK_EVENTS);
+        let part = ReadRange { end: end - 1, max_bytes: SCAN_TURN_BYTES, ..part };
+        visit_partition(segment_set, partition, part, found).await?;
+        work.add(std::mem::take(&mut found.work)).await;
+        if found.is_full || work.is_spent() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Checks events in order and keeps the matches. `matches.next` is the first sequence that it has not accepted.
+struct Collector<'a> {
+    search: &'a Search,
+    range: ReadRange,
+    matches: Matches,
+    bytes: usize,
+    is_full: bool,
+    /// The work that is not counted yet.
+    work: u64,
+}
+
+impl<'a> Collector<'a> {
+    fn new(search: &'a Search, range: ReadRange) -> Self {
+        let matches = Matches { next: range.start, ..Matches::default() };
+        Self { search, range, matches, bytes: 0, is_full: range.max_events == 0, work: 0 }
+    }
+}
+
+impl EventVisitor for Collector<'_> {
+    fn expect(&mut self, _events: usize) {}
+
+    fn event(&mut self, event: &EventRef<'_>) {
+        self.work += 1 + (event.data_len() / SEARCH_UNIT_BYTES) as u64;
+        if self.is_full {
+            return;
+        }
+        if self.search.matches(event) {
+            let record = self.search.record(event);
+            self.bytes = self.bytes.saturating_add(record.data_len());
+            if self.bytes > self.range.max_bytes && !self.matches.events.is_empty() {
+                self.is_full = true;
+                return;
+            }
+            self.matches.events.push(record);
+            self.matches.append_times_ns.push(append_time_of_body(event.body).expect("the frame was decoded"));
+            self.is_full = self.matches.events.len() >= self.range.max_events;
+        }
+        self.matches.next = event.partition_sequence + 1;
+    }
+}

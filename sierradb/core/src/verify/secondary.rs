@@ -1,0 +1,69 @@
+//! Compares secondary indexes (`.sdx` files) with what they were built from.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use sierradb_io::{DiskError, Io, OpenOptions};
+
+use super::indexes::{no_cache, with_causes};
+use super::report::{Findings, Place, Problem};
+use super::runs::{Compared, inputs};
+use crate::directory::log_ends::files_of;
+use crate::index::file::pages::IndexError;
+use crate::index::file::run::{MergeError, Output, Span};
+use crate::index::lookup::sources::Sealed;
+use crate::index::secondary::directory::Identity;
+use crate::index::secondary::file::{SecondaryFile, file_name, span_of};
+use crate::index::secondary::scan::scan;
+use crate::index::secondary::write::{merge, pages_of};
+use crate::recovery::found_segments::FoundSegment;
+
+/// Builds each file of a bucket again and compares the two. A file that is missing, or was built from other segments, is no
+/// finding: the server does not use it, and builds a new one.
+///
+/// # Errors
+/// The directory cannot be listed.
+pub(super) async fn check(io: &Io, dir: &Path, found: &[FoundSegment], findings: &mut Findings) -> Result<(), DiskError> {
+    for entry in files_of(io, dir).await? {
+        let Some(span) = span_of(&entry.name) else { continue };
+        let Some(sealed) = inputs(io, dir, found, span).await else { continue };
+        match compare(io, dir, &sealed, span).await {
+            // A bad input is a finding of its own.
+            Ok(()) | Err(MergeError::Input { .. } | MergeError::Output(IndexError::Mismatch { .. })) => {}
+            Err(error) => {
+                let problem = Problem::SecondaryIndex { file: entry.name, cause: with_causes(error) };
+                findings.repairable(Place::BUCKET, problem);
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn open(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<SecondaryFile, IndexError> {
+    let identity = Identity::of(sealed.segments_of(span).unwrap_or_default());
+    SecondaryFile::open(io.disk(), dir, (span, identity), no_cache()).await
+}
+
+async fn compare(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<(), MergeError> {
+    let stored = open(io, dir, sealed, span).await?;
+    for page in 0..stored.page_count() {
+        stored.check_page(page).await?;
+    }
+    let named = (span, Identity::of(sealed));
+    let mut output = Compared::new(io.disk().open(&dir.join(file_name(span)), OpenOptions::READ).await?);
+    if let [segment] = &**sealed {
+        let footer = segment.index.footer();
+        // Corrupt frames are a finding of their own.
+        let Ok(index) = scan(&segment.file.raw, footer.used_len, footer.hash_seed).await else { return Ok(()) };
+        for pages in pages_of(&index, named) {
+            output.put(pages).await?;
+        }
+        return Ok(());
+    }
+    let mut files = Vec::new();
+    for span in (span.first..=span.last).map(Span::single) {
+        let file = open(io, dir, sealed, span).await;
+        files.push(Arc::new(file.map_err(|source| MergeError::Input { span, source })?));
+    }
+    merge(&files, named, &mut output).await
+}

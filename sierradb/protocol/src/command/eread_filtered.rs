@@ -1,0 +1,85 @@
+//! `EREAD` with a filter or a key.
+
+use crate::args::{Args, Upper, parse_number};
+use crate::command::arguments::encode_key;
+use crate::command::epsub::EPSub;
+use crate::command::filter_options::encode_filter;
+use crate::command::follow_from::FollowFrom;
+use crate::command::words::Words;
+use crate::filter::Filter;
+use crate::key::Key;
+use crate::limits::SCAN_COUNT_DEFAULT;
+use crate::parse_error::ParseError;
+
+/// `EREAD` with a filter or a key. Its reply has the entry `has_more`.
+///
+/// A read of partitions with an empty filter is sent as a plain `EREAD`, whose reply lacks that entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EReadFiltered {
+    /// The events to search, and where to start.
+    pub sources: FilteredSources,
+    /// Selects the events to return.
+    pub filter: Filter,
+    /// The maximum number of events.
+    pub count: Option<u64>,
+    /// The maximum bytes of event data. The first event is returned even if it is larger.
+    pub bytes: Option<u64>,
+    /// How long to wait for the first event, in milliseconds. With 0 the wait has no limit, and with `None` there is no wait.
+    pub block_ms: Option<u64>,
+}
+
+/// The events that an [`EReadFiltered`] searches.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FilteredSources {
+    /// Partitions, by sequence. The window and the kind of frames must have their defaults.
+    Partitions(EPSub),
+    /// The events with one partition key, by sequence.
+    Key {
+        /// The key.
+        key: Key,
+        /// The first sequence to examine. `None` is `LATEST`.
+        from: Option<u64>,
+    },
+}
+
+impl EReadFiltered {
+    /// Creates a read that has the default limits and does not block.
+    pub fn new(sources: FilteredSources, filter: Filter) -> Self {
+        Self { sources, filter, count: None, bytes: None, block_ms: None }
+    }
+
+    /// Returns the maximum number of events, with the default filled in.
+    pub fn count(&self) -> u64 {
+        self.count.unwrap_or(SCAN_COUNT_DEFAULT)
+    }
+
+    pub(crate) fn encode(&self, words: &mut Words) {
+        let is_latest = match &self.sources {
+            FilteredSources::Partitions(partitions) => {
+                words.keyword("PARTITIONS");
+                partitions.encode(words);
+                partitions.from == FollowFrom::Latest
+            }
+            FilteredSources::Key { key, from } => {
+                encode_key(key, words);
+                words.option("FROM", from.filter(|from| *from > 0));
+                from.is_none()
+            }
+        };
+        words.option("FROM", is_latest.then_some("LATEST"));
+        encode_filter(&self.filter, words);
+        words.option("COUNT", self.count);
+        words.option("BYTES", self.bytes);
+        words.option("BLOCK", self.block_ms);
+    }
+}
+
+/// Parses the value of `FROM` in a read by key. `None` is `LATEST`.
+pub(super) fn key_start(args: &mut Args<'_>) -> Result<Option<u64>, ParseError> {
+    let read = |word: &[u8]| match Upper::of(word).as_bytes() {
+        b"LATEST" => Some(None),
+        _ => parse_number(word).map(Some),
+    };
+    args.read("FROM", read, |word| ParseError::InvalidKeyFrom { word })
+}

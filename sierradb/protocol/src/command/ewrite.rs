@@ -1,0 +1,212 @@
+//! `EWRITE`.
+
+use bytes::Bytes;
+
+use crate::args::{Args, Upper};
+use crate::command::arguments::{
+    EVENT_ID, EVENT_NAME, EXPECTED_VERSION, KEY_NAME, KEY_UUID, METADATA, PAYLOAD, STREAM_ID,
+    TIMESTAMP, encode_key, key_name, key_uuid,
+};
+use crate::command::check::{CHECK, encode_condition, parse_condition};
+use crate::command::event_options::{AppendEvent, EventOptions, Keyword, event_name};
+use crate::command::filter_options::{TAG, take_value};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
+use crate::command::suggest::{Place, unknown_option};
+use crate::command::table::AnyCommand;
+use crate::command::words::Words;
+use crate::filter::{Condition, FilterError};
+use crate::key::Key;
+use crate::limits::{CONDITIONS_MAX, TAGS_MAX, WRITE_ID_MAX_BYTES};
+use crate::parse_error::ParseError;
+use crate::quote::Quoted;
+use crate::stream_id::StreamId;
+
+pub(super) const SPEC: Spec = Spec {
+    name: "EWRITE",
+    arity: -5,
+    flags: &[Flag::Write, Flag::Repeatable],
+    group: "event",
+    since: "0.6.0",
+    summary: "Atomically appends events with tags, if all of the given conditions hold.",
+    examples: &[
+        "EWRITE signup-17 KEY users CHECK TAG mail:5f2b EVENT user-17{users} Registered TAG mail:5f2b",
+        "EWRITE enrol-4711 KEY school CHECK TAG course:7 FROM 0 EVENT enrolments Enrolled TAG course:7 TAG student:9",
+        "EWRITE * KEY shop CHECK STREAM closed{shop} empty EVENT cart-1{shop} Opened EXPECTED_VERSION empty",
+    ],
+    arguments: &[
+        Argument::new("write_id", Kind::String),
+        Argument::new("key", Kind::OneOf(&[KEY_NAME, KEY_UUID])).optional(),
+        CHECK,
+        Argument::new(
+            "event",
+            Kind::Block(&[
+                Argument::token("EVENT", "event"),
+                STREAM_ID,
+                EVENT_NAME,
+                TAG.optional().multiple(),
+                EVENT_ID,
+                EXPECTED_VERSION,
+                TIMESTAMP,
+                PAYLOAD,
+                METADATA,
+            ]),
+        )
+        .multiple(),
+    ],
+    parse_any: Some(EWrite::parse),
+    ..BASE
+};
+
+/// The words that begin a clause of the request.
+const CLAUSES: &[&str] = &["KEY", "PARTITION_KEY", "CHECK", "EVENT"];
+
+/// The words that may follow the name of an event.
+const EVENT_OPTIONS: &[&str] =
+    &["TAG", "EVENT_ID", "EXPECTED_VERSION", "TIMESTAMP", "PAYLOAD", "METADATA", "EVENT"];
+
+/// `EWRITE`: appends all events or none, and only if every condition holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EWrite {
+    /// The id that the server derives the event ids from. `None` is sent as `*`.
+    pub write_id: Option<Bytes>,
+    /// The partition key. Without one, all streams of the write must have the same default key.
+    pub key: Option<Key>,
+    /// The conditions.
+    pub conditions: Vec<Condition>,
+    /// The events in order, at least one. They may have event ids only if there is no write id.
+    pub events: Vec<WriteEvent>,
+}
+
+/// One event of an [`EWrite`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WriteEvent {
+    /// The event.
+    pub event: AppendEvent,
+    /// Its tags, as the client sent them. The server sorts them and removes duplicates.
+    pub tags: Vec<Bytes>,
+}
+
+impl EWrite {
+    /// Creates the request from its fields.
+    pub fn new(
+        write_id: Option<Bytes>,
+        key: Option<Key>,
+        conditions: Vec<Condition>,
+        events: Vec<WriteEvent>,
+    ) -> Self {
+        Self { write_id, key, conditions, events }
+    }
+
+    /// Whether a retry cannot store the events twice. That needs a write id, or an id for every event.
+    pub fn is_repeatable(&self) -> bool {
+        self.write_id.is_some() || self.events.iter().all(|it| it.event.event_id.is_some())
+    }
+
+    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let mut write = Self::new(write_id(args)?, None, Vec::new(), Vec::new());
+        while let Some(word) = args.next_word() {
+            match Upper::of(&word).as_bytes() {
+                b"EVENT" => write.add_event(WriteEvent::parse(args)?)?,
+                b"KEY" | b"PARTITION_KEY" | b"CHECK" if !write.events.is_empty() => {
+                    return Err(ParseError::ClauseAfterEvent { word: Quoted::new(&word) });
+                }
+                b"KEY" | b"PARTITION_KEY" if write.key.is_some() => {
+                    return Err(ParseError::SecondKey);
+                }
+                b"KEY" => write.key = Some(key_name(args)?),
+                b"PARTITION_KEY" => write.key = Some(key_uuid(args)?),
+                b"CHECK" if write.conditions.len() == CONDITIONS_MAX => {
+                    return Err(
+                        FilterError::TooMany { word: "CHECK", limit: CONDITIONS_MAX }.into()
+                    );
+                }
+                b"CHECK" => write.conditions.push(parse_condition(args)?),
+                _ => return Err(write.unexpected(&word)),
+            }
+        }
+        if write.events.is_empty() {
+            return Err(ParseError::MissingEvent);
+        }
+        Ok(AnyCommand::EWrite(write))
+    }
+
+    fn add_event(&mut self, event: WriteEvent) -> Result<(), ParseError> {
+        if self.write_id.is_some() && event.event.event_id.is_some() {
+            return Err(ParseError::EventIdWithWriteId);
+        }
+        self.events.push(event);
+        Ok(())
+    }
+
+    /// Returns the error for an unknown `word` after the arguments that were parsed so far.
+    ///
+    /// A keyword is a valid write id or event name. If the request then fails, the client probably left that argument out.
+    fn unexpected(&self, word: &[u8]) -> ParseError {
+        let is_one_of =
+            |keywords: &[&str], text: &[u8]| keywords.iter().any(|it| it.as_bytes() == text);
+        match (self.events.last(), &self.write_id) {
+            (Some(last), _) if is_one_of(EVENT_OPTIONS, last.event.event_name.as_bytes()) => {
+                ParseError::MissingEventName {
+                    stream: Quoted::new(last.event.stream_id.as_bytes()),
+                }
+            }
+            (Some(_), _) => unknown_option(SPEC.name, EVENT_OPTIONS, word, Place::Elsewhere),
+            (None, Some(id)) if is_one_of(CLAUSES, Upper::of(id).as_bytes()) => {
+                ParseError::MissingWriteId { word: Quoted::new(id) }
+            }
+            (None, _) => unknown_option(SPEC.name, CLAUSES, word, Place::Elsewhere),
+        }
+    }
+
+    pub(crate) fn encode(&self, words: &mut Words) {
+        words.bytes(self.write_id.clone().unwrap_or(Bytes::from_static(b"*")));
+        self.key.iter().for_each(|key| encode_key(key, words));
+        self.conditions.iter().for_each(|condition| encode_condition(condition, words));
+        for WriteEvent { event, tags } in &self.events {
+            words.keyword("EVENT");
+            event.encode(words, None);
+            words.each("TAG", tags);
+        }
+    }
+}
+
+impl WriteEvent {
+    /// Joins an event and its tags.
+    pub fn new(event: AppendEvent, tags: Vec<Bytes>) -> Self {
+        Self { event, tags }
+    }
+
+    /// Parses the arguments after `EVENT`, up to the first word that is not an option of an event.
+    fn parse(args: &mut Args<'_>) -> Result<Self, ParseError> {
+        let stream_id =
+            StreamId::from_bytes(args.value("EVENT")?.to_bytes()).map_err(ParseError::StreamId)?;
+        let event_name = event_name(args, &stream_id)?;
+        let (mut options, mut tags) = (EventOptions::default(), Vec::new());
+        while let Some(word) = args.peek() {
+            if let Some(Keyword::OfEvent(option)) = Keyword::of(&word) {
+                args.word()?;
+                options.take(option, args)?;
+            } else if word.eq_ignore_ascii_case(b"TAG") {
+                args.word()?;
+                take_value(&mut tags, "TAG", TAGS_MAX, args)?;
+            } else {
+                break;
+            }
+        }
+        Ok(Self { event: options.into_event(stream_id, event_name), tags })
+    }
+}
+
+fn write_id(args: &mut Args<'_>) -> Result<Option<Bytes>, ParseError> {
+    let word = args.word()?;
+    match word.as_bytes() {
+        b"*" => Ok(None),
+        id if (1..=WRITE_ID_MAX_BYTES).contains(&id.len()) => Ok(Some(word.to_bytes())),
+        id => Err(ParseError::InvalidWriteId { word: Quoted::new(id) }),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,175 @@
+use proptest::prelude::*;
+
+use super::*;
+use crate::command::test_support::*;
+use crate::command::{
+    AnyCommand, EAll, EAllFiltered, EPSubFiltered, EReadFiltered, FilteredSources,
+};
+use crate::cursor::Cursor;
+use crate::key::Key;
+use crate::stream_id::StreamId;
+
+/// The start of each request that takes a filter.
+const STARTS: [&str; 6] = [
+    "EREAD PARTITIONS *",
+    "EREAD PARTITIONS 1,2 FROM MAP 1=5",
+    "EREAD KEY school",
+    "EALL 0",
+    "EALL 0 ORDERED",
+    "EPSUB * FROM MAP 1=5",
+];
+
+fn filter_of(line: &str) -> Filter {
+    match parsed_any(line) {
+        AnyCommand::EReadFiltered(it) => it.filter,
+        AnyCommand::EAllFiltered(it) => it.filter,
+        AnyCommand::EPSubFiltered(it) => it.filter,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn every_read_parses_the_same_filter() {
+    let first = Selector::new().name("A").name("OR").prefix("order-");
+    let filter =
+        Filter::from(first).or(Selector::new().tag("x").tag("y")).since(5).without_payload();
+    for start in STARTS {
+        let line = format!("{start} name A PREFIX order- SINCE 5 NAME OR or TAG x nopayload TAG y");
+        assert_eq!(filter_of(&line), filter, "{line}");
+        assert_eq!(filter_of(&format!("{start} SINCE 0")), Filter::default().since(0));
+        assert_eq!(filter_of(&format!("{start} NOPAYLOAD")), Filter::default().without_payload());
+    }
+}
+
+#[test]
+fn a_request_without_new_options_is_a_base_command() {
+    for line in ["EREAD PARTITIONS * BYTES 1 BLOCK 1", "EALL 0 COUNT 1", "EPSUB * WINDOW 1"] {
+        assert!(parsed_any(line).as_base().is_some(), "{line}");
+    }
+    assert!(filter_of("EALL 0 BYTES 1").is_empty() && filter_of("EALL 0 BLOCK 0").is_empty());
+    // Filter options are valid stream ids.
+    for line in ["EREAD STREAMS a NAME TAG OR", "ESUB a NAME TAG OR"] {
+        assert_eq!(parsed(line).to_args().get(..5), words(line).get(..5));
+    }
+}
+
+#[test]
+fn a_key_is_read_from_sequence_0_by_default() {
+    let sources = |line: &str| match parsed_any(line) {
+        AnyCommand::EReadFiltered(read) => read.sources,
+        other => panic!("{other:?}"),
+    };
+    let named = |from| FilteredSources::Key { key: Key::Name(StreamId::new("7").unwrap()), from };
+    assert_eq!(sources("EREAD KEY 7"), named(Some(0)));
+    assert_eq!(sources("EREAD KEY 7 COUNT 1 FROM 812"), named(Some(812)));
+    assert_eq!(sources("eread key 7 from latest"), named(None));
+    let key = Key::Uuid(KEY.parse().unwrap());
+    assert_eq!(
+        sources(&format!("EREAD PARTITION_KEY {KEY}")),
+        FilteredSources::Key { key, from: Some(0) }
+    );
+}
+
+#[test]
+fn an_invalid_filter_is_explained() {
+    let dangling = "OR needs NAME, PREFIX or TAG on both sides";
+    let rows = [
+        ("OR NAME a", dangling),
+        ("NAME a OR", dangling),
+        ("NAME a OR OR NAME b", dangling),
+        ("NAME a OR SINCE 5", dangling),
+        ("TAG", "missing value for TAG"),
+        ("PREFIX ''", "PREFIX '' is not valid: it must be 1 to 255 bytes of UTF-8"),
+        ("SINCE 1 SINCE 1", "since already specified"),
+        ("NOPAYLOAD NOPAYLOAD", "nopayload already specified"),
+        (
+            "SINCE 9223372036855",
+            "invalid timestamp '9223372036855': expected milliseconds between 0 and 9223372036854, counted from 1970",
+        ),
+    ];
+    for start in STARTS {
+        for (options, text) in rows {
+            assert_eq!(refused(&format!("{start} {options}")), format!("INVALIDARG {text}"));
+        }
+        assert!(refused(&format!("{start} TAG a TAGS b")).ends_with("; did you mean TAG?"));
+    }
+    let mut request = words("EALL 0 NAME");
+    request.push(Bytes::from_static(b"\xff"));
+    let error = AnyCommand::from_args(&request);
+    assert!(matches!(error, Err(ParseError::Filter(FilterError::Value { word: "NAME", .. }))));
+}
+
+#[test]
+fn invalid_sources_are_explained() {
+    let no_tag =
+        "EREAD STREAMS does not support TAG: filters need PARTITIONS, KEY or PARTITION_KEY";
+    let rows = [
+        ("STREAMS a COUNT 1 tag x", no_tag),
+        ("STREAMS a FROM MAP a=1 TAG x", no_tag),
+        ("KEY a FROM MAP 1=2", "invalid FROM 'MAP' for a key: expected LATEST or a number"),
+        ("KEY a FROM 1 FROM 1", "from already specified"),
+        ("KEY ''", "invalid KEY '': expected 1 to 255 bytes of UTF-8 without null bytes"),
+    ];
+    for (options, text) in rows {
+        assert_eq!(refused(&format!("EREAD {options}")), format!("INVALIDARG {text}"));
+    }
+}
+
+#[test]
+fn a_filter_is_refused_at_the_first_option_above_a_limit() {
+    for start in STARTS {
+        for word in ["NAME", "PREFIX", "TAG"] {
+            let full = format!("{start} {}", format!("{word} a ").repeat(64));
+            assert_eq!(filter_of(&format!("{full} OR {word} a")).check(), Ok(()));
+            let text = format!("INVALIDARG {word} is given more than 64 times");
+            assert_eq!(refused(&format!("{full} {word} a unparsed")), text);
+
+            let longest = format!("{start} {word} {}", "x".repeat(255));
+            assert_eq!(filter_of(&longest).check(), Ok(()));
+            assert!(refused(&format!("{longest}x")).ends_with("1 to 255 bytes of UTF-8"));
+        }
+        let full = format!("{start} {}", ["TAG a"; 64].join(" OR "));
+        assert_eq!(filter_of(&full).alternatives.len(), 64);
+        assert_eq!(
+            refused(&format!("{full} OR unparsed")),
+            "INVALIDARG OR separates more than 64 alternatives"
+        );
+    }
+}
+
+fn any_filter() -> impl Strategy<Value = Filter> {
+    let selector = any_selector().prop_filter("empty", |it| !it.is_empty());
+    (prop::collection::vec(selector, 0..3), prop::option::of(0..=TIMESTAMP_MAX_MS), any::<bool>())
+        .prop_map(|(alternatives, since_ms, omits_payload)| Filter {
+            alternatives,
+            since_ms,
+            omits_payload,
+        })
+        .prop_filter("empty", |it| !it.is_empty())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+    #[test]
+    fn filtered_reads_round_trip(
+        filter in any_filter(),
+        key in any_key(),
+        (from, count, bytes, block_ms) in any::<(Option<u64>, Option<u64>, Option<u64>, Option<u64>)>(),
+        is_ordered: bool,
+        start in prop::sample::select(vec!["", "FROM 0", "FROM MAP 1=2", "FROM MAP 1=2 DEFAULT 3"]),
+    ) {
+        let crate::Command::EPSub(partitions) = parsed(&format!("EPSUB 1-3 {start}")) else { panic!("EPSUB") };
+        let read = |sources| {
+            AnyCommand::EReadFiltered(EReadFiltered { sources, filter: filter.clone(), count, bytes, block_ms })
+        };
+        let all = EAll { cursor: Cursor::default(), count };
+        for command in [
+            read(FilteredSources::Key { key, from }),
+            read(FilteredSources::Partitions(partitions.clone())),
+            AnyCommand::EPSubFiltered(EPSubFiltered::new(partitions, filter.clone())),
+            AnyCommand::EAllFiltered(EAllFiltered { all, filter: filter.clone(), is_ordered, bytes, block_ms }),
+        ] {
+            prop_assert_eq!(AnyCommand::from_args(&command.to_args()), Ok(command));
+        }
+    }
+}

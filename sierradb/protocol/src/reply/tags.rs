@@ -1,0 +1,182 @@
+//! The tags of an event in a reply, and the replies of reads with the tags of their events.
+//!
+//! An event map has the entry `tags` only if the event has some. A row always has an array for the field.
+
+use std::ops::Deref;
+
+use bytes::Bytes;
+
+use crate::cursor::Cursor;
+use crate::field::EventField;
+use crate::limits::TAGS_MAX;
+use crate::reply::event::{BULK_OVERHEAD, Event};
+use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::pull::{read_cursor, read_positions};
+use crate::value::Value;
+
+/// The most bytes that RESP needs for the key `tags` and the head of its array.
+pub(super) const TAGS_OVERHEAD: usize = 12;
+
+/// An event and its tags.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TaggedEvent {
+    /// The event.
+    pub event: Event,
+    /// Its tags in UTF-8, sorted and without duplicates.
+    pub tags: Vec<Bytes>,
+}
+
+/// The reply to `EREAD`, with tags.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FoundEvents {
+    /// The events. Those of one source are in order.
+    pub events: Vec<TaggedEvent>,
+    /// For each stream id or partition, the version or sequence to continue from.
+    pub next: Vec<(Bytes, u64)>,
+    /// Whether the server stopped before it had examined all events. Only a read with a filter or a key reports this.
+    pub has_more: bool,
+}
+
+/// The reply to `EALL`, with tags.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FoundPage {
+    /// The cursor to continue from.
+    pub cursor: Cursor,
+    /// Whether the server stopped before it had examined all events.
+    pub has_more: bool,
+    /// The events. Those of one partition are in order.
+    pub events: Vec<TaggedEvent>,
+}
+
+/// The reply to `ESCAN` or `EPSCAN`, with tags.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TaggedBatch {
+    /// Whether the range has more events after these.
+    pub has_more: bool,
+    /// The events, in the order of the scan.
+    pub events: Vec<TaggedEvent>,
+}
+
+impl TaggedEvent {
+    /// Joins an event and its tags.
+    pub fn new(event: Event, tags: Vec<Bytes>) -> Self {
+        Self { event, tags }
+    }
+
+    /// Reads an event map.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the value is not an event map, or if a field is missing or has the wrong type.
+    pub fn read(value: &Value) -> Result<Self, ReplyError> {
+        let fields = Fields::of(value)?;
+        Ok(Self { event: Event::from_fields(&fields)?, tags: tags_of(&fields)? })
+    }
+}
+
+impl Deref for TaggedEvent {
+    type Target = Event;
+
+    fn deref(&self) -> &Event {
+        &self.event
+    }
+}
+
+impl FoundEvents {
+    /// Reads the reply.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the value is an error or another reply.
+    pub fn read(value: &Value) -> Result<Self, ReplyError> {
+        let fields = Fields::of(value)?;
+        Ok(Self {
+            events: read_events(&fields)?,
+            next: read_positions(fields.get("next")?)?,
+            has_more: fields.find("has_more").map_or(Ok(false), Value::boolean)?,
+        })
+    }
+}
+
+impl FoundPage {
+    /// Reads the reply.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the value is an error or another reply.
+    pub fn read(value: &Value) -> Result<Self, ReplyError> {
+        let fields = Fields::of(value)?;
+        let has_more = fields.get("has_more")?.boolean()?;
+        Ok(Self { cursor: read_cursor(&fields)?, has_more, events: read_events(&fields)? })
+    }
+}
+
+impl TaggedBatch {
+    /// Reads the reply.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the value is an error or another reply.
+    pub fn read(value: &Value) -> Result<Self, ReplyError> {
+        let fields = Fields::of(value)?;
+        Ok(Self { has_more: fields.get("has_more")?.boolean()?, events: read_events(&fields)? })
+    }
+}
+
+/// Returns an upper bound for the bytes that `tags` add to an event map.
+#[inline]
+pub fn tags_len<'t>(tags: impl IntoIterator<Item = &'t [u8]>) -> usize {
+    match tags.into_iter().map(|tag| BULK_OVERHEAD + tag.len()).sum() {
+        0 => 0,
+        len => TAGS_OVERHEAD + len,
+    }
+}
+
+/// Calls `write` with `tags` as a slice, without allocating. An event has at most [`TAGS_MAX`] tags.
+#[inline]
+pub(super) fn with_slice<'t>(
+    tags: impl IntoIterator<Item = &'t [u8]>,
+    write: impl FnOnce(&[&[u8]]),
+) {
+    let mut tags = tags.into_iter();
+    match tags.next() {
+        None => write(&[]),
+        Some(first) => with_filled_slice(first, tags, write),
+    }
+}
+
+/// This is a function of its own so that events without tags do not pay for the array.
+#[inline(never)]
+fn with_filled_slice<'t>(
+    first: &'t [u8],
+    others: impl Iterator<Item = &'t [u8]>,
+    write: impl FnOnce(&[&[u8]]),
+) {
+    let (mut slots, mut len) = ([first; TAGS_MAX], 1);
+    for (slot, tag) in slots.iter_mut().skip(1).zip(others) {
+        *slot = tag;
+        len += 1;
+    }
+    write(slots.get(..len).unwrap_or_default());
+}
+
+/// Reads the tags of an event map.
+pub(super) fn tags_of(event: &Fields<'_>) -> Result<Vec<Bytes>, ReplyError> {
+    event.find(EventField::Tags.name()).map_or(Ok(Vec::new()), read_tags)
+}
+
+/// Reads an array of tags.
+pub(super) fn read_tags(value: &Value) -> Result<Vec<Bytes>, ReplyError> {
+    value.items()?.iter().map(Value::bytes).collect()
+}
+
+fn read_events(fields: &Fields<'_>) -> Result<Vec<TaggedEvent>, ReplyError> {
+    fields.get("events")?.items()?.iter().map(TaggedEvent::read).collect()
+}
+
+#[cfg(test)]
+mod tests;

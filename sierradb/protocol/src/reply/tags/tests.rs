@@ -1,0 +1,119 @@
+use proptest::prelude::*;
+
+use super::*;
+use crate::command::PushKind;
+use crate::command::test_support::{any_uuid, any_values};
+use crate::field::FieldList;
+use crate::partition::PartitionId;
+use crate::reply::event::tests::any_event;
+use crate::reply::fields::resp2;
+use crate::reply::*;
+use crate::value::ValueBuilder;
+
+fn any_tagged() -> impl Strategy<Value = TaggedEvent> {
+    (any_event(), any_values()).prop_map(|(event, tags)| TaggedEvent::new(event, tags))
+}
+
+fn tags(event: &TaggedEvent) -> impl Iterator<Item = &[u8]> {
+    event.tags.iter().map(|tag| &**tag)
+}
+
+/// Returns the reply in its RESP3 and its RESP2 form.
+fn both_forms(write: impl FnOnce(&mut ValueBuilder)) -> [Value; 2] {
+    let value = Value::collect(write);
+    [value.clone(), resp2(value)]
+}
+
+fn last_key(value: &Value) -> Option<&str> {
+    Fields::of(value).unwrap().keys().last()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+    #[test]
+    fn an_event_map_ends_with_tags_only_if_there_are_some(event in any_tagged()) {
+        for map in both_forms(|sink| event.fields().write_tagged(tags(&event), sink)) {
+            prop_assert_eq!(last_key(&map), Some(if event.tags.is_empty() { "payload" } else { "tags" }));
+            prop_assert_eq!(TaggedEvent::read(&map), Ok(event.clone()));
+            prop_assert_eq!(Event::read(&map), Ok(event.event.clone()));
+        }
+    }
+
+    #[test]
+    fn an_event_may_have_the_most_tags(event in any_event()) {
+        let event = TaggedEvent::new(event, (0..TAGS_MAX).map(|it| it.to_string().into()).collect());
+        let map = Value::collect(|sink| event.fields().write_tagged(tags(&event), sink));
+        prop_assert_eq!(TaggedEvent::read(&map), Ok(event));
+    }
+
+    #[test]
+    fn frames_carry_tags(event in any_tagged(), subscription_id in any_uuid()) {
+        let expected = Frame::Event { subscription_id, cursor: 3, event: Box::new(event.event.clone()) };
+        for kind in [PushKind::Message, PushKind::Event] {
+            for frame in both_forms(|sink| {
+                write_tagged_event_frame(sink, kind, subscription_id, 3, &event.fields(), tags(&event));
+            }) {
+                prop_assert_eq!(read_frame_tags(&frame), Ok(event.tags.clone()));
+                prop_assert_eq!(Frame::read(&frame), Ok(expected.clone()));
+            }
+        }
+        let ahead = Value::collect(|sink| write_ahead(sink, subscription_id, 0, [("tags".into(), 1)].into_iter()));
+        prop_assert_eq!(read_frame_tags(&ahead), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn scans_carry_tags(event in any_tagged(), has_more: bool) {
+        let fields = FieldList::new(EventField::Tags).with(EventField::Payload);
+        let rows = Value::collect(|sink| {
+            write_scan_head(sink, has_more, 1);
+            event.fields().write_row(fields, tags(&event), sink);
+        });
+        let maps = Value::collect(|sink| {
+            write_scan_head(sink, has_more, 1);
+            event.fields().write_tagged(tags(&event), sink);
+        });
+        let batch = RowBatch::read(&rows, fields).unwrap();
+        prop_assert_eq!(batch.rows[0].tags.as_ref(), Some(&event.tags));
+        prop_assert_eq!(RowBatch::read_maps(&maps, fields), Ok(batch));
+        prop_assert_eq!(TaggedBatch::read(&maps), Ok(TaggedBatch { has_more, events: vec![event] }));
+    }
+
+    #[test]
+    fn filtered_reads_carry_tags_and_has_more(event in any_tagged(), has_more: bool, has_ahead: bool) {
+        let next = vec![(Bytes::from("21"), 812)];
+        let ahead = if has_ahead { vec![(Bytes::from("21"), 5)] } else { Vec::new() };
+        let found = FoundEvents { events: vec![event.clone()], next: next.clone(), has_more };
+        for reply in both_forms(|sink| {
+            write_found_head(sink, 1, has_ahead);
+            event.fields().write_tagged(tags(&event), sink);
+            write_found_next(sink, next.iter().cloned(), ahead.iter().cloned(), has_more);
+        }) {
+            prop_assert_eq!(last_key(&reply), Some("has_more"));
+            prop_assert_eq!(FoundEvents::read(&reply), Ok(found.clone()));
+            prop_assert_eq!(read_ahead(&reply), Ok(ahead.clone()));
+            prop_assert_eq!(&PulledEvents::read(&reply).unwrap().next, &next);
+        }
+        let page = Value::collect(|sink| {
+            write_event_page_head(sink, (&Cursor::default(), has_more), 1);
+            event.fields().write_tagged(tags(&event), sink);
+        });
+        prop_assert_eq!(FoundPage::read(&page), Ok(FoundPage { cursor: Cursor::default(), has_more, events: vec![event] }));
+    }
+
+    #[test]
+    fn the_reply_to_a_write_ends_with_repeated(partition_key in any_uuid(), repeated: bool) {
+        let appended = MultiAppended {
+            partition_key,
+            partition_id: PartitionId::new(21),
+            first_partition_sequence: 4,
+            last_partition_sequence: 4,
+            events: Vec::new(),
+        };
+        let written = Written::new(appended.clone(), repeated);
+        for reply in both_forms(|sink| written.write_to(sink)) {
+            prop_assert_eq!(last_key(&reply), Some("repeated"));
+            prop_assert_eq!(Written::read(&reply), Ok(written.clone()));
+            prop_assert_eq!(MultiAppended::read(&reply), Ok(appended.clone()));
+        }
+    }
+}

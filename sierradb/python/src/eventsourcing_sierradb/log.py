@@ -1,0 +1,177 @@
+"""The events of one application, which all have the same partition key.
+
+An event's position is its partition sequence + 1. So "after position n" in the library is
+"from sequence n" in the server, and position 0 is the start of the log.
+"""
+
+import json
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+from uuid import UUID, uuid4, uuid5
+
+from eventsourcing.persistence import DataError
+
+from . import limits
+from .client import Command, SierraDBClient, as_map
+
+# The server derives the partition key of a name as a version 5 UUID in this namespace.
+_KEY_NAMESPACE = UUID("219bd637-e279-53e9-9e2b-eabe5d9120cc")
+
+# The arguments of one filter alternative or condition.
+Selector = list[str]
+
+
+@dataclass(frozen=True)
+class Event:
+    """An event as the server returned it."""
+
+    position: int
+    stream_id: str
+    name: str
+    metadata: dict[str, Any]
+    payload: bytes
+    tags: list[str]
+
+    @classmethod
+    def from_reply(cls, reply: Any) -> "Event":
+        fields = as_map(reply)
+        return cls(
+            position=fields[b"partition_sequence"] + 1,
+            stream_id=fields[b"stream_id"].decode(),
+            name=fields[b"event_name"].decode(),
+            metadata=json.loads(fields[b"metadata"] or b"{}"),
+            payload=fields[b"payload"],
+            tags=[tag.decode() for tag in fields.get(b"tags", ())],
+        )
+
+
+@dataclass(frozen=True)
+class Page:
+    """The result of one read."""
+
+    events: list[Event]
+    # The last position that the server has examined. It is never beyond the end of the log.
+    position: int
+    has_more: bool
+
+
+def event_arguments(stream_id: str, name: str, payload: bytes, metadata: dict[str, Any]) -> Command:
+    """Returns the arguments that describe an event in EWRITE."""
+    arguments: Command = ["EVENT", stream_id, name, "PAYLOAD", payload]
+    if metadata:
+        return [*arguments, "METADATA", json.dumps(metadata, separators=(",", ":"))]
+    return arguments
+
+
+def selectors(prefix: str, names: Sequence[str] = (), tags: Sequence[str] = ()) -> list[Selector]:
+    """Selects events with the prefix, one of the names if there are any, and all of the tags.
+
+    The result has several selectors if the names do not fit into one.
+    """
+    common = ["PREFIX", prefix, *repeat("TAG", limits.check_tags(tags))]
+    names = sorted({limits.check_text("topic or type", name) for name in names})
+    starts = range(0, max(len(names), 1), limits.NAMES_MAX)
+    return [[*common, *repeat("NAME", names[at : at + limits.NAMES_MAX])] for at in starts]
+
+
+def repeat(keyword: str, values: Sequence[str]) -> list[str]:
+    """Puts the keyword before each value."""
+    return [argument for value in values for argument in (keyword, value)]
+
+
+class Log:
+    """Reads and writes the events of one application."""
+
+    def __init__(self, client: SierraDBClient, name: str) -> None:
+        if "{" in name or "}" in name:
+            raise DataError(f"application name {name!r} must not contain braces")
+        self.client = client
+        self._name = limits.check_text("application name", name)
+        self.key = str(uuid5(_KEY_NAMESPACE, name))
+
+    def prefix(self, purpose: str) -> str:
+        """Returns the start of the stream ids for a purpose, such as "events".
+
+        Under the key rule "braces", the server derives the application's key from these ids.
+        """
+        return f"{purpose}:{{{self._name}}}:"
+
+    def write(self, arguments: Command) -> range:
+        """Stores events atomically, and returns their positions.
+
+        The write id stays the same when the client retries, so the events are stored only once.
+        """
+        reply = self.client.call(["EWRITE", uuid4().hex, "KEY", self._name, *arguments])
+        return range(reply[b"first_partition_sequence"] + 1, reply[b"last_partition_sequence"] + 2)
+
+    def read(self, query: Sequence[Selector], after: int, count: int, *options: str | int) -> Page:
+        """Sends one read. Only has_more shows the end of the log: a page can be empty before it."""
+        alternatives = [argument for selector in query for argument in ("OR", *selector)][1:]
+        source: Command = ["EREAD", "KEY", self._name, "FROM", after]
+        reply = self.client.call([*source, *alternatives, "COUNT", count, *options])
+        (position,) = as_map(reply.get(b"ahead") or reply[b"next"]).values()
+        events = [Event.from_reply(event) for event in reply[b"events"]]
+        return Page(events, position, bool(reply[b"has_more"]))
+
+    def pages(
+        self, query: Sequence[Selector], after: int, limit: int | None, *options: str
+    ) -> Iterator[Page]:
+        """Reads until the log ends or the pages have `limit` events."""
+        while limit is None or limit > 0:
+            count = min(limit or limits.PAGE_EVENTS, limits.PAGE_EVENTS)
+            page = self.read(query, after, count, *options)
+            yield page
+            if not page.has_more:
+                return
+            after = page.position
+            if limit is not None:
+                limit -= len(page.events)
+
+    def last_position(self, query: Sequence[Selector]) -> int | None:
+        """Returns the position of the last matching event.
+
+        The partition can end with other events, and a filter cannot read backwards. So this
+        steps back from the end in growing steps until it finds a match, and then bisects.
+        """
+        command = ["EREAD", "KEY", self._name, "FROM", "LATEST", *query[0]]
+        (high,) = as_map(self.client.call(command)[b"next"]).values()
+        low, step = 0, 1
+        # The last match is in low..high, and low is a match unless it is 0.
+        while low < high:
+            after = (low + high) // 2 if low else max(high - step, 0)
+            pages = self.pages(query, after, 1, "NOPAYLOAD")
+            found = next((event for page in pages for event in page.events), None)
+            if found is None:
+                high, step = after, step * 4
+            else:
+                low = found.position
+        return low or None
+
+
+class Follower:
+    """Returns matching events one by one, and waits for new ones at the end of the log."""
+
+    def __init__(self, log: Log, query: Sequence[Selector], after: int | None) -> None:
+        self._log = log
+        self._query = query
+        self._after = max(after or 0, 0)
+        self._events: deque[Event] = deque()
+
+    def next(self, is_stopped: Callable[[], bool]) -> Event:
+        """Returns the next event, or raises StopIteration once `is_stopped` returns true."""
+        while not is_stopped():
+            if self._events:
+                return self._events.popleft()
+            page = self._log.read(
+                self._query, self._after, limits.PAGE_EVENTS, "BLOCK", limits.BLOCK_MS
+            )
+            if page.position < self._after:
+                raise DataError(
+                    f"cannot subscribe after position {self._after}, because the log ends at "
+                    f"{page.position}: check whether the database was restored or replaced"
+                )
+            self._after = page.position
+            self._events.extend(page.events)
+        raise StopIteration

@@ -1,0 +1,139 @@
+"""Streams whose events carry the library's version numbers.
+
+The server numbers the events of a stream 0, 1, 2 and so on; this module calls that the index.
+The library's versions start at 0 or 1 and can skip numbers, so they are kept in the metadata.
+Versions increase within a stream and are not negative, so an index is never above its version.
+"""
+
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import dropwhile, islice, takewhile
+from typing import Any
+
+from eventsourcing.persistence import DataError, IntegrityError
+
+from . import limits
+from .client import Command
+from .log import Log, event_arguments
+
+
+@dataclass(frozen=True)
+class Entry:
+    """An event of a stream. The version is stored as one more key of the metadata."""
+
+    stream_id: str
+    version: int
+    name: str
+    payload: bytes = b""
+    metadata: dict[str, Any] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Head:
+    """The last event of a stream."""
+
+    index: int
+    version: int
+
+
+def read_heads(log: Log, stream_ids: Sequence[str]) -> dict[str, Head]:
+    """Returns the heads of those streams that have events."""
+    options: Command = ["PARTITION_KEY", log.key, "COUNT", 1]
+    fields: Command = ["FIELDS", 2, "stream_version", "metadata"]
+    replies = log.client.call_all([["ESCAN", it, "+", "-", *options, *fields] for it in stream_ids])
+    return {
+        stream_id: Head(index, json.loads(metadata)["version"])
+        for stream_id, reply in zip(stream_ids, replies, strict=True)
+        for index, metadata in reply[b"events"]
+    }
+
+
+def append(log: Log, entries: Sequence[Entry], *, skip_older: bool = False) -> Sequence[int]:
+    """Stores the entries atomically, and returns their positions.
+
+    Raises IntegrityError unless each version is above the last one of its stream. With
+    `skip_older`, an entry with a lower version is left out instead.
+    """
+    stream_ids = list({entry.stream_id for entry in entries})
+    attempt = 1
+    while True:
+        arguments = _plan(entries, read_heads(log, stream_ids), skip_older)
+        try:
+            return log.write(arguments) if arguments else []
+        except IntegrityError:
+            # A stream has changed since it was read, but the versions may still be higher.
+            if attempt == limits.WRITE_ATTEMPTS:
+                raise
+            attempt += 1
+
+
+def _plan(entries: Sequence[Entry], heads: dict[str, Head], skip_older: bool) -> Command:
+    """Returns the arguments of a write that succeeds only if the heads are still current."""
+    arguments: list[str | bytes | int] = []
+    for entry in entries:
+        if entry.version < 0:
+            raise DataError(f"version {entry.version} of {entry.stream_id!r} is negative")
+        head = heads.get(entry.stream_id)
+        if head and entry.version <= head.version:
+            if skip_older and entry.version < head.version:
+                continue
+            raise IntegrityError(
+                f"cannot store version {entry.version} in {entry.stream_id!r}, "
+                f"which already has version {head.version}"
+            )
+        metadata = {"version": entry.version, **entry.metadata}
+        arguments += event_arguments(entry.stream_id, entry.name, entry.payload, metadata)
+        arguments += ["EXPECTED_VERSION", head.index if head else "empty"]
+        heads[entry.stream_id] = Head(head.index + 1 if head else 0, entry.version)
+    return arguments
+
+
+def select(
+    log: Log, stream_id: str, gt: int | None, lte: int | None, desc: bool, limit: int | None
+) -> list[Entry]:
+    """Returns up to `limit` entries whose versions are above `gt` and at most `lte`."""
+    if lte is not None and lte < 0:
+        return []
+
+    def is_above(entry: Entry) -> bool:
+        return gt is None or entry.version > gt
+
+    def is_within(entry: Entry) -> bool:
+        return lte is None or entry.version <= lte
+
+    # Each bound can make the scan begin up to two entries early.
+    count = limits.PAGE_EVENTS if limit is None else limit + (0 if gt is lte is None else 2)
+    if desc:
+        entries = _scan(log, stream_id, 0, lte, count, desc=True)
+        selected = takewhile(is_above, dropwhile(lambda it: not is_within(it), entries))
+        return list(islice(selected, limit))
+
+    # If no version was skipped, version gt has the index gt - 1 or gt.
+    start = max((gt or 0) - 1, 0)
+    entries = _scan(log, stream_id, start, lte, count)
+    if start > 0:
+        first = next(entries, None)
+        if first is None or is_above(first):
+            entries = _scan(log, stream_id, 0, lte, count)
+    return list(islice(takewhile(is_within, filter(is_above, entries)), limit))
+
+
+def _scan(
+    log: Log, stream_id: str, start: int, end: int | None, count: int, *, desc: bool = False
+) -> Iterator[Entry]:
+    """Reads an inclusive range of indexes. The first page has `count` entries; later ones grow."""
+    fields: Command = ["FIELDS", 4, "stream_version", "event_name", "metadata", "payload"]
+    options: Command = ["PARTITION_KEY", log.key, *fields, *(["REV"] if desc else [])]
+    while True:
+        count = min(count, limits.PAGE_EVENTS)
+        last = "+" if end is None else end
+        reply = log.client.call(["ESCAN", stream_id, start, last, "COUNT", count, *options])
+        for _, name, encoded, payload in reply[b"events"]:
+            metadata = json.loads(encoded)
+            yield Entry(stream_id, metadata.pop("version"), name.decode(), payload, metadata)
+        if not reply[b"has_more"]:
+            return
+        index = reply[b"events"][-1][0]
+        start, end = (start, index - 1) if desc else (index + 1, end)
+        count *= 4

@@ -1,0 +1,63 @@
+"""Starts a server with an empty database for each test."""
+
+import os
+import re
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+from typing import ClassVar
+from unittest import TestCase
+
+from eventsourcing_sierradb import SierraDBClient
+
+START_SECONDS = 30
+
+
+class ServerTestCase(TestCase):
+    settings: ClassVar[dict[str, str]] = {}
+
+    def setUp(self) -> None:
+        binary = os.environ.get("SIERRADB_TEST_BINARY")
+        if not binary:
+            self.fail("set SIERRADB_TEST_BINARY to the path of a sierradb binary")
+        self.binary = Path(binary).resolve()
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.port = 0
+        self.start_server()
+        self.addCleanup(self.kill_server)
+        self.url = f"redis://127.0.0.1:{self.port}"
+        self.variables = {"PERSISTENCE_MODULE": "eventsourcing_sierradb", "SIERRADB_URL": self.url}
+        self.client = self.connect(self.url)
+
+    def connect(self, url: str, retry_seconds: float = 10) -> SierraDBClient:
+        client = SierraDBClient(url, retry_seconds)
+        self.addCleanup(client.close)
+        return client
+
+    def start_server(self) -> None:
+        """Starts the server. A restart keeps the data and the port."""
+        log = self.folder / "log"
+        with log.open("w") as output:
+            self.server = subprocess.Popen(
+                [self.binary, "--dir", "data", "--client-address", f"127.0.0.1:{self.port}"],
+                cwd=self.folder,
+                env={
+                    "HOME": str(self.folder),
+                    "SIERRA_MEMORY__LIMIT_BYTES": str(256 << 20),
+                    **self.settings,
+                },
+                stdout=output,
+                stderr=output,
+            )
+        deadline = time.monotonic() + START_SECONDS
+        while not (ready := re.search(r"ready to receive .*:(\d+)\n", log.read_text())):
+            if self.server.poll() is not None or time.monotonic() > deadline:
+                self.kill_server()
+                self.fail(f"the server did not start:\n{log.read_text()}")
+            time.sleep(0.01)
+        self.port = int(ready[1])
+
+    def kill_server(self) -> None:
+        self.server.kill()
+        self.server.wait()

@@ -1,0 +1,99 @@
+//! Chooses the partition key of each imported event, according to the server's key rule.
+
+use sierradb_protocol::{Command, KeyRule, StreamId, Value};
+use uuid::Uuid;
+
+use crate::cli::tool::peer::{Peer, PeerError};
+
+/// How an import chooses partition keys.
+#[derive(Debug, Clone)]
+pub(in crate::cli::tool) struct Keys {
+    /// The server's rule, or the reason why it is unknown.
+    pub(super) rule: Result<KeyRule, String>,
+    /// Whether to convert keys that follow from the other rule.
+    pub(super) converts: bool,
+}
+
+impl Keys {
+    /// Asks the server for its rule. A user who may not run `INFO` can still import events whose keys do not depend on it.
+    pub(super) async fn ask(peer: &mut Peer, converts: bool) -> Result<Self, PeerError> {
+        let rule = match peer.ask(&Command::Info(vec!["server".into()])).await {
+            Ok(Value::Bulk(info)) => rule_in(&String::from_utf8_lossy(&info)),
+            Ok(_) => Err("the server sent an unexpected reply to INFO".to_owned()),
+            Err(error @ PeerError::Refused { .. }) => Err(error.to_string()),
+            Err(error) => return Err(error),
+        };
+        Ok(Self { rule, converts })
+    }
+
+    /// The key that the server gives `stream` by default.
+    pub(super) fn default_of(&self, stream: &StreamId) -> Result<Uuid, String> {
+        match &self.rule {
+            Err(cause) if depends_on_rule(stream) => Err(format!(
+                "the partition key of stream {stream} depends on the server's key rule, which is unknown: {cause}"
+            )),
+            rule => Ok(rule.as_ref().copied().unwrap_or_default().key_of(stream.as_bytes())),
+        }
+    }
+
+    /// The key with which to store an event of `stream` that has `key` in the file.
+    pub(super) fn converted(&self, stream: &StreamId, key: Uuid) -> Result<Uuid, String> {
+        if self.converts && rule_of(stream, key).is_some() {
+            return self.default_of(stream);
+        }
+        Ok(key)
+    }
+
+    /// A warning, if `key` follows from another rule than the server's.
+    pub(super) fn warning(&self, stream: &StreamId, key: Uuid) -> Option<String> {
+        let own = *self.rule.as_ref().ok()?;
+        let other = rule_of(stream, key).filter(|rule| *rule != own)?;
+        Some(format!(
+            "the partition key of stream {stream} follows from the key rule '{}', but the server uses '{}'. Such streams keep \
+             their keys, so commands find them only with PARTITION_KEY. To convert the keys, import into an empty database \
+             with --rekey",
+            other.name(),
+            own.name(),
+        ))
+    }
+}
+
+/// Older servers do not report a rule, and use the whole name.
+fn rule_in(info: &str) -> Result<KeyRule, String> {
+    let name = info.lines().find_map(|line| line.strip_prefix("key_rule:"));
+    name.map_or(Ok(KeyRule::WholeName), |name| {
+        KeyRule::named(name).ok_or_else(|| format!("this version does not support '{name}'"))
+    })
+}
+
+fn depends_on_rule(stream: &StreamId) -> bool {
+    KeyRule::Braces.text(stream.as_bytes()) != stream.as_bytes()
+}
+
+/// The rule that gives `stream` this key, if exactly one does.
+fn rule_of(stream: &StreamId, key: Uuid) -> Option<KeyRule> {
+    let mut rules = [KeyRule::WholeName, KeyRule::Braces].into_iter();
+    depends_on_rule(stream).then(|| rules.find(|rule| rule.key_of(stream.as_bytes()) == key))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_reports_no_rule_uses_the_whole_name() {
+        assert_eq!(rule_in("# Server\r\nfeatures:\r\n"), Ok(KeyRule::WholeName));
+        assert_eq!(rule_in("# Server\r\nkey_rule:braces\r\n"), Ok(KeyRule::Braces));
+        assert!(rule_in("key_rule:other\r\n").unwrap_err().contains("'other'"));
+    }
+
+    #[test]
+    fn an_unknown_rule_matters_only_for_names_with_braces() {
+        let keys = Keys { rule: Err("NOPERM".to_owned()), converts: true };
+        let [plain, braced] = ["a-7", "a-{7}"].map(|name| StreamId::new(name).unwrap());
+        assert_eq!(keys.default_of(&plain), Ok(KeyRule::WholeName.key_of(b"a-7")));
+        assert!(keys.default_of(&braced).unwrap_err().ends_with("unknown: NOPERM"));
+        assert!(keys.converted(&braced, KeyRule::Braces.key_of(b"7")).is_err());
+        assert_eq!(keys.converted(&braced, Uuid::nil()), Ok(Uuid::nil()));
+    }
+}

@@ -1,0 +1,163 @@
+//! P33: the conditions of a stored write hold at its place in the log, and a refusal rests on what is stored.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use sierradb_protocol::command::{AppendEvent, EWrite};
+use sierradb_protocol::id::event_id_of_write;
+use sierradb_protocol::{Condition, ErrorCode, ExpectedVersion};
+use uuid::Uuid;
+
+use super::filter::selects;
+use super::ghost::Ghost;
+use super::ledger::{GENERATED_ID, OpId};
+use crate::history::{Draft, Expected, Failure, Seen};
+use crate::violation::{Checked, Violation, require};
+use crate::workload::answer;
+use crate::workload::judge::World;
+
+/// Nanoseconds in a millisecond.
+const MS: u64 = 1_000_000;
+
+/// The conditions of one submission.
+#[derive(Debug, Clone)]
+pub struct Conditional {
+    /// The submission.
+    pub op: OpId,
+    /// Its conditions.
+    pub conditions: Vec<Condition>,
+}
+
+/// The events of a write as the server must store them: with the ids from its write id, and with sorted, unique tags.
+pub fn events_of(write: &EWrite, key: Uuid) -> Vec<(AppendEvent, Vec<Bytes>)> {
+    let stored = (0..).zip(&write.events).map(|(position, it)| {
+        let mut event = it.event.clone();
+        let derived = write.write_id.as_ref().map(|id| event_id_of_write(key, id, position));
+        event.event_id = derived.or(event.event_id);
+        (event, BTreeSet::from_iter(it.tags.clone()).into_iter().collect())
+    });
+    stored.collect()
+}
+
+/// An event of a request as the ledger has it.
+pub fn draft(event: &AppendEvent, tags: Vec<Bytes>) -> Draft {
+    Draft {
+        id: event.event_id.map_or(GENERATED_ID, |it| it.as_u128()),
+        stream: event.stream_id.as_str().to_owned(),
+        expected: expected(event.expected_version),
+        name: String::from_utf8_lossy(event.event_name.as_bytes()).into_owned(),
+        timestamp_ns: event.timestamp_ms.map(|ms| ms * MS),
+        payload: event.payload.clone(),
+        metadata: event.metadata.clone(),
+        tags,
+    }
+}
+
+fn expected(version: ExpectedVersion) -> Expected {
+    match version {
+        ExpectedVersion::Any => Expected::Any,
+        ExpectedVersion::Exists => Expected::Exists,
+        ExpectedVersion::Empty => Expected::Empty,
+        ExpectedVersion::Exact(version) => Expected::Exact(version),
+    }
+}
+
+fn number_after(text: &str, marker: &str) -> Option<u64> {
+    text.split_once(marker)?.1.split(' ').next()?.parse().ok()
+}
+
+/// The number of events of a stream before a sequence.
+fn stream_len(ghost: &Ghost, (partition, stream): (u16, &[u8]), end: u64) -> u64 {
+    let is_before = |id: &u128| ghost.events().get(id).is_some_and(|it| it.sequence < end);
+    ghost.ids_of(partition, Some(&Bytes::copy_from_slice(stream))).partition_point(is_before) as u64
+}
+
+/// Whether `condition` holds just before `first`, the first event of its write.
+fn holds(ghost: &Ghost, condition: &Condition, first: &Seen) -> bool {
+    match condition {
+        Condition::Stream { stream_id, expected: version } => {
+            let stream = (first.partition, stream_id.as_bytes());
+            expected(*version).is_met_by(stream_len(ghost, stream, first.sequence))
+        }
+        Condition::Absent { selector, from } => {
+            let mut earlier = ghost
+                .events_from(first.partition, *from)
+                .take_while(|it| it.sequence < first.sequence);
+            *from <= first.sequence
+                && !earlier
+                    .any(|it| it.partition_key == first.partition_key && selects(selector, it))
+        }
+    }
+}
+
+impl Conditional {
+    /// Judges the write at its place, if the durable log has it.
+    ///
+    /// # Errors
+    /// If a condition does not hold there.
+    pub fn check_stored(&self, world: &World) -> Checked {
+        let (ghost, ledger) = (world.ghost.borrow(), world.ledger.borrow());
+        let draft = ledger.op(self.op).submission.events.first();
+        let Some(first) = draft.and_then(|it| ghost.events().get(&it.id)) else { return Ok(()) };
+        let broken = self.conditions.iter().find(|it| !holds(&ghost, it, first));
+        require(broken.is_none(), "conditions", "ignored", || {
+            let (op, partition, sequence) = (self.op, first.partition, first.sequence);
+            format!("submission {op} is stored at {partition}/{sequence} against {broken:?}")
+        })
+    }
+
+    /// Whether an error is the refusal that one of the conditions must or may get. `floor` is the number of events that
+    /// clients had seen in the partition when the write was sent.
+    ///
+    /// # Errors
+    /// If the event that the error names breaks a promise.
+    pub fn explains(
+        &self,
+        world: &World,
+        floor: u64,
+        (code, text): (ErrorCode, &str),
+    ) -> Result<bool, Violation> {
+        world.advance()?;
+        let submission = std::rc::Rc::clone(&world.ledger.borrow().op(self.op).submission);
+        let (partition, ghost) = (submission.partition, world.ghost.borrow());
+        let absent = |start: Option<u64>| {
+            self.conditions.iter().filter_map(move |it| match it {
+                Condition::Absent { selector, from } if start == Some(*from) => Some(selector),
+                _ => None,
+            })
+        };
+        if let Some(Failure::WrongVersion { stream, next }) = answer::failure(code, text) {
+            let len = |end| stream_len(&ghost, (partition, stream.as_bytes()), end);
+            let is_unmet = |it: &Condition| match it {
+                Condition::Stream { stream_id, expected: version } => {
+                    stream_id.as_str() == stream && !expected(*version).is_met_by(next)
+                }
+                Condition::Absent { .. } => false,
+            };
+            return Ok((len(floor)..=len(u64::MAX)).contains(&next)
+                && self.conditions.iter().any(is_unmet));
+        }
+        if number_after(text, "of partition ") != Some(partition.into()) {
+            return Ok(false);
+        }
+        if code == ErrorCode::InvalidArg && text.contains("is beyond the end") {
+            let from = number_after(text, "sequence ");
+            return Ok(from > Some(floor) && absent(from).next().is_some());
+        }
+        let (sequence, from) = (number_after(text, "event "), number_after(text, "none from "));
+        let is_match = |event: &&Seen| {
+            event.partition_key == submission.partition_key
+                && from <= Some(event.sequence)
+                && absent(from).any(|selector| selects(selector, event))
+                && submission.events.iter().all(|own| own.id != event.id)
+        };
+        let named = sequence.and_then(|it| ghost.events_from(partition, it).next());
+        let Some(event) = named.filter(is_match).filter(|_| code == ErrorCode::WrongVer).cloned()
+        else {
+            return Ok(false);
+        };
+        drop(ghost);
+        // The refusal has shown the event, so it must be committed.
+        world.event(&Seen { timestamp_ns: event.timestamp_ns / MS * MS, ..event }).map(|_| true)
+    }
+}

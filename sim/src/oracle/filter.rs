@@ -1,0 +1,123 @@
+//! P32: a filtered read returns exactly the events that pass its filter, and its position skips none of them.
+//!
+//! The unfiltered events come from the independent reader, and the matching shares no code with the product.
+
+use bytes::Bytes;
+use sierradb_protocol::{Filter, Selector};
+
+use super::order::key;
+use crate::history::Seen;
+use crate::violation::{Checked, Violation, require};
+use crate::workload::judge::World;
+
+/// Nanoseconds in a millisecond.
+const MS: u64 = 1_000_000;
+
+/// The events that a read asks for.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Wanted {
+    /// Its filter.
+    pub filter: Filter,
+    /// The partition key, if it reads only one.
+    pub key: Option<u128>,
+}
+
+/// The part of one partition that a reply covers.
+#[derive(Debug, Clone, Copy)]
+pub struct Span {
+    /// The partition.
+    pub partition: u16,
+    /// The position of the request.
+    pub start: u64,
+    /// The position of the reply.
+    pub next: u64,
+}
+
+/// Whether an event has one of the names, one of the prefixes and all tags of a selector.
+pub fn selects(selector: &Selector, event: &Seen) -> bool {
+    let has_prefix = |prefix: &Bytes| event.stream.get(..prefix.len()) == Some(prefix);
+    (selector.names.is_empty() || selector.names.contains(&event.name))
+        && (selector.prefixes.is_empty() || selector.prefixes.iter().any(has_prefix))
+        && selector.tags.iter().all(|tag| event.tags.contains(tag))
+}
+
+impl Wanted {
+    /// Whether the read must return this event.
+    pub fn passes(&self, event: &Seen) -> bool {
+        let Filter { alternatives, since_ms, .. } = &self.filter;
+        self.key.is_none_or(|key| key == event.partition_key)
+            && since_ms.is_none_or(|ms| event.timestamp_ns / MS >= ms)
+            && (alternatives.is_empty() || alternatives.iter().any(|it| selects(it, event)))
+    }
+
+    /// The sequences of the durable events in `span` that pass.
+    pub fn sequences(&self, world: &World, span: Span) -> Vec<u64> {
+        let ghost = world.ghost.borrow();
+        let events = ghost.events_from(span.partition, span.start);
+        let passing = events.take_while(|it| it.sequence < span.next).filter(|it| self.passes(it));
+        passing.map(|it| it.sequence).collect()
+    }
+
+    /// Returns a received event with its stored payload, if the read has asked to leave that out.
+    ///
+    /// # Errors
+    /// If the event does not pass, or has a payload that was not asked for.
+    pub fn complete(&self, world: &World, mut event: Seen) -> Result<Seen, Violation> {
+        let is_right =
+            self.passes(&event) && (!self.filter.omits_payload || event.payload.is_empty());
+        require(is_right, "filter", "unwanted", || {
+            format!("{self:?} returned {:.400}", format!("{event:?}"))
+        })?;
+        if self.filter.omits_payload {
+            world.advance()?;
+            let ghost = world.ghost.borrow();
+            event.payload =
+                ghost.events().get(&event.id).map(|it| it.payload.clone()).unwrap_or_default();
+        }
+        Ok(event)
+    }
+
+    /// Checks that `events` are exactly those that pass within `spans`.
+    ///
+    /// # Errors
+    /// If an event is missing, repeated or out of order, or if a position goes back or beyond the log.
+    pub fn check_page(&self, world: &World, spans: &[Span], events: &[Seen]) -> Checked {
+        world.advance()?;
+        let mut total = 0;
+        for span in spans {
+            let end = world.ghost.borrow().ids_of(span.partition, None).len() as u64;
+            let is_placed = (span.start..=end.max(span.start)).contains(&span.next);
+            require(is_placed, "filter", "position", || format!("{span:?} of {end} events"))?;
+            let own = events.iter().filter(|it| it.partition == span.partition);
+            let found: Vec<u64> = own.map(|it| it.sequence).collect();
+            let expected = self.sequences(world, *span);
+            require(found == expected, "filter", "events", || {
+                format!("{span:?} has {:.300} for {self:?}", format!("{expected:?}, not {found:?}"))
+            })?;
+            total += found.len();
+        }
+        require(total == events.len(), "filter", "events", || {
+            format!("only {total} of {} events lie in {spans:?}", events.len())
+        })
+    }
+
+    /// Checks that an ordered page is sorted, and that no match that clients have seen belongs before its last event.
+    ///
+    /// # Errors
+    /// If not.
+    pub fn check_order(&self, world: &World, spans: &[Span], events: &[Seen]) -> Checked {
+        let (ghost, ledger) = (world.ghost.borrow(), world.ledger.borrow());
+        let following = spans.iter().filter_map(|span| {
+            let floor = ledger.sequence_floor(span.partition);
+            let rest = ghost.events_from(span.partition, span.next);
+            rest.take_while(|it| it.sequence < floor).find(|it| self.passes(it))
+        });
+        let first = following.map(|it| key(&ghost, it)).min();
+        let keys: Vec<_> = events.iter().map(|it| key(&ghost, it)).chain(first).collect();
+        require(keys.is_sorted(), "filter", "unsorted", || {
+            format!(
+                "{self:?} has the (time, partition, sequence) {keys:?}; the last may be still to come"
+            )
+        })
+    }
+}

@@ -1,0 +1,137 @@
+//! Judges `EREAD` and `EALL` with a filter. Such a reply may end anywhere, as long as it says that there is more.
+
+use sierradb_protocol::command::{EAllFiltered, EReadFiltered, FilteredSources};
+use sierradb_protocol::{Cursor, PartitionId, Value};
+
+use super::client::{Client, Pending};
+use super::log::{self, Bounds, Source, Starts, data_bytes};
+use super::replies::{Reply, ensure, map, position_map, positions};
+use crate::history::Seen;
+use crate::oracle::filter::{Span, Wanted};
+use crate::violation::{Checked, Violation};
+
+/// A reply, with the limits of its request.
+struct Found {
+    events: Vec<Seen>,
+    next: Vec<u64>,
+    has_more: bool,
+    count: u64,
+    bytes: Option<u64>,
+}
+
+impl Client<'_> {
+    pub(super) fn judge_search(
+        &self,
+        pending: &Pending,
+        command: &EReadFiltered,
+        reply: Reply<'_>,
+    ) -> Checked {
+        if self.is_excused(pending, reply)? {
+            return Ok(());
+        }
+        let (starts, key) = match &command.sources {
+            FilteredSources::Key { key, from } => {
+                let partition = PartitionId::of_key(key.uuid(), self.world.partitions).get();
+                (
+                    vec![(Source::partition(partition), from.map(log::clamped))],
+                    Some(key.uuid().as_u128()),
+                )
+            }
+            FilteredSources::Partitions(it) => match log::partition_starts(self.world, it) {
+                Ok(starts) => (starts, None),
+                Err(error) => return reply.is_refusal(&error.into()),
+            },
+        };
+        let (wanted, bounds) =
+            (Wanted { filter: command.filter.clone(), key }, self.bounds(pending)?);
+        let (events, field) = reply.matches(self.world, &wanted)?;
+        let next: Vec<_> =
+            reply.read("next", |it| positions(it).ok_or(()))?.into_iter().map(|it| it.1).collect();
+        let (ahead, has_more) = (
+            reply.field("ahead").and_then(positions).unwrap_or_default(),
+            reply.read("has_more", Value::boolean)?,
+        );
+        let named: Vec<_> = starts.iter().map(|it| it.0.name()).zip(next.iter().copied()).collect();
+        let mut fields = vec![("events", field), ("next", position_map(&named))];
+        fields.extend((!ahead.is_empty()).then(|| ("ahead", position_map(&ahead))));
+        fields.push(("has_more", Value::Boolean(has_more)));
+        reply.is("page", map(fields))?;
+        self.check_ahead(&starts, &ahead, &bounds)?;
+        let found = Found { events, next, has_more, count: command.count(), bytes: command.bytes };
+        self.check_found(&wanted, (&starts, &bounds), &found)?;
+        self.check_waited(
+            pending,
+            command.block_ms.filter(|_| found.must_wait()),
+            !ahead.is_empty(),
+        )
+    }
+
+    pub(super) fn judge_search_all(
+        &mut self,
+        pending: &Pending,
+        command: &EAllFiltered,
+        reply: Reply<'_>,
+    ) -> Checked {
+        if (command.is_ordered && self.is_unordered(pending, reply))
+            || self.is_excused(pending, reply)?
+        {
+            return Ok(());
+        }
+        let (wanted, bounds) =
+            (Wanted { filter: command.filter.clone(), key: None }, self.bounds(pending)?);
+        let Some(starts) = self.cursor_starts(&command.all.cursor, &bounds, reply)? else {
+            return Ok(());
+        };
+        let (events, field) = reply.matches(self.world, &wanted)?;
+        let (Cursor { next, .. }, has_more) = self.read_page(reply, |_, _| ("events", field))?;
+        let found =
+            Found { events, next, has_more, count: command.all.count(), bytes: command.bytes };
+        let spans = self.check_found(&wanted, (&starts, &bounds), &found)?;
+        if command.is_ordered {
+            wanted.check_order(self.world, &spans, &found.events)?;
+        }
+        self.check_waited(pending, command.block_ms.filter(|_| found.must_wait()), false)
+    }
+
+    /// Returns the parts of the partitions that the reply covers.
+    fn check_found(
+        &self,
+        wanted: &Wanted,
+        (starts, bounds): (&Starts, &Bounds),
+        found: &Found,
+    ) -> Result<Vec<Span>, Violation> {
+        let Found { events, next, has_more, count, .. } = found;
+        let size = |it: &Seen| {
+            data_bytes(it) - if wanted.filter.omits_payload { it.payload.len() as u64 } else { 0 }
+        };
+        let (bytes, max_bytes) = (
+            events.iter().map(size).sum::<u64>(),
+            found.bytes.unwrap_or(u64::MAX).min(self.reply_limit()),
+        );
+        let fits = events.len() as u64 <= *count && (events.len() <= 1 || bytes <= max_bytes);
+        ensure(fits && next.len() == starts.len(), "page-size", || {
+            format!("got {} events with {bytes} bytes, and {next:?}", events.len())
+        })?;
+        let mut spans = Vec::new();
+        for ((source, start), next) in starts.iter().zip(next.iter().copied()) {
+            let (least, most) = bounds.of(self.world, source);
+            let first = events.iter().find_map(|it| source.position(it)).unwrap_or(next);
+            let span = Span { partition: source.partition, start: start.unwrap_or(first), next };
+            let is_right = next <= most.max(start.unwrap_or(0))
+                && (start.is_some() || first >= least)
+                && (*has_more || next >= least);
+            ensure(is_right, "page", || {
+                format!("{span:?} with has_more {has_more}, for {least} to {most} events")
+            })?;
+            spans.push(span);
+        }
+        wanted.check_page(self.world, &spans, events).map(|()| spans)
+    }
+}
+
+impl Found {
+    /// Whether a blocking read can only have ended with this reply because its time was up.
+    fn must_wait(&self) -> bool {
+        self.events.is_empty() && self.count > 0
+    }
+}

@@ -1,0 +1,172 @@
+//! An application that writes tagged events under conditions, and finds events with filters.
+//!
+//! The [`writer`] races several connections against each other, while the [`reader`] reads and subscribes. Both draw their
+//! requests from one small [`vocabulary`], so that filters and conditions often match. In a third of the runs the database
+//! takes its keys from braces, and [`keys`] checks that all commands and nodes apply the rule of the database.
+
+mod keys;
+mod reader;
+mod vocabulary;
+mod writer;
+
+use serde::{Deserialize, Serialize};
+use sierradb_io::Prng;
+use sierradb_io::sim::SimHost;
+
+use self::vocabulary::Vocabulary;
+use self::writer::Writer;
+use super::{Role, RoleKind, Script, Seat, Timed};
+use crate::disks::DIR;
+use crate::lane::everything::fleet::{Halt, Standing};
+use crate::mutants::{Mutant, server, servers};
+use crate::spec::{KEY_RULE, RunSpec};
+use crate::violation::{Checked, Violation};
+
+#[rustfmt::skip]
+pub(super) const BUGS: &[Mutant] = &[
+    server("filter_next_jumps", "a filtered read continues at the end of the log, after matches that it has not returned", 10),
+    servers(1, "chunk_end_missed", "the secondary index misses matches at the end of a segment", 40),
+    servers(1, "unsealed_skipped", "a search skips the segments that are not sealed", 10),
+    servers(1, "unindexed_skipped", "a search skips the events that have no secondary index", 40),
+    servers(1, "tags_in_flight_unseen", "a condition does not see the tags of appends in flight", 20),
+    servers(1, "repeat_checked_again", "the conditions of a repeated write are checked again", 20),
+    servers(1, "other_key_counts", "a condition sees the events of other keys in its partition", 20),
+    servers(1, "commit_during_check_missed", "a condition misses what is committed while it reads the disk", 100),
+    servers(1, "write_id_ignores_key", "the event ids of a write do not depend on its key", 10),
+    servers(3, "forwarded_conditions_dropped", "a forwarded write loses its conditions", 10),
+    servers(1, "last_brace_taken", "a command takes the key from the last braces of a name", 40),
+    Mutant { beside: Some(RoleKind::Members), ..server("joiner_keeps_own_rule", "a node that joins keeps its own key rule", 100) },
+];
+
+/// The number of the writer's races, and of the reader's steps, while faults strike.
+const STEPS: (u64, u64) = (14, 14);
+/// The number of reads through a member after the faults.
+const CALM_READS: usize = 3;
+
+/// One step of this role.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Step {
+    action: Action,
+    /// The source of all its details.
+    seed: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Action {
+    /// Sends pipelines of writes through several connections at once. It runs beside the other steps.
+    Race,
+    /// Reads pages with a filter.
+    Read,
+    /// Subscribes with a filter.
+    Follow,
+    /// Names streams without their keys.
+    Keys,
+    /// Waits for the end of the faults, and uses every member.
+    Settle,
+    /// Restarts a member with missing and corrupt secondary index files, once all other clients have ended.
+    LoseIndexes,
+}
+
+pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+    let faults_ms = spec.settings.faults_ms;
+    if draw.chance(1, 3) {
+        spec.settings.extra.insert(KEY_RULE.to_owned(), "'braces'".to_owned());
+    }
+    let mut timed: Vec<_> = (0..STEPS.0).map(|_| (draw.below(faults_ms), Action::Race)).collect();
+    for _ in 0..STEPS.1 {
+        let reads = [Action::Read, Action::Read, Action::Read, Action::Follow, Action::Keys];
+        timed.push((draw.below(faults_ms), pick(draw, &reads)));
+    }
+    timed.sort_by_key(|(at_ms, _)| *at_ms);
+    timed.push((faults_ms, Action::Settle));
+    timed.extend(draw.chance(1, 3).then_some((faults_ms, Action::LoseIndexes)));
+    let step = |(at_ms, action)| Timed { at_ms, step: Step { action, seed: draw.next_u64() } };
+    vec![timed.into_iter().map(step).collect()]
+}
+
+pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
+    let words = Vocabulary::new(seat);
+    let writer = Writer::new(&words);
+    let during_faults = async |actions: &[Action]| {
+        for Timed { at_ms, step } in script.iter().filter(|it| actions.contains(&it.step.action)) {
+            seat.at(*at_ms).await;
+            let draw = &mut Prng::new(step.seed);
+            let machine = seat.fleet().member(draw.next_u64());
+            seat.does(format_args!("{:?}", step.action));
+            match step.action {
+                _ if seat.stage.is_quiet() => break,
+                Action::Race => writer.race(draw).await?,
+                Action::Read => reader::read(&words, machine, draw).await?,
+                Action::Follow => reader::follow(&words, machine, draw).await?,
+                Action::Keys => keys::probe(&words, machine, draw).await?,
+                Action::Settle | Action::LoseIndexes => {}
+            }
+        }
+        Ok::<_, Violation>(())
+    };
+    let reads = during_faults(&[Action::Read, Action::Follow, Action::Keys]);
+    futures_util::future::try_join(during_faults(&[Action::Race]), reads).await?;
+
+    let mut is_alone = false;
+    for Timed { step, .. } in script {
+        let draw = &mut Prng::new(step.seed);
+        seat.does(format_args!("{:?}", step.action));
+        let machines = match step.action {
+            Action::Settle if !is_alone => {
+                seat.until_calm().await;
+                seat.fleet().with_standing(Standing::Member)
+            }
+            Action::LoseIndexes if !std::mem::replace(&mut is_alone, true) => {
+                seat.alone().await;
+                vec![restart_without_indexes(seat, draw).await]
+            }
+            _ => continue,
+        };
+        writer.race(draw).await?;
+        for machine in &machines {
+            keys::probe(&words, *machine, draw).await?;
+            for _ in 0..CALM_READS.max(2 * CALM_READS / machines.len()) {
+                reader::read(&words, *machine, draw).await?;
+            }
+        }
+        reader::follow(&words, seat.fleet().member(draw.next_u64()), draw).await?;
+    }
+    writer.replay()
+}
+
+/// Returns the machine that it has restarted.
+async fn restart_without_indexes(seat: &Seat, draw: &mut Prng) -> usize {
+    let (_turn, number) = (seat.fleet().turn().await, seat.fleet().member(draw.next_u64()));
+    let machine = seat.fleet().machine(number);
+    machine.stop(pick(draw, &[Halt::Kill, Halt::Shutdown])).await;
+    // These roles take a corrupt file that they have not corrupted for a bug.
+    let inspects = |role: &Role| matches!(role, Role::Monitor(_) | Role::Offline(_));
+    lose_indexes(&machine.host, !seat.spec().roles.iter().any(inspects), draw);
+    machine.start();
+    seat.until_calm().await;
+    seat.stage.count("find: lost indexes");
+    number
+}
+
+fn lose_indexes(host: &SimHost, may_corrupt: bool, draw: &mut Prng) {
+    for (path, len) in host.files() {
+        if !path.starts_with(DIR) || path.extension().is_none_or(|it| it != "sdx") || len == 0 {
+            continue;
+        }
+        let page = draw.below(len) / 4_096 * 4_096;
+        match draw.below(if may_corrupt { 6 } else { 2 }) {
+            0 => drop(host.remove_file(&path)),
+            2 => drop(host.truncate_file(&path, draw.below(len))),
+            3 => drop(host.overwrite(&path, page, &[0; 512])),
+            4 | 5 => drop(host.flip_bit(&path, page + draw.below(96), pick(draw, &[0, 1, 7]))),
+            _ => {}
+        }
+    }
+}
+
+/// One of `items`, which must not be empty.
+fn pick<T: Clone>(draw: &mut Prng, items: &[T]) -> T {
+    draw.pick(items).cloned().expect("a choice has items")
+}

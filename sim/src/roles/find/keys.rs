@@ -1,0 +1,72 @@
+//! P34: every command on every node gives a name the key that follows from the rule of the database.
+
+use sierradb_io::Prng;
+use sierradb_protocol::id::default_partition_key;
+use sierradb_protocol::reply::{Fields, FoundEvents, TaggedBatch};
+use sierradb_protocol::{PartitionId, Value};
+use uuid::Uuid;
+
+use super::pick;
+use super::vocabulary::Vocabulary;
+use crate::spec::RunSpec;
+use crate::violation::{Checked, require};
+
+/// The default key of a stream.
+pub(super) fn default_key(spec: &RunSpec, name: &str) -> Uuid {
+    let braced = name.split_once('{').and_then(|(_, rest)| Some(rest.split_once('}')?.0));
+    let text = braced.filter(|it| spec.has_brace_keys() && !it.is_empty()).unwrap_or(name);
+    default_partition_key(text.as_bytes())
+}
+
+/// Asks a node for its rule, and for the ends of some streams without giving their keys.
+pub(super) async fn probe(words: &Vocabulary<'_>, machine: usize, draw: &mut Prng) -> Checked {
+    let (seat, world) = (words.seat, &words.seat.stage.world);
+    let Some(mut link) = seat.connect(machine).await else { return Ok(()) };
+    let Some(Value::Bulk(info)) = link.ask_line("INFO server").await else { return Ok(()) };
+    let rule = if seat.spec().has_brace_keys() { "braces" } else { "whole-name" };
+    let info = String::from_utf8_lossy(&info);
+    let found = info.lines().find_map(|line| line.strip_prefix("key_rule:"));
+    require(found == Some(rule), "keys", "rule", || {
+        format!("n{} has the key rule {found:?}, not {rule}", machine + 1)
+    })?;
+    for name in &words.topic(draw).streams {
+        let key = default_key(seat.spec(), name);
+        let stream = (PartitionId::of_key(key, world.partitions).get(), name.clone());
+        let (floor, since_ms) =
+            (world.ledger.borrow().version_floor(&stream), words.calm_since_ms());
+        let last = floor.saturating_sub(1);
+        let lines = [
+            format!("ESVER {name}"),
+            format!("ESINFO {name}"),
+            format!("ESCAN {name} + - COUNT 1"),
+            format!("EREAD STREAMS {name} FROM {last} COUNT 1"),
+        ];
+        let line = pick(draw, &lines);
+        let Some(reply) = link.ask_line(&line).await else { return Ok(()) };
+        if let Value::Error { code, text } = &reply {
+            words.excuse(since_ms, *code, text)?;
+            continue;
+        }
+        world.advance()?;
+        let most = world.ghost.borrow().ids_of(stream.0, Some(&name.clone().into())).len() as u64;
+        require((floor..=most).contains(&shown_len(&reply)), "keys", "stream", || {
+            let reply = format!("{reply:?}");
+            format!("{line} to n{} got {reply:.300}; it has {floor} to {most} events", machine + 1)
+        })?;
+        seat.stage.count("find: names");
+    }
+    Ok(())
+}
+
+/// One above the stream version in a reply, or 0 if it has none.
+fn shown_len(reply: &Value) -> u64 {
+    let events = TaggedBatch::read(reply).map(|it| it.events);
+    let version = match events.or_else(|_| FoundEvents::read(reply).map(|it| it.events)) {
+        Ok(events) => events.first().map(|it| it.stream_version),
+        Err(_) => {
+            let field = Fields::of(reply).and_then(|it| it.get("stream_version"));
+            field.unwrap_or(reply).number().ok()
+        }
+    };
+    version.map_or(0, |it| it + 1)
+}

@@ -1,0 +1,157 @@
+//! The keys, streams, names and tags of this role, and the filters that are drawn from them.
+
+use sierradb_io::Prng;
+use sierradb_protocol::id::default_partition_key;
+use sierradb_protocol::{ErrorCode, Filter, Key, PartitionId, Selector, StreamId};
+use uuid::Uuid;
+
+use super::{keys, pick};
+use crate::config::Trouble;
+use crate::roles::Seat;
+use crate::violation::{Checked, require};
+
+/// The other clients use the last two names too.
+pub(super) const NAMES: [&str; 5] = ["Opened", "Enrolled", "Geändert", "Event0", "Event1"];
+pub(super) const TAGS: [&str; 6] = ["a", "ab", "course:1", "course:2", "student:1", "größe 9"];
+/// Whole categories, parts of categories, and texts that go beyond one.
+const PREFIXES: [&str; 10] =
+    ["cart-", "cart", "c", "cart-{", "bill:", "bill:{t", "t", "k0-", "k1-s0", "none/"];
+/// A time that is earlier than the clocks of the servers.
+pub(super) const EARLY_MS: u64 = 1_700_000_000_000;
+
+/// A partition key with the streams that this role gives it.
+#[derive(Debug)]
+pub(super) struct Topic {
+    /// The name that the key is made from, unless it is a key of the other clients.
+    name: Option<String>,
+    pub(super) key: Uuid,
+    pub(super) partition: u16,
+    pub(super) streams: Vec<String>,
+}
+
+#[derive(Debug)]
+pub(super) struct Vocabulary<'a> {
+    pub(super) seat: &'a Seat,
+    pub(super) topics: Vec<Topic>,
+}
+
+pub(super) fn stream_id(name: &str) -> StreamId {
+    StreamId::new(name).expect("the names of this role are valid")
+}
+
+impl<'a> Vocabulary<'a> {
+    /// Two named keys in one partition, a third one anywhere, and a key of the other clients.
+    pub(super) fn new(seat: &'a Seat) -> Self {
+        let world = &seat.stage.world;
+        let topic = |name: Option<String>, text: &str, key| Topic {
+            name,
+            key,
+            partition: PartitionId::of_key(key, world.partitions).get(),
+            streams: vec![
+                text.to_owned(),
+                format!("cart-{{{text}}}"),
+                format!("bill:{{{text}}}/{{last}}"),
+                format!("{{}}{{{text}}}"),
+            ],
+        };
+        let mut named = (seat.spec().seed % 100..).map(|number| {
+            let name = format!("t{number}");
+            topic(Some(name.clone()), &name, default_partition_key(name.as_bytes()))
+        });
+        let mut topics: Vec<Topic> = named.by_ref().take(2).collect();
+        topics.extend(
+            named.find(|it| topics.iter().take(1).any(|first| first.partition == it.partition)),
+        );
+        topics.push(topic(None, "home", world.places.home_at(0).key));
+        Self { seat, topics }
+    }
+
+    pub(super) fn topic(&self, draw: &mut Prng) -> &Topic {
+        draw.pick(&self.topics).expect("there are topics")
+    }
+
+    /// Whether `stream` has the key of `topic` by the rule of the database.
+    pub(super) fn follows(&self, topic: &Topic, stream: &str) -> bool {
+        keys::default_key(self.seat.spec(), stream) == topic.key
+    }
+
+    /// One of the ways to give the key of `topic`.
+    pub(super) fn key(&self, topic: &Topic, draw: &mut Prng) -> Key {
+        let stream = pick(draw, &topic.streams);
+        match topic.name.as_ref().filter(|_| draw.chance(3, 4)) {
+            Some(_) if self.follows(topic, &stream) => Key::Name(stream_id(&stream)),
+            Some(name) => Key::Name(stream_id(name)),
+            None => Key::Uuid(topic.key),
+        }
+    }
+
+    /// A selector with at least one word.
+    pub(super) fn selector(&self, draw: &mut Prng) -> Selector {
+        let mut selector = Selector::new();
+        for _ in 0..pick(draw, &[1, 1, 1, 2, 2, 4]) {
+            selector = match draw.below(8) {
+                0..4 => selector.tag(pick(draw, &TAGS)),
+                4 | 5 => selector.name(pick(draw, &NAMES)),
+                6 => selector.prefix(pick(draw, &PREFIXES)),
+                _ => {
+                    let streams = &self.topic(draw).streams;
+                    selector.prefix(pick(draw, streams))
+                }
+            };
+        }
+        selector
+    }
+
+    /// A filter with at least one word.
+    pub(super) fn filter(&self, draw: &mut Prng) -> Filter {
+        let mut filter = Filter::default();
+        for _ in 0..pick(draw, &[0, 1, 1, 1, 1, 2, 3]) {
+            filter = filter.or(self.selector(draw));
+        }
+        if filter.is_empty() || draw.chance(1, 5) {
+            let ghost = self.seat.stage.world.ghost.borrow();
+            let id = draw.pick(ghost.ids_of(self.topic(draw).partition, None));
+            let stored = id.and_then(|id| ghost.events().get(id));
+            let ms = stored.map_or(EARLY_MS, |it| it.timestamp_ns / 1_000_000);
+            filter = filter.since(ms + draw.below(2));
+        }
+        if draw.chance(1, 3) { filter.without_payload() } else { filter }
+    }
+
+    /// The number of events that clients have seen in a partition.
+    pub(super) fn floor(&self, partition: u16) -> u64 {
+        self.seat.stage.world.ledger.borrow().sequence_floor(partition)
+    }
+
+    /// Since when the servers have been free of faults, if every request must succeed now.
+    pub(super) fn calm_since_ms(&self) -> Option<u64> {
+        let (seat, fleet) = (self.seat, self.seat.fleet());
+        // A replica with a corrupt log does not vote.
+        let may_lack_majority = seat.stage.world.trouble == Trouble::Rot && fleet.factor.get() < 3;
+        fleet
+            .calm_since_ms()
+            .filter(|_| seat.stage.is_quiet() && seat.is_calm() && !may_lack_majority)
+    }
+
+    /// Whether there has been no fault since [`Self::calm_since_ms`] returned `since_ms`.
+    pub(super) fn has_stayed_calm(&self, since_ms: Option<u64>) -> bool {
+        since_ms.is_some() && self.calm_since_ms() == since_ms
+    }
+
+    /// Requires that a fault explains the error of a read.
+    pub(super) fn excuse(&self, since_ms: Option<u64>, code: ErrorCode, text: &str) -> Checked {
+        let stage = &self.seat.stage;
+        let is_explained = match code {
+            ErrorCode::ReadErr => return stage.world.read_failed(None, text),
+            // A node that has died, or has abandoned its join, stays in the table.
+            ErrorCode::TryAgain
+                if text.contains("did not confirm") && stage.fleet.has_changed() =>
+            {
+                true
+            }
+            ErrorCode::TryAgain | ErrorCode::ClusterDown => !self.has_stayed_calm(since_ms),
+            _ => false,
+        };
+        require(is_explained, "filter", "refused", || format!("{code} {text}"))
+    }
+}
