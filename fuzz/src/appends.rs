@@ -97,6 +97,7 @@ impl Appends<'_> {
                 expected: expected(event.expected, next),
                 name: "Happened".to_owned(),
                 timestamp_ns: None,
+                tags: Vec::new(),
                 payload: payload(op, nth, event.payload_len()),
                 metadata: payload(op, nth, usize::from(event.stream) % 3),
             });

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use sierradb::codecs::{IndexAnswers, IndexQuestions, ask_index, ask_run, seal_index};
+use sierradb::codecs::{
+    IndexAnswers, IndexQuestions, ask_index, ask_run, ask_secondary, seal_index,
+};
 use sierradb_io::sim::{SimConfig, Yields, run_with};
 use uuid::Uuid;
 
@@ -24,7 +26,7 @@ const STREAMS: [(u16, &str); 6] = [(0, "a"), (1, "a"), (0, "b"), (1, "b"), (0, "
 
 /// Takes the first byte as a choice. 0: the others are damage to a real index. Else they are the pages of a file whose
 /// checksums hold, whatever it says: each page its length (two bytes) and that many bytes behind the checksum.
-/// With 2 that file is a run, else the index of one segment.
+/// With 2 that file is a run, with 3 a secondary index, else the index of one segment.
 ///
 /// # Panics
 ///
@@ -43,6 +45,7 @@ pub fn sealed_index_decode(bytes: &[u8]) {
             }
         }
         Some((2, pages)) => drop(ask_as_run(pages)),
+        Some((3, pages)) => drop(ask_as_secondary(pages)),
         Some((_, pages)) => drop(ask([unpack(pages)])),
     }
 }
@@ -133,8 +136,21 @@ fn ask_as_run(pages: &[u8]) -> Option<usize> {
     )
 }
 
+fn ask_as_secondary(pages: &[u8]) -> Option<usize> {
+    let config = SimConfig { yields: Yields::Never, ..SimConfig::default() };
+    run_with(1, config, |host| async move {
+        ask_secondary(&host.boot(), Path::new("/"), unpack(pages)).await
+    })
+}
+
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn the_secondary_index_of_the_corpus_gets_past_every_check() {
+        let file = include_bytes!("../corpus/sealed_index_decode/secondary");
+        assert!(super::ask_as_secondary(&file[1..]).unwrap() >= 4);
+    }
+
     #[test]
     fn the_run_of_the_corpus_gets_past_every_check() {
         let run = include_bytes!("../corpus/sealed_index_decode/run");

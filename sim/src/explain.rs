@@ -50,6 +50,7 @@ fn checkers(role: &Role) -> &'static [&'static str] {
         Role::Backup(_) => &["backup", "era"],
         Role::Offline(_) => &["offline", "era"],
         Role::Monitor(_) => &["monitor"],
+        Role::Find(_) => &["find", "filter", "conditions", "keys"],
         Role::Order(_) => &["order", "notes"],
     }
 }

@@ -7,6 +7,7 @@ mod checkpoint;
 mod index_file;
 mod manifest;
 mod run;
+mod secondary;
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -16,6 +17,7 @@ pub use checkpoint::{RecalledEvents, recall_checkpoint};
 pub use index_file::{IndexAnswers, IndexQuestions, ask_index, seal_index};
 pub use manifest::decode_manifest;
 pub use run::ask_run;
+pub use secondary::ask_secondary;
 
 use crate::base::extension;
 use crate::replica::ReplicaEntry;

@@ -57,18 +57,18 @@ pub use base::event::{
     AppendResult, AppendedEvent, Direction, EventBatch, EventPlace, EventRecord, EventRef,
     EventVisitor, ReadRange, Visited,
 };
+#[doc(hidden)]
+pub use base::extension::encode_tags;
 pub use base::extension::{Extension, ExtensionError};
 #[doc(hidden)]
 pub use base::features::{Feature, Features};
-#[doc(hidden)]
-pub use base::extension::encode_tags;
-pub use base::search::{Matches, Search};
 pub use base::feed::{Watch, WatchAll};
 #[doc(hidden)]
 pub use base::note;
 pub use base::options::{DatabaseOptions, Preallocate};
 #[doc(hidden)]
 pub use base::order::{ClosedBucket, Horizon};
+pub use base::search::{Matches, Search};
 pub use base::stats::{
     BucketStats, CacheStats, DamagedPlace, IndexStats, ScrubStats, Stats, StreamCacheStats,
 };
@@ -82,7 +82,8 @@ pub use follow::{Source, Sources, Subject, Turn};
 #[doc(hidden)]
 pub use read::cached::Immediate;
 pub use sierradb_protocol::{
-    Condition, Filter, FilterError, Key, KeyRule, Selector, CurrentVersion, EventName, ExpectedVersion, PartitionId, PartitionSelector, StreamId,
+    Condition, CurrentVersion, EventName, ExpectedVersion, Filter, FilterError, Key, KeyRule,
+    PartitionId, PartitionSelector, Selector, StreamId,
 };
 pub use store::database::Database;
 #[doc(hidden)]

@@ -288,8 +288,11 @@ impl Store {
         let note_streams = self.known_note_streams(bucket);
         let segments = bucket.segment_set.read();
         let count = |len: usize| u64::try_from(len).unwrap_or(u64::MAX);
-        let live_bytes: usize =
-            segments.live.iter().map(|it| it.index.memory_bytes() + it.secondary.memory_bytes()).sum();
+        let live_bytes: usize = segments
+            .live
+            .iter()
+            .map(|it| it.index.memory_bytes() + it.secondary.memory_bytes())
+            .sum();
         let sealed = segments.sealed.iter();
         let live = segments.live.iter();
         let streams =

@@ -98,7 +98,8 @@ fn lasting(draw: &mut Prng, trouble: Trouble, scene: &Scene) -> Vec<Scheduled> {
                 let how = draw.pick(&all).copied().unwrap_or(Failing::Read);
                 let suffixes = [".seg", ".ckp", "state", ".idx", ".idx.tmp", "ends"];
                 let suffix = draw.pick(&suffixes).copied().unwrap_or(".idx");
-                let suffix = suffix.replace("idx", if after % 3 == 0 { "sdx" } else { "idx" });
+                let suffix =
+                    suffix.replace("idx", if after.is_multiple_of(3) { "sdx" } else { "idx" });
                 Act::Fail { node, how, suffix, after: after / 8 }
             }
             Trouble::Errors => {

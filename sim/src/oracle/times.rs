@@ -49,7 +49,8 @@ impl Searched {
 struct Stamp {
     term: u64,
     time_ns: u64,
-    is_note: bool,
+    /// Whether it is a note that only an ordered read causes.
+    is_of_order: bool,
 }
 
 /// The append times of the durable transactions.
@@ -74,12 +75,13 @@ impl Timeline {
                 )
             };
             require(time_ns > last.time_ns, "times", "fell", detail)?;
-            // A note proves that all nodes had enabled ordered reads before this term.
-            let has_lease = frame.term > last.term && log.iter().any(|it| it.is_note);
+            // Such a note proves that all nodes had enabled ordered reads before this term.
+            let has_lease = frame.term > last.term && log.iter().any(|it| it.is_of_order);
             let is_after_lease = !has_lease || time_ns > last.time_ns + LEASE_NS;
             require(is_after_lease, "order", "lease-ignored", detail)?;
         }
-        log.push(Stamp { term: frame.term, time_ns, is_note: frame.is_note });
+        let is_of_order = frame.is_note && frame.events.iter().any(|it| it.name != "enabled-brace-keys");
+        log.push(Stamp { term: frame.term, time_ns, is_of_order });
         self.by_id.extend(frame.events.iter().map(|event| (event.id, time_ns)));
         Ok(())
     }

@@ -486,7 +486,7 @@ impl Session {
             Frame::Subscribed { .. } | Frame::Ahead { .. } => {}
             Frame::Event { cursor, event, .. } => {
                 let tags = read_frame_tags(value).map_err(answer::unreadable(value))?;
-                let seen = answer::seen(&TaggedEvent::new(event, tags));
+                let seen = answer::seen(&TaggedEvent::new(*event, tags));
                 self.stage.world.event(&seen)?;
                 self.stage.pushes.set(self.stage.pushes.get() + 1);
                 follower.event(cursor, &seen)?;

@@ -162,7 +162,11 @@ mod tests {
     fn welcome(table: Table, incarnation: u128) -> Welcome {
         let addresses =
             vec![(2, "/ip4/10.0.0.2/tcp/1".to_owned()), (3, "/ip4/10.0.0.3/tcp/1".to_owned())];
-        let details = Some(Details { cluster_name: "orders".to_owned(), addresses });
+        let details = Some(Details {
+            cluster_name: "orders".to_owned(),
+            addresses,
+            order_clock_ns: Default::default(),
+        });
         let (incarnation, address) = (Uuid::from_u128(incarnation), String::new());
         Welcome { node: 1, incarnation, table, from: 1, address, details }
     }

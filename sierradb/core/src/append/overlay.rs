@@ -107,7 +107,13 @@ impl Overlay {
     pub(crate) fn new(hash_seed: u64) -> Self {
         let ids = sierradb_io::map(hash_seed);
         let (kept_heads, max_streams) = (KEPT_HEADS, KEPT_HEADS);
-        Self { streams: HashTable::new(), kept_heads, max_streams, ids, tags: sierradb_io::map(hash_seed) }
+        Self {
+            streams: HashTable::new(),
+            kept_heads,
+            max_streams,
+            ids,
+            tags: sierradb_io::map(hash_seed),
+        }
     }
 
     /// Keeps only so many heads of committed entries.
@@ -200,7 +206,9 @@ impl Overlay {
 
     /// Whether nothing behind entry `committed_index` is here. Looks at every stream.
     pub(crate) fn is_idle(&self, committed_index: u64) -> bool {
-        self.has_no_ids() && self.tags.is_empty() && self.streams.iter().all(|it| it.head.index <= committed_index)
+        self.has_no_ids()
+            && self.tags.is_empty()
+            && self.streams.iter().all(|it| it.head.index <= committed_index)
     }
 }
 

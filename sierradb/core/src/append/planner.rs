@@ -401,7 +401,12 @@ impl Planner {
     }
 
     /// How a stream stands, for the event `draft` or for a condition. `None`: only the disk knows.
-    fn head(&self, attempt: &Attempt<'_>, stream_id: &StreamId, draft: Option<&EventDraft>) -> Option<Judged> {
+    fn head(
+        &self,
+        attempt: &Attempt<'_>,
+        stream_id: &StreamId,
+        draft: Option<&EventDraft>,
+    ) -> Option<Judged> {
         let partition = attempt.partition.get();
         let hash = stream_hash(self.hash_seed, partition, stream_id.as_bytes());
         let name = StreamName { partition, stream_id, hash };
@@ -409,7 +414,9 @@ impl Planner {
         if let Some(kept) = overlaid.filter(|overlaid| overlaid.index <= self.committed_index) {
             return Some(Judged::committed(kept, hash));
         }
-        if let Some(overlaid) = overlaid.filter(|it| draft.is_some_and(|draft| is_welcome(attempt, draft, it))) {
+        if let Some(overlaid) =
+            overlaid.filter(|it| draft.is_some_and(|draft| is_welcome(attempt, draft, it)))
+        {
             return Some(Judged::in_flight(overlaid, 0, hash));
         }
         let live = attempt.view.live_stream(name);
@@ -453,7 +460,8 @@ impl Planner {
                 self.overlay.release_head(event.stream_hash, planned.index);
             }
             for (hash, position) in &planned.terms.tags {
-                self.overlay.release_tag(*hash, planned.fields.first_sequence + u64::from(*position));
+                self.overlay
+                    .release_tag(*hash, planned.fields.first_sequence + u64::from(*position));
             }
             for event_id in planned.given_ids() {
                 self.overlay.release_id(planned.fields.partition, event_id);
@@ -496,7 +504,11 @@ impl Judged {
     }
 }
 
-fn check_key(transaction: &Transaction, stream_id: &StreamId, stream: &Judged) -> Result<(), Verdict> {
+fn check_key(
+    transaction: &Transaction,
+    stream_id: &StreamId,
+    stream: &Judged,
+) -> Result<(), Verdict> {
     let got = transaction.partition_key;
     let is_same = |key: &StreamKey| match key {
         StreamKey::Default => transaction.has_default_key_of(stream_id),
@@ -518,7 +530,12 @@ fn check_version(
     standing: Standing,
 ) -> Result<(), Verdict> {
     let partition_key = transaction.partition_key;
-    let error = |current| AppendError::WrongVersion { current, expected, partition_key, stream_id: stream_id.detached() };
+    let error = |current| AppendError::WrongVersion {
+        current,
+        expected,
+        partition_key,
+        stream_id: stream_id.detached(),
+    };
     match judge(expected, standing) {
         Judgement::Met => Ok(()),
         Judgement::Refused { current } => Err(Verdict::Answered(Err(error(current)))),
@@ -594,9 +611,14 @@ impl Planner {
     }
 }
 
-fn terms_of(seed: u64, (transaction, partition): (&Transaction, PartitionId), append_time_ns: u64) -> Terms {
+fn terms_of(
+    seed: u64,
+    (transaction, partition): (&Transaction, PartitionId),
+    append_time_ns: u64,
+) -> Terms {
     let Transaction { partition_key: key, events, .. } = transaction;
-    let is_default = may_be_default(*key) && events.first().is_some_and(|it| transaction.has_default_key_of(&it.stream_id));
+    let is_default = may_be_default(*key)
+        && events.first().is_some_and(|it| transaction.has_default_key_of(&it.stream_id));
     let indexed = events.iter().map(|draft| Indexed {
         stream_id: draft.stream_id.as_bytes(),
         name: draft.event_name.as_bytes(),

@@ -40,7 +40,12 @@ impl View for Committed {
         0
     }
 
-    fn live_lacks_tag(&self, _partition: PartitionId, _hash: u64, _sequences: std::ops::Range<u64>) -> bool {
+    fn live_lacks_tag(
+        &self,
+        _partition: PartitionId,
+        _hash: u64,
+        _sequences: std::ops::Range<u64>,
+    ) -> bool {
         false
     }
 

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use sierradb_io::{Io, Mono};
-use sierradb_protocol::{Condition, Key, EventName, ExpectedVersion, PartitionId, PartitionSelector, StreamId};
+use sierradb_protocol::{
+    Condition, EventName, ExpectedVersion, Key, PartitionId, PartitionSelector, StreamId,
+};
 use uuid::Uuid;
 
 use crate::base::error::InvalidTransaction;

@@ -158,7 +158,10 @@ impl Bucket {
         let (is_due, has_tags) = {
             let segments = self.segment_set.read();
             let active = segments.live.last();
-            (active.is_some_and(LiveSegment::wants_delta), active.is_some_and(|it| it.secondary.recent.has_tags()))
+            (
+                active.is_some_and(LiveSegment::wants_delta),
+                active.is_some_and(|it| it.secondary.recent.has_tags()),
+            )
         };
         // Conditions on tags are likely to follow, also on a replica that becomes the leader.
         if has_tags && let Some(files) = &self.segment_set.secondary {
@@ -306,7 +309,8 @@ impl LiveSegment {
                     indexed.push(Indexed::from(&event));
                 }
                 let frame = LiveFrame { offset, partition, first_sequence, partition_key };
-                taken = Some((frame, Terms::of_stored(hash_seed, partition, partition_key, &indexed)));
+                taken =
+                    Some((frame, Terms::of_stored(hash_seed, partition, partition_key, &indexed)));
             }
             let end_offset = offset + header.frame_len();
             let chain = header.header_crc;

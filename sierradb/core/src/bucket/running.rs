@@ -403,7 +403,9 @@ impl Bucket {
             }
         }
         for (nth, need) in &need.searches {
-            let searched = Box::pin(self.search_for_condition(partition, need)).await.map_err(AppendError::Read)?;
+            let searched = Box::pin(self.search_for_condition(partition, need))
+                .await
+                .map_err(AppendError::Read)?;
             facts.searches.insert(*nth, searched);
         }
         Ok(facts)

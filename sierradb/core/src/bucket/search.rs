@@ -13,7 +13,13 @@ use crate::read;
 
 impl Bucket {
     /// As [`read::search::search`].
-    pub(crate) async fn search(&self, partition: PartitionId, search: &Search, range: ReadRange, work: u64) -> Result<Matches, ReadError> {
+    pub(crate) async fn search(
+        &self,
+        partition: PartitionId,
+        search: &Search,
+        range: ReadRange,
+        work: u64,
+    ) -> Result<Matches, ReadError> {
         let mut attempts = 0;
         loop {
             match read::search::search(&self.segment_set, partition, search, range, work).await {
@@ -24,9 +30,14 @@ impl Bucket {
     }
 
     /// Looks for the first event that breaks a condition, with a bounded amount of work.
-    pub(super) async fn search_for_condition(&self, partition: PartitionId, need: &SearchNeed) -> Result<Searched, ReadError> {
+    pub(super) async fn search_for_condition(
+        &self,
+        partition: PartitionId,
+        need: &SearchNeed,
+    ) -> Result<Searched, ReadError> {
         let work = self.io.knob(site!("search.condition_work"), CONDITION_WORK, 16);
-        let found = self.search(partition, &need.search, ReadRange::from(need.start, 1), work).await?;
+        let found =
+            self.search(partition, &need.search, ReadRange::from(need.start, 1), work).await?;
         let first = found.events.first().map(|event| event.partition_sequence);
         Ok(first.map_or(Searched::ClearUntil(found.next), Searched::Match))
     }

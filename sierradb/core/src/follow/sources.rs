@@ -81,8 +81,7 @@ impl Turn<'_> {
 
     /// As [`Self::delivered`], for a search that has examined everything before `next`.
     pub fn passed(self, next: u64, has_more: bool) -> bool {
-        let is_overtaken =
-            !has_more && self.feed.watermark(self.source.partition) > self.seen;
+        let is_overtaken = !has_more && self.feed.watermark(self.source.partition) > self.seen;
         let skipped = u64::from(is_overtaken && self.skips_overtaken.is_on());
         self.source.advance(next + skipped, has_more, self.seen);
         is_overtaken

@@ -141,7 +141,7 @@ impl SegmentSet {
             feed,
             heads: HeadCache::new(segments.last_sealed()),
             streams: StreamCache::default(),
-secondary: None,
+            secondary: None,
             prefetched_frames: PREFETCHED_FRAMES,
             segments: RwLock::new(segments),
             sources_changed: Arc::default(),

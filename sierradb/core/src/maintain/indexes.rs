@@ -115,7 +115,8 @@ impl Indexes {
         let filters = stop.run_until_cancelled(filters::keep(&self));
         let failed = stop.run_until_cancelled(merge::drop_failed_runs(&self));
         let earlier = stop.run_until_cancelled(secondary::keep_earlier(&self));
-        let (runs, files) = (merge::keep_merging(&self, &stop), secondary::keep_files(&self, &stop));
+        let (runs, files) =
+            (merge::keep_merging(&self, &stop), secondary::keep_files(&self, &stop));
         futures_util::future::join5(failed, filters, runs, earlier, files).await;
     }
 

@@ -211,7 +211,8 @@ impl Kept {
             let is_worth_it = segments.live.first().is_some_and(|first| {
                 first.is_rolled
                     && first.used_len >= SEAL_AT_ONCE_BYTES
-                    && first.index.memory_bytes() + first.secondary.memory_bytes() <= SEAL_AT_ONCE_INDEX_BYTES
+                    && first.index.memory_bytes() + first.secondary.memory_bytes()
+                        <= SEAL_AT_ONCE_INDEX_BYTES
             });
             let end = segments.live.last().map(|segment| (segment.file.number, segment.used_len));
             (rolled, is_worth_it, end.unwrap_or_default())

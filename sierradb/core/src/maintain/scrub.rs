@@ -251,7 +251,8 @@ impl Scrub {
             bucket.segment_set.note_damage(file.number, offset, &cause);
         }
         if let Some(sealed) = sealed
-            && let Err(error) = self.read_pages(sealed.index.footer().pages, |it| sealed.index.check_page(it)).await
+            && let Err(error) =
+                self.read_pages(sealed.index.footer().pages, |it| sealed.index.check_page(it)).await
         {
             report(bucket, &Index::Segment(Arc::clone(sealed)), &error);
         }
@@ -266,7 +267,8 @@ impl Scrub {
         let sealed = bucket.segment_set.read().sealed.clone();
         for span in files.spans_around(number, number).filter(|span| files.has(*span)) {
             if let Some(file) = files.get(&sealed, span).await
-                && let Err(error) = self.read_pages(file.page_count(), |it| file.check_page(it)).await
+                && let Err(error) =
+                    self.read_pages(file.page_count(), |it| file.check_page(it)).await
             {
                 files.failed(span, &error);
             }

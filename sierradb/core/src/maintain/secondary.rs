@@ -52,7 +52,8 @@ pub(super) async fn keep_earlier(indexes: &Indexes) {
     loop {
         let (changed, now) = (indexes.changed.notified(), indexes.io.clock().now());
         for open in indexes.buckets.each() {
-            if open.bucket.segment_set.secondary.as_ref().is_some_and(SecondaryFiles::wants_earlier) {
+            if open.bucket.segment_set.secondary.as_ref().is_some_and(SecondaryFiles::wants_earlier)
+            {
                 open.stop.run_until_cancelled(index_earlier(&open.bucket, &mut retries)).await;
             }
         }
@@ -76,7 +77,9 @@ async fn index_earlier(bucket: &Bucket, retries: &mut Retries) {
             Ok(index) => {
                 bucket.io.mark(site!("secondary.earlier_indexed"));
                 let mut segments = segment_set.write();
-                if let Some(live) = segments.live.iter_mut().find(|it| it.file.number == file.number) {
+                if let Some(live) =
+                    segments.live.iter_mut().find(|it| it.file.number == file.number)
+                {
                     live.secondary.earlier = Some(index);
                 }
             }
@@ -109,8 +112,17 @@ impl Builder<'_> {
         let may_try = |span: &Span| retries.may_try(bucket.id, *span, now);
         let all = Span { first: 0, last: 0 };
         let (span, outcome) = if self.files.stored().is_some() {
-            let Some(span) = self.files.due(sealed.last_number()).into_iter().find(may_try) else { return false };
-            (span, if span.count() == 1 { self.rebuild(&sealed, span).await } else { self.merge(&sealed, span).await })
+            let Some(span) = self.files.due(sealed.last_number()).into_iter().find(may_try) else {
+                return false;
+            };
+            (
+                span,
+                if span.count() == 1 {
+                    self.rebuild(&sealed, span).await
+                } else {
+                    self.merge(&sealed, span).await
+                },
+            )
         } else if may_try(&all) {
             (all, self.list(sealed.last_number()).await)
         } else {
@@ -141,13 +153,17 @@ impl Builder<'_> {
 
     async fn rebuild(&self, sealed: &Sealed, span: Span) -> Result<(), Failure> {
         let Merger { bucket, stop, .. } = self.merger;
-        let Some([segment]) = sealed.segments_of(span) else { return Err("the segment is missing".into()) };
+        let Some([segment]) = sealed.segments_of(span) else {
+            return Err("the segment is missing".into());
+        };
         let footer = segment.index.footer();
         self.merger.check_space(u64::from(footer.pages) * PAGE_LEN as u64, 0).await?;
         let pause = Duration::from_micros(footer.used_len * 1_000_000 / MERGE_BYTES_PER_SECOND);
         let due = bucket.io.clock().now() + pause;
         // Only the scan may be cancelled: a file operation would go on after the bucket is closed.
-        let index = stop.run_until_cancelled(scan(&segment.file.raw, footer.used_len, footer.hash_seed)).await;
+        let index = stop
+            .run_until_cancelled(scan(&segment.file.raw, footer.used_len, footer.hash_seed))
+            .await;
         self.files.store(segment, &index.ok_or("the database is shutting down")??).await?;
         bucket.io.mark(site!("secondary.rebuilt"));
         stop.run_until_cancelled(bucket.io.clock().sleep_until(due)).await;
@@ -185,9 +201,13 @@ impl Builder<'_> {
 
     /// Removes merged files that a wider one has replaced, or that cover no span of this log.
     async fn remove_unused(&self, last_sealed: u64) {
-        for span in self.files.stored().unwrap_or_default().into_iter().filter(|span| span.count() > 1) {
+        for span in
+            self.files.stored().unwrap_or_default().into_iter().filter(|span| span.count() > 1)
+        {
             let mut around = self.files.spans_around(span.first.max(1), last_sealed);
-            if around.find(|it| self.files.has(*it) || *it == span) != Some(span) && self.remove(&file_name(span)).await {
+            if around.find(|it| self.files.has(*it) || *it == span) != Some(span)
+                && self.remove(&file_name(span)).await
+            {
                 self.files.changed(span, false);
             }
         }

@@ -81,9 +81,15 @@ pub(super) struct Candidates<'a> {
 }
 
 impl<'a> Candidates<'a> {
-    pub(super) fn new(segment_set: &'a SegmentSet, partition: PartitionId, search: &'a Search) -> Self {
+    pub(super) fn new(
+        segment_set: &'a SegmentSet,
+        partition: PartitionId,
+        search: &'a Search,
+    ) -> Self {
         let seed = segment_set.hash_seed();
-        let term = |kind, value: &[u8]| Probe::new(Question::Term(term_hash(seed, kind, partition.get(), value)));
+        let term = |kind, value: &[u8]| {
+            Probe::new(Question::Term(term_hash(seed, kind, partition.get(), value)))
+        };
         let everything = [Selector::new()];
         let selectors = match search.filter().alternatives.as_slice() {
             [] => everything.as_slice(),
@@ -96,7 +102,8 @@ impl<'a> Candidates<'a> {
         };
         // Tags narrow a search enough. A key without a name cannot narrow it if some unknown stream has it by default.
         let key = search.partition_key().filter(|key| {
-            selectors.iter().any(|it| it.tags.is_empty()) && (search.key_name().is_some() || !may_be_default(*key))
+            selectors.iter().any(|it| it.tags.is_empty())
+                && (search.key_name().is_some() || !may_be_default(*key))
         });
         let own_stream = search.key_name().map(|name| OwnStream::new(segment_set, partition, name));
         let key = key.map(|key| (term(Term::Key, key.as_bytes()), own_stream));
@@ -136,7 +143,8 @@ impl<'a> Candidates<'a> {
 fn row_query(seed: u64, selector: &Selector, since_ns: u64) -> RowQuery {
     let names = selector.names.iter().map(|name| class_hash(seed, Term::Name, name)).collect();
     // A prefix without a separator fits streams of any number of categories.
-    let category = |prefix: &bytes::Bytes| Some(class_hash(seed, Term::Category, category_of(prefix)?));
+    let category =
+        |prefix: &bytes::Bytes| Some(class_hash(seed, Term::Category, category_of(prefix)?));
     let categories: Option<Vec<_>> = selector.prefixes.iter().map(category).collect();
     RowQuery { names, categories: categories.unwrap_or_default(), since_ns }
 }
@@ -168,9 +176,14 @@ impl Probe {
 }
 
 impl Question {
-    async fn look_up(&self, (segment_set, partition): (&SegmentSet, u16), position: u64) -> Range<u64> {
+    async fn look_up(
+        &self,
+        (segment_set, partition): (&SegmentSet, u16),
+        position: u64,
+    ) -> Range<u64> {
         let bugs = &segment_set.bugs;
-        let unless = |bug: MutantFlag, it: Range<u64>| if bug.is_on() { it.end..it.end } else { it };
+        let unless =
+            |bug: MutantFlag, it: Range<u64>| if bug.is_on() { it.end..it.end } else { it };
         let sealed = {
             let segments = segment_set.read();
             if let Some(part) = segments.live_secondary(partition, position) {
@@ -199,8 +212,12 @@ impl Question {
                 Self::Term(hash) => file.by_term(partition, *hash, position).await,
                 Self::Rows(query) => {
                     let found = file.by_rows(partition, query, position).await;
-                    let is_missed = |it: &Range<u64>| bugs.misses_chunk_end.is_on() && it.end == entry.sequences().end;
-                    found.map(|it| if is_missed(&it) && it.start > position { it.end..it.end } else { it })
+                    let is_missed = |it: &Range<u64>| {
+                        bugs.misses_chunk_end.is_on() && it.end == entry.sequences().end
+                    };
+                    found.map(|it| {
+                        if is_missed(&it) && it.start > position { it.end..it.end } else { it }
+                    })
                 }
             };
             match found {

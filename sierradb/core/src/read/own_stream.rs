@@ -38,8 +38,19 @@ impl EventVisitor for Numbers {
 }
 
 impl<'a> OwnStream<'a> {
-    pub(super) fn new(segment_set: &'a SegmentSet, partition: PartitionId, stream_id: &'a StreamId) -> Self {
-        Self { segment_set, partition, stream_id, ahead: VecDeque::new(), next_version: 0, rest: None }
+    pub(super) fn new(
+        segment_set: &'a SegmentSet,
+        partition: PartitionId,
+        stream_id: &'a StreamId,
+    ) -> Self {
+        Self {
+            segment_set,
+            partition,
+            stream_id,
+            ahead: VecDeque::new(),
+            next_version: 0,
+            rest: None,
+        }
     }
 
     /// The step from `position`. It holds for the events that were committed before the first call.
@@ -58,7 +69,11 @@ impl<'a> OwnStream<'a> {
     }
 
     /// Reads the next sequences from `position` on. Returns the last step if there are none.
-    async fn read_from(&mut self, position: u64, work: &mut Work) -> Result<Option<Step>, ReadError> {
+    async fn read_from(
+        &mut self,
+        position: u64,
+        work: &mut Work,
+    ) -> Result<Option<Step>, ReadError> {
         let newest = ReadRange { direction: Direction::Backward, ..ReadRange::from(0, 1) };
         let newest = self.read(newest, work).await?.pop();
         let Some((mut high, _)) = newest.filter(|(_, sequence)| *sequence >= position) else {
@@ -81,7 +96,8 @@ impl<'a> OwnStream<'a> {
 
     async fn read(&self, range: ReadRange, work: &mut Work) -> Result<Vec<(u64, u64)>, ReadError> {
         let mut numbers = Numbers(Vec::new());
-        let visit = visit_stream(self.segment_set, self.partition, self.stream_id, range, &mut numbers);
+        let visit =
+            visit_stream(self.segment_set, self.partition, self.stream_id, range, &mut numbers);
         Box::pin(visit).await?;
         work.add(numbers.0.len() as u64).await;
         Ok(numbers.0)

@@ -8,7 +8,9 @@ use super::candidates::{Candidates, Step, Work};
 use super::scan::visit_partition;
 use crate::base::error::ReadError;
 use crate::base::event::{EventRef, EventVisitor, ReadRange};
-use crate::base::limits::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES, SEARCH_GAP_EVENTS, SEARCH_UNIT_BYTES};
+use crate::base::limits::{
+    SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES, SEARCH_GAP_EVENTS, SEARCH_UNIT_BYTES,
+};
 use crate::base::search::{Matches, Search};
 use crate::index::lookup::SegmentSet;
 use crate::segment::event_codec::append_time_of_body;
@@ -36,7 +38,8 @@ pub(crate) async fn search(
     // Most searches for few events find them among the first candidates, so runs start short.
     let mut run_events = range.max_events.clamp(1, SCAN_CHUNK_EVENTS);
     while found.matches.next < end && !found.is_full && !work.is_spent() {
-        let (run, after) = next_run(&mut candidates, found.matches.next..end, run_events as u64, &mut work).await;
+        let (run, after) =
+            next_run(&mut candidates, found.matches.next..end, run_events as u64, &mut work).await;
         found.matches.next = run.start;
         match read_run((segment_set, partition), run.end, &mut found, &mut work).await {
             Ok(()) if found.matches.next == run.end => found.matches.next = after,
@@ -50,7 +53,12 @@ pub(crate) async fn search(
 }
 
 /// Returns the next sequences to read, which may be none, and the position up to which no other candidate follows.
-async fn next_run(candidates: &mut Candidates<'_>, left: Range<u64>, max_events: u64, work: &mut Work) -> (Range<u64>, u64) {
+async fn next_run(
+    candidates: &mut Candidates<'_>,
+    left: Range<u64>,
+    max_events: u64,
+    work: &mut Work,
+) -> (Range<u64>, u64) {
     let (mut run, mut position) = (left.start..left.start, left.start);
     loop {
         match candidates.step(position, work).await {
@@ -65,7 +73,8 @@ async fn next_run(candidates: &mut Candidates<'_>, left: Range<u64>, max_events:
                 }
             }
         }
-        let is_complete = position - run.end > SEARCH_GAP_EVENTS || position - run.start >= max_events;
+        let is_complete =
+            position - run.end > SEARCH_GAP_EVENTS || position - run.start >= max_events;
         if is_complete || position == left.end || work.is_spent() {
             return (run, position);
         }
@@ -125,7 +134,9 @@ impl EventVisitor for Collector<'_> {
                 return;
             }
             self.matches.events.push(record);
-            self.matches.append_times_ns.push(append_time_of_body(event.body).expect("the frame was decoded"));
+            self.matches
+                .append_times_ns
+                .push(append_time_of_body(event.body).expect("the frame was decoded"));
             self.is_full = self.matches.events.len() >= self.range.max_events;
         }
         self.matches.next = event.partition_sequence + 1;

@@ -471,7 +471,10 @@ impl Database {
         Ok((bucket, partition))
     }
 
-    pub(super) fn bucket_or_error(&self, partition: PartitionId) -> Result<Cow<'_, Arc<Bucket>>, ReadError> {
+    pub(super) fn bucket_or_error(
+        &self,
+        partition: PartitionId,
+    ) -> Result<Cow<'_, Arc<Bucket>>, ReadError> {
         let is_refused = |bucket: &Bucket| {
             mutant!(self.store.io, full_stops_reads)
                 && matches!(bucket.admission().health(), Health::Full { .. })

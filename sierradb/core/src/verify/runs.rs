@@ -46,7 +46,12 @@ pub(super) async fn check(
 }
 
 /// The segments of `span`, if each has an index file that opens.
-pub(super) async fn inputs(io: &Io, dir: &Path, found: &[FoundSegment], span: Span) -> Option<Sealed> {
+pub(super) async fn inputs(
+    io: &Io,
+    dir: &Path,
+    found: &[FoundSegment],
+    span: Span,
+) -> Option<Sealed> {
     let (mut segments, cache) = (Vec::new(), no_cache());
     for number in span.first..=span.last {
         let raw =
@@ -83,9 +88,7 @@ impl Compared {
 impl Output for Compared {
     async fn put(&mut self, pages: Bytes) -> Result<(), MergeError> {
         if read(self.file.as_ref(), self.offset, pages.len()).await? != pages {
-            return Err(MergeError::GivenUp {
-                why: "it does not match its segments",
-            });
+            return Err(MergeError::GivenUp { why: "it does not match its segments" });
         }
         self.offset += pages.len() as u64;
         Ok(())

@@ -23,15 +23,22 @@ use crate::recovery::found_segments::FoundSegment;
 ///
 /// # Errors
 /// The directory cannot be listed.
-pub(super) async fn check(io: &Io, dir: &Path, found: &[FoundSegment], findings: &mut Findings) -> Result<(), DiskError> {
+pub(super) async fn check(
+    io: &Io,
+    dir: &Path,
+    found: &[FoundSegment],
+    findings: &mut Findings,
+) -> Result<(), DiskError> {
     for entry in files_of(io, dir).await? {
         let Some(span) = span_of(&entry.name) else { continue };
         let Some(sealed) = inputs(io, dir, found, span).await else { continue };
         match compare(io, dir, &sealed, span).await {
             // A bad input is a finding of its own.
-            Ok(()) | Err(MergeError::Input { .. } | MergeError::Output(IndexError::Mismatch { .. })) => {}
+            Ok(())
+            | Err(MergeError::Input { .. } | MergeError::Output(IndexError::Mismatch { .. })) => {}
             Err(error) => {
-                let problem = Problem::SecondaryIndex { file: entry.name, cause: with_causes(error) };
+                let problem =
+                    Problem::SecondaryIndex { file: entry.name, cause: with_causes(error) };
                 findings.repairable(Place::BUCKET, problem);
             }
         }
@@ -39,7 +46,12 @@ pub(super) async fn check(io: &Io, dir: &Path, found: &[FoundSegment], findings:
     Ok(())
 }
 
-async fn open(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<SecondaryFile, IndexError> {
+async fn open(
+    io: &Io,
+    dir: &Path,
+    sealed: &Sealed,
+    span: Span,
+) -> Result<SecondaryFile, IndexError> {
     let identity = Identity::of(sealed.segments_of(span).unwrap_or_default());
     SecondaryFile::open(io.disk(), dir, (span, identity), no_cache()).await
 }
@@ -50,11 +62,14 @@ async fn compare(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<(),
         stored.check_page(page).await?;
     }
     let named = (span, Identity::of(sealed));
-    let mut output = Compared::new(io.disk().open(&dir.join(file_name(span)), OpenOptions::READ).await?);
+    let mut output =
+        Compared::new(io.disk().open(&dir.join(file_name(span)), OpenOptions::READ).await?);
     if let [segment] = &**sealed {
         let footer = segment.index.footer();
         // Corrupt frames are a finding of their own.
-        let Ok(index) = scan(&segment.file.raw, footer.used_len, footer.hash_seed).await else { return Ok(()) };
+        let Ok(index) = scan(&segment.file.raw, footer.used_len, footer.hash_seed).await else {
+            return Ok(());
+        };
         for pages in pages_of(&index, named) {
             output.put(pages).await?;
         }

@@ -16,6 +16,7 @@ mod notes;
 mod rot;
 mod runs;
 mod scrub;
+mod search;
 mod spread;
 mod stopped;
 mod successor;

@@ -172,7 +172,12 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
         }
         AnyCommand::EWrite(command) => match target {
             Target::Append(key, at) => write::run(caller, key, at, command),
-            _ => misled("EWRITE"),
+            Target::Transaction(..)
+            | Target::Read(_)
+            | Target::ReadAny
+            | Target::Nothing
+            | Target::Everything
+            | Target::Refused(_) => misled("EWRITE"),
         },
         AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
         AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),

@@ -184,7 +184,10 @@ impl Client<'_> {
     }
 
     fn write(&mut self, draw: &mut Prng, request: Vec<Bytes>, write: &EWrite) {
-        let Ok(key) = key_of(write) else { return drop(self.push(draw, request)) };
+        let Ok(key) = key_of(write) else {
+            self.push(draw, request);
+            return;
+        };
         let events: Vec<_> = write.events.iter().map(|it| it.event.clone()).collect();
         if self.link.is_some() && self.is_harmless(key, &events) {
             let tagged = conditions::events_of(write, key);

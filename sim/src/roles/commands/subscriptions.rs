@@ -63,7 +63,7 @@ pub(super) struct Subscription {
 impl Form {
     fn name(&self) -> Option<&Bytes> {
         match self {
-            Self::Frames(_) => None,
+            Self::Frames(..) => None,
             Self::Channel(name) | Self::Pattern { name, .. } => Some(name),
         }
     }

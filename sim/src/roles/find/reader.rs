@@ -55,7 +55,7 @@ fn partitions(spans: &[Span]) -> EPSub {
     let line = format!("EPSUB {} FROM MAP {} PUSH event", names.join(","), positions.join(" "));
     match Command::from_args(&split(&line)) {
         Ok(Command::EPSub(command)) => command,
-        other => panic!("{line} is {other:?}"),
+        other => unreachable!("{line} is {other:?}"),
     }
 }
 
@@ -195,7 +195,7 @@ pub(super) async fn follow(words: &Vocabulary<'_>, machine: usize, draw: &mut Pr
             // The role `commands` judges the frames that end a subscription.
             return Ok(());
         };
-        let event = TaggedEvent::new(event, read_frame_tags(&frame).map_err(unreadable)?);
+        let event = TaggedEvent::new(*event, read_frame_tags(&frame).map_err(unreadable)?);
         let seen = take(words, &wanted, &event)?;
         let Some(span) = spans.get_mut(usize::from(seen.partition)) else { break };
         (span.start, span.next) = (span.next, seen.sequence + 1);

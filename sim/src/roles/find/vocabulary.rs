@@ -110,7 +110,8 @@ impl<'a> Vocabulary<'a> {
         }
         if filter.is_empty() || draw.chance(1, 5) {
             let ghost = self.seat.stage.world.ghost.borrow();
-            let id = draw.pick(ghost.ids_of(self.topic(draw).partition, None));
+            let partition = self.topic(draw).partition;
+            let id = draw.pick(ghost.ids_of(partition, None));
             let stored = id.and_then(|id| ghost.events().get(id));
             let ms = stored.map_or(EARLY_MS, |it| it.timestamp_ns / 1_000_000);
             filter = filter.since(ms + draw.below(2));

@@ -47,7 +47,7 @@ pub(super) async fn drill(bench: &mut Bench, original: &Directory, logs: &[Log])
 
 async fn load_streams(bench: &mut Bench, sizes: Sizes, logs: &[Log]) -> Checked {
     let mut streams: BTreeMap<_, Vec<Seen>> = BTreeMap::new();
-    for event in logs.iter().flat_map(Log::events) {
+    for event in logs.iter().flat_map(Log::visible_events) {
         streams.entry((event.partition, &event.stream)).or_default().push(event.clone());
     }
     let database = succeeds("index-page/open", open(bench, sizes).await)?;

@@ -136,6 +136,7 @@ pub(super) async fn check_settled(bench: &Bench, corrupt_files: &[&str]) -> Chec
     let was_corrupt = |suffix| corrupt_files.iter().any(|name| name.ends_with(suffix));
     let left = report.findings.iter().find(|finding| match finding.problem {
         Problem::Index { .. } | Problem::MergedIndex { .. } => !was_corrupt(".idx"),
+        Problem::SecondaryIndex { .. } => !was_corrupt(".sdx"),
         Problem::StateSlot { .. } => !was_corrupt("state"),
         Problem::Garbage { .. } => !was_corrupt(".idx"),
         _ => true,

@@ -40,7 +40,9 @@ impl Waiting {
     /// Whether it is not worth a look before what is read for it is there. A single stream may be known by then: others
     /// in front went there as well.
     fn awaits_read(&self) -> bool {
-        let is_much = |need: &ColdNeed| !need.ids.is_empty() || !need.searches.is_empty() || need.streams.len() > 1;
+        let is_much = |need: &ColdNeed| {
+            !need.ids.is_empty() || !need.searches.is_empty() || need.streams.len() > 1
+        };
         self.facts.is_none() && self.need.as_ref().is_some_and(is_much)
     }
 

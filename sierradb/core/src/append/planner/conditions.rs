@@ -61,17 +61,22 @@ impl Planner {
         let mut must_wait = false;
         for (nth, condition) in transaction.conditions().iter().enumerate() {
             match condition {
-                Condition::Stream { stream_id, expected } => match self.head(attempt, stream_id, None) {
-                    Some(stream) => {
-                        check_key(transaction, stream_id, &stream)?;
-                        check_version(transaction, (stream_id, *expected), stream.standing)?;
+                Condition::Stream { stream_id, expected } => {
+                    match self.head(attempt, stream_id, None) {
+                        Some(stream) => {
+                            check_key(transaction, stream_id, &stream)?;
+                            check_version(transaction, (stream_id, *expected), stream.standing)?;
+                        }
+                        None => drop(attempt.need().streams.insert(stream_id.clone())),
                     }
-                    None => drop(attempt.need().streams.insert(stream_id.clone())),
-                },
+                }
                 Condition::Absent { selector, from } => {
                     let partition_id = attempt.partition.get();
                     if *from > self.next_sequence(attempt.partition) {
-                        return Err(Verdict::Answered(Err(AppendError::BeyondEnd { partition_id, from: *from })));
+                        return Err(Verdict::Answered(Err(AppendError::BeyondEnd {
+                            partition_id,
+                            from: *from,
+                        })));
                     }
                     let start = self.check_committed(attempt, nth, (selector, *from))?;
                     must_wait |= self.may_match_in_flight(attempt, selector, start);
@@ -86,17 +91,26 @@ impl Planner {
         let transaction = attempt.transaction;
         for (nth, condition) in transaction.conditions().iter().enumerate() {
             match condition {
-                Condition::Stream { stream_id, .. } if self.head(attempt, stream_id, None).is_none() => {
+                Condition::Stream { stream_id, .. }
+                    if self.head(attempt, stream_id, None).is_none() =>
+                {
                     attempt.need().streams.insert(stream_id.clone());
                 }
                 Condition::Stream { .. } => {}
-                Condition::Absent { selector, from } => drop(self.check_committed(attempt, nth, (selector, *from))),
+                Condition::Absent { selector, from } => {
+                    drop(self.check_committed(attempt, nth, (selector, *from)))
+                }
             }
         }
     }
 
     /// Checks condition `nth` against committed events, and returns the first sequence that is left to check.
-    fn check_committed(&self, attempt: &mut Attempt<'_>, nth: usize, (selector, from): (&Selector, u64)) -> Result<u64, Verdict> {
+    fn check_committed(
+        &self,
+        attempt: &mut Attempt<'_>,
+        nth: usize,
+        (selector, from): (&Selector, u64),
+    ) -> Result<u64, Verdict> {
         let (partition, bugs) = (attempt.partition, self.bugs.conditions);
         let end = attempt.view.committed_end(partition);
         let start = match attempt.facts.and_then(|facts| facts.searches.get(&nth)) {
@@ -105,13 +119,16 @@ impl Planner {
                 let error = AppendError::ConditionFailed { partition_id, sequence, matched, from };
                 return Err(Verdict::Answered(Err(error)));
             }
-            Some(Searched::ClearUntil(_)) if bugs.ignores_later_commits.is_on() => return Ok(u64::MAX),
+            Some(Searched::ClearUntil(_)) if bugs.ignores_later_commits.is_on() => {
+                return Ok(u64::MAX);
+            }
             Some(&Searched::ClearUntil(sequence)) => sequence.max(from),
             None => from,
         };
         let lacks = |hash| attempt.view.live_lacks_tag(partition, hash, start..end);
         if start < end && !self.tag_hashes(partition.get(), selector).any(lacks) {
-            let mut search = Search::new(sierradb_protocol::Filter::from(selector.clone()).without_payload());
+            let mut search =
+                Search::new(sierradb_protocol::Filter::from(selector.clone()).without_payload());
             if !bugs.counts_other_keys.is_on() {
                 search = search.with_key(attempt.transaction.key());
             }
@@ -122,8 +139,10 @@ impl Planner {
 
     fn may_match_in_flight(&self, attempt: &Attempt<'_>, selector: &Selector, start: u64) -> bool {
         let is_blind = self.bugs.conditions.ignores_tags_in_flight.is_on();
-        let is_in_flight = |hash| !is_blind && self.overlay.last_with_tag(hash).is_some_and(|last| last >= start);
-        start < self.next_sequence(attempt.partition) && self.tag_hashes(attempt.partition.get(), selector).all(is_in_flight)
+        let is_in_flight =
+            |hash| !is_blind && self.overlay.last_with_tag(hash).is_some_and(|last| last >= start);
+        start < self.next_sequence(attempt.partition)
+            && self.tag_hashes(attempt.partition.get(), selector).all(is_in_flight)
     }
 
     fn tag_hashes(&self, partition: u16, selector: &Selector) -> impl Iterator<Item = u64> {

@@ -133,9 +133,9 @@ impl Section {
             Self::RunEvents => 11,
             Self::RunStreams => 12,
             Self::FilterShapes => 13,
-Self::Postings => 14,
-Self::Rows => 15,
-Self::Directory => 16,
+            Self::Postings => 14,
+            Self::Rows => 15,
+            Self::Directory => 16,
         }
     }
 
@@ -147,15 +147,16 @@ Self::Directory => 16,
             Self::RunEvents => 10,
             Self::RunStreams => 34,
             Self::FilterShapes => SHAPE_LEN,
-Self::Postings => POSTING_LEN,
-Self::Rows => CHUNK_LEN,
+            Self::Postings => POSTING_LEN,
+            Self::Rows => CHUNK_LEN,
             Self::Log | Self::Partitions => 24,
             Self::Fences => 4,
             Self::StreamPostings
             | Self::PartitionPostings
             | Self::EventFilter
             | Self::StreamFilter
-            | Self::Directory | Self::Footer => 1,
+            | Self::Directory
+            | Self::Footer => 1,
         }
     }
 
@@ -171,9 +172,9 @@ impl std::fmt::Display for Section {
             Self::Events | Self::RunEvents => "events",
             Self::Streams | Self::RunStreams => "streams",
             Self::FilterShapes => "filter shapes",
-Self::Postings => "postings",
-Self::Rows => "rows",
-Self::Directory => "directory",
+            Self::Postings => "postings",
+            Self::Rows => "rows",
+            Self::Directory => "directory",
             Self::StreamPostings => "stream postings",
             Self::PartitionPostings => "partition postings",
             Self::Log => "log",

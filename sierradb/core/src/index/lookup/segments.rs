@@ -154,7 +154,12 @@ impl Segments {
     }
 
     /// Whether memory proves that none of `sequences`, which must be committed, has the tag with this hash.
-    pub(crate) fn live_lacks_tag(&self, partition: u16, hash: u64, mut sequences: Range<u64>) -> bool {
+    pub(crate) fn live_lacks_tag(
+        &self,
+        partition: u16,
+        hash: u64,
+        mut sequences: Range<u64>,
+    ) -> bool {
         while !sequences.is_empty() {
             let part = self.live_secondary(partition, sequences.start);
             match part.map(|part| part.by_term(partition, hash, sequences.start)) {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::postings::{KEY_LEN, PostingKey};
+use super::postings::{KEY_LEN, PostingKey, SEQUENCE_MASK};
 use super::rows::Codes;
 use crate::index::file::footer::Footer;
 use crate::index::file::page::{Extent, take};
@@ -38,6 +38,10 @@ impl Identity {
         }
         Self(hash.digest128())
     }
+
+    pub(crate) fn to_le_bytes(self) -> [u8; 16] {
+        self.0.to_le_bytes()
+    }
 }
 
 /// The last page of a file.
@@ -53,7 +57,7 @@ impl SecondaryFooter {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
         out.extend(VERSION.to_le_bytes());
-        out.extend(self.identity.0.to_le_bytes());
+        out.extend(self.identity.to_le_bytes());
         [self.postings, self.rows, self.directory].into_iter().for_each(|it| it.encode(&mut out));
         out
     }
@@ -112,20 +116,25 @@ impl Directory {
 
     pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let bytes = &mut bytes;
-        let code = |it: &mut &[u8]| Some((u32::from_le_bytes(take(it)?), u8::from_le_bytes(take(it)?)));
+        let code =
+            |it: &mut &[u8]| Some((u32::from_le_bytes(take(it)?), u8::from_le_bytes(take(it)?)));
         let mut codes = Codes::default();
         codes.names.0 = list(bytes, code)?;
         codes.categories.0 = list(bytes, code)?;
         let partitions = list(bytes, |it| {
             let partition = u16::from_le_bytes(take(it)?);
             let sequences = u64::from_le_bytes(take(it)?)..u64::from_le_bytes(take(it)?);
-            Some((partition, Covered { sequences, first_chunk: u32::from_le_bytes(take(it)?) }))
+            let covered = Covered { sequences, first_chunk: u32::from_le_bytes(take(it)?) };
+            (covered.sequences.end <= SEQUENCE_MASK).then_some((partition, covered))
         })?;
         let fences = list(bytes, |it| Some(PostingKey::decode(&take::<KEY_LEN>(it)?)))?;
         bytes.is_empty().then_some(Self { codes, partitions, fences })
     }
 }
 
-fn list<T, C: FromIterator<T>>(bytes: &mut &[u8], item: impl Fn(&mut &[u8]) -> Option<T>) -> Option<C> {
+fn list<T, C: FromIterator<T>>(
+    bytes: &mut &[u8],
+    item: impl Fn(&mut &[u8]) -> Option<T>,
+) -> Option<C> {
     (0..u32::from_le_bytes(take(bytes)?)).map(|_| item(bytes)).collect()
 }

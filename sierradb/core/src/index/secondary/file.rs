@@ -57,12 +57,14 @@ impl SecondaryFile {
         let count = u32::try_from(file.len().await?.div_ceil(PAGE_LEN as u64)).unwrap_or(0);
         let last = count.checked_sub(1).ok_or(invalid("the file is empty"))?;
         let pages = Pages::new(file, cache, span.page_owner(), count);
-        let footer = SecondaryFooter::decode(&pages.entries_uncached(Section::Footer, last).await?, last);
+        let footer =
+            SecondaryFooter::decode(&pages.entries_uncached(Section::Footer, last).await?, last);
         let footer = footer.ok_or(invalid("unknown version or invalid sections"))?;
         if footer.identity != identity {
             return Err(IndexError::Mismatch { field: "identity match", expected: 1, found: 0 });
         }
-        let directory = Directory::decode(&pages.section(Section::Directory, footer.directory).await?);
+        let directory =
+            Directory::decode(&pages.section(Section::Directory, footer.directory).await?);
         let directory = directory.filter(|it| it.fences.len() == footer.postings.pages as usize);
         Ok(Self { span, pages, footer, directory: directory.ok_or(invalid("invalid directory"))? })
     }
@@ -71,7 +73,12 @@ impl SecondaryFile {
     ///
     /// # Errors
     /// [`IndexError`] if a page cannot be read, or the file does not cover `next`.
-    pub(crate) async fn by_term(&self, partition: u16, hash: u64, next: u64) -> Result<Range<u64>, IndexError> {
+    pub(crate) async fn by_term(
+        &self,
+        partition: u16,
+        hash: u64,
+        next: u64,
+    ) -> Result<Range<u64>, IndexError> {
         let (sequences, _) = self.covered(partition, next)?;
         let key = PostingKey::new(hash, next);
         let page = self.directory.fences.partition_point(|fence| *fence < key);
@@ -80,7 +87,8 @@ impl SecondaryFile {
             let bytes = self.pages.entries(Section::Postings, page).await?;
             let entries = bytes.as_chunks::<POSTING_LEN>().0;
             let first = entries.get(entries.partition_point(|it| PostingKey::decode(it) < key));
-            posting = first.and_then(|it @ [.., count]| PostingKey::decode(it).sequences(hash, *count));
+            posting =
+                first.and_then(|it @ [.., count]| PostingKey::decode(it).sequences(hash, *count));
         }
         Ok(postings::candidates(posting, next..sequences.end))
     }
@@ -89,11 +97,17 @@ impl SecondaryFile {
     ///
     /// # Errors
     /// As [`Self::by_term`].
-    pub(crate) async fn by_rows(&self, partition: u16, query: &RowQuery, next: u64) -> Result<Range<u64>, IndexError> {
+    pub(crate) async fn by_rows(
+        &self,
+        partition: u16,
+        query: &RowQuery,
+        next: u64,
+    ) -> Result<Range<u64>, IndexError> {
         let (Range { start, end }, first_chunk) = self.covered(partition, next)?;
         let Some(test) = self.directory.codes.test(query) else { return Ok(end..end) };
         let (nth, first) = chunk_of(start, next);
-        let (chunk, per_page) = (nth.saturating_add(first_chunk as usize), Section::Rows.capacity());
+        let (chunk, per_page) =
+            (nth.saturating_add(first_chunk as usize), Section::Rows.capacity());
         let page = u32::try_from(chunk / per_page).unwrap_or(u32::MAX);
         let page = self.footer.rows.first_page.saturating_add(page);
         let bytes = self.pages.entries(Section::Rows, page).await?;

@@ -72,7 +72,11 @@ impl SecondaryFiles {
     }
 
     /// The spans that should have a file and contain segment `number`, widest first. The last one is the segment alone.
-    pub(crate) fn spans_around(&self, number: u64, last_sealed: u64) -> impl Iterator<Item = Span> + use<> {
+    pub(crate) fn spans_around(
+        &self,
+        number: u64,
+        last_sealed: u64,
+    ) -> impl Iterator<Item = Span> + use<> {
         let fan_in = self.fan_in;
         let widths = (0..=MAX_RUN_SEGMENTS.ilog(fan_in)).rev().map(move |level| fan_in.pow(level));
         let spans = widths.map(move |width| {
@@ -85,7 +89,10 @@ impl SecondaryFiles {
     /// The spans whose files are merged into that of `span`.
     pub(crate) fn parts_of(&self, span: Span) -> impl Iterator<Item = Span> + use<> {
         let width = span.count() / self.fan_in;
-        (0..self.fan_in).map(move |nth| Span { first: span.first + nth * width, last: span.first + (nth + 1) * width - 1 })
+        (0..self.fan_in).map(move |nth| Span {
+            first: span.first + nth * width,
+            last: span.first + (nth + 1) * width - 1,
+        })
     }
 
     /// The files that are lacking and can be written now: merged ones first, because they are quick, then the newest.
@@ -204,7 +211,11 @@ impl SecondaryFiles {
     ///
     /// # Errors
     /// [`DiskError`]. A temporary file may remain.
-    pub(crate) async fn store(&self, segment: &Arc<SealedSegment>, index: &MemoryIndex) -> Result<(), DiskError> {
+    pub(crate) async fn store(
+        &self,
+        segment: &Arc<SealedSegment>,
+        index: &MemoryIndex,
+    ) -> Result<(), DiskError> {
         let span = Span::single(segment.file.number);
         let mut draft = Draft::create(self.io.disk(), &self.dir, &file_name(span)).await?;
         for pages in pages_of(index, (span, Identity::of(std::slice::from_ref(segment)))) {

@@ -9,7 +9,8 @@ use std::ops::Range;
 pub(crate) const POSTING_LEN: usize = KEY_LEN + 1;
 /// The bytes of a stored [`PostingKey`].
 pub(crate) const KEY_LEN: usize = 12;
-const SEQUENCE_MASK: u64 = (1 << 48) - 1;
+/// The bits of a sequence that are stored.
+pub(super) const SEQUENCE_MASK: u64 = (1 << 48) - 1;
 
 /// The hash of a term and a sequence, in the order of postings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -120,11 +120,17 @@ pub(crate) struct RowTest {
 
 impl RowTest {
     /// The first candidates among the sequences `wanted`, as far as `chunks` go. Those begin with sequence `first`.
-    pub(crate) fn candidates(&self, chunks: &[Chunk], first: u64, wanted: Range<u64>) -> Range<u64> {
+    pub(crate) fn candidates(
+        &self,
+        chunks: &[Chunk],
+        first: u64,
+        wanted: Range<u64>,
+    ) -> Range<u64> {
         let mut next = wanted.start;
         for (start, chunk) in (first..).step_by(CHUNK_ROWS).zip(chunks) {
             let end = wanted.end.min(start + CHUNK_ROWS as u64);
-            if chunk.last_chunk().is_none_or(|newest| u64::from_le_bytes(*newest) >= self.since_ns) {
+            if chunk.last_chunk().is_none_or(|newest| u64::from_le_bytes(*newest) >= self.since_ns)
+            {
                 let passes = |sequence: &u64| {
                     let row = row(chunk, usize::try_from(sequence - start).unwrap_or(0));
                     self.names.has(row % NAME_CODES) && self.categories.has(row >> NAME_BITS)

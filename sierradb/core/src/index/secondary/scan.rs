@@ -52,7 +52,12 @@ pub(crate) async fn scan(
     Ok(index)
 }
 
-fn add(index: &mut MemoryIndex, seed: u64, header: &FrameHeader, body: &[u8]) -> Result<(), EventError> {
+fn add(
+    index: &mut MemoryIndex,
+    seed: u64,
+    header: &FrameHeader,
+    body: &[u8],
+) -> Result<(), EventError> {
     if header.kind.has_events() {
         let (key, _, events) = timed_event_keys(header, body)?;
         let events = events.map(|event| event.map(|event| Indexed::from(&event)));

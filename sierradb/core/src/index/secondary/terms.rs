@@ -62,7 +62,8 @@ impl<'a> From<&EventKeys<'a>> for Indexed<'a> {
 impl Terms {
     /// The terms of stored events.
     pub(crate) fn of_stored(seed: u64, partition: u16, key: Uuid, events: &[Indexed<'_>]) -> Self {
-        let is_default = may_be_default(key) && events.first().is_some_and(|it| default_partition_key(it.stream_id) == key);
+        let is_default = may_be_default(key)
+            && events.first().is_some_and(|it| default_partition_key(it.stream_id) == key);
         Self::new(seed, partition, (key, is_default), events.iter().copied())
     }
 

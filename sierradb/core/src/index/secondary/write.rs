@@ -45,7 +45,11 @@ impl Writer {
         self.last.is_none()
     }
 
-    fn finish<'a>(mut self, identity: Identity, chunks: impl Iterator<Item = &'a Chunk>) -> Vec<Bytes> {
+    fn finish<'a>(
+        mut self,
+        identity: Identity,
+        chunks: impl Iterator<Item = &'a Chunk>,
+    ) -> Vec<Bytes> {
         self.directory.fences.extend(self.last);
         let mut pages = self.pages;
         let postings = pages.end();
@@ -114,7 +118,8 @@ pub(crate) async fn merge(
     for (nth, file) in files.iter().enumerate() {
         for (partition, Covered { sequences, .. }) in &file.directory.partitions {
             let first = Covered { sequences: sequences.clone(), first_chunk: 0 };
-            writer.directory.partitions.entry(*partition).or_insert(first).sequences.end = sequences.end;
+            writer.directory.partitions.entry(*partition).or_insert(first).sequences.end =
+                sequences.end;
         }
         let reader = file.pages.reader(Section::Postings, file.footer.postings);
         let mut input = Input { file, reader, loaded: Vec::new(), taken: 0 };
@@ -122,7 +127,8 @@ pub(crate) async fn merge(
         inputs.push(input);
     }
     while let Some(Reverse(((key, count), nth))) = heads.pop() {
-        if writer.posting(key, count) && writer.directory.fences.len().is_multiple_of(OUTPUT_PAGES) {
+        if writer.posting(key, count) && writer.directory.fences.len().is_multiple_of(OUTPUT_PAGES)
+        {
             for pages in writer.pages.take_closed() {
                 output.put(pages).await?;
             }

@@ -31,7 +31,12 @@ impl View for Sealed {
         0
     }
 
-    fn live_lacks_tag(&self, _partition: PartitionId, _hash: u64, _sequences: std::ops::Range<u64>) -> bool {
+    fn live_lacks_tag(
+        &self,
+        _partition: PartitionId,
+        _hash: u64,
+        _sequences: std::ops::Range<u64>,
+    ) -> bool {
         false
     }
 

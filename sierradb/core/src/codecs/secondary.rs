@@ -1,0 +1,87 @@
+//! The file of a secondary index for the fuzzer.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use sierradb_io::Io;
+
+use crate::cache::block_cache::{BlockCache, CacheOptions};
+use crate::index::file::index_file::Draft;
+use crate::index::file::page::{PAGE_LEN, PagePlace};
+use crate::index::file::run::Span;
+use crate::index::secondary::directory::Identity;
+use crate::index::secondary::file::{SecondaryFile, file_name};
+use crate::index::secondary::rows::RowQuery;
+
+/// Where the footer, on the last page, tells what the file was built from.
+const IDENTITY: std::ops::Range<usize> = 18..34;
+const SEQUENCES: [u64; 7] = [0, 1, 283, 284, 3_000, 1 << 48, u64::MAX - 1];
+
+/// Stores `file` as a secondary index in `dir`, with valid checksums, and looks up some sequences of partition 0. Returns
+/// how many lookups succeeded, or `None` if the file was refused.
+///
+/// # Panics
+/// If a lookup does not get past its sequence.
+pub async fn ask_secondary(io: &Io, dir: &Path, mut file: Vec<u8>) -> Option<usize> {
+    let (span, identity) = (Span::single(1), Identity::of(&[]));
+    let (pages, _) = file.as_chunks_mut::<PAGE_LEN>();
+    pages.last_mut()?.get_mut(IDENTITY)?.copy_from_slice(&identity.to_le_bytes());
+    for (page, bytes) in (0..).zip(pages) {
+        PagePlace { segment_number: span.page_owner(), page }.seal(bytes);
+    }
+    let mut draft = Draft::create(io.disk(), dir, &file_name(span)).await.ok()?;
+    draft.append(file.into()).await.ok()?;
+    draft.finish(io.disk()).await.ok()?;
+    let cache = Arc::new(BlockCache::new(CacheOptions::default()));
+    let file = SecondaryFile::open(io.disk(), dir, (span, identity), cache).await.ok()?;
+    let mut succeeded = 0;
+    for next in SEQUENCES {
+        let query = RowQuery { names: vec![0], ..RowQuery::default() };
+        for found in [file.by_term(0, 0, next).await, file.by_rows(0, &query, next).await]
+            .into_iter()
+            .flatten()
+        {
+            assert!(next <= found.start && next < found.end, "{found:?} from {next}");
+            succeeded += 1;
+        }
+    }
+    Some(succeeded)
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb_io::Prng;
+    use sierradb_io::sim::run;
+
+    use super::*;
+    use crate::index::secondary::memory::MemoryIndex;
+    use crate::index::secondary::terms::{Class, Terms};
+    use crate::index::secondary::write::pages_of;
+
+    #[test]
+    fn forged_files_are_refused_or_make_progress() {
+        let mut index = MemoryIndex::default();
+        for sequence in 0..3_100 {
+            let classes = [Class { name: u32::from(sequence % 9 == 0), category: 0 }].into();
+            index.push(
+                0,
+                sequence,
+                &Terms { classes, tags: vec![((sequence % 7) << 20, 0)], ..Terms::default() },
+            );
+        }
+        let real = pages_of(&index, (Span::single(1), Identity::of(&[]))).concat();
+        run(1, |host| async move {
+            let (io, mut draws) = (host.boot(), Prng::new(1));
+            assert_eq!(ask_secondary(&io, Path::new("/"), real.clone()).await, Some(10));
+            for _ in 0..1_000 {
+                // The directory and the footer are the starts of the last two pages.
+                let mut forged = real.clone();
+                let page = real.len() - PAGE_LEN * usize::try_from(draws.between(1, 2)).unwrap();
+                let at = page + usize::try_from(draws.between(4, 90)).unwrap();
+                let len = usize::try_from(draws.between(1, 16)).unwrap();
+                forged[at..at + len].fill(*draws.pick(&[0, 1, 0x80, 0xff]).unwrap());
+                ask_secondary(&io, Path::new("/"), forged).await;
+            }
+        });
+    }
+}

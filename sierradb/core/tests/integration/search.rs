@@ -1,0 +1,401 @@
+//! Searches and conditions, compared with a plain read of the log, in every state of the secondary index.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
+
+use std::path::Path;
+use std::time::Duration;
+
+use sierradb::{
+    AppendError, Condition, Database, DatabaseOptions, EventRecord, ExpectedVersion, Extension,
+    Filter, Key, NewEvent, PartitionId, Problem, ReadError, ReadRange, Search, Selector, StreamId,
+    Transaction, VerifyOptions, verify,
+};
+use sierradb_io::sim::{SimHost, run};
+use sierradb_io::{Io, Prng};
+use uuid::Uuid;
+
+const PARTITION: PartitionId = PartitionId::new(0);
+const DIR: &str = "/data/buckets/00000";
+const KEYS: [&str; 3] = ["order-1", "school", "plain"];
+
+struct Store {
+    io: Io,
+    db: Database,
+    draws: Prng,
+}
+
+impl Store {
+    async fn open(host: &SimHost, seed: u64) -> Self {
+        let options = DatabaseOptions {
+            partition_count: 1,
+            bucket_count: 1,
+            segment_size_bytes: 64 << 10,
+            cache_capacity_bytes: 0,
+            min_free_bytes: 0,
+            ..DatabaseOptions::default()
+        };
+        let io = host.boot();
+        let db = Database::open_with(io.clone(), Path::new("/data"), options).await.unwrap();
+        Self { io, db, draws: Prng::new(seed) }
+    }
+
+    async fn settle(&self) {
+        self.io.sleep(Duration::from_secs(30)).await;
+    }
+
+    /// Small numbers are much more frequent than large ones.
+    fn skewed(&mut self, limit: u64) -> u64 {
+        let limit = self.draws.between(0, limit);
+        let limit = self.draws.between(0, limit);
+        self.draws.between(0, limit)
+    }
+
+    /// There are more names and categories than a segment has codes for.
+    fn transaction(&mut self, payload_len: usize) -> Transaction {
+        let key_name = *self.draws.pick(&KEYS).unwrap();
+        let events: Vec<_> = (0..=self.skewed(4))
+            .map(|_| {
+                let other = format!("c{}-{key_name}", self.skewed(200));
+                let stream = if self.draws.between(0, 1) == 0 { key_name } else { &other };
+                let id = self.draws.between(1, u64::MAX - 1);
+                let (name, timestamp) =
+                    (format!("N{}", self.skewed(3_000)), self.draws.between(0, 1_000) * 1_000_000);
+                NewEvent { event_name: name, timestamp, ..event(id, stream, payload_len) }
+            })
+            .collect();
+        let (count, key) = (events.len(), key(key_name).uuid());
+        let mut transaction = Transaction::new(key, key, events).unwrap();
+        for position in 0..count {
+            for kind in
+                ["a", "b"].into_iter().take(usize::try_from(self.draws.between(0, 2)).unwrap())
+            {
+                transaction = tagged(transaction, position, &format!("{kind}{}", self.skewed(60)));
+            }
+        }
+        transaction
+    }
+
+    async fn fill(&mut self, transactions: u64, payload_len: usize) {
+        for _ in 0..transactions {
+            let transaction = self.transaction(payload_len);
+            self.db.append_events(transaction).await.unwrap();
+        }
+    }
+
+    fn selector(&mut self) -> Selector {
+        let mut selector = Selector::new();
+        for _ in 0..=self.skewed(4) {
+            selector = match self.draws.between(0, 4) {
+                0 => selector.name(format!("N{}", self.skewed(3_000))),
+                1 => selector.prefix(format!("c{}-", self.skewed(200))),
+                2 => selector.prefix(*self.draws.pick(&["c1", "order-", "plain", "s"]).unwrap()),
+                3 => selector.tag(format!("a{}", self.skewed(80))),
+                _ => selector.tag(format!("b{}", self.skewed(80))),
+            };
+        }
+        selector
+    }
+
+    async fn all(&self) -> Vec<EventRecord> {
+        let range = ReadRange { max_bytes: usize::MAX, ..ReadRange::from(0, usize::MAX) };
+        self.db.read_partition(PARTITION, range).await.unwrap().events
+    }
+
+    async fn found(&self, search: &Search, mut range: ReadRange) -> Result<Vec<u64>, ReadError> {
+        let mut found = Vec::new();
+        loop {
+            let page = self.db.search(PARTITION, search, range).await?;
+            assert!(page.events.len() <= range.max_events);
+            found.extend(page.events.iter().map(|event| event.partition_sequence));
+            if !page.has_more {
+                return Ok(found);
+            }
+            assert!(page.next > range.start, "a search makes progress");
+            range.start = page.next;
+        }
+    }
+
+    async fn check_searches(&mut self, count: u64) {
+        let all = self.all().await;
+        for _ in 0..count {
+            let mut filter = (0..self.draws.between(0, 3))
+                .fold(Filter::default(), |filter, _| filter.or(self.selector()));
+            filter.since_ms = (self.draws.between(0, 3) == 0).then(|| 1_001 - self.skewed(1_000));
+            let named = key(self.draws.pick(&KEYS).unwrap());
+            let key = [None, Some(Key::Uuid(named.uuid())), Some(named)];
+            let key = self.draws.pick(&key).unwrap().clone();
+            let start = self.skewed(all.len() as u64 + 2);
+            let max_events = *self.draws.pick(&[7, 100, 10_000]).unwrap();
+            let range = ReadRange {
+                end: all.len() as u64 - self.skewed(200),
+                ..ReadRange::from(start, max_events)
+            };
+            let is_wanted = |event: &&EventRecord| {
+                (range.start..=range.end).contains(&event.partition_sequence)
+                    && key.as_ref().is_none_or(|key| key.uuid() == event.partition_key)
+                    && event.timestamp_ns >= filter.since_ms.unwrap_or(0) * 1_000_000
+                    && (filter.alternatives.is_empty()
+                        || filter.alternatives.iter().any(|it| is_selected(it, event)))
+            };
+            let expected: Vec<_> =
+                all.iter().filter(is_wanted).map(|event| event.partition_sequence).collect();
+            let search = key.into_iter().fold(Search::new(filter), Search::with_key);
+            assert_eq!(self.found(&search, range).await.unwrap(), expected, "{search:?} {range:?}");
+        }
+    }
+
+    /// Pages and frames that a search of everything reads.
+    async fn reads(&self, search: &Search) -> u64 {
+        let before = self.db.stats().cache.misses;
+        self.found(search, ReadRange::from(0, 1_000)).await.unwrap();
+        self.db.stats().cache.misses - before
+    }
+}
+
+fn key(name: &str) -> Key {
+    Key::Name(StreamId::new(name).unwrap())
+}
+
+fn event(id: u64, stream: &str, payload_len: usize) -> NewEvent {
+    NewEvent {
+        event_id: Uuid::from_u128(id.into()),
+        stream_id: StreamId::new(stream).unwrap(),
+        stream_version: ExpectedVersion::Any,
+        event_name: "Rare".into(),
+        timestamp: 1,
+        payload: vec![7; payload_len],
+        metadata: vec![],
+    }
+}
+
+fn tagged(transaction: Transaction, position: usize, tag: &str) -> Transaction {
+    transaction.with_extension(position, &Extension::Tag(tag.to_owned())).unwrap()
+}
+
+/// A write of the key `users` that adds `tag` unless an event has it.
+fn claim(id: u64, tag: &str) -> Transaction {
+    let key = key("users").uuid();
+    let transaction =
+        tagged(Transaction::new(key, key, [event(id, &format!("user-{id}"), 9)]).unwrap(), 0, tag);
+    transaction
+        .with_conditions(&[Condition::Absent { selector: Selector::new().tag(tag), from: 0 }])
+        .unwrap()
+}
+
+fn is_selected(selector: &Selector, event: &EventRecord) -> bool {
+    (selector.names.is_empty() || selector.names.contains(&event.event_name))
+        && (selector.prefixes.is_empty()
+            || selector.prefixes.iter().any(|it| event.stream_id.starts_with(it)))
+        && selector.tags.iter().all(|tag| event.tags().any(|it| it == tag))
+}
+
+fn secondary_files(host: &SimHost) -> Vec<String> {
+    let paths = host.files().into_iter().map(|(path, _)| path.to_string_lossy().into_owned());
+    paths.filter(|path| path.contains(".sdx")).collect()
+}
+
+async fn problems(host: &SimHost) -> Vec<Problem> {
+    let report =
+        verify(&host.boot(), Path::new("/data"), VerifyOptions::default(), &mut |_| {}).await;
+    report.unwrap().findings.into_iter().map(|finding| finding.problem).collect()
+}
+
+#[test]
+fn searches_equal_a_plain_read_with_and_without_their_index() {
+    run(1, |host| async move {
+        let mut store = Store::open(&host, 1).await;
+        store.fill(4_500, 0).await;
+        store.settle().await;
+        assert!(store.db.stats().buckets[0].sealed > 16);
+        store.check_searches(60).await;
+        store.db.close().await;
+        assert_eq!(problems(&host).await, []);
+
+        let files = secondary_files(&host);
+        assert_eq!(files.iter().filter(|path| path.contains('-')).count(), 1, "{files:?}");
+        let images: Vec<_> = files.iter().map(|path| host.durable_image(path)).collect();
+        files.iter().for_each(|path| assert!(host.remove_file(path)));
+        let mut store = Store::open(&host, 2).await;
+        store.check_searches(10).await;
+        store.settle().await;
+        assert!(
+            files.iter().map(|path| host.durable_image(path)).eq(images),
+            "a scan builds the same files"
+        );
+        store.fill(20, 0).await;
+        store.check_searches(30).await;
+    });
+}
+
+#[test]
+fn conditions_are_judged_at_their_place_among_appends_in_flight() {
+    run(2, |host| async move {
+        let mut refused = 0;
+        for round in 0..6 {
+            let mut store = Store::open(&host, round).await;
+            let end = store.all().await.len() as u64;
+            let mut writes = Vec::new();
+            for _ in 0..150 {
+                let conditions: Vec<_> = (0..store.draws.between(0, 2))
+                    .map(|_| (store.selector(), end - store.skewed(end)))
+                    .collect();
+                let absent = |(selector, from): &(Selector, u64)| Condition::Absent {
+                    selector: selector.clone(),
+                    from: *from,
+                };
+                let checked: Vec<_> = conditions.iter().map(absent).collect();
+                writes.push((
+                    store.transaction(1_000).with_conditions(&checked).unwrap(),
+                    conditions,
+                ));
+            }
+            let appends = writes.iter().map(|(it, _)| store.db.append_events(it.clone()));
+            let results = futures_util::future::join_all(appends).await;
+            let (all, mut place) = (store.all().await, end);
+            for ((transaction, conditions), result) in writes.iter().zip(results) {
+                let breaks = |event: &EventRecord| {
+                    let sequence = event.partition_sequence;
+                    event.partition_key == transaction.partition_key()
+                        && conditions.iter().any(|(it, from)| {
+                            (*from..place).contains(&sequence) && is_selected(it, event)
+                        })
+                };
+                match result {
+                    Ok(result) => {
+                        assert!(!all.iter().any(breaks), "{conditions:?}");
+                        assert_eq!(result.first_partition_sequence, place);
+                        place = result.last_partition_sequence + 1;
+                    }
+                    Err(AppendError::ConditionFailed { sequence, .. }) => {
+                        assert!(breaks(&all[usize::try_from(sequence).unwrap()]));
+                        refused += 1;
+                    }
+                    Err(error) => panic!("{error}"),
+                }
+            }
+            assert_eq!(place, all.len() as u64);
+            store.db.close().await;
+        }
+        assert!((100..800).contains(&refused), "{refused}");
+    });
+}
+
+#[test]
+fn a_repeated_write_is_not_checked_again_and_a_start_beyond_the_end_is_refused() {
+    run(3, |host| async move {
+        let store = Store::open(&host, 1).await;
+        let (first, again) = tokio::join!(
+            store.db.append_events(claim(1, "ada")),
+            store.db.append_events(claim(1, "ada"))
+        );
+        assert_eq!((first.unwrap().duplicate, again.unwrap().duplicate), (false, true));
+        assert!(store.db.append_events(claim(1, "ada")).await.unwrap().duplicate);
+        let late = [Condition::Absent { selector: Selector::new(), from: 2 }];
+        let refused = store.db.append_events(claim(2, "bob").with_conditions(&late).unwrap()).await;
+        assert_eq!(refused, Err(AppendError::BeyondEnd { partition_id: 0, from: 2 }));
+    });
+}
+
+#[test]
+fn a_rare_name_tag_or_key_is_found_without_reading_the_log() {
+    run(4, |host| async move {
+        let mut store = Store::open(&host, 1).await;
+        store.db.append_events(claim(1, "ada")).await.unwrap();
+        store.fill(100, 10_000).await;
+        store.settle().await;
+        let sealed = store.db.stats().buckets[0].sealed;
+        assert!((17..32).contains(&sealed), "{sealed}");
+        let by_key = Search::new(Filter::default()).with_key(key("users"));
+        for search in [Search::new(Selector::new().tag("ada")), by_key] {
+            assert!(
+                store.reads(&search).await <= sealed - 16 + 4,
+                "one page per file, and the event"
+            );
+        }
+        assert!(
+            store.reads(&Search::new(Selector::new().name("Rare"))).await <= 4,
+            "other segments lack the name"
+        );
+    });
+}
+
+#[test]
+fn a_corrupt_page_is_found_by_verify_hides_nothing_and_is_rebuilt() {
+    run(5, |host| async move {
+        let mut store = Store::open(&host, 1).await;
+        store.db.append_events(claim(1, "ada")).await.unwrap();
+        store.fill(100, 10_000).await;
+        store.settle().await;
+        store.db.close().await;
+        for name in ["0000000001.sdx", "0000000001-0000000016.sdx"] {
+            let path = format!("{DIR}/{name}");
+            let intact = host.durable_image(&path).unwrap();
+            for page in 0..intact.len() as u64 / 4096 {
+                assert!(host.flip_bit(&path, page * 4096 + 9, 1));
+                let found = problems(&host).await;
+                assert!(
+                    matches!(&found[..], [Problem::SecondaryIndex { file, .. }] if file == name),
+                    "{found:?}"
+                );
+                let mut store = Store::open(&host, page).await;
+                let refused = store.db.append_events(claim(2, "ada")).await;
+                assert!(
+                    matches!(refused, Err(AppendError::ConditionFailed { sequence: 0, .. })),
+                    "{refused:?}"
+                );
+                store.check_searches(3).await;
+                store.db.scrub_now();
+                store.settle().await;
+                assert!(host.durable_image(&path).unwrap() == intact, "{name}, page {page}");
+                store.db.close().await;
+            }
+        }
+    });
+}
+
+#[test]
+fn the_file_of_another_segment_is_not_used() {
+    run(6, |host| async move {
+        let path = format!("{DIR}/0000000001.sdx");
+        let mut store = Store::open(&host, 1).await;
+        store.fill(10, 10_000).await;
+        store.settle().await;
+        store.db.close().await;
+        let stale = host.durable_image(&path).unwrap();
+        host.files().iter().for_each(|(path, _)| assert!(host.remove_file(path)));
+
+        let mut store = Store::open(&host, 2).await;
+        store.db.append_events(claim(1, "ada")).await.unwrap();
+        store.fill(10, 10_000).await;
+        store.settle().await;
+        store.db.close().await;
+        host.put_file(&path, &stale);
+        assert_eq!(problems(&host).await, []);
+        let store = Store::open(&host, 3).await;
+        assert!(matches!(
+            store.db.append_events(claim(2, "ada")).await,
+            Err(AppendError::ConditionFailed { .. })
+        ));
+        assert_eq!(host.mark_hits("secondary.stale"), 1);
+    });
+}
+
+#[test]
+fn a_corrupt_event_that_may_match_fails_a_condition_and_no_other() {
+    run(7, |host| async move {
+        let mut store = Store::open(&host, 1).await;
+        store.db.append_events(claim(1, "ada")).await.unwrap();
+        store.fill(10, 10_000).await;
+        store.settle().await;
+        let segment = format!("{DIR}/0000000001.seg");
+        let image = host.durable_image(&segment).unwrap();
+        let first_frame =
+            image.iter().skip(4096).position(|byte| *byte != 0).unwrap() as u64 + 4096;
+        assert!(host.flip_bit(&segment, first_frame + 80, 1));
+        let refused = store.db.append_events(claim(2, "ada")).await;
+        assert!(
+            matches!(refused, Err(AppendError::Read(ReadError::Damaged { .. }))),
+            "{refused:?}"
+        );
+        store.db.append_events(claim(3, "bob")).await.unwrap();
+    });
+}
