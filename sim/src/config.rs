@@ -93,13 +93,13 @@ const LOADS: [(u64, u64); 8] =
     [(16, 3), (40, 40), (200, 1), (200, 10), (600, 3), (1_500, 2), (4_200, 1), (4_200, 3)];
 
 /// Knobs with which two index files make a run: few simulations get as far as 16 segments.
-pub const EARLY_MERGES: &[&str] = &["index.run_inputs"];
+pub const EARLY_MERGES: &[&str] = &["index.run_inputs", "secondary.fan_in"];
 
 /// The knobs that have their least value in a small lane: [`EARLY_MERGES`] for three seeds of four. With an odd seed,
 /// the repair of a replica also takes an extra step.
 pub fn least_knobs(seed: u64) -> &'static [&'static str] {
     match (Prng::new(seed ^ 0x6d65_7267_6573).chance(3, 4), seed % 2 == 1) {
-        (true, true) => &["index.run_inputs", "replica.whole_piece"],
+        (true, true) => &["index.run_inputs", "secondary.fan_in", "replica.whole_piece"],
         (true, false) => EARLY_MERGES,
         (false, true) => &["replica.whole_piece"],
         (false, false) => &[],

@@ -172,7 +172,12 @@ impl Shared {
     ) -> Result<Option<EventRecord>, ReadError> {
         let handle = self.replicas.handle(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
         self.caught_up(PartitionId::new(bucket_id), may_leave).await?;
-        match self.database.read_event(event_id).await? {
+        let found = match self.database.read_event(event_id).await {
+            // Corruption in another bucket of this node must not fail the lookup in this one.
+            Err(_) => self.database.read_event_in(bucket_id, event_id).await?,
+            Ok(found) => found,
+        };
+        match found {
             // It may be in another bucket than the one that has caught up.
             Some(event)
                 if event.partition_id.get() % self.database.bucket_count() != bucket_id

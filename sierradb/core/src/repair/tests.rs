@@ -103,6 +103,7 @@ fn accept(dir: &Path, before: &[EventRecord]) -> (TailLoss, usize) {
 fn the_placeholder_of_a_lost_note_begins_no_stream() {
     let (dir, io) = (tempfile::tempdir().unwrap(), Io::os());
     let db = options().open(dir.path()).unwrap();
+    os::wait(db.require_features(crate::Feature::Notes.into())).unwrap();
     os::wait(db.append_events(crate::note::tick(&io, 0))).unwrap();
     assert_eq!(append(&db), Ok(0));
     os::wait(db.close());

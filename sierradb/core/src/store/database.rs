@@ -166,8 +166,30 @@ impl Database {
     /// # Errors
     /// [`ReadError`].
     pub async fn read_event(&self, event_id: Uuid) -> Result<Option<EventRecord>, ReadError> {
+        self.read_event_among(&self.store.buckets(), event_id).await
+    }
+
+    /// As [`Self::read_event`], in one bucket.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    #[doc(hidden)]
+    pub async fn read_event_in(
+        &self,
+        bucket_id: u16,
+        event_id: Uuid,
+    ) -> Result<Option<EventRecord>, ReadError> {
+        let bucket = self.bucket_or_error(PartitionId::new(bucket_id))?;
+        self.read_event_among(&[bucket.into_owned()], event_id).await
+    }
+
+    async fn read_event_among(
+        &self,
+        buckets: &[Arc<Bucket>],
+        event_id: Uuid,
+    ) -> Result<Option<EventRecord>, ReadError> {
         let hinted = self.store.partition_of_key(event_id);
-        let found = find_event::read_event(&self.store.buckets(), hinted, event_id).await?;
+        let found = find_event::read_event(buckets, hinted, event_id).await?;
         // Hidden partitions have the highest numbers, so a note is found only if no event has its id.
         Ok(found.filter(|event| event.partition_id.get() < self.partition_count()))
     }

@@ -200,6 +200,12 @@ async fn renew_state(io: &Io, dir: &Path, mut state: State) -> Result<(), DiskEr
         (state.term, state.durable_commit) = (old.term, old.durable_commit);
     }
     io.remove_if_present(&dir.join(STATE_NAME)).await?;
-    Slots::open(io, dir, state).await?.promise(|_| {}).await?;
+    let mut slots = Slots::open(io, dir, state).await?;
+    if let Err(error) = slots.save(|_| {}).await {
+        // A start would take an empty state file for the remains of a replica whose log is lost.
+        io.remove_if_present(&dir.join(STATE_NAME)).await?;
+        return Err(error);
+    }
+    slots.save(|_| {}).await?; // both slots hold a promise
     io.disk().sync_dir(dir).await
 }

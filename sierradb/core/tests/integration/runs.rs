@@ -110,8 +110,9 @@ fn look_ups_read_as_little_behind_hundreds_of_segments() {
         assert_eq!(db.stats().buckets[0].sealed, 256 + 16 + 1);
         assert_eq!(reads(&db, db.append_events(event(9_000, 100, KEY))).await, 0, "its seal told");
         db.close().await;
-        let runs =
-            host.files().into_iter().filter(|(path, _)| path.to_string_lossy().contains('-'));
+        let runs = host.files().into_iter().filter(|(path, _)| {
+            path.to_string_lossy().contains('-') && path.extension().is_some_and(|it| it == "idx")
+        });
         assert_eq!((runs.count(), problems(&io).await), (2, vec![]));
 
         let (io, db) = open(&host).await;

@@ -203,7 +203,7 @@ async fn problems(host: &SimHost) -> Vec<Problem> {
 fn searches_equal_a_plain_read_with_and_without_their_index() {
     run(1, |host| async move {
         let mut store = Store::open(&host, 1).await;
-        store.fill(4_500, 0).await;
+        store.fill(5_500, 0).await;
         store.settle().await;
         assert!(store.db.stats().buckets[0].sealed > 16);
         store.check_searches(60).await;
@@ -300,7 +300,7 @@ fn a_rare_name_tag_or_key_is_found_without_reading_the_log() {
     run(4, |host| async move {
         let mut store = Store::open(&host, 1).await;
         store.db.append_events(claim(1, "ada")).await.unwrap();
-        store.fill(100, 10_000).await;
+        store.fill(300, 3_000).await;
         store.settle().await;
         let sealed = store.db.stats().buckets[0].sealed;
         assert!((17..32).contains(&sealed), "{sealed}");
@@ -323,7 +323,7 @@ fn a_corrupt_page_is_found_by_verify_hides_nothing_and_is_rebuilt() {
     run(5, |host| async move {
         let mut store = Store::open(&host, 1).await;
         store.db.append_events(claim(1, "ada")).await.unwrap();
-        store.fill(100, 10_000).await;
+        store.fill(300, 3_000).await;
         store.settle().await;
         store.db.close().await;
         for name in ["0000000001.sdx", "0000000001-0000000016.sdx"] {
@@ -357,7 +357,7 @@ fn the_file_of_another_segment_is_not_used() {
     run(6, |host| async move {
         let path = format!("{DIR}/0000000001.sdx");
         let mut store = Store::open(&host, 1).await;
-        store.fill(10, 10_000).await;
+        store.fill(30, 3_000).await;
         store.settle().await;
         store.db.close().await;
         let stale = host.durable_image(&path).unwrap();
@@ -365,7 +365,7 @@ fn the_file_of_another_segment_is_not_used() {
 
         let mut store = Store::open(&host, 2).await;
         store.db.append_events(claim(1, "ada")).await.unwrap();
-        store.fill(10, 10_000).await;
+        store.fill(30, 3_000).await;
         store.settle().await;
         store.db.close().await;
         host.put_file(&path, &stale);
@@ -384,7 +384,7 @@ fn a_corrupt_event_that_may_match_fails_a_condition_and_no_other() {
     run(7, |host| async move {
         let mut store = Store::open(&host, 1).await;
         store.db.append_events(claim(1, "ada")).await.unwrap();
-        store.fill(10, 10_000).await;
+        store.fill(30, 3_000).await;
         store.settle().await;
         let segment = format!("{DIR}/0000000001.seg");
         let image = host.durable_image(&segment).unwrap();

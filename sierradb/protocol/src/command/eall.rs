@@ -18,7 +18,6 @@ pub(super) const SPEC: Spec = Spec {
     flags: &[Flag::ReadOnly],
     group: "event",
     since: "0.4.0",
-    also_in: &["blocking"],
     summary: "Reads the events of all partitions, one page at a time. Start with cursor 0.",
     examples: &[
         "EALL 0 COUNT 500",

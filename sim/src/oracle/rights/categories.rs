@@ -84,7 +84,7 @@ pub fn contains(category: &str, name: &str) -> bool {
         "transaction" => is_in("discard exec multi unwatch watch"),
         "keyspace" => is_in("dbsize estreams"),
         "stream" => (is_in(READS) && name != "dbsize") || is_in(WRITES) || is_in(SUBSCRIPTIONS),
-        "blocking" => is_in("eall eread"),
+        "blocking" => name == "eread",
         _ => false,
     }
 }

@@ -49,9 +49,10 @@ impl Loss {
         let (mut expected, mut lost) = (Vec::new(), self.missing);
         for (partition, sequences) in &self.placeholders {
             let (first, last) = (sequences.first().unwrap_or(&0), sequences.last().unwrap_or(&0));
-            lost += sequences.len() as u64;
-            let count = sequences.len();
-            expected.push(match usize::from(*partition) < self.next_sequences.len() {
+            let (count, is_visible) =
+                (sequences.len(), usize::from(*partition) < self.next_sequences.len());
+            lost += if is_visible { count as u64 } else { 0 };
+            expected.push(match is_visible {
 true => format!("partition {partition} has lost {count} events between sequences {first} and {last};"),
 false => format!("{count} internal records of the server are affected"),
 });

@@ -24,6 +24,8 @@ pub(super) struct Segment {
     pub(super) events: u64,
     /// The size of its index file, if it is sealed.
     pub(super) index_bytes: Option<u64>,
+    /// The sizes of the secondary index files that end with it, widest first.
+    pub(super) secondary_bytes: Vec<u64>,
 }
 
 impl Segment {
@@ -100,6 +102,14 @@ impl Holdings {
                 files.contains_key(&segment.path.with_file_name(segment_name(segment.number + 1)));
             segment.index_bytes =
                 files.get(&segment.path.with_extension("idx")).copied().filter(|_| has_next);
+            let suffix = format!("{:010}.sdx", segment.number);
+            let is_secondary = |path: &Path| {
+                segment.index_bytes.is_some()
+                    && path.parent() == segment.path.parent()
+                    && path.to_string_lossy().ends_with(&suffix)
+            };
+            segment.secondary_bytes =
+                files.iter().filter(|(path, _)| is_secondary(path)).map(|(_, len)| *len).collect();
         }
     }
 

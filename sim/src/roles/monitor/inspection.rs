@@ -212,6 +212,7 @@ impl Inspection<'_> {
         info.expect_all(&[("segments.quarantined", 0), ("partitions.append_in_flight", 0)])?;
         info.expect("persistence.aof_last_write_status", "ok")?;
         let flags = required_flags(&self.seat.fleet().machine(link.machine).host, DIR);
+        let flags = ["notes", "order", "brace-keys"].into_iter().filter(|it| flags.contains(*it));
         info.expect("server.features", Vec::from_iter(flags).join(" "))?;
         // The clock is less far ahead by the time of `INFO`.
         let ahead_s = info.number("server.order_clock_ahead_ms")? / 1_000;

@@ -66,6 +66,19 @@ async fn with_events(io: &Io) -> Database {
 }
 
 #[test]
+fn a_replica_that_a_full_disk_kept_from_being_created_is_not_found_at_startup() {
+    simulated(async |host| {
+        let database = with_events(&host.boot()).await;
+        database.remove_replica(0).await.unwrap();
+        host.inject(sierradb_io::sim::Fault::Fill { free_bytes: 0 });
+        database.add_replica(0, 1 << 32 | 4, with_learner(9)).await.unwrap_err();
+        host.inject(sierradb_io::sim::Fault::Free);
+        host.kill();
+        assert!(open_found(&host.boot()).await.1.is_empty());
+    });
+}
+
+#[test]
 fn a_replica_with_a_new_id_keeps_its_log_and_one_that_was_removed_begins_empty() {
     simulated(async |host| {
         let (partition, id) = (PartitionId::new(0), 1 << 32 | 4);

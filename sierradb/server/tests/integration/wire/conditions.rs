@@ -65,8 +65,8 @@ fn each_kind_of_condition_sees_only_the_events_of_its_key() {
     write(&mut client, "* KEY k CHECK FROM 2 EVENT log Noted");
     let cases = [
         ("STREAM course-7 1", "STREAM course-7 0"),
-        ("STREAM user-1 empty", "STREAM course-7 empty"),
-        ("STREAM course-7 exists", "STREAM user-1 exists"),
+        ("STREAM user-2 empty", "STREAM course-7 empty"),
+        ("STREAM course-7 exists", "STREAM user-2 exists"),
         ("TAG mail", "TAG c:7"),
         ("TAG c:7 TAG s:8", "TAG c:7 TAG s:9"),
         ("TAG c:7 FROM 2", "TAG c:7 FROM 1"),
@@ -87,6 +87,11 @@ fn each_kind_of_condition_sees_only_the_events_of_its_key() {
         client = server.resp3();
     }
     assert_refused(&mut client, "* KEY k CHECK TAG s:9 EVENT s E", "event 1 of partition 0 ");
+    assert_refused(
+        &mut client,
+        "* KEY k CHECK STREAM user-1 empty EVENT s E",
+        "INVALIDARG partition key must be",
+    );
     let beyond = "INVALIDARG sequence 900 is beyond the end of partition 0";
     assert_refused(&mut client, "* KEY k CHECK FROM 900 EVENT s E", beyond);
 }

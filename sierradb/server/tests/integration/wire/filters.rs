@@ -6,6 +6,7 @@ use std::time::Duration;
 use sierradb_protocol::Value;
 use sierradb_protocol::reply::{FoundEvents, FoundPage, TaggedEvent};
 
+use super::follow::subscribe;
 use crate::wire::harness::{Client, TestServer, get, items, ok, text};
 
 const SMALL_SEGMENTS: &str =
@@ -42,7 +43,7 @@ fn fill(client: &mut Client, numbers: Range<usize>) {
     let payload = "x".repeat(3_000);
     for n in numbers.clone() {
         let stream = format!("{}-{}", ["order", "user", "orders"][n / 2 % 3], n % 13);
-        let key = if n % 3 == 0 { "KEY shop" } else { "" };
+        let key = if n % 13 % 3 == 0 { "KEY shop" } else { "" };
         let name = if n % 41 == 0 { "Rare".to_owned() } else { format!("E{}", n % 4) };
         let tags =
             if n % 7 < 2 { String::new() } else { format!("TAG b:{} TAG a:{}", n % 4, n % 5) };
@@ -174,7 +175,7 @@ fn a_subscription_gets_stored_and_new_matches() {
     fill(&mut writer, 0..120);
     let subscribers = CASES.map(|(filter, passes)| {
         let mut subscriber = server.resp3();
-        text(&subscriber.call(&format!("EPSUB * FROM 0 {filter} NOPAYLOAD")));
+        subscribe(&mut subscriber, &format!("EPSUB * FROM 0 {filter} NOPAYLOAD"));
         (subscriber, filter, passes)
     });
     fill(&mut writer, 120..170);
@@ -230,6 +231,6 @@ fn a_filter_needs_permission_for_every_stream_that_it_can_match() {
     let found = read(&mut client, "KEY k", "PREFIX order- TAG t");
     assert_eq!(Vec::from_iter(found.iter().map(|it| it.stream_id.clone())), ["order-1"]);
     assert_eq!(all(&mut client, "PREFIX order-1"), found);
-    text(&client.call("EPSUB * FROM 0 PREFIX order-"));
+    subscribe(&mut client, "EPSUB * FROM 0 PREFIX order-");
     assert_eq!(text(&get(&client.frame().event, "stream_id")), "order-1");
 }

@@ -26,7 +26,7 @@ fn append(client: &mut Client, stream: &str, count: usize) {
 }
 
 /// Subscribes and returns the id, behind the `subscribe` frame.
-fn subscribe(client: &mut Client, line: &str) -> String {
+pub(super) fn subscribe(client: &mut Client, line: &str) -> String {
     let id = text(&client.call(line));
     let frame = items(&client.reply());
     assert_eq!((text(&frame[0]), text(&frame[1])), ("subscribe".to_owned(), id.clone()));

@@ -3,6 +3,7 @@
 use sierradb_protocol::Value;
 use sierradb_protocol::id::default_partition_key;
 
+use super::follow::subscribe;
 use crate::wire::harness::{TestServer, get, integer, items, ok, text};
 use crate::wire::process::{Process, command, refused};
 
@@ -33,7 +34,7 @@ fn all_commands_find_a_stream_by_its_braces() {
     let mut server = TestServer::with(BRACES);
     let mut client = server.resp3();
     let mut listener = server.resp3();
-    listener.call("SUBSCRIBE stream:order-{7}");
+    listener.call("SUBSCRIBE es:stream:order-{7}");
     client.call("EAPPEND order-{7} A");
     assert!(text(&items(&listener.reply())[2]).contains(&key("7")));
     client.call(&format!("EMAPPEND {} order-{{7}} B", key("7")));
@@ -67,7 +68,7 @@ fn all_commands_find_a_stream_by_its_braces() {
         Vec::from_iter(streams.iter().map(|it| text(&get(it, "partition_key")))),
         [key("7"), key("7")]
     );
-    client.call("ESUB order-{7} payment-{7} FROM MAP order-{7}=4");
+    subscribe(&mut client, "ESUB order-{7} payment-{7} FROM MAP order-{7}=4");
     assert_eq!(text(&get(&client.frame().event, "event_name")), "F");
 }
 

@@ -42,7 +42,11 @@ impl Sandbox {
             self.process.damaged = Some((segment.bucket, segment.number, offset));
         }
         let frames = rot.is_none().then(|| segment.used_bytes());
-        for bytes in frames.into_iter().chain(segment.index_bytes) {
+        for bytes in frames
+            .into_iter()
+            .chain(segment.index_bytes)
+            .chain(segment.secondary_bytes.iter().copied())
+        {
             self.process.scrub_bytes += bytes;
             self.advance(bytes * SECOND / self.setup.number("scrub.bytes_per_second") - 1).await?;
             self.expect_scrub(at, is_hurried).await?;
