@@ -159,6 +159,9 @@ impl Shared {
     }
 
     async fn store_features(&self, features: Features) -> bool {
+        if features.contains(Feature::BraceKeys) && mutant!(self.io, joiner_keeps_own_rule) {
+            return true;
+        }
         let stored = self.database.require_features(features).await;
         if let Err(error) = &stored {
             tracing::error!(%error, "failed to enable the features that the cluster uses; check the disk");

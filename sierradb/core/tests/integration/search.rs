@@ -203,7 +203,7 @@ async fn problems(host: &SimHost) -> Vec<Problem> {
 fn searches_equal_a_plain_read_with_and_without_their_index() {
     run(1, |host| async move {
         let mut store = Store::open(&host, 1).await;
-        store.fill(5_500, 0).await;
+        store.fill(8_000, 0).await;
         store.settle().await;
         assert!(store.db.stats().buckets[0].sealed > 16);
         store.check_searches(60).await;

@@ -105,7 +105,7 @@ impl EWrite {
     }
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        let mut write = Self::new(write_id(args)?, None, Vec::new(), Vec::new());
+        let mut write = Self::new(write_id(args)?, None, Vec::new(), Vec::with_capacity(1));
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"EVENT" => write.add_event(WriteEvent::parse(args)?)?,

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use sierradb::{Horizon, ReadError, ReadRange, Search, Sources, TimedEvent};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{EAll, EAllFiltered};
@@ -172,8 +172,9 @@ impl Ordered {
         reads: Vec<(PartitionId, ReadRange)>,
         time: Option<SearchTime>,
     ) -> Result<bool, ReadError> {
-        let read = |(partition, range)| async move {
-            (partition, range, self.read_one(partition, range).await)
+        // The future of a read is large. Without a box, the stream would copy it several times.
+        let read = |(partition, range)| {
+            Box::pin(self.read_one(partition, range)).map(move |read| (partition, range, read))
         };
         let mut results = stream::iter(reads).map(read).buffered(ORDERED_READS_AT_ONCE);
         while let Some((partition, range, read)) = results.next().await {

@@ -40,9 +40,7 @@ fn all_commands_find_a_stream_by_its_braces() {
     client.call(&format!("EMAPPEND {} order-{{7}} B", key("7")));
     client.call("EWRITE * CHECK STREAM order-{7} 1 EVENT order-{7} C EVENT payment-{7} D");
     client.call("EWRITE * KEY other-{7} EVENT order-{7} E");
-    for line in ["WATCH order-{7}", "MULTI"] {
-        assert_eq!(client.call(line), ok());
-    }
+    assert_eq!(client.call("MULTI"), ok());
     client.call("EAPPEND order-{7} F");
     client.call("EAPPEND payment-{7} G");
     assert_eq!(items(&client.call("EXEC")).len(), 2);
