@@ -128,8 +128,9 @@ async fn start_on(
             (own, Beginning::Alone { factor: cluster.factor })
         }
     };
-    let has_peers = member.is_some_and(|member| member.has_peers);
-    let has_own_rule = matches!(beginning, Beginning::Alone { .. }) && !has_peers;
+    // A node that has joined keeps its cluster's rule, even when all other nodes have left.
+    let had_peers = member.is_some_and(|member| member.has_peers || member.has_changed);
+    let has_own_rule = matches!(beginning, Beginning::Alone { .. }) && !had_peers;
     if has_own_rule {
         key_rule::create(io, config).await?;
     }

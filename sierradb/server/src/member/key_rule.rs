@@ -1,7 +1,7 @@
 //! Applies the setting `partition.key_rule` at startup.
 //!
-//! A new directory gets the configured rule. A directory without peers must have that rule, and one with peers has the rule of
-//! its cluster.
+//! A new directory gets the configured rule. A directory that never had peers must have that rule, and any other has the
+//! rule of its cluster.
 
 use sierradb::Database;
 use sierradb_cluster::Node;
