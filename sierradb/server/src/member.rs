@@ -104,6 +104,8 @@ async fn start_on(
     }
     let is_named = cluster.is_name_chosen || name.is_some();
     let index = cluster.index.map(node_of);
+    // A node that has joined keeps its cluster's sizes and key rule, even when all other nodes have left.
+    let had_peers = member.is_some_and(|member| member.has_peers || member.has_changed);
     let (own, beginning) = match (welcome, &cluster.join, member) {
         (Some(welcome), ..) => {
             take_sizes(config, welcome.charter());
@@ -121,15 +123,13 @@ async fn start_on(
             (index.unwrap_or(node_of(0)), Beginning::Together { nodes, factor, cluster })
         }
         _ => {
-            if let Some(Belonging { charter: Some(charter), has_peers: true, .. }) = member {
+            if had_peers && let Some(Belonging { charter: Some(charter), .. }) = member {
                 take_sizes(config, charter);
             }
             let own = index.or(member.map(|member| member.node)).unwrap_or(node_of(0));
             (own, Beginning::Alone { factor: cluster.factor })
         }
     };
-    // A node that has joined keeps its cluster's rule, even when all other nodes have left.
-    let had_peers = member.is_some_and(|member| member.has_peers || member.has_changed);
     let has_own_rule = matches!(beginning, Beginning::Alone { .. }) && !had_peers;
     if has_own_rule {
         key_rule::create(io, config).await?;
