@@ -88,7 +88,9 @@ impl<'a> EventRef<'a> {
     pub fn tags(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         extension::tags(self.extensions)
     }
+}
 
+impl EventRef<'_> {
     /// As [`EventRecord::data_len`].
     pub fn data_len(&self) -> usize {
         let parts = [self.stream_id, self.event_name, self.metadata, self.payload];
