@@ -75,7 +75,7 @@ impl<'a> Run<'a> {
         let written_bytes = grown.server.process.figure("io", "wchar")?;
         let dirtied_bytes = grown.server.process.figure("io", "write_bytes")?;
         let live_events = grown.server.info_figure("segments", "live_events")?;
-        let index_bytes = search::file_bytes(&grown_dir, "sdx")?;
+        let index_bytes = search::index_bytes(&grown_dir)?;
         let mut young = self.fill_anew("young", young_plan)?;
         let many_events = young_plan.events * MANY_PER_CENT / 100;
         let (mut compared, mut seed) = (Vec::new(), 0);

@@ -23,14 +23,15 @@ pub(super) fn bytes_read(server: &Server, rare: Rare, expected: u64) -> Result<u
     Ok(server.process.figure("io", "rchar")?.saturating_sub(before))
 }
 
-/// The total size of the files in and below `dir` that have this extension.
-pub(super) fn file_bytes(dir: &Path, extension: &str) -> Result<u64, Failure> {
+/// The total size of the secondary indexes of sealed segments in and below `dir`.
+pub(super) fn index_bytes(dir: &Path) -> Result<u64, Failure> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(dir).map_err(Failure::file(dir))? {
         let path = entry.map_err(Failure::file(dir))?.path();
         if path.is_dir() {
-            bytes += file_bytes(&path, extension)?;
-        } else if path.extension().is_some_and(|it| it == extension) {
+            bytes += index_bytes(&path)?;
+        } else if path.extension().is_some_and(|it| it == "sdx") && !path.ends_with("unsealed.sdx")
+        {
             bytes += path.metadata().map_err(Failure::file(&path))?.len();
         }
     }

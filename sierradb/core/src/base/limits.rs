@@ -272,6 +272,12 @@ pub(crate) const SEARCH_OWN_STREAM_EVENTS: usize = 32;
 /// The most secondary index files that a bucket keeps open. Beyond that, the least recently used one is closed.
 pub(crate) const OPEN_SECONDARY_FILES: u64 = 128;
 
+/// The growth of an unsealed segment after which its secondary index is saved. After a crash, this much is scanned again.
+pub(crate) const SECONDARY_SAVE_BYTES: u64 = 32 << 20;
+
+/// A long segment must also have grown by its length divided by this.
+pub(crate) const SECONDARY_SAVE_GROWTH: u64 = 8;
+
 /// Appends of a bucket that are read for at once, and for each of them the event ids, or streams, looked up at once.
 pub const COLD_READS_AT_ONCE: usize = 16;
 

@@ -26,7 +26,7 @@ use crate::base::hash::{event_id_hash, idempotency_hash, stream_hash};
 use crate::checkpoint::delta::{DeltaBuilder, LogPosition};
 use crate::index::lookup::{DataFile, LiveSegment, live_hash};
 use crate::index::memory::live::{LiveEvent, LiveFrame, LiveIndex, LiveStream};
-use crate::index::secondary::memory::LiveSecondary;
+use crate::index::secondary::live::LiveSecondary;
 use crate::index::secondary::terms::{Indexed, Terms};
 use crate::read::extend::extend_streams;
 use crate::segment::event_codec::{EventError, timed_event_keys};
@@ -155,18 +155,7 @@ impl Bucket {
     }
 
     pub(crate) fn maintain_if_due(&self) {
-        let (is_due, has_tags) = {
-            let segments = self.segment_set.read();
-            let active = segments.live.last();
-            (
-                active.is_some_and(LiveSegment::wants_delta),
-                active.is_some_and(|it| it.secondary.recent.has_tags()),
-            )
-        };
-        // Conditions on tags are likely to follow, also on a replica that becomes the leader.
-        if has_tags && let Some(files) = &self.segment_set.secondary {
-            files.want_earlier();
-        }
+        let is_due = self.segment_set.read().live.last().is_some_and(LiveSegment::wants_delta);
         if is_due {
             self.maintain_wake.notify_one();
         }
@@ -239,7 +228,7 @@ impl LiveSegment {
         Self {
             file,
             index,
-            secondary: LiveSecondary::default(),
+            secondary: LiveSecondary::empty(),
             delta,
             used_len: crate::segment::file::FIRST_FRAME_OFFSET,
             checkpointed_len: crate::segment::file::FIRST_FRAME_OFFSET,

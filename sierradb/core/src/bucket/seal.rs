@@ -28,7 +28,6 @@ use crate::index::file::pages::IndexError;
 use crate::index::file::sealed::{Expect, SealedIndex};
 use crate::index::lookup::sources::Source;
 use crate::index::lookup::{DataFile, SealedSegment};
-use crate::index::secondary::scan::ScanFailure;
 use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader};
 use crate::segment::reader::{ReadHeaderError, ScanError, read_segment_header};
 
@@ -251,18 +250,10 @@ pub(crate) async fn seal_next(
 /// Writes the secondary index of the oldest rolled segment. If that does not happen here, a background task does it later.
 async fn store_secondary(bucket: &Bucket, segment: &Arc<SealedSegment>) {
     let Some(files) = &bucket.segment_set.secondary else { return };
-    let whole = {
-        let segments = bucket.segment_set.read();
-        let live = segments.live.first().filter(|live| !live.secondary.is_partial);
-        live.map(|live| Arc::clone(&live.secondary.recent))
-    };
-    let stored = match whole {
-        Some(index) => files.store(segment, &index).await.map_err(ScanFailure::Store),
-        // Conditions would have to scan the segment until the background task gets to it.
-        None if files.wants_earlier() => files.rebuild(segment).await,
-        None => Ok(()),
-    };
-    if let Err(error) = stored {
+    let index = bucket.segment_set.read().live.first().and_then(|it| it.secondary.index().cloned());
+    if let Some(index) = index
+        && let Err(error) = files.store(segment, &index).await
+    {
         tracing::debug!(bucket = bucket.id, segment = segment.file.number, %error, "failed to write a secondary index; retrying in the background");
     }
 }

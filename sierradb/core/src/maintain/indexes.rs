@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::retries::Retries;
-use super::{filters, merge, secondary};
+use super::{filters, live_secondary, merge, secondary};
 use crate::base::limits::{
     DEFAULT_FILTER_BYTES, DEFAULT_HEAD_BYTES, DEFAULT_STREAM_CACHE_BYTES, RUN_INPUTS,
 };
@@ -114,10 +114,10 @@ impl Indexes {
         // Side by side, since a merge may take an hour. The others write nothing, so they may end at any point.
         let filters = stop.run_until_cancelled(filters::keep(&self));
         let failed = stop.run_until_cancelled(merge::drop_failed_runs(&self));
-        let earlier = stop.run_until_cancelled(secondary::keep_earlier(&self));
+        let live = stop.run_until_cancelled(live_secondary::keep_restoring(&self));
         let (runs, files) =
             (merge::keep_merging(&self, &stop), secondary::keep_files(&self, &stop));
-        futures_util::future::join5(failed, filters, runs, earlier, files).await;
+        futures_util::future::join5(failed, filters, runs, live, files).await;
     }
 
     pub(crate) fn stats(&self) -> IndexStats {

@@ -6,6 +6,7 @@
 //! - `space` ([`SpaceWatch`]) checks the free disk space, and preallocates space ahead of each log.
 //! - `indexes` ([`Indexes`]) merges index files into runs (`merge`) and keeps filters in memory (`filters`). It also
 //!   builds missing secondary indexes (`secondary`). `retries` provides the backoff after failures.
+//! - `live_secondary` saves the secondary index of unsealed segments for `run`, and restores it for `indexes`.
 //! - `scrub` ([`Scrub`]) slowly reads all stored data to find bit rot.
 //!
 //! # Invariants
@@ -21,6 +22,7 @@
 mod checkpoint;
 mod filters;
 mod indexes;
+mod live_secondary;
 mod merge;
 mod notes;
 mod retries;

@@ -14,6 +14,7 @@ use sierradb_io::{Io, Mono, Shutdown, site};
 use tokio::sync::Notify;
 
 use super::checkpoint::extend_checkpoint;
+use super::live_secondary;
 use super::notes::{Notes, look_again};
 use crate::base::limits::{
     CHECKPOINT_IDLE_INTERVAL, INDEX_REBUILD_PAUSE, MAX_ROLLED_SEGMENTS, SEAL_AT_ONCE_BYTES,
@@ -106,6 +107,7 @@ impl Maintenance {
             };
             for OpenBucket { bucket, dir, .. } in self.each() {
                 extend_checkpoint(bucket, dir, is_idle).await;
+                live_secondary::save(bucket, dir, false).await;
                 if is_idle {
                     look_again(bucket).await;
                 }
@@ -118,6 +120,9 @@ impl Maintenance {
             extend_checkpoint(bucket, dir, true).await;
         }
         self.note(true).await;
+        for OpenBucket { bucket, dir, .. } in self.each() {
+            live_secondary::save(bucket, dir, true).await;
+        }
     }
 
     /// Notes for the next start what is known of damage, and, if `is_time`, where the logs end.

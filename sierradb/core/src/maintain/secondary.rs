@@ -1,11 +1,9 @@
-//! Builds the [secondary indexes](crate::index::secondary) that a seal or a commit has not built.
+//! Builds the [secondary indexes](crate::index::secondary) that a seal has not built.
 //!
 //! These are the files of segments that were sealed by an older release or at startup, files that were lost or are unusable,
-//! the merged postings of many segments, and the part of an unsealed segment that was committed before a restart. No read
-//! or append waits for this work.
+//! and the merged postings of many segments. No read or append waits for this work.
 
 use std::error::Error;
-use std::sync::Arc;
 use std::time::Duration;
 
 use sierradb_io::{DiskErrorKind, Shutdown, site};
@@ -46,49 +44,12 @@ pub(super) async fn keep_files(indexes: &Indexes, stop: &Shutdown) {
     }
 }
 
-/// Indexes the start of unsealed segments where that is wanted. Never ends.
-pub(super) async fn keep_earlier(indexes: &Indexes) {
-    let mut retries = Retries::default();
-    loop {
-        let (changed, now) = (indexes.changed.notified(), indexes.io.clock().now());
-        for open in indexes.buckets.each() {
-            if open.bucket.segment_set.secondary.as_ref().is_some_and(SecondaryFiles::wants_earlier)
-            {
-                open.stop.run_until_cancelled(index_earlier(&open.bucket, &mut retries)).await;
-            }
-        }
-        indexes.wait(changed, retries.next_after(now)).await;
-    }
-}
-
-async fn index_earlier(bucket: &Bucket, retries: &mut Retries) {
-    let (segment_set, clock) = (&bucket.segment_set, bucket.io.clock());
-    let lacking: Vec<_> = {
-        let segments = segment_set.read();
-        let lacking = segments.live.iter().filter(|live| live.secondary.lacks_earlier());
-        lacking.map(|live| (Arc::clone(&live.file), live.used_len)).collect()
-    };
-    for (file, used_len) in lacking {
-        let span = Span::single(file.number);
-        if !retries.may_try(bucket.id, span, clock.now()) {
-            continue;
-        }
-        match scan(&file.raw, used_len, segment_set.hash_seed()).await {
-            Ok(index) => {
-                bucket.io.mark(site!("secondary.earlier_indexed"));
-                let mut segments = segment_set.write();
-                if let Some(live) =
-                    segments.live.iter_mut().find(|it| it.file.number == file.number)
-                {
-                    live.secondary.earlier = Some(index);
-                }
-            }
-            Err(error) => note_failure(bucket, span, &error, retries),
-        }
-    }
-}
-
-fn note_failure(bucket: &Bucket, span: Span, error: &(dyn Error + 'static), retries: &mut Retries) {
+pub(super) fn note_failure(
+    bucket: &Bucket,
+    span: Span,
+    error: &(dyn Error + 'static),
+    retries: &mut Retries,
+) {
     bucket.io.mark(site!("secondary.build_failed"));
     if retries.failed(bucket.id, span, bucket.io.clock().now()) {
         tracing::warn!(bucket = bucket.id, segments = %span, error, "failed to build a secondary index; retrying. Filters and conditions are slower until then");

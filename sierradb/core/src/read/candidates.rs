@@ -15,7 +15,7 @@ use crate::base::limits::SEARCH_TURN_WORK;
 use crate::base::search::Search;
 use crate::index::file::run::Span;
 use crate::index::lookup::SegmentSet;
-use crate::index::secondary::rows::RowQuery;
+use crate::index::secondary::rows::{CHUNK_ROWS, RowQuery};
 use crate::index::secondary::terms::{category_of, class_hash, may_be_default};
 
 /// The work that a search may do, and has done.
@@ -193,8 +193,9 @@ impl Question {
                 };
                 return unless(bugs.skips_unsealed, found);
             }
-            if let Some(end) = segments.live_unindexed_end(partition, position) {
-                segment_set.secondary.iter().for_each(|files| files.want_earlier());
+            if let Some(end) = segments.live_end(partition, position) {
+                // The index may be restored soon, so the search asks again.
+                let end = end.min(position + CHUNK_ROWS as u64);
                 return unless(bugs.skips_unindexed, position..end);
             }
             segments.sealed.clone()

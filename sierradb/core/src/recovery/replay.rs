@@ -37,7 +37,7 @@ use crate::directory::data_dir::bucket_dir;
 use crate::directory::state_file::State;
 use crate::index::lookup::{Damage, DataFile, LiveSegment, SealedSegment};
 use crate::index::memory::live::LiveIndex;
-use crate::index::secondary::memory::LiveSecondary;
+use crate::index::secondary::live::LiveSecondary;
 use crate::recovery::tail_scan::{Nature, TailScan};
 use crate::recovery::terms::Span;
 use crate::replica::tail::{Tail, TailSegment};
@@ -349,7 +349,7 @@ impl<'a> Replay<'a> {
                 let live = LiveSegment {
                     delta: DeltaBuilder::new(&recalled.index),
                     index: recalled.index,
-                    secondary: LiveSecondary::partial(),
+                    secondary: LiveSecondary::missing(),
                     used_len: end.end_offset,
                     checkpointed_len: end.end_offset,
                     next_delta_offset: recalled.next_delta_offset,

@@ -15,6 +15,7 @@ use uuid::Uuid;
 
 const PARTITION: PartitionId = PartitionId::new(0);
 const DIR: &str = "/data/buckets/00000";
+const UNSEALED: &str = "/data/buckets/00000/unsealed.sdx";
 const KEYS: [&str; 3] = ["order-1", "school", "plain"];
 
 struct Store {
@@ -190,7 +191,7 @@ fn is_selected(selector: &Selector, event: &EventRecord) -> bool {
 
 fn secondary_files(host: &SimHost) -> Vec<String> {
     let paths = host.files().into_iter().map(|(path, _)| path.to_string_lossy().into_owned());
-    paths.filter(|path| path.contains(".sdx")).collect()
+    paths.filter(|path| path.contains(".sdx") && path != UNSEALED).collect()
 }
 
 async fn problems(host: &SimHost) -> Vec<Problem> {
@@ -376,6 +377,65 @@ fn the_file_of_another_segment_is_not_used() {
             Err(AppendError::ConditionFailed { .. })
         ));
         assert_eq!(host.mark_hits("secondary.stale"), 1);
+    });
+}
+
+#[test]
+fn the_index_of_the_active_segment_is_saved_and_continued_after_a_restart() {
+    run(8, |host| async move {
+        let mut store = Store::open(&host, 1).await;
+        store.db.append_events(claim(1, "ada")).await.unwrap();
+        store.fill(60, 0).await;
+        store.db.close().await;
+        let older = host.durable_image(UNSEALED).unwrap();
+
+        // These commits arrive while the index is being restored.
+        let mut store = Store::open(&host, 2).await;
+        store.db.append_events(claim(2, "bob")).await.unwrap();
+        store.fill(60, 0).await;
+        store.settle().await;
+        store.db.close().await;
+        let whole = host.durable_image(UNSEALED).unwrap();
+        assert_eq!(host.mark_hits("secondary.loaded"), 1);
+
+        // A crash leaves an older file. Without a usable one, the whole segment is scanned.
+        let mut corrupt = whole.clone();
+        corrupt[9] ^= 1;
+        for (file, loads) in [(&older, 2), (&corrupt, 2)] {
+            host.put_file(UNSEALED, file);
+            let mut store = Store::open(&host, 3).await;
+            store.settle().await;
+            assert_eq!(store.db.stats().buckets[0].sealed, 0);
+            assert_eq!(host.mark_hits("secondary.loaded"), loads);
+            for tag in ["ada", "bob"] {
+                let search = Search::new(Selector::new().tag(tag));
+                assert_eq!(store.found(&search, ReadRange::from(0, 9)).await.unwrap().len(), 1);
+            }
+            store.check_searches(10).await;
+            store.db.close().await;
+            assert!(host.durable_image(UNSEALED).unwrap() == whole);
+        }
+    });
+}
+
+#[test]
+fn the_saved_index_of_another_log_is_not_used() {
+    run(9, |host| async move {
+        let store = Store::open(&host, 1).await;
+        store.db.append_events(claim(1, "bob")).await.unwrap();
+        store.db.close().await;
+        let stale = host.durable_image(UNSEALED).unwrap();
+        host.files().iter().for_each(|(path, _)| assert!(host.remove_file(path)));
+
+        let store = Store::open(&host, 2).await;
+        store.db.append_events(claim(1, "ada")).await.unwrap();
+        store.db.close().await;
+        host.put_file(UNSEALED, &stale);
+        let store = Store::open(&host, 3).await;
+        store.settle().await;
+        let refused = store.db.append_events(claim(2, "ada")).await;
+        assert!(matches!(refused, Err(AppendError::ConditionFailed { .. })), "{refused:?}");
+        assert_eq!(host.mark_hits("secondary.loaded"), 0);
     });
 }
 

@@ -17,7 +17,8 @@ use crate::index::file::sealed::SealedIndex;
 use crate::index::memory::live::{EventAt, LiveIndex};
 use crate::index::memory::recent::RecentFrames;
 use crate::index::memory::streams::StreamRef;
-use crate::index::secondary::memory::{LiveSecondary, MemoryIndex};
+use crate::index::secondary::live::LiveSecondary;
+use crate::index::secondary::memory::MemoryIndex;
 
 /// A segment without an index file: the active one, or a rolled one.
 #[derive(Debug)]
@@ -140,17 +141,15 @@ impl Segments {
 
     /// The secondary index in memory that covers a sequence.
     pub(crate) fn live_secondary(&self, partition: u16, sequence: u64) -> Option<&MemoryIndex> {
-        self.live.iter().rev().find_map(|segment| segment.secondary.part_with(partition, sequence))
+        let indexes = self.live.iter().rev().filter_map(|segment| segment.secondary.index());
+        indexes.map(Arc::as_ref).find(|index| index.sequences(partition).contains(&sequence))
     }
 
-    /// For a sequence that no such index covers, the first one after it that one may. `None` if it is not in an unsealed segment.
-    pub(crate) fn live_unindexed_end(&self, partition: u16, sequence: u64) -> Option<u64> {
-        self.live.iter().find_map(|segment| {
-            let span = segment.index.partition_span(partition)?;
-            let recent = segment.secondary.recent.sequences(partition).start;
-            let end = if recent > sequence { recent } else { span.next_sequence };
-            (span.first_sequence..span.next_sequence).contains(&sequence).then_some(end)
-        })
+    /// The end of the partition's sequences in the unsealed segment that has `sequence`.
+    pub(crate) fn live_end(&self, partition: u16, sequence: u64) -> Option<u64> {
+        let mut spans = self.live.iter().filter_map(|it| it.index.partition_span(partition));
+        let span = spans.find(|span| (span.first_sequence..span.next_sequence).contains(&sequence));
+        span.map(|span| span.next_sequence)
     }
 
     /// Whether memory proves that none of `sequences`, which must be committed, has the tag with this hash.

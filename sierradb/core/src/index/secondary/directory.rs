@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::postings::{KEY_LEN, PostingKey, SEQUENCE_MASK};
 use super::rows::Codes;
+use crate::checkpoint::delta::LogPosition;
 use crate::index::file::footer::Footer;
 use crate::index::file::page::{Extent, take};
 use crate::index::lookup::SealedSegment;
@@ -37,6 +38,20 @@ impl Identity {
             hash.update(&segment_digest.to_le_bytes());
         }
         Self(hash.digest128())
+    }
+
+    /// The identity of a segment's frames up to `end`: the offset of the last frame in the upper half, and a hash in the lower.
+    pub(super) fn up_to(end: LogPosition, hash_seed: u64) -> Self {
+        let mut hash = Xxh3::new();
+        for number in [hash_seed, end.end_offset, end.chain.into()] {
+            hash.update(&number.to_le_bytes());
+        }
+        Self(u128::from(end.last_frame_offset) << 64 | u128::from(hash.digest()))
+    }
+
+    /// The offset that [`Self::up_to`] has stored.
+    pub(super) fn last_frame_offset(self) -> u64 {
+        u64::try_from(self.0 >> 64).unwrap_or(u64::MAX)
     }
 
     pub(crate) fn to_le_bytes(self) -> [u8; 16] {

@@ -52,17 +52,28 @@ impl SecondaryFile {
         (span, identity): (Span, Identity),
         cache: Arc<BlockCache>,
     ) -> Result<Self, IndexError> {
+        let file = Self::open_unchecked(disk, &dir.join(file_name(span)), span, cache).await?;
+        if file.footer.identity != identity {
+            return Err(IndexError::Mismatch { field: "identity match", expected: 1, found: 0 });
+        }
+        Ok(file)
+    }
+
+    /// Opens a file whose identity the caller must check.
+    pub(super) async fn open_unchecked(
+        disk: &dyn Disk,
+        path: &Path,
+        span: Span,
+        cache: Arc<BlockCache>,
+    ) -> Result<Self, IndexError> {
         let invalid = |what| IndexError::Footer(FooterFault::Content { what });
-        let file = disk.open(&dir.join(file_name(span)), OpenOptions::READ).await?;
+        let file = disk.open(path, OpenOptions::READ).await?;
         let count = u32::try_from(file.len().await?.div_ceil(PAGE_LEN as u64)).unwrap_or(0);
         let last = count.checked_sub(1).ok_or(invalid("the file is empty"))?;
         let pages = Pages::new(file, cache, span.page_owner(), count);
         let footer =
             SecondaryFooter::decode(&pages.entries_uncached(Section::Footer, last).await?, last);
         let footer = footer.ok_or(invalid("unknown version or invalid sections"))?;
-        if footer.identity != identity {
-            return Err(IndexError::Mismatch { field: "identity match", expected: 1, found: 0 });
-        }
         let directory =
             Directory::decode(&pages.section(Section::Directory, footer.directory).await?);
         let directory = directory.filter(|it| it.fences.len() == footer.postings.pages as usize);

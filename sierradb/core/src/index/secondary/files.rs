@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sierradb_io::{DiskError, DiskErrorKind, Io, site};
@@ -15,7 +14,6 @@ use tokio::sync::Notify;
 use super::directory::Identity;
 use super::file::{SecondaryFile, file_name};
 use super::memory::MemoryIndex;
-use super::scan::{ScanFailure, scan};
 use super::write::pages_of;
 use crate::base::limits::{MAX_RUN_SEGMENTS, OPEN_SECONDARY_FILES, RUN_INPUTS};
 use crate::cache::block_cache::BlockCache;
@@ -36,8 +34,6 @@ pub(crate) struct SecondaryFiles {
     /// The number of files that are merged into one.
     fan_in: u64,
     max_open: u64,
-    /// Whether the unsealed segments should be indexed from their first frame.
-    wants_earlier: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -62,7 +58,6 @@ impl SecondaryFiles {
             wake,
             fan_in: io.knob(site!("secondary.fan_in"), RUN_INPUTS, 2),
             max_open: io.knob(site!("secondary.open_files"), OPEN_SECONDARY_FILES, 1),
-            wants_earlier: AtomicBool::new(false),
             state: Mutex::default(),
         }
     }
@@ -182,7 +177,7 @@ impl SecondaryFiles {
         state.is_listed = true;
     }
 
-    /// Records that the file for `span` was written anew, or removed.
+    /// Records that the file for `span` was written or removed.
     pub(crate) fn changed(&self, span: Span, exists: bool) {
         let closed = {
             let mut state = self.state();
@@ -195,16 +190,6 @@ impl SecondaryFiles {
             state.open.remove(&span)
         };
         drop(closed);
-    }
-
-    /// Writes the file of `segment` from its frames. On return it is durable.
-    ///
-    /// # Errors
-    /// [`ScanFailure`]. A temporary file may remain.
-    pub(crate) async fn rebuild(&self, segment: &Arc<SealedSegment>) -> Result<(), ScanFailure> {
-        let footer = segment.index.footer();
-        let index = scan(&segment.file.raw, footer.used_len, footer.hash_seed).await?;
-        self.store(segment, &index).await.map_err(ScanFailure::Store)
     }
 
     /// Writes the file of `segment`, all of which `index` covers. On return it is durable.
@@ -224,17 +209,5 @@ impl SecondaryFiles {
         draft.finish(self.io.disk()).await?;
         self.changed(span, true);
         Ok(())
-    }
-
-    /// Has the frames of unsealed segments indexed that were committed before the bucket was opened.
-    pub(crate) fn want_earlier(&self) {
-        if !self.wants_earlier() {
-            self.wants_earlier.store(true, Ordering::Release);
-            self.wake.notify_waiters();
-        }
-    }
-
-    pub(crate) fn wants_earlier(&self) -> bool {
-        self.wants_earlier.load(Ordering::Acquire)
     }
 }

@@ -1,8 +1,7 @@
-//! The secondary index of an unsealed segment.
+//! The secondary index of one segment in memory.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 
 use super::postings::{self, PostingKey};
 use super::rows::{CHUNK_LEN, CHUNK_ROWS, Chunk, Codes, RowQuery, chunk_of, set_row};
@@ -18,8 +17,6 @@ pub(crate) struct MemoryIndex {
     pub(super) codes: Codes,
     pub(super) partitions: BTreeMap<u16, PartitionRows>,
     pub(super) postings: BTreeMap<PostingKey, u8>,
-    /// Whether any event has a tag.
-    has_tags: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -47,7 +44,6 @@ impl MemoryIndex {
         }
         let end = rows.sequences.end;
         for (hash, position) in &terms.tags {
-            self.has_tags = true;
             self.post(*hash, first_sequence + u64::from(*position));
         }
         if let Some(hash) = terms.key {
@@ -71,10 +67,6 @@ impl MemoryIndex {
         self.partitions.get(&partition).map_or(0..0, |rows| rows.sequences.clone())
     }
 
-    pub(crate) fn has_tags(&self) -> bool {
-        self.has_tags
-    }
-
     /// The first candidates for a tag or key from `next` on, which it must cover.
     pub(crate) fn by_term(&self, partition: u16, hash: u64, next: u64) -> Range<u64> {
         let first = self.postings.range(PostingKey::new(hash, next)..).next();
@@ -94,46 +86,8 @@ impl MemoryIndex {
         test.candidates(chunks, first, next..end)
     }
 
-    fn memory_bytes(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         let chunks: usize = self.partitions.values().map(|rows| rows.chunks.capacity()).sum();
         chunks * CHUNK_LEN + self.postings.len() * POSTING_MEMORY_BYTES
-    }
-}
-
-/// The secondary index of an unsealed segment. A checkpoint does not contain it, so after a restart it has two parts.
-#[derive(Debug, Default)]
-pub(crate) struct LiveSecondary {
-    /// Covers the frames that were replayed or committed since the bucket was opened. A seal shares it.
-    pub(crate) recent: Arc<MemoryIndex>,
-    /// Covers the frames before those, once a scan has built it.
-    pub(crate) earlier: Option<MemoryIndex>,
-    /// Whether there are such frames.
-    pub(crate) is_partial: bool,
-}
-
-impl LiveSecondary {
-    /// The index of a segment whose first frames are known from a checkpoint.
-    pub(crate) fn partial() -> Self {
-        Self { is_partial: true, ..Self::default() }
-    }
-
-    /// Whether some frames are in neither part.
-    pub(crate) fn lacks_earlier(&self) -> bool {
-        self.is_partial && self.earlier.is_none()
-    }
-
-    /// Adds a committed transaction.
-    pub(crate) fn push(&mut self, partition: u16, first_sequence: u64, terms: &Terms) {
-        Arc::make_mut(&mut self.recent).push(partition, first_sequence, terms);
-    }
-
-    /// The part that covers a sequence.
-    pub(crate) fn part_with(&self, partition: u16, sequence: u64) -> Option<&MemoryIndex> {
-        let mut parts = std::iter::once(self.recent.as_ref()).chain(&self.earlier);
-        parts.find(|part| part.sequences(partition).contains(&sequence))
-    }
-
-    pub(crate) fn memory_bytes(&self) -> usize {
-        self.recent.memory_bytes() + self.earlier.as_ref().map_or(0, MemoryIndex::memory_bytes)
     }
 }

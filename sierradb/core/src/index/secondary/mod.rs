@@ -5,7 +5,8 @@
 //! - `terms` extracts the hashes of these values from a transaction.
 //! - `rows` has 14 bits per event for its name and category, and the newest timestamp of each chunk of rows.
 //! - `postings` lists the sequences of each tag and of each chosen partition key.
-//! - `memory` holds rows and postings of an unsealed segment. Commits extend it, and `scan` builds it from the log.
+//! - `memory` holds the rows and postings of one segment, and `scan` builds them from the log.
+//! - `live` is the index of an unsealed segment, which commits extend. `unsealed` saves it for the next startup.
 //! - `file` reads the `.sdx` file of a sealed segment, `directory` is its table of contents, and `write` creates it.
 //!   Postings are also merged into files that cover many segments. `files` opens both kinds on demand.
 //!
@@ -20,9 +21,11 @@
 pub(crate) mod directory;
 pub(crate) mod file;
 pub(crate) mod files;
+pub(crate) mod live;
 pub(crate) mod memory;
 pub(crate) mod postings;
 pub(crate) mod rows;
 pub(crate) mod scan;
 pub(crate) mod terms;
+pub(crate) mod unsealed;
 pub(crate) mod write;

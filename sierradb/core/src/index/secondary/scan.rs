@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, File};
+use sierradb_io::File;
 use tokio::task::yield_now;
 
 use super::memory::MemoryIndex;
 use super::terms::{Indexed, Terms};
 use crate::segment::event_codec::{EventError, timed_event_keys};
-use crate::segment::file::ActiveSegment;
+use crate::segment::file::{ActiveSegment, LogEnd};
 use crate::segment::frame::FrameHeader;
 use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_segment_header};
 
@@ -23,8 +23,6 @@ pub(crate) enum ScanFailure {
     Events(#[from] EventError),
     #[error("the segment ends before its last committed frame")]
     Short,
-    #[error("failed to write the file: {0}")]
-    Store(#[source] DiskError),
 }
 
 /// Indexes the frames of `file` before `end_offset`, and verifies each of them.
@@ -36,9 +34,25 @@ pub(crate) async fn scan(
     end_offset: u64,
     seed: u64,
 ) -> Result<MemoryIndex, ScanFailure> {
-    let segment = ActiveSegment::new(read_segment_header(file.as_ref()).await?);
+    scan_from(file, None, end_offset, seed).await
+}
+
+/// The same, but continues an index that is `known` up to a position, if there is one.
+///
+/// # Errors
+/// As [`scan`].
+pub(crate) async fn scan_from(
+    file: &Arc<dyn File>,
+    known: Option<(MemoryIndex, LogEnd)>,
+    end_offset: u64,
+    seed: u64,
+) -> Result<MemoryIndex, ScanFailure> {
+    let header = read_segment_header(file.as_ref()).await?;
+    let (mut index, segment) = match known {
+        Some((index, end)) => (index, ActiveSegment::resume(header, end)),
+        None => (MemoryIndex::default(), ActiveSegment::new(header)),
+    };
     let mut reader = FrameReader::open(Arc::clone(file), segment).await.map_err(ScanError::from)?;
-    let mut index = MemoryIndex::default();
     let goes_on = |reader: &FrameReader| reader.segment().end().end_offset < end_offset;
     while goes_on(&reader) {
         reader.load().await?.ok_or(ScanFailure::Short)?;

@@ -32,7 +32,7 @@ pub(crate) fn may_be_default(key: Uuid) -> bool {
 }
 
 /// What the secondary index stores about one transaction.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Terms {
     /// The latest timestamp of its events.
     pub(crate) newest_ns: u64,

@@ -1,0 +1,93 @@
+//! The file `unsealed.sdx`, which saves the index of a bucket's newest segment up to some frame.
+//!
+//! It has the format of any other `.sdx` file. Its identity names that frame, whose checksum continues those of all frames
+//! before it. So the file stays valid while the segment grows, and is ignored once the frame is gone.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sierradb_io::{Disk, DiskError, Io, mutant};
+
+use super::directory::{Covered, Identity};
+use super::file::SecondaryFile;
+use super::memory::{MemoryIndex, PartitionRows};
+use super::postings::{POSTING_LEN, PostingKey};
+use super::rows::CHUNK_ROWS;
+use super::write::pages_of;
+use crate::cache::block_cache::BlockCache;
+use crate::checkpoint::delta::LogPosition;
+use crate::index::file::index_file::Draft;
+use crate::index::file::page::Section;
+use crate::index::file::run::Span;
+use crate::index::lookup::DataFile;
+use crate::segment::file::LogEnd;
+use crate::segment::reader::read_frame;
+
+const FILE_NAME: &str = "unsealed.sdx";
+
+/// The file for an index that covers segment `number` up to `end`.
+pub(crate) fn encode(index: &MemoryIndex, number: u64, end: LogPosition, seed: u64) -> Vec<Bytes> {
+    pages_of(index, (Span::single(number), Identity::up_to(end, seed)))
+}
+
+/// Replaces the file in `dir`.
+///
+/// # Errors
+/// [`DiskError`]. The old file or the new one remains.
+pub(crate) async fn store(disk: &dyn Disk, dir: &Path, pages: Vec<Bytes>) -> Result<(), DiskError> {
+    let stored = async {
+        let mut draft = Draft::create(disk, dir, FILE_NAME).await?;
+        for pages in pages {
+            draft.append(pages).await?;
+        }
+        draft.finish(disk).await
+    };
+    let stored = stored.await;
+    if stored.is_err() {
+        // The disk may be full. If the removal fails too, the next attempt repeats it.
+        disk.remove(&dir.join(format!("{FILE_NAME}{}", Draft::SUFFIX))).await.ok();
+    }
+    stored
+}
+
+/// The saved index of `segment` and the end of what it covers. `None` unless the file is intact and belongs to frames before
+/// `used_len`.
+pub(crate) async fn load(
+    io: &Io,
+    (dir, cache): (&Path, Arc<BlockCache>),
+    (segment, used_len): (&DataFile, u64),
+    seed: u64,
+) -> Option<(MemoryIndex, LogEnd)> {
+    let (path, span) = (dir.join(FILE_NAME), Span::single(segment.number));
+    let file = SecondaryFile::open_unchecked(io.disk(), &path, span, cache).await.ok()?;
+    let last_frame_offset = file.footer.identity.last_frame_offset();
+    let last = read_frame(segment.raw.as_ref(), last_frame_offset).await.ok()?;
+    let (end_offset, chain) = (last.end_offset(), last.header.header_crc);
+    let identity = Identity::up_to(LogPosition { last_frame_offset, end_offset, chain }, seed);
+    if identity != file.footer.identity || end_offset > used_len {
+        return None;
+    }
+    let mut index = read_all(file).await?;
+    if mutant!(io, saved_tags_forgotten) {
+        index.postings.clear();
+    }
+    let (next_index, last_term) = (last.header.index + 1, last.header.term);
+    Some((index, LogEnd { next_index, last_term, chain, end_offset }))
+}
+
+async fn read_all(file: SecondaryFile) -> Option<MemoryIndex> {
+    let postings = file.pages.section(Section::Postings, file.footer.postings).await.ok()?;
+    let postings = postings.as_chunks::<POSTING_LEN>().0.iter();
+    let postings = postings.map(|it @ [.., count]| (PostingKey::decode(it), *count)).collect();
+    let rows = file.pages.section(Section::Rows, file.footer.rows).await.ok()?;
+    let mut partitions = BTreeMap::new();
+    for (partition, Covered { sequences, first_chunk }) in file.directory.partitions {
+        let count = sequences.end.checked_sub(sequences.start)?.div_ceil(CHUNK_ROWS as u64);
+        let chunks = rows.as_chunks().0.get(first_chunk as usize..)?;
+        let chunks = chunks.get(..usize::try_from(count).ok()?)?.to_vec();
+        partitions.insert(partition, PartitionRows { sequences, chunks });
+    }
+    Some(MemoryIndex { codes: file.directory.codes, partitions, postings })
+}

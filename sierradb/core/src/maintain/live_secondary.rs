@@ -1,0 +1,104 @@
+//! Saves the [secondary index](crate::index::secondary) of unsealed segments, and restores it after a restart.
+//!
+//! Both happen in the background. Commits are deferred meanwhile, and searches read the events that the index lacks.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use sierradb_io::{mutant, site};
+
+use super::indexes::Indexes;
+use super::retries::Retries;
+use super::secondary::note_failure;
+use crate::base::limits::SECONDARY_SAVE_BYTES;
+use crate::bucket::open_buckets::OpenBucket;
+use crate::bucket::running::Bucket;
+use crate::index::file::run::Span;
+use crate::index::lookup::LiveSegment;
+use crate::index::secondary::scan::{ScanFailure, scan_from};
+use crate::index::secondary::unsealed;
+
+/// Saves the index of the active segment if that has grown much, or at all when `is_closing`.
+pub(super) async fn save(bucket: &Bucket, dir: &Path, is_closing: bool) {
+    if bucket.is_read_only() {
+        return;
+    }
+    let min_bytes = bucket.io.knob(site!("secondary.save_bytes"), SECONDARY_SAVE_BYTES, 4096);
+    let begun = bucket.segment_set.write().live.last_mut().and_then(|live| {
+        let min_growth = if is_closing { 1 } else { live.secondary.save_interval(min_bytes) };
+        let end = live.end?;
+        Some((live.secondary.begin_save(end.end_offset, min_growth)?, live.file.number, end))
+    });
+    let Some((index, number, end)) = begun else { return };
+    let pages = unsealed::encode(&index, number, end, bucket.segment_set.hash_seed());
+    drop(index); // otherwise the next commit would copy it
+    bucket.io.chaos(site!("secondary.saving")).await;
+    with_segment(bucket, number, |live| live.secondary.resume());
+    match unsealed::store(bucket.io.disk(), dir, pages).await {
+        Ok(()) => bucket.io.mark(site!("secondary.saved")),
+        Err(error) => {
+            tracing::debug!(bucket = bucket.id, segment = number, %error, "failed to save a secondary index; the next startup scans more of the segment");
+        }
+    }
+}
+
+/// Restores the index of each unsealed segment that has none. Never ends.
+pub(super) async fn keep_restoring(indexes: &Indexes) {
+    let (mut retries, clock) = (Retries::default(), indexes.io.clock());
+    loop {
+        let (changed, now) = (indexes.changed.notified(), clock.now());
+        for open in indexes.buckets.each() {
+            let missing: Vec<_> = {
+                let segments = open.bucket.segment_set.read();
+                let missing = segments.live.iter().filter(|it| it.secondary.index().is_none());
+                missing.map(|live| Span::single(live.file.number)).collect()
+            };
+            for span in missing {
+                if retries.may_try(open.bucket.id, span, clock.now())
+                    && let Some(Err(error)) =
+                        open.stop.run_until_cancelled(restore(indexes, &open, span.first)).await
+                {
+                    note_failure(&open.bucket, span, &error, &mut retries);
+                }
+            }
+        }
+        indexes.wait(changed, retries.next_after(now)).await;
+    }
+}
+
+/// Loads the saved index, and scans the frames after it.
+async fn restore(
+    indexes: &Indexes,
+    OpenBucket { bucket, dir, .. }: &OpenBucket,
+    number: u64,
+) -> Result<(), ScanFailure> {
+    let begun = with_segment(bucket, number, |live| {
+        live.secondary.defer();
+        (Arc::clone(&live.file), live.used_len)
+    });
+    let Some((file, used_len)) = begun else { return Ok(()) };
+    let (io, seed) = (&bucket.io, bucket.segment_set.hash_seed());
+    let saved =
+        unsealed::load(io, (dir, Arc::clone(&indexes.cache)), (&file, used_len), seed).await;
+    let saved_len = saved.as_ref().map_or(0, |(_, end)| end.end_offset);
+    if saved.is_some() {
+        io.mark(site!("secondary.loaded"));
+    }
+    let seed = seed ^ u64::from(saved.is_some() && mutant!(io, stale_index_used));
+    let scanned = scan_from(&file.raw, saved, used_len, seed).await;
+    let restored = with_segment(bucket, number, |live| {
+        let restored = scanned.map(|index| live.secondary.restore(index, saved_len));
+        live.secondary.resume();
+        restored
+    });
+    restored.unwrap_or(Ok(()))
+}
+
+/// Changes a segment, unless it has been sealed.
+fn with_segment<T>(
+    bucket: &Bucket,
+    number: u64,
+    change: impl FnOnce(&mut LiveSegment) -> T,
+) -> Option<T> {
+    bucket.segment_set.write().live.iter_mut().find(|live| live.file.number == number).map(change)
+}
