@@ -99,9 +99,11 @@ impl Starting {
     fn ready(self) -> Process {
         let Self { mut child, since } = self;
         let mut stdout = BufReader::new(child.stdout.take().unwrap());
+        let mut log = String::new();
         let addr = loop {
             let mut line = String::new();
-            assert!(stdout.read_line(&mut line).unwrap() > 0, "ended before it was ready");
+            assert!(stdout.read_line(&mut line).unwrap() > 0, "ended before it was ready:\n{log}");
+            log.push_str(&line);
             if let Some((_, addr)) = line.trim_end().split_once("ready to receive connections on ")
             {
                 break addr.parse().unwrap();

@@ -6,6 +6,7 @@ mod clients;
 mod fair;
 mod full;
 mod kill;
+mod ports;
 mod references;
 mod resp;
 mod wire;

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::sync_channel;
@@ -67,10 +67,8 @@ impl Cluster {
 
     /// With what `fill` puts into the folder of their directories, which are named by the numbers of the nodes.
     pub(crate) fn of(settings: &[(&'static str, &'static str)], fill: impl FnOnce(&Path)) -> Self {
-        // Ports that are free now; nobody else here binds chosen ones.
-        let free: Vec<_> = (0..NODES).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let addresses: Vec<_> = free.iter().map(|it| it.local_addr().unwrap()).collect();
-        drop(free);
+        let address = |_| SocketAddr::from(([127, 0, 0, 1], crate::ports::reserve()));
+        let addresses: Vec<_> = (0..NODES).map(address).collect();
         let (dir, cables) = (tempfile::tempdir().unwrap(), Cables::between(&addresses));
         fill(dir.path());
         let settings = settings.to_vec();

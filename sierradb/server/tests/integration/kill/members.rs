@@ -2,7 +2,7 @@
 //! majority is lost.
 
 use std::io::{BufRead, BufReader};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +13,7 @@ use crate::kill::follower::{Follower, Goal};
 use crate::kill::raw::{Connection, Reply};
 use crate::kill::writers::{Writer, check, places, read_all, settle};
 use crate::kill::{Process, Starting};
+use crate::ports;
 
 /// Test machines are busy.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -27,9 +28,7 @@ pub(crate) struct Site {
 
 impl Site {
     pub(crate) fn new() -> Self {
-        // Ports that are free now; nobody else here binds chosen ones.
-        let free: Vec<_> = (0..6).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let ports = free.iter().map(|it| it.local_addr().unwrap().port()).collect();
+        let ports = (0..6).map(|_| ports::reserve()).collect();
         Self { dir: tempfile::tempdir().unwrap(), ports }
     }
 

@@ -183,10 +183,7 @@ fn a_grown_cluster_of_0_5_0_starts_on_other_ports_and_serves_all_events() {
     // The nodes remember their old ports, which may belong to anybody on this machine.
     let unused = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     (0..3).for_each(|node| replace_old_ports(&dir.path().join(format!("node{node}")), &unused));
-    // Ports that are free now; nobody else here binds chosen ones.
-    let free = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let addresses =
-        free.map(|it| format!("/ip4/127.0.0.1/tcp/{}", it.local_addr().unwrap().port()));
+    let addresses = [(); 3].map(|()| format!("/ip4/127.0.0.1/tcp/{}", crate::ports::reserve()));
     let seeds = addresses.join(",");
     let begin = |(node, address): (usize, &String)| {
         let own =

@@ -384,7 +384,7 @@ fn threads(process: &Process) -> Vec<String> {
 fn a_cluster_node_keeps_loads_of_short_streams_on_its_worker() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = command(dir.path(), &["--dir", "./data", "--client-address", "127.0.0.1:0"]);
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = crate::ports::reserve();
     command.args(["--cluster-address", &format!("/ip4/127.0.0.1/tcp/{port}")]);
     command.env("SIERRA_CLUSTER_ALLOW_JOIN", "true").env("SIERRA_THREADS_SERVE", "1");
     let process = Process::launch(command);

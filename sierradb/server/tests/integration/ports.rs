@@ -1,0 +1,23 @@
+//! Ports for servers that must know their address before they start, or keep it across restarts.
+#![expect(clippy::disallowed_types, reason = "the servers of these tests use real sockets")]
+
+use std::net::{TcpListener, UdpSocket};
+use std::ops::Range;
+use std::sync::Mutex;
+
+/// Below the ephemeral ports of Linux and macOS, which any other socket may get at any time.
+const RANGE: Range<u16> = 20_000..32_000;
+
+/// A UDP socket on the same port reserves it against other tests and test processes, until this process ends.
+static RESERVED: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
+
+/// Reserves a TCP port on 127.0.0.1 that is free now.
+pub(crate) fn reserve() -> u16 {
+    let try_port = |port| {
+        let reservation = UdpSocket::bind(("127.0.0.1", port)).ok()?;
+        TcpListener::bind(("127.0.0.1", port)).ok().map(|_| (port, reservation))
+    };
+    let (port, reservation) = RANGE.into_iter().find_map(try_port).expect("a port is free");
+    RESERVED.lock().expect("no holder panics").push(reservation);
+    port
+}
