@@ -127,15 +127,17 @@ impl Conditional {
             })
         };
         if let Some(Failure::WrongVersion { stream, next }) = answer::failure(code, text) {
-            let len = |end| stream_len(&ghost, (partition, stream.as_bytes()), end);
             let is_unmet = |it: &Condition| match it {
                 Condition::Stream { stream_id, expected: version } => {
-                    stream_id.as_str() == stream && !expected(*version).is_met_by(next)
+                    let len = |end| stream_len(&ghost, (partition, stream_id.as_bytes()), end);
+                    // An error reply has spaces in place of control characters.
+                    stream_id.as_str().replace(|it: char| it.is_ascii_control(), " ") == stream
+                        && !expected(*version).is_met_by(next)
+                        && (len(floor)..=len(u64::MAX)).contains(&next)
                 }
                 Condition::Absent { .. } => false,
             };
-            return Ok((len(floor)..=len(u64::MAX)).contains(&next)
-                && self.conditions.iter().any(is_unmet));
+            return Ok(self.conditions.iter().any(is_unmet));
         }
         if number_after(text, "of partition ") != Some(partition.into()) {
             return Ok(false);

@@ -189,9 +189,10 @@ impl World {
             ledger.unknown(attempt.op, attempt.boot);
             return Ok(());
         }
-        acked::acknowledged(&mut ledger, attempt.op, answer, attempt.was_stored)?;
+        // An uncommitted frame with these events may have been replaced earlier, when nobody had been told of them.
         let mut ghost = self.ghost.borrow_mut();
         ghost.advance(&self.disks, &ledger)?;
+        acked::acknowledged(&mut ledger, attempt.op, answer, attempt.was_stored)?;
         ghost.holds(partition, answer)?;
         let Some((id, ..)) = answer.events.first() else { return Ok(()) };
         self.disks.require_quorum((partition, answer.sequences.start), *id)
@@ -264,8 +265,9 @@ impl World {
     /// # Errors
     /// If nobody submitted it, it was elsewhere before, or the device does not have it.
     pub fn event(&self, seen: &Seen) -> Result<OpId, Violation> {
-        if self.ledger.borrow().submissions_of(seen.id).is_empty() {
-            self.advance()?; // the server may have generated the id
+        if self.ledger.borrow().place(seen.id).is_none() {
+            // The server may have generated the id, or replaced an uncommitted frame with this event.
+            self.advance()?;
         }
         let mut ledger = self.ledger.borrow_mut();
         match self.trouble {

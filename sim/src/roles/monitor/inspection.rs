@@ -212,8 +212,13 @@ impl Inspection<'_> {
         info.expect_all(&[("segments.quarantined", 0), ("partitions.append_in_flight", 0)])?;
         info.expect("persistence.aof_last_write_status", "ok")?;
         let flags = required_flags(&self.seat.fleet().machine(link.machine).host, DIR);
-        let flags = ["notes", "order", "brace-keys"].into_iter().filter(|it| flags.contains(*it));
-        info.expect("server.features", Vec::from_iter(flags).join(" "))?;
+        let shown = info.get("server.features").map(|it| it.split_whitespace().map(str::to_owned));
+        same(
+            "figure/server.features",
+            "server.features",
+            shown.map(Iterator::collect),
+            Some(flags),
+        )?;
         // The clock is less far ahead by the time of `INFO`.
         let ahead_s = info.number("server.order_clock_ahead_ms")? / 1_000;
         metrics.expect_between("sierradb_order_clock_ahead_seconds", ahead_s, ahead_s + 1)?;
