@@ -66,7 +66,12 @@ impl Shared {
             state.other_home(peer, way).filter(|_| !state.is_connected(peer.node))
         };
         let Some(home) = home.filter(|_| !peer.is_waiting) else { return false };
-        let Ok((other, _)) = self.look_at(&home).await else { return false };
+        let Ok((other, _)) = self.look_at(&home).await else {
+            // The peer has already used this connection meanwhile, and may have replaced it. If each connection waited
+            // for a timeout, two addresses of the peer would replace each other's connections for ever.
+            self.lock().home_is_vacant(peer);
+            return false;
+        };
         let is_same_node = (other.cluster, other.node) == (peer.cluster, peer.node);
         is_same_node
             && other.life != peer.life

@@ -33,6 +33,8 @@ struct Home {
     address: String,
     /// The life that was trusted last, if any was since this process started.
     life: Option<u64>,
+    /// The life of a process elsewhere for which this address has been checked in vain.
+    checked_for: Option<u64>,
 }
 
 /// What the owner of the links thinks of a peer.
@@ -236,7 +238,14 @@ impl State {
     pub(super) fn other_home(&self, peer: &Hello, way: &Way) -> Option<String> {
         let home = self.homes.get(&peer.node).filter(|home| !home.address.is_empty())?;
         let is_same = home.life == Some(peer.life) || way.address.as_ref() == Some(&home.address);
-        (!is_same).then(|| home.address.clone())
+        (!is_same && home.checked_for != Some(peer.life)).then(|| home.address.clone())
+    }
+
+    /// Records that no other process answered at the [home](Self::other_home) of `peer`.
+    pub(super) fn home_is_vacant(&mut self, peer: &Hello) {
+        if let Some(home) = self.homes.get_mut(&peer.node) {
+            home.checked_for = Some(peer.life);
+        }
     }
 
     /// Takes a connection into use; its peer is told of all others, and they of it.

@@ -357,6 +357,24 @@ fn a_process_at_the_known_address_goes_before_one_that_calls_first() {
 }
 
 #[test]
+fn a_silent_old_address_delays_only_the_first_connection_of_a_process() {
+    run_with(1, SimConfig::default(), |world| async move {
+        let io = world.boot();
+        let judge = by_tcp(io.clone(), at(1), options(1)).await;
+        judge.shared.lock().set_members(&[(NodeId(2), super::multiaddr(at(2)))]);
+        let _silent = LinkPort::bind(io.clone(), at(2)).await.unwrap();
+        let second = Duration::from_secs(1);
+        let moved = process_of_node_2(&io, 3).await;
+        assert_eq!(io.timeout(second, judge.recv()).await, None);
+        assert!(matches!(judge.recv().await, LinkEvent::Up { .. }));
+        drop(moved);
+        assert!(matches!(judge.recv().await, LinkEvent::Down { .. }));
+        let _same_life = process_of_node_2(&io, 3).await;
+        assert!(matches!(io.timeout(second, judge.recv()).await, Some(LinkEvent::Up { .. })));
+    });
+}
+
+#[test]
 fn a_member_says_whom_it_expects_at_the_address_of_another_cluster() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();

@@ -263,8 +263,11 @@ impl Trust {
         trusted.retain(|node, _| {
             self.table().row(*node).is_some_and(|row| table.knows(*node, row.incarnation))
         });
-        for node in trusted.keys() {
-            if let Some((member, address)) = next.member(*node).zip(link.address_of(*node)) {
+        for (node, epoch) in &trusted {
+            // A later link under that number may belong to a refused copy.
+            let is_same_link = !matches!(link.proof_of(*node, *epoch), Proof::Gone);
+            let address = link.address_of(*node).filter(|_| is_same_link);
+            if let Some((member, address)) = next.member(*node).zip(address) {
                 member.address = address;
             }
         }
