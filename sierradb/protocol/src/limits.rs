@@ -50,3 +50,21 @@ pub const CONDITIONS_MAX: usize = 64;
 
 /// Longest write id in bytes. A longer one is refused.
 pub const WRITE_ID_MAX_BYTES: usize = 255;
+
+/// The longest name of a consumer group.
+pub const GROUP_NAME_MAX_BYTES: usize = 128;
+
+/// The longest name of a worker.
+pub const CONSUMER_NAME_MAX_BYTES: usize = 255;
+
+/// The lease of a group that names none, in milliseconds.
+pub const LEASE_DEFAULT_MS: u64 = 10_000;
+
+/// The shortest lease.
+pub const LEASE_MIN_MS: u64 = 100;
+
+/// The longest lease.
+pub const LEASE_MAX_MS: u64 = 3_600_000;
+
+/// The largest `COUNT` of `EGROUP READ`.
+pub const GROUP_BATCH_MAX: u64 = 10_000;

@@ -9,8 +9,8 @@ use crate::error_code::ErrorCode;
 use crate::field::{EventField, FIELD_COUNT};
 use crate::filter::FilterError;
 use crate::limits::{
-    CLIENT_NAME_MAX_BYTES, PASSWORD_MAX_BITS, STREAM_ID_MAX_BYTES, TIMESTAMP_MAX_MS,
-    WRITE_ID_MAX_BYTES,
+    CLIENT_NAME_MAX_BYTES, CONSUMER_NAME_MAX_BYTES, GROUP_NAME_MAX_BYTES, PASSWORD_MAX_BITS,
+    STREAM_ID_MAX_BYTES, TIMESTAMP_MAX_MS, WRITE_ID_MAX_BYTES,
 };
 use crate::quote::Quoted;
 use crate::stream_id::{EventNameError, StreamIdError};
@@ -162,6 +162,18 @@ pub enum ParseError {
     #[error("invalid write id {word}: expected 1 to {WRITE_ID_MAX_BYTES} bytes, or * for none")]
     InvalidWriteId { word: Quoted },
     #[error(
+        "invalid group name {word}: expected 1 to {GROUP_NAME_MAX_BYTES} ASCII letters, digits, '-', '_', '.' or ':'"
+    )]
+    InvalidGroupName { word: Quoted },
+    #[error(
+        "invalid consumer name {word}: expected 1 to {CONSUMER_NAME_MAX_BYTES} bytes of UTF-8 without control characters"
+    )]
+    InvalidConsumerName { word: Quoted },
+    #[error("EGROUP CREATE needs FROM 0 for all events, or FROM LATEST for new ones")]
+    MissingGroupStart,
+    #[error("invalid {what} {word}: expected a number from {min} to {max}")]
+    OutOfRange { what: &'static str, word: Quoted, min: u64, max: u64 },
+    #[error(
         "missing write id before {word}: the first argument of EWRITE is a write id, or * for none"
     )]
     MissingWriteId { word: Quoted },
@@ -264,6 +276,10 @@ impl ParseError {
             | Self::InvalidKeyName { .. }
             | Self::SecondKey
             | Self::InvalidWriteId { .. }
+            | Self::InvalidGroupName { .. }
+            | Self::InvalidConsumerName { .. }
+            | Self::MissingGroupStart
+            | Self::OutOfRange { .. }
             | Self::MissingWriteId { .. }
             | Self::EventIdWithWriteId
             | Self::MissingEvent

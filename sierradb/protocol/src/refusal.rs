@@ -7,6 +7,7 @@
 use uuid::Uuid;
 
 use crate::error_code::ErrorCode;
+use crate::group::GroupName;
 use crate::parse_error::Meant;
 use crate::partition::{NoSuchPartition, PartitionId};
 use crate::quote::Quoted;
@@ -186,6 +187,29 @@ pub enum Refusal {
         "the logs did not stand still for a moment: try again; ECLUSTER STATUS shows the nodes"
     )]
     NoMoment,
+    #[error("there is no group '{group}': create it with EGROUP CREATE")]
+    NoSuchGroup { group: GroupName },
+    #[error("group '{group}' exists with other arguments: use another name, or delete it first")]
+    GroupExists { group: GroupName },
+    #[error("this database has its limit of {limit} groups: delete one first")]
+    TooManyGroups { limit: usize },
+    #[error("other clients are creating or deleting groups")]
+    GroupsContended,
+    #[error(
+        "delivery {delivery} of partition {partition} has expired or ended: stop working on its events and read again"
+    )]
+    DeliveryExpired { partition: PartitionId, delivery: u64 },
+    #[error("next {next} is beyond the end of the batch, which is {end}")]
+    BeyondBatch { next: u64, end: u64 },
+    #[error("sequence {sequence} is not an unacknowledged event of this batch")]
+    NotInBatch { sequence: u64 },
+    #[error("partition {partition} has its limit of {limit} parked streams: use EGROUP RETRY")]
+    TooManyParked { partition: PartitionId, limit: usize },
+    #[error("FROM {from} is not among the waiting versions: expected {first} to {end}")]
+    RetryOutOfRange { from: u64, first: u64, end: u64 },
+    /// Another refusal, which the leader of a bucket has already put into words.
+    #[error("{text}")]
+    Relayed { code: ErrorCode, text: String },
     #[error("server is shutting down")]
     ShuttingDown,
     #[error(
@@ -276,6 +300,11 @@ impl Refusal {
             | Self::DifferentKeys { .. }
             | Self::ForeignKey { .. }
             | Self::OldLeader { .. }
+            | Self::GroupExists { .. }
+            | Self::TooManyGroups { .. }
+            | Self::BeyondBatch { .. }
+            | Self::NotInBatch { .. }
+            | Self::RetryOutOfRange { .. }
             | Self::Invalid { .. }
             | Self::FeatureUnsupported { .. }
             | Self::FeatureNeedsPartitions { .. }
@@ -289,11 +318,16 @@ impl Refusal {
             | Self::TooManySubscriptions { .. }
             | Self::CursorBehind { .. }
             | Self::CursorNotSent { .. } => ErrorCode::InvalidArg,
-            Self::NoSuchSubscription => ErrorCode::NotFound,
+            Self::NoSuchSubscription | Self::NoSuchGroup { .. } | Self::DeliveryExpired { .. } => {
+                ErrorCode::NotFound
+            }
+            Self::Relayed { code, .. } => *code,
             Self::TooManyAppends { .. }
             | Self::TooManyQueued
             | Self::Outrun { .. }
             | Self::NoMoment
+            | Self::GroupsContended
+            | Self::TooManyParked { .. }
             | Self::FeatureUnconfirmed { .. }
             | Self::OrderUnsettled { .. }
             | Self::ShuttingDown => ErrorCode::TryAgain,

@@ -101,7 +101,7 @@ impl EPSub {
 
     /// Takes what stands behind FROM.
     pub(crate) fn parse_from(&mut self, args: &mut Args<'_>) -> Result<(), ParseError> {
-        self.from = FollowFrom::parse(args, partition)?;
+        self.from = FollowFrom::parse(args, map_partition)?;
         Ok(())
     }
 
@@ -110,7 +110,7 @@ impl EPSub {
         let (mut options, mut filter) = (FollowOptions::default(), FilterOptions::default());
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
-                b"FROM" => options.take_from(args, partition)?,
+                b"FROM" => options.take_from(args, map_partition)?,
                 option => {
                     if !options.take(option, args)? && !filter.take(option, args)? {
                         let expected = &[
@@ -154,7 +154,7 @@ fn partition_set(args: &mut Args<'_>) -> Result<PartitionSet, ParseError> {
 }
 
 /// The partition a map entry is about.
-fn partition(name: Bytes) -> Result<PartitionSelector, EntryFault> {
+pub(super) fn map_partition(name: Bytes) -> Result<PartitionSelector, EntryFault> {
     let fault: EntryFault = |word| ParseError::InvalidMapEntry { word };
     PartitionSelector::from_word(&name).ok_or(fault)
 }

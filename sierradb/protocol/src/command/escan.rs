@@ -16,6 +16,16 @@ use crate::quote::Quoted;
 use crate::range::Range;
 use crate::stream_id::StreamId;
 
+pub(super) const FIELDS: Argument = Argument::new(
+    "fields",
+    Kind::Block(&[
+        Argument::new("numfields", Kind::Integer),
+        Argument::new("field", Kind::String).multiple(),
+    ]),
+)
+.behind("FIELDS")
+.optional();
+
 pub(super) const SPEC: Spec = Spec {
     name: "ESCAN",
     arity: -2,
@@ -43,15 +53,7 @@ pub(super) const SPEC: Spec = Spec {
         PARTITION_KEY,
         COUNT,
         REV,
-        Argument::new(
-            "fields",
-            Kind::Block(&[
-                Argument::new("numfields", Kind::Integer),
-                Argument::new("field", Kind::String).multiple(),
-            ]),
-        )
-        .behind("FIELDS")
-        .optional(),
+        FIELDS,
     ],
     parse_any: Some(EScan::parse),
     ..BASE
@@ -142,14 +144,12 @@ impl EScanFields {
 
     pub(crate) fn encode(&self, words: &mut Words) {
         self.scan.encode(words);
-        let fields = self.fields.as_slice();
-        words.option("FIELDS", Some(fields.len()));
-        fields.iter().for_each(|field| words.keyword(field.name()));
+        encode_fields(self.fields, words);
     }
 }
 
 /// Parses the arguments of `FIELDS`: a number, and that many names.
-fn field_list(args: &mut Args<'_>) -> Result<FieldList, ParseError> {
+pub(super) fn field_list(args: &mut Args<'_>) -> Result<FieldList, ParseError> {
     let count = args.read("FIELDS", field_count, |word| ParseError::InvalidFieldCount { word })?;
     let mut list = FieldList::new(next_field(args, count)?);
     for _ in 1..count {
@@ -160,6 +160,12 @@ fn field_list(args: &mut Args<'_>) -> Result<FieldList, ParseError> {
         list = list.with(field);
     }
     Ok(list)
+}
+
+pub(super) fn encode_fields(fields: FieldList, words: &mut Words) {
+    let fields = fields.as_slice();
+    words.option("FIELDS", Some(fields.len()));
+    fields.iter().for_each(|field| words.keyword(field.name()));
 }
 
 fn field_count(word: &[u8]) -> Option<usize> {

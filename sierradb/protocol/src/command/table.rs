@@ -25,6 +25,7 @@ use crate::command::eappend::{self, EAppend};
 use crate::command::ebackup::{self, EBackup};
 use crate::command::ecluster::{self, ECluster};
 use crate::command::eget::{self, EGet};
+use crate::command::egroup::{self, EGroup};
 use crate::command::emappend::{self, EMAppend};
 use crate::command::epscan::{self, EPScan};
 use crate::command::epseek::{self, EPSeek};
@@ -162,6 +163,10 @@ commands! {
     ECluster(ECluster) = ecluster::SPEC;
     /// Read an event by id.
     EGet(EGet) = eget::SPEC;
+    = egroup::SPEC, added {
+        /// Consumer groups.
+        EGroup(EGroup),
+    };
     /// Append events to several streams, all or none.
     EMAppend(EMAppend) = emappend::SPEC;
     /// Read events of a partition.

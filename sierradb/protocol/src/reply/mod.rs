@@ -13,6 +13,7 @@ mod cluster;
 mod command;
 mod event;
 mod fields;
+mod group;
 mod hello;
 mod info;
 mod pull;
@@ -28,6 +29,7 @@ pub use cluster::{
 pub use command::{write_command_reply, write_help};
 pub use event::{Event, EventFields};
 pub use fields::{Fields, ReplyError};
+pub use group::{GroupBatch, GroupInfo, GroupPartition, ParkedStream, write_group_batch_head};
 pub use hello::HelloReply;
 pub use info::{InfoSelection, InfoText};
 pub use pull::{

@@ -53,7 +53,7 @@ pub struct RowBatch {
 }
 
 impl EventRow {
-    fn read(value: &Value, fields: FieldList) -> Result<Self, ReplyError> {
+    pub(super) fn read(value: &Value, fields: FieldList) -> Result<Self, ReplyError> {
         let values = value.items()?;
         if values.len() != fields.as_slice().len() {
             return Err(value.unexpected("a row with one value for each field"));

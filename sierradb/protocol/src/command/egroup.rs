@@ -1,0 +1,356 @@
+//! `EGROUP`: consumer groups. `table` has the entries of its subcommands.
+
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::num::{NonZeroU32, NonZeroU64};
+
+use bytes::Bytes;
+
+pub(super) use self::table::SPEC;
+use crate::args::{Args, Upper, parse_number, set_once};
+use crate::command::epsub::map_partition;
+use crate::command::escan::{encode_fields, field_list};
+use crate::command::filter_options::{FilterOptions, encode_filter};
+use crate::command::follow_from::FollowFrom;
+use crate::command::suggest::{Place, unknown_option};
+use crate::command::table::AnyCommand;
+use crate::command::words::Words;
+use crate::field::FieldList;
+use crate::filter::Filter;
+use crate::group::{ConsumerName, Delivery, GroupName};
+use crate::limits::{GROUP_BATCH_MAX, LEASE_DEFAULT_MS, LEASE_MAX_MS, LEASE_MIN_MS, POSITION_MAX};
+use crate::parse_error::ParseError;
+use crate::partition::{PartitionId, PartitionSelector};
+use crate::stream_id::StreamId;
+
+/// A subcommand of `EGROUP`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EGroup {
+    /// Lists the subcommands.
+    Help,
+    /// Creates a group, unless it exists with the same arguments.
+    Create(GroupCreate),
+    /// Deletes a group with its positions and parked streams.
+    Delete(GroupName),
+    /// Lists the groups.
+    List,
+    /// Describes a group and its progress.
+    Info(GroupName),
+    /// Takes the next batch.
+    Read(GroupRead),
+    /// Marks the events of a batch before `next` as done. This renews the lease if some are left.
+    Ack {
+        /// The group.
+        group: GroupName,
+        /// The batch.
+        delivery: Delivery,
+        /// The first sequence that is not done.
+        next: u64,
+    },
+    /// The same, but it ends the delivery without counting a try.
+    Release {
+        /// The group.
+        group: GroupName,
+        /// The batch.
+        delivery: Delivery,
+        /// The first sequence that is not done.
+        next: u64,
+    },
+    /// Ends a delivery at an event that failed. The earlier events are done, and the stream of this one waits.
+    Park {
+        /// The group.
+        group: GroupName,
+        /// The batch.
+        delivery: Delivery,
+        /// The sequence of the event.
+        sequence: u64,
+        /// A text for the operator.
+        reason: Bytes,
+    },
+    /// Lists the parked streams.
+    Parked(GroupName),
+    /// Has the events of parked streams delivered.
+    Retry {
+        /// The group.
+        group: GroupName,
+        /// One stream. `None` means all parked streams.
+        stream: Option<RetryStream>,
+    },
+    /// Waits until an event is done.
+    Wait {
+        /// The group.
+        group: GroupName,
+        /// The partition of the event.
+        partition: PartitionId,
+        /// Its sequence.
+        sequence: u64,
+        /// The longest wait. With 0, the server replies at once.
+        timeout_ms: u64,
+    },
+}
+
+/// `EGROUP CREATE`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupCreate {
+    /// The name of the group.
+    pub group: GroupName,
+    /// The first sequence of each partition.
+    pub from: FollowFrom<PartitionSelector>,
+    /// How long a worker may take for a batch.
+    pub lease_ms: u64,
+    /// The number of failed tries after which the server parks a stream. `None` never parks one.
+    pub tries: Option<NonZeroU32>,
+    /// Selects the events to deliver.
+    pub filter: Filter,
+}
+
+/// `EGROUP READ`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupRead {
+    /// The group.
+    pub group: GroupName,
+    /// The worker.
+    pub consumer: ConsumerName,
+    /// The most events of the batch. The default is 100.
+    pub count: Option<NonZeroU64>,
+    /// How long to wait for a batch. 0 waits for ever, and `None` does not wait.
+    pub block_ms: Option<u64>,
+    /// Returns each event as a row of these fields instead of a map.
+    pub fields: Option<FieldList>,
+}
+
+/// The stream of an `EGROUP RETRY`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RetryStream {
+    /// Its partition.
+    pub partition: PartitionId,
+    /// Its id.
+    pub stream_id: StreamId,
+    /// Skips its waiting events before this version.
+    pub from_version: Option<u64>,
+}
+
+impl From<EGroup> for AnyCommand {
+    fn from(command: EGroup) -> Self {
+        Self::EGroup(command)
+    }
+}
+
+impl EGroup {
+    /// The group that it names, if any.
+    pub fn group(&self) -> Option<&GroupName> {
+        match self {
+            Self::Help | Self::List => None,
+            Self::Create(GroupCreate { group, .. })
+            | Self::Read(GroupRead { group, .. })
+            | Self::Delete(group)
+            | Self::Info(group)
+            | Self::Parked(group)
+            | Self::Ack { group, .. }
+            | Self::Release { group, .. }
+            | Self::Park { group, .. }
+            | Self::Retry { group, .. }
+            | Self::Wait { group, .. } => Some(group),
+        }
+    }
+
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Help => "HELP",
+            Self::Create(_) => "CREATE",
+            Self::Delete(_) => "DELETE",
+            Self::List => "LIST",
+            Self::Info(_) => "INFO",
+            Self::Read(_) => "READ",
+            Self::Ack { .. } => "ACK",
+            Self::Release { .. } => "RELEASE",
+            Self::Park { .. } => "PARK",
+            Self::Parked(_) => "PARKED",
+            Self::Retry { .. } => "RETRY",
+            Self::Wait { .. } => "WAIT",
+        }
+    }
+
+    pub(crate) fn encode(&self, words: &mut Words) {
+        words.keyword(self.name());
+        self.group().iter().for_each(|group| words.text(group));
+        let mut numbers = |partition: PartitionId, first: u64, second: u64| {
+            [partition.get().into(), first, second].into_iter().for_each(|it| words.text(it));
+        };
+        match self {
+            Self::Help | Self::List | Self::Delete(_) | Self::Info(_) | Self::Parked(_) => {}
+            Self::Retry { stream: None, .. } => {}
+            Self::Create(create) => create.encode(words),
+            Self::Read(read) => read.encode(words),
+            Self::Ack { delivery, next, .. } | Self::Release { delivery, next, .. } => {
+                numbers(delivery.partition, delivery.number, *next);
+            }
+            Self::Park { delivery, sequence, reason, .. } => {
+                numbers(delivery.partition, delivery.number, *sequence);
+                words.bytes(reason.clone());
+            }
+            Self::Wait { partition, sequence, timeout_ms, .. } => {
+                numbers(*partition, *sequence, *timeout_ms);
+            }
+            Self::Retry { stream: Some(stream), .. } => {
+                words.text(stream.partition.get());
+                words.bytes(stream.stream_id.to_bytes());
+                words.option("FROM", stream.from_version);
+            }
+        }
+    }
+
+    fn parse_ack(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let (group, delivery) = (group(args)?, delivery(args)?);
+        Ok(Self::Ack { group, delivery, next: position(args, "next")? }.into())
+    }
+
+    fn parse_release(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let (group, delivery) = (group(args)?, delivery(args)?);
+        Ok(Self::Release { group, delivery, next: position(args, "next")? }.into())
+    }
+
+    fn parse_park(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let (group, delivery, sequence) =
+            (group(args)?, delivery(args)?, position(args, "sequence")?);
+        Ok(Self::Park { group, delivery, sequence, reason: args.word()?.to_bytes() }.into())
+    }
+
+    fn parse_wait(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let (group, partition, sequence) =
+            (group(args)?, partition(args)?, position(args, "sequence")?);
+        Ok(Self::Wait { group, partition, sequence, timeout_ms: position(args, "timeout")? }.into())
+    }
+
+    fn parse_retry(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let group = group(args)?;
+        if args.is_empty() {
+            return Ok(Self::Retry { group, stream: None }.into());
+        }
+        let (partition, stream_id) = (partition(args)?, args.stream_id()?);
+        let mut from_version = None;
+        while let Some(word) = args.next_word() {
+            if !word.eq_ignore_ascii_case(b"FROM") {
+                return Err(unknown_option("EGROUP RETRY", &["FROM"], &word, Place::Elsewhere));
+            }
+            set_once(&mut from_version, "FROM", position(args, "FROM")?)?;
+        }
+        let stream = Some(RetryStream { partition, stream_id, from_version });
+        Ok(Self::Retry { group, stream }.into())
+    }
+}
+
+impl GroupCreate {
+    /// A group of all events from `from` on, with the default lease.
+    pub fn new(group: GroupName, from: FollowFrom<PartitionSelector>) -> Self {
+        Self { group, from, lease_ms: LEASE_DEFAULT_MS, tries: None, filter: Filter::default() }
+    }
+
+    /// The filter as the arguments of a request.
+    pub fn filter_args(&self) -> Vec<Bytes> {
+        let mut words = Words::new("");
+        encode_filter(&self.filter, &mut words);
+        words.finish().split_off(1)
+    }
+
+    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        const OPTIONS: &[&str] =
+            &["FROM", "LEASE", "TRIES", "NAME", "PREFIX", "TAG", "OR", "SINCE", "NOPAYLOAD"];
+        let group = group(args)?;
+        let (mut from, mut lease_ms, mut tries) = (None, None, None);
+        let mut filter = FilterOptions::default();
+        while let Some(word) = args.next_word() {
+            match Upper::of(&word).as_bytes() {
+                b"FROM" => set_once(&mut from, "FROM", FollowFrom::parse(args, map_partition)?)?,
+                b"LEASE" => {
+                    let value = bounded(args, "LEASE", LEASE_MIN_MS, LEASE_MAX_MS)?;
+                    set_once(&mut lease_ms, "LEASE", value)?;
+                }
+                b"TRIES" => {
+                    set_once(&mut tries, "TRIES", bounded(args, "TRIES", 1, u32::MAX.into())?)?;
+                }
+                option if filter.take(option, args)? => {}
+                _ => return Err(unknown_option("EGROUP CREATE", OPTIONS, &word, Place::Elsewhere)),
+            }
+        }
+        let create = Self {
+            group,
+            from: from.ok_or(ParseError::MissingGroupStart)?,
+            lease_ms: lease_ms.unwrap_or(LEASE_DEFAULT_MS),
+            tries: tries.and_then(|it| u32::try_from(it).ok()).and_then(NonZeroU32::new),
+            filter: filter.finish()?,
+        };
+        Ok(EGroup::Create(create).into())
+    }
+
+    fn encode(&self, words: &mut Words) {
+        match self.from {
+            FollowFrom::Latest => words.option("FROM", Some("LATEST")),
+            FollowFrom::At(_) | FollowFrom::Map { .. } => self.from.encode(words),
+        }
+        words.option("LEASE", Some(self.lease_ms));
+        words.option("TRIES", self.tries);
+        encode_filter(&self.filter, words);
+    }
+}
+
+impl GroupRead {
+    /// A read that does not wait.
+    pub fn new(group: GroupName, consumer: ConsumerName) -> Self {
+        Self { group, consumer, count: None, block_ms: None, fields: None }
+    }
+
+    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let mut read = Self::new(group(args)?, ConsumerName::new(args.word()?.as_bytes())?);
+        let mut count = None;
+        while let Some(word) = args.next_word() {
+            match Upper::of(&word).as_bytes() {
+                b"COUNT" => {
+                    set_once(&mut count, "COUNT", bounded(args, "COUNT", 1, GROUP_BATCH_MAX)?)?;
+                }
+                b"BLOCK" => set_once(&mut read.block_ms, "BLOCK", position(args, "BLOCK")?)?,
+                b"FIELDS" => set_once(&mut read.fields, "FIELDS", field_list(args)?)?,
+                _ => {
+                    let expected = &["COUNT", "BLOCK", "FIELDS"];
+                    return Err(unknown_option("EGROUP READ", expected, &word, Place::Elsewhere));
+                }
+            }
+        }
+        Ok(EGroup::Read(Self { count: count.and_then(NonZeroU64::new), ..read }).into())
+    }
+
+    fn encode(&self, words: &mut Words) {
+        words.text(&self.consumer);
+        words.option("COUNT", self.count);
+        words.option("BLOCK", self.block_ms);
+        self.fields.iter().for_each(|fields| encode_fields(*fields, words));
+    }
+}
+
+fn group(args: &mut Args<'_>) -> Result<GroupName, ParseError> {
+    GroupName::new(args.word()?.as_bytes())
+}
+
+fn partition(args: &mut Args<'_>) -> Result<PartitionId, ParseError> {
+    let number = bounded(args, "partition", 0, u16::MAX.into())?;
+    Ok(PartitionId::new(u16::try_from(number).unwrap_or(u16::MAX)))
+}
+
+fn delivery(args: &mut Args<'_>) -> Result<Delivery, ParseError> {
+    Ok(Delivery { partition: partition(args)?, number: position(args, "delivery")? })
+}
+
+fn position(args: &mut Args<'_>, what: &'static str) -> Result<u64, ParseError> {
+    let read = |word: &[u8]| parse_number(word).filter(|it| *it <= POSITION_MAX);
+    args.read(what, read, |word| ParseError::InvalidNumber { what, word })
+}
+
+fn bounded(args: &mut Args<'_>, what: &'static str, min: u64, max: u64) -> Result<u64, ParseError> {
+    let read = |word: &[u8]| parse_number(word).filter(|it| (min..=max).contains(it));
+    args.read(what, read, |word| ParseError::OutOfRange { what, word, min, max })
+}

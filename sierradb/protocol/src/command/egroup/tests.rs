@@ -1,0 +1,47 @@
+use crate::command::AnyCommand;
+
+fn parse(line: &str) -> Result<AnyCommand, String> {
+    let args: Vec<_> = line.split(' ').map(|it| bytes::Bytes::from(it.to_owned())).collect();
+    AnyCommand::from_args(&args).map_err(|error| error.to_string())
+}
+
+#[test]
+fn each_subcommand_is_encoded_as_it_is_parsed() {
+    for line in [
+        "EGROUP HELP",
+        "EGROUP LIST",
+        "EGROUP CREATE g FROM LATEST LEASE 10000",
+        "EGROUP CREATE g FROM MAP 1=5 2=7 LEASE 100 TRIES 3 NAME A OR PREFIX b- NOPAYLOAD",
+        "EGROUP READ g w COUNT 5 BLOCK 0 FIELDS 2 stream_id payload",
+        "EGROUP ACK g 1 2 3",
+        "EGROUP RELEASE g 1 2 3",
+        "EGROUP PARK g 1 2 3 why",
+        "EGROUP PARKED g",
+        "EGROUP RETRY g",
+        "EGROUP RETRY g 1 order-7 FROM 4",
+        "EGROUP WAIT g 1 2 3",
+        "EGROUP INFO g",
+        "EGROUP DELETE g",
+    ] {
+        assert_eq!(parse(line).unwrap().to_args(), line.split(' ').collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn an_error_names_the_argument() {
+    for (line, error) in [
+        ("EGROUP CREATE g NAME A", "needs FROM"),
+        ("EGROUP CREATE a\"b FROM 0", "invalid group name"),
+        ("EGROUP CREATE g FROM 0 LEASE 99", "invalid LEASE '99': expected a number from 100 to"),
+        ("EGROUP CREATE g FROM 0 TRIES 0", "invalid TRIES '0'"),
+        ("EGROUP READ g w\n", "invalid consumer name"),
+        ("EGROUP READ g w COUNT 0", "invalid COUNT '0'"),
+        ("EGROUP READ g w NAME A", "unknown option 'NAME' for EGROUP READ"),
+        ("EGROUP ACK g 65536 1 1", "invalid partition '65536'"),
+        ("EGROUP ACK g 1 x 1", "invalid delivery 'x'"),
+        ("EGROUP RETRY g 1", "wrong number of arguments"),
+    ] {
+        let text = parse(line).unwrap_err();
+        assert!(text.contains(error), "{line}: {text}");
+    }
+}

@@ -1,0 +1,79 @@
+//! The names that consumer groups use.
+
+use std::fmt;
+
+use crate::limits::{CONSUMER_NAME_MAX_BYTES, GROUP_NAME_MAX_BYTES};
+use crate::parse_error::ParseError;
+use crate::partition::PartitionId;
+use crate::quote::Quoted;
+
+/// The name of a consumer group: ASCII letters, digits, `-`, `_`, `.` and `:`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct GroupName(String);
+
+impl GroupName {
+    /// Checks a name.
+    ///
+    /// # Errors
+    ///
+    /// [`ParseError::InvalidGroupName`].
+    pub fn new(name: impl AsRef<[u8]>) -> Result<Self, ParseError> {
+        let name = name.as_ref();
+        let is_allowed = |it: char| it.is_ascii_alphanumeric() || "-_.:".contains(it);
+        let text = text_of(name, GROUP_NAME_MAX_BYTES, is_allowed);
+        text.map(Self).ok_or_else(|| ParseError::InvalidGroupName { word: Quoted::new(name) })
+    }
+
+    /// The name.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Display for GroupName {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+/// The name of a worker, which no other worker of its group may use at the same time.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConsumerName(String);
+
+impl ConsumerName {
+    /// Checks a name, which must be UTF-8 without control characters.
+    ///
+    /// # Errors
+    ///
+    /// [`ParseError::InvalidConsumerName`].
+    pub fn new(name: impl AsRef<[u8]>) -> Result<Self, ParseError> {
+        let name = name.as_ref();
+        let text = text_of(name, CONSUMER_NAME_MAX_BYTES, |it| !it.is_control());
+        text.map(Self).ok_or_else(|| ParseError::InvalidConsumerName { word: Quoted::new(name) })
+    }
+
+    /// The name.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Display for ConsumerName {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+fn text_of(name: &[u8], max_bytes: usize, is_allowed: impl Fn(char) -> bool) -> Option<String> {
+    let text = str::from_utf8(name).ok().filter(|it| (1..=max_bytes).contains(&it.len()))?;
+    text.chars().all(is_allowed).then(|| text.to_owned())
+}
+
+/// Identifies one delivery of a batch within its group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Delivery {
+    /// The partition of the batch.
+    pub partition: PartitionId,
+    /// It rises with each delivery of this partition, until the database is restored or recovered.
+    pub number: u64,
+}

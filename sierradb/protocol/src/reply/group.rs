@@ -1,0 +1,300 @@
+//! The replies of `EGROUP READ`, `EGROUP INFO` and `EGROUP PARKED`.
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use crate::field::FieldList;
+use crate::group::Delivery;
+use crate::partition::PartitionId;
+use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::row::EventRow;
+use crate::reply::tags::TaggedEvent;
+use crate::value::{Sink, Value};
+
+/// The reply of `EGROUP READ`: events of one partition, in order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupBatch<E = TaggedEvent> {
+    /// Names the batch in `ACK`, `RELEASE` and `PARK`.
+    pub delivery: Delivery,
+    /// The sequence that acknowledges the whole batch.
+    pub next: u64,
+    /// 1, plus the failed deliveries of its first event.
+    pub tries: u32,
+    /// At least one event.
+    pub events: Vec<E>,
+}
+
+/// Writes the start of the reply of `EGROUP READ`. That many events or rows follow.
+pub fn write_group_batch_head<S: Sink + ?Sized>(
+    sink: &mut S,
+    delivery: Delivery,
+    (next, tries): (u64, u32),
+    events: usize,
+) {
+    sink.map(5);
+    write_number(sink, "partition", delivery.partition.get());
+    write_number(sink, "delivery", delivery.number);
+    write_number(sink, "next", next);
+    write_number(sink, "tries", tries);
+    sink.word("events");
+    sink.array(events);
+}
+
+impl GroupBatch {
+    /// Reads the reply. `None` if there was no batch.
+    ///
+    /// # Errors
+    ///
+    /// If it is another reply, or a refusal.
+    pub fn read(value: &Value) -> Result<Option<Self>, ReplyError> {
+        Self::read_with(value, TaggedEvent::read)
+    }
+}
+
+impl GroupBatch<EventRow> {
+    /// Reads the reply to a request with `FIELDS`. `None` if there was no batch.
+    ///
+    /// # Errors
+    ///
+    /// If it is another reply, or a refusal.
+    pub fn read_rows(value: &Value, fields: FieldList) -> Result<Option<Self>, ReplyError> {
+        Self::read_with(value, |row| EventRow::read(row, fields))
+    }
+}
+
+impl<E> GroupBatch<E> {
+    fn read_with(
+        value: &Value,
+        read_event: impl Fn(&Value) -> Result<E, ReplyError>,
+    ) -> Result<Option<Self>, ReplyError> {
+        if *value == Value::Null {
+            return Ok(None);
+        }
+        let fields = Fields::of(value)?;
+        let number = fields.get("delivery")?.number()?;
+        Ok(Some(Self {
+            delivery: Delivery { partition: read_partition(&fields)?, number },
+            next: fields.get("next")?.number()?,
+            tries: fields.get("tries")?.number()?,
+            events: fields
+                .get("events")?
+                .items()?
+                .iter()
+                .map(read_event)
+                .collect::<Result<_, _>>()?,
+        }))
+    }
+}
+
+/// The reply of `EGROUP INFO`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupInfo {
+    /// The name of the group.
+    pub name: String,
+    /// A group that is deleted and created again has another id.
+    pub id: Uuid,
+    /// Its `LEASE`.
+    pub lease_ms: u64,
+    /// Its `TRIES`.
+    pub max_tries: Option<u32>,
+    /// Its filter, as the arguments of `EGROUP CREATE`.
+    pub filter: Vec<Bytes>,
+    /// All partitions, ascending.
+    pub partitions: Vec<GroupPartition>,
+}
+
+/// The progress of a group in one partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupPartition {
+    /// The partition.
+    pub partition: PartitionId,
+    /// Every event before this sequence is done, is parked, or does not pass the filter.
+    pub next: u64,
+    /// The number of events from `next` on, whether or not they pass the filter.
+    pub lag: u64,
+    /// The worker that has a batch.
+    pub consumer: Option<String>,
+    /// The failed deliveries of the first event from `next` on.
+    pub tries: u32,
+    /// The number of parked streams.
+    pub parked: u64,
+}
+
+impl GroupInfo {
+    /// The sum over all partitions.
+    pub fn lag(&self) -> u64 {
+        self.partitions.iter().map(|it| it.lag).sum()
+    }
+
+    /// The number of parked streams in all partitions.
+    pub fn parked(&self) -> u64 {
+        self.partitions.iter().map(|it| it.parked).sum()
+    }
+
+    /// Writes the reply.
+    pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
+        sink.map(8);
+        sink.word("name");
+        sink.bulk(self.name.as_bytes());
+        sink.word("id");
+        sink.uuid(self.id);
+        write_number(sink, "lease", self.lease_ms);
+        sink.word("max_tries");
+        match self.max_tries {
+            Some(tries) => sink.integer(tries.into()),
+            None => sink.null(),
+        }
+        sink.word("filter");
+        sink.array(self.filter.len());
+        self.filter.iter().for_each(|word| sink.bulk(word));
+        write_number(sink, "lag", self.lag());
+        write_number(sink, "parked", self.parked());
+        sink.word("partitions");
+        sink.array(self.partitions.len());
+        self.partitions.iter().for_each(|partition| partition.write_to(sink));
+    }
+
+    /// Reads the reply.
+    ///
+    /// # Errors
+    ///
+    /// If it is another one, or a refusal.
+    pub fn read(value: &Value) -> Result<Self, ReplyError> {
+        let fields = Fields::of(value)?;
+        let partitions = fields.get("partitions")?.items()?.iter().map(GroupPartition::read);
+        Ok(Self {
+            name: fields.get("name")?.text()?.to_owned(),
+            id: fields.get("id")?.uuid()?,
+            lease_ms: fields.get("lease")?.number()?,
+            max_tries: nullable(&fields, "max_tries")?.map(Value::number).transpose()?,
+            filter: fields
+                .get("filter")?
+                .items()?
+                .iter()
+                .map(Value::bytes)
+                .collect::<Result<_, _>>()?,
+            partitions: partitions.collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl GroupPartition {
+    /// A partition without a worker, failed tries or parked streams.
+    pub fn new(partition: PartitionId, next: u64, lag: u64) -> Self {
+        Self { partition, next, lag, consumer: None, tries: 0, parked: 0 }
+    }
+
+    fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
+        sink.map(6);
+        write_number(sink, "partition", self.partition.get());
+        write_number(sink, "next", self.next);
+        write_number(sink, "lag", self.lag);
+        sink.word("consumer");
+        match &self.consumer {
+            Some(consumer) => sink.bulk(consumer.as_bytes()),
+            None => sink.null(),
+        }
+        write_number(sink, "tries", self.tries);
+        write_number(sink, "parked", self.parked);
+    }
+
+    fn read(value: &Value) -> Result<Self, ReplyError> {
+        let fields = Fields::of(value)?;
+        let consumer = nullable(&fields, "consumer")?.map(Value::text).transpose()?;
+        Ok(Self {
+            partition: read_partition(&fields)?,
+            next: fields.get("next")?.number()?,
+            lag: fields.get("lag")?.number()?,
+            consumer: consumer.map(str::to_owned),
+            tries: fields.get("tries")?.number()?,
+            parked: fields.get("parked")?.number()?,
+        })
+    }
+}
+
+/// One item of the reply of `EGROUP PARKED`, which is an array.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ParkedStream {
+    /// The partition of the stream.
+    pub partition: PartitionId,
+    /// The stream.
+    pub stream_id: Bytes,
+    /// The version of the parked event. It rises during a retry.
+    pub stream_version: u64,
+    /// The sequence of the parked event. It rises during a retry.
+    pub partition_sequence: u64,
+    /// The reason that the worker gave.
+    pub reason: String,
+    /// Whether `EGROUP RETRY` has released the stream, and its waiting events are being delivered.
+    pub is_retrying: bool,
+}
+
+impl ParkedStream {
+    /// A stream that waits at the event with this version and sequence.
+    pub fn new(
+        partition: PartitionId,
+        stream_id: Bytes,
+        (stream_version, partition_sequence): (u64, u64),
+        reason: String,
+    ) -> Self {
+        Self {
+            partition,
+            stream_id,
+            stream_version,
+            partition_sequence,
+            reason,
+            is_retrying: false,
+        }
+    }
+
+    /// Writes the item.
+    pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
+        sink.map(6);
+        write_number(sink, "partition", self.partition.get());
+        sink.word("stream_id");
+        sink.bulk(&self.stream_id);
+        write_number(sink, "stream_version", self.stream_version);
+        write_number(sink, "partition_sequence", self.partition_sequence);
+        sink.word("reason");
+        sink.bulk(self.reason.as_bytes());
+        sink.word("retrying");
+        sink.boolean(self.is_retrying);
+    }
+
+    /// Reads the whole reply.
+    ///
+    /// # Errors
+    ///
+    /// If it is another one, or a refusal.
+    pub fn read_all(value: &Value) -> Result<Vec<Self>, ReplyError> {
+        let read = |value: &Value| {
+            let fields = Fields::of(value)?;
+            Ok(Self {
+                partition: read_partition(&fields)?,
+                stream_id: fields.get("stream_id")?.bytes()?,
+                stream_version: fields.get("stream_version")?.number()?,
+                partition_sequence: fields.get("partition_sequence")?.number()?,
+                reason: fields.get("reason")?.text()?.to_owned(),
+                is_retrying: fields.get("retrying")?.boolean()?,
+            })
+        };
+        value.items()?.iter().map(read).collect()
+    }
+}
+
+fn write_number<S: Sink + ?Sized>(sink: &mut S, name: &'static str, number: impl Into<u64>) {
+    sink.word(name);
+    sink.integer(number.into());
+}
+
+fn read_partition(fields: &Fields<'_>) -> Result<PartitionId, ReplyError> {
+    fields.get("partition")?.number().map(PartitionId::new)
+}
+
+fn nullable<'a>(fields: &Fields<'a>, name: &'static str) -> Result<Option<&'a Value>, ReplyError> {
+    fields.get(name).map(|value| Some(value).filter(|it| **it != Value::Null))
+}
