@@ -26,6 +26,7 @@ mod append;
 mod backup;
 #[doc(hidden)]
 pub mod codecs;
+mod coordinator;
 pub mod limits;
 mod membership;
 mod message;
@@ -37,6 +38,7 @@ mod replication;
 mod rpc;
 mod start;
 
+pub use coordinator::Coordinator;
 pub use membership::access::{Access, AccessSource, Anonymous, PeerAccess};
 pub use membership::bootstrap::JoinError;
 pub use membership::features::EnableError;

@@ -184,6 +184,9 @@ pub const BALANCE_LOOK: Duration = Duration::from_secs(1);
 /// The longest wait, when a node stops, for others to lead what it led.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a transfer of leadership waits for the coordinator to save its state. Then it goes ahead.
+pub(crate) const PREPARE_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The highest number of a node, from 1.
 pub const MAX_NODE: u32 = 65_535;
 

@@ -14,7 +14,7 @@
 //!   all replicas), `stop` (end the other tasks). `dismissed` also fires alone, when the cluster refuses this node.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use sierradb::replica::{LogStart, Membership, ReplicaLog, Standing};
@@ -25,6 +25,7 @@ use uuid::Uuid;
 
 use crate::append::gate::Gate;
 use crate::append::queue::AppendQueue;
+use crate::coordinator::Coordinator;
 use crate::limits::{CALL_TIMEOUT, MEND_AGAIN};
 use crate::membership::access::AccessSource;
 use crate::membership::gossip::Gossip;
@@ -73,6 +74,7 @@ pub(crate) struct Shared {
     greeting: Mutex<Greeting>,
     /// Its logins and users, once the server has published them.
     access: Mutex<Option<Arc<dyn AccessSource>>>,
+    pub(crate) coordinator: OnceLock<Weak<dyn Coordinator>>,
     /// Whether its server had to compare those with the other nodes at this start.
     pub(crate) is_access_unchecked: bool,
     /// The server has done so.
@@ -136,6 +138,7 @@ impl Node {
             offer: (Mutex::default(), Notify::new()),
             greeting: Mutex::new(Greeting::new(trust.record(), options)),
             access: Mutex::default(),
+            coordinator: OnceLock::new(),
             is_access_unchecked: trust.record().is_access_unchecked,
             access_checked: Shutdown::new(),
             addresses: Mutex::new(trust.record().peers()),

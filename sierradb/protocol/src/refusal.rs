@@ -193,6 +193,10 @@ pub enum Refusal {
     GroupExists { group: GroupName },
     #[error("this database has its limit of {limit} groups: delete one first")]
     TooManyGroups { limit: usize },
+    #[error(
+        "bucket {bucket} has no leader; the request may or may not have taken effect, and is safe to retry"
+    )]
+    NoGroupLeader { bucket: u16 },
     #[error("other clients are creating or deleting groups")]
     GroupsContended,
     #[error(
@@ -205,8 +209,10 @@ pub enum Refusal {
     NotInBatch { sequence: u64 },
     #[error("partition {partition} has its limit of {limit} parked streams: use EGROUP RETRY")]
     TooManyParked { partition: PartitionId, limit: usize },
-    #[error("FROM {from} is not among the waiting versions: expected {first} to {end}")]
-    RetryOutOfRange { from: u64, first: u64, end: u64 },
+    #[error("FROM {from} is not between the parked version {first} and the end of the stream")]
+    RetryOutOfRange { from: u64, first: u64 },
+    #[error("failed to enable the feature in the manifest: {cause}")]
+    ManifestUnwritten { cause: String },
     /// Another refusal, which the leader of a bucket has already put into words.
     #[error("{text}")]
     Relayed { code: ErrorCode, text: String },
@@ -331,11 +337,11 @@ impl Refusal {
             | Self::FeatureUnconfirmed { .. }
             | Self::OrderUnsettled { .. }
             | Self::ShuttingDown => ErrorCode::TryAgain,
-            Self::PartitionUnavailable => ErrorCode::ClusterDown,
+            Self::PartitionUnavailable | Self::NoGroupLeader { .. } => ErrorCode::ClusterDown,
             Self::OutcomeUnknown => ErrorCode::Timeout,
             Self::DiskNearlyFull { .. } | Self::FileLimit => ErrorCode::MisConf,
             Self::Read { .. } => ErrorCode::ReadErr,
-            Self::BucketReadOnly { .. } => ErrorCode::WriteErr,
+            Self::BucketReadOnly { .. } | Self::ManifestUnwritten { .. } => ErrorCode::WriteErr,
         }
     }
 

@@ -24,6 +24,7 @@ pub mod config;
 mod conn;
 mod debug;
 mod errors;
+mod groups;
 mod handler;
 mod host;
 pub mod http;

@@ -303,3 +303,46 @@ pub(crate) const SEARCH_TIME_MS: u64 = 1_000;
 
 /// A blocking ordered read waits this long before it closes a new horizon, if the last one let it make no progress.
 pub(crate) const ORDERED_RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// The most consumer groups of a database. Another `EGROUP CREATE` is refused.
+pub(crate) const GROUPS_MAX: usize = 10_000;
+
+/// The most groups times partitions, which lowers that limit for a database with many partitions.
+pub(crate) const GROUP_CURSORS_MAX: usize = 1 << 20;
+
+/// The most parked streams of a group in one partition. Another `EGROUP PARK` is refused.
+pub(crate) const PARKED_MAX: usize = 1_000;
+
+/// The most streams in the reply of `EGROUP PARKED`. The others are left out.
+pub(crate) const PARKED_LISTED_MAX: usize = 10_000;
+
+/// The reason of a park is cut to this length.
+pub(crate) const PARK_REASON_MAX_BYTES: usize = 1_000;
+
+/// A batch of a group ends before the event that would exceed this size, unless that is its first.
+pub(crate) const GROUP_BATCH_MAX_BYTES: usize = 1 << 20;
+
+/// A note of progress ends with the item that exceeds this size, or a quarter of the transaction limit.
+pub(crate) const PROGRESS_NOTE_BYTES: usize = 256 << 10;
+
+/// All progress of a bucket is written again once a new leader would replay this many items more than twice that.
+pub(crate) const PROGRESS_SPARE_ITEMS: u64 = 1_024;
+
+/// A position that has only passed unwanted events is saved once it has passed this many.
+pub(crate) const GROUP_SKIPS_UNSAVED: u64 = 10_000;
+
+/// How often a node reads new definitions of groups and checks which buckets it leads. It is also the longest wait of a
+/// request on another node, and must be shorter than the timeout of such requests.
+pub(crate) const GROUP_TICK: Duration = Duration::from_secs(1);
+
+/// How often changed positions are saved. After a crash, the events that were acknowledged since then come again.
+pub(crate) const GROUP_SAVE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long a leader delivers nothing after it has prepared a transfer. If it still leads then, it goes on.
+pub(crate) const GROUP_TRANSFER_PAUSE: Duration = Duration::from_secs(2);
+
+/// The pause before a request is sent again to a bucket without a leader.
+pub(crate) const GROUP_LEADER_WAIT: Duration = Duration::from_millis(20);
+
+/// How often a change of the definitions is tried while other nodes change them too. Then it gets `TRYAGAIN`.
+pub(crate) const GROUP_CHANGE_ATTEMPTS: usize = 8;

@@ -31,6 +31,7 @@ use crate::config::{Config, split_address};
 use crate::conn::{self, Tls};
 use crate::debug::Debug;
 use crate::debug::watch::watch;
+use crate::groups::{self, Groups};
 use crate::host;
 use crate::http::{HttpPort, send_traces};
 use crate::limits::{DRAIN_TIMEOUT, OUTPUT_LEAST_BYTES};
@@ -243,6 +244,7 @@ impl Server {
             logins: Logins::default(),
             tuning: Tuning::new(&config.log),
             bridge: Bridge::default(),
+            groups: Groups::new(database.bucket_count()),
             budget: Budget::new(&io),
             uploads: Uploads::new(&io, config.network.max_request_bytes),
             output,
@@ -285,6 +287,7 @@ impl Server {
             };
             shared.io.spawner().spawn(TaskName { role: "access", key: 0 }, Box::pin(body));
         }
+        groups::start(&shared);
         send_traces(&shared);
         if let Some(http) = &http {
             http.show(&shared);
@@ -308,6 +311,7 @@ impl Server {
             tracing::warn!(target: "sierradb", "shutdown timed out; closing {} connections, whose appends in flight may or may not be stored", shared.counts.open());
             shared.clients.kill_all();
         }
+        groups::stop(shared).await;
         shared.debug.note(&shared.io, "stop", json!({}));
         shared.debug.close(&shared.io).await; // before the directory may have another owner
         shared.database.close().await;

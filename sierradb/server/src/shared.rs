@@ -12,6 +12,7 @@ use crate::clients::Clients;
 use crate::config::Config;
 use crate::conn::Tls;
 use crate::debug::Debug;
+use crate::groups::Groups;
 use crate::memory::budget::Budget;
 use crate::memory::uploads::Uploads;
 use crate::metrics::Metrics;
@@ -49,6 +50,7 @@ pub(crate) struct Shared {
     pub(crate) tuning: Tuning,
     /// Subscriptions of pub/sub.
     pub(crate) bridge: Bridge,
+    pub(crate) groups: Groups,
     /// Who scanned last.
     pub(crate) last_scan: LastScan,
     /// Where times lie, as far as somebody has looked.

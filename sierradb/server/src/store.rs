@@ -11,12 +11,13 @@
 use std::ops::Deref;
 
 use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
+use sierradb::note::NoteStream;
 use sierradb::{
     AppendError, Arrival, Database, EventBatch, EventPlace, EventRecord, EventVisitor, Feature,
     Horizon, Matches, PendingAppend, ReadError, ReadRange, Search, Stats, TimedEvent, Transaction,
     Visited,
 };
-use sierradb_cluster::{BucketView, Node, NodeView};
+use sierradb_cluster::{BucketView, EnableError, Node, NodeView};
 use sierradb_io::NodeId;
 use sierradb_protocol::{PartitionId, Refusal, StreamId};
 use uuid::Uuid;
@@ -169,8 +170,35 @@ impl Store {
         let Some(node) = &self.node else {
             return self.database.horizon().await.map_err(errors::of_read);
         };
-        node.enable(Feature::Order).await.map_err(|it| errors::of_enable(Feature::Order, it))?;
+        self.enable(Feature::Order).await?;
         node.horizon().await.map_err(errors::of_read)
+    }
+
+    /// Enables a feature on all nodes. Its data may be stored when this returns.
+    pub(crate) async fn enable(&self, feature: Feature) -> Result<(), Refusal> {
+        let refusal = |error| errors::of_enable(feature, error);
+        if let Some(node) = &self.node {
+            return node.enable(feature).await.map_err(refusal);
+        }
+        self.hidden_partition(0).ok_or_else(|| refusal(EnableError::TooManyPartitions))?;
+        let required = self.database.require_features(feature.into()).await;
+        required.map_err(|error| Refusal::ManifestUnwritten { cause: error.to_string() })?;
+        self.database.record_feature(feature).await.map_err(errors::of_append)
+    }
+
+    /// Reads committed notes of a bucket.
+    pub(crate) async fn read_notes(
+        &self,
+        (bucket_id, stream): (u16, NoteStream),
+        range: ReadRange,
+    ) -> Result<EventBatch, Refusal> {
+        let hidden = self.hidden_partition(bucket_id);
+        let hidden = hidden.ok_or_else(|| errors::internal("the database cannot have notes"))?;
+        let notes = match &self.node {
+            Some(node) => Box::pin(node.read_stream(hidden, &stream.id(), range)).await,
+            None => self.database.with_notes().read_stream(hidden, &stream.id(), range).await,
+        };
+        notes.map_err(errors::of_read)
     }
 
     /// Reads events that lie within a [`Horizon`], with their append times.

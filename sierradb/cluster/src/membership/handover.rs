@@ -49,7 +49,7 @@ impl Shared {
     pub(crate) fn hand_over(&self, bucket_id: u16, to: NodeId) {
         if let Some(handle) = self.replicas.handle(bucket_id).filter(|handle| handle.leads()) {
             let heir = handle.members().voters.into_iter().find(|id| node_of(*id) == to);
-            handle.put(|inbox| inbox.transfer = heir);
+            heir.into_iter().for_each(|heir| self.transfer_to(bucket_id, heir));
         }
     }
 

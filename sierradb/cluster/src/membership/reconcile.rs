@@ -207,7 +207,7 @@ impl Leading {
             Step::HandOver(_) if shared.io.knob(site!("members.hands_over"), 1, 0) == 0 => {
                 step = Step::Remove(handle.id);
             }
-            Step::HandOver(heir) => return handle.put(|inbox| inbox.transfer = Some(heir)),
+            Step::HandOver(heir) => return shared.transfer_to(handle.log.bucket_id(), heir),
             Step::AddLearner(id) => {
                 let Some(report) = look.reports.of(node_of(id)) else { return };
                 self.invited.retain(|id, _| members.learners.contains(id));

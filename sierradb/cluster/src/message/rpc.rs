@@ -107,6 +107,10 @@ pub(crate) enum Content {
         #[serde(skip)]
         transactions: Bytes,
     },
+    /// A request to the server's [coordinator](crate::Coordinator). It needs the feature `groups`.
+    Coordinate(Bytes),
+    /// The reply; `None` if the server is not ready.
+    Coordinated(Option<Bytes>),
 }
 
 impl Content {
@@ -115,7 +119,11 @@ impl Content {
     fn carries_clock(&self) -> bool {
         matches!(
             self,
-            Self::Append { .. } | Self::AppendIf { .. } | Self::Appended(_) | Self::Found(_)
+            Self::Append { .. }
+                | Self::AppendIf { .. }
+                | Self::Appended(_)
+                | Self::Found(_)
+                | Self::Coordinated(_)
         )
     }
 }

@@ -6,7 +6,6 @@ use sierradb::backup::LogPlace;
 use sierradb_io::{Class, LinkEpoch, LinkEvent, NodeId, mutant, site};
 
 use crate::append::{forward, look_back};
-use crate::backup;
 use crate::membership::ids::{index_of, node_of};
 use crate::membership::table::Row;
 use crate::membership::trust::{BOOT_WENT_BACK, Greeting, NODE_ID_TAKEN, NOT_NOTED, Trust};
@@ -17,6 +16,7 @@ use crate::message::transactions::{take_all, take_conditional};
 use crate::node::Shared;
 use crate::read::{ask, ordered, watermarks};
 use crate::repair::{entry_repair, log_recovery};
+use crate::{backup, coordinator};
 
 impl Shared {
     /// Takes what comes from other nodes, until the node stops.
@@ -283,6 +283,7 @@ impl Shared {
             Content::Close { bucket_id, time_ns } => {
                 ordered::answer(self, (peer, number), bucket_id, time_ns);
             }
+            Content::Coordinate(request) => coordinator::answer(self, (peer, number), request),
             Content::Hold { is_on } => self.gate.set(&self.io, is_on),
             Content::Count { bucket_id } => backup::answer_count(self, (peer, number), bucket_id),
             Content::Copy { bucket_id, segment, offset, index } => {
@@ -292,6 +293,7 @@ impl Shared {
             Content::Appended(_)
             | Content::Enabled(_)
             | Content::Closed(_)
+            | Content::Coordinated(_)
             | Content::Counted(_)
             | Content::Copied(_)
             | Content::Amended(_)

@@ -15,11 +15,13 @@ pub enum Feature {
     Order,
     /// The text in braces decides the default partition key of a stream. Only a new database gets this feature.
     BraceKeys,
+    /// Logs contain the definitions and the progress of consumer groups.
+    Groups,
 }
 
 impl Feature {
     /// All features of this release.
-    pub const ALL: [Self; 3] = [Self::Notes, Self::Order, Self::BraceKeys];
+    pub const ALL: [Self; 4] = [Self::Notes, Self::Order, Self::BraceKeys, Self::Groups];
 
     /// Its name in the manifest and in messages.
     pub const fn name(self) -> &'static str {
@@ -27,6 +29,7 @@ impl Feature {
             Self::Notes => "notes",
             Self::Order => "order",
             Self::BraceKeys => "brace-keys",
+            Self::Groups => "groups",
         }
     }
 

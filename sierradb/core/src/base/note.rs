@@ -33,10 +33,14 @@ pub enum NoteStream {
     Features,
     /// In every bucket: notes that only commit an append time, for [ordered reads](super::order).
     Ticks,
+    /// In bucket 0: one note for each consumer group that was created or deleted.
+    Groups,
+    /// In every bucket: the positions and the parked streams of consumer groups.
+    Progress,
 }
 
 impl NoteStream {
-    pub(crate) const ALL: [Self; 2] = [Self::Features, Self::Ticks];
+    pub(crate) const ALL: [Self; 4] = [Self::Features, Self::Groups, Self::Progress, Self::Ticks];
 
     /// Its stream id.
     #[expect(clippy::missing_panics_doc, reason = "the names are valid")]
@@ -44,6 +48,8 @@ impl NoteStream {
         let name = match self {
             Self::Features => "features",
             Self::Ticks => "ticks",
+            Self::Groups => "groups",
+            Self::Progress => "progress",
         };
         StreamId::new(name).expect("the name is short and not empty")
     }
@@ -81,18 +87,23 @@ pub fn enabled_by(notes: &[EventRecord]) -> Result<Features, &str> {
 
 /// The note that all nodes have enabled `feature`.
 pub fn enabled(io: &Io, feature: Feature, expected: ExpectedVersion) -> Transaction {
-    empty(io, (0, NoteStream::Features), format!("{ENABLED}{}", feature.name()), expected)
+    let name = format!("{ENABLED}{}", feature.name());
+    new(io, (0, NoteStream::Features), (&name, Bytes::new()), expected)
 }
 
 /// A note that only commits an append time.
 pub(crate) fn tick(io: &Io, bucket_id: u16) -> Transaction {
-    empty(io, (bucket_id, NoteStream::Ticks), "tick".to_owned(), ExpectedVersion::Any)
+    new(io, (bucket_id, NoteStream::Ticks), ("tick", Bytes::new()), ExpectedVersion::Any)
 }
 
-fn empty(
+/// A note in a stream of a bucket.
+///
+/// # Panics
+/// If `name` is not a valid event name.
+pub fn new(
     io: &Io,
     (bucket_id, stream): (u16, NoteStream),
-    name: String,
+    (name, payload): (&str, Bytes),
     expected: ExpectedVersion,
 ) -> Transaction {
     let event = EventDraft {
@@ -100,9 +111,9 @@ fn empty(
         id_origin: IdOrigin::Assigned,
         stream_id: stream.id(),
         expected,
-        event_name: EventName::new(name).expect("the name is short and not empty"),
+        event_name: EventName::new(name.to_owned()).expect("the name is short and not empty"),
         timestamp_ns: None,
-        payload: Bytes::new(),
+        payload,
         metadata: Bytes::new(),
         extensions: Bytes::new(),
     };

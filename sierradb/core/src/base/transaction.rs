@@ -113,7 +113,8 @@ pub struct Arrival {
 }
 
 impl Arrival {
-    pub(crate) fn now(io: &Io) -> Self {
+    /// The present time.
+    pub fn now(io: &Io) -> Self {
         Self { now: io.clock().now(), wall_ns: io.clock().wall_ns() }
     }
 

@@ -127,9 +127,17 @@ impl Database {
         if self.key_rule() != KeyRule::Braces {
             return Ok(());
         }
+        self.record_feature(Feature::BraceKeys).await
+    }
+
+    /// Appends the note for a feature that the manifest of a single-node database requires, unless that note exists.
+    ///
+    /// # Errors
+    /// [`AppendError`] if bucket 0 cannot be read or written.
+    pub async fn record_feature(&self, feature: Feature) -> Result<(), AppendError> {
         let noted = self.needed_features().await.map_err(AppendError::Read)?;
-        if !noted.contains(Feature::BraceKeys) {
-            let note = note::enabled(&self.store.io, Feature::BraceKeys, ExpectedVersion::Any);
+        if !noted.contains(feature) {
+            let note = note::enabled(&self.store.io, feature, ExpectedVersion::Any);
             self.append_events(note).await?;
         }
         Ok(())

@@ -9,8 +9,8 @@ use uuid::Uuid;
 use crate::errors;
 use crate::handler::append::AppendKey;
 use crate::handler::{
-    Caller, acl, append, channel, client, config_get, diagnose, ebackup, ecluster, follow, info,
-    look, ordered, pull, read, search, seek, system, transaction, write,
+    Caller, acl, append, channel, client, config_get, diagnose, ebackup, ecluster, follow, group,
+    info, look, ordered, pull, read, search, seek, system, transaction, write,
 };
 use crate::session::multi::Multi;
 use crate::session::order::Touches;
@@ -71,7 +71,8 @@ pub(crate) fn target(shared: &Shared, command: &AnyCommand) -> Target {
         AnyCommand::EAllOrdered(_) | AnyCommand::EAllFiltered(_) | AnyCommand::EReadFiltered(_) => {
             Target::ReadAny
         }
-        AnyCommand::EPSubFiltered(_) => Target::Everything,
+        AnyCommand::EGroup(command) if group::only_reads(command) => Target::ReadAny,
+        AnyCommand::EPSubFiltered(_) | AnyCommand::EGroup(_) => Target::Everything,
         AnyCommand::AclGenPass(_) => Target::Nothing,
         AnyCommand::AclDryRun(_) | AnyCommand::CheckedHello(_) => Target::Everything,
         _ => Target::Everything,
@@ -179,6 +180,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
             | Target::Everything
             | Target::Refused(_) => misled("EWRITE"),
         },
+        AnyCommand::EGroup(command) => group::run(caller, command),
         AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
         AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),
         AnyCommand::CheckedHello(it) => system::hello(caller, &it.hello, Some(it.database_id)),

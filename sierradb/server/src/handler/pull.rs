@@ -197,7 +197,7 @@ pub(super) fn shortened(wait_ms: u64) -> u64 {
 }
 
 /// How much longer a request may block, or `None` if it must reply now. `BLOCK 0` has no limit.
-pub(super) fn time_left(io: &Io, block_ms: Option<u64>, received: Mono) -> Option<Duration> {
+pub(crate) fn time_left(io: &Io, block_ms: Option<u64>, received: Mono) -> Option<Duration> {
     let left = match block_ms? {
         0 => Duration::MAX,
         ms => Duration::from_millis(ms).saturating_sub(io.clock().now().since(received)),

@@ -1,6 +1,6 @@
 //! The single definition of every metric: its name, labels, description and source.
 //!
-//! Labels are numbers, ids, addresses and words of ours, never text of a user.
+//! Labels are numbers, ids, addresses, words of ours and names of groups. None of them has a character that needs escaping.
 
 use std::fmt::{self, Display};
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use sierradb_cluster::{BucketView, NodeView};
 use sierradb_io::NodeId;
 use sierradb_protocol::ErrorCode;
 
+use crate::groups::{self, Backlog};
 use crate::host::{self, Usage};
 use crate::metrics::CommandStats;
 use crate::shared::Shared;
@@ -61,6 +62,7 @@ pub(super) struct Snapshot {
     nodes: Vec<NodeView>,
     buckets: Vec<BucketView>,
     lags: Vec<Lag>,
+    groups: Vec<Backlog>,
 }
 
 const fn counter(name: &'static str, help: &'static str, read: fn(&Snapshot) -> Samples) -> Metric {
@@ -221,6 +223,14 @@ pub const METRICS: &[Metric] = &[
         |it| it.lags.iter().map(|lag| of_consumer(lag, lag.unconfirmed_age)).collect(),
     )
     .by(CONSUMER),
+    gauge("sierradb_group_lag_events", "Events after the positions of a consumer group, whether or not they pass its filter, in the buckets that this node leads.", |it| {
+        it.groups.iter().map(|it| labelled(&it.group, it.lag)).collect()
+    })
+    .by(&["group"]),
+    gauge("sierradb_group_parked_streams", "Parked streams of a consumer group, in the buckets that this node leads.", |it| {
+        it.groups.iter().map(|it| labelled(&it.group, it.parked)).collect()
+    })
+    .by(&["group"]),
     gauge("sierradb_node_up", "1 if the node in the label is reachable and not refused, otherwise 0.", |it| {
         it.nodes.iter().map(|node| labelled(index(node.node), u64::from(node.is_up))).collect()
     })
@@ -247,7 +257,8 @@ impl Snapshot {
             store.node().map(|it| (it.nodes(), it.buckets())).unwrap_or_default();
         let (stats, index, scrub) = (store.stats(), store.index_stats(), store.scrub_stats());
         let streams = store.stream_cache_stats();
-        Self { server, usage, stats, index, streams, scrub, nodes, buckets, lags }
+        let groups = groups::backlogs(&server);
+        Self { server, usage, stats, index, streams, scrub, nodes, buckets, lags, groups }
     }
 
     fn sum(&self, of: fn(&BucketStats) -> u64) -> u64 {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use sierradb::Arrival;
 use sierradb_io::{Fut, Mono, TaskName, mutant, mutant_flag};
 use sierradb_net::{Outgoing, ProtocolError};
-use sierradb_protocol::command::{AnyCommand, Auth, ClientCommand, Command, Spec, table};
+use sierradb_protocol::command::{AnyCommand, Auth, ClientCommand, Command, EGroup, Spec, table};
 use sierradb_protocol::{ErrorCode, ParseError, Refusal, Request, StreamId, Word};
 
 use crate::clients::Client;
@@ -572,11 +572,13 @@ fn login_of(command: &AnyCommand) -> Option<&Auth> {
     }
 }
 
-/// Whether a request is an EREAD, or an EALL with BLOCK.
+/// Whether a request may wait for events, which does not make it slow.
 fn may_block(command: &AnyCommand) -> bool {
     match command {
         AnyCommand::Base(Command::ERead(_)) | AnyCommand::EReadFiltered(_) => true,
         AnyCommand::EAllFiltered(all) => all.block_ms.is_some(),
+        AnyCommand::EGroup(EGroup::Read(read)) => read.block_ms.is_some(),
+        AnyCommand::EGroup(EGroup::Wait { .. }) => true,
         _ => false,
     }
 }

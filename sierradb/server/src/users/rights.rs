@@ -6,7 +6,8 @@
 
 use sierradb_io::{Io, mutant};
 use sierradb_protocol::command::{
-    AnyCommand, Command, EBackup, ESub, EWrite, Entry, Memory, Pattern, PubSub, ReadSources, Topic,
+    AnyCommand, Command, EBackup, EGroup, ESub, EWrite, Entry, Memory, Pattern, PubSub,
+    ReadSources, Topic,
 };
 use sierradb_protocol::{Condition, Filter, Quoted, Refusal, Selector, StreamId};
 
@@ -36,6 +37,7 @@ pub(crate) fn judge(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Re
         AnyCommand::EAllFiltered(it) => judge_filter(io, user, &it.filter),
         AnyCommand::EPSubFiltered(it) => judge_filter(io, user, &it.filter),
         AnyCommand::EWrite(write) => judge_write(io, user, write),
+        AnyCommand::EGroup(command) => judge_group(io, user, command),
         AnyCommand::AclDryRun(_) | AnyCommand::AclGenPass(_) | AnyCommand::CheckedHello(_) => {
             Ok(())
         }
@@ -55,7 +57,18 @@ fn command_denied(user: &User, entry: Entry) -> Refusal {
     Refusal::CommandDenied { user: user.name.clone(), command: entry.name() }
 }
 
-fn judge_filter(io: &Io, user: &User, filter: &Filter) -> Result<(), Refusal> {
+/// The handler checks the filter of an existing group, once it knows the definition.
+fn judge_group(io: &Io, user: &User, command: &EGroup) -> Result<(), Refusal> {
+    match command {
+        EGroup::Create(create) => judge_filter(io, user, &create.filter),
+        // `+@write` alone must not let a user read events.
+        EGroup::Read(_) => Entry::find(b"eread").map_or(Ok(()), |it| judge_name(user, it)),
+        _ => Ok(()),
+    }
+}
+
+/// The user must be allowed to read every stream in which `filter` can match an event.
+pub(crate) fn judge_filter(io: &Io, user: &User, filter: &Filter) -> Result<(), Refusal> {
     if filter.alternatives.is_empty() {
         return all_from(user, b"");
     }
@@ -166,6 +179,8 @@ pub(crate) fn lasts(command: &AnyCommand) -> bool {
         AnyCommand::Base(command) => command,
         AnyCommand::EReadFiltered(read) => return read.block_ms.is_some(),
         AnyCommand::EAllFiltered(all) => return all.block_ms.is_some(),
+        AnyCommand::EGroup(EGroup::Read(read)) => return read.block_ms.is_some(),
+        AnyCommand::EGroup(EGroup::Wait { timeout_ms, .. }) => return *timeout_ms > 0,
         other => return matches!(other, AnyCommand::EPSubFiltered(_)),
     };
     match command {

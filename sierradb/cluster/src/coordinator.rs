@@ -1,0 +1,107 @@
+//! Lets the server keep state on the leader of each bucket, as consumer groups do.
+//!
+//! The node says in which term it leads, confirms that with a majority, carries opaque requests to other nodes, and tells
+//! the [`Coordinator`] before a planned change of leader.
+//!
+//! # Invariant
+//!
+//! Requests are sent only after the feature `groups` is enabled, so every peer understands them.
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use sierradb_io::{Fut, NodeId};
+
+use crate::limits::{CALL_TIMEOUT, PREPARE_TRANSFER_TIMEOUT};
+use crate::message::rpc::Content;
+use crate::node::{Node, Shared};
+use crate::replication::handle::ReplicaHandle;
+
+/// The part of a server that acts for the buckets which its node leads.
+pub trait Coordinator: Send + Sync {
+    /// Answers the request of another node. The future is dropped after two seconds.
+    fn answer(self: Arc<Self>, request: Bytes) -> Fut<'static, Bytes>;
+
+    /// Returns the work to do before another node takes over a bucket, if there is any. It is dropped if it takes too long.
+    fn prepare_transfer(self: Arc<Self>, bucket_id: u16) -> Option<Fut<'static, ()>>;
+}
+
+impl Node {
+    /// Sets the coordinator of this node. Only the first call has an effect.
+    pub fn set_coordinator(&self, coordinator: Weak<dyn Coordinator>) {
+        self.shared.coordinator.get_or_init(|| coordinator);
+    }
+
+    /// The term in which this node accepts appends to a bucket as its leader. It may have been deposed without knowing.
+    pub fn leading_term(&self, bucket_id: u16) -> Option<u64> {
+        self.shared.replicas.active(bucket_id)?.status().planning
+    }
+
+    /// Whether a majority confirms, after this call has begun, that this node leads a bucket in `term`.
+    pub async fn confirm_leading(&self, bucket_id: u16, term: u64) -> bool {
+        let Some(handle) = self.shared.replicas.active(bucket_id) else { return false };
+        let is_confirmed = self.shared.io.timeout(CALL_TIMEOUT, handle.committed()).await;
+        is_confirmed == Some(true) && handle.status().planning == Some(term)
+    }
+
+    /// The node that probably leads a bucket. With `is_in_doubt`, a node without a replica asks those that have one.
+    pub async fn find_leader(&self, bucket_id: u16, is_in_doubt: bool) -> Option<NodeId> {
+        let shared = &self.shared;
+        if is_in_doubt
+            && shared.replicas.active(bucket_id).is_none()
+            && let Some(leader) = shared.ask_who_leads(bucket_id).await
+        {
+            shared.replicas.hint(bucket_id, leader);
+        }
+        shared.who_plans(bucket_id).map(|(node, _)| node)
+    }
+
+    /// The other nodes that are connected and trusted.
+    pub fn connected_peers(&self) -> Vec<NodeId> {
+        self.shared.greetings().keys().copied().collect()
+    }
+
+    /// Sends a request to the coordinator of another node. `None` if it does not reply; it may still have acted.
+    pub async fn ask_coordinator(&self, peer: NodeId, request: Bytes) -> Option<Bytes> {
+        let asked = self.shared.calls.ask(peer, Content::Coordinate(request)).ok()?;
+        match self.shared.io.timeout(CALL_TIMEOUT, asked).await?.ok()? {
+            Content::Coordinated(reply) => reply,
+            _ => None,
+        }
+    }
+}
+
+impl Shared {
+    fn coordinator(&self) -> Option<Arc<dyn Coordinator>> {
+        self.coordinator.get()?.upgrade()
+    }
+
+    /// Has a leader hand its bucket to the replica `heir`, once the coordinator has saved its state.
+    pub(crate) fn transfer_to(&self, bucket_id: u16, heir: u64) {
+        let Some(handle) = self.replicas.handle(bucket_id) else { return };
+        let transfer = move |handle: &ReplicaHandle| handle.put(|it| it.transfer = Some(heir));
+        let Some(work) = self.coordinator().and_then(|it| it.prepare_transfer(bucket_id)) else {
+            return transfer(&handle);
+        };
+        let io = self.io.clone();
+        self.mind("transfer", bucket_id.into(), async move {
+            // Without the saved state, the next leader acts as after a crash.
+            io.timeout(PREPARE_TRANSFER_TIMEOUT, work).await;
+            if handle.leads() {
+                transfer(&handle);
+            }
+        });
+    }
+}
+
+/// Passes the request of another node to the coordinator.
+pub(crate) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64), request: Bytes) {
+    let node = Arc::clone(shared);
+    shared.serve("coordinate", peer, async move {
+        let reply = match node.coordinator() {
+            Some(coordinator) => Some(coordinator.answer(request).await),
+            None => None,
+        };
+        node.calls.answer(peer, number, Content::Coordinated(reply));
+    });
+}

@@ -1,0 +1,239 @@
+//! The state of one group in one partition, and its rules. This module does no I/O and reads no clock.
+//!
+//! Events reach a worker on two *tracks*. The main track passes all events of the partition, and skips those of parked
+//! streams. The track of a parked stream delivers the skipped events after a retry, until it has reached the main track.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use sierradb_io::Mono;
+
+/// A place on a track.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Position {
+    /// The first sequence that the track has not passed.
+    pub(super) next: u64,
+    /// The failed deliveries of the first event from there on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) failures: u32,
+    /// The end of the last batch that failed. Events before it are delivered one at a time.
+    #[serde(default, skip_serializing_if = "is_default")]
+    failed_end: u64,
+    /// Whether that first event has failed in a batch of its own.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) has_failed_alone: bool,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl Position {
+    pub(super) fn at(next: u64) -> Self {
+        Self { next, ..Self::default() }
+    }
+
+    pub(super) fn advance(&mut self, next: u64) {
+        if next >= self.failed_end && next > self.next {
+            *self = Self::at(next);
+        } else if next > self.next {
+            *self = Self { next, failures: 1, has_failed_alone: false, ..*self };
+        }
+    }
+
+    fn fail(&mut self, batch: &Batch) {
+        self.failures = self.failures.saturating_add(1);
+        self.failed_end = self.failed_end.max(batch.end);
+        self.has_failed_alone |= batch.events == 1;
+    }
+}
+
+/// A parked stream.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Park {
+    /// Its events from `position.next` on are waiting.
+    pub(super) position: Position,
+    /// None of them has a lower version.
+    pub(super) version: u64,
+    pub(super) reason: String,
+    pub(super) is_retrying: bool,
+}
+
+/// The events of a delivery.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Batch {
+    /// The first sequence after it.
+    pub(super) end: u64,
+    pub(super) events: usize,
+    /// On the track of a parked stream: that stream, and the first version after the batch.
+    pub(super) retry: Option<(String, u64)>,
+}
+
+/// A batch that a worker has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Lease {
+    pub(super) number: u64,
+    pub(super) consumer: String,
+    pub(super) batch: Batch,
+    /// When the lease began, in nanoseconds of the leader's monotonic clock.
+    #[serde(skip)]
+    began: u64,
+    /// The same without the renewals by reading again.
+    #[serde(skip)]
+    first_began: u64,
+}
+
+impl Lease {
+    /// A lease from `now` on. If it `repeats` another one, it keeps the time of that first delivery.
+    pub(super) fn new(
+        (number, consumer): (u64, &str),
+        batch: Batch,
+        now: Mono,
+        repeats: Option<&Self>,
+    ) -> Self {
+        let first_began = repeats.map_or(now.0, |it| it.first_began);
+        Self { number, consumer: consumer.to_owned(), batch, began: now.0, first_began }
+    }
+
+    pub(super) fn renew(&mut self, now: Mono) {
+        (self.began, self.first_began) = (now.0, now.0);
+    }
+
+    pub(super) fn deadline(&self, lease: Duration) -> Mono {
+        Mono(self.began) + lease
+    }
+}
+
+/// One group in one partition.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Cursor {
+    #[serde(flatten)]
+    pub(super) position: Position,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) lease: Option<Lease>,
+    /// The number of the last delivery that its worker has ended, and where, so that a repeated request succeeds.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) ended: Option<(u64, u64)>,
+    /// By stream id. Each has a record of its own in the notes.
+    #[serde(skip)]
+    pub(super) parks: BTreeMap<String, Park>,
+    /// The streams whose park has changed since [`Self::take_changed`].
+    #[serde(skip)]
+    changed: BTreeSet<String>,
+    /// The events that were skipped since the position was last marked for saving.
+    #[serde(skip)]
+    pub(super) skipped: u64,
+    /// Whether a batch is being read from the log.
+    #[serde(skip)]
+    pub(super) is_busy: bool,
+    /// No batch is built before this time, after a read has failed.
+    #[serde(skip)]
+    pub(super) not_before: Option<Mono>,
+}
+
+impl Cursor {
+    pub(super) fn at(next: u64) -> Self {
+        Self { position: Position::at(next), ..Self::default() }
+    }
+
+    /// The position of the track of a parked stream, or else of the main track.
+    pub(super) fn track(&mut self, stream: Option<&str>) -> &mut Position {
+        match stream.and_then(|it| self.parks.get_mut(it)) {
+            Some(park) => &mut park.position,
+            None => &mut self.position,
+        }
+    }
+
+    /// Ends the delivery as a failed try if its lease is over.
+    pub(super) fn expire(&mut self, now: Mono, lease: Duration) {
+        if let Some(expired) = self.lease.take_if(|it| it.deadline(lease) <= now) {
+            self.fail(&expired.batch);
+        }
+    }
+
+    fn fail(&mut self, batch: &Batch) {
+        self.track(batch.stream()).fail(batch);
+    }
+
+    /// Ends the delivery because its worker reads again, and returns it if the worker gets that batch again.
+    ///
+    /// A worker that crashes on an event and restarts at once would renew its lease for ever, so that counts as a failed
+    /// try after one lease.
+    pub(super) fn take_back(&mut self, now: Mono, lease: Duration) -> Option<Lease> {
+        let taken = self.lease.take()?;
+        if now < Mono(taken.first_began) + lease {
+            return Some(taken);
+        }
+        self.fail(&taken.batch);
+        None
+    }
+
+    /// A stream whose retry can go on.
+    pub(super) fn retrying(&self) -> Option<(&String, &Park)> {
+        // After `RETRY … FROM`, the main track must first pass the events that are skipped.
+        self.parks.iter().find(|(_, it)| it.is_retrying && it.position.next <= self.position.next)
+    }
+
+    /// Marks the events of `batch` before `next` as done.
+    pub(super) fn advance(&mut self, batch: &Batch, next: u64) {
+        let Some((stream, end_version)) = &batch.retry else {
+            return self.position.advance(next);
+        };
+        if let Some(park) = self.park_mut(stream) {
+            park.position.advance(next);
+            if next >= batch.end {
+                park.version = park.version.max(*end_version);
+            }
+        }
+    }
+
+    /// Parks a stream at an event of `batch`. The earlier events of the batch are done.
+    pub(super) fn park(
+        &mut self,
+        batch: &Batch,
+        (stream, version, sequence): (&str, u64, u64),
+        reason: String,
+    ) {
+        if batch.retry.is_none() {
+            self.position.advance(sequence + 1);
+        }
+        let park = Park { position: Position::at(sequence), version, reason, is_retrying: false };
+        self.parks.insert(stream.to_owned(), park);
+        self.changed.insert(stream.to_owned());
+    }
+
+    /// The park of a stream, for a change that is to be saved.
+    pub(super) fn park_mut(&mut self, stream: &str) -> Option<&mut Park> {
+        let park = self.parks.get_mut(stream)?;
+        self.changed.insert(stream.to_owned());
+        Some(park)
+    }
+
+    /// Returns a stream to the main track.
+    pub(super) fn unpark(&mut self, stream: &str) {
+        self.parks.remove(stream);
+        self.changed.insert(stream.to_owned());
+    }
+
+    pub(super) fn take_changed(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// A copy of the fields that are saved.
+    pub(super) fn saved(&self, with_lease: bool) -> Self {
+        let (lease, ended) =
+            if with_lease { (self.lease.clone(), self.ended) } else { (None, None) };
+        Self { position: self.position, lease, ended, ..Self::default() }
+    }
+}
+
+impl Batch {
+    /// The parked stream whose track it is on.
+    pub(super) fn stream(&self) -> Option<&str> {
+        self.retry.as_ref().map(|(stream, _)| stream.as_str())
+    }
+}

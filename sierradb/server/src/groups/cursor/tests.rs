@@ -1,0 +1,53 @@
+use super::*;
+
+const LEASE: Duration = Duration::from_secs(10);
+
+fn at(seconds: u64) -> Mono {
+    Mono(0) + Duration::from_secs(seconds)
+}
+
+fn deliver(cursor: &mut Cursor, (end, events): (u64, usize), now: Mono, repeats: Option<&Lease>) {
+    cursor.lease = Some(Lease::new((1, "w"), Batch { end, events, retry: None }, now, repeats));
+}
+
+#[test]
+fn the_events_of_a_failed_batch_stay_suspect_until_it_is_passed() {
+    let mut cursor = Cursor::at(0);
+    deliver(&mut cursor, (3, 3), at(0), None);
+    cursor.expire(at(9), LEASE);
+    assert!(cursor.lease.is_some());
+    cursor.expire(at(10), LEASE);
+    assert_eq!((cursor.position.failures, cursor.position.has_failed_alone), (1, false));
+
+    deliver(&mut cursor, (1, 1), at(10), None);
+    cursor.expire(at(20), LEASE);
+    assert_eq!((cursor.position.failures, cursor.position.has_failed_alone), (2, true));
+    cursor.position.advance(2);
+    assert_eq!((cursor.position.failures, cursor.position.has_failed_alone), (1, false));
+    cursor.position.advance(3);
+    assert_eq!(cursor.position, Position::at(3));
+}
+
+#[test]
+fn reading_again_counts_as_a_try_only_after_a_whole_lease() {
+    let mut cursor = Cursor::at(0);
+    deliver(&mut cursor, (3, 3), at(0), None);
+    let first = cursor.take_back(at(6), LEASE).unwrap();
+    deliver(&mut cursor, (3, 3), at(6), Some(&first));
+    cursor.expire(at(12), LEASE);
+    assert_eq!((cursor.lease.is_some(), cursor.position.failures), (true, 0));
+    assert_eq!(cursor.take_back(at(12), LEASE), None);
+    assert_eq!(cursor.position.failures, 1);
+}
+
+#[test]
+fn a_retry_moves_only_the_track_of_its_stream() {
+    let mut cursor = Cursor::at(0);
+    cursor.park(&Batch { end: 9, events: 9, retry: None }, ("s", 2, 4), "why".into());
+    assert_eq!((cursor.position.next, cursor.retrying()), (5, None));
+    cursor.position.advance(9);
+    cursor.park_mut("s").unwrap().is_retrying = true;
+    cursor.advance(&Batch { end: 7, events: 2, retry: Some(("s".into(), 4)) }, 7);
+    let (_, park) = cursor.retrying().unwrap();
+    assert_eq!((park.position.next, park.version, cursor.position.next), (7, 4, 9));
+}

@@ -1,0 +1,97 @@
+//! The requests that a node sends to the leader of a bucket, and their results. Between nodes they travel as postcard, so
+//! new variants go at the end.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sierradb_protocol::{ErrorCode, Refusal};
+use uuid::Uuid;
+
+/// The id of a group and the version of its definition.
+pub(super) type GroupId = (Uuid, u64);
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Asks the node to refresh its definitions.
+    Refresh,
+    /// Asks where a consumer can get a batch, among all buckets that the node leads.
+    Peek { group: GroupId, consumer: String, wait_ms: u64 },
+    /// Runs the `EGROUP` request with these arguments in one bucket.
+    Run { group: GroupId, bucket_id: u16, args: Vec<Bytes>, is_resp3: bool },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Outcome {
+    Done,
+    Number(u64),
+    /// There is no batch now, or the event is not done yet.
+    NotYet,
+    /// The encoded reply of `READ`.
+    Batch(Bytes),
+    Peeked(Peeked),
+    Partitions(Vec<PartitionRow>),
+    Parked(Vec<ParkedRow>),
+}
+
+/// What one node has for a consumer.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Peeked {
+    /// A bucket in which the consumer has a delivery.
+    pub(super) own: Option<u16>,
+    /// A bucket that may have a batch.
+    pub(super) free: Option<u16>,
+    /// The number of buckets that were asked.
+    pub(super) buckets: usize,
+    /// The reason why another bucket that the node leads could not be asked.
+    pub(super) fault: Option<Fault>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct PartitionRow {
+    pub(super) partition: u16,
+    pub(super) next: u64,
+    pub(super) lag: u64,
+    pub(super) consumer: Option<String>,
+    pub(super) tries: u32,
+    pub(super) parked: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ParkedRow {
+    pub(super) partition: u16,
+    pub(super) stream: String,
+    pub(super) version: u64,
+    pub(super) sequence: u64,
+    pub(super) reason: String,
+    pub(super) is_retrying: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Fault {
+    /// The node does not lead the bucket, or has not replied. The request may have had its effect.
+    NotLeader,
+    Deleted,
+    /// The code and the text of an error reply.
+    Refused(String, String),
+}
+
+impl From<Refusal> for Fault {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::PartitionUnavailable | Refusal::ShuttingDown => Self::NotLeader,
+            refusal => Self::Refused(refusal.code().as_str().to_owned(), refusal.to_string()),
+        }
+    }
+}
+
+impl Fault {
+    pub(super) fn into_refusal(self, group: &super::Definition) -> Refusal {
+        match self {
+            Self::NotLeader => Refusal::PartitionUnavailable,
+            Self::Deleted => Refusal::NoSuchGroup { group: group.create.group.clone() },
+            Self::Refused(code, text) => Refusal::Relayed {
+                code: ErrorCode::from_word(&code).unwrap_or(ErrorCode::Err),
+                text,
+            },
+        }
+    }
+}
