@@ -35,6 +35,7 @@ nav:
       - Event sourcing: guide/event-sourcing.md
       - Finding events: guide/finding-events.md
       - Writing with conditions: guide/conditions.md
+      - Consumer groups: guide/consumer-groups.md
       - Keys from names: guide/keys.md
       - Snapshots of aggregates: guide/snapshots.md
       - The Python library eventsourcing: guide/python.md
@@ -69,6 +70,7 @@ nav:
       - Design decisions: internals/decisions.md
       - Storage: internals/storage.md
       - Replication: internals/replication.md
+      - Consumer groups: internals/groups.md
       - Placement: internals/placement.md
       - Simulation: internals/simulation.md
       - Style: internals/style.md

@@ -27,9 +27,9 @@ pub trait Coordinator: Send + Sync {
 }
 
 impl Node {
-    /// Sets the coordinator of this node. Only the first call has an effect.
+    /// Sets the coordinator of this node.
     pub fn set_coordinator(&self, coordinator: Weak<dyn Coordinator>) {
-        self.shared.coordinator.get_or_init(|| coordinator);
+        *self.shared.coordinator_slot() = Some(coordinator);
     }
 
     /// The term in which this node accepts appends to a bucket as its leader. It may have been deposed without knowing.
@@ -73,7 +73,7 @@ impl Node {
 
 impl Shared {
     fn coordinator(&self) -> Option<Arc<dyn Coordinator>> {
-        self.coordinator.get()?.upgrade()
+        self.coordinator_slot().as_ref()?.upgrade()
     }
 
     /// Has a leader hand its bucket to the replica `heir`, once the coordinator has saved its state.

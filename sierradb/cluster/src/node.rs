@@ -14,7 +14,7 @@
 //!   all replicas), `stop` (end the other tasks). `dismissed` also fires alone, when the cluster refuses this node.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use sierradb::replica::{LogStart, Membership, ReplicaLog, Standing};
@@ -74,7 +74,7 @@ pub(crate) struct Shared {
     greeting: Mutex<Greeting>,
     /// Its logins and users, once the server has published them.
     access: Mutex<Option<Arc<dyn AccessSource>>>,
-    pub(crate) coordinator: OnceLock<Weak<dyn Coordinator>>,
+    coordinator: Mutex<Option<Weak<dyn Coordinator>>>,
     /// Whether its server had to compare those with the other nodes at this start.
     pub(crate) is_access_unchecked: bool,
     /// The server has done so.
@@ -138,7 +138,7 @@ impl Node {
             offer: (Mutex::default(), Notify::new()),
             greeting: Mutex::new(Greeting::new(trust.record(), options)),
             access: Mutex::default(),
-            coordinator: OnceLock::new(),
+            coordinator: Mutex::default(),
             is_access_unchecked: trust.record().is_access_unchecked,
             access_checked: Shutdown::new(),
             addresses: Mutex::new(trust.record().peers()),
@@ -246,6 +246,10 @@ impl Shared {
 
     pub(crate) fn set_access(&self, source: Arc<dyn AccessSource>) {
         *lock(&self.access) = Some(source);
+    }
+
+    pub(crate) fn coordinator_slot(&self) -> MutexGuard<'_, Option<Weak<dyn Coordinator>>> {
+        lock(&self.coordinator)
     }
 
     pub(crate) fn addresses(&self) -> MutexGuard<'_, Vec<(NodeId, String)>> {

@@ -16,6 +16,7 @@ mod cluster;
 mod disks;
 mod fleet;
 mod follower;
+mod groups;
 mod histories;
 mod joining;
 mod members;

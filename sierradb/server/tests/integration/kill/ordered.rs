@@ -8,7 +8,7 @@ use crate::kill::fleet::{READY, Unit, eventually, grown};
 use crate::kill::raw::Reply;
 
 /// Retries `request` while the node is unavailable. Any other error fails the test.
-fn call(unit: &Unit, request: &str) -> Reply {
+pub(super) fn call(unit: &Unit, request: &str) -> Reply {
     eventually(request, || match unit.ask(&[], request)? {
         Reply::Error(error) => {
             let is_transient = |code| error.starts_with(code);

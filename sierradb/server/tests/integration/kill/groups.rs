@@ -1,0 +1,55 @@
+//! Consumer groups in a cluster of real processes.
+
+use crate::kill::fleet::{READY, Unit, eventually, grown};
+use crate::kill::ordered::call;
+use crate::kill::raw::Reply;
+
+fn read(unit: &Unit, request: &str) -> Reply {
+    let is_batch = |reply: &Reply| matches!(reply, Reply::Map(_));
+    eventually(request, || Some(call(unit, &format!("EGROUP READ {request}"))).filter(is_batch))
+}
+
+fn end(unit: &Unit, (verb, group): (&str, &str), batch: &Reply, rest: &str) {
+    let (partition, delivery) = (batch.number("partition"), batch.number("delivery"));
+    let reply = call(unit, &format!("EGROUP {verb} {group} {partition} {delivery} {rest}"));
+    assert_eq!(reply, Reply::Text(b"OK".into()));
+}
+
+#[test]
+fn a_delivery_survives_a_planned_stop_and_a_park_survives_a_kill() {
+    let [mut first, second, third] = grown(&[]);
+    for _ in 0..3 {
+        call(&second, "EAPPEND s E");
+    }
+    call(&second, "EGROUP CREATE slow FROM 0 LEASE 3600000");
+    call(&third, "EGROUP CREATE quick FROM 0 LEASE 3000");
+
+    // The first node leads the buckets. A wait of one lease would fail the test.
+    let batch = read(&third, "slow w COUNT 1 BLOCK 500");
+    first.signal("TERM");
+    first.logs("goodbye");
+    end(&second, ("ACK", "slow"), &batch, "1");
+    let next = read(&second, "slow other BLOCK 500");
+    assert_eq!(next.list("events").len(), 2);
+    assert!(next.number("delivery") > batch.number("delivery"));
+
+    first.kill().start().logs(READY);
+    end(&first, ("PARK", "quick"), &read(&first, "quick w BLOCK 500"), "1 why");
+    let mut units = [first, second, third];
+    for unit in &mut units {
+        unit.kill();
+    }
+    for unit in &mut units {
+        unit.start();
+    }
+    units.iter().for_each(|unit| unit.logs(READY));
+    assert_eq!(call(&units[1], "EGROUP RETRY quick"), Reply::Number(1));
+    let retried = read(&units[2], "quick w BLOCK 500");
+    let versions = retried.list("events").iter().map(|it| it.number("stream_version"));
+    assert_eq!(versions.collect::<Vec<_>>()[0], 1);
+
+    assert_eq!(call(&units[0], "EGROUP DELETE quick"), Reply::Number(1));
+    for unit in &units {
+        assert_eq!(call(unit, "EGROUP LIST"), Reply::List(vec![Reply::Text(b"slow".into())]));
+    }
+}

@@ -1,0 +1,216 @@
+//! Consumer groups on a single server.
+
+use std::time::Duration;
+
+use sierradb_protocol::Value;
+use sierradb_protocol::reply::{GroupBatch, GroupInfo, ParkedStream};
+
+use crate::wire::harness::{Client, TestServer, get, items, ok, text};
+
+const ONE_PARTITION: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1";
+
+/// A server with the group `g`, and one event for each letter, in the stream of that name.
+fn start(options: &str, streams: &str) -> (TestServer, Client) {
+    let server = TestServer::with(ONE_PARTITION);
+    let mut client = server.resp3();
+    assert_eq!(client.call(format!("EGROUP CREATE g FROM 0 {options}").trim_end()), ok());
+    append(&mut client, streams);
+    (server, client)
+}
+
+fn append(client: &mut Client, streams: &str) {
+    for stream in streams.chars() {
+        assert!(matches!(client.call(&format!("EAPPEND {stream} E")), Value::Map(_)));
+    }
+}
+
+fn read(client: &mut Client, arguments: &str) -> Option<GroupBatch> {
+    GroupBatch::read(&client.call(&format!("EGROUP READ g {arguments}"))).unwrap()
+}
+
+fn sequences(batch: &GroupBatch) -> Vec<u64> {
+    batch.events.iter().map(|it| it.partition_sequence).collect()
+}
+
+fn request(verb: &str, batch: &GroupBatch, rest: impl std::fmt::Display) -> String {
+    format!("EGROUP {verb} g 0 {} {rest}", batch.delivery.number)
+}
+
+/// Reads and acknowledges until nothing is left, and returns the sequences.
+fn drain(client: &mut Client) -> Vec<u64> {
+    let mut all = Vec::new();
+    while let Some(batch) = read(client, "drainer") {
+        all.extend(sequences(&batch));
+        assert_eq!(client.call(&request("ACK", &batch, batch.next)), ok());
+    }
+    all
+}
+
+fn parked(client: &mut Client) -> Vec<(String, u64, String)> {
+    let streams = ParkedStream::read_all(&client.call("EGROUP PARKED g")).unwrap().into_iter();
+    let name = |it: &ParkedStream| String::from_utf8(it.stream_id.to_vec()).unwrap();
+    streams.map(|it| (name(&it), it.stream_version, it.reason)).collect()
+}
+
+fn is_refused(client: &mut Client, request: &str, start: &str) {
+    let error = client.refused(request);
+    assert!(error.starts_with(start), "{request}: {error}");
+}
+
+#[test]
+fn a_partition_has_one_batch_out_and_its_worker_gets_it_again() {
+    let (_server, mut client) = start("PREFIX a PREFIX b", "abcab");
+    let first = read(&mut client, "w1 COUNT 3").unwrap();
+    assert_eq!((sequences(&first), first.tries), (vec![0, 1, 3], 1));
+    assert_eq!(read(&mut client, "w2"), None);
+    assert_eq!(client.call(&request("ACK", &first, 1)), ok());
+
+    let again = read(&mut client, "w1").unwrap();
+    assert_eq!((sequences(&again), again.tries), (vec![1, 3], 1));
+    is_refused(&mut client, &request("ACK", &first, first.next), "NOTFOUND delivery");
+    is_refused(&mut client, &request("ACK", &again, 9), "INVALIDARG next 9 is beyond");
+    let info = GroupInfo::read(&client.call("EGROUP INFO g")).unwrap();
+    assert_eq!((info.lag(), info.partitions[0].consumer.as_deref()), (4, Some("w1")));
+
+    assert_eq!(client.call("EGROUP WAIT g 0 1 10"), Value::Integer(0));
+    for _ in 0..2 {
+        assert_eq!(client.call(&request("RELEASE", &again, 2)), ok());
+    }
+    assert_eq!(client.call("EGROUP WAIT g 0 1 0"), Value::Integer(1));
+    assert_eq!(drain(&mut client), [3, 4]);
+    assert_eq!(client.call("DBSIZE"), Value::Integer(3));
+}
+
+#[test]
+fn a_blocked_read_gets_a_new_event_and_ends_with_its_group() {
+    let (server, mut client) = start("", "");
+    let mut worker = server.resp3();
+    worker.send("EGROUP READ g w BLOCK 0 FIELDS 1 stream_id");
+    assert!(worker.is_silent(Duration::from_millis(50)));
+    append(&mut client, "a");
+    let rows = items(&get(&worker.reply(), "events"));
+    assert_eq!(text(&items(&rows[0])[0]), "a");
+
+    worker.send("EGROUP READ g other BLOCK 0");
+    assert!(worker.is_silent(Duration::from_millis(50)));
+    assert_eq!(client.call("EGROUP DELETE g"), Value::Integer(1));
+    assert!(matches!(worker.reply(), Value::Error { text, .. } if text.contains("no group 'g'")));
+    assert_eq!(client.call("EGROUP DELETE g"), Value::Integer(0));
+    assert_eq!(client.call("EGROUP CREATE g FROM 0"), ok());
+    assert_eq!(drain(&mut client), [0], "a new group inherits no lease");
+}
+
+#[test]
+fn an_event_that_outlasts_its_leases_is_isolated_and_parked() {
+    let (_server, mut client) = start("LEASE 1000 TRIES 2", "abab");
+    let whole = read(&mut client, "w0").unwrap();
+    let mut deliveries = Vec::new();
+    for worker in 1.. {
+        let batch = read(&mut client, &format!("w{worker} BLOCK 20000")).unwrap();
+        deliveries.push((sequences(&batch), batch.tries));
+        // Only `b` is poison.
+        if batch.events[0].stream_id == "a" {
+            assert_eq!(client.call(&request("ACK", &batch, batch.next)), ok());
+        }
+        if sequences(&batch) == [2] {
+            break;
+        }
+    }
+    assert_eq!(deliveries, [(vec![0], 2), (vec![1], 2), (vec![2], 2)]);
+    is_refused(&mut client, &request("ACK", &whole, whole.next), "NOTFOUND delivery");
+    assert_eq!(drain(&mut client), []);
+    assert_eq!(parked(&mut client), [("b".into(), 0, "failed 2 tries".into())]);
+}
+
+#[test]
+fn a_parked_stream_waits_across_a_restart_and_returns_in_order() {
+    let (mut server, mut client) = start("", "abab");
+    let batch = read(&mut client, "w").unwrap();
+    is_refused(&mut client, &request("PARK", &batch, "4 why"), "INVALIDARG sequence 4 is not");
+    for _ in 0..2 {
+        assert_eq!(client.call(&request("PARK", &batch, "1 why")), ok());
+    }
+    append(&mut client, "ba");
+    assert_eq!(drain(&mut client), [2, 5]);
+    assert_eq!(client.call("EGROUP WAIT g 0 3 20000"), Value::Integer(0));
+
+    server.restart();
+    let mut client = server.resp3();
+    assert_eq!(parked(&mut client), [("b".into(), 0, "why".into())]);
+    assert_eq!(drain(&mut client), []);
+    assert_eq!(client.call("EGROUP RETRY g"), Value::Integer(1));
+    let retried = read(&mut client, "w").unwrap();
+    assert_eq!(sequences(&retried), [1, 3, 4]);
+    assert!(retried.delivery.number > batch.delivery.number);
+    assert_eq!(client.call(&request("PARK", &retried, "3 again")), ok());
+
+    for from in [0, 4] {
+        is_refused(&mut client, &format!("EGROUP RETRY g 0 b FROM {from}"), "INVALIDARG FROM");
+    }
+    assert_eq!(client.call("EGROUP RETRY g 0 a"), Value::Integer(0));
+    assert_eq!(client.call("EGROUP RETRY g 0 b FROM 2"), Value::Integer(1));
+    append(&mut client, "b");
+    assert_eq!(drain(&mut client), [4, 6]);
+    assert_eq!(parked(&mut client), []);
+}
+
+#[test]
+fn a_delivery_outlives_a_clean_restart() {
+    let (mut server, mut client) = start("LEASE 600000", "ab");
+    let batch = read(&mut client, "w1 COUNT 1").unwrap();
+    server.restart();
+    let mut client = server.resp3();
+    assert_eq!(read(&mut client, "w2"), None);
+    assert_eq!(client.call(&request("ACK", &batch, batch.next)), ok());
+    assert_eq!(drain(&mut client), [1]);
+}
+
+#[test]
+fn a_partition_parks_at_most_a_thousand_streams() {
+    let (_server, mut client) = start("", "");
+    (0..=1_000).for_each(|stream| client.send(&format!("EAPPEND s{stream} E")));
+    (0..=1_000).for_each(|_| drop(client.reply()));
+    for sequence in 0..=1_000 {
+        let batch = read(&mut client, "w COUNT 1").unwrap();
+        let park = request("PARK", &batch, format!("{sequence} why"));
+        match sequence {
+            1_000 => is_refused(&mut client, &park, "TRYAGAIN partition 0 has its limit of 1000"),
+            _ => assert_eq!(client.call(&park), ok()),
+        }
+    }
+    assert_eq!(drain(&mut client), [], "the refused worker keeps its batch");
+}
+
+#[test]
+fn definitions_are_repeatable_and_checked() {
+    let (_server, mut client) = start("NAME E", "a");
+    assert_eq!(client.call("EGROUP CREATE g NAME E LEASE 10000 FROM 0"), ok());
+    is_refused(&mut client, "EGROUP CREATE g FROM 0", "INVALIDARG group 'g' exists");
+    is_refused(&mut client, "EGROUP CREATE h FROM 2", "INVALIDARG sequence 2 is beyond the end");
+    is_refused(&mut client, "EGROUP READ h w", "NOTFOUND there is no group 'h'");
+    is_refused(&mut client, "EGROUP ACK g 1 1 1", "INVALIDARG partition 1 does not exist");
+    assert_eq!(client.call("EGROUP CREATE h FROM LATEST"), ok());
+    append(&mut client, "a");
+    assert_eq!(client.call("EGROUP CREATE h FROM LATEST"), ok());
+    assert_eq!(GroupInfo::read(&client.call("EGROUP INFO h")).unwrap().partitions[0].next, 1);
+}
+
+#[test]
+fn a_user_needs_the_streams_of_the_filter_and_permission_to_read() {
+    let (server, mut admin) = start("PREFIX a", "a");
+    assert_eq!(admin.call("EGROUP CREATE all FROM 0"), ok());
+    let mut login = |name: &str, rules: &str| {
+        assert_eq!(admin.call(&format!("ACL SETUSER {name} on >secret {rules}")), ok());
+        let mut client = server.resp3();
+        assert_eq!(client.call(&format!("AUTH {name} secret")), ok());
+        client
+    };
+    let mut worker = login("worker", "~a* +@read +@write");
+    assert_eq!(items(&worker.call("EGROUP LIST")).iter().map(text).collect::<Vec<_>>(), ["g"]);
+    for denied in ["READ all w", "INFO all", "DELETE all", "RETRY all", "CREATE new FROM 0"] {
+        is_refused(&mut worker, &format!("EGROUP {denied}"), "NOPERM");
+    }
+    is_refused(&mut login("writer", "~* +@write"), "EGROUP READ g w", "NOPERM");
+    is_refused(&mut login("reader", "~* +@read"), "EGROUP READ g w", "NOPERM");
+    assert_eq!(drain(&mut worker), [0]);
+}
