@@ -1,4 +1,4 @@
-//! Event id generation and retry backoff. No other module of this crate uses the system clock or randomness.
+//! Event id generation, timing and retry backoff. No other module of this crate uses the system clock or randomness.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -24,6 +24,20 @@ pub(crate) fn event_id(partition_key: Uuid) -> Uuid {
 /// The runtime that the caller runs in: for what is to be done after it has gone.
 pub(crate) fn runtime() -> Handle {
     Handle::current()
+}
+
+/// Measures the time since it was started.
+#[derive(Debug)]
+pub(crate) struct Stopwatch(Instant);
+
+impl Stopwatch {
+    pub(crate) fn start() -> Self {
+        Self(Instant::now())
+    }
+
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.0.elapsed()
+    }
 }
 
 /// How long somebody has tried, and when to try again.

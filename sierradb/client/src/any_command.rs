@@ -1,12 +1,20 @@
 //! Typed methods for requests that [`Command`](crate::Command) cannot express.
 
-use sierradb_protocol::command::{AclDryRun, AclGenPass, EAll, EAllOrdered, EGet};
-use sierradb_protocol::reply::{EventPage, FoundEvents, FoundPage, TaggedEvent, Written};
-use sierradb_protocol::{AnyCommand, Command, Cursor, Value};
+use std::time::Duration;
+
+use sierradb_protocol::command::{
+    AclDryRun, AclGenPass, EAll, EAllOrdered, EGet, EGroup, RetryStream,
+};
+use sierradb_protocol::reply::{
+    EventPage, FoundEvents, FoundPage, GroupBatch, GroupInfo, ParkedStream, TaggedEvent, Written,
+    read_each,
+};
+use sierradb_protocol::{AnyCommand, Command, Cursor, Delivery, PartitionId, StreamId, Value};
 use uuid::Uuid;
 
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
+use crate::group::{self, GroupDefinition, GroupQuery};
 use crate::load::LoadedEvent;
 use crate::query::{AllQuery, KeyEvents, KeyQuery, PartitionQuery};
 use crate::snapshot::{self, LastEvent, Loaded};
@@ -163,6 +171,150 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         interval: u64,
     ) -> impl Future<Output = Result<Loaded, ClientError>> + Send {
         snapshot::load(self, stream_id, schema, interval)
+    }
+
+    /// Creates a consumer group (`EGROUP CREATE`). It also succeeds if the group exists with the same definition, so every
+    /// worker can call it at startup.
+    fn egroup_create(
+        &self,
+        definition: GroupDefinition,
+    ) -> impl Future<Output = Result<(), ClientError>> + Send {
+        async move { group::run_ok(self, definition.into_command()?).await }
+    }
+
+    /// Deletes a group with its positions and parked streams (`EGROUP DELETE`). Returns false if there is no such group,
+    /// which the client's own retries can also cause.
+    fn egroup_delete(&self, group: &str) -> impl Future<Output = Result<bool, ClientError>> + Send {
+        async move {
+            let command = EGroup::Delete(group::name(group)?);
+            Ok(self.run_any(command.into()).await?.number::<u64>()? > 0)
+        }
+    }
+
+    /// Returns the sorted names of the groups that the user may read (`EGROUP LIST`).
+    fn egroup_list(&self) -> impl Future<Output = Result<Vec<String>, ClientError>> + Send {
+        async move {
+            let reply = self.run_any(EGroup::List.into()).await?;
+            Ok(read_each(&reply, |name| name.text().map(str::to_owned))?)
+        }
+    }
+
+    /// Returns the definition of a group and its progress in each partition (`EGROUP INFO`).
+    fn egroup_info(
+        &self,
+        group: &str,
+    ) -> impl Future<Output = Result<GroupInfo, ClientError>> + Send {
+        async move {
+            let command = EGroup::Info(group::name(group)?);
+            Ok(GroupInfo::read(&self.run_any(command.into()).await?)?)
+        }
+    }
+
+    /// Takes the next batch of a group under a lease (`EGROUP READ`). The server searches for a limited time, so
+    /// `None` does not prove that all events are done.
+    ///
+    /// [`SierraClient::run_worker`](crate::SierraClient::run_worker) reads, acknowledges and parks for you.
+    fn egroup_read(
+        &self,
+        query: GroupQuery,
+    ) -> impl Future<Output = Result<Option<GroupBatch>, ClientError>> + Send {
+        async move { Ok(GroupBatch::read(&self.run_any(query.into_command()?.into()).await?)?) }
+    }
+
+    /// Marks the events of a batch before the sequence `next` as done (`EGROUP ACK`). [`GroupBatch::next`] ends the
+    /// delivery, and a lower sequence renews the lease.
+    ///
+    /// Fails with [`ErrorCode::NotFound`](crate::ErrorCode::NotFound) if the lease is lost. Stop working on the batch then.
+    fn egroup_ack(
+        &self,
+        group: &str,
+        delivery: Delivery,
+        next: u64,
+    ) -> impl Future<Output = Result<(), ClientError>> + Send {
+        async move {
+            group::run_ok(self, EGroup::Ack { group: group::name(group)?, delivery, next }).await
+        }
+    }
+
+    /// Marks the events before `next` as done, and gives the rest of the batch back (`EGROUP RELEASE`). This does not
+    /// count as a failed try.
+    fn egroup_release(
+        &self,
+        group: &str,
+        delivery: Delivery,
+        next: u64,
+    ) -> impl Future<Output = Result<(), ClientError>> + Send {
+        async move {
+            group::run_ok(self, EGroup::Release { group: group::name(group)?, delivery, next })
+                .await
+        }
+    }
+
+    /// Ends a delivery at the event `sequence`, and parks the stream of that event (`EGROUP PARK`). The earlier events of
+    /// the batch are done, and later events of other streams are delivered again.
+    fn egroup_park(
+        &self,
+        group: &str,
+        delivery: Delivery,
+        sequence: u64,
+        reason: &str,
+    ) -> impl Future<Output = Result<(), ClientError>> + Send {
+        async move {
+            let (group, reason) = (group::name(group)?, reason.to_owned().into());
+            group::run_ok(self, EGroup::Park { group, delivery, sequence, reason }).await
+        }
+    }
+
+    /// Returns up to 10,000 parked streams, sorted by partition and stream id (`EGROUP PARKED`).
+    fn egroup_parked(
+        &self,
+        group: &str,
+    ) -> impl Future<Output = Result<Vec<ParkedStream>, ClientError>> + Send {
+        async move {
+            let command = EGroup::Parked(group::name(group)?);
+            Ok(ParkedStream::read_all(&self.run_any(command.into()).await?)?)
+        }
+    }
+
+    /// Delivers the waiting events of all parked streams (`EGROUP RETRY`). Returns the number of these streams.
+    fn egroup_retry(&self, group: &str) -> impl Future<Output = Result<u64, ClientError>> + Send {
+        async move {
+            let command = EGroup::Retry { group: group::name(group)?, stream: None };
+            Ok(self.run_any(command.into()).await?.number()?)
+        }
+    }
+
+    /// Delivers the waiting events of one parked stream (`EGROUP RETRY`). `from_version` skips the events before that
+    /// version. Returns false if the stream is not parked.
+    fn egroup_retry_stream(
+        &self,
+        group: &str,
+        partition: PartitionId,
+        stream_id: &str,
+        from_version: Option<u64>,
+    ) -> impl Future<Output = Result<bool, ClientError>> + Send {
+        async move {
+            let stream =
+                RetryStream { partition, stream_id: StreamId::new(stream_id)?, from_version };
+            let command = EGroup::Retry { group: group::name(group)?, stream: Some(stream) };
+            Ok(self.run_any(command.into()).await?.number::<u64>()? > 0)
+        }
+    }
+
+    /// Waits until a group is done with an event (`EGROUP WAIT`). Returns false after `timeout`, or at once if the event
+    /// waits in a parked stream that is not being retried. A timeout of zero only checks.
+    fn egroup_wait(
+        &self,
+        group: &str,
+        partition: PartitionId,
+        sequence: u64,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<bool, ClientError>> + Send {
+        async move {
+            let (group, timeout_ms) = (group::name(group)?, group::milliseconds(timeout));
+            let command = EGroup::Wait { group, partition, sequence, timeout_ms };
+            Ok(self.run_any(command.into()).await?.number::<u64>()? > 0)
+        }
     }
 
     /// Returns a random 256-bit password in hexadecimal (`ACL GENPASS`).

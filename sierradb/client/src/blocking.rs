@@ -22,6 +22,7 @@
 
 mod aggregates;
 mod filtered;
+mod groups;
 
 use std::sync::Arc;
 

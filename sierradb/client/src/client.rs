@@ -19,7 +19,6 @@ use std::time::Duration;
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
 use redis::{AsyncConnectionConfig, IntoConnectionInfo, ProtocolVersion, PushInfo};
-use sierradb_protocol::command::Flag;
 use sierradb_protocol::{AnyCommand, Command, ErrorCode, Value};
 use socket2::TcpKeepalive;
 use tokio::sync::Mutex;
@@ -32,7 +31,7 @@ use crate::convert;
 use crate::error::{ClientError, is_transient};
 use crate::identity::Identity;
 use crate::limits::{CONNECT_TIMEOUT, KEEPALIVE, RESPONSE_TIMEOUT, RETRY_FOR};
-use crate::repeat::{blocks_for, is_verdict, with_event_ids};
+use crate::repeat::{blocks_for, is_append, is_verdict, with_event_ids};
 use crate::subscription::SubscriptionManager;
 
 /// An async client for a single server or a cluster.
@@ -49,6 +48,8 @@ use crate::subscription::SubscriptionManager;
 #[derive(Clone)]
 pub struct SierraClient {
     shared: Arc<Shared>,
+    /// The idle connection for blocking requests, which would delay all later requests on the shared connection.
+    waiting: Arc<Mutex<Option<MultiplexedConnection>>>,
 }
 
 struct Shared {
@@ -57,8 +58,6 @@ struct Shared {
     retry_for: Duration,
     identity: Identity,
     link: Mutex<Link>,
-    /// For reads that wait for events: whatever came behind them would wait too.
-    waiting: Mutex<Option<MultiplexedConnection>>,
 }
 
 /// The connection that all requests share.
@@ -152,8 +151,8 @@ impl ClientOptions {
                 retry_for: self.retry_for,
                 identity: Identity::new(self.database_id),
                 link: Mutex::new(link),
-                waiting: Mutex::default(),
             }),
+            waiting: Arc::default(),
         };
         let mut attempts = Attempts::new(self.retry_for.min(CONNECT_TIMEOUT));
         loop {
@@ -208,6 +207,12 @@ impl SierraClient {
 
     pub(crate) fn retry_for(&self) -> Duration {
         self.shared.retry_for
+    }
+
+    /// Returns a clone that keeps its own connection for blocking requests. Clones that block at the same time would
+    /// otherwise open a new connection for most requests.
+    pub(crate) fn with_own_blocking_connection(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared), waiting: Arc::default() }
     }
 
     /// A connection of its own whose pushes go to `push`, to the node that is asked for everything else.
@@ -268,7 +273,8 @@ impl SierraClient {
         }
     }
 
-    async fn attempt(&self, command: &AnyCommand) -> Result<Value, ClientError> {
+    /// Sends a request once, without retries.
+    pub(crate) async fn attempt(&self, command: &AnyCommand) -> Result<Value, ClientError> {
         if let Some(wait) = blocks_for(command) {
             return self.wait_for_events(command, wait).await;
         }
@@ -288,7 +294,7 @@ impl SierraClient {
         command: &AnyCommand,
         wait: Duration,
     ) -> Result<Value, ClientError> {
-        let kept = self.shared.waiting.lock().await.take();
+        let kept = self.waiting.lock().await.take();
         let number = self.shared.link.lock().await.number;
         let mut connection = match kept {
             Some(connection) => connection,
@@ -300,7 +306,7 @@ impl SierraClient {
         connection.set_response_timeout(wait.saturating_add(RESPONSE_TIMEOUT));
         let reply = convert::run(&mut connection, command).await;
         match &reply {
-            Ok(_) => *self.shared.waiting.lock().await = Some(connection),
+            Ok(_) => *self.waiting.lock().await = Some(connection),
             Err(error) if error.is_about_the_node() => self.leave(number).await,
             Err(_) => {}
         }
@@ -326,7 +332,7 @@ impl SierraAsyncClientExt for SierraClient {
 impl SierraAnyCommandExt for SierraClient {
     async fn run_any(&self, command: AnyCommand) -> Result<Value, ClientError> {
         let command = with_event_ids(command);
-        let is_append = command.spec().flags.contains(&Flag::Write);
+        let is_append = is_append(&command);
         let mut attempts = Attempts::new(self.shared.retry_for);
         // What an attempt left open stays so, whatever those behind it say.
         let mut open = None;

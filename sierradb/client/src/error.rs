@@ -3,7 +3,9 @@
 
 use redis::RedisError;
 use sierradb_protocol::reply::ReplyError;
-use sierradb_protocol::{ErrorCode, EventNameError, FilterError, Quoted, StreamId, StreamIdError};
+use sierradb_protocol::{
+    ErrorCode, EventNameError, FilterError, ParseError, Quoted, StreamId, StreamIdError,
+};
 use uuid::Uuid;
 
 /// An error from a client call.
@@ -35,6 +37,9 @@ pub enum ClientError {
     /// A filter, a condition or a tag is invalid.
     #[error(transparent)]
     Filter(#[from] FilterError),
+    /// The name of a consumer group or of a consumer is invalid.
+    #[error(transparent)]
+    Name(ParseError),
     /// The start of a scan is neither `-` nor a number.
     #[error("invalid scan start {word}: expected - or a number")]
     ScanStart { word: Quoted },
@@ -82,6 +87,7 @@ impl ClientError {
             | Self::StreamId(_)
             | Self::EventName(_)
             | Self::Filter(_)
+            | Self::Name(_)
             | Self::ScanStart { .. }
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }
@@ -102,6 +108,7 @@ impl ClientError {
             | Self::StreamId(_)
             | Self::EventName(_)
             | Self::Filter(_)
+            | Self::Name(_)
             | Self::ScanStart { .. }
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }
@@ -126,6 +133,7 @@ impl ClientError {
             | Self::StreamId(_)
             | Self::EventName(_)
             | Self::Filter(_)
+            | Self::Name(_)
             | Self::ScanStart { .. }
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }

@@ -6,10 +6,10 @@
 //! - [`SierraAsyncClientExt`] appends and reads events.
 //! - [`SierraOperatorExt`] inspects the server and the cluster.
 //! - [`SierraAnyCommandExt`] reads with filters or in one order, writes with conditions and tags, loads aggregates and
-//!   saves their snapshots. It also sends other requests that [`Command`] has no variant for.
+//!   saves their snapshots, and manages consumer groups. It also sends other requests that [`Command`] has no variant for.
 //!
-//! [`SubscriptionManager`] subscribes to streams and partitions, and [`blocking`] is the synchronous API. The Cargo
-//! feature `tls` enables `rediss://` URLs.
+//! [`SubscriptionManager`] subscribes to streams and partitions, [`SierraClient::run_worker`] processes the events of a
+//! consumer group, and [`blocking`] is the synchronous API. The Cargo feature `tls` enables `rediss://` URLs.
 //!
 //! # Retries and errors
 //!
@@ -56,6 +56,7 @@ mod client;
 mod commands;
 mod convert;
 mod error;
+mod group;
 mod identity;
 pub mod limits;
 mod load;
@@ -71,12 +72,14 @@ mod snapshot;
 mod subscription;
 #[cfg(feature = "tls")]
 mod tls;
+mod worker;
 mod write;
 
 pub use any_command::SierraAnyCommandExt;
 pub use client::{ClientOptions, SierraClient};
 pub use commands::SierraAsyncClientExt;
 pub use error::ClientError;
+pub use group::{GroupDefinition, GroupQuery};
 pub use load::LoadedEvent;
 pub use operate::SierraOperatorExt;
 pub use options::{EAppendOptions, EMAppendEvent, EWriteEvent};
@@ -89,15 +92,16 @@ pub use sierradb_protocol::command::{
 };
 pub use sierradb_protocol::reply::{
     Appended, AppendedEvent, BucketLeader, BucketState, ClusterNode, ClusterStatus, Event,
-    EventBatch, EventPage, EventRow, FoundEvents, FoundPage, HelloReply, ListedStream,
-    MultiAppended, PartitionPlace, PulledEvents, ReplicaState, RowBatch, StreamInfo, StreamPage,
-    TaggedEvent, Written,
+    EventBatch, EventPage, EventRow, FoundEvents, FoundPage, GroupBatch, GroupInfo, GroupPartition,
+    HelloReply, ListedStream, MultiAppended, ParkedStream, PartitionPlace, PulledEvents,
+    ReplicaState, RowBatch, StreamInfo, StreamPage, TaggedEvent, Written,
 };
 pub use sierradb_protocol::{
-    AnyCommand, Command, Cursor, ErrorCode, EventField, ExpectedVersion, FieldList, Filter,
-    FilterError, Key, KeyRule, PartitionId, PartitionSelector, PartitionSet, Selector, StreamId,
-    Value,
+    AnyCommand, Command, Cursor, Delivery, ErrorCode, EventField, ExpectedVersion, FieldList,
+    Filter, FilterError, Key, KeyRule, ParseError, PartitionId, PartitionSelector, PartitionSet,
+    Selector, StreamId, Value,
 };
 pub use snapshot::{LastEvent, Loaded};
 pub use subscription::{SierraMessage, Subscription, SubscriptionManager};
+pub use worker::GroupEvent;
 pub use write::EWriteRequest;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sierradb_protocol::command::EWrite;
+use sierradb_protocol::command::{EGroup, EWrite, Flag};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{AnyCommand, Command, ErrorCode, Key};
 
@@ -45,6 +45,14 @@ fn assign_ids(write: &mut EWrite) {
     }
 }
 
+/// Returns true if `command` stores events, so that its caller must learn of an attempt with an unknown outcome.
+///
+/// `EGROUP` is no append, because `spec` returns its parent entry, which lacks the flag. Every subcommand can be repeated
+/// without harm, and its caller needs the last error, such as the `NOTFOUND` of a lost lease.
+pub(crate) fn is_append(command: &AnyCommand) -> bool {
+    command.spec().flags.contains(&Flag::Write)
+}
+
 /// Returns true if `error` proves that neither this attempt nor an earlier one has stored the append.
 pub(crate) fn is_verdict(command: &AnyCommand, error: &ClientError) -> bool {
     match error.code() {
@@ -61,6 +69,9 @@ pub(crate) fn blocks_for(command: &AnyCommand) -> Option<Duration> {
         AnyCommand::Base(Command::ERead(read)) => read.block_ms,
         AnyCommand::EReadFiltered(read) => read.block_ms,
         AnyCommand::EAllFiltered(read) => read.block_ms,
+        AnyCommand::EGroup(EGroup::Read(read)) => read.block_ms,
+        // Unlike `BLOCK 0`, this timeout of 0 does not wait.
+        AnyCommand::EGroup(EGroup::Wait { timeout_ms, .. }) if *timeout_ms > 0 => Some(*timeout_ms),
         _ => None,
     };
     block_ms.map(|wait| if wait == 0 { Duration::MAX } else { Duration::from_millis(wait) })
@@ -106,6 +117,26 @@ mod tests {
         assert_eq!(blocks_for(&parsed("EALL 0 NAME E")), None);
         assert_eq!(blocks_for(&parsed("EALL 0 ORDERED BLOCK 50")), wait);
         assert_eq!(blocks_for(&parsed("EREAD KEY k TAG t BLOCK 50")), wait);
+    }
+
+    #[test]
+    fn group_requests_are_resent_and_only_read_and_wait_block() {
+        let wait = Some(Duration::from_millis(50));
+        for (words, blocks) in [
+            ("READ g c BLOCK 50", wait),
+            ("READ g c BLOCK 0", Some(Duration::MAX)),
+            ("READ g c", None),
+            ("WAIT g 1 2 50", wait),
+            ("WAIT g 1 2 0", None),
+            ("CREATE g FROM 0", None),
+            ("ACK g 1 2 3", None),
+            ("PARK g 1 2 3 reason", None),
+        ] {
+            let command = parsed(&format!("EGROUP {words}"));
+            assert_eq!(blocks_for(&command), blocks, "{words}");
+            assert!(command.spec().may_be_repeated() && !is_append(&command), "{words}");
+        }
+        assert!(is_append(&parsed("EAPPEND a E")));
     }
 
     #[test]

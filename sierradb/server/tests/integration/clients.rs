@@ -11,6 +11,8 @@ mod examples;
 mod follow;
 mod foreign;
 #[cfg(test)]
+mod groups;
+#[cfg(test)]
 mod guide;
 #[cfg(test)]
 mod identity;

@@ -1,0 +1,152 @@
+//! The blocking methods for consumer groups.
+
+use std::time::Duration;
+
+use sierradb_protocol::reply::{GroupBatch, GroupInfo, ParkedStream};
+use sierradb_protocol::{Delivery, PartitionId};
+
+use super::SierraClient;
+use crate::any_command::SierraAnyCommandExt;
+use crate::error::ClientError;
+use crate::group::{GroupDefinition, GroupQuery};
+
+impl SierraClient {
+    /// Creates a consumer group. See [`SierraAnyCommandExt::egroup_create`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
+    pub fn egroup_create(&self, definition: GroupDefinition) -> Result<(), ClientError> {
+        self.wait(self.client.egroup_create(definition))
+    }
+
+    /// Deletes a group with its positions and parked streams. See [`SierraAnyCommandExt::egroup_delete`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
+    pub fn egroup_delete(&self, group: &str) -> Result<bool, ClientError> {
+        self.wait(self.client.egroup_delete(group))
+    }
+
+    /// Returns the sorted names of the groups that the user may read. See [`SierraAnyCommandExt::egroup_list`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server rejects the request or the connection fails.
+    pub fn egroup_list(&self) -> Result<Vec<String>, ClientError> {
+        self.wait(self.client.egroup_list())
+    }
+
+    /// Returns the definition of a group and its progress in each partition. See [`SierraAnyCommandExt::egroup_info`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
+    pub fn egroup_info(&self, group: &str) -> Result<GroupInfo, ClientError> {
+        self.wait(self.client.egroup_info(group))
+    }
+
+    /// Takes the next batch of a group under a lease. See [`SierraAnyCommandExt::egroup_read`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
+    pub fn egroup_read(&self, query: GroupQuery) -> Result<Option<GroupBatch>, ClientError> {
+        self.wait(self.client.egroup_read(query))
+    }
+
+    /// Marks the events of a batch before the sequence `next` as done. See [`SierraAnyCommandExt::egroup_ack`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
+    pub fn egroup_ack(
+        &self,
+        group: &str,
+        delivery: Delivery,
+        next: u64,
+    ) -> Result<(), ClientError> {
+        self.wait(self.client.egroup_ack(group, delivery, next))
+    }
+
+    /// Marks the events before `next` as done, and gives the rest of the batch back.
+    /// See [`SierraAnyCommandExt::egroup_release`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
+    pub fn egroup_release(
+        &self,
+        group: &str,
+        delivery: Delivery,
+        next: u64,
+    ) -> Result<(), ClientError> {
+        self.wait(self.client.egroup_release(group, delivery, next))
+    }
+
+    /// Ends a delivery at the event `sequence`, and parks the stream of that event.
+    /// See [`SierraAnyCommandExt::egroup_park`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
+    pub fn egroup_park(
+        &self,
+        group: &str,
+        delivery: Delivery,
+        sequence: u64,
+        reason: &str,
+    ) -> Result<(), ClientError> {
+        self.wait(self.client.egroup_park(group, delivery, sequence, reason))
+    }
+
+    /// Returns up to 10,000 parked streams, sorted by partition and stream id.
+    /// See [`SierraAnyCommandExt::egroup_parked`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
+    pub fn egroup_parked(&self, group: &str) -> Result<Vec<ParkedStream>, ClientError> {
+        self.wait(self.client.egroup_parked(group))
+    }
+
+    /// Delivers the waiting events of all parked streams. See [`SierraAnyCommandExt::egroup_retry`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
+    pub fn egroup_retry(&self, group: &str) -> Result<u64, ClientError> {
+        self.wait(self.client.egroup_retry(group))
+    }
+
+    /// Delivers the waiting events of one parked stream. See [`SierraAnyCommandExt::egroup_retry_stream`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
+    pub fn egroup_retry_stream(
+        &self,
+        group: &str,
+        partition: PartitionId,
+        stream_id: &str,
+        from_version: Option<u64>,
+    ) -> Result<bool, ClientError> {
+        self.wait(self.client.egroup_retry_stream(group, partition, stream_id, from_version))
+    }
+
+    /// Waits until a group is done with an event. See [`SierraAnyCommandExt::egroup_wait`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
+    pub fn egroup_wait(
+        &self,
+        group: &str,
+        partition: PartitionId,
+        sequence: u64,
+        timeout: Duration,
+    ) -> Result<bool, ClientError> {
+        self.wait(self.client.egroup_wait(group, partition, sequence, timeout))
+    }
+}

@@ -1,0 +1,206 @@
+//! The worker loop of a consumer group: reads batches, calls the application's handler, and reports the results.
+//!
+//! Invariants:
+//!
+//! - The worker acknowledges an event only after the handler has succeeded for it. It can therefore abandon a batch
+//!   after any error, and the server delivers the rest again.
+//! - A request for a batch is never cancelled. The server might have sent one, and its lease would expire as a failed try.
+
+use std::fmt::Display;
+use std::ops::Deref;
+use std::pin::{Pin, pin};
+use std::time::Duration;
+
+use sierradb_protocol::command::EGroup;
+use sierradb_protocol::limits::LEASE_MIN_MS;
+use sierradb_protocol::reply::{GroupBatch, TaggedEvent};
+use sierradb_protocol::{AnyCommand, Delivery, ErrorCode};
+
+use crate::ambient::{Attempts, Stopwatch};
+use crate::any_command::SierraAnyCommandExt;
+use crate::client::SierraClient;
+use crate::error::ClientError;
+use crate::group::{self, GroupQuery};
+
+/// How long a read waits for a batch. An idle worker notices a request to stop within this time.
+const READ_WAIT: Duration = Duration::from_secs(1);
+
+/// The lease is renewed before the next event once this time has passed. It suits every lease, so the worker does not
+/// need to know that of its group.
+const RENEW_AFTER: Duration = Duration::from_millis(LEASE_MIN_MS / 4);
+
+/// An event that [`SierraClient::run_worker`] passes to its handler.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupEvent {
+    /// The event and its tags.
+    pub event: TaggedEvent,
+    /// The delivery of its batch. The number rises within a partition, so another system can use it to reject a worker
+    /// that has lost its lease.
+    pub delivery: Delivery,
+    /// 1, plus the number of times that the event's lease has expired. An event can also be repeated with 1, for example
+    /// after a server crash.
+    pub tries: u32,
+}
+
+impl Deref for GroupEvent {
+    type Target = TaggedEvent;
+
+    fn deref(&self) -> &TaggedEvent {
+        &self.event
+    }
+}
+
+impl SierraClient {
+    /// Works for a consumer group until `stop` completes. It calls `handler` for one event at a time, in the order of
+    /// each partition. No other worker of the group may use the name `consumer` at the same time.
+    ///
+    /// - If the handler succeeds, the event is acknowledged. Events can still be repeated, so the handler must be
+    ///   idempotent.
+    /// - If the handler fails, the event's stream is parked, with the error's text as the reason. Retry temporary
+    ///   failures inside the handler. If the server cannot park the stream, the event is delivered again after a pause.
+    /// - The lease is renewed between events, so each call of the handler must finish well within the group's lease. If the
+    ///   lease is lost, the worker abandons the batch, and its unacknowledged events are delivered again.
+    /// - While the server is unavailable, the worker retries without a time limit, with pauses of up to a second.
+    ///
+    /// When `stop` completes, the worker lets the handler finish its event, releases the rest of the batch, and returns.
+    /// An idle worker returns within about a second. If the server is unavailable, the release is retried for
+    /// [`ClientOptions::retry_for`](crate::ClientOptions::retry_for), and then the lease is left to expire.
+    ///
+    /// ```no_run
+    /// use sierradb_client::{
+    ///     ClientError, FollowFrom, GroupDefinition, GroupEvent, Selector, SierraAnyCommandExt, SierraClient,
+    /// };
+    ///
+    /// async fn send_mail(order: GroupEvent) -> std::io::Result<()> {
+    ///     println!("mail for {:?}, try {}", order.stream_id, order.tries);
+    ///     Ok(())
+    /// }
+    ///
+    /// async fn mailer(client: &SierraClient, stop: impl Future<Output = ()>) -> Result<(), ClientError> {
+    ///     let orders = Selector::new().name("OrderPlaced");
+    ///     client.egroup_create(GroupDefinition::new("mailer", FollowFrom::At(0)).filter(orders)).await?;
+    ///     client.run_worker("mailer", "worker-1", stop, send_mail).await
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails if a name is invalid, the group does not exist ([`ErrorCode::NotFound`]), the user lacks a permission, or
+    /// the database has changed.
+    pub async fn run_worker<F, E>(
+        &self,
+        group: &str,
+        consumer: &str,
+        stop: impl Future<Output = ()>,
+        handler: impl FnMut(GroupEvent) -> F,
+    ) -> Result<(), ClientError>
+    where
+        F: Future<Output = Result<(), E>>,
+        E: Display,
+    {
+        let read = GroupQuery::new(group, consumer).wait(READ_WAIT).into_command()?.into();
+        let (client, stop) = (self.with_own_blocking_connection(), pin!(stop));
+        let mut worker = Worker { client, group, read, stop: Stop(Some(stop)), handler };
+        let mut backoff = Attempts::new(Duration::MAX);
+        while !worker.stop.is_requested().await {
+            match worker.next_batch().await {
+                Ok(()) => backoff = Attempts::new(Duration::MAX),
+                Err(error) if is_temporary(&error) => {
+                    backoff.next().await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+struct Worker<'a, S, H> {
+    client: SierraClient,
+    group: &'a str,
+    read: AnyCommand,
+    stop: Stop<'a, S>,
+    handler: H,
+}
+
+impl<S, H, F, E> Worker<'_, S, H>
+where
+    S: Future<Output = ()>,
+    H: FnMut(GroupEvent) -> F,
+    F: Future<Output = Result<(), E>>,
+    E: Display,
+{
+    async fn next_batch(&mut self) -> Result<(), ClientError> {
+        // The client's own retries would delay a stop.
+        let reply = self.client.attempt(&self.read).await?;
+        let Some(batch) = GroupBatch::read(&reply)? else { return Ok(()) };
+        match self.process(batch).await {
+            // The lease is lost. If the whole group is gone, the next read reports that.
+            Err(error) if error.code() == Some(ErrorCode::NotFound) => Ok(()),
+            outcome => outcome,
+        }
+    }
+
+    async fn process(&mut self, batch: GroupBatch) -> Result<(), ClientError> {
+        let GroupBatch { delivery, next, tries, events, .. } = batch;
+        let mut renewed = Stopwatch::start();
+        for event in events {
+            let sequence = event.partition_sequence;
+            if renewed.elapsed() >= RENEW_AFTER {
+                self.client.egroup_ack(self.group, delivery, sequence).await?;
+                renewed = Stopwatch::start();
+            }
+            if self.stop.is_requested().await {
+                return self.client.egroup_release(self.group, delivery, sequence).await;
+            }
+            let handled = (self.handler)(GroupEvent { event, delivery, tries });
+            let failure = handled.await.err().map(|error| error.to_string());
+            if let Some(reason) = failure {
+                return park(&self.client, self.group, delivery, sequence, reason).await;
+            }
+        }
+        self.client.egroup_ack(self.group, delivery, next).await
+    }
+}
+
+/// Parks the stream of a failed event, or else releases the event.
+///
+/// It makes only one attempt. A partition that has its limit of parked streams refuses more until an operator acts, and
+/// the worker must serve the other partitions meanwhile.
+async fn park(
+    client: &SierraClient,
+    group: &str,
+    delivery: Delivery,
+    sequence: u64,
+    reason: String,
+) -> Result<(), ClientError> {
+    let park =
+        EGroup::Park { group: group::name(group)?, delivery, sequence, reason: reason.into() };
+    let error = match client.attempt(&park.into()).await {
+        Ok(reply) => return group::expect_ok(&reply),
+        Err(error) => error,
+    };
+    // If the release fails too, the event is delivered again all the same. The first error decides how to continue.
+    drop(client.egroup_release(group, delivery, sequence).await);
+    Err(error)
+}
+
+/// `WRITEERR` ends when another node leads the bucket, or when the server is restarted.
+fn is_temporary(error: &ClientError) -> bool {
+    error.is_retryable() || error.code() == Some(ErrorCode::WriteErr)
+}
+
+/// The application's request to stop. It is `None` once the future has completed.
+struct Stop<'a, S>(Option<Pin<&'a mut S>>);
+
+impl<S: Future<Output = ()>> Stop<'_, S> {
+    /// Polls the future once, without waiting for it.
+    async fn is_requested(&mut self) -> bool {
+        std::future::poll_fn(|context| {
+            self.0.take_if(|stop| stop.as_mut().poll(context).is_ready());
+            self.0.is_none().into()
+        })
+        .await
+    }
+}
