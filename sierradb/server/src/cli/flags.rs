@@ -4,7 +4,8 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::cli::bundle::BundleArgs;
 use crate::cli::tool::{
-    BackupArgs, BenchArgs, ClusterArgs, DumpFilter, ImportArgs, PingArgs, RestoreArgs, ServerArgs,
+    BackupArgs, BenchArgs, ClusterArgs, DumpFilter, GroupArgs, ImportArgs, PingArgs, RestoreArgs,
+    ServerArgs,
 };
 use crate::config::path;
 
@@ -58,6 +59,15 @@ Examples:
       Run on node 1: restart it only if every bucket keeps a majority without it.
   sierradb cluster remove 3 --server 10.0.0.1:9090
       Move all replicas off node 3, then remove it from the cluster.";
+
+const GROUP_EXAMPLES: &str = "\
+Examples:
+  sierradb group parked mailer
+      Show the streams that the group mailer has parked, and why.
+  sierradb group retry mailer
+      Deliver the waiting events of all its parked streams.
+  sierradb group retry mailer order-7 --from 4
+      Deliver the waiting events of order-7, but skip those before version 4.";
 
 const COMPLETIONS_EXAMPLES: &str = "\
 Examples:
@@ -176,6 +186,13 @@ pub enum Command {
     /// Exit codes: 0 the cluster is in the requested state, 3 it is not (the reason is on stderr).
     #[command(after_help = CLUSTER_EXAMPLES)]
     Cluster(ClusterArgs),
+    /// Show the consumer groups of a running server, or retry their parked streams
+    ///
+    /// Control characters in stream ids and reasons are printed as escapes, such as `\n`.
+    ///
+    /// Exit codes: 0 success, 2 invalid command line, 3 the command failed (the reason is on stderr).
+    #[command(after_help = GROUP_EXAMPLES)]
+    Group(GroupArgs),
     /// Print a shell completion script
     #[command(after_help = COMPLETIONS_EXAMPLES)]
     Completions {
@@ -287,6 +304,7 @@ impl Command {
             Self::Bench(args) => Some(&mut args.server),
             Self::Ping(args) => Some(&mut args.server),
             Self::Cluster(args) => Some(args.action.server()),
+            Self::Group(args) => Some(args.action.server()),
             Self::Backup(args) => (!args.check).then_some(&mut args.server),
             Self::Serve(_)
             | Self::Restore(_)

@@ -107,6 +107,7 @@ fn run_other(command: &Command) -> ExitCode {
             Command::Backup(args) => tool::run_backup(&io, args).await,
             Command::Restore(args) => tool::run_restore(&io, args).await,
             Command::Cluster(args) => tool::run_cluster(&io, args).await,
+            Command::Group(args) => tool::run_group(&io, args).await,
             Command::DebugBundle(args) => bundle::run_debug_bundle(&io, args).await,
             Command::Import(args) => tool::run_import(&io, args).await,
             Command::Bench(args) => tool::run_bench(&io, args).await,

@@ -1,4 +1,4 @@
-//! The subcommands that are clients of a running server: `backup`, `dump`, `import`, `bench`, `ping` and `cluster`.
+//! The subcommands that are clients of a running server: `backup`, `dump`, `import`, `bench`, `ping`, `cluster` and `group`.
 //!
 //! `restore` is here because it shares its code with `backup`, and `join` because a new node asks for admission as a client.
 //!
@@ -18,6 +18,7 @@ mod bench;
 mod cluster;
 mod console;
 mod dump;
+mod group;
 mod import;
 mod join;
 mod peer;
@@ -32,6 +33,7 @@ pub use bench::run_bench;
 pub use cluster::{ClusterAction, ClusterArgs, NodeArgs, run_cluster, run_cluster_on};
 pub use console::Console;
 pub use dump::run_dump_events;
+pub use group::{GroupAction, GroupArgs, run_group};
 pub use import::run_import;
 pub(crate) use join::{Host, NotJoined, Preview, is_open_to_anybody};
 pub(super) use peer::{Peer, PeerError};

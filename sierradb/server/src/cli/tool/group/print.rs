@@ -1,0 +1,85 @@
+//! The tables that `sierradb group` prints.
+
+use std::io::Write;
+
+use sierradb_protocol::reply::{GroupInfo, ParkedStream};
+
+pub(super) fn list(groups: &[GroupInfo], out: &mut impl Write) -> std::io::Result<()> {
+    let row = |it: &GroupInfo| [it.name.clone(), it.lag().to_string(), it.parked().to_string()];
+    table(["group", "lag", "parked"], groups.iter().map(row), out)
+}
+
+pub(super) fn info(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<()> {
+    let filter: Vec<_> = group.filter.iter().map(|word| String::from_utf8_lossy(word)).collect();
+    let summary = [
+        ("group", group.name.clone()),
+        ("id", group.id.to_string()),
+        ("filter", if filter.is_empty() { "none".to_owned() } else { filter.join(" ") }),
+        ("lease", format!("{} ms", group.lease_ms)),
+        ("max tries", group.max_tries.map_or("unlimited".to_owned(), |it| it.to_string())),
+        ("lag", group.lag().to_string()),
+        ("parked", group.parked().to_string()),
+    ];
+    for (name, value) in summary {
+        writeln!(out, "{name:<9}  {}", printable(&value))?;
+    }
+    writeln!(out)?;
+    let rows = group.partitions.iter().map(|it| {
+        [
+            it.partition.to_string(),
+            it.next.to_string(),
+            it.lag.to_string(),
+            it.tries.to_string(),
+            it.parked.to_string(),
+            it.consumer.clone().unwrap_or_default(),
+        ]
+    });
+    table(["partition", "next", "lag", "tries", "parked", "consumer"], rows, out)
+}
+
+pub(super) fn parked(streams: &[ParkedStream], out: &mut impl Write) -> std::io::Result<()> {
+    let rows = streams.iter().map(|it| {
+        [
+            it.partition.to_string(),
+            String::from_utf8_lossy(&it.stream_id).into_owned(),
+            it.stream_version.to_string(),
+            it.partition_sequence.to_string(),
+            if it.is_retrying { "retrying" } else { "parked" }.to_owned(),
+            it.reason.clone(),
+        ]
+    });
+    table(["partition", "stream", "version", "sequence", "state", "reason"], rows, out)
+}
+
+fn table<const COLUMNS: usize>(
+    head: [&str; COLUMNS],
+    rows: impl Iterator<Item = [String; COLUMNS]>,
+    out: &mut impl Write,
+) -> std::io::Result<()> {
+    let mut lines = vec![head.map(str::to_owned)];
+    lines.extend(rows.map(|row| row.map(|cell| printable(&cell))));
+    let mut widths = [0; COLUMNS];
+    for line in &lines {
+        for (cell, width) in line.iter().zip(&mut widths) {
+            *width = cell.chars().count().max(*width);
+        }
+    }
+    for line in &lines {
+        let cells = line.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}  "));
+        writeln!(out, "{}", cells.collect::<String>().trim_end())?;
+    }
+    Ok(())
+}
+
+/// Escapes the characters that control a terminal, break a line, or change the direction of text.
+pub(super) fn printable(text: &str) -> String {
+    let mut printed = String::with_capacity(text.len());
+    for it in text.chars() {
+        if it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            printed.extend(it.escape_default());
+        } else {
+            printed.push(it);
+        }
+    }
+    printed
+}

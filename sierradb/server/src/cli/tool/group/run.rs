@@ -1,0 +1,127 @@
+//! Runs one subcommand of `sierradb group`.
+
+use std::io::{Write, stderr, stdout};
+
+use sierradb_io::Io;
+use sierradb_protocol::command::{EGroup, RetryStream};
+use sierradb_protocol::reply::{GroupInfo, ParkedStream, ReplyError, read_each};
+use sierradb_protocol::{ErrorCode, GroupName, PartitionId, StreamId, Value};
+
+use super::args::{GroupAction, GroupArgs, RetryArgs};
+use super::print::{self, printable};
+use crate::cli::output::{DONE, fail};
+use crate::cli::tool::peer::{Peer, PeerError};
+use crate::limits::PARKED_LISTED_MAX;
+
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Output(#[from] std::io::Error),
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    #[error("the server sent an unexpected reply: {0}")]
+    Reply(#[from] ReplyError),
+    #[error("stream '{0}' is not parked")]
+    NotParked(StreamId),
+    #[error("stream '{0}' is not parked in partition {1}")]
+    NotParkedIn(StreamId, PartitionId),
+    #[error("streams with the id '{0}' are parked in partitions {1}: choose one with --partition")]
+    Ambiguous(StreamId, String),
+    #[error(
+        "stream '{0}' is not among the first {PARKED_LISTED_MAX} parked streams: name its partition with --partition"
+    )]
+    NotListed(StreamId),
+}
+
+/// Returns the exit code: 0 on success, 3 on failure.
+///
+/// # Errors
+/// If writing to stdout or stderr fails.
+pub async fn run_group(io: &Io, args: &GroupArgs) -> std::io::Result<u8> {
+    match act(io, args.action.clone()).await {
+        Ok(()) => Ok(DONE),
+        Err(Failure::Output(error)) => Err(error),
+        Err(error) => fail(printable(&error.to_string())),
+    }
+}
+
+async fn act(io: &Io, mut action: GroupAction) -> Result<(), Failure> {
+    let peer = &mut Peer::connect(io, action.server()).await?;
+    match action {
+        GroupAction::List(_) => print::list(&list(peer).await?, &mut stdout())?,
+        GroupAction::Info(args) => print::info(&info(peer, args.group).await?, &mut stdout())?,
+        GroupAction::Parked(args) => {
+            let streams = parked(peer, args.group).await?;
+            print::parked(&streams, &mut stdout())?;
+            if streams.len() >= PARKED_LISTED_MAX {
+                writeln!(
+                    stderr(),
+                    "warning: only the first {PARKED_LISTED_MAX} streams are listed"
+                )?;
+            }
+        }
+        GroupAction::Retry(args) => {
+            let count = retry(peer, args).await?;
+            let noun = if count == 1 { "stream" } else { "streams" };
+            writeln!(stdout(), "retrying {count} parked {noun}")?;
+        }
+    }
+    Ok(())
+}
+
+async fn list(peer: &mut Peer) -> Result<Vec<GroupInfo>, Failure> {
+    let read_name =
+        |it: &Value| GroupName::new(it.bytes()?).map_err(|_| it.unexpected("a group name"));
+    let mut groups = Vec::new();
+    for name in read_each(&ask(peer, EGroup::List).await?, read_name)? {
+        match info(peer, name).await {
+            // The group was deleted after it was listed.
+            Err(Failure::Peer(PeerError::Refused { code: ErrorCode::NotFound, .. })) => {}
+            group => groups.push(group?),
+        }
+    }
+    Ok(groups)
+}
+
+async fn info(peer: &mut Peer, group: GroupName) -> Result<GroupInfo, Failure> {
+    Ok(GroupInfo::read(&ask(peer, EGroup::Info(group)).await?)?)
+}
+
+async fn parked(peer: &mut Peer, group: GroupName) -> Result<Vec<ParkedStream>, Failure> {
+    Ok(ParkedStream::read_all(&ask(peer, EGroup::Parked(group)).await?)?)
+}
+
+/// Returns the number of streams that are now being retried.
+async fn retry(peer: &mut Peer, args: RetryArgs) -> Result<u64, Failure> {
+    let group = args.target.group;
+    let Some(stream_id) = args.stream else {
+        return Ok(ask(peer, EGroup::Retry { group, stream: None }).await?.number()?);
+    };
+    let partition = match args.partition {
+        Some(partition) => PartitionId::new(partition),
+        None => find_partition(&parked(peer, group.clone()).await?, &stream_id)?,
+    };
+    let stream = RetryStream { partition, stream_id: stream_id.clone(), from_version: args.from };
+    match ask(peer, EGroup::Retry { group, stream: Some(stream) }).await?.number()? {
+        0 => Err(Failure::NotParkedIn(stream_id, partition)),
+        count => Ok(count),
+    }
+}
+
+fn find_partition(parked: &[ParkedStream], stream_id: &StreamId) -> Result<PartitionId, Failure> {
+    let found = parked.iter().filter(|it| it.stream_id == stream_id.as_bytes());
+    match found.map(|it| it.partition).collect::<Vec<_>>().as_slice() {
+        [partition] => Ok(*partition),
+        [] if parked.len() >= PARKED_LISTED_MAX => Err(Failure::NotListed(stream_id.clone())),
+        [] => Err(Failure::NotParked(stream_id.clone())),
+        several => {
+            let numbers: Vec<_> = several.iter().map(ToString::to_string).collect();
+            Err(Failure::Ambiguous(stream_id.clone(), numbers.join(", ")))
+        }
+    }
+}
+
+async fn ask(peer: &mut Peer, command: EGroup) -> Result<Value, PeerError> {
+    peer.queue_any(&command.into());
+    peer.answer().await
+}

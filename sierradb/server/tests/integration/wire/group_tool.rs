@@ -1,0 +1,102 @@
+//! `sierradb group`, run as a process against a server.
+
+use std::process::Command;
+
+use sierradb_protocol::reply::GroupBatch;
+
+use crate::wire::harness::{Client, TestServer, get, integer, ok};
+
+/// Returns the exit code, and the lines of stdout and stderr with single spaces between their columns.
+fn group(server: &TestServer, words: &str) -> (i32, Vec<String>) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_sierradb"));
+    command.env_clear().current_dir("/").arg("group").args(words.split(' '));
+    let output = command.args(["--server", &server.addr().to_string()]).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(!text.contains(|it: char| it.is_control() && it != '\n'), "{text:?}");
+    let lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
+    (output.status.code().unwrap(), lines.collect())
+}
+
+fn lines(server: &TestServer, words: &str) -> Vec<String> {
+    let (code, lines) = group(server, words);
+    assert_eq!(code, 0, "{lines:?}");
+    lines
+}
+
+fn assert_fails(server: &TestServer, words: &str, code: i32, text: &str) {
+    let (found, lines) = group(server, words);
+    assert!(found == code && lines.join(" ").contains(text), "{words}: {found} {lines:?}");
+}
+
+fn read(client: &mut Client) -> GroupBatch {
+    GroupBatch::read(&client.call("EGROUP READ g worker BLOCK 10000")).unwrap().unwrap()
+}
+
+/// Appends two events to a stream, parks it at the first, and returns its partition.
+fn park(client: &mut Client, key: &str, stream: &str, reason: &str) -> i64 {
+    let write = ["EWRITE", "*", "KEY", key, "EVENT", stream, "E", "EVENT", stream, "E"];
+    let partition = integer(&get(&client.call_words(&write.map(str::as_bytes)), "partition_id"));
+    let batch = read(client);
+    let (number, sequence) = (batch.delivery.number, batch.events[0].partition_sequence);
+    let park = format!("EGROUP PARK g {partition} {number} {sequence}");
+    let words: Vec<_> = park.split(' ').chain([reason]).map(str::as_bytes).collect();
+    assert_eq!(client.call_words(&words), ok());
+    partition
+}
+
+#[test]
+fn groups_and_parked_streams_are_shown_without_control_characters() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    assert_eq!(lines(&server, "list"), ["group lag parked"]);
+    client.call("EGROUP CREATE g FROM 0 LEASE 60000");
+    client.call_words(
+        &["EGROUP", "CREATE", "idle", "FROM", "0", "PREFIX", "\x1b"].map(str::as_bytes),
+    );
+    let partition = park(&mut client, "k", "a\x1b[2J", "no\nmail\u{9b}\u{202e}");
+    client.call("EWRITE * KEY k EVENT b E");
+    assert_eq!(read(&mut client).events[0].stream_id, "b");
+
+    let list = lines(&server, "list");
+    assert!(list.len() == 3 && list[1].starts_with("g ") && list[1].ends_with(" 1"), "{list:?}");
+    assert_eq!(list[2], "idle 3 0");
+    let row = format!(r"{partition} a\u{{1b}}[2J 0 0 parked no\nmail\u{{9b}}\u{{202e}}");
+    assert_eq!(
+        lines(&server, "parked g"),
+        ["partition stream version sequence state reason", &row]
+    );
+    let info = lines(&server, "info g");
+    assert!(info.contains(&"lease 60000 ms".to_owned()), "{info:?}");
+    let row = info.iter().find(|line| line.starts_with(&format!("{partition} "))).unwrap();
+    assert!(row.ends_with(" 0 1 worker"), "{info:?}");
+    assert!(lines(&server, "info idle").contains(&r"filter PREFIX \u{1b}".to_owned()));
+    assert_fails(&server, "info other", 3, "there is no group 'other'");
+    assert_fails(&server, "retry g b\x1b", 3, r"stream 'b\u{1b}' is not parked");
+}
+
+#[test]
+fn retry_needs_a_partition_only_for_an_ambiguous_stream() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    client.call("EGROUP CREATE g FROM 0 LEASE 60000");
+    let mut twins = ["k", "l"].map(|key| park(&mut client, key, "twin", "failed"));
+    twins.sort_unstable();
+    park(&mut client, "k", "single", "failed");
+    let retrying =
+        || lines(&server, "parked g").iter().filter(|it| it.contains("retrying")).count();
+
+    let choose = format!("partitions {}, {}: choose one with --partition", twins[0], twins[1]);
+    assert_fails(&server, "retry g twin", 3, &choose);
+    assert_fails(&server, "retry g other --partition 0", 3, "is not parked in partition 0");
+    assert_fails(&server, "retry g single --from 9", 3, "INVALIDARG");
+    assert_fails(&server, "retry g --from 1", 2, "<STREAM>");
+    assert_eq!(retrying(), 0);
+
+    assert_eq!(lines(&server, "retry g single --from 1"), ["retrying 1 parked stream"]);
+    let single = |line: &String| line.contains(" single 1 ") && line.contains("retrying");
+    assert!(lines(&server, "parked g").iter().any(single));
+    lines(&server, &format!("retry g twin --partition {}", twins[1]));
+    assert_eq!(retrying(), 2);
+    assert_eq!(lines(&server, "retry g"), ["retrying 3 parked streams"]);
+    assert_eq!(retrying(), 3);
+}
