@@ -14,6 +14,7 @@ mod conditions;
 mod cycle;
 mod disk;
 mod footprint;
+mod groups;
 mod grown;
 mod histogram;
 mod load;

@@ -15,13 +15,13 @@ pub(crate) struct Options {
     /// Run only the rows whose name contains this text, for example `pipeline`
     #[arg(long)]
     pub(super) only: Option<String>,
-    /// Rounds per row and server; the report shows their median [default: 5; 3 for appends, conditions and with --grown; 9 for throughput with --cluster]
+    /// Rounds per row and server; the report shows their median [default: 5; 3 for appends, conditions, groups and with --grown; 9 for throughput with --cluster]
     #[arg(long)]
     pub(super) rounds: Option<usize>,
     /// Measured seconds per round [default: 1.5; 2 with --grown at the small scale; 3 at the full scale and with --cluster]
     #[arg(long)]
     seconds: Option<f64>,
-    /// Number of streams of ten events in the groups warm, fields, cycle, cold and replays
+    /// Number of streams of ten events in the groups warm, fields, cycle, cold, replays and groups
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     pub(super) streams: u64,
     /// Number of events for measuring memory use; 0 skips the measurement

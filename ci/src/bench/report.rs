@@ -3,7 +3,7 @@
 use super::options::Options;
 use super::page::{Mark, Page};
 use super::request::{APPEND, PAYLOAD_BYTES};
-use super::rounds::{Compared, Results};
+use super::rounds::{Compared, Limited, Results};
 use super::rows::TURN_TIME;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const BESIDE_APPEND_CPU_MAX: f64 = 1.05;
 /// The whole report, and how many limits were missed.
 pub(super) fn markdown(results: &Results, options: &Options) -> (String, usize) {
     let text = format!(
-        "# Benchmark\n\n{}\n\nFigures are medians of alternating rounds. A turn takes {:?}, except for cold loads, replays and PostgreSQL. Payloads have \
+        "# Benchmark\n\n{}\n\nFigures are medians of alternating rounds. A turn takes {:?}, except for cold loads, replays, backlogs and PostgreSQL. Payloads have \
          {PAYLOAD_BYTES} B, and loads choose from {} streams. All servers acknowledge an append after its fsync. The client \
          runs on the same cores as the server.\n",
         machine(),
@@ -42,6 +42,10 @@ pub(super) fn markdown(results: &Results, options: &Options) -> (String, usize) 
         }
     }
     page.head("Memory, settings and other figures", [String::new()]);
+    for Limited { name, text, value, mark } in &results.limited {
+        let cell = format!("**{text}**{}", page.judge(*value, Some(*mark)));
+        page.line(name, [cell]);
+    }
     for (name, value) in &results.facts {
         page.line(name, [value.clone()]);
     }

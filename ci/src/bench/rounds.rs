@@ -1,6 +1,7 @@
 //! Lets servers take turns at a row, and reduces their rounds to medians.
 
 use super::load::Measured;
+use super::page::Mark;
 use super::process::{Process, settle};
 use super::rows::Row;
 use crate::error::Failure;
@@ -45,10 +46,20 @@ pub(super) struct Compared {
     pub(super) others: Vec<Series>,
 }
 
+/// A figure with a limit, other than the ratios of a row.
+pub(super) struct Limited {
+    pub(super) name: String,
+    /// The value as the report shows it.
+    pub(super) text: String,
+    pub(super) value: f64,
+    pub(super) mark: Mark,
+}
+
 /// Everything that a run found out.
 #[derive(Default)]
 pub(super) struct Results {
     pub(super) compared: Vec<Compared>,
+    pub(super) limited: Vec<Limited>,
     /// Other figures and the settings, each with its name.
     pub(super) facts: Vec<(String, String)>,
 }

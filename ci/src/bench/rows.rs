@@ -1,7 +1,7 @@
 //! The workloads, and the limits for the ratio of SierraDB to its peer.
 
 use super::request::{APPEND, Question};
-use super::{conditions, replays};
+use super::{conditions, groups, replays};
 use std::time::Duration;
 
 /// The measured time of one turn, unless `--seconds` is given.
@@ -32,6 +32,8 @@ pub(super) enum Group {
     Conditions,
     /// EALL with ORDERED against plain EALL, and with a large filter against a small one
     Replays,
+    /// Consumer groups: a backlog against Redis, latency against ESUB, and the cost of idle groups
+    Groups,
     /// Memory per event and startup time
     Footprint,
 }
@@ -79,13 +81,14 @@ impl Group {
             Self::Cold => COLD.iter().collect(),
             Self::Conditions => conditions::PAIRS.iter().map(|pair| &pair.row).collect(),
             Self::Replays => replays::PAIRS.iter().map(|pair| &pair.row).collect(),
+            Self::Groups => groups::rows(),
             Self::Footprint => Vec::new(),
         }
     }
 
     /// Groups that write have fewer rounds, because SierraDB rests after each of its turns.
     pub(super) fn default_rounds(self) -> usize {
-        if matches!(self, Self::Appends | Self::Conditions) { 3 } else { 5 }
+        if matches!(self, Self::Appends | Self::Conditions | Self::Groups) { 3 } else { 5 }
     }
 }
 

@@ -5,7 +5,7 @@ use super::report::{self, micros};
 use super::rounds::Results;
 use super::rows::Group;
 use super::sides::Bench;
-use super::{chart, cluster, cold, conditions, disk, footprint, grown, replays, warm};
+use super::{chart, cluster, cold, conditions, disk, footprint, groups, grown, replays, warm};
 use crate::dist;
 use crate::error::Failure;
 use std::path::Path;
@@ -50,13 +50,14 @@ fn measure_groups(bench: &Bench<'_>) -> Result<Results, Failure> {
             Group::Footprint if bench.options.only.is_some() => {}
             Group::Footprint => footprint::measure(bench, &mut results)?,
             _ if bench.options.rows(group).is_empty() => {}
-            Group::Conditions | Group::Replays if has_other_sides => {
+            Group::Conditions | Group::Replays | Group::Groups if has_other_sides => {
                 println!(
                     "skipping the group {group:?}, which does not support --beside and --noise"
                 );
             }
             Group::Conditions => conditions::measure(bench, &mut results)?,
             Group::Replays => replays::measure(bench, &mut results)?,
+            Group::Groups => groups::measure(bench, &mut results)?,
             Group::Cold => cold::measure(bench, &mut results)?,
             Group::Appends => measure_appends(bench, &mut results)?,
             Group::Reads | Group::Warm | Group::Fields | Group::Cycle => {

@@ -1,0 +1,86 @@
+//! The cost of groups that no worker is reading: CPU time per append, and disk writes while nothing is appended.
+
+use super::worker::{self, Worker};
+use crate::bench::load::{self, Load, Until};
+use crate::bench::options::Setting;
+use crate::bench::page::Mark;
+use crate::bench::process::rest;
+use crate::bench::request::{APPEND, Kind};
+use crate::bench::rounds::{Compared, Limited, Results, Round, Sample};
+use crate::bench::rows::{FEW_STREAMS, Group, MANY_APPENDS, Row, TURN_TIME};
+use crate::bench::server::Server;
+use crate::bench::sides::Bench;
+use crate::bench::streams::{Order, Requests};
+use crate::error::Failure;
+use std::time::Duration;
+use std::{io, thread};
+
+const GROUPS: usize = 1_000;
+/// The server saves a changed position within this time.
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(super) const ROW: Row = Row {
+    name: "append beside 1,000 idle groups, 64 clients",
+    rate_min: None,
+    cpu_max: Some(1.05),
+    ..MANY_APPENDS
+};
+
+/// Starts a server with groups and one without, and measures the row.
+pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
+    bench.clear()?;
+    let (grouped, plain) = (start(bench, "groups")?, start(bench, "plain")?);
+    println!("creating {GROUPS} groups");
+    for group in (0..GROUPS).map(|nth| format!("idle-{nth}")) {
+        worker::create_group(&grouped, &group)?;
+        read_once(&grouped, &group)
+            .map_err(|source| Failure::Load { addresses: vec![grouped.address], source })?;
+    }
+    thread::sleep(SAVE_INTERVAL);
+    rest(&[&grouped.process, &plain.process])?;
+    results.limited.push(idle_writes(&grouped)?);
+    let until = Until::after(bench.options.round_time(TURN_TIME));
+    let load = Load { clients: ROW.clients, pipeline: ROW.pipeline, until };
+    let rounds = bench.options.round_count(Group::Groups.default_rounds());
+    let sides = [("idle groups".to_owned(), grouped), ("no groups".to_owned(), plain)];
+    results.compared.push(Compared::in_turns(&ROW, rounds, sides, |server, seed| {
+        Round::measure(&server.process, || {
+            let measured =
+                load::run(&[server.address], load, &mut appends(Order::Random { seed }))?;
+            rest(&[&server.process]).map(|()| Sample::from(measured))
+        })
+    })?);
+    Ok(())
+}
+
+fn start(bench: &Bench<'_>, name: &str) -> Result<Server, Failure> {
+    // A scrub would write its progress to the disk.
+    let settings = bench.settings([Setting::new("scrub.interval_hours", 0)]);
+    let server = bench.ours()?.start(&bench.dir.join(name), &settings)?;
+    appends(Order::InTurn).send(&server, FEW_STREAMS).map(|()| server)
+}
+
+fn appends(order: Order) -> Requests {
+    Requests::new(Kind::SierraDb, APPEND, FEW_STREAMS, order)
+}
+
+fn read_once(server: &Server, group: &str) -> io::Result<()> {
+    let mut worker = Worker::connect(server, group, 0, "")?;
+    worker.request_batch()?;
+    worker.receive_batch()?;
+    worker.acknowledge()
+}
+
+/// Watches the server for long enough to see a periodic save.
+fn idle_writes(server: &Server) -> Result<Limited, Failure> {
+    let (written, time) = (|| server.process.figure("io", "write_bytes"), 2 * SAVE_INTERVAL);
+    let before = written()?;
+    thread::sleep(time);
+    let bytes = written()? - before;
+    Ok(Limited {
+        name: format!("written to disk in {time:?} with {GROUPS} idle groups"),
+        text: format!("{bytes} B"),
+        value: bytes as f64,
+        mark: Mark::AtMost(0.0),
+    })
+}

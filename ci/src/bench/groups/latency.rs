@@ -1,0 +1,116 @@
+//! The time from sending an append to receiving its event, through a blocked `EGROUP READ` and through `ESUB`.
+
+use super::connection::Connection;
+use super::worker::{self, Worker};
+use crate::bench::histogram::Histogram;
+use crate::bench::page::Mark;
+use crate::bench::request::{Kind, command};
+use crate::bench::rounds::{Compared, Limited, Results, Round, Sample};
+use crate::bench::rows::{Group, LOAD, Row, TURN_TIME};
+use crate::bench::server::Server;
+use crate::bench::sides::Bench;
+use crate::error::Failure;
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+const GROUP: &str = "live";
+const STREAM: &str = "order-1";
+/// The highest acceptable ratio of the median latencies.
+const P50_MAX: f64 = 1.5;
+/// The pause before each append, in which the server starts to wait on behalf of the reader.
+const PAUSE: Duration = Duration::from_millis(1);
+
+pub(super) const ROW: Row =
+    Row { name: "append to blocked EGROUP READ", clients: 1, events: 1, rate_min: None, ..LOAD };
+
+/// The connection that waits for the next event.
+enum Reader {
+    Worker(Worker),
+    Subscriber(Connection),
+}
+
+/// Starts a server for each side, and measures the row.
+pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
+    bench.clear()?;
+    let start = |name| bench.ours()?.start(&bench.dir.join(name), &bench.options.set);
+    let (grouped, plain) = (start("group")?, start("subscription")?);
+    worker::create_group(&grouped, GROUP)?;
+    let failed =
+        |server: &Server, source| Failure::Load { addresses: vec![server.address], source };
+    let worker = Reader::worker(&grouped).map_err(|source| failed(&grouped, source))?;
+    let subscriber = Reader::subscriber(&plain).map_err(|source| failed(&plain, source))?;
+    let sides =
+        [("EGROUP READ".to_owned(), (&grouped, worker)), ("ESUB".to_owned(), (&plain, subscriber))];
+    let time = bench.options.round_time(TURN_TIME);
+    let rounds = bench.options.round_count(Group::Groups.default_rounds());
+    let compared = Compared::in_turns(&ROW, rounds, sides, |(server, reader), _| {
+        Round::measure(&server.process, || {
+            turn(server, reader, time).map_err(|source| failed(server, source))
+        })
+    })?;
+    let [ours, peer] = [&compared.ours, &compared.best].map(|it| it.latency(|sample| sample.p50));
+    let (name, value) =
+        (format!("{}: p50 relative to ESUB", ROW.name), ours.div_duration_f64(peer));
+    let text = format!("{value:.2}");
+    results.limited.push(Limited { name, text, value, mark: Mark::AtMost(P50_MAX) });
+    results.compared.push(compared);
+    Ok(())
+}
+
+/// Appends one event at a time. The rate counts only the time for which the reader waited.
+fn turn(server: &Server, reader: &mut Reader, time: Duration) -> io::Result<Sample> {
+    let mut writer = Connection::open(server.address)?;
+    let (since, mut latency) = (Instant::now(), Histogram::new());
+    let (mut waited, mut requests) = (Duration::ZERO, 0);
+    while requests == 0 || since.elapsed() < time {
+        let append = worker::append(Kind::SierraDb, STREAM, requests);
+        if let Reader::Worker(worker) = reader {
+            worker.request_batch()?;
+        }
+        thread::sleep(PAUSE);
+        let sent_at = Instant::now();
+        writer.send(&append)?;
+        let received = reader.receive()?;
+        let elapsed = sent_at.elapsed();
+        writer.receive(|_| {})?;
+        if received != [requests] {
+            return Err(io::Error::other(format!("received {received:?}, expected [{requests}]")));
+        }
+        latency.record(elapsed);
+        (waited, requests) = (waited + elapsed, requests + 1);
+    }
+    // A batch that stayed open during the other side's turn could outlast its lease.
+    if let Reader::Worker(worker) = reader {
+        worker.acknowledge()?;
+    }
+    let rate = requests as f64 / waited.as_secs_f64();
+    Ok(Sample { rate, p50: latency.p50(), p99: latency.p99(), requests })
+}
+
+impl Reader {
+    fn worker(server: &Server) -> io::Result<Self> {
+        Worker::connect(server, GROUP, 0, "BLOCK 0").map(Self::Worker)
+    }
+
+    fn subscriber(server: &Server) -> io::Result<Self> {
+        let mut connection = Connection::open(server.address)?;
+        connection.send(&command(&["ESUB", STREAM, "FROM", "0", "PUSH", "EVENT"]))?;
+        connection.receive(|_| {})?;
+        Ok(Self::Subscriber(connection))
+    }
+
+    /// Waits for one batch or frame, and returns the numbers of its events.
+    fn receive(&mut self) -> io::Result<Vec<u64>> {
+        match self {
+            Self::Worker(worker) => {
+                worker.receive_batch()?;
+                Ok(std::mem::take(&mut worker.received))
+            }
+            Self::Subscriber(connection) => {
+                let mut received = Vec::new();
+                connection.receive(|value| received.extend(worker::event_number(value)))?;
+                Ok(received)
+            }
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The group `groups`: the throughput of consumer groups, their latency, and their cost while they are idle.
+
+mod backlog;
+mod connection;
+mod idle;
+mod latency;
+mod run;
+mod worker;
+
+pub(super) use run::{measure, rows};

@@ -1,0 +1,133 @@
+//! A worker of a consumer group in SierraDB or Redis, and the numbered events that it receives.
+
+use super::connection::Connection;
+use crate::bench::request::{EVENT_NAME, Kind, PAYLOAD_BYTES, command};
+use crate::bench::server::Server;
+use crate::error::Failure;
+use std::io::{self, Write};
+
+/// A group in Redis reads one stream, so this stream holds all events.
+const REDIS_STREAM: &str = "events";
+/// A payload starts with the number of its event, in this many digits.
+const DIGITS: usize = 12;
+
+/// A connection that reads batches and acknowledges them.
+pub(super) struct Worker {
+    connection: Connection,
+    kind: Kind,
+    group: String,
+    read: Vec<u8>,
+    /// The acknowledgement of the last batch. It is empty if there is nothing to acknowledge.
+    ack: Vec<u8>,
+    /// The numbers of the events that have arrived.
+    pub(super) received: Vec<u64>,
+}
+
+/// Appends the event with this number. Only SierraDB uses `stream`.
+pub(super) fn append(kind: Kind, stream: &str, number: u64) -> Vec<u8> {
+    let payload = format!("{number:0DIGITS$}{}", "x".repeat(PAYLOAD_BYTES - DIGITS));
+    match kind {
+        Kind::SierraDb => command(&["EAPPEND", stream, EVENT_NAME, "PAYLOAD", &payload]),
+        Kind::Redis => command(&["XADD", REDIS_STREAM, "*", EVENT_NAME, &payload]),
+    }
+}
+
+/// The number of the event, if `value` is a payload.
+pub(super) fn event_number(value: &[u8]) -> Option<u64> {
+    let digits = value.get(..DIGITS).filter(|_| value.len() == PAYLOAD_BYTES)?;
+    str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// Creates a group that starts at the first event.
+pub(super) fn create_group(server: &Server, group: &str) -> Result<(), Failure> {
+    let request = match server.kind {
+        Kind::SierraDb => ["EGROUP", "CREATE", group, "FROM", "0"],
+        Kind::Redis => ["XGROUP", "CREATE", REDIS_STREAM, group, "0"],
+    };
+    server.ask(&request).map(drop)
+}
+
+pub(super) fn delete_group(server: &Server, group: &str) -> Result<(), Failure> {
+    match server.kind {
+        Kind::SierraDb => server.ask(&["EGROUP", "DELETE", group]).map(drop),
+        Kind::Redis => server.ask(&["XGROUP", "DESTROY", REDIS_STREAM, group]).map(drop),
+    }
+}
+
+impl Worker {
+    /// Each read of the worker will have the arguments in `options`.
+    pub(super) fn connect(
+        server: &Server,
+        group: &str,
+        number: usize,
+        options: &str,
+    ) -> io::Result<Self> {
+        let line = match server.kind {
+            Kind::SierraDb => format!("EGROUP READ {group} worker-{number} {options}"),
+            Kind::Redis => format!(
+                "XREADGROUP GROUP {group} worker-{number} {options} STREAMS {REDIS_STREAM} >"
+            ),
+        };
+        Ok(Self {
+            connection: Connection::open(server.address)?,
+            kind: server.kind,
+            group: group.to_owned(),
+            read: command(&Vec::from_iter(line.split_whitespace())),
+            ack: Vec::new(),
+            received: Vec::new(),
+        })
+    }
+
+    /// Sends the acknowledgement of the last batch and the next read in one pipeline.
+    pub(super) fn request_batch(&mut self) -> io::Result<()> {
+        let ack = std::mem::take(&mut self.ack);
+        self.connection.send(&[ack.as_slice(), &self.read].concat())?;
+        if ack.is_empty() { Ok(()) } else { self.connection.receive(|_| {}) }
+    }
+
+    /// Waits for the reply to the read. Returns false if it has no events.
+    pub(super) fn receive_batch(&mut self) -> io::Result<bool> {
+        let (kind, before) = (self.kind, self.received.len());
+        let (mut position, mut count, mut arguments) = (0, 0, Vec::new());
+        self.connection.receive(|value| {
+            self.received.extend(event_number(value));
+            let is_argument = match kind {
+                // The reply starts with the keys `partition`, `delivery` and `next`, each followed by its value.
+                Kind::SierraDb => matches!(position, 1 | 3 | 5),
+                // The name of the stream is followed by the id, the event name and the payload of each entry.
+                Kind::Redis => position % 3 == 1,
+            };
+            if is_argument {
+                push_bulk(&mut arguments, value);
+                count += 1;
+            }
+            position += 1;
+        })?;
+        if self.received.len() == before {
+            return Ok(false);
+        }
+        let head = match kind {
+            Kind::SierraDb => ["EGROUP", "ACK", &self.group],
+            Kind::Redis => ["XACK", REDIS_STREAM, &self.group],
+        };
+        self.ack = format!("*{}\r\n", head.len() + count).into_bytes();
+        head.iter().for_each(|word| push_bulk(&mut self.ack, word.as_bytes()));
+        self.ack.extend(arguments);
+        Ok(true)
+    }
+
+    /// Acknowledges the last batch without reading another.
+    pub(super) fn acknowledge(&mut self) -> io::Result<()> {
+        if self.ack.is_empty() {
+            return Err(io::Error::other("the group delivered no events"));
+        }
+        self.connection.send(&std::mem::take(&mut self.ack))?;
+        self.connection.receive(|_| {})
+    }
+}
+
+fn push_bulk(bytes: &mut Vec<u8>, value: &[u8]) {
+    write!(bytes, "${}\r\n", value.len()).expect("writing to a vector cannot fail");
+    bytes.extend_from_slice(value);
+    bytes.extend_from_slice(b"\r\n");
+}
