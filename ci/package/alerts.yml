@@ -65,6 +65,28 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Subscription {{ $labels.subscription }} on {{ $labels.instance }} lags by more than five minutes. Its client is {{ $labels.client_address }}; see CLIENT LIST ID {{ $labels.client_id }}."
+      # Each node reports a group's figures for the buckets that it leads, so these rules add up the nodes.
+      # The sum dips while a bucket changes its leader. The windows keep such a dip from resetting an alert.
+      - alert: SierraDBGroupLagGrowing
+        expr: >
+          quantile_over_time(0.5, (sum by (job, group) (sierradb_group_lag_events))[10m:1m])
+          > max_over_time((sum by (job, group) (sierradb_group_lag_events))[10m:1m] offset 10m)
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The lag of consumer group {{ $labels.group }} keeps growing. Its workers have stopped or are too slow. Run sierradb group info {{ $labels.group }}."
+      - alert: SierraDBGroupBehind
+        expr: max_over_time((sum by (job, group) (sierradb_group_lag_events))[3m:1m]) > 100000
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Consumer group {{ $labels.group }} lags by more than 100,000 events. Run sierradb group info {{ $labels.group }}."
+      - alert: SierraDBGroupStreamsParked
+        expr: max_over_time((sum by (job, group) (sierradb_group_parked_streams))[3m:1m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Consumer group {{ $labels.group }} has parked streams, whose events are not being processed. Run sierradb group parked {{ $labels.group }}, fix the cause, and then run sierradb group retry {{ $labels.group }}."
       - alert: SierraDBCertificateExpiresSoon
         expr: sierradb_tls_certificate_expiry_timestamp_seconds - time() > 0 < 14 * 24 * 3600
         for: 1h
