@@ -87,7 +87,7 @@ impl Worker {
 
     /// Waits for the reply to the read. Returns false if it has no events.
     pub(super) fn receive_batch(&mut self) -> io::Result<bool> {
-        let (kind, before) = (self.kind, self.received.len());
+        let kind = self.kind;
         let (mut position, mut count, mut arguments) = (0, 0, Vec::new());
         self.connection.receive(|value| {
             self.received.extend(event_number(value));
@@ -103,7 +103,7 @@ impl Worker {
             }
             position += 1;
         })?;
-        if self.received.len() == before {
+        if count == 0 {
             return Ok(false);
         }
         let head = match kind {
