@@ -1,7 +1,7 @@
 //! Ports for servers that must know their address before they start, or keep it across restarts.
 #![expect(clippy::disallowed_types, reason = "the servers of these tests use real sockets")]
 
-use std::net::{TcpListener, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::sync::Mutex;
 
@@ -20,4 +20,9 @@ pub(crate) fn reserve() -> u16 {
     let (port, reservation) = RANGE.into_iter().find_map(try_port).expect("a port is free");
     RESERVED.lock().expect("no holder panics").push(reservation);
     port
+}
+
+/// The same as an address.
+pub(crate) fn address() -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], reserve()))
 }

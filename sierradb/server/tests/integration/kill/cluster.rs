@@ -67,8 +67,7 @@ impl Cluster {
 
     /// With what `fill` puts into the folder of their directories, which are named by the numbers of the nodes.
     pub(crate) fn of(settings: &[(&'static str, &'static str)], fill: impl FnOnce(&Path)) -> Self {
-        let address = |_| SocketAddr::from(([127, 0, 0, 1], crate::ports::reserve()));
-        let addresses: Vec<_> = (0..NODES).map(address).collect();
+        let addresses: Vec<_> = (0..NODES).map(|_| crate::ports::address()).collect();
         let (dir, cables) = (tempfile::tempdir().unwrap(), Cables::between(&addresses));
         fill(dir.path());
         let settings = settings.to_vec();

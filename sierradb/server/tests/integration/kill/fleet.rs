@@ -2,12 +2,13 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
 
 use crate::kill::raw::{Connection, Reply};
+use crate::ports;
 
 /// Test machines are busy.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -33,19 +34,6 @@ impl Drop for Unit {
     }
 }
 
-/// An address that is free now. Its port lies below those that the system hands out by itself, so it stays free.
-fn free_address() -> SocketAddr {
-    use std::sync::atomic::{AtomicU32, Ordering};
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let number = std::process::id().wrapping_mul(211) + NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = u16::try_from(12_000 + number % 16_000).unwrap();
-        if let Ok(listener) = TcpListener::bind(("127.0.0.1", port)) {
-            return listener.local_addr().unwrap();
-        }
-    }
-}
-
 /// Calls `look` until it returns something.
 pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let late_at = Instant::now() + PATIENCE;
@@ -62,8 +50,8 @@ impl Unit {
     pub(crate) fn new(flags: &[&str], settings: &[(&'static str, &'static str)]) -> Self {
         Self {
             folder: tempfile::tempdir().unwrap(),
-            client: free_address(),
-            cluster: free_address(),
+            client: ports::address(),
+            cluster: ports::address(),
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
             settings: settings.to_vec(),
             child: None,

@@ -26,7 +26,7 @@ fn a_delivery_survives_a_planned_stop_and_a_park_survives_a_kill() {
 
     // The first node leads the buckets. A wait of one lease would fail the test.
     let batch = read(&third, "slow w COUNT 1 BLOCK 500");
-    first.signal("TERM");
+    first.signal("-TERM");
     first.logs("goodbye");
     end(&second, ("ACK", "slow"), &batch, "1");
     let next = read(&second, "slow other BLOCK 500");

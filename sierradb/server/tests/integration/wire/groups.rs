@@ -118,7 +118,7 @@ fn an_event_that_outlasts_its_leases_is_isolated_and_parked() {
     }
     assert_eq!(deliveries, [(vec![0], 2), (vec![1], 2), (vec![2], 2)]);
     is_refused(&mut client, &request("ACK", &whole, whole.next), "NOTFOUND delivery");
-    assert_eq!(drain(&mut client), []);
+    assert_eq!(drain(&mut client), [0; 0]);
     assert_eq!(parked(&mut client), [("b".into(), 0, "failed 2 tries".into())]);
 }
 
@@ -137,7 +137,7 @@ fn a_parked_stream_waits_across_a_restart_and_returns_in_order() {
     server.restart();
     let mut client = server.resp3();
     assert_eq!(parked(&mut client), [("b".into(), 0, "why".into())]);
-    assert_eq!(drain(&mut client), []);
+    assert_eq!(drain(&mut client), [0; 0]);
     assert_eq!(client.call("EGROUP RETRY g"), Value::Integer(1));
     let retried = read(&mut client, "w").unwrap();
     assert_eq!(sequences(&retried), [1, 3, 4]);
@@ -178,7 +178,7 @@ fn a_partition_parks_at_most_a_thousand_streams() {
             _ => assert_eq!(client.call(&park), ok()),
         }
     }
-    assert_eq!(drain(&mut client), [], "the refused worker keeps its batch");
+    assert_eq!(drain(&mut client), [0; 0], "the refused worker keeps its batch");
 }
 
 #[test]

@@ -272,7 +272,7 @@ fn without_read_no_event_is_delivered_and_stored_users_gain_nothing() {
     let backup = logged_in(&server, "blind any").refused("EBACKUP READ 0 1 4096 1");
     assert!(backup.starts_with("NOPERM "), "{backup}");
     assert!(lines(&owner.call("ACL CAT read")).contains(&"esub".to_owned()));
-    assert_eq!(lines(&owner.call("ACL CAT blocking")), ["eread"]);
+    assert_eq!(lines(&owner.call("ACL CAT blocking")), ["egroup|read", "egroup|wait", "eread"]);
     assert!(owner.refused("ACL SETUSER blind ~order-*").contains("does not have any effect"));
 }
 
