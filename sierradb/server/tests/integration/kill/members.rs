@@ -239,3 +239,30 @@ fn a_node_needs_the_secret_of_its_cluster_and_the_key_of_its_number() {
         assert!(Instant::now() < late_at, "{}", nodes());
     }
 }
+
+#[test]
+fn the_last_node_starts_without_the_sizes_and_the_key_rule_of_its_cluster() {
+    let site = Site::new();
+    let founding = [
+        FIRST,
+        ("SIERRA_REPLICATION_FACTOR", "1"),
+        ("SIERRA_PARTITION_KEY_RULE", "braces"),
+        ("SIERRA_BUCKET_COUNT", "2"),
+    ];
+    let mut first = site.begin(0, &founding).ready();
+    let second = site.join(1, first.addr);
+    let append = |at: SocketAddr, stream: &[u8]| {
+        Connection::open(at)
+            .unwrap()
+            .call(&[b"EAPPEND", stream, b"E"])
+            .unwrap()
+            .text("partition_key")
+    };
+    let key = append(first.addr, b"order-{7}");
+    cluster(second.addr, &["remove", "0"]).unwrap();
+    assert!(first.child.wait().unwrap().success());
+    second.kill();
+    let last = site.begin(1, &[FIRST, ("SIERRA_REPLICATION_FACTOR", "1")]).ready();
+    cluster(last.addr, &["wait"]).unwrap();
+    assert_eq!(append(last.addr, b"payment-{7}"), key);
+}
