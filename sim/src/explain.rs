@@ -51,6 +51,7 @@ fn checkers(role: &Role) -> &'static [&'static str] {
         Role::Offline(_) => &["offline", "era"],
         Role::Monitor(_) => &["monitor"],
         Role::Find(_) => &["find", "filter", "conditions", "keys"],
+        Role::Groups(_) => &["group"],
         Role::Order(_) => &["order", "notes"],
     }
 }

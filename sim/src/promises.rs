@@ -28,7 +28,7 @@ const fn promise(
 }
 
 /// All of them.
-pub const PROMISES: [Promise; 34] = [
+pub const PROMISES: [Promise; 35] = [
     promise(
         "P1",
         "An acknowledged append is never lost, moved or changed",
@@ -264,6 +264,13 @@ pub const PROMISES: [Promise; 34] = [
         "P34",
         "Every command on every node gives a name the same key, also after a join or a restore",
         &["keys"],
+        "all",
+        &[Everything],
+    ),
+    promise(
+        "P35",
+        "A consumer group delivers every matching event until it is done or parked, in the order of its stream, and leases a partition to one worker at a time",
+        &["group"],
         "all",
         &[Everything],
     ),

@@ -10,6 +10,7 @@
 mod backup;
 mod commands;
 mod find;
+mod groups;
 mod link;
 mod members;
 mod monitor;
@@ -127,6 +128,8 @@ roles! {
     Order in order,
     /// An application that writes under conditions and reads with filters.
     Find in find,
+    /// An application whose workers share a consumer group.
+    Groups in groups,
 }
 
 /// Adds roles to a run: those of `only`, or else a random half.

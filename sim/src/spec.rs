@@ -296,6 +296,11 @@ impl RunSpec {
         }
     }
 
+    /// Whether any role creates consumer groups. Only runs with the role `groups` do, so that others keep logs without notes.
+    pub fn has_groups(&self) -> bool {
+        self.roles.iter().any(|role| matches!(role, Role::Groups(_)))
+    }
+
     /// Whether its database takes default keys from the text in braces.
     pub fn has_brace_keys(&self) -> bool {
         self.settings.extra.get(KEY_RULE).is_some_and(|rule| rule == "'braces'")

@@ -17,6 +17,7 @@ pub mod damage;
 pub mod filter;
 pub mod gapless;
 pub mod ghost;
+pub mod group;
 pub mod idempotent;
 pub mod index_scan;
 pub mod invention;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::de::IgnoredAny;
 use sierradb_io::sim::SimHost;
 
 use super::gapless::Progress;
@@ -35,14 +36,20 @@ impl Notes {
     pub fn add(&mut self, bucket: u16, note: &Seen) -> Checked {
         let is_known = match (&*note.stream, &*note.name) {
             (b"ticks", b"tick") => true,
-            (b"features", b"enabled-order" | b"enabled-brace-keys") => {
-                bucket == 0 && note.version < 2
+            (b"features", b"enabled-order" | b"enabled-brace-keys" | b"enabled-groups") => {
+                bucket == 0 && note.version < 3
             }
+            (b"groups", b"created" | b"deleted") => bucket == 0,
+            (b"progress", b"progress") => true,
             _ => false,
+        };
+        let is_payload_right = match is_of_groups(note) {
+            true => serde_json::from_slice::<IgnoredAny>(&note.payload).is_ok(),
+            false => note.payload.is_empty(),
         };
         let is_valid = is_known
             && note.partition_key == FIRST_KEY | u128::from(bucket)
-            && note.payload.is_empty()
+            && is_payload_right
             && note.metadata.is_empty();
         require(is_valid, "notes", "invalid", || format!("bucket {bucket} has {note:?}"))?;
         self.by_id.insert(note.id, note.clone());
@@ -60,6 +67,11 @@ impl Notes {
     pub fn iter(&self) -> impl Iterator<Item = &Seen> {
         self.by_id.values()
     }
+}
+
+/// Whether a note holds the definition or the progress of consumer groups.
+pub fn is_of_groups(note: &Seen) -> bool {
+    matches!(&*note.stream, b"groups" | b"progress")
 }
 
 /// The flags that a directory with these notes must require.
@@ -98,7 +110,8 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
             machine.launch.get() != Launch::Single && fleet.spec.roles.iter().any(sends_ordered);
         let is_needed = |flag: &String| match flag.as_str() {
             "brace-keys" => fleet.spec.has_brace_keys(),
-            "notes" => may_have_flags || fleet.spec.has_brace_keys(),
+            "groups" => fleet.spec.has_groups(),
+            "notes" => may_have_flags || fleet.spec.has_brace_keys() || fleet.spec.has_groups(),
             _ => may_have_flags,
         };
         require(required.iter().all(is_needed), "notes", "needless-flag", || {

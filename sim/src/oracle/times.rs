@@ -80,8 +80,8 @@ impl Timeline {
             let is_after_lease = !has_lease || time_ns > last.time_ns + LEASE_NS;
             require(is_after_lease, "order", "lease-ignored", detail)?;
         }
-        let is_of_order =
-            frame.is_note && frame.events.iter().all(|it| it.name != "enabled-brace-keys");
+        let is_of_order = frame.is_note
+            && frame.events.iter().all(|it| it.name == "tick" || it.name == "enabled-order");
         log.push(Stamp { term: frame.term, time_ns, is_of_order });
         self.by_id.extend(frame.events.iter().map(|event| (event.id, time_ns)));
         Ok(())

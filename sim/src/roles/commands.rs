@@ -12,6 +12,7 @@ mod client;
 mod encoding;
 mod filtered;
 mod finale;
+mod groups;
 mod log;
 mod others;
 mod pages;

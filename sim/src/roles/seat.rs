@@ -117,6 +117,16 @@ impl Seat {
         })
     }
 
+    /// Since when the servers have been free of faults, if the faults have ended and every request must succeed now.
+    pub fn healthy_since_ms(&self) -> Option<u64> {
+        // A replica with a corrupt log does not vote.
+        let may_lack_majority =
+            self.stage.world.trouble == Trouble::Rot && self.fleet().factor.get() < 3;
+        self.fleet()
+            .calm_since_ms()
+            .filter(|_| self.stage.is_quiet() && self.is_calm() && !may_lack_majority)
+    }
+
     /// Waits until the faults have ended and the cluster [is calm](Seat::is_calm). Other roles may disturb it again.
     pub async fn until_calm(&self) {
         while self.stage.phase.get() == Phase::Faults || !self.is_calm() {

@@ -15,6 +15,7 @@ mod admin;
 mod connection;
 mod denials;
 mod edits;
+mod groups;
 mod inspect;
 mod limited;
 mod logins;
@@ -58,6 +59,7 @@ pub(super) const BUGS: &[Mutant] = &[
     server("check_unjudged", "the conditions of a write need no permission", 30),
     server("right_login_waits", "wrong passwords hold up a login with the right one", 30),
     Mutant { beside: Some(super::RoleKind::Members), ..server("new_node_open", "a new node serves without a login although its cluster requires one", 200) },
+    Mutant { beside: Some(super::RoleKind::Groups), ..server("group_filter_unjudged", "a user can use a group whose filter reaches streams that it may not read", 100) },
 ];
 
 /// How often the stranger probes all machines.

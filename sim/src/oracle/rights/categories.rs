@@ -40,9 +40,14 @@ pub const ALWAYS_ALLOWED: [&str; 4] = ["auth", "hello", "quit", "reset"];
 const READS: &str = "dbsize eall eget epscan epseek epseq eread escan eseek esinfo estreams esver";
 
 /// `-@read` revokes these commands, but `+@read` does not grant them.
-const DELIVERIES: &str = "ebackup|read epsub esub psubscribe subscribe";
+const DELIVERIES: &str = "ebackup|read egroup|read epsub esub psubscribe subscribe";
 
 const WRITES: &str = "eappend emappend ewrite";
+
+const GROUP_READS: &str = "egroup|info egroup|list egroup|parked egroup|wait";
+
+const GROUP_WRITES: &str =
+    "egroup|ack egroup|create egroup|delete egroup|park egroup|read egroup|release egroup|retry";
 
 const SUBSCRIPTIONS: &str = "eack epsub esub eunsub";
 
@@ -72,8 +77,8 @@ pub fn contains(category: &str, name: &str) -> bool {
     let is_in = |list| is_listed(list, name);
     match category {
         "all" => true,
-        "read" => is_in(READS) || is_in(DELIVERIES),
-        "write" => is_in(WRITES),
+        "read" => is_in(READS) || is_in(GROUP_READS) || is_in(DELIVERIES),
+        "write" => is_in(WRITES) || is_in(GROUP_WRITES),
         "pubsub" => is_in(SUBSCRIPTIONS) || is_in(CHANNELS) || command == "pubsub",
         "admin" | "dangerous" => {
             is_in(ADMIN) || (is_listed(ADMIN_FAMILIES, command) && subcommand != "help")
@@ -83,8 +88,13 @@ pub fn contains(category: &str, name: &str) -> bool {
         "connection" => is_in(CONNECTION) || (command == "client" && !is_in(ADMIN)),
         "transaction" => is_in("discard exec multi unwatch watch"),
         "keyspace" => is_in("dbsize estreams"),
-        "stream" => (is_in(READS) && name != "dbsize") || is_in(WRITES) || is_in(SUBSCRIPTIONS),
-        "blocking" => name == "eread",
+        "stream" => {
+            (is_in(READS) && name != "dbsize")
+                || is_in(WRITES)
+                || is_in(SUBSCRIPTIONS)
+                || command == "egroup"
+        }
+        "blocking" => is_in("egroup|read egroup|wait eread"),
         _ => false,
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sierradb_protocol::{ErrorCode, Value};
 
 use super::categories::ALWAYS_ALLOWED;
-use super::needs::{Need, needs};
+use super::needs::{Need, group_need, needs};
 use super::user::User;
 use super::{Access, Rights, Watch};
 use crate::violation::{Checked, require};
@@ -18,6 +18,8 @@ pub struct Ticket {
     request: Vec<Bytes>,
     /// `None` if the request is invalid.
     needs: Option<Vec<Need>>,
+    /// The server checks this one last, once it has found the group.
+    group_need: Option<Need>,
 }
 
 impl Ticket {
@@ -30,7 +32,9 @@ impl Ticket {
 
     /// The text of the denial that `user` gets.
     fn denial(&self, user: &User) -> Option<String> {
-        user.lacks(self.needs.as_deref()?).map(|need| need.denial(&self.user))
+        let lacked =
+            user.lacks(self.needs.as_deref()?).or_else(|| user.lacks(self.group_need.as_slice()));
+        lacked.map(|need| need.denial(&self.user))
     }
 
     fn describe(&self, users: &[&User], reply: &Value) -> String {
@@ -43,7 +47,8 @@ impl Rights {
     /// Records that `user` sends `request` to `machine` now. The permissions may change before the reply arrives.
     pub fn sent(&self, stage: &Stage, machine: usize, user: &str, request: &[Bytes]) -> Ticket {
         let watch = self.watch(stage, machine);
-        Ticket { watch, user: user.to_owned(), request: request.to_vec(), needs: needs(request) }
+        let (needs, group_need) = (needs(request), group_need(request));
+        Ticket { watch, user: user.to_owned(), request: request.to_vec(), needs, group_need }
     }
 
     /// Judges the reply, which is `QUEUED` for a queued request. For EXEC, `queued` has the tickets of the queued requests.
@@ -75,6 +80,18 @@ impl Rights {
             return require(is_explained, "rights", "denied", describe);
         }
         stage.count("users: allowed");
+        // A fault may keep the server from finding the group.
+        let is_fault = matches!(
+            reply,
+            Value::Error {
+                code: ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::ReadErr,
+                ..
+            }
+        );
+        let ticket = &Ticket {
+            group_need: ticket.group_need.clone().filter(|_| !is_fault),
+            ..ticket.clone()
+        };
         // A connection with a transaction is closed when its user loses a permission.
         let executed = if matches!(reply, Value::Array(_)) { queued } else { &[] };
         let allows =
@@ -109,7 +126,7 @@ impl Rights {
         let tables = self.candidates(stage, watch).filter(|_| !is_overload(reply));
         let Some(tables) = tables else { return Ok(()) };
         let (user, needs) = ("default".to_owned(), needs(request));
-        let ticket = Ticket { watch, user, request: request.to_vec(), needs };
+        let ticket = Ticket { watch, user, request: request.to_vec(), needs, group_need: None };
         let users: Vec<&User> = tables.iter().filter_map(|it| it.get("default")).collect();
         let describe = || ticket.describe(&users, reply);
         if matches!(reply, Value::Error { code: ErrorCode::NoAuth, .. }) {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
-    AnyCommand, Command, ESub, Entry, Memory, Pattern, ReadSources, Topic,
+    AnyCommand, Command, EGroup, ESub, Entry, Memory, Pattern, ReadSources, Topic,
 };
 use sierradb_protocol::{Condition, Filter, Quoted, Selector, StreamId};
 
@@ -12,6 +12,9 @@ use super::user::User;
 /// Commands that need read access through the pattern `*`.
 const NEED_ALL_STREAMS: [&str; 5] =
     ["ebackup|moment", "ebackup|read", "epscan", "pubsub|channels", "pubsub|numsub"];
+
+/// A group whose name starts with this text has the rest of its name as the only `PREFIX` of its filter.
+pub const GROUP_OF_PREFIX: &str = "of:";
 
 /// A permission that a request needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,6 +60,12 @@ pub fn needs(request: &[Bytes]) -> Option<Vec<Need>> {
     Some([vec![Need::Command(name)], streams].concat())
 }
 
+/// The permission that a request needs because of the filter of an existing group, if the group's name reveals the filter.
+pub fn group_need(request: &[Bytes]) -> Option<Need> {
+    let prefix = request.get(2)?.strip_prefix(GROUP_OF_PREFIX.as_bytes())?;
+    name_of(request)?.starts_with("egroup|").then(|| Need::Prefix(prefix.to_vec()))
+}
+
 fn stream_needs(command: &AnyCommand) -> Vec<Need> {
     let read = |id: &StreamId| Need::Stream(Access::Read, id.as_bytes().to_vec());
     let append = |id: &StreamId| Need::Stream(Access::Append, id.as_bytes().to_vec());
@@ -68,6 +77,8 @@ fn stream_needs(command: &AnyCommand) -> Vec<Need> {
         AnyCommand::EAllFiltered(it) => return filter_needs(&it.filter),
         AnyCommand::EReadFiltered(it) => return filter_needs(&it.filter),
         AnyCommand::EPSubFiltered(it) => return filter_needs(&it.filter),
+        AnyCommand::EGroup(EGroup::Create(it)) => return filter_needs(&it.filter),
+        AnyCommand::EGroup(EGroup::Read(_)) => return vec![Need::Command("eread".to_owned())],
         AnyCommand::EWrite(it) => {
             let appends = it.events.iter().map(|it| append(&it.event.stream_id));
             return appends.chain(it.conditions.iter().flat_map(condition_needs)).collect();

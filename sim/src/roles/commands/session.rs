@@ -139,6 +139,7 @@ impl Client<'_> {
                 self.judge_subscribe(pending, (&command, it.filter.clone()), reply)?
             }
             AnyCommand::EWrite(it) => self.judge_write(pending, it, reply)?,
+            AnyCommand::EGroup(it) => self.judge_group(pending, it, reply)?,
             AnyCommand::CheckedHello(it) => {
                 self.judge_hello(&it.hello, Some(it.database_id), reply)?
             }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sierradb_io::Prng;
-use sierradb_protocol::command::{AnyCommand, AppendEvent, Auth, Command, EAck, EWrite};
+use sierradb_protocol::command::{AnyCommand, AppendEvent, Auth, Command, EAck, EGroup, EWrite};
 use sierradb_protocol::{Refusal, Value};
 use uuid::Uuid;
 
@@ -169,6 +169,10 @@ impl Client<'_> {
                 self.append(draw, request, &command)
             }
             Ok(AnyCommand::EWrite(write)) => self.write(draw, request, &write),
+            Ok(AnyCommand::EGroup(EGroup::Create(_))) if !self.seat.spec().has_groups() => {}
+            // The model of the permissions does not know the filters of these groups.
+            Ok(AnyCommand::EGroup(_))
+                if self.session.user.is_some() && self.seat.spec().has_groups() => {}
             _ => drop(self.push(draw, request)),
         }
         Ok(())

@@ -354,6 +354,7 @@ impl<'a> Samples<'a> {
             }
             ("database_id", _) if draw.chance(1, 3) => return self.key.to_string(),
             ("database_id", _) => return self.database_id.unwrap_or_default().to_string(),
+            ("group", _) => return format!("{}{}", self.own_prefix(), draw.below(2)),
             ("username", _) => return user,
             ("password", _) => return password,
             ("clientname" | "connection_name" | "libname", _) => {

@@ -6,7 +6,6 @@ use sierradb_protocol::{ErrorCode, Filter, Key, PartitionId, Selector, StreamId}
 use uuid::Uuid;
 
 use super::{keys, pick};
-use crate::config::Trouble;
 use crate::roles::Seat;
 use crate::violation::{Checked, require};
 
@@ -126,12 +125,7 @@ impl<'a> Vocabulary<'a> {
 
     /// Since when the servers have been free of faults, if every request must succeed now.
     pub(super) fn calm_since_ms(&self) -> Option<u64> {
-        let (seat, fleet) = (self.seat, self.seat.fleet());
-        // A replica with a corrupt log does not vote.
-        let may_lack_majority = seat.stage.world.trouble == Trouble::Rot && fleet.factor.get() < 3;
-        fleet
-            .calm_since_ms()
-            .filter(|_| seat.stage.is_quiet() && seat.is_calm() && !may_lack_majority)
+        self.seat.healthy_since_ms()
     }
 
     /// Whether there has been no fault since [`Self::calm_since_ms`] returned `since_ms`.

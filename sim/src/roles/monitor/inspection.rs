@@ -140,11 +140,16 @@ impl Inspection<'_> {
             layout.members.insert(*node, member);
         }
         layout.check_leaders()?;
+        let mut scrapes = Vec::new();
         for (node, link) in &mut links {
             let (info, metrics) = self.check_store(&layout, *node, link).await?;
             if is_cluster {
                 self.check_cluster(&layout, *node, link, [&info, &metrics]).await?;
             }
+            scrapes.push(metrics);
+        }
+        if let Some(link) = links.values_mut().next().filter(|_| self.stopped.is_empty()) {
+            check_groups(link, &scrapes).await?;
         }
         self.check_tools(&layout, is_cluster).await?;
         Ok(layout)
@@ -378,6 +383,30 @@ impl Inspection<'_> {
             format!("a pass over {bytes} bytes led from {before} to {after}")
         })
     }
+}
+
+/// Each node reports the buckets that it leads, so the sums over all nodes must agree with `EGROUP INFO`.
+async fn check_groups(link: &mut Link, scrapes: &[Figures]) -> Checked {
+    let mut groups = BTreeMap::new();
+    for name in items(&ask(link, "EGROUP LIST").await?).iter().map(text) {
+        groups.insert(
+            format!("{{group=\"{name}\"}}"),
+            ask(link, &format!("EGROUP INFO {name}")).await?,
+        );
+    }
+    for (metric, key) in
+        [("sierradb_group_lag_events", "lag"), ("sierradb_group_parked_streams", "parked")]
+    {
+        let mut sums = BTreeMap::<&str, u64>::new();
+        for scrape in scrapes {
+            for label in scrape.below(metric).into_keys() {
+                *sums.entry(label).or_default() += scrape.number(&format!("{metric}{label}"))?;
+            }
+        }
+        let expected = groups.iter().map(|(label, info)| (label.as_str(), number(info, key)));
+        same("metrics/groups", metric, sums, expected.collect())?;
+    }
+    Ok(())
 }
 
 async fn finished_scrub(link: &mut Link) -> Result<Json, Violation> {

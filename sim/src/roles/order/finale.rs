@@ -6,6 +6,7 @@ use sierradb_io::Prng;
 use super::hidden;
 use super::reader::Reader;
 use crate::lane::everything::fleet::{Halt, Standing};
+use crate::oracle::notes;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
@@ -71,8 +72,10 @@ pub(super) async fn poll_idle(reader: &mut Reader<'_>, draw: &mut Prng) -> Check
             }
         }
         world.advance()?;
-        // A new leader, or a replica that is reopened for a repair, may need one tick.
-        let causes = (world.ghost.borrow().terms(), world.ghost.borrow().events().len());
+        // A new leader, or a replica that is reopened for a repair, may need one tick. Groups save their progress late.
+        let of_groups =
+            world.ghost.borrow().notes().iter().filter(|it| notes::is_of_groups(it)).count();
+        let causes = (world.ghost.borrow().terms(), world.ghost.borrow().events().len(), of_groups);
         counts
             .push(((causes, reader.calm_since_ms()), world.ghost.borrow().notes().iter().count()));
         sleep_ms(POLL_MS).await;

@@ -54,7 +54,11 @@ pub(super) async fn run(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> A
     send_drawn(admin, draw, &mut connection).await?;
     get_events(admin, draw, &mut connection, &user).await?;
     reuse_event_id(admin, draw, &mut connection, &user).await?;
-    append(admin, draw, &mut connection).await
+    append(admin, draw, &mut connection).await?;
+    if admin.seat.spec().has_groups() {
+        super::groups::run(admin, draw, &mut visit, (&mut connection, &user)).await?;
+    }
+    Ok(())
 }
 
 fn user_of(admin: &Admin<'_>, connection: &Connection) -> Attempt<User> {

@@ -18,7 +18,7 @@ pub(super) const STREAMS: [&str; 11] = [
     "other",
 ];
 
-const PREFIXES: [&str; 7] = ["k", "k0", "k0-", "k0-s0", "k1-s", "rare-", "sh"];
+pub(super) const PREFIXES: [&str; 7] = ["k", "k0", "k0-", "k0-s0", "k1-s", "rare-", "sh"];
 
 /// The commands whose permissions depend on their streams. Those with several streams or two forms come twice.
 const STREAM_COMMANDS: &str = "EALL EALL EAPPEND EBACKUP EMAPPEND EMAPPEND EPSCAN EPSUB EREAD EREAD ESCAN ESCAN ESEEK ESINFO ESTREAMS \

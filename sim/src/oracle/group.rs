@@ -1,0 +1,313 @@
+//! P35: a consumer group delivers every matching event until it is done or parked, in stream order and to one worker at a time.
+//!
+//! The model knows only what the clients have sent and received, and when. A request may take effect at any time after it was
+//! sent, even if it gets an error or no reply. So the model is told of a request before it is sent, and again if it succeeds.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use sierradb_protocol::reply::ParkedStream;
+
+use super::filter::Wanted;
+use super::ghost::Ghost;
+use crate::history::Seen;
+use crate::violation::{Checked, require};
+use crate::workload::stage::now_ms;
+
+/// A lease may seem this much shorter, because clocks drift and move in ticks.
+const SLACK_MS: u64 = 25;
+
+/// A partition and a stream id.
+pub type Stream = (u16, Bytes);
+
+/// A batch that a worker has received.
+#[derive(Debug, Clone)]
+pub struct Batch {
+    /// Its partition.
+    pub partition: u16,
+    /// Its delivery number.
+    pub number: u64,
+    /// The sequence that acknowledges all of it.
+    pub next: u64,
+    /// Its events.
+    pub events: Vec<Seen>,
+}
+
+/// What is known about one delivery.
+#[derive(Debug)]
+struct Lease {
+    consumer: String,
+    received_ms: u64,
+    /// When its `READ`, or the last `ACK` that renewed it, was sent.
+    renewed_ms: u64,
+    /// When its worker first sent a request that may end or replace it.
+    left_ms: Option<u64>,
+    /// Whether such a request has named it. The server accepts repeats of that request.
+    was_ended: bool,
+}
+
+/// A `PARK` that was sent.
+#[derive(Debug)]
+struct Park {
+    stream: Stream,
+    sequence: u64,
+    sent_ms: u64,
+    acknowledged_ms: Option<u64>,
+}
+
+/// The model of one group.
+#[derive(Debug, Default)]
+pub struct GroupModel {
+    /// Its filter.
+    pub wanted: Wanted,
+    /// Its `LEASE`.
+    pub lease_ms: u64,
+    /// Whether the server parks streams by itself.
+    pub has_tries: bool,
+    /// The lowest and the highest possible start of each partition. They differ after `FROM LATEST`.
+    pub starts: BTreeMap<u16, (u64, u64)>,
+    /// By event id, the number of requests that may have marked it as done.
+    done: BTreeMap<u128, u32>,
+    /// By event id, the last delivery in which it was certainly marked as done.
+    acknowledged: BTreeMap<u128, u64>,
+    /// The version before which `RETRY … FROM` may have skipped events.
+    skipped: BTreeMap<Stream, u64>,
+    /// By partition and delivery number.
+    leases: BTreeMap<(u16, u64), Lease>,
+    /// By era, partition and delivery number.
+    parks: BTreeMap<(usize, u16, u64), Park>,
+    /// The stream of each `RETRY`, and the time of its reply if it has succeeded.
+    retries: Vec<(Option<Stream>, Option<u64>)>,
+    era: usize,
+}
+
+/// The stream of an event.
+fn stream_of(event: &Seen) -> Stream {
+    (event.partition, event.stream.clone())
+}
+
+impl Batch {
+    fn before(&self, next: u64) -> impl Iterator<Item = &Seen> {
+        self.events.iter().take_while(move |it| it.sequence < next)
+    }
+}
+
+impl GroupModel {
+    /// A restore or recovery has set the group back. It must still skip no event that was never done.
+    pub fn begin_era(&mut self) {
+        self.era += 1;
+        self.leases.clear();
+        self.acknowledged.clear();
+        self.parks.values_mut().for_each(|park| park.acknowledged_ms = None);
+        self.starts.values_mut().for_each(|(lowest, _)| *lowest = 0);
+    }
+
+    /// Whether the group need not deliver an event any more.
+    pub fn may_be_done(&self, event: &Seen) -> bool {
+        !self.wanted.passes(event)
+            || self.starts.get(&event.partition).is_some_and(|it| event.sequence < it.1)
+            || self.done.get(&event.id).is_some_and(|count| *count > 0)
+            || self.skipped.get(&stream_of(event)).is_some_and(|it| event.version < *it)
+    }
+
+    /// `consumer` sends a `READ`, which may replace its deliveries.
+    pub fn reading(&mut self, consumer: &str) {
+        for lease in self.leases.values_mut().filter(|it| it.consumer == consumer) {
+            lease.left_ms.get_or_insert(now_ms());
+        }
+    }
+
+    /// The `READ` that `consumer` sent at `sent_ms` has returned `batch`.
+    ///
+    /// # Errors
+    /// If the group must not deliver these events, or not now.
+    pub fn delivered(
+        &mut self,
+        ghost: &Ghost,
+        batch: &Batch,
+        (consumer, sent_ms): (&str, u64),
+    ) -> Checked {
+        let (partition, number) = (batch.partition, batch.number);
+        let mut later = self.leases.range((partition, number)..=(partition, u64::MAX));
+        let earlier = later.find(|(key, it)| key.1 == number || it.received_ms < sent_ms);
+        require(earlier.is_none(), "group", "number-fell", || {
+            format!("delivery {number:#x}, requested at {sent_ms} ms, follows {earlier:?}")
+        })?;
+        batch.events.iter().try_for_each(|event| self.check_event(ghost, batch, event))?;
+        let lease = Lease {
+            consumer: consumer.to_owned(),
+            received_ms: now_ms(),
+            renewed_ms: sent_ms,
+            left_ms: None,
+            was_ended: false,
+        };
+        self.leases.insert((partition, number), lease);
+        self.check_leases(partition)
+    }
+
+    fn check_event(&self, ghost: &Ghost, batch: &Batch, event: &Seen) -> Checked {
+        let (stream, number) = (stream_of(event), batch.number);
+        let place =
+            || format!("delivery {number:#x} has {stream:?} at sequence {}", event.sequence);
+        let start = self.starts.get(&event.partition).map_or(0, |it| it.0);
+        require(self.wanted.passes(event) && event.sequence >= start, "group", "unwanted", place)?;
+
+        let ids = ghost.ids_of(event.partition, Some(&event.stream)).iter();
+        let earlier = ids.take(usize::try_from(event.version).unwrap_or(0)).rev();
+        let previous =
+            earlier.filter_map(|id| ghost.events().get(id)).find(|it| self.wanted.passes(it));
+        let is_in_batch = |it: &Seen| batch.events.iter().any(|own| own.id == it.id);
+        let pending = previous.filter(|it| !self.may_be_done(it) && !is_in_batch(it));
+        require(pending.is_none(), "group", "out-of-order", || {
+            format!("{}, but {:?} is not done", place(), pending.map(|it| it.sequence))
+        })?;
+
+        // Within one epoch, the server has not lost its memory.
+        let done_in = self.acknowledged.get(&event.id);
+        let is_repeated = done_in.is_some_and(|it| *it < number && it >> 32 == number >> 32);
+        require(!is_repeated, "group", "repeated", || {
+            format!("{}, which was done in delivery {done_in:x?}", place())
+        })?;
+
+        let holding = self.holding(now_ms()).find(|(parked_in, park)| {
+            park.stream == stream && park.sequence <= event.sequence && *parked_in < number
+        });
+        require(holding.is_none(), "group", "parked-delivered", || {
+            format!("{} after {holding:?}", place())
+        })
+    }
+
+    /// Requires that no delivery of a partition was received while the one before it was certainly valid.
+    fn check_leases(&self, partition: u16) -> Checked {
+        let leases = self.leases.range((partition, 0)..=(partition, u64::MAX));
+        leases.clone().zip(leases.skip(1)).try_for_each(|(old, new)| {
+            let expiry_ms = old.1.renewed_ms + self.lease_ms - SLACK_MS;
+            let end_ms = old.1.left_ms.map_or(expiry_ms, |it| it.min(expiry_ms));
+            require(end_ms <= new.1.received_ms, "group", "leases-overlap", || {
+                format!("with a lease of {} ms, {old:?} overlaps {new:?}", self.lease_ms)
+            })
+        })
+    }
+
+    /// A worker sends an `ACK`, `RELEASE` or `PARK` for the events before `next`. Returns whether the server may accept it.
+    pub fn finishing(&mut self, batch: &Batch, next: u64, ends: bool) -> bool {
+        let key = (batch.partition, batch.number);
+        let is_replaced = self.leases.range(key..=(key.0, u64::MAX)).nth(1).is_some();
+        let Some(lease) = self.leases.get_mut(&key) else { return true };
+        if is_replaced && !lease.was_ended {
+            return false;
+        }
+        if ends {
+            lease.was_ended = true;
+            lease.left_ms.get_or_insert(now_ms());
+        }
+        batch.before(next).for_each(|it| *self.done.entry(it.id).or_default() += 1);
+        true
+    }
+
+    /// The request of [`Self::finishing`], sent at `sent_ms`, has succeeded.
+    ///
+    /// # Errors
+    /// If it has renewed a lease that overlaps the next one.
+    pub fn finished(&mut self, batch: &Batch, next: u64, sent_ms: u64) -> Checked {
+        self.acknowledged.extend(batch.before(next).map(|it| (it.id, batch.number)));
+        if let Some(lease) = self.leases.get_mut(&(batch.partition, batch.number)) {
+            lease.renewed_ms = sent_ms;
+        }
+        self.check_leases(batch.partition)
+    }
+
+    /// The request of [`Self::finishing`] has certainly had no effect.
+    pub fn not_finished(&mut self, batch: &Batch, next: u64) {
+        for event in batch.before(next) {
+            self.done.entry(event.id).and_modify(|count| *count = count.saturating_sub(1));
+        }
+    }
+
+    /// A worker sends a `PARK` for `event`.
+    pub fn parking(&mut self, batch: &Batch, event: &Seen) {
+        let (stream, sequence) = (stream_of(event), event.sequence);
+        let park = Park { stream, sequence, sent_ms: now_ms(), acknowledged_ms: None };
+        self.parks.insert((self.era, batch.partition, batch.number), park);
+    }
+
+    /// That `PARK`, or a repeat of it, has succeeded.
+    pub fn parked(&mut self, batch: &Batch) {
+        if let Some(park) = self.parks.get_mut(&(self.era, batch.partition, batch.number)) {
+            park.acknowledged_ms = Some(now_ms());
+        }
+    }
+
+    /// An operator sends a `RETRY` that skips the versions before `from`. Returns its number.
+    pub fn retrying(&mut self, stream: Option<Stream>, from: u64) -> usize {
+        if let Some(stream) = stream.clone() {
+            self.skipped.entry(stream).and_modify(|it| *it = from.max(*it)).or_insert(from);
+        }
+        self.retries.push((stream, None));
+        self.retries.len() - 1
+    }
+
+    /// That `RETRY` has succeeded, so it does not affect later parks.
+    pub fn retried(&mut self, number: usize) {
+        if let Some((_, replied_ms)) = self.retries.get_mut(number) {
+            *replied_ms = Some(now_ms());
+        }
+    }
+
+    /// The parks that were acknowledged before `ms` and that no `RETRY` can have released, with their delivery numbers.
+    fn holding(&self, ms: u64) -> impl Iterator<Item = (u64, &Park)> {
+        let may_be_released = |park: &Park| {
+            self.retries.iter().any(|(stream, replied_ms)| {
+                stream.as_ref().is_none_or(|it| *it == park.stream)
+                    && replied_ms.is_none_or(|it| it >= park.sent_ms)
+            })
+        };
+        let parks = self.parks.iter().map(|(key, park)| (key.2, park));
+        parks.filter(move |(_, it)| {
+            it.acknowledged_ms.is_some_and(|at| at < ms) && !may_be_released(it)
+        })
+    }
+
+    /// Checks the reply to a `PARKED` that was sent at `sent_ms`.
+    ///
+    /// # Errors
+    /// If it lacks a parked stream, or has one that nobody has parked.
+    pub fn check_parked(&self, listed: &[ParkedStream], sent_ms: u64) -> Checked {
+        let stream = |it: &ParkedStream| (it.partition.get(), it.stream_id.clone());
+        let is_listed = |park: &Park| {
+            let mut waiting = listed.iter().filter(|it| !it.is_retrying);
+            waiting.any(|it| stream(it) == park.stream && it.partition_sequence == park.sequence)
+        };
+        let lost = self.holding(sent_ms).find(|(_, park)| !is_listed(park));
+        require(lost.is_none(), "group", "park-lost", || format!("{listed:?} lacks {lost:?}"))?;
+        let is_explained = |it: &ParkedStream| {
+            self.parks.values().any(|park| park.stream == stream(it))
+                || (self.has_tries && it.reason.starts_with("failed "))
+        };
+        require(listed.iter().all(is_explained), "group", "park-invented", || format!("{listed:?}"))
+    }
+
+    /// Checks a partition whose position is `next`, with the streams that were listed as parked afterwards.
+    ///
+    /// # Errors
+    /// If an earlier event is neither done nor parked.
+    pub fn check_position(
+        &self,
+        ghost: &Ghost,
+        (partition, next): (u16, u64),
+        parked: &[ParkedStream],
+    ) -> Checked {
+        let waits = |event: &Seen| {
+            let mut own = parked.iter().filter(|it| it.partition.get() == partition);
+            own.any(|it| it.stream_id == event.stream && it.stream_version <= event.version)
+        };
+        let mut passed = ghost.events_from(partition, 0).take_while(|it| it.sequence < next);
+        let lost = passed.find(|it| !self.may_be_done(it) && !waits(it));
+        require(lost.is_none(), "group", "skipped", || {
+            let lost = lost.map(|it| (&it.stream, it.sequence));
+            format!(
+                "partition {partition} is at {next}, but {lost:?} is neither done nor in {parked:?}"
+            )
+        })
+    }
+}

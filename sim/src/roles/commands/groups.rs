@@ -1,0 +1,77 @@
+//! Judges the form of the replies to `EGROUP`. The role `groups` checks what groups deliver.
+
+use sierradb_protocol::command::EGroup;
+use sierradb_protocol::reply::{GroupBatch, GroupInfo, ParkedStream};
+use sierradb_protocol::{ErrorCode, Value};
+
+use super::client::{Client, Pending};
+use super::replies::{Reply, ensure, shown};
+use crate::config::Trouble;
+use crate::violation::Checked;
+
+impl Client<'_> {
+    pub(super) fn judge_group(
+        &self,
+        pending: &Pending,
+        command: &EGroup,
+        reply: Reply<'_>,
+    ) -> Checked {
+        let value = reply.value;
+        let is_right = match (command, value) {
+            (EGroup::Help, _) => return self.judge_unmodelled(pending, reply),
+            _ if self.is_excused(pending, reply)? => true,
+            (_, Value::Error { code, text }) => self.may_refuse(pending, command, (*code, text)),
+            (EGroup::List, Value::Array(names)) => {
+                names.iter().map(|it| it.text().ok()).is_sorted()
+                    && (names.is_empty() || self.seat.spec().has_groups())
+            }
+            (EGroup::Delete(_), Value::Integer(0)) => true,
+            _ if !self.seat.spec().has_groups() => false,
+            (EGroup::Create(_), Value::Simple(text)) => text == "OK",
+            (EGroup::Delete(_) | EGroup::Wait { .. }, Value::Integer(0 | 1)) => true,
+            (EGroup::Retry { .. }, Value::Integer(0..)) => true,
+            (EGroup::Info(name), _) => {
+                GroupInfo::read(value).is_ok_and(|it| it.name == name.as_str())
+            }
+            (EGroup::Parked(_), _) => ParkedStream::read_all(value).is_ok(),
+            (EGroup::Read(read), _) => match read.fields {
+                Some(fields) => GroupBatch::read_rows(value, fields).is_ok(),
+                None => GroupBatch::read(value).is_ok(),
+            },
+            // The drawn delivery numbers are never valid.
+            _ => false,
+        };
+        ensure(is_right, "group", || shown(value))
+    }
+
+    fn may_refuse(
+        &self,
+        pending: &Pending,
+        command: &EGroup,
+        (code, text): (ErrorCode, &str),
+    ) -> bool {
+        let is_calm = self.is_calm_since(pending.sent_ms);
+        match code {
+            ErrorCode::NotFound => {
+                !matches!(command, EGroup::Create(_) | EGroup::Delete(_) | EGroup::List)
+            }
+            ErrorCode::InvalidArg => !matches!(
+                command,
+                EGroup::Delete(_)
+                    | EGroup::List
+                    | EGroup::Info(_)
+                    | EGroup::Parked(_)
+                    | EGroup::Read(_)
+            ),
+            // A node that has died, or has abandoned its join, stays in the table.
+            ErrorCode::TryAgain => {
+                text.contains("did not confirm") && self.seat.fleet().has_changed()
+            }
+            ErrorCode::Timeout => !is_calm,
+            ErrorCode::MisConf | ErrorCode::WriteErr => {
+                !is_calm && self.world.trouble != Trouble::Crashes
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! An application whose workers share a consumer group, and its operator.
+//!
+//! Each actor has one [`group`]. Its [`worker`]s and its [`operator`] run side by side, each as a [`client`] that picks its own
+//! nodes. After the faults, the [`finale`] works off the rest. [`crate::oracle::group`] judges all replies.
+
+mod client;
+mod finale;
+mod group;
+mod operator;
+mod worker;
+
+use serde::{Deserialize, Serialize};
+use sierradb_io::Prng;
+
+use self::client::Client;
+use self::group::Group;
+use super::{Script, Seat, Timed};
+use crate::mutants::{Mutant, servers};
+use crate::nemesis::act::{Act, Scheduled};
+use crate::spec::RunSpec;
+use crate::violation::{Checked, Violation};
+
+#[rustfmt::skip]
+pub(super) const BUGS: &[Mutant] = &[
+    servers(1, "old_delivery_accepted", "a group accepts the ACK of a delivery that it has replaced", 40),
+    servers(1, "new_leader_delivers_at_once", "after a crash, a group delivers before the old leases have expired", 60),
+    servers(3, "deposed_leader_delivers", "a leader delivers a batch without confirming that it still leads", 200),
+    servers(1, "handover_used_twice", "the note of a planned handover is used again after a crash", 200),
+    servers(1, "position_before_park", "a group saves its positions but not its parked streams", 40),
+    servers(1, "retry_skips_event", "the retry of a parked stream skips an event", 20),
+    servers(1, "parked_stream_delivered", "a group delivers the later events of a parked stream", 20),
+];
+
+/// The number of workers. The client with the next number is the operator.
+const WORKERS: u8 = 3;
+/// The number of steps of each client while faults strike.
+const STEPS: u64 = 16;
+
+/// One step of this role.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Step {
+    action: Action,
+    /// The source of all its details.
+    seed: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Action {
+    /// This client takes a batch, or inspects the group if it is the operator. The clients run side by side.
+    Client(u8),
+    /// Waits for the end of the faults, and works until every event is done or parked.
+    Drain,
+    /// Retries all parked streams, and works until none is left.
+    RetryAll,
+    /// Deletes the group, and creates another one with its name.
+    Recreate,
+}
+
+pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+    let faults_ms = spec.settings.faults_ms;
+    // A planned handover, which a crash may follow before the next one.
+    if draw.chance(1, 3) {
+        let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
+        let at_ms = draw.between(faults_ms / 6, faults_ms / 2);
+        spec.nemesis.push(Scheduled { at_ms, act: Act::Stop { node, down_ms: 50 } });
+        let at_ms = at_ms + draw.below(faults_ms / 3 + 1);
+        let crash = Scheduled { at_ms, act: Act::Kill { node, down_ms: 50 } };
+        spec.nemesis.extend(draw.chance(2, 3).then_some(crash));
+    }
+    let actors = if draw.chance(1, 5) { 2 } else { 1 };
+    (0..actors).map(|_| script(draw, faults_ms)).collect()
+}
+
+fn script(draw: &mut Prng, faults_ms: u64) -> Script<Step> {
+    let mut timed = vec![(0, Action::Client(WORKERS))];
+    for client in 0..=WORKERS {
+        timed.extend((0..STEPS).map(|_| (draw.below(faults_ms), Action::Client(client))));
+    }
+    timed.sort_by_key(|(at_ms, _)| *at_ms);
+    for (action, one_in) in [(Action::Drain, 1), (Action::RetryAll, 2), (Action::Recreate, 4)] {
+        timed.extend(draw.chance(1, one_in).then_some((faults_ms, action)));
+    }
+    let step = |(at_ms, action)| Timed { at_ms, step: Step { action, seed: draw.next_u64() } };
+    timed.into_iter().map(step).collect()
+}
+
+pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
+    let group = Group::new(seat);
+    let during_faults = async |number: u8| {
+        let mut client = Client::new(&group);
+        for Timed { at_ms, step } in
+            script.iter().filter(|it| it.step.action == Action::Client(number))
+        {
+            seat.at(*at_ms).await;
+            let draw = &mut Prng::new(step.seed);
+            match number {
+                _ if seat.stage.is_quiet() => break,
+                _ if !client.prepare(draw).await? => {}
+                WORKERS => client.operate(draw).await?,
+                _ => client.work(draw).await?,
+            }
+        }
+        Ok::<_, Violation>(())
+    };
+    futures_util::future::try_join_all((0..=WORKERS).map(during_faults)).await?;
+
+    let mut client = Client::new(&group);
+    for Timed { step, .. } in script {
+        let draw = &mut Prng::new(step.seed);
+        seat.does(format_args!("{:?}", step.action));
+        match step.action {
+            Action::Client(_) => continue,
+            Action::Recreate if !client.delete(draw).await? => break,
+            action => client.drain(action == Action::RetryAll, draw).await?,
+        }
+    }
+    Ok(())
+}
+
+/// One of `items`, which must not be empty.
+fn pick<T: Clone>(draw: &mut Prng, items: &[T]) -> T {
+    draw.pick(items).cloned().expect("a choice has items")
+}

@@ -1,0 +1,101 @@
+//! The connection of a worker or of the operator. It reconnects, and rejects the errors that no fault can explain.
+
+use sierradb_io::Prng;
+use sierradb_protocol::{ErrorCode, Value};
+
+use super::group::Group;
+use crate::oracle::group::Batch;
+use crate::roles::{Link, Seat};
+use crate::violation::{Checked, Violation, require};
+
+/// A reply, or `None` if the outcome of the request is unknown.
+pub(super) type Outcome = Result<Option<Value>, Violation>;
+
+pub(super) struct Client<'a> {
+    pub(super) seat: &'a Seat,
+    pub(super) group: &'a Group<'a>,
+    pub(super) link: Option<Link>,
+    pub(super) consumer: String,
+    /// A batch that the worker has neither finished nor given back.
+    pub(super) kept: Option<Batch>,
+    /// The last error that was put down to a fault.
+    pub(super) last_error: String,
+    /// The era of the current step. No request of that step is sent in a later one.
+    era: usize,
+}
+
+impl<'a> Client<'a> {
+    pub(super) fn new(group: &'a Group<'a>) -> Self {
+        let (seat, consumer) = (group.seat, group.new_consumer());
+        Self { seat, group, link: None, consumer, kept: None, last_error: String::new(), era: 0 }
+    }
+
+    /// Begins a step: connects, and creates the group if necessary. Returns whether the group exists.
+    pub(super) async fn prepare(&mut self, draw: &mut Prng) -> Result<bool, Violation> {
+        let era = self.group.follow_era();
+        if std::mem::replace(&mut self.era, era) != era {
+            self.kept = None;
+        }
+        if draw.chance(1, 5) {
+            self.link = None;
+        }
+        self.connect(draw).await;
+        if !self.is_connected() || self.group.exists.get() {
+            return Ok(self.is_connected());
+        }
+        let (name, arguments) = (self.group.name.borrow().clone(), self.group.arguments(draw));
+        match self.ask("CREATE", &arguments).await? {
+            _ if name != *self.group.name.borrow() => {}
+            Some(Value::Simple(_)) => {
+                self.seat.stage.world.advance()?;
+                self.group.created();
+            }
+            // The restored log ends before the start of the group.
+            Some(Value::Error { code: ErrorCode::InvalidArg, .. })
+                if era > 0 && arguments.contains("MAP") =>
+            {
+                self.group.abandon();
+            }
+            Some(reply) => unexpected("CREATE", &reply)?,
+            None => {}
+        }
+        Ok(self.group.exists.get())
+    }
+
+    /// Connects to any member, unless it has a connection.
+    pub(super) async fn connect(&mut self, draw: &mut Prng) {
+        if !self.is_connected() {
+            self.link = self.seat.connect(self.seat.fleet().member(draw.next_u64())).await;
+        }
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.era == self.seat.stage.era() && self.link.as_ref().is_some_and(Link::is_open)
+    }
+
+    /// Sends a subcommand of `EGROUP` for the group.
+    pub(super) async fn ask(&mut self, subcommand: &str, arguments: &str) -> Outcome {
+        let line = format!("EGROUP {subcommand} {} {arguments}", self.group.name.borrow());
+        let is_connected = self.is_connected();
+        let Some(link) = self.link.as_mut().filter(|_| is_connected) else { return Ok(None) };
+        let reply = link.ask_line(line.trim_end()).await;
+        let Some(Value::Error { code, text }) = &reply else { return Ok(reply) };
+        match code {
+            ErrorCode::ReadErr => self.seat.stage.world.read_failed(None, text)?,
+            // The finale requires that these errors end.
+            ErrorCode::TryAgain
+            | ErrorCode::ClusterDown
+            | ErrorCode::Timeout
+            | ErrorCode::MisConf
+            | ErrorCode::WriteErr => {}
+            _ => return Ok(reply),
+        }
+        self.last_error = format!("{line}: {code} {text}");
+        Ok(None)
+    }
+}
+
+/// Fails the run because of this reply.
+pub(super) fn unexpected(subcommand: &str, reply: &Value) -> Checked {
+    require(false, "group", "reply", || format!("{subcommand} got {:.300}", format!("{reply:?}")))
+}

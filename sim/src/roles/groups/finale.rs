@@ -1,0 +1,103 @@
+//! After the faults, one worker must be able to bring every matching event to an end.
+
+use sierradb_io::Prng;
+use sierradb_protocol::{ErrorCode, Value};
+
+use super::client::{Client, unexpected};
+use super::worker::IDS_ONLY;
+use crate::violation::{Checked, Violation, require};
+use crate::workload::stage::{now_ms, sleep_ms};
+
+/// How long a healthy cluster may deliver nothing although events are left.
+const PATIENCE_MS: u64 = 15_000;
+const POLL_MS: u64 = 200;
+
+impl Client<'_> {
+    /// Works until the events that clients have seen are done or parked. With `retries`, none may stay parked.
+    pub(super) async fn drain(&mut self, retries: bool, draw: &mut Prng) -> Checked {
+        self.seat.until_calm().await;
+        let (ends, mut progress_ms) = (self.floors(), now_ms());
+        loop {
+            if !self.seat.is_calm() {
+                self.seat.until_calm().await;
+                progress_ms = now_ms();
+            }
+            // Bit rot may have left a bucket without a majority.
+            let Some(since_ms) = self.seat.healthy_since_ms() else { return Ok(()) };
+            if self.prepare(draw).await? {
+                if let Some(batch) = self.read(200, IDS_ONLY).await? {
+                    if self.finish("ACK", &batch, batch.next, draw).await? {
+                        progress_ms = now_ms();
+                        continue;
+                    }
+                } else if self.is_drained(&ends, retries, since_ms).await? {
+                    self.seat.stage.count("groups: drained");
+                    return Ok(());
+                }
+            } else if self.last_error.contains("did not confirm") && self.seat.fleet().has_changed()
+            {
+                // A node that has died, or has abandoned its join, stays in the table and enables no feature.
+                return Ok(());
+            }
+            let is_stuck = progress_ms + PATIENCE_MS < now_ms()
+                && self.seat.healthy_since_ms() == Some(since_ms);
+            require(!is_stuck, "group", "stuck", || {
+                format!(
+                    "the group does not reach {ends:?}; the last error was {:?}",
+                    self.last_error
+                )
+            })?;
+            sleep_ms(POLL_MS).await;
+        }
+    }
+
+    async fn is_drained(
+        &mut self,
+        ends: &[u64],
+        retries: bool,
+        since_ms: u64,
+    ) -> Result<bool, Violation> {
+        let Some(positions) = self.info().await? else { return Ok(false) };
+        let Some(parked) = self.parked().await? else { return Ok(false) };
+        // A crash between the two requests may have set the group back.
+        if self.seat.healthy_since_ms() != Some(since_ms) {
+            return Ok(false);
+        }
+        for position in (0..).zip(positions.iter().copied()) {
+            let ghost = self.seat.stage.world.ghost.borrow();
+            self.group.model.borrow().check_position(&ghost, position, &parked)?;
+        }
+        if positions.iter().zip(ends).any(|(next, end)| next < end) {
+            return Ok(false);
+        }
+        if !parked.is_empty() {
+            if retries && parked.iter().any(|it| !it.is_retrying) {
+                self.retry(None, None).await?;
+            }
+            return Ok(!retries);
+        }
+        let last =
+            (0..).zip(ends).find_map(|(partition, end)| Some((partition, end.checked_sub(1)?)));
+        let Some(last) = last else { return Ok(true) };
+        Ok(self.wait(last, 0).await? == Some(true))
+    }
+
+    /// Deletes the group. Returns whether it is certainly gone, and no request for it is in flight.
+    pub(super) async fn delete(&mut self, draw: &mut Prng) -> Result<bool, Violation> {
+        self.seat.until_calm().await;
+        if !self.prepare(draw).await? {
+            return Ok(false);
+        }
+        for subcommand in ["DELETE", "INFO"] {
+            match (subcommand, self.ask(subcommand, "").await?) {
+                (_, None) => return Ok(false),
+                ("DELETE", Some(Value::Integer(1)))
+                | ("INFO", Some(Value::Error { code: ErrorCode::NotFound, .. })) => {}
+                (_, Some(reply)) => unexpected(subcommand, &reply)?,
+            }
+        }
+        self.group.forget();
+        self.seat.stage.count("groups: deleted");
+        Ok(true)
+    }
+}

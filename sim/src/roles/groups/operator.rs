@@ -1,0 +1,142 @@
+//! The operator inspects the group, retries its parked streams, and moves the leadership of buckets.
+
+use sierradb_io::Prng;
+use sierradb_protocol::reply::{GroupInfo, ParkedStream};
+use sierradb_protocol::{ErrorCode, Value};
+
+use super::client::{Client, unexpected};
+use super::pick;
+use crate::roles::Role;
+use crate::violation::{Checked, Violation, require};
+use crate::workload::answer::unreadable;
+use crate::workload::stage::now_ms;
+
+impl Client<'_> {
+    pub(super) async fn operate(&mut self, draw: &mut Prng) -> Checked {
+        match draw.below(12) {
+            0..4 => match self.parked().await?.as_deref().and_then(|it| draw.pick(it)) {
+                Some(_) if draw.chance(1, 6) => self.retry(None, None).await,
+                Some(it) => {
+                    self.retry(Some(it), pick(draw, &[None, None, Some(0), Some(1), Some(3)])).await
+                }
+                None => Ok(()),
+            },
+            4..8 => self.wait_for_any(draw).await,
+            8 => self.info().await.map(drop),
+            _ => {
+                self.transfer(draw).await;
+                Ok(())
+            }
+        }
+    }
+
+    pub(super) async fn parked(&mut self) -> Result<Option<Vec<ParkedStream>>, Violation> {
+        let sent_ms = now_ms();
+        let Some(reply) = self.ask("PARKED", "").await? else { return Ok(None) };
+        let listed = ParkedStream::read_all(&reply).map_err(unreadable(&reply))?;
+        self.group.model.borrow().check_parked(&listed, sent_ms)?;
+        Ok(Some(listed))
+    }
+
+    /// Returns the position of each partition.
+    pub(super) async fn info(&mut self) -> Result<Option<Vec<u64>>, Violation> {
+        let (world, floors) = (&self.seat.stage.world, self.floors());
+        let Some(reply) = self.ask("INFO", "").await? else { return Ok(None) };
+        let info = GroupInfo::read(&reply).map_err(unreadable(&reply))?;
+        world.advance()?;
+        let (ghost, model) = (world.ghost.borrow(), self.group.model.borrow());
+        let are_ends_right = info.partitions.iter().zip(&floors).all(|(it, floor)| {
+            let end = ghost.ids_of(it.partition.get(), None).len() as u64;
+            (*floor..=end).contains(&(it.next + it.lag))
+        });
+        let is_right = are_ends_right
+            && info.partitions.len() == floors.len()
+            && (info.lease_ms, info.max_tries.is_some()) == (model.lease_ms, model.has_tries);
+        require(is_right, "group", "info", || format!("{info:?}; clients had seen {floors:?}"))?;
+        Ok(Some(info.partitions.iter().map(|it| it.next).collect()))
+    }
+
+    /// The number of events that clients have seen in each partition.
+    pub(super) fn floors(&self) -> Vec<u64> {
+        let world = &self.seat.stage.world;
+        (0..world.partitions).map(|it| world.ledger.borrow().sequence_floor(it)).collect()
+    }
+
+    /// Retries all streams, or one without its first `skipped` waiting versions.
+    pub(super) async fn retry(
+        &mut self,
+        parked: Option<&ParkedStream>,
+        skipped: Option<u64>,
+    ) -> Checked {
+        let stream = parked.map(|it| (it.partition.get(), it.stream_id.clone()));
+        let from = parked.zip(skipped).map(|(it, skipped)| it.stream_version + skipped);
+        let mut arguments = match stream.as_ref().map(|it| (it.0, str::from_utf8(&it.1))) {
+            Some((partition, Ok(id))) if !id.contains(char::is_whitespace) => {
+                format!("{partition} {id}")
+            }
+            Some(_) => return Ok(()),
+            None => String::new(),
+        };
+        arguments.extend(from.map(|version| format!(" FROM {version}")));
+        let number = self.group.model.borrow_mut().retrying(stream, from.unwrap_or(0));
+        match self.ask("RETRY", &arguments).await? {
+            Some(Value::Integer(_)) => {
+                self.group.model.borrow_mut().retried(number);
+                self.seat.stage.count("groups: retries");
+            }
+            Some(Value::Error { code: ErrorCode::InvalidArg, text })
+                if text.starts_with("FROM") => {}
+            Some(reply) => unexpected("RETRY", &reply)?,
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Waits for one of the first events that are not done.
+    async fn wait_for_any(&mut self, draw: &mut Prng) -> Checked {
+        let floors = self.floors();
+        let pending: Vec<(u16, u64)> = {
+            let (ghost, model) = (self.seat.stage.world.ghost.borrow(), self.group.model.borrow());
+            let of_partition = |(partition, floor): (u16, u64)| {
+                let seen =
+                    ghost.events_from(partition, 0).take_while(move |it| it.sequence < floor);
+                seen.filter(|it| !model.may_be_done(it))
+                    .take(3)
+                    .map(|it| (it.partition, it.sequence))
+            };
+            (0..).zip(floors).flat_map(of_partition).collect()
+        };
+        let Some(place) = draw.pick(&pending) else { return Ok(()) };
+        self.wait(*place, pick(draw, &[0, 0, 500])).await.map(drop)
+    }
+
+    /// Returns whether the event is done, if the server has said so.
+    pub(super) async fn wait(
+        &mut self,
+        (partition, sequence): (u16, u64),
+        ms: u64,
+    ) -> Result<Option<bool>, Violation> {
+        let reply = self.ask("WAIT", &format!("{partition} {sequence} {ms}")).await?;
+        let Some(reply) = reply else { return Ok(None) };
+        let (ghost, model) = (self.seat.stage.world.ghost.borrow(), self.group.model.borrow());
+        let may_be_done =
+            ghost.events_from(partition, sequence).next().is_some_and(|it| model.may_be_done(it));
+        let is_right = reply == Value::Integer(0) || (reply == Value::Integer(1) && may_be_done);
+        require(is_right, "group", "wait", || {
+            format!("WAIT for {partition}/{sequence} got {reply:?}")
+        })?;
+        Ok(Some(reply == Value::Integer(1)))
+    }
+
+    /// The role `members` makes its own transfers, and requires that nobody else moves a leader.
+    async fn transfer(&mut self, draw: &mut Prng) {
+        let spec = self.seat.spec();
+        let may_move =
+            spec.settings.nodes > 1 && !spec.roles.iter().any(|it| matches!(it, Role::Members(_)));
+        if let Some(link) = self.link.as_mut().filter(|_| may_move) {
+            let (bucket, node) =
+                (draw.below(spec.settings.buckets.into()), draw.below(spec.settings.nodes.into()));
+            link.ask_line(&format!("ECLUSTER TRANSFER {bucket} {node}")).await;
+        }
+    }
+}

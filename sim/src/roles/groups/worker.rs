@@ -1,0 +1,161 @@
+//! A worker takes batches, and finishes them, gives them back, parks them or keeps them for too long.
+
+use sierradb_io::Prng;
+use sierradb_protocol::reply::GroupBatch;
+use sierradb_protocol::{ErrorCode, EventField, FieldList, Value};
+
+use super::client::{Client, unexpected};
+use super::pick;
+use crate::history::Seen;
+use crate::lane::everything::fleet::Launch;
+use crate::oracle::group::Batch;
+use crate::violation::{Checked, Violation, require};
+use crate::workload::answer;
+use crate::workload::stage::{now_ms, sleep_ms};
+
+/// Asks for rows that only identify the events, which is much cheaper.
+pub(super) const IDS_ONLY: &str = " FIELDS 1 event_id";
+
+impl Client<'_> {
+    pub(super) async fn work(&mut self, draw: &mut Prng) -> Checked {
+        if let Some(link) = self.link.as_mut().filter(|_| draw.chance(1, 2)) {
+            self.seat.append(link, pick(draw, &[0, 0, 1]), pick(draw, &[0, 0, 1])).await?;
+        }
+        let options = pick(draw, &["", IDS_ONLY, " BLOCK 300", " BLOCK 900"]);
+        let batch = self.read(pick(draw, &[1, 3, 3, 8]), options).await?;
+        if let Some(old) = self.kept.take() {
+            self.finish("ACK", &old, old.next, draw).await?;
+        }
+        let Some(batch) = batch else { return Ok(()) };
+        let (event, lease_ms) = (pick(draw, &batch.events), self.group.model.borrow().lease_ms);
+        match draw.below(12) {
+            0 => return self.finish("RELEASE", &batch, event.sequence, draw).await.map(drop),
+            1..3 => return self.park(&batch, &event, draw).await,
+            3 => {
+                self.kept = Some(batch);
+                return Ok(());
+            }
+            4 => sleep_ms(lease_ms + draw.below(600)).await,
+            5..8 => {
+                sleep_ms(draw.below(lease_ms / 2)).await;
+                self.finish("ACK", &batch, event.sequence, draw).await?;
+                sleep_ms(draw.below(lease_ms)).await;
+            }
+            _ => {}
+        }
+        self.finish("ACK", &batch, batch.next, draw).await.map(drop)
+    }
+
+    /// Takes a batch of at most `count` events.
+    pub(super) async fn read(
+        &mut self,
+        count: usize,
+        options: &str,
+    ) -> Result<Option<Batch>, Violation> {
+        let (world, sent_ms) = (&self.seat.stage.world, now_ms());
+        self.group.model.borrow_mut().reading(&self.consumer);
+        let Some(reply) =
+            self.ask("READ", &format!("{} COUNT {count}{options}", self.consumer)).await?
+        else {
+            // The request may still arrive, and would then replace a later delivery to this name.
+            self.consumer = self.group.new_consumer();
+            return Ok(None);
+        };
+        let batch =
+            if options == IDS_ONLY { self.take_rows(&reply) } else { self.take_maps(&reply) };
+        let Some(batch) = batch? else { return Ok(None) };
+        let places: Vec<_> = batch.events.iter().map(|it| (it.partition, it.sequence)).collect();
+        let is_valid = (1..=count).contains(&places.len())
+            && places.is_sorted_by(|one, other| one < other)
+            && places.iter().all(|it| it.0 == batch.partition && it.1 < batch.next);
+        require(is_valid, "group", "batch", || {
+            format!(
+                "COUNT {count} got {places:?} in partition {} before {}",
+                batch.partition, batch.next
+            )
+        })?;
+        self.seat.stage.count("groups: batches");
+        let mut model = self.group.model.borrow_mut();
+        model.delivered(&world.ghost.borrow(), &batch, (&self.consumer, sent_ms))?;
+        Ok(Some(batch))
+    }
+
+    fn take_maps(&self, reply: &Value) -> Result<Option<Batch>, Violation> {
+        let (world, model) = (&self.seat.stage.world, self.group.model.borrow());
+        convert(GroupBatch::read(reply).map_err(answer::unreadable(reply))?, |event| {
+            let seen = model.wanted.complete(world, answer::seen(event))?;
+            world.event(&seen).map(|_| seen)
+        })
+    }
+
+    fn take_rows(&self, reply: &Value) -> Result<Option<Batch>, Violation> {
+        let world = &self.seat.stage.world;
+        let fields = FieldList::of([EventField::EventId]).expect("one field is a list");
+        world.advance()?;
+        convert(GroupBatch::read_rows(reply, fields).map_err(answer::unreadable(reply))?, |row| {
+            let stored = row
+                .event_id
+                .and_then(|id| world.ghost.borrow().events().get(&id.as_u128()).cloned());
+            stored.ok_or_else(|| Violation::new("group", "invented", format!("{row:?}")))
+        })
+    }
+
+    async fn park(&mut self, batch: &Batch, event: &Seen, draw: &mut Prng) -> Checked {
+        self.group.model.borrow_mut().parking(batch, event);
+        if self.finish("PARK", batch, event.sequence, draw).await? {
+            self.group.model.borrow_mut().parked(batch);
+            self.seat.stage.count("groups: parks");
+        }
+        Ok(())
+    }
+
+    /// Sends `ACK`, `RELEASE` or `PARK`, and repeats it once if the outcome is unknown. Returns whether it has succeeded.
+    pub(super) async fn finish(
+        &mut self,
+        subcommand: &str,
+        batch: &Batch,
+        next: u64,
+        draw: &mut Prng,
+    ) -> Result<bool, Violation> {
+        let reason = if subcommand == "PARK" { " broken" } else { "" };
+        let arguments = format!("{} {} {next}{reason}", batch.partition, batch.number);
+        for _ in 0..2 {
+            self.connect(draw).await;
+            let Some(link) = self.link.as_ref().filter(|_| self.is_connected()) else { continue };
+            let is_single = self.seat.fleet().machine(link.machine).launch.get() == Launch::Single;
+            let (sent_ms, ends) = (now_ms(), subcommand != "ACK" || next == batch.next);
+            let may_succeed = self.group.model.borrow_mut().finishing(batch, next, ends);
+            let Some(reply) = self.ask(subcommand, &arguments).await? else { continue };
+            let mut model = self.group.model.borrow_mut();
+            match &reply {
+                Value::Simple(_) => {
+                    require(may_succeed, "group", "replaced-accepted", || {
+                        format!("{subcommand} {arguments}")
+                    })?;
+                    return model.finished(batch, next, sent_ms).map(|()| true);
+                }
+                Value::Error { code: ErrorCode::NotFound, text }
+                    if text.starts_with("delivery") =>
+                {
+                    self.seat.stage.count("groups: expired");
+                    // In a cluster, an earlier leader may have carried out the request.
+                    if may_succeed && is_single {
+                        model.not_finished(batch, next);
+                    }
+                }
+                reply => unexpected(subcommand, reply)?,
+            }
+            break;
+        }
+        Ok(false)
+    }
+}
+
+fn convert<E>(
+    batch: Option<GroupBatch<E>>,
+    event: impl Fn(&E) -> Result<Seen, Violation>,
+) -> Result<Option<Batch>, Violation> {
+    let Some(GroupBatch { delivery, next, events, .. }) = batch else { return Ok(None) };
+    let events = events.iter().map(event).collect::<Result<_, _>>()?;
+    Ok(Some(Batch { partition: delivery.partition.get(), number: delivery.number, next, events }))
+}
