@@ -34,7 +34,8 @@ pub(super) async fn run(
         format!("EGROUP ACK {group} 0 1 0"),
         format!("EGROUP RETRY {group}"),
     ];
-    let requests = [&pick(draw, &lines), &pick(draw, &lines), "EGROUP LIST"].map(words);
+    let lines = lines.each_ref().map(String::as_str);
+    let requests = [pick(draw, &lines), pick(draw, &lines), "EGROUP LIST"].map(words);
     let replies = ask_judged(admin, limited, &requests).await?;
     let is_listed =
         replies.last().is_some_and(|it| items(it).iter().any(|name| text(name) == group));
