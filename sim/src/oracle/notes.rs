@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::IgnoredAny;
 use sierradb_io::sim::SimHost;
+use sierradb_protocol::GroupName;
 
 use super::gapless::Progress;
 use super::quorum::Durable;
@@ -43,9 +44,10 @@ impl Notes {
             (b"progress", b"progress") => true,
             _ => false,
         };
-        let is_payload_right = match is_of_groups(note) {
-            true => serde_json::from_slice::<IgnoredAny>(&note.payload).is_ok(),
-            false => note.payload.is_empty(),
+        let is_payload_right = match &*note.name {
+            b"created" | b"progress" => serde_json::from_slice::<IgnoredAny>(&note.payload).is_ok(),
+            b"deleted" => GroupName::new(&note.payload).is_ok(),
+            _ => note.payload.is_empty(),
         };
         let is_valid = is_known
             && note.partition_key == FIRST_KEY | u128::from(bucket)
