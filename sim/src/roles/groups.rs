@@ -89,7 +89,7 @@ fn script(draw: &mut Prng, faults_ms: u64) -> Script<Step> {
 pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     let group = Group::new(seat);
     let during_faults = async |number: u8| {
-        let mut client = Client::new(&group);
+        let mut client = Client::new(&group, 2 + 3 * usize::from(number));
         for Timed { at_ms, step } in
             script.iter().filter(|it| it.step.action == Action::Client(number))
         {
@@ -106,7 +106,7 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     };
     futures_util::future::try_join_all((0..=WORKERS).map(during_faults)).await?;
 
-    let mut client = Client::new(&group);
+    let mut client = Client::new(&group, 200);
     for Timed { step, .. } in script {
         let draw = &mut Prng::new(step.seed);
         seat.does(format_args!("{:?}", step.action));

@@ -16,6 +16,8 @@ pub(super) struct Client<'a> {
     pub(super) group: &'a Group<'a>,
     pub(super) link: Option<Link>,
     pub(super) consumer: String,
+    /// The `COUNT` of its reads. It is fixed, because a repeated batch ignores it.
+    pub(super) count: usize,
     /// A batch that the worker has neither finished nor given back.
     pub(super) kept: Option<Batch>,
     /// The last error that was put down to a fault.
@@ -25,9 +27,18 @@ pub(super) struct Client<'a> {
 }
 
 impl<'a> Client<'a> {
-    pub(super) fn new(group: &'a Group<'a>) -> Self {
+    pub(super) fn new(group: &'a Group<'a>, count: usize) -> Self {
         let (seat, consumer) = (group.seat, group.new_consumer());
-        Self { seat, group, link: None, consumer, kept: None, last_error: String::new(), era: 0 }
+        Self {
+            seat,
+            group,
+            link: None,
+            consumer,
+            count,
+            kept: None,
+            last_error: String::new(),
+            era: 0,
+        }
     }
 
     /// Begins a step: connects, and creates the group if necessary. Returns whether the group exists.

@@ -11,12 +11,14 @@ use crate::workload::stage::{now_ms, sleep_ms};
 /// How long a healthy cluster may deliver nothing although events are left.
 const PATIENCE_MS: u64 = 15_000;
 const POLL_MS: u64 = 200;
+/// A drain stops after this many batches and checks how far it has come, because some servers reply with one event at a time.
+const MOST_BATCHES: u32 = 80;
 
 impl Client<'_> {
     /// Works until the events that clients have seen are done or parked. With `retries`, none may stay parked.
     pub(super) async fn drain(&mut self, retries: bool, draw: &mut Prng) -> Checked {
         self.seat.until_calm().await;
-        let (ends, mut progress_ms) = (self.floors(), now_ms());
+        let (ends, mut progress_ms, mut batches) = (self.floors(), now_ms(), 0);
         loop {
             if !self.seat.is_calm() {
                 self.seat.until_calm().await;
@@ -25,9 +27,15 @@ impl Client<'_> {
             // Bit rot may have left a bucket without a majority.
             let Some(since_ms) = self.seat.healthy_since_ms() else { return Ok(()) };
             if self.prepare(draw).await? {
-                if let Some(batch) = self.read(200, IDS_ONLY).await? {
+                if retries && batches == 0 {
+                    self.retry(None, None).await?;
+                }
+                if batches == MOST_BATCHES {
+                    return self.is_drained(&ends, false, since_ms).await.map(drop);
+                }
+                if let Some(batch) = self.read(IDS_ONLY).await? {
                     if self.finish("ACK", &batch, batch.next, draw).await? {
-                        progress_ms = now_ms();
+                        (progress_ms, batches) = (now_ms(), batches + 1);
                         continue;
                     }
                 } else if self.is_drained(&ends, retries, since_ms).await? {

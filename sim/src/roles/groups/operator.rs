@@ -1,4 +1,4 @@
-//! The operator inspects the group, retries its parked streams, and moves the leadership of buckets.
+//! The operator appends events, inspects the group, retries its parked streams, and moves the leadership of buckets.
 
 use sierradb_io::Prng;
 use sierradb_protocol::reply::{GroupInfo, ParkedStream};
@@ -13,6 +13,11 @@ use crate::workload::stage::now_ms;
 
 impl Client<'_> {
     pub(super) async fn operate(&mut self, draw: &mut Prng) -> Checked {
+        for _ in 0..draw.below(4) {
+            if let Some(link) = self.link.as_mut().filter(|it| it.is_open()) {
+                self.seat.append(link, pick(draw, &[0, 0, 1]), pick(draw, &[0, 0, 1])).await?;
+            }
+        }
         match draw.below(12) {
             0..4 => match self.parked().await?.as_deref().and_then(|it| draw.pick(it)) {
                 Some(_) if draw.chance(1, 6) => self.retry(None, None).await,

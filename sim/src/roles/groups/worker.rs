@@ -18,11 +18,8 @@ pub(super) const IDS_ONLY: &str = " FIELDS 1 event_id";
 
 impl Client<'_> {
     pub(super) async fn work(&mut self, draw: &mut Prng) -> Checked {
-        if let Some(link) = self.link.as_mut().filter(|_| draw.chance(1, 2)) {
-            self.seat.append(link, pick(draw, &[0, 0, 1]), pick(draw, &[0, 0, 1])).await?;
-        }
         let options = pick(draw, &["", IDS_ONLY, " BLOCK 300", " BLOCK 900"]);
-        let batch = self.read(pick(draw, &[1, 3, 3, 8]), options).await?;
+        let batch = self.read(options).await?;
         if let Some(old) = self.kept.take() {
             self.finish("ACK", &old, old.next, draw).await?;
         }
@@ -46,13 +43,9 @@ impl Client<'_> {
         self.finish("ACK", &batch, batch.next, draw).await.map(drop)
     }
 
-    /// Takes a batch of at most `count` events.
-    pub(super) async fn read(
-        &mut self,
-        count: usize,
-        options: &str,
-    ) -> Result<Option<Batch>, Violation> {
-        let (world, sent_ms) = (&self.seat.stage.world, now_ms());
+    /// Takes a batch.
+    pub(super) async fn read(&mut self, options: &str) -> Result<Option<Batch>, Violation> {
+        let (world, count, sent_ms) = (&self.seat.stage.world, self.count, now_ms());
         self.group.model.borrow_mut().reading(&self.consumer);
         let Some(reply) =
             self.ask("READ", &format!("{} COUNT {count}{options}", self.consumer)).await?
