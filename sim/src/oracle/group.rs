@@ -107,7 +107,12 @@ impl GroupModel {
         !self.wanted.passes(event)
             || self.starts.get(&event.partition).is_some_and(|it| event.sequence < it.1)
             || self.done.get(&event.id).is_some_and(|count| *count > 0)
-            || self.skipped.get(&stream_of(event)).is_some_and(|it| event.version < *it)
+            || self.may_be_skipped(event)
+    }
+
+    /// Whether a `RETRY … FROM` may have skipped an event, even one that a worker has.
+    pub fn may_be_skipped(&self, event: &Seen) -> bool {
+        self.skipped.get(&stream_of(event)).is_some_and(|it| event.version < *it)
     }
 
     /// `consumer` sends a `READ`, which may replace its deliveries.

@@ -15,8 +15,9 @@ use sierradb_io::Prng;
 use self::client::Client;
 use self::group::Group;
 use super::{Script, Seat, Timed};
+use crate::lane::everything::fleet::Standing;
 use crate::mutants::{Mutant, servers};
-use crate::nemesis::act::{Act, Scheduled};
+use crate::nemesis::act::{Act, Parted, Scheduled};
 use crate::spec::RunSpec;
 use crate::violation::{Checked, Violation};
 
@@ -36,6 +37,9 @@ const WORKERS: u8 = 3;
 /// The number of steps of each client while faults strike.
 const STEPS: u64 = 16;
 
+/// A pause after which the other nodes have elected new leaders, and the old leases have expired.
+const PAUSE_MS: u64 = 5_000;
+
 /// One step of this role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -50,6 +54,8 @@ pub struct Step {
 enum Action {
     /// This client takes a batch, or inspects the group if it is the operator. The clients run side by side.
     Client(u8),
+    /// A further worker takes a batch through this machine, and never finishes it.
+    Visit(u8),
     /// Waits for the end of the faults, and works until every event is done or parked.
     Drain,
     /// Retries all parked streams, and works until none is left.
@@ -70,11 +76,25 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         spec.nemesis.extend(draw.chance(2, 3).then_some(crash));
     }
     let actors = if draw.chance(1, 5) { 2 } else { 1 };
-    (0..actors).map(|_| script(draw, faults_ms)).collect()
+    let mut visits =
+        if spec.settings.nodes > 2 && draw.chance(1, 4) { depose(draw, spec) } else { Vec::new() };
+    (0..actors).map(|_| script(draw, faults_ms, std::mem::take(&mut visits))).collect()
 }
 
-fn script(draw: &mut Prng, faults_ms: u64) -> Script<Step> {
-    let mut timed = vec![(0, Action::Client(WORKERS))];
+/// Pauses a node and cuts it off, so that it wakes up as a deposed leader. Returns the visits before and after the pause.
+fn depose(draw: &mut Prng, spec: &mut RunSpec) -> Vec<(u64, Action)> {
+    let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
+    let at_ms = draw.between(3_000, 5_000);
+    let part = |peer| Act::Part { node, peer, how: Parted::Both, for_ms: PAUSE_MS + 1_000 };
+    let acts = (0..spec.settings.nodes).map(part).chain([Act::Pause { node, for_ms: PAUSE_MS }]);
+    spec.nemesis.extend(acts.map(|act| Scheduled { at_ms, act }));
+    [at_ms - 300, at_ms + PAUSE_MS, at_ms + PAUSE_MS + 200]
+        .map(|ms| (ms, Action::Visit(node)))
+        .into()
+}
+
+fn script(draw: &mut Prng, faults_ms: u64, mut timed: Vec<(u64, Action)>) -> Script<Step> {
+    timed.push((0, Action::Client(WORKERS)));
     for client in 0..=WORKERS {
         timed.extend((0..STEPS).map(|_| (draw.below(faults_ms), Action::Client(client))));
     }
@@ -90,28 +110,36 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     let group = Group::new(seat);
     let during_faults = async |number: u8| {
         let mut client = Client::new(&group, 2 + 3 * usize::from(number));
-        for Timed { at_ms, step } in
-            script.iter().filter(|it| it.step.action == Action::Client(number))
-        {
+        let is_own = |it: &&Timed<Step>| match it.step.action {
+            Action::Visit(_) => number > WORKERS,
+            action => action == Action::Client(number),
+        };
+        for Timed { at_ms, step } in script.iter().filter(is_own) {
             seat.at(*at_ms).await;
             let draw = &mut Prng::new(step.seed);
-            match number {
+            if let Action::Visit(machine) = step.action {
+                let is_member =
+                    seat.fleet().machine(machine.into()).standing.get() == Standing::Member;
+                client.link = if is_member { seat.connect(machine.into()).await } else { None };
+            }
+            match step.action {
                 _ if seat.stage.is_quiet() => break,
                 _ if !client.prepare(draw).await? => {}
-                WORKERS => client.operate(draw).await?,
-                _ => client.work(draw).await?,
+                Action::Client(WORKERS) => client.operate(draw).await?,
+                Action::Client(_) => client.work(draw).await?,
+                _ => drop(client.read("").await?),
             }
         }
         Ok::<_, Violation>(())
     };
-    futures_util::future::try_join_all((0..=WORKERS).map(during_faults)).await?;
+    futures_util::future::try_join_all((0..=WORKERS + 1).map(during_faults)).await?;
 
     let mut client = Client::new(&group, 200);
     for Timed { step, .. } in script {
         let draw = &mut Prng::new(step.seed);
         seat.does(format_args!("{:?}", step.action));
         match step.action {
-            Action::Client(_) => continue,
+            Action::Client(_) | Action::Visit(_) => continue,
             Action::Recreate if !client.delete(draw).await? => break,
             action => client.drain(action == Action::RetryAll, draw).await?,
         }

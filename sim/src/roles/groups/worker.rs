@@ -136,6 +136,12 @@ impl Client<'_> {
                         model.not_finished(batch, next);
                     }
                 }
+                Value::Error { code: ErrorCode::InvalidArg, .. }
+                    if subcommand == "PARK"
+                        && batch
+                            .events
+                            .iter()
+                            .any(|it| it.sequence == next && model.may_be_skipped(it)) => {}
                 reply => unexpected(subcommand, reply)?,
             }
             break;
