@@ -19,6 +19,7 @@ impl Client<'_> {
     pub(super) async fn drain(&mut self, retries: bool, draw: &mut Prng) -> Checked {
         self.seat.until_calm().await;
         let (ends, mut progress_ms, mut batches) = (self.floors(), now_ms(), 0);
+        let mut places = Vec::new();
         loop {
             if !self.seat.is_calm() {
                 self.seat.until_calm().await;
@@ -26,19 +27,20 @@ impl Client<'_> {
             }
             // Bit rot may have left a bucket without a majority.
             let Some(since_ms) = self.seat.healthy_since_ms() else { return Ok(()) };
+            let before = places.clone();
             if self.prepare(draw).await? {
                 if retries && batches == 0 {
                     self.retry(None, None).await?;
                 }
                 if batches == MOST_BATCHES {
-                    return self.is_drained(&ends, false, since_ms).await.map(drop);
+                    return self.is_drained((&ends, false), since_ms, &mut places).await.map(drop);
                 }
                 if let Some(batch) = self.read(IDS_ONLY).await? {
                     if self.finish("ACK", &batch, batch.next, draw).await? {
                         (progress_ms, batches) = (now_ms(), batches + 1);
                         continue;
                     }
-                } else if self.is_drained(&ends, retries, since_ms).await? {
+                } else if self.is_drained((&ends, retries), since_ms, &mut places).await? {
                     self.seat.stage.count("groups: drained");
                     return Ok(());
                 }
@@ -46,6 +48,10 @@ impl Client<'_> {
             {
                 // A node that has died, or has abandoned its join, stays in the table and enables no feature.
                 return Ok(());
+            }
+            // A read may only pass events that are unwanted or parked.
+            if places != before {
+                (progress_ms, batches) = (now_ms(), batches + 1);
             }
             let is_stuck = progress_ms + PATIENCE_MS < now_ms()
                 && self.seat.healthy_since_ms() == Some(since_ms);
@@ -59,14 +65,20 @@ impl Client<'_> {
         }
     }
 
+    /// Also sets `places` to the positions of all partitions and parked streams.
     async fn is_drained(
         &mut self,
-        ends: &[u64],
-        retries: bool,
+        (ends, retries): (&[u64], bool),
         since_ms: u64,
+        places: &mut Vec<u64>,
     ) -> Result<bool, Violation> {
         let Some(positions) = self.info().await? else { return Ok(false) };
         let Some(parked) = self.parked().await? else { return Ok(false) };
+        *places = positions
+            .iter()
+            .copied()
+            .chain(parked.iter().map(|it| it.partition_sequence))
+            .collect();
         // A crash between the two requests may have set the group back.
         if self.seat.healthy_since_ms() != Some(since_ms) {
             return Ok(false);
