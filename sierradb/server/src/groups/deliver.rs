@@ -106,7 +106,7 @@ fn plan<'a>(
     let track_end = if retry.is_some() { cursor.position.next } else { u64::MAX };
     let asked = usize::try_from(read.count.map_or(SCAN_COUNT_DEFAULT, u64::from)).unwrap_or(1);
     let (end, max_events) = match &repeats {
-        Some(lease) => (lease.batch.end, lease.batch.events),
+        Some(lease) => (lease.batch.end, lease.batch.events.min(asked)),
         None => (track_end, if position.failures > 0 { 1 } else { asked }),
     };
     cursor.is_busy = true;

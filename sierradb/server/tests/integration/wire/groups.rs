@@ -67,6 +67,8 @@ fn a_partition_has_one_batch_out_and_its_worker_gets_it_again() {
 
     let again = read(&mut client, "w1").unwrap();
     assert_eq!((sequences(&again), again.tries), (vec![1, 3], 1));
+    let again = read(&mut client, "w1 COUNT 1").unwrap();
+    assert_eq!(sequences(&again), [1]);
     is_refused(&mut client, &request("ACK", &first, first.next), "NOTFOUND delivery");
     is_refused(&mut client, &request("ACK", &again, 9), "INVALIDARG next 9 is beyond");
     let info = GroupInfo::read(&client.call("EGROUP INFO g")).unwrap();
