@@ -3,6 +3,7 @@
 //! The model notices a restart when it is next asked about the machine. The administrator asks before it touches the users file, so
 //! the file is then still the one that the server read at startup.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::Rights;
@@ -21,6 +22,8 @@ pub(super) struct Model {
     pub(super) servers: Vec<Server>,
     /// All users that any machine may have had, as lists. A new node can copy only these. `None` if they are unknown.
     sources: Option<Vec<Vec<String>>>,
+    /// The users that a new node has from the file of the run: as they are, and with `default` closed.
+    own: Vec<Vec<String>>,
     /// The access that the settings of the run allow.
     first_access: Anonymous,
     /// An era, and the most open access on any of its machines. Users are only ever changed towards less access.
@@ -113,6 +116,17 @@ impl Model {
         }
     }
 
+    /// Whether `lines` are the users of `source`, or a new node's own users and those of `source` that it lacked.
+    fn is_copy(&self, lines: &[String], source: &[String]) -> bool {
+        let is_merged = |own: &Vec<String>| {
+            // Of two lines with one name, the later one stays.
+            let by_name: BTreeMap<_, _> =
+                source.iter().chain(own).map(|line| (line.split(' ').nth(1), line)).collect();
+            by_name.into_values().eq(lines)
+        };
+        lines == source || self.own.iter().any(is_merged)
+    }
+
     fn floor(&self, stage: &Stage) -> Anonymous {
         if self.floor.0 == stage.era() { self.floor.1 } else { self.first_access }
     }
@@ -157,7 +171,7 @@ impl Model {
             )
         })?;
         require(
-            self.sources.as_ref().is_none_or(|it| it.contains(&lines)),
+            self.sources.as_ref().is_none_or(|all| all.iter().any(|it| self.is_copy(&lines, it))),
             "rights",
             "copy",
             || format!("the new node {} has the users {lines:?}, which no node had", machine.name),
@@ -211,10 +225,13 @@ impl Rights {
             // A new node keeps the users of its own file. If `default` is open there, it only resets that user's password.
             let closed = |line: &String| line.replace("user default on nopass", "user default on");
             let mut sources: Vec<Vec<String>> = tables.iter().map(list).collect();
+            let file = sources.first().filter(|_| settings.files.contains_key(&setup.path));
+            let own = file.map(|own| vec![own.clone(), own.iter().map(closed).collect()]);
             sources.extend(sources.first().map(|own| own.iter().map(closed).collect()));
             Model {
                 servers: stage.fleet.machines.iter().map(|_| Server::default()).collect(),
                 sources: Some(sources),
+                own: own.unwrap_or_default(),
                 floor: (0, first_access),
                 first_access,
                 setup,

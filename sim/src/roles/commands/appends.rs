@@ -358,8 +358,8 @@ impl Client<'_> {
                 errors.any(|it| it == *error).then_some(Failure::Duplicate)
             }
             ErrorCode::InvalidArg => {
-                let is_it = |event: &AppendEvent| {
-                    let source = Source::stream(self.world, &event.stream_id, Some(append.key));
+                let is_it = |stream_id: &StreamId| {
+                    let source = Source::stream(self.world, stream_id, Some(append.key));
                     match source
                         .at(self.world, 0)
                         .filter(|_| source.end(self.world, &pending.floors) > 0)
@@ -374,7 +374,9 @@ impl Client<'_> {
                         None => shown(error).contains("partition key must be the same"),
                     }
                 };
-                append.events.iter().any(is_it).then_some(Failure::KeyMismatch)
+                let written = append.events.iter().map(|it| &it.stream_id);
+                let mut streams = written.chain(checked_streams(&append.conditions));
+                streams.any(is_it).then_some(Failure::KeyMismatch)
             }
             ErrorCode::TryAgain | ErrorCode::ClusterDown => Some(Failure::Busy),
             ErrorCode::MisConf | ErrorCode::WriteErr => Some(Failure::Unavailable),
