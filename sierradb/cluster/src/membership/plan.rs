@@ -6,7 +6,7 @@
 //! | | If | Then |
 //! |--:|---|---|
 //! | 1 | a learner is not wished, or its node does not hold it | remove it |
-//! | 2 | there are more voters than wished | remove one that is not; a leader hands over instead |
+//! | 2 | there are more voters than wished | remove one that is not, or else a follower; a leader hands over instead |
 //! | 3 | a voter is lost, and a learner is level | remove the voter: who is down leaves before the new one votes |
 //! | 4 | a learner is level | let it vote: who works leaves after that, by rule 2 |
 //! | 5 | a wished node has no replica | add a learner |
@@ -201,12 +201,23 @@ impl Situation<'_> {
         let is_early = self.bugs.removes_first.is_on()
             && voters.len() >= self.voter_count.max(2)
             && self.level_learners().next().is_some();
-        let id = self.next_to_leave().filter(|_| voters.len() > self.voter_count || is_early)?;
+        let is_surplus = voters.len() > self.voter_count;
+        let id = self.next_to_leave().filter(|_| is_surplus || is_early);
+        let id = id.or_else(|| self.spare_follower().filter(|_| is_surplus))?;
         if id != self.own {
             return Some(Step::Remove(id));
         }
         let mut heirs = voters.iter().copied().filter(|id| self.stays(*id));
         heirs.find(|id| self.level.contains(id)).map(Step::HandOver)
+    }
+
+    /// A follower, if all voters are wished and caught up. A drain that is cancelled late leaves one too many. Once it is
+    /// removed, its node gets a learner.
+    fn spare_follower(&self) -> Option<u64> {
+        let voters = &self.members.voters;
+        let is_at_rest = voters.iter().all(|id| self.stays(*id) && self.level.contains(id))
+            && !self.bugs.leaves_two_voters.is_on();
+        voters.iter().copied().rfind(|id| *id != self.own).filter(|_| is_at_rest)
     }
 
     fn lost_voter(&self) -> Option<u64> {

@@ -82,6 +82,14 @@ fn a_second_node_learns_until_there_is_a_third() {
 }
 
 #[test]
+fn a_drain_that_is_cancelled_late_leaves_no_second_voter() {
+    let steps = Bucket::of(&[1, 2], &[]).settle(&[1, 2], 1);
+    assert_eq!(steps, "Remove 2, AddLearner 2");
+    let mut bucket = Bucket { slow: vec![2], ..Bucket::of(&[1, 2], &[]) };
+    assert_eq!(bucket.settle(&[1, 2], 1), "");
+}
+
+#[test]
 fn no_step_costs_the_majority() {
     let mut bucket = Bucket { slow: vec![2], ..Bucket::of(&[1, 2, 3], &[]) };
     assert_eq!(bucket.settle(&[1, 2, 4], 3), "AddLearner 4, Promote 4, Remove 3, Confirm 3");
