@@ -2,6 +2,7 @@
 //!
 //! Labels are numbers, ids, addresses, words of ours and names of groups. None of them has a character that needs escaping.
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::sync::Arc;
 use std::time::Duration;
@@ -285,10 +286,12 @@ fn of_consumer(lag: &Lag, value: impl Into<Value>) -> (Vec<String>, Value) {
 }
 
 fn replication_lags(bucket: &BucketView) -> Samples {
-    let replicas = || bucket.replicas.iter().chain(&bucket.learners);
+    // A node that has lost its disk has a voter and a learner for a while. Its label must appear once, so the learner counts.
+    let by_node: BTreeMap<_, _> = bucket.replicas.iter().chain(&bucket.learners).copied().collect();
+    let replicas = || by_node.iter();
     // Not what is applied: that is of another moment.
     let longest = replicas().filter_map(|(_, has)| *has).max();
-    let lag = |(node, has): &(NodeId, Option<u64>)| {
+    let lag = |(node, has): (&NodeId, &Option<u64>)| {
         let labels = vec![bucket.bucket.to_string(), index(*node).to_string()];
         // A new leader begins with 0 for those that it has not heard of.
         Some((labels, Value::Number(longest? - has.filter(|has| *has > 0)?)))
@@ -334,5 +337,24 @@ impl Display for Kind {
             Self::Gauge => "gauge",
             Self::Histogram => "histogram",
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_with_a_lost_voter_and_a_learner_has_one_lag() {
+        let bucket = BucketView {
+            bucket: 3,
+            leader: Some((NodeId(1), 2)),
+            applied: 9,
+            replicas: vec![(NodeId(1), Some(9)), (NodeId(2), Some(7))],
+            learners: vec![(NodeId(2), Some(4))],
+            takes_part: true,
+        };
+        let lags = replication_lags(&bucket);
+        assert!(matches!(&lags[..], [(_, Value::Number(0)), (_, Value::Number(5))]));
     }
 }
