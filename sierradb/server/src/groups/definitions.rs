@@ -144,7 +144,12 @@ impl Definitions {
     /// Applies all notes that are committed now.
     pub(crate) async fn refresh(&self, shared: &Shared) -> Result<(), Refusal> {
         // Without the flag there are no groups, and other nodes may not know notes.
-        let mut has_more = shared.database.features().contains(Feature::Groups);
+        let is_enabled = || shared.database.features().contains(Feature::Groups);
+        if !is_enabled() {
+            // A node that has just joined learns the flags when it first reaches a member, as this read does.
+            shared.database.next_sequence(PartitionId::new(0)).await.map_err(errors::of_read)?;
+        }
+        let mut has_more = is_enabled();
         while has_more {
             let range = ReadRange::from(self.known().len, NOTES_PER_READ);
             let notes = shared.database.read_notes((0, NoteStream::Groups), range).await?;
