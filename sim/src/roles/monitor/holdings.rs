@@ -49,7 +49,7 @@ pub(super) struct Holdings {
     pub(super) runs: Vec<u64>,
     /// Whether nodes are down. Entries of a leader without a majority are then on disk but are not counted.
     pub(super) has_outage: bool,
-    /// By bucket, the size of the frames after its last event.
+    /// By bucket, the size of the frames at its end that a leader has appended without a request.
     trailing_bytes: BTreeMap<u16, u64>,
 }
 
@@ -84,7 +84,9 @@ impl Holdings {
                 segment.frames.push((frame.offset, frame.len));
                 self.newest_ns = self.newest_ns.max(frame.append_time_ns);
                 let trailing = self.trailing_bytes.entry(bucket).or_default();
-                *trailing = if frame.events.is_empty() { *trailing + frame.len } else { 0 };
+                // A leader saves the progress of groups by itself, also when it has just lost its majority.
+                let is_own = frame.events.iter().all(|it| frame.is_note && it.stream == "progress");
+                *trailing = if is_own { *trailing + frame.len } else { 0 };
                 if !frame.is_note {
                     segment.events += frame.events.len() as u64;
                     self.events.extend(frame.events);
