@@ -226,7 +226,8 @@ fn check_events<'a>(
             it.name == LOST_EVENT_NAME && it.payload.is_empty() && it.metadata.is_empty();
         let own_stream = format!("{LOST_STREAM_PREFIX}{}", uuid::Uuid::from_u128(it.partition_key));
         let is_note = it.partition >= operator.sizes.partitions;
-        let is_note_stream = it.stream == "ticks" || it.stream == "features";
+        let is_note_stream =
+            matches!(&*it.stream, b"ticks" | b"features" | b"groups" | b"progress");
         let is_placed = lost.contains(&(it.partition, it.partition_key, &it.stream, it.version))
             || (!is_checkpointed && if is_note { is_note_stream } else { it.stream == own_stream });
         ensure!(is_empty && is_placed, "repair/wrong-placeholder", "{it:?}");
