@@ -259,6 +259,7 @@ fn the_last_node_starts_without_the_sizes_and_the_key_rule_of_its_cluster() {
             .text("partition_key")
     };
     let key = append(first.addr, b"order-{7}");
+    cluster(second.addr, &["wait"]).unwrap();
     cluster(second.addr, &["remove", "0"]).unwrap();
     assert!(first.child.wait().unwrap().success());
     second.kill();
