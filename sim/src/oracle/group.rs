@@ -33,7 +33,7 @@ pub struct Batch {
     pub events: Vec<Seen>,
 }
 
-/// What is known about one delivery.
+/// The model's record of one delivery.
 #[derive(Debug)]
 struct Lease {
     consumer: String,

@@ -69,7 +69,7 @@ pub(super) struct Progress {
     pub(super) epoch: u64,
     /// The lower part of the last delivery number.
     pub(super) counter: u32,
-    /// What is not saved, each with the value of `changes` at its last change.
+    /// The keys of the unsaved items, each with the value of `changes` at its last change.
     unsaved: BTreeMap<Key, u64>,
     changes: u64,
     base: u64,
