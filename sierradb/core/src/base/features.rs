@@ -17,11 +17,14 @@ pub enum Feature {
     BraceKeys,
     /// Logs contain the definitions and the progress of consumer groups.
     Groups,
+    /// Logs contain the users that all nodes share.
+    Users,
 }
 
 impl Feature {
     /// All features of this release.
-    pub const ALL: [Self; 4] = [Self::Notes, Self::Order, Self::BraceKeys, Self::Groups];
+    pub const ALL: [Self; 5] =
+        [Self::Notes, Self::Order, Self::BraceKeys, Self::Groups, Self::Users];
 
     /// Its name in the manifest and in messages.
     pub const fn name(self) -> &'static str {
@@ -30,6 +33,7 @@ impl Feature {
             Self::Order => "order",
             Self::BraceKeys => "brace-keys",
             Self::Groups => "groups",
+            Self::Users => "users",
         }
     }
 

@@ -37,10 +37,13 @@ pub enum NoteStream {
     Groups,
     /// In every bucket: the positions and the parked streams of consumer groups.
     Progress,
+    /// In bucket 0: the users that all nodes share. The payloads contain password hashes.
+    Users,
 }
 
 impl NoteStream {
-    pub(crate) const ALL: [Self; 4] = [Self::Features, Self::Groups, Self::Progress, Self::Ticks];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Features, Self::Groups, Self::Progress, Self::Ticks, Self::Users];
 
     /// Its stream id.
     #[expect(clippy::missing_panics_doc, reason = "the names are valid")]
@@ -50,6 +53,7 @@ impl NoteStream {
             Self::Ticks => "ticks",
             Self::Groups => "groups",
             Self::Progress => "progress",
+            Self::Users => "users",
         };
         StreamId::new(name).expect("the name is short and not empty")
     }
