@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sierradb_protocol::command::{
-    AclDryRun, AclGenPass, EAll, EAllOrdered, EGet, EGroup, RetryStream,
+    AclDryRun, AclGenPass, AclShare, EAll, EAllOrdered, EGet, EGroup, RetryStream,
 };
 use sierradb_protocol::reply::{
     EventPage, FoundEvents, FoundPage, GroupBatch, GroupInfo, ParkedStream, TaggedEvent, Written,
@@ -323,6 +323,11 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
             let reply = self.run_any(AnyCommand::AclGenPass(AclGenPass::default())).await?;
             Ok(reply.text()?.to_owned())
         }
+    }
+
+    /// Makes the stored users of the connected node the users of all nodes (`ACL SHARE`).
+    fn acl_share(&self) -> impl Future<Output = Result<(), ClientError>> + Send {
+        async move { self.run_any(AnyCommand::AclShare(AclShare::default())).await.map(drop) }
     }
 
     /// Checks whether `user` may send `request`, without running it (`ACL DRYRUN`). Returns `None` if so, and otherwise

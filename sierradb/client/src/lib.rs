@@ -87,8 +87,8 @@ pub use query::{AllQuery, KeyEvents, KeyQuery, PartitionQuery};
 pub use read::EReadRequest;
 pub use request::{EPScanRequest, EScanRequest, ScanStart};
 pub use sierradb_protocol::command::{
-    AclDryRun, AclGenPass, CheckedHello, EAll, EAllOrdered, EPSub, EScanFields, ESub, FollowFrom,
-    PushKind, StreamSource,
+    AclDryRun, AclGenPass, AclShare, CheckedHello, EAll, EAllOrdered, EPSub, EScanFields, ESub,
+    FollowFrom, PushKind, StreamSource,
 };
 pub use sierradb_protocol::reply::{
     Appended, AppendedEvent, BucketLeader, BucketState, ClusterNode, ClusterStatus, Event,

@@ -5,7 +5,7 @@
 //!
 //! # Invariant
 //!
-//! Requests are sent only after the feature `groups` is enabled, so every peer understands them.
+//! Requests are sent only after the feature `groups` or `users` is enabled, so every peer understands them.
 
 use std::sync::{Arc, Weak};
 

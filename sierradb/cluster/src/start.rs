@@ -243,6 +243,11 @@ impl OpenNode {
         self.charter.cluster.as_u128()
     }
 
+    /// The data that its directory holds.
+    pub fn database(&self) -> &Database {
+        &self.database
+    }
+
     /// Lets its replicas take part. The first start of a cluster waits for all of its nodes, an empty directory in the place
     /// of another one for an operator.
     ///

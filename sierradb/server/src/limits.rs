@@ -104,6 +104,27 @@ pub const USERS_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two attempts to lock that file.
 pub const USERS_LOCK_PAUSE: Duration = Duration::from_millis(5);
 
+/// How long a change of shared users waits for earlier changes, and again how long it retries after changes on other nodes.
+pub const USERS_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest random pause before such a retry, in milliseconds.
+pub const USERS_RETRY_PAUSE_MS: u64 = 20;
+
+/// Time between two comparisons of a node's users with the shared ones. A change also waits this long for the other nodes.
+pub const USERS_TICK: Duration = Duration::from_secs(1);
+
+/// How long a starting node that has a copy of the shared users tries to update it.
+pub const USERS_STARTUP_WAIT: Duration = Duration::from_secs(2);
+
+/// Time between two such attempts.
+pub const USERS_STARTUP_PAUSE: Duration = Duration::from_millis(20);
+
+/// The most text in one note of the shared users.
+pub const USERS_NOTE_MAX_BYTES: usize = 64 << 10;
+
+/// All shared users are written again after this many changes, or after as many changes as there are users if that is more.
+pub const USERS_CHANGES_PER_REPLACEMENT: u64 = 64;
+
 /// Symbolic links that are followed to the users file. More are refused as a loop.
 pub const MAX_LINKS: usize = 40;
 

@@ -34,6 +34,7 @@ use crate::client_port::ClientPort;
 use crate::config::{ClusterConfig, Config};
 use crate::node_key::{self, IdentityError};
 use crate::run::StartError;
+use crate::users::follow::mark_if_new;
 
 /// Starts the node that the settings or the directory describe, and returns it with its peer id; `None` for a single server.
 /// The first start of a cluster waits for all of its nodes, and an empty directory in a member's place for an operator.
@@ -143,6 +144,7 @@ async fn start_on(
         ..NodeOptions::new(config.dir.clone(), config.database.clone(), beginning)
     };
     let opened = Node::open(io.clone(), own, options).await?;
+    mark_if_new(io, &config.dir, opened.database()).await?;
     let (secret, peer_id) = identity(io, &config.dir).await?;
     let links = port.links_of_node(cluster, (own, opened.cluster()), secret)?;
     let node = opened.join(Arc::new(links)).await?;

@@ -40,6 +40,14 @@ pub(crate) async fn secret(io: &Io, dir: &Path) -> Result<[u8; SECRET_LEN], Iden
     }
 }
 
+/// Whether a server has created a key in `dir`.
+///
+/// # Errors
+/// The disk's.
+pub(crate) async fn exists(io: &Io, dir: &Path) -> Result<bool, DiskError> {
+    Ok(io.disk().list(dir).await?.iter().any(|entry| entry.name == FILE))
+}
+
 /// The peer id that follows from the secret key.
 ///
 /// # Errors

@@ -50,7 +50,7 @@ use crate::subscription::turns::Turns;
 use crate::times::Times;
 use crate::users::denials::Denials;
 use crate::users::logins::Logins;
-use crate::users::{Users, UsersError};
+use crate::users::{self, Users, UsersError};
 
 /// Why a server did not start. The message is the last line of the log.
 #[derive(Debug, thiserror::Error)]
@@ -164,14 +164,11 @@ impl Server {
         }
         let address = resolve(&io, &config.network.client_address).await?;
         let users = Arc::new(Users::load(&io, &config).await?);
-        let openness = Config::openness(config.password.as_deref(), address);
-        let is_open = users.without_login().is_some() && !config.wants_certificates();
+        let is_open =
+            |config: &Config| users.without_login().is_some() && !config.wants_certificates();
         config
-            .check_empty_file(address, is_open)
+            .check_empty_file(address, is_open(&config))
             .map_err(|it| StartError::Config { text: it.0 })?;
-        if let Some(warning) = openness.filter(|_| is_open) {
-            tracing::warn!(target: "sierradb", "{warning}");
-        }
         let tls = match &config.tls {
             Some(tls) => Some(Arc::new(Tls::load(&io, tls).await?)),
             None => None,
@@ -186,6 +183,10 @@ impl Server {
             Ok(opened) => opened,
             Err(error) => return Err(host::explain(&io, &config, error).await),
         };
+        let openness = Config::openness(config.password.as_deref(), address);
+        if let Some(warning) = openness.filter(|_| is_open(&config)) {
+            tracing::warn!(target: "sierradb", "{warning}");
+        }
         database.set_filter_memory(config.filter_bytes);
         database.set_head_memory(config.head_bytes);
         database.set_stream_cache_memory(config.stream_bytes);
@@ -287,6 +288,7 @@ impl Server {
             };
             shared.io.spawner().spawn(TaskName { role: "access", key: 0 }, Box::pin(body));
         }
+        users::follow::start(&shared);
         groups::start(&shared);
         send_traces(&shared);
         if let Some(http) = &http {
@@ -311,6 +313,7 @@ impl Server {
             tracing::warn!(target: "sierradb", "shutdown timed out; closing {} connections, whose appends in flight may or may not be stored", shared.counts.open());
             shared.clients.kill_all();
         }
+        users::follow::flush(shared).await;
         groups::stop(shared).await;
         shared.debug.note(&shared.io, "stop", json!({}));
         shared.debug.close(&shared.io).await; // before the directory may have another owner
@@ -381,14 +384,20 @@ async fn open_store(
     config: &mut Config,
     (port, users): (&ClientPort, &Arc<Users>),
 ) -> Result<(Store, String), StartError> {
-    let Some((node, peer_id)) = member::start(io, config, port).await? else {
-        return open(io, config).await;
+    let (store, peer_id) = match member::start(io, config, port).await? {
+        Some((node, peer_id)) => (node.into(), peer_id),
+        None => open(io, config).await?,
     };
-    if let Err(error) = member::check_access(io, config, (&node, users)).await {
-        node.close().await;
+    let settled = async {
+        users::follow::settle(users, &store).await?;
+        let Some(node) = store.node() else { return Ok(()) };
+        member::check_access(io, config, (node, users)).await
+    };
+    if let Err(error) = settled.await {
+        store.close().await;
         return Err(error);
     }
-    Ok((node.into(), peer_id))
+    Ok((store, peer_id))
 }
 
 /// Opens what is on disk, on a thread that may wait for the disk.
@@ -415,6 +424,7 @@ async fn open_here(
     let database = Database::open_with(io.clone(), dir, options).await?;
     let prepared = async {
         key_rule::settle(rule, &database).await?;
+        users::follow::mark_if_new(&io, dir, &database).await?;
         node_key::peer_id(&io, dir).await.map_err(|error| no_identity(dir, &error))
     };
     match prepared.await {

@@ -1,6 +1,6 @@
 //! Exchanges login settings between nodes, so that a new node is never more open than the rest of its cluster.
 //!
-//! Each node has its own users, and this crate does not look into them. The server publishes a summary, which travels in
+//! The settings of each node can define users, and this crate does not look into them. The server publishes a summary, which travels in
 //! greetings. A trusted peer can ask for the users themselves.
 
 use std::fmt;

@@ -16,6 +16,7 @@ use super::salvage;
 use super::staging::{self, Staging};
 use super::target::TargetDisk;
 use crate::base::error::OpenError;
+use crate::base::features::Feature;
 use crate::base::limits::{RESTORE_REPORT_INTERVAL, RESTORE_SEALS};
 use crate::base::options::{DatabaseOptions, Preallocate};
 use crate::base::stats::BucketStats;
@@ -50,6 +51,8 @@ pub struct Restored {
     pub missing_events: u64,
     /// The key rule of the database. A server needs the same rule in its settings.
     pub key_rule: KeyRule,
+    /// Whether the database stores its users in its log, so that they were restored too.
+    pub has_users: bool,
 }
 
 /// Makes `dir`, which is empty or missing, the data directory of one server with the newest snapshot of the mirror in `from`
@@ -147,8 +150,9 @@ async fn build(
     let (events, fork) = (count_events(&database), fork_of(&database, &moment));
     let (features, key_rule) = (database.needed_features().await, database.key_rule());
     database.close().await;
+    let features = features?;
     if !mutant!(io, restore_loses_flag) {
-        manifest.requires = features?;
+        manifest.requires = features;
     }
     let missing_events = moment.event_count().saturating_sub(events?.iter().sum());
     if missing_events > 0 && !options.accept_holes {
@@ -156,7 +160,13 @@ async fn build(
         return Err(BackupError::Unrestored { dir: target.to_owned(), cause });
     }
     staging.commit(&manifest, &fork).await?;
-    Ok(Restored { moment, holes, missing_events, key_rule })
+    Ok(Restored {
+        moment,
+        holes,
+        missing_events,
+        key_rule,
+        has_users: features.contains(Feature::Users),
+    })
 }
 
 /// Copies one log until it has `events`. Durable on return.
@@ -183,13 +193,13 @@ async fn finish_committed(io: &Io, dir: &Path, moment: Moment) -> Result<Restore
     let database = open(io, dir, &moment).await?;
     let is_same = fork_of(&database, &moment) == fork
         && count_events(&database).is_ok_and(|events| events == moment.events);
-    let key_rule = database.key_rule();
+    let (key_rule, has_users) = (database.key_rule(), database.features().contains(Feature::Users));
     database.close().await;
     if !is_same {
         return Err(not_empty());
     }
     staging::finish(io, dir).await;
-    Ok(Restored { moment, holes: Vec::new(), missing_events: 0, key_rule })
+    Ok(Restored { moment, holes: Vec::new(), missing_events: 0, key_rule, has_users })
 }
 
 async fn open(io: &Io, dir: &Path, moment: &Moment) -> Result<Database, OpenError> {

@@ -190,7 +190,7 @@ impl<'a> Ledger<'a> {
         let bucket_id = self.segment_set.bucket_id();
         let hidden = note::partition_of(bucket_id, self.partition_count);
         let Some(partition) = hidden.map(PartitionId::get) else { return Ok(()) };
-        // Nearly all notes are ticks, which come last in that list.
+        // The users come first, because a lost note may have revoked access. Then come ticks, which nearly all notes are.
         for stream in NoteStream::ALL.into_iter().rev() {
             if self.room(partition, 0) == 0 {
                 break;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::args::{Args, Upper, parse_number};
-use crate::command::acl_tools::{DRYRUN, GENPASS};
+use crate::command::acl_tools::{DRYRUN, GENPASS, SHARE};
 use crate::command::arguments::{parse_integer, rest};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
 use crate::command::table::Command;
@@ -96,6 +96,7 @@ pub(super) const SPEC: Spec = Spec {
             },
             ..ADMIN
         },
+        SHARE,
         Spec {
             name: "USERS",
             summary: "Lists the names of all users.",

@@ -1,4 +1,4 @@
-//! `ACL DRYRUN` and `ACL GENPASS`, which help to set users up and change nothing.
+//! `ACL DRYRUN`, `ACL GENPASS` and `ACL SHARE`, which help to set users up.
 
 use bytes::Bytes;
 
@@ -38,6 +38,28 @@ pub(super) const GENPASS: Spec = Spec {
     parse_any: Some(AclGenPass::parse),
     ..BASE
 };
+
+pub(super) const SHARE: Spec = Spec {
+    name: "SHARE",
+    arity: 2,
+    flags: &[Flag::Admin],
+    since: "0.6.0",
+    summary: "Makes the stored users of this node the users of all nodes, and includes them in backups.",
+    parse_any: Some(|_| Ok(AnyCommand::AclShare(AclShare::default()))),
+    ..BASE
+};
+
+/// `ACL SHARE`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AclShare {}
+
+impl AclShare {
+    #[expect(clippy::unused_self, reason = "the command table calls this method on every request")]
+    pub(crate) fn encode(self, words: &mut Words) {
+        words.keyword("SHARE");
+    }
+}
 
 /// `ACL DRYRUN <username> <command> [<arg> …]`.
 #[derive(Clone, PartialEq, Eq)]

@@ -65,7 +65,7 @@ mod words;
 pub(crate) mod test_support;
 
 pub use acl::{Acl, Rules};
-pub use acl_tools::{AclDryRun, AclGenPass};
+pub use acl_tools::{AclDryRun, AclGenPass, AclShare};
 pub use auth::Auth;
 pub use client::{
     ClientCommand, ClientFilter, ClientKind, ClientList, LibraryAttribute, ReplyMode, SkipMe,

@@ -14,7 +14,7 @@
 use bytes::Bytes;
 
 use crate::command::acl::{self, Acl};
-use crate::command::acl_tools::{AclDryRun, AclGenPass};
+use crate::command::acl_tools::{AclDryRun, AclGenPass, AclShare};
 use crate::command::auth::{self, Auth};
 use crate::command::client::{self, ClientCommand};
 use crate::command::command_query::{self, CommandQuery};
@@ -129,6 +129,8 @@ commands! {
         AclDryRun(AclDryRun),
         /// Generate a password.
         AclGenPass(AclGenPass),
+        /// Share the users of this node.
+        AclShare(AclShare),
     };
     /// Log in.
     Auth(Auth) = auth::SPEC;

@@ -1,5 +1,6 @@
 //! Sends the requests of a client to the leaders of the buckets, and combines their results.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -16,10 +17,10 @@ use sierradb_protocol::{PartitionId, PartitionSelector, Refusal};
 use super::definitions::Definition;
 use super::message::{Fault, GroupId, Outcome, ParkedRow, PartitionRow, Peeked, Request};
 use super::{offer, serve};
-use crate::errors;
 use crate::handler::pull::time_left;
-use crate::limits::{GROUP_LEADER_WAIT, GROUP_TICK, PARKED_LISTED_MAX, SEARCH_TIME_MS};
+use crate::limits::{GROUP_LEADER_WAIT, GROUP_TICK, PARKED_LISTED_MAX, SEARCH_TIME_MS, USERS_TICK};
 use crate::shared::Shared;
+use crate::{errors, users};
 
 /// A read pauses after this many offers in a row that took no time and brought nothing.
 const OFFERS_PER_PAUSE: u32 = 64;
@@ -276,6 +277,12 @@ pub(crate) async fn announce(shared: &Shared) {
     shared.io.timeout(GROUP_TICK, join_all(peers(shared).into_iter().map(refresh))).await;
 }
 
+/// Has the connected nodes apply the newest shared users, and waits for them for at most one tick.
+pub(crate) async fn announce_users(shared: &Shared) {
+    let refresh = |peer| ask(shared, peer, &Request::RefreshUsers);
+    shared.io.timeout(USERS_TICK, join_all(peers(shared).into_iter().map(refresh))).await;
+}
+
 fn peers(shared: &Shared) -> Vec<NodeId> {
     shared.database.node().map(|node| node.connected_peers()).unwrap_or_default()
 }
@@ -293,11 +300,15 @@ async fn ask(shared: &Shared, peer: NodeId, request: &Request) -> Result<Outcome
 }
 
 /// Answers the encoded request of another node.
-pub(super) async fn answer(shared: &Shared, request: &[u8]) -> Result<Outcome, Fault> {
+pub(super) async fn answer(shared: &Arc<Shared>, request: &[u8]) -> Result<Outcome, Fault> {
     let definitions = &shared.groups.definitions;
     let find = async |id| definitions.find_id(shared, id).await?.ok_or(Fault::Deleted);
     match postcard::from_bytes(request).map_err(|it| errors::internal(&it.to_string()))? {
         Request::Refresh => Ok(definitions.refresh(shared).await.map(|()| Outcome::Done)?),
+        Request::RefreshUsers => {
+            users::follow::refresh(shared).await;
+            Ok(Outcome::Done)
+        }
         Request::Peek { group, consumer, wait_ms } => {
             let (group, wait) =
                 (find(group).await?, Duration::from_millis(wait_ms).min(GROUP_TICK));

@@ -9,7 +9,7 @@ use sierradb_protocol::{ParseError, Quoted, Refusal, Value};
 use crate::handler::Caller;
 use crate::session::{Reply, Work};
 use crate::users::denials::{Denial, Object};
-use crate::users::{Change, Edit, User, apply_change, find_category, rights};
+use crate::users::{Change, Edit, User, apply_change, find_category, rights, share_users};
 
 /// What `ACL LOG` shows in place of a stream that the caller may not read.
 const REDACTED: &str = "(redacted)";
@@ -52,9 +52,16 @@ fn change(caller: &Caller<'_>, change: Change) -> Work {
         match changed.await {
             Ok(removed) if counts => Reply::integer(u64::try_from(removed).unwrap_or(u64::MAX)),
             Ok(_) => Reply::OK,
-            Err(error) => Refusal::UsersUnchanged { cause: error.to_string() }.into(),
+            Err(error) => Refusal::from(error).into(),
         }
     };
+    Work::Alone { future: Box::pin(future) }
+}
+
+/// ACL SHARE. Nothing else of this connection runs meanwhile.
+pub(crate) fn share(caller: &Caller<'_>) -> Work {
+    let shared = share_users(caller.shared, caller.client);
+    let future = async { shared.await.map_or_else(|it| Refusal::from(it).into(), |()| Reply::OK) };
     Work::Alone { future: Box::pin(future) }
 }
 

@@ -74,7 +74,9 @@ pub(crate) fn target(shared: &Shared, command: &AnyCommand) -> Target {
         AnyCommand::EGroup(command) if group::only_reads(command) => Target::ReadAny,
         AnyCommand::EPSubFiltered(_) | AnyCommand::EGroup(_) => Target::Everything,
         AnyCommand::AclGenPass(_) => Target::Nothing,
-        AnyCommand::AclDryRun(_) | AnyCommand::CheckedHello(_) => Target::Everything,
+        AnyCommand::AclDryRun(_) | AnyCommand::AclShare(_) | AnyCommand::CheckedHello(_) => {
+            Target::Everything
+        }
         _ => Target::Everything,
     }
 }
@@ -183,6 +185,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
         AnyCommand::EGroup(command) => group::run(caller, command),
         AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
         AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),
+        AnyCommand::AclShare(_) => acl::share(caller),
         AnyCommand::CheckedHello(it) => system::hello(caller, &it.hello, Some(it.database_id)),
         _ => misled(command.spec().name),
     }

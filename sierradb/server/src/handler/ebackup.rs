@@ -1,5 +1,7 @@
 //! EBACKUP: serves the snapshot and the log frames that `sierradb backup` requests.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
 use sierradb_net::Dialect;
@@ -7,12 +9,12 @@ use sierradb_protocol::command::EBackup;
 use sierradb_protocol::{Refusal, Sink, Value};
 
 use crate::compute::beside;
-use crate::errors;
 use crate::handler::Caller;
 use crate::handler::meter::{LongRead, Meter, measured};
 use crate::handler::pull::encoded;
 use crate::session::{Reply, Work};
 use crate::store::Store;
+use crate::{errors, users};
 
 /// Runs an EBACKUP subcommand.
 pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
@@ -20,7 +22,11 @@ pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
     let future: sierradb_io::Fut<'static, Reply> = match command {
         EBackup::Help => return Work::Done(Reply::Help("EBACKUP")),
         EBackup::Moment => {
-            Box::pin(async move { store.moment().await.map_or_else(refused, |it| told(&it)) })
+            let shared = Arc::clone(caller.shared);
+            Box::pin(async move {
+                users::follow::flush(&shared).await;
+                store.moment().await.map_or_else(refused, |it| told(&it))
+            })
         }
         EBackup::Read { bucket, .. } if bucket >= store.bucket_count() => {
             let rule =

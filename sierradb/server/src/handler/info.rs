@@ -139,6 +139,7 @@ impl Report<'_> {
         text.line("config_file", &config.config_file);
         text.line("features", self.shared.database.features());
         text.line("key_rule", self.shared.database.key_rule().name());
+        text.line("users_version", self.shared.users.version());
         text.line("order_clock_ahead_ms", self.shared.database.order_clock_ahead().as_millis());
     }
 

@@ -1,6 +1,6 @@
 //! Keeps a node from being more open than the rest of its cluster.
 //!
-//! Each node has its own users, and they are lost with its disk. So before a new directory serves, it asks the other nodes. If
+//! Users in the settings are never shared, and an upgraded cluster shares none. So before a new directory serves, it asks the other nodes. If
 //! they need a login and this node would not, it stores the users of one of them and needs a login too. A node that has served
 //! before is left as it is, with a warning.
 

@@ -5,29 +5,75 @@ use std::sync::Arc;
 use sierradb_io::mutant;
 
 use super::document::Table;
-use super::error::UsersError;
+use super::error::ChangeError;
+use super::sharing::Sharing;
 use super::sources::{Change, DEFAULT_USER};
 use crate::clients::{Client, Filter};
+use crate::groups::route::announce_users;
 use crate::shared::Shared;
 
 /// Reads the users file again, as `ACL LOAD` does. A server that never had one stays as it is.
 ///
 /// # Errors
 /// If the file cannot be read or parsed, or has lost the line that makes `default` need a login. The users then stay as they are.
-pub(crate) async fn reload_users(shared: &Arc<Shared>) -> Result<(), UsersError> {
+pub(crate) async fn reload_users(shared: &Arc<Shared>) -> Result<(), ChangeError> {
     apply_change(shared, Change::Reload, None).await.map(drop)
 }
 
-/// Carries out `change` and returns how many users it removed. The connection `by`, which asked for it, is not closed
-/// here, because it must get its reply first.
+/// Carries out `change` for the connection `by`, and returns how many users it removed.
 pub(crate) fn apply_change(
     shared: &Arc<Shared>,
     change: Change,
     by: Option<&Client>,
-) -> impl Future<Output = Result<usize, UsersError>> + Send + use<> {
-    let (shared, own) = (Arc::clone(shared), by.map(|client| client.id));
-    let by = by.map(|client| client.named(|named| named.user.clone()));
-    Arc::clone(&shared.users).change(change, move |before, after| {
+) -> impl Future<Output = Result<usize, ChangeError>> + Send + use<> {
+    let (shared, effects) = (Arc::clone(shared), Effects::of(shared, by));
+    async move {
+        let sharing = Sharing { users: &shared.users, store: &shared.database, effects: &effects };
+        let removed = sharing.change(change).await?;
+        if sharing.is_enabled() {
+            announce_users(&shared).await;
+        }
+        Ok(removed)
+    }
+}
+
+/// Carries out `ACL SHARE` for the connection `by`.
+pub(crate) fn share_users(
+    shared: &Arc<Shared>,
+    by: &Client,
+) -> impl Future<Output = Result<(), ChangeError>> + Send + use<> {
+    let (shared, effects) = (Arc::clone(shared), Effects::of(shared, Some(by)));
+    async move {
+        Sharing { users: &shared.users, store: &shared.database, effects: &effects }
+            .share()
+            .await?;
+        tracing::info!(target: "sierradb", by = effects.by, "the stored users of this node are now the shared users");
+        announce_users(&shared).await;
+        Ok(())
+    }
+}
+
+/// What a change of users affects. During startup, that is nothing.
+#[derive(Clone, Default)]
+pub(super) struct Effects {
+    shared: Option<Arc<Shared>>,
+    /// The connection that asked for the change. It is not closed here, because it must get its reply first.
+    own: Option<u64>,
+    /// The user of that connection.
+    by: Option<String>,
+}
+
+impl Effects {
+    pub(super) fn of(shared: &Arc<Shared>, by: Option<&Client>) -> Self {
+        Self {
+            shared: Some(Arc::clone(shared)),
+            own: by.map(|client| client.id),
+            by: by.map(|client| client.named(|named| named.user.clone())),
+        }
+    }
+
+    pub(super) fn follow(self, before: &Table, after: &Table) {
+        let Self { shared: Some(shared), own, by } = self else { return };
         let names = changed_names(before, after);
         if !names.is_empty() {
             tracing::info!(target: "sierradb", by, ?names, "users were changed");
@@ -49,7 +95,7 @@ pub(crate) fn apply_change(
                 client.kill.cancel();
             }
         }
-    })
+    }
 }
 
 /// The users that were added, changed or removed.

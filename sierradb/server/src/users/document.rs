@@ -6,9 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use sha2::{Digest as _, Sha256};
 use sierradb_io::Io;
 
 use super::error::UsersError;
+use super::notes::Lines;
+use super::stamp::{Position, Stamp};
 use super::user::User;
 use crate::limits::{MAX_USERS, MAX_USERS_FILE_BYTES};
 
@@ -17,6 +20,9 @@ const HEAD: &str = "# The users of SierraDB. After you have edited this file, se
 /// The comment that marks the user after it as a copy.
 const COPIED: &str = "# The next user was copied from another node. A user with the same name in auth.users replaces it.";
 
+/// The room that a file keeps for a stamp.
+const STAMP_BYTES: usize = 256;
+
 /// Users by name.
 pub(super) type Table = BTreeMap<String, Arc<User>>;
 
@@ -24,6 +30,8 @@ pub(super) type Table = BTreeMap<String, Arc<User>>;
 #[derive(Clone, Default)]
 pub(super) struct Document {
     lines: Vec<Line>,
+    /// Present if the file is a copy of the shared users.
+    pub(super) stamp: Option<Stamp>,
 }
 
 #[derive(Clone)]
@@ -37,7 +45,7 @@ struct Line {
 impl Document {
     /// The content of a new file.
     pub(super) fn new() -> Self {
-        Self { lines: vec![Line::comment(HEAD)] }
+        Self { lines: vec![Line::comment(HEAD)], stamp: None }
     }
 
     /// Parses `text`; errors call it `origin`. Each clear-text password takes long to hash.
@@ -51,11 +59,16 @@ impl Document {
     ) -> Result<Self, UsersError> {
         let known: BTreeMap<_, _> = earlier.lines.iter().map(|it| (it.text.as_str(), it)).collect();
         let (mut lines, mut table, mut is_copied) = (Vec::new(), Table::new(), false);
+        let mut stamp = None;
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         for (text, number) in text.lines().flat_map(|line| line.split('\r')).zip(1..) {
             let wrong = |cause| UsersError::Line { origin: origin.to_owned(), line: number, cause };
             if text == COPIED {
                 is_copied = true;
+                continue;
+            }
+            if let Some(found) = Stamp::parse(text) {
+                stamp = Some(found);
                 continue;
             }
             let line = match known.get(text) {
@@ -73,7 +86,7 @@ impl Document {
             let is_copied = std::mem::take(&mut is_copied) && line.user.is_some();
             lines.push(Line { is_copied, ..line });
         }
-        Ok(Self { lines })
+        Ok(Self { lines, stamp })
     }
 
     /// The text of the file, which is never empty.
@@ -85,14 +98,66 @@ impl Document {
             }
             text.extend([&line.text, "\n"]);
         }
-        if self.users().count() > MAX_USERS || text.len() > MAX_USERS_FILE_BYTES {
+        if self.users().count() > MAX_USERS || text.len() > MAX_USERS_FILE_BYTES - STAMP_BYTES {
             return Err(UsersError::TooMany);
         }
+        text.extend(self.stamp.map(|stamp| format!("{stamp}\n")));
         Ok(if text.trim().is_empty() { format!("{HEAD}\n") } else { text })
     }
 
     pub(super) fn users(&self) -> impl Iterator<Item = &Arc<User>> {
         self.lines.iter().filter_map(|line| line.user.as_ref())
+    }
+
+    /// The users that were copied from the settings of another node, and are not shared.
+    pub(super) fn copies(&self) -> impl Iterator<Item = &Arc<User>> {
+        self.lines.iter().filter(|line| line.is_copied).filter_map(|line| line.user.as_ref())
+    }
+
+    /// The lines of all other users.
+    pub(super) fn own_lines(&self) -> Lines {
+        let own =
+            self.lines.iter().filter(|line| !line.is_copied).filter_map(|it| it.user.as_ref());
+        own.map(|user| (user.name.clone(), user.line())).collect()
+    }
+
+    /// Records that the users are a copy of the shared ones at `position`.
+    pub(super) fn set_position(&mut self, position: Position) {
+        self.stamp = Some(Stamp { position, digest: self.digest() });
+    }
+
+    pub(super) fn position(&self) -> Option<Position> {
+        self.stamp.map(|stamp| stamp.position)
+    }
+
+    /// Whether it is a copy of the shared users that nobody has edited.
+    pub(super) fn is_exact_copy(&self) -> bool {
+        self.stamp.is_some_and(|stamp| stamp.digest == self.digest())
+    }
+
+    fn digest(&self) -> u64 {
+        digest_of(self.own_lines().into_values())
+    }
+
+    /// Makes the change that has turned `before` into `after`, and leaves all other lines as they are.
+    pub(super) fn repeat_change(&mut self, before: &Self, after: &Self) {
+        let (old, new) = (before.user_lines(), after.user_lines());
+        for name in old.keys().filter(|name| !new.contains_key(*name)) {
+            self.remove(name);
+        }
+        for (name, line) in new {
+            if old
+                .get(name)
+                .is_none_or(|it| (&it.text, it.is_copied) != (&line.text, line.is_copied))
+            {
+                self.put_line(line.clone());
+            }
+        }
+        self.stamp = after.stamp;
+    }
+
+    fn user_lines(&self) -> BTreeMap<&str, &Line> {
+        self.lines.iter().filter_map(|line| Some((line.name()?, line))).collect()
     }
 
     pub(super) fn table(&self) -> Table {
@@ -132,6 +197,12 @@ impl Document {
             None => self.lines.push(line),
         }
     }
+}
+
+/// A hash of `lines` that is below 2^53.
+pub(super) fn digest_of(lines: impl Iterator<Item = String>) -> u64 {
+    let hash = Sha256::digest(lines.map(|line| line + "\n").collect::<String>());
+    hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte)) >> 11
 }
 
 impl Line {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use sierradb_io::DiskError;
+use sierradb_protocol::Refusal;
 
 use crate::limits::{MAX_USERS, MAX_USERS_FILE_BYTES};
 
@@ -31,10 +32,44 @@ pub enum UsersError {
     Missing { path: PathBuf },
     #[error("another process is changing {path}; retry", path = path.display())]
     Busy { path: PathBuf },
+    #[error(
+        "the log has lost changes of the shared users; run ACL SHARE on a node whose users are correct"
+    )]
+    Stranded,
+    #[error("{path} is a copy of older shared users, and would undo the changes since then; send ACL SAVE, then repeat your edits", path = path.display())]
+    Outdated { path: PathBuf },
+    #[error(
+        "this node does not share users, because auth.users_file is set or users.acl is a symbolic link; copy that file to users.acl in the data directory, remove the setting and restart"
+    )]
+    External,
+    #[error("other nodes kept changing the users; retry")]
+    Contended,
+    #[error("the users in the log are incomplete or corrupt, and {path} is missing; put the users into that file", path = path.display())]
+    Unreadable { path: PathBuf },
 }
 
 impl UsersError {
     pub(super) fn refused(cause: impl Into<String>) -> Self {
         Self::Refused { cause: cause.into() }
+    }
+}
+
+/// Why a change of users was not acknowledged.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ChangeError {
+    /// Nothing has changed.
+    #[error(transparent)]
+    Users(#[from] UsersError),
+    /// The log could not be read or written.
+    #[error(transparent)]
+    Log(#[from] Refusal),
+}
+
+impl From<ChangeError> for Refusal {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::Users(error) => Self::UsersUnchanged { cause: error.to_string() },
+            ChangeError::Log(refusal) => refusal,
+        }
     }
 }

@@ -1,34 +1,47 @@
-//! The file in the data directory which records that the users require a login.
-//!
-//! A server without users is open. Without this record, a server that has lost its users would look the same at startup.
-//! Only the existence of the file counts.
+//! The files in the data directory that record a fact about the users. Only the existence of such a file counts.
 
 use std::path::Path;
 
 use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 
-const NAME: &str = "users.required";
-
-const TEXT: &str = "This server requires a login. While this file exists, the server refuses to start if losing its users would give everyone access.\n";
-
-pub(super) async fn exists(io: &Io, dir: &Path) -> Result<bool, DiskError> {
-    match io.disk().open(&dir.join(NAME), OpenOptions::READ).await {
-        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(false),
-        opened => opened.map(|_| true),
-    }
+/// One of these files.
+pub(super) struct Marker {
+    name: &'static str,
+    text: &'static str,
 }
 
-/// Creates or removes the marker. Durable on return.
-pub(super) async fn set(io: &Io, dir: &Path, is_required: bool) -> Result<(), DiskError> {
-    let (disk, path) = (io.disk(), dir.join(NAME));
-    match (exists(io, dir).await?, is_required) {
-        (false, true) => {
-            let file = disk.open(&path, OpenOptions::OPEN_OR_CREATE).await?;
-            file.write_all_at(vec![TEXT.into()], 0).await?;
-            file.sync_data().await?;
+/// The users require a login. A server without users is open, and one that has lost its users would look the same at startup.
+pub(super) const REQUIRED: Marker = Marker {
+    name: "users.required",
+    text: "This server requires a login. While this file exists, the server refuses to start if losing its users would give everyone access.\n",
+};
+
+/// The database is new, so it shares its users without `ACL SHARE`. It has not begun to do that.
+pub(super) const NEW: Marker = Marker {
+    name: "users.new",
+    text: "This database will store its users in its log. Delete this file while the server is stopped to prevent that.\n",
+};
+
+impl Marker {
+    pub(super) async fn exists(&self, io: &Io, dir: &Path) -> Result<bool, DiskError> {
+        match io.disk().open(&dir.join(self.name), OpenOptions::READ).await {
+            Err(error) if error.kind == DiskErrorKind::NotFound => Ok(false),
+            opened => opened.map(|_| true),
         }
-        (true, false) => disk.remove(&path).await?,
-        (true, true) | (false, false) => return Ok(()),
     }
-    disk.sync_dir(dir).await
+
+    /// Creates or removes the marker. Durable on return.
+    pub(super) async fn set(&self, io: &Io, dir: &Path, is_set: bool) -> Result<(), DiskError> {
+        let (disk, path) = (io.disk(), dir.join(self.name));
+        match (self.exists(io, dir).await?, is_set) {
+            (false, true) => {
+                let file = disk.open(&path, OpenOptions::OPEN_OR_CREATE).await?;
+                file.write_all_at(vec![self.text.into()], 0).await?;
+                file.sync_data().await?;
+            }
+            (true, false) => disk.remove(&path).await?,
+            (true, true) | (false, false) => return Ok(()),
+        }
+        disk.sync_dir(dir).await
+    }
 }

@@ -3,7 +3,7 @@
 //! Users come from the settings (`auth.users`, `auth.password`) and from the users file; `sources` merges them. [`Users`] holds
 //! the current table and a generation number, by which sessions notice a change. [`rights`] checks a request against a
 //! [`User`]. Argon2id hashes are verified on a separate thread (`hasher`), and [`logins`] delays the replies to wrong
-//! passwords. Each node of a cluster has its own users.
+//! passwords. The users of the file are shared through the log (`sharing`, `notes`), and those of the settings stay local.
 //!
 //! Invariants:
 //! - A change re-reads the file, rewrites it atomically and is durable before it is acknowledged.
@@ -16,17 +16,21 @@ pub(crate) mod denials;
 mod document;
 mod error;
 mod file;
+pub(crate) mod follow;
 mod fuzz;
 mod hasher;
 pub(crate) mod logins;
 mod marker;
+mod notes;
 mod password;
 mod registry;
 pub(crate) mod rights;
+mod sharing;
 mod sources;
+mod stamp;
 mod user;
 
-pub(crate) use apply::{apply_change, reload_users};
+pub(crate) use apply::{apply_change, reload_users, share_users};
 pub use error::UsersError;
 pub use fuzz::check_rules;
 pub(crate) use registry::Users;

@@ -3,16 +3,17 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use sha2::{Digest as _, Sha256};
 use sierradb_io::Io;
 use sierradb_protocol::Refusal;
 use sierradb_protocol::command::Auth;
+use tokio::sync::OwnedMutexGuard;
 
-use super::document::{Document, Table};
+use super::document::{Document, Table, digest_of};
 use super::error::UsersError;
 use super::hasher::{Hasher, Login};
 use super::password::Guess;
-use super::sources::{Change, Changed, DEFAULT_USER, Edit, Sources};
+use super::sharing::State;
+use super::sources::{Change, Changed, DEFAULT_USER, Edit, Sources, Update};
 use super::user::User;
 use crate::clients::Client;
 use crate::compute::on_own_thread;
@@ -21,9 +22,10 @@ use crate::limits::MAX_LOGIN_BYTES;
 
 /// The users.
 pub(crate) struct Users {
-    sources: Arc<Sources>,
+    pub(super) sources: Arc<Sources>,
+    pub(super) sharing: State,
     /// The file as it was last read or written. Held while it is changed.
-    stored: Arc<tokio::sync::Mutex<Document>>,
+    pub(super) stored: Arc<tokio::sync::Mutex<Document>>,
     /// All together.
     current: Mutex<Arc<Table>>,
     /// Rises after `current` has changed.
@@ -35,8 +37,9 @@ impl Users {
     /// Those of the settings and of the file. This writes nothing.
     pub(crate) async fn load(io: &Io, config: &Config) -> Result<Self, UsersError> {
         let sources = Sources::new(io, config)?;
-        let stored = sources.read_first().await?;
+        let (stored, has_file) = sources.read_first().await?;
         Ok(Self {
+            sharing: State::new(&stored, has_file, sources.is_external().await),
             current: Mutex::new(sources.with(&stored)),
             stored: Arc::new(stored.into()),
             sources: Arc::new(sources),
@@ -70,14 +73,23 @@ impl Users {
     /// A number below 2^53 that is equal on nodes whose users have the same names, flags, key patterns, permissions and
     /// number of passwords. Nothing in it derives from a password.
     pub(crate) fn digest(&self) -> u64 {
-        let text: String = self.all().values().map(|user| user.summary() + "\n").collect();
-        let hash = Sha256::digest(text);
-        hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte)) >> 11
+        digest_of(self.all().values().map(|user| user.summary()))
     }
 
-    /// All users as ACL lines, with hashed passwords. `auth.password` is left out.
+    /// The version of the shared users that this node has, or 0 if it does not share them.
+    pub(crate) fn version(&self) -> u64 {
+        self.sharing.version()
+    }
+
+    /// The users that a new node may copy, as ACL lines with hashed passwords. `auth.password` is left out. So are shared
+    /// users other than `default`, because their copies would outlive them.
     pub(crate) fn export(&self) -> String {
-        self.all().values().map(|user| user.line() + "\n").collect()
+        let is_local = |user: &&Arc<User>| {
+            !self.sharing.is_begun()
+                || user.name == DEFAULT_USER
+                || self.sources.is_fixed(&user.name)
+        };
+        self.all().values().filter(is_local).map(|user| user.line() + "\n").collect()
     }
 
     /// Closes a new cluster node that would otherwise be open. The data directory must exist.
@@ -131,27 +143,55 @@ impl Users {
         user.filter(|_| auth.password.len() <= MAX_LOGIN_BYTES)
     }
 
-    /// Carries out a change, whole or not at all, and returns how many users it was asked to remove and did. Durable on
-    /// return. `follow` is given the users before and after it, whether or not anybody still waits.
+    /// Carries out a change of the file alone, as [`Self::update`] does, and returns how many users it was asked to remove and did.
     pub(super) async fn change(
         self: Arc<Self>,
         change: Change,
         follow: impl FnOnce(&Table, &Table) + Send + 'static,
     ) -> Result<usize, UsersError> {
-        let mut known = Arc::clone(&self.stored).lock_owned().await;
-        let io = self.sources.io.clone();
-        let work = async move {
-            let Changed { stored, removed } = self.sources.change(&known, change).await?;
-            let (before, after) = (self.all(), self.sources.with(&stored));
-            *known = stored;
-            *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&after);
-            self.generation.fetch_add(1, Ordering::SeqCst);
+        Ok(self.update(Update::Local(change), follow).await?.removed)
+    }
+
+    /// Carries out an update, whole or not at all. Durable on return. `follow` is given the users before and after it, whether
+    /// or not anybody still waits.
+    pub(super) async fn update(
+        self: Arc<Self>,
+        update: Update,
+        follow: impl FnOnce(&Table, &Table) + Send + 'static,
+    ) -> Result<Changed, UsersError> {
+        self.with_file(move |users, mut known| async move {
+            let is_copy = matches!(update, Update::Copy(..));
+            let changed = users.sources.update(&known, update).await?;
+            let (before, after) = (users.all(), users.sources.with(&changed.stored));
+            known.clone_from(&changed.stored);
+            *users.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&after);
+            users.generation.fetch_add(1, Ordering::SeqCst);
+            if is_copy {
+                users.sharing.copied(&changed);
+            }
             follow(&before, &after);
-            self.sources.mark(&known).await;
-            Ok(removed)
-        };
+            if changed.unsaved.is_none() {
+                users.sources.mark(&known).await;
+            }
+            Ok(changed)
+        })
+        .await
+    }
+
+    /// The result that a change would have. This writes nothing.
+    pub(super) async fn plan(self: Arc<Self>, change: Change) -> Result<Changed, UsersError> {
+        self.with_file(|users, known| async move { users.sources.plan(&known, change).await }).await
+    }
+
+    /// Runs `work` on a thread that may wait for the disk, while nothing else uses the file.
+    async fn with_file<F: Future<Output = Result<Changed, UsersError>> + Send + 'static>(
+        self: Arc<Self>,
+        work: impl FnOnce(Arc<Self>, OwnedMutexGuard<Document>) -> F,
+    ) -> Result<Changed, UsersError> {
+        let known = Arc::clone(&self.stored).lock_owned().await;
+        let io = self.sources.io.clone();
         let stopped = || Err(UsersError::refused("the server is shutting down"));
-        on_own_thread(&io, "users", work).await.unwrap_or_else(stopped)
+        on_own_thread(&io, "users", work(self, known)).await.unwrap_or_else(stopped)
     }
 }
 

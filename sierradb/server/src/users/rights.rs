@@ -38,9 +38,10 @@ pub(crate) fn judge(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Re
         AnyCommand::EPSubFiltered(it) => judge_filter(io, user, &it.filter),
         AnyCommand::EWrite(write) => judge_write(io, user, write),
         AnyCommand::EGroup(command) => judge_group(io, user, command),
-        AnyCommand::AclDryRun(_) | AnyCommand::AclGenPass(_) | AnyCommand::CheckedHello(_) => {
-            Ok(())
-        }
+        AnyCommand::AclDryRun(_)
+        | AnyCommand::AclGenPass(_)
+        | AnyCommand::AclShare(_)
+        | AnyCommand::CheckedHello(_) => Ok(()),
         _ => Err(command_denied(user, entry)),
     }
 }

@@ -5,7 +5,7 @@
 //! If no line defines `default`, that user is open. A server that has restricted that user therefore refuses a file that has
 //! lost this line, unless `auth.password` is set. Only `ACL LOAD` accepts such a file, if it has other users.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,11 +13,13 @@ use sierradb_io::{Io, mutant};
 
 use super::document::{Document, Table};
 use super::error::UsersError;
+use super::notes::Snapshot;
 use super::user::User;
 use super::{file, marker};
 use crate::config::Config;
 use crate::limits::MAX_RULES;
 
+mod copy;
 pub(super) mod fuzz;
 
 /// Who a connection is before it logs in, if that needs no password; and who logs in without a name.
@@ -29,8 +31,8 @@ const FILE_NAME: &str = "users.acl";
 /// What does not change while a server runs.
 pub(super) struct Sources {
     pub(super) io: Io,
-    dir: PathBuf,
-    path: PathBuf,
+    pub(super) dir: PathBuf,
+    pub(super) path: PathBuf,
     /// Whether `auth.users_file` names the path. Then the file must exist.
     is_named: bool,
     /// The users of `auth.users`.
@@ -40,6 +42,7 @@ pub(super) struct Sources {
 }
 
 /// What is to be done with the file.
+#[derive(Clone)]
 pub(crate) enum Change {
     /// `ACL LOAD`.
     Load,
@@ -49,6 +52,7 @@ pub(crate) enum Change {
 }
 
 /// A change that writes the file.
+#[derive(Clone)]
 pub(crate) enum Edit {
     Set {
         name: Bytes,
@@ -68,6 +72,22 @@ pub(super) struct Changed {
     pub(super) stored: Document,
     /// How many users [`Edit::Remove`] has removed.
     pub(super) removed: usize,
+    /// Why the file was not updated, although the users are in effect.
+    pub(super) unsaved: Option<UsersError>,
+}
+
+/// A change of this node's users.
+pub(super) enum Update {
+    /// A change that concerns only the file.
+    Local(Change),
+    /// Makes the file a copy of the shared users. A change through this node also supplies the content that it has planned.
+    Copy(Snapshot, Option<Document>),
+}
+
+impl Changed {
+    fn to(stored: Document, removed: usize) -> Self {
+        Self { stored, removed, unsaved: None }
+    }
 }
 
 impl Sources {
@@ -83,17 +103,17 @@ impl Sources {
         })
     }
 
-    /// Reads the file at startup.
-    pub(super) async fn read_first(&self) -> Result<Document, UsersError> {
+    /// Reads the file at startup. Also returns whether it exists.
+    pub(super) async fn read_first(&self) -> Result<(Document, bool), UsersError> {
         let text = match self.is_named {
             true => Some(file::read(&self.io, &self.path).await?),
             false => file::read_if_present(&self.io, &self.path).await?,
         };
-        let stored = text.map(|text| self.parse(&text, &Document::default()));
+        let stored = text.as_ref().map(|text| self.parse(text, &Document::default()));
         let stored = stored.transpose()?.unwrap_or_else(Document::new);
         // If the directory cannot be read, opening the database fails next and reports that better.
         if self.defined_default(&stored).is_none()
-            && marker::exists(&self.io, &self.dir).await.unwrap_or(false)
+            && marker::REQUIRED.exists(&self.io, &self.dir).await.unwrap_or(false)
         {
             if self.password.is_none() && !mutant!(self.io, lost_users_start_open) {
                 return Err(UsersError::Vanished { path: self.path.clone() });
@@ -101,7 +121,12 @@ impl Sources {
             let path = self.path.display();
             tracing::warn!(target: "sierradb", "neither {path} nor auth.users defines the default user any more: it logs in with auth.password and has all permissions");
         }
-        Ok(stored)
+        Ok((stored, text.is_some()))
+    }
+
+    /// Whether the operator keeps the file elsewhere. The server then never replaces it with the shared users.
+    pub(super) async fn is_external(&self) -> bool {
+        self.is_named || self.io.disk().read_link(&self.path).await.is_ok_and(|it| it.is_some())
     }
 
     /// All users, if the file holds `stored`.
@@ -118,20 +143,51 @@ impl Sources {
 
     /// Records in the data directory whether the users require a login. A failure is logged: they are in force anyway.
     pub(super) async fn mark(&self, stored: &Document) {
-        if let Err(error) = marker::set(&self.io, &self.dir, self.is_restricted(stored)).await {
+        if let Err(error) =
+            marker::REQUIRED.set(&self.io, &self.dir, self.is_restricted(stored)).await
+        {
             tracing::warn!(target: "sierradb", "failed to update the file users.required: {error}. The current users are in effect, but if the users file is lost, the server may start without requiring a login. Check the disk, then restart");
         }
     }
 
-    /// Carries out a change. `known` is what the file held when it was last read or written. Durable on return.
-    pub(super) async fn change(
+    /// Carries out an update. `known` is what the file held when it was last read or written. Durable on return.
+    pub(super) async fn update(
+        &self,
+        known: &Document,
+        update: Update,
+    ) -> Result<Changed, UsersError> {
+        match update {
+            Update::Local(change) => self.change(known, change).await,
+            Update::Copy(shared, planned) => self.copy(known, &shared, planned).await,
+        }
+    }
+
+    async fn change(&self, known: &Document, change: Change) -> Result<Changed, UsersError> {
+        let Change::Write(edit) = change else { return self.plan(known, change).await };
+        let path = file::follow_links(&self.io, &self.path).await?;
+        let may_be_shared = self.is_named || path != self.path;
+        let _lock = if may_be_shared { Some(file::lock(&self.io, &path).await?) } else { None };
+        let old = file::read_if_present(&self.io, &path).await?;
+        let is_skipped = matches!(edit, Edit::Save) && mutant!(self.io, users_not_saved);
+        let changed = self.edit(known, (&path, old.as_deref()), edit)?;
+        if !is_skipped {
+            file::replace(&self.io, &path, old.as_deref(), changed.stored.text()?).await?;
+        }
+        Ok(changed)
+    }
+
+    /// The result that a change would have. This writes nothing.
+    pub(super) async fn plan(
         &self,
         known: &Document,
         change: Change,
     ) -> Result<Changed, UsersError> {
         let is_asked_for = matches!(change, Change::Load);
         let text = match change {
-            Change::Write(edit) => return self.write(known, edit).await,
+            Change::Write(edit) => {
+                let old = file::read_if_present(&self.io, &self.path).await?;
+                return self.edit(known, (&self.path, old.as_deref()), edit);
+            }
             Change::Reload if !self.is_named && known.users().next().is_none() => {
                 file::read_if_present(&self.io, &self.path).await?
             }
@@ -141,21 +197,25 @@ impl Sources {
         if !is_asked_for || stored.users().next().is_none() {
             self.refuse_to_open(known, &stored)?;
         }
-        Ok(Changed { stored, removed: 0 })
+        Ok(Changed::to(stored, 0))
     }
 
-    async fn write(&self, known: &Document, edit: Edit) -> Result<Changed, UsersError> {
-        let path = file::follow_links(&self.io, &self.path).await?;
-        let may_be_shared = self.is_named || path != self.path;
-        let _lock = if may_be_shared { Some(file::lock(&self.io, &path).await?) } else { None };
-        let old = file::read_if_present(&self.io, &path).await?;
+    /// Applies `edit` to the file at `path`, which holds `old`.
+    fn edit(
+        &self,
+        known: &Document,
+        (path, old): (&Path, Option<&str>),
+        edit: Edit,
+    ) -> Result<Changed, UsersError> {
         let is_save = matches!(edit, Edit::Save);
-        let mut stored = match &old {
+        let mut stored = match old {
             Some(text) if is_save && is_blank(text) => known.clone(),
             Some(_) if mutant!(self.io, users_edit_lost) => known.clone(),
             Some(text) => self.parse(text, known)?,
             // Another node may have changed users that this one would bring back.
-            None if self.is_named && !is_save => return Err(UsersError::Missing { path }),
+            None if self.is_named && !is_save => {
+                return Err(UsersError::Missing { path: path.to_owned() });
+            }
             None => known.clone(),
         };
         self.refuse_to_open(known, &stored)?;
@@ -167,13 +227,9 @@ impl Sources {
             Edit::AdoptLimited(lines) => {
                 self.adopt(&mut stored, &lines, |user| !user.is_unlimited())?
             }
-            Edit::Save if mutant!(self.io, users_not_saved) => {
-                return Ok(Changed { stored, removed });
-            }
             Edit::Save => {}
         }
-        file::replace(&self.io, &path, old.as_deref(), stored.text()?).await?;
-        Ok(Changed { stored, removed })
+        Ok(Changed::to(stored, removed))
     }
 
     fn parse(&self, text: &str, known: &Document) -> Result<Document, UsersError> {
@@ -183,7 +239,9 @@ impl Sources {
         let path = self.path.display().to_string();
         let mut stored = Document::parse(&self.io, &path, text, known)?;
         stored.remove_copies_of(&self.fixed);
-        if let Some(user) = stored.users().find(|user| self.fixed.contains_key(&user.name)) {
+        // The shared users may have any name. The settings take precedence over them.
+        let is_doubled = |user: &&Arc<User>| self.fixed.contains_key(&user.name);
+        if let Some(user) = stored.users().find(is_doubled).filter(|_| stored.stamp.is_none()) {
             let name = &user.name;
             let cause = format!("user {name} is defined in both auth.users and {path}; remove one");
             return Err(UsersError::refused(cause));

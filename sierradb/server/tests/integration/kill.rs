@@ -27,6 +27,7 @@ mod released;
 mod rot;
 mod rules;
 mod same_id;
+mod users;
 mod writers;
 
 use std::collections::BTreeSet;

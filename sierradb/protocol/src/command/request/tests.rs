@@ -102,6 +102,7 @@ fn added_requests_round_trip_and_are_no_base_commands() {
 
     let hello = format!("HELLO 3 AUTH ann hush SETNAME n DATABASE_ID {KEY}");
     let added = [
+        ("ACL SHARE", "acl|share"),
         ("ACL GENPASS 5", "acl|genpass"),
         ("ACL DRYRUN ann AUTH hush", "acl|dryrun"),
         (&hello, "hello"),

@@ -202,7 +202,7 @@ fn print_restored(
     args: &RestoreArgs,
     restored: &Restored,
 ) -> std::io::Result<()> {
-    let Restored { moment, holes, missing_events, key_rule, .. } = restored;
+    let Restored { moment, holes, missing_events, key_rule, has_users, .. } = restored;
     let mut out = console.out();
     let mut lost_events = *missing_events;
     for HoleLoss { bucket_id, segment, offset, cause, partitions, unknown_streams, .. } in holes {
@@ -252,10 +252,15 @@ fn print_restored(
     if *key_rule != KeyRule::default() {
         writeln!(out, "Start the server with partition.key_rule = \"{}\".", key_rule.name())?;
     }
-    writeln!(
-        out,
-        "Backups do not include users: the restored server requires no login until you copy users.acl or set auth.password. Clients that have read later events must rewind to this snapshot."
-    )
+    let users = match has_users {
+        true => {
+            "The stored users and their password hashes are those of this snapshot, so repeat any later changes of users. Backups do not include auth.password and auth.users."
+        }
+        false => {
+            "This snapshot has no users: the restored server requires no login until you copy users.acl or set auth.password."
+        }
+    };
+    writeln!(out, "{users} Clients that have read later events must rewind to this snapshot.")
 }
 
 /// Prints an error, and `advice` unless it is empty. Returns the exit code.

@@ -71,7 +71,7 @@ pub async fn check_users_file(io: &Io, dir: &Path, input: UsersInput<'_>) -> boo
 async fn start(sources: &Sources, file: &[u8]) -> Result<Document, String> {
     let file = Bytes::copy_from_slice(file);
     sources.io.replace_file(&sources.dir, FILE_NAME, file).await.expect("the disk works");
-    sources.read_first().await.map_err(|error| error.to_string())
+    sources.read_first().await.map(|(stored, _)| stored).map_err(|error| error.to_string())
 }
 
 /// Makes a change, checks what it has done to the file, and returns the users that are stored afterwards.
@@ -93,7 +93,7 @@ async fn check_change(sources: &Sources, before: Document, change: &str) -> Docu
         return before;
     };
     let after = changed.stored;
-    let restarted = sources.read_first().await.expect("a written file is valid");
+    let (restarted, _) = sources.read_first().await.expect("a written file is valid");
     assert_eq!(contents(&restarted), contents(&after));
     let loaded = sources.change(&before, Change::Load).await.expect("a written file is valid");
     assert_eq!(contents(&loaded.stored), contents(&after));

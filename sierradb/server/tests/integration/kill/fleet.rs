@@ -164,7 +164,19 @@ impl Unit {
 
 /// One server and two that have joined it, with all copies in place.
 pub(crate) fn grown(settings: &[(&'static str, &'static str)]) -> [Unit; 3] {
-    let mut first = Unit::new(&["--allow-join"], settings);
+    grow(Unit::new(&[], settings), settings)
+}
+
+/// The same from a directory that an earlier release could have created: it has no feature flag, and does not share users.
+pub(crate) fn upgraded(settings: &[(&'static str, &'static str)]) -> [Unit; 3] {
+    let mut first = Unit::new(&[], settings);
+    first.start().logs(READY);
+    std::fs::remove_file(first.kill().dir().join("users.new")).unwrap();
+    grow(first, settings)
+}
+
+fn grow(mut first: Unit, settings: &[(&'static str, &'static str)]) -> [Unit; 3] {
+    first.flags.push("--allow-join".to_owned());
     first.start().logs(READY);
     let [second, third] = [(); 2].map(|()| {
         let mut unit = Unit::joining(&first, settings);

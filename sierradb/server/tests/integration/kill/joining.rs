@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use crate::kill::fleet::{READY, Unit, eventually, grown};
+use crate::kill::fleet::{READY, Unit, eventually, upgraded};
 use crate::kill::raw::Reply;
 
 const SECRET: (&str, &str) = ("SIERRA_CLUSTER_SECRET", "sixteen letters!");
@@ -61,7 +61,7 @@ fn a_join_that_fails_leaves_no_member_behind() {
 
 #[test]
 fn a_secret_is_set_one_node_at_a_time_and_an_open_node_is_reported() {
-    let mut units = grown(&[]);
+    let mut units = upgraded(&[]);
     for settings in [&[SECRET, ("SIERRA_CLUSTER_PREVIOUS_SECRET", "none")][..], &[SECRET]] {
         for unit in &mut units {
             unit.settings = settings.to_vec();

@@ -1,0 +1,110 @@
+use sierradb::{Database, DatabaseOptions, Feature};
+use sierradb_io::Prng;
+use sierradb_io::sim::run;
+
+use super::*;
+
+async fn open(io: &Io) -> Store {
+    let options = DatabaseOptions {
+        partition_count: 1,
+        bucket_count: 1,
+        segment_size_bytes: 128 << 10,
+        min_free_bytes: 0,
+        ..DatabaseOptions::default()
+    };
+    let store =
+        Store::from(Database::open_with(io.clone(), "/data".as_ref(), options).await.unwrap());
+    store.enable(Feature::Users).await.unwrap();
+    store
+}
+
+fn line(name: &str, patterns: u64) -> (String, String) {
+    let patterns: Vec<_> = (0..patterns).map(|it| format!(" ~größe-{it}")).collect();
+    (name.to_owned(), format!("user {name} on{}", patterns.concat()))
+}
+
+async fn users(notes: Notes<'_>) -> Option<Snapshot> {
+    match notes.read().await.unwrap() {
+        Found::Users(snapshot) => Some(snapshot),
+        Found::Nothing(_) | Found::Damaged => None,
+    }
+}
+
+#[test]
+fn a_reader_finds_what_was_written_and_needs_few_notes() {
+    run(0, |host| async move {
+        let (io, mut random) = (host.boot(), Prng::new(1));
+        let notes = Notes { io: &io, store: &open(&io).await };
+        let mut model = Lines::new();
+        let mut written = notes.replace((model.clone(), 1), after(0)).await.unwrap();
+        for round in 0..200 {
+            // One change exceeds a transaction.
+            let (name, text) =
+                line(&format!("u{}", random.below(8)), if round == 150 { 4_000 } else { 2 });
+            let text = Some(text).filter(|_| round == 150 || random.below(3) > 0);
+            match &text {
+                Some(text) => model.insert(name.clone(), text.clone()),
+                None => model.remove(&name),
+            };
+            written = notes.change(written, &[(name, text)].into()).await.unwrap();
+            let read = users(notes).await.unwrap();
+            assert_eq!((&read.lines, read.position), (&model, written.position));
+            assert!(read.position.version - read.start <= USERS_CHANGES_PER_REPLACEMENT + 1);
+        }
+    });
+}
+
+#[test]
+fn an_outdated_change_is_refused() {
+    run(0, |host| async move {
+        let io = host.boot();
+        let notes = Notes { io: &io, store: &open(&io).await };
+        let base = notes.replace(([line("ann", 0)].into(), 1), after(0)).await.unwrap();
+        let removal = Difference::from([("ann".to_owned(), None)]);
+        notes.change(base.clone(), &removal).await.unwrap();
+        let again = notes.change(base, &removal).await;
+        assert!(matches!(again, Err(AppendError::WrongVersion { .. })));
+    });
+}
+
+#[test]
+fn an_interrupted_replacement_has_no_effect() {
+    run(0, |host| async move {
+        let io = host.boot();
+        let notes = Notes { io: &io, store: &open(&io).await };
+        let part = || notes.append((PART, "user eve on\n".into()), ExpectedVersion::Any, 0);
+        part().await.unwrap();
+        assert!(matches!(notes.read().await, Ok(Found::Nothing(1))));
+        notes.replace(([line("ann", 0)].into(), 1), after(1)).await.unwrap();
+        part().await.unwrap();
+        let (name, text) = line("bob", 0);
+        notes.change(users(notes).await.unwrap(), &[(name, Some(text))].into()).await.unwrap();
+        assert_eq!(users(notes).await.unwrap().lines, [line("ann", 0), line("bob", 0)].into());
+    });
+}
+
+#[test]
+fn a_note_that_cannot_be_understood_is_never_skipped() {
+    let strange = [
+        (sierradb::repair::LOST_EVENT_NAME, ""),
+        (CHANGED, ""),
+        (CHANGED, "1 0\nrevoke ann"),
+        (CHANGED, "1 18446744073709551615\n"),
+        (REPLACED, "1 18446744073709551615\n"),
+        (REPLACED, "1 1\n"),
+    ];
+    for (name, payload) in strange {
+        run(0, |host| async move {
+            let io = host.boot();
+            let notes = Notes { io: &io, store: &open(&io).await };
+            let append = |content| notes.append(content, ExpectedVersion::Any, 1);
+            notes.replace(([line("ann", 0)].into(), 1), after(0)).await.unwrap();
+            append((name, payload.into())).await.unwrap();
+            assert!(matches!(notes.read().await, Ok(Found::Damaged)), "{name} {payload}");
+            append((CHANGED, "1 0\nuser bob on".into())).await.unwrap();
+            assert!(matches!(notes.read().await, Ok(Found::Damaged)), "{name} {payload}");
+            notes.replace((Lines::new(), 2), ExpectedVersion::Any).await.unwrap();
+            assert!(users(notes).await.unwrap().lines.is_empty());
+        });
+    }
+}

@@ -1,0 +1,46 @@
+//! The comment in a users file that says which version of the shared users it is a copy of.
+
+use std::fmt;
+
+use uuid::Uuid;
+
+const START: &str = "# Copy of the shared users (do not edit this line):";
+
+/// The newest note of the stream `users`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Position {
+    /// The number of notes.
+    pub(super) version: u64,
+    /// The event id of the note. The version would not do, because `recover` can give a version to another note.
+    pub(super) id: Uuid,
+    /// Rises with each `ACL SHARE`, also across a loss of notes.
+    pub(super) epoch: u64,
+}
+
+/// The origin of a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Stamp {
+    pub(super) position: Position,
+    /// The digest of the users as they were copied, which reveals later edits.
+    pub(super) digest: u64,
+}
+
+impl Stamp {
+    /// Returns `None` for any other line.
+    pub(super) fn parse(line: &str) -> Option<Self> {
+        let words: Vec<&str> = line.strip_prefix(START)?.split_whitespace().collect();
+        let ["version", version, "note", id, "epoch", epoch, "digest", digest] = words[..] else {
+            return None;
+        };
+        let version = version.parse().ok().filter(|version| *version > 0)?;
+        let position = Position { version, id: id.parse().ok()?, epoch: epoch.parse().ok()? };
+        Some(Self { position, digest: digest.parse().ok()? })
+    }
+}
+
+impl fmt::Display for Stamp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { position: Position { version, id, epoch }, digest } = self;
+        write!(f, "{START} version {version} note {id} epoch {epoch} digest {digest}")
+    }
+}

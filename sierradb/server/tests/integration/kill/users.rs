@@ -1,0 +1,241 @@
+//! Shared users with real processes: clusters, restarts, edited files and restores.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::kill::fleet::{READY, Unit, eventually, grown, upgraded};
+use crate::kill::raw::Reply;
+
+const ADMIN: &[&str] = &["admin", "secret"];
+const JOIN_AS_ADMIN: &[(&str, &str)] =
+    &[("SIERRA_CLUSTER_JOIN_USER", "admin"), ("SIERRA_CLUSTER_JOIN_PASSWORD", "secret")];
+
+fn ok(unit: &Unit, login: &[&str], request: &str) {
+    let reply = unit.ask(login, request).unwrap();
+    assert!(!matches!(reply, Reply::Error(_)), "{request}: {reply:?}");
+}
+
+fn error(unit: &Unit, login: &[&str], request: &str) -> String {
+    match unit.ask(login, request).unwrap() {
+        Reply::Error(text) => text,
+        other => panic!("{request}: {other:?}"),
+    }
+}
+
+/// The names of its users, separated by spaces.
+fn names(unit: &Unit, login: &[&str]) -> String {
+    let Some(Reply::List(names)) = unit.ask(login, "ACL USERS") else { panic!("no users") };
+    let text = |name| if let Reply::Text(name) = name { name } else { panic!("{name:?}") };
+    String::from_utf8(names.into_iter().map(text).collect::<Vec<_>>().join(&b' ')).unwrap()
+}
+
+/// Waits until each node has these users. A busy machine can take longer than the second for which a change waits.
+fn agree<'a>(units: impl IntoIterator<Item = &'a Unit>, login: &[&str], wanted: &str) {
+    for unit in units {
+        let is_admitted = || matches!(unit.ask(login, "PING"), Some(Reply::Text(_)));
+        eventually(wanted, || (is_admitted() && names(unit, login) == wanted).then_some(()));
+    }
+}
+
+fn close(unit: &Unit) {
+    ok(unit, &[], "ACL SETUSER admin on >secret ~* +@all");
+    ok(unit, ADMIN, "ACL SETUSER default off");
+}
+
+fn file(unit: &Unit, name: &str) -> String {
+    std::fs::read_to_string(unit.dir().join(name)).unwrap()
+}
+
+fn edit(unit: &Unit, change: impl Fn(String) -> String) {
+    std::fs::write(unit.dir().join("users.acl"), change(file(unit, "users.acl"))).unwrap();
+}
+
+fn tool(words: &[&str], paths: &[(&str, &Path)]) -> String {
+    let mut tool = Command::new(env!("CARGO_BIN_EXE_sierradb"));
+    tool.env_clear().args(words);
+    for (flag, path) in paths {
+        tool.arg(flag).arg(path);
+    }
+    let output = tool.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Backs `unit` up, and starts a server from that backup.
+fn restored(unit: &Unit) -> Unit {
+    let (folder, mut copy) = (tempfile::tempdir().unwrap(), Unit::new(&[], &[]));
+    let (mirror, server) = (folder.path().join("mirror"), unit.client.to_string());
+    let backup = ["backup", "--server", &server, "--user", "admin", "--password", "secret"];
+    tool(&backup, &[("--to", &mirror)]);
+    let said = tool(&["restore"], &[("--from", &mirror), ("--dir", &copy.dir())]);
+    assert!(said.contains("password hashes are those of this snapshot"), "{said}");
+    copy.start().logs(READY);
+    copy
+}
+
+#[test]
+fn a_user_exists_on_all_nodes_on_a_later_one_and_after_a_restore_until_it_is_deleted() {
+    let [first, second, mut third] = grown(&[]);
+    close(&second);
+    agree([&first, &third], ADMIN, "admin default");
+    ok(&third, ADMIN, "ACL SETUSER shop on >pw ~order-* +@all -@admin");
+    agree([&first, &second], ADMIN, "admin default shop");
+
+    let mut fourth = Unit::joining(&first, JOIN_AS_ADMIN);
+    fourth.start().logs(READY);
+    for unit in [&fourth, &restored(&second)] {
+        assert!(error(unit, &[], "ESVER order-1").starts_with("NOAUTH"));
+        ok(unit, &["shop", "pw"], "EAPPEND order-1 Placed");
+        assert!(error(unit, &["shop", "pw"], "ESVER salary-1").starts_with("NOPERM"));
+    }
+
+    third.kill();
+    // The killed node may have led bucket 0.
+    eventually("the deletion", || {
+        matches!(fourth.ask(ADMIN, "ACL DELUSER shop"), Some(Reply::Number(_))).then_some(())
+    });
+    third.start().logs(READY);
+    agree([&first, &second, &third, &fourth], ADMIN, "admin default");
+    assert!(!file(&third, "users.acl").contains("shop"));
+}
+
+#[test]
+fn an_upgraded_cluster_keeps_the_users_of_each_node_until_acl_share() {
+    let [first, second, mut third] = upgraded(&[]);
+    ok(&first, &[], "ACL SETUSER ann on >a ~* +@all");
+    ok(&second, &[], "ACL SETUSER bob on >b ~* +@all");
+    ok(&second, &["bob", "b"], "ACL SETUSER default off");
+    assert_eq!(names(&first, &[]), "ann default");
+    assert!(file(&first, "manifest").contains("requires =\n"));
+
+    third.kill();
+    assert!(error(&first, &[], "ACL SHARE").contains("node 2"));
+    third.start().logs(READY);
+    first.orders(&[], "wait");
+    ok(&first, &[], "ACL SHARE");
+    ok(&first, &[], "ACL SHARE");
+    agree([&first, &second, &third], &["ann", "a"], "ann default");
+    assert!(file(&second, "users.acl.local").contains("user bob on"));
+    // The shared users have no line for `default`, which must not open this node.
+    assert!(error(&second, &[], "ESVER s").starts_with("NOAUTH"));
+}
+
+#[test]
+fn concurrent_changes_of_one_user_are_all_kept() {
+    let units = grown(&[]);
+    std::thread::scope(|scope| {
+        for (at, unit) in units.iter().enumerate() {
+            scope.spawn(move || {
+                (0..5).for_each(|it| ok(unit, &[], &format!("ACL SETUSER u ~p{at}-{it}")))
+            });
+        }
+    });
+    for unit in &units {
+        let count = || unit.ask(&[], "ACL GETUSER u").unwrap().text("keys").split(' ').count();
+        eventually("all patterns", || (count() == 15).then_some(()));
+    }
+}
+
+#[test]
+fn edits_of_a_copy_are_shared_on_request_and_never_undo_other_changes() {
+    let [first, second, mut third] = grown(&[]);
+    ok(&first, &[], "ACL SETUSER ann on");
+    agree([&second, &third], &[], "ann default");
+    let outdated = file(&second, "users.acl");
+
+    edit(&second, |text| text + "# the night shift\nuser bob on >b\n");
+    ok(&first, &[], "ACL DELUSER ann");
+    agree([&second], &[], "default");
+    ok(&second, &[], "ACL LOAD");
+    agree([&first, &second, &third], &[], "bob default");
+    assert!(file(&second, "users.acl").contains("# the night shift\nuser bob on #"));
+
+    edit(&second, |_| outdated.clone());
+    assert!(error(&second, &[], "ACL LOAD").contains("send ACL SAVE"));
+    ok(&second, &[], "ACL SAVE");
+    assert!(!file(&second, "users.acl").contains("ann"));
+
+    edit(third.kill(), |text| text + "user cat on\n");
+    third.start().logs(READY);
+    agree([&first, &second, &third], &[], "bob cat default");
+}
+
+#[test]
+fn a_node_without_a_majority_admits_its_users_and_refuses_changes() {
+    let [mut first, mut second, mut third] = grown(&[]);
+    close(&first);
+    agree([&third], ADMIN, "admin default");
+    for unit in [&mut first, &mut second, &mut third] {
+        unit.kill();
+    }
+    third.start().logs(READY);
+    assert!(error(&third, &[], "ESVER s").starts_with("NOAUTH"));
+    assert!(error(&third, ADMIN, "ACL SETUSER eve on").starts_with("CLUSTERDOWN"));
+    assert_eq!(names(&third, ADMIN), "admin default");
+
+    // Without its copy, the node must wait for the log.
+    for name in ["users.acl", "users.required"] {
+        std::fs::remove_file(third.kill().dir().join(name)).unwrap();
+    }
+    third.start().logs("will not serve clients until it has read the shared users");
+    assert!(!third.log().contains(READY));
+    first.start();
+    third.logs(READY);
+    assert!(error(&third, &[], "ESVER s").starts_with("NOAUTH"));
+}
+
+#[test]
+fn users_in_the_settings_stay_local_and_take_precedence() {
+    let [first, mut second, third] = grown(&[]);
+    ok(&first, &[], "ACL SETUSER ann on >shared ~* +@all");
+    second.settings = vec![("SIERRA_AUTH_USERS", "user ann on >local ~* +@all\nuser own on")];
+    second.kill().start().logs(READY);
+    first.orders(&[], "wait");
+    ok(&second, &["ann", "local"], "ACL SETUSER bob on");
+    agree([&first, &third], &["ann", "shared"], "ann bob default");
+    assert!(error(&second, &[], "AUTH ann shared").starts_with("WRONGPASS"));
+}
+
+#[test]
+fn the_first_nodes_of_a_cluster_take_the_users_of_the_one_that_has_some() {
+    let mut units =
+        [0, 1, 2].map(|it| Unit::new(&["--node-count", "3", "--node-index", &it.to_string()], &[]));
+    let seeds = units.each_ref().map(Unit::multiaddr).join(",").leak();
+    std::fs::create_dir(units[2].dir()).unwrap();
+    let users = "user default off\nuser admin on >secret ~* +@all\nuser old on\n";
+    std::fs::write(units[2].dir().join("users.acl"), users).unwrap();
+    for unit in &mut units {
+        unit.settings = vec![("SIERRA_CLUSTER_SEEDS", seeds)];
+        unit.start();
+    }
+    for unit in &units {
+        unit.logs(READY);
+        assert!(error(unit, &[], "ESVER s").starts_with("NOAUTH"));
+    }
+    agree(&units, ADMIN, "admin default old");
+    ok(&units[0], ADMIN, "ACL DELUSER old");
+    agree(&units, ADMIN, "admin default");
+}
+
+#[test]
+fn the_file_of_a_single_server_decides_and_its_backups_follow() {
+    let mut unit = Unit::new(&[], &[]);
+    unit.start().logs(READY);
+    close(&unit);
+    ok(&unit, ADMIN, "ACL SETUSER ann on");
+    // It could still join a cluster.
+    assert!(file(&unit, "manifest").contains("requires =\n"));
+    ok(&unit, ADMIN, "EAPPEND s E");
+    assert_eq!(names(&restored(&unit), ADMIN), "admin ann default");
+
+    edit(unit.kill(), |text| text.replace("user ann", "user bob"));
+    unit.start().logs(READY);
+    assert_eq!(names(&unit, ADMIN), "admin bob default");
+    assert_eq!(names(&restored(&unit), ADMIN), "admin bob default");
+
+    unit.flags.push("--allow-join".to_owned());
+    unit.kill().start().logs(READY);
+    let mut second = Unit::joining(&unit, JOIN_AS_ADMIN);
+    second.start().logs(READY);
+    assert_eq!(names(&second, ADMIN), "admin bob default");
+}
