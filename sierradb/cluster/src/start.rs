@@ -471,3 +471,87 @@ fn first_replicas(
     let ids = |holders: Vec<NodeId>| holders.into_iter().map(|node| node.0.into()).collect();
     Members { own: own.0.into(), voters: buckets.map(|(it, holders)| (it, ids(holders))).collect() }
 }
+
+#[cfg(test)]
+mod tests {
+    use sierradb::replica::Standing;
+    use sierradb_io::sim::{
+        CrashKind, CrashPoint, Metadata, SectorWrites, SimConfig, SimHost, run_with, search_size,
+    };
+
+    use super::*;
+
+    const DIR: &str = "/data";
+
+    /// Opens the directory as a server opens that of a first node: unless it is a member, it first checks whether the
+    /// directory is empty.
+    async fn start_first_node(io: &Io) -> Result<(), StartError> {
+        let dir = Path::new(DIR);
+        if !Node::belonging(io, dir).await?.is_some_and(|it| it.is_member) {
+            Node::require_empty(io, dir).await?;
+        }
+        let database = DatabaseOptions {
+            partition_count: 2,
+            bucket_count: 2,
+            segment_size_bytes: 64 << 10,
+            min_free_bytes: 0,
+            ..DatabaseOptions::default()
+        };
+        let options = NodeOptions::new(dir.to_owned(), database, Beginning::Alone { factor: 3 });
+        let node = Node::open(io.clone(), NodeId(1), options).await?;
+        let starts = node.logs.iter().map(|log| log.take_start().unwrap());
+        let starts = starts.map(|start| (start.replica, start.standing));
+        assert_eq!(starts.collect::<Vec<_>>(), vec![(1, Standing::Sound); 2]);
+        node.database.close().await;
+        Ok(())
+    }
+
+    /// Loses power at this disk operation of each of two startups, then starts again. Returns whether the first was hit.
+    async fn interrupt_first_starts(host: SimHost, operation: u64) -> Result<bool, StartError> {
+        for attempt in 0..2 {
+            let io = host.boot();
+            host.crash_at(CrashPoint::Completion(operation), CrashKind::Power);
+            let started = host.until_crash(start_first_node(&io)).await;
+            if host.is_up() {
+                return started.transpose().map(|_| attempt > 0);
+            }
+        }
+        start_first_node(&host.boot()).await.map(|()| true)
+    }
+
+    #[test]
+    fn a_first_node_finishes_creating_its_directory_after_a_power_loss() {
+        for seed in 0..search_size(2, 20) {
+            let metadata = if seed % 2 == 0 { Metadata::Journal } else { Metadata::Loose };
+            for operation in 1.. {
+                let config =
+                    SimConfig { metadata, sectors: SectorWrites::Torn, ..SimConfig::default() };
+                let seed = seed * 1_000 + operation;
+                let hit = run_with(seed, config, |host| interrupt_first_starts(host, operation));
+                if !hit.unwrap_or_else(|error| panic!("seed {seed}: {error}")) {
+                    assert!(operation > 20, "a startup has more disk operations than {operation}");
+                    break;
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_first_node_replaces_a_state_file_whose_first_write_was_lost_or_torn() {
+        for content in [&[][..], &[0; 8192], &[7; 8192]] {
+            run_with(1, SimConfig::default(), |host| async move {
+                start_first_node(&host.boot()).await.unwrap();
+                host.kill();
+                for (path, _) in host.files() {
+                    let is_later =
+                        path.starts_with("/data/buckets/00000") || path.ends_with("cluster");
+                    assert!(!is_later || host.remove_file(path));
+                }
+                let state = "/data/buckets/00000/state";
+                host.put_file(state, content);
+                start_first_node(&host.boot()).await.unwrap();
+                assert_ne!(host.durable_image(state).unwrap(), content);
+            });
+        }
+    }
+}

@@ -180,7 +180,7 @@ async fn read_state(
         Ok::<_, DiskError>(settings.ends.of(bucket_id).is_some() || has_segments(io, dir).await?)
     };
     let found = match Slots::read(io, dir, unreadable).await? {
-        Found::BothDamaged if is_shared && !has_begun().await? => Found::Nothing, // its first write was torn
+        Found::BothDamaged if !has_begun().await? => Found::Nothing, // its first write was torn
         found => found,
     };
     let state = match found {

@@ -146,7 +146,18 @@ pub(super) async fn has_replica(io: &Io, dir: &Path) -> Result<bool, DiskError> 
         return delete_files(io, dir).await.map(|()| false);
     }
     let is_log = |name: &str| matches!(SegmentFile::parse(name), Some((SegmentFile::Log, _)));
-    Ok(entries.iter().any(|entry| entry.name == STATE_NAME || is_log(&entry.name)))
+    if entries.iter().any(|entry| is_log(&entry.name)) {
+        return Ok(true);
+    }
+    if entries.iter().all(|entry| entry.name != STATE_NAME) {
+        return Ok(false);
+    }
+    // The state is durable before the first segment is created. Without either, the creation of a replica was interrupted,
+    // and that replica has neither voted nor stored anything.
+    Ok(match Slots::read(io, dir, Unreadable::IsDamage).await? {
+        Found::Nothing | Found::BothDamaged => false,
+        Found::State(_) | Found::Unreadable(_) => true,
+    })
 }
 
 async fn finish_removal(io: &Io, dir: &Path) -> Result<(), DiskError> {
@@ -202,7 +213,7 @@ async fn renew_state(io: &Io, dir: &Path, mut state: State) -> Result<(), DiskEr
     io.remove_if_present(&dir.join(STATE_NAME)).await?;
     let mut slots = Slots::open(io, dir, state).await?;
     if let Err(error) = slots.save(|_| {}).await {
-        // A start would take an empty state file for the remains of a replica whose log is lost.
+        // Beside a log, startup would take an empty state file for that of a replica that has lost its votes.
         io.remove_if_present(&dir.join(STATE_NAME)).await?;
         return Err(error);
     }
