@@ -17,7 +17,6 @@ use super::replace::{self, Replacement};
 use super::tail::{self, LostPartition};
 use crate::base::limits::{START_READ_ATTEMPTS, START_READ_PAUSE};
 use crate::directory::data_dir::bucket_dir;
-use crate::directory::log_ends;
 use crate::index::lookup::Damage;
 use crate::recovery::diagnosis::{self, Before};
 use crate::segment::event_codec::EVENT_HEADER_LEN;
@@ -112,8 +111,7 @@ pub async fn accept_hole(io: &Io, dir: &Path, accepted: &HoleLoss) -> Result<(),
     let header = before.segment.header();
     let kept_index = header.first_index - 1;
     let replacement = Replacement { first: header.number, last, kept_index };
-    log_ends::forget(io, dir, accepted.bucket_id).await?; // the new log may be shorter
-    replacement.make(io, &case.dir).await
+    replacement.make(io, dir, accepted.bucket_id).await
 }
 
 /// Finishes a repair of bucket `bucket_id` that was interrupted after it was accepted; false if there is none.
@@ -123,11 +121,7 @@ pub async fn accept_hole(io: &Io, dir: &Path, accepted: &HoleLoss) -> Result<(),
 pub async fn finish_repair(io: &Io, dir: &Path, bucket_id: u16) -> Result<bool, RepairError> {
     let _lock = lock(io, dir).await?;
     tail::settings(io, dir, bucket_id).await?; // it exists
-    let is_finished = replace::finish(io, &bucket_dir(dir, bucket_id)).await?;
-    if is_finished {
-        log_ends::forget(io, dir, bucket_id).await?;
-    }
-    Ok(is_finished)
+    replace::finish(io, dir, bucket_id).await
 }
 
 async fn before(io: &Io, dir: &Path, bucket_id: u16) -> Result<Before, RepairError> {

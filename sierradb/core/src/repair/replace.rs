@@ -1,5 +1,8 @@
 //! Swaps replacement segments in for corrupt ones. A marker file exists throughout the swap. It keeps the bucket from
 //! opening, and lets the next repair resume after an interruption.
+//!
+//! The records that prove how long the old log was are changed only while the marker is durable. So after a crash, either they
+//! still show the loss, or the marker keeps the bucket closed.
 
 use std::path::Path;
 
@@ -10,8 +13,8 @@ use super::error::RepairError;
 use super::keep;
 use super::new_log::{NEW_SUFFIX, new_name};
 use crate::cache::fetch::read;
-use crate::directory::data_dir::REPLACING_NAME;
-use crate::directory::log_ends::files_of;
+use crate::directory::data_dir::{REPLACING_NAME, bucket_dir};
+use crate::directory::log_ends::{self, files_of};
 use crate::directory::state_file::{Found, Slots, State};
 use crate::index::lookup::damage_notes;
 use crate::recovery::tail_scan::holds_bytes;
@@ -53,18 +56,24 @@ impl Replacement {
         (found.encode() == bytes.as_slice()).then_some(found)
     }
 
-    /// Replaces the segments of the bucket in `dir`. The new ones are durable, but for their names.
+    /// Replaces the segments of a bucket in the data directory `root`. The new ones are durable, but for their names.
     ///
     /// # Errors
     /// The disk's; then [`finish`] goes on, or nothing has happened.
-    pub(super) async fn make(self, io: &Io, dir: &Path) -> Result<(), RepairError> {
+    pub(super) async fn make(
+        self,
+        io: &Io,
+        root: &Path,
+        bucket_id: u16,
+    ) -> Result<(), RepairError> {
+        let dir = &bucket_dir(root, bucket_id);
         if let Err(error) = self.begin(io, dir).await {
             if !has(io, dir, REPLACING_NAME).await? {
                 clear_new(io, dir).await?; // there may be no room
             }
             return Err(error.into());
         }
-        self.carry_out(io, dir).await
+        self.carry_out(io, root, bucket_id).await
     }
 
     async fn begin(self, io: &Io, dir: &Path) -> Result<(), DiskError> {
@@ -81,7 +90,9 @@ impl Replacement {
         io.disk().sync_dir(dir).await
     }
 
-    async fn carry_out(self, io: &Io, dir: &Path) -> Result<(), RepairError> {
+    async fn carry_out(self, io: &Io, root: &Path, bucket_id: u16) -> Result<(), RepairError> {
+        let dir = &bucket_dir(root, bucket_id);
+        log_ends::forget(io, root, bucket_id).await?; // the new log may be shorter
         // Neither a slot nor a checkpoint may tell of a log that is no longer there.
         if let Found::State(state) = Slots::read(io, dir, Unreadable::IsDamage).await? {
             let mut slots = Slots::open(io, dir, state).await?;
@@ -128,11 +139,12 @@ impl Replacement {
     }
 }
 
-/// Goes on with a replacement that was interrupted in the bucket in `dir`; false if there is none.
+/// Goes on with a replacement that was interrupted in a bucket of the data directory `root`; false if there is none.
 ///
 /// # Errors
 /// The disk's; it can be tried again.
-pub(super) async fn finish(io: &Io, dir: &Path) -> Result<bool, RepairError> {
+pub(super) async fn finish(io: &Io, root: &Path, bucket_id: u16) -> Result<bool, RepairError> {
+    let dir = &bucket_dir(root, bucket_id);
     let path = dir.join(REPLACING_NAME);
     let file = match io.disk().open(&path, OpenOptions::READ).await {
         Err(error) if error.kind == DiskErrorKind::NotFound => {
@@ -143,7 +155,9 @@ pub(super) async fn finish(io: &Io, dir: &Path) -> Result<bool, RepairError> {
     };
     let bytes = read(file.as_ref(), 0, LEN).await?;
     let replacement = Replacement::decode(&bytes).ok_or(RepairError::Interrupted { path })?;
-    replacement.carry_out(io, dir).await?;
+    // The process that created the marker may have been killed before its name was durable.
+    io.disk().sync_dir(dir).await?;
+    replacement.carry_out(io, root, bucket_id).await?;
     Ok(true)
 }
 

@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use sierradb_io::sim::{CrashKind, CrashPoint, Metadata, SimConfig, SimHost, Survival};
 use sierradb_io::{Io, os};
 use uuid::Uuid;
 
@@ -255,6 +256,81 @@ fn a_bucket_without_its_directory_is_repaired_durably() {
             }
             host.power_loss();
             assert!(!host.boot().disk().list(&file(dir, "")).await.unwrap().is_empty());
+        });
+    }
+}
+
+/// Creates a bucket in `/data` and removes its files, so that only the file `ends` proves that it had events.
+async fn lose_all_files(host: &SimHost) -> (Io, HoleLoss) {
+    let (io, dir) = (host.boot(), Path::new("/data"));
+    let db = Database::open_with(io.clone(), dir, options()).await.unwrap();
+    let stream = StreamId::new("s").unwrap();
+    db.append(&stream, crate::EventData::new("E", "lost")).await.unwrap();
+    db.close().await;
+    host.kill();
+    for (path, _) in host.files() {
+        assert!(!path.starts_with(file(dir, "")) || host.remove_file(path));
+    }
+    let io = host.boot();
+    let loss = find_hole_loss(&io, dir, 0).await.unwrap();
+    (io, loss)
+}
+
+/// Checks after a crash that an unfinished repair has not hidden the loss, and that it can be finished.
+async fn check_and_finish(host: &SimHost, loss: &HoleLoss, case: &str) {
+    let (io, dir) = (host.boot(), Path::new("/data"));
+    let has = |name| host.current_image(file(dir, name)).is_some();
+    if has("replacing") {
+        assert!(finish_repair(&io, dir, 0).await.unwrap(), "{case}");
+    } else if !has("0000000001.seg") {
+        let refused = Database::open_with(io.clone(), dir, options()).await;
+        assert!(matches!(refused, Err(crate::OpenError::Incomplete { .. })), "{case}");
+        accept_hole(&io, dir, loss).await.expect(case);
+    }
+    assert!(!crate::directory::log_ends::has_notes(&io, dir).await.unwrap(), "{case}");
+    let db = Database::open_with(io, dir, options()).await.expect(case);
+    let stream = StreamId::new("s").unwrap();
+    db.append(&stream, crate::EventData::new("E", "new")).await.expect(case);
+    db.close().await;
+}
+
+/// Interrupts a repair at one of its disk operations. Returns false if it had ended by then.
+async fn interrupt_repair(host: SimHost, operation: u64, kind: CrashKind) -> bool {
+    let (io, loss) = lose_all_files(&host).await;
+    host.crash_at(CrashPoint::Completion(operation), kind);
+    host.until_crash(accept_hole(&io, Path::new("/data"), &loss)).await;
+    if host.is_up() {
+        return false;
+    }
+    check_and_finish(&host, &loss, &format!("{kind:?} at {operation}")).await;
+    true
+}
+
+#[test]
+fn an_interrupted_repair_keeps_the_recorded_end_until_its_marker_is_durable() {
+    for kind in [CrashKind::Kill, CrashKind::Power] {
+        let is_hit =
+            |at: &u64| sierradb_io::sim::run(*at, |host| interrupt_repair(host, *at, kind));
+        assert!((1..).take_while(is_hit).count() > 20);
+    }
+}
+
+#[test]
+fn a_resumed_repair_makes_its_marker_durable_before_it_forgets_the_recorded_end() {
+    for operation in 1..=30 {
+        let survival = Survival::Permille(0);
+        let config = SimConfig { metadata: Metadata::Loose, survival, ..SimConfig::default() };
+        sierradb_io::sim::run_with(operation, config, |host| async move {
+            let (io, loss) = lose_all_files(&host).await;
+            let dir = Path::new("/data");
+            host.crash_at(CrashPoint::Mark("repair.begun", 1), CrashKind::Kill);
+            assert!(host.until_crash(accept_hole(&io, dir, &loss)).await.is_none());
+            let io = host.boot();
+            host.crash_at(CrashPoint::Completion(operation), CrashKind::Power);
+            host.until_crash(finish_repair(&io, dir, 0)).await;
+            if !host.is_up() {
+                check_and_finish(&host, &loss, &format!("operation {operation}")).await;
+            }
         });
     }
 }
