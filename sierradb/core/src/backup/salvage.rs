@@ -25,7 +25,8 @@ use crate::directory::log_ends::files_of;
 use crate::repair::{HoleLoss, RepairError, accept_hole, find_hole_loss};
 use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentFile, SegmentHeader};
-use crate::segment::frame::{self, FRAME_ALIGN, FRAME_HEADER_LEN};
+use crate::segment::flipped;
+use crate::segment::frame::{self, FRAME_ALIGN, FRAME_HEADER_LEN, FrameHeader};
 use crate::segment::reader::{FrameReader, read_segment_header};
 use crate::segment::window::Window;
 
@@ -145,7 +146,7 @@ async fn find_end(
     Ok(Some(walk(source, first, visit).await?.segment))
 }
 
-/// Visits every frame after `step` whose header is good, and returns the last one visited.
+/// Visits every frame after `step` whose header is good or can be corrected, and returns the last one visited.
 async fn walk(
     source: &LogFiles<'_>,
     mut step: Step,
@@ -157,12 +158,19 @@ async fn walk(
         let mut offset = if number == first { first_offset } else { FIRST_FRAME_OFFSET };
         while offset < source.used_len(number, window.len()) {
             window.load(offset, FRAME_HEADER_LEN).await?;
-            let Ok(header) = frame::decode_header(window.loaded(offset)) else {
+            let (bytes, end) = (window.loaded(offset), step.segment.end());
+            let is_next = |it: &FrameHeader| (it.index, it.prev_crc) == (end.next_index, end.chain);
+            // The repair corrects one flipped bit in the header of the next frame, so that frame counts here too.
+            let is_expected = match step.segment.header().number == number {
+                true => offset == end.end_offset,
+                false => offset == FIRST_FRAME_OFFSET,
+            };
+            let corrected = || is_expected.then(|| flipped::header(bytes))?.filter(is_next);
+            let Some(header) = frame::decode_header(bytes).ok().or_else(corrected) else {
                 offset += FRAME_ALIGN;
                 continue;
             };
-            let end = step.segment.end();
-            if (header.index, header.prev_crc) != (end.next_index, end.chain) {
+            if !is_next(&header) {
                 // Payloads are searched here too, so a header alone proves nothing.
                 if sound(&window.at_least(offset, len_of(&header)).await?, 0).is_err() {
                     offset += FRAME_ALIGN;

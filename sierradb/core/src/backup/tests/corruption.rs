@@ -211,3 +211,19 @@ fn an_older_snapshot_with_holes_never_gets_a_later_event() {
         });
     }
 }
+
+#[test]
+fn a_flipped_bit_in_a_frame_header_costs_an_older_snapshot_no_event() {
+    // By segment and frame. The last frame of the snapshot is (2, 1).
+    let cases: [&[(u64, u64)]; 3] = [&[(2, 1)], &[(2, 0), (2, 1)], &[(1, 3), (3, 3)]];
+    for (seed, frames) in (0..).zip(cases) {
+        run(seed, |host| async move {
+            let (io, _database, [older, _]) = mirrored(&host).await;
+            for (number, nth) in frames {
+                assert!(host.flip_bit(segment(*number), frame(&host, *nth) + 24, 1));
+            }
+            let found = restored_with_holes(&io, &older).await.unwrap();
+            assert_eq!(found, (Vec::new(), 8), "case {seed}");
+        });
+    }
+}
