@@ -1,4 +1,7 @@
 //! Forwards the log output of the `raft` crate to `tracing`.
+//!
+//! Only the text of a line is forwarded. Its key-value pairs can hold whole messages, whose entries contain payloads and
+//! password hashes.
 
 /// A logger for the library, for one group.
 pub(super) fn library_log(group: u64) -> slog::Logger {

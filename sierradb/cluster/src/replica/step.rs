@@ -208,7 +208,18 @@ impl Replica {
             }
             Input::Peer(message) if self.is_too_much(&message) => {}
             Input::Peer(message) => {
-                tracing::trace!(?message, "received a Raft message");
+                // The content of entries must not be logged: it includes payloads and password hashes.
+                tracing::trace!(
+                    kind = ?message.get_msg_type(),
+                    message.from,
+                    message.term,
+                    message.log_term,
+                    message.index,
+                    message.commit,
+                    message.reject,
+                    entries = message.entries.len(),
+                    "received a Raft message"
+                );
                 self.silent_ticks.remove(&message.from);
                 let (is_notice, answers) = (is_notice(&message), self.node.raft.msgs.len());
                 // Late or strange messages change nothing.

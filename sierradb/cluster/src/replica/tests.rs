@@ -1,6 +1,10 @@
+use std::fmt::{Debug, Write};
+use std::sync::{Arc, Mutex};
+
 use bytes::Bytes;
 use raft::eraftpb::{Entry, MessageType};
 use sierradb::replica::{LogStart, Membership, ReplicaEntry, Standing};
+use tracing::span;
 
 use super::{Effect, Input, Message, Proposal, Replica};
 use crate::limits::{
@@ -191,4 +195,54 @@ fn appends_do_not_wait_for_a_successor_that_is_silent() {
     assert_eq!(replica.planning, Some(term));
     settle(&mut replica, Input::Transfer(2));
     assert_eq!(replica.planning, None);
+}
+
+/// Collects all fields of all log lines.
+#[derive(Clone, Default)]
+struct Logged(Arc<Mutex<String>>);
+
+impl tracing::Subscriber for Logged {
+    fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
+        true
+    }
+
+    fn event(&self, event: &tracing::Event<'_>) {
+        event.record(&mut |field: &tracing::field::Field, value: &dyn Debug| {
+            writeln!(self.0.lock().unwrap(), "{field}={value:?}").unwrap();
+        });
+    }
+
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        span::Id::from_u64(1)
+    }
+
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+    fn enter(&self, _: &span::Id) {}
+    fn exit(&self, _: &span::Id) {}
+}
+
+#[test]
+fn no_log_line_shows_the_content_of_an_entry() {
+    let (logged, secret) = (Logged::default(), Bytes::from("password-hash".repeat(10)));
+    // With a single subscriber, a test on another thread that reaches a log line first would disable it for all threads.
+    let _second = tracing::Dispatch::new(Logged::default());
+    tracing::subscriber::with_default(logged.clone(), || {
+        let mut message = from_leader(1, true);
+        message.entries[0].data = secret.clone();
+        replica().step(Input::Peer(message), &mut Vec::new());
+
+        let mut leader = replica();
+        let mut ticks = 0..=ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS;
+        let term = ticks.find_map(|_| settle(&mut leader, Input::Tick).1).expect("it is elected");
+        let entry = ReplicaEntry::from_checked_frame((3, term), secret.clone());
+        let (sent, _) = settle(&mut leader, Input::Planned(vec![entry]));
+        assert!(sent.iter().flat_map(|it| &it.entries).any(|entry| entry.data == secret));
+    });
+    let logged = logged.0.lock().unwrap();
+    assert!(logged.contains("received a Raft message") && logged.contains("became leader"));
+    // As text, as decimal numbers and as hexadecimal ones.
+    for form in ["password-hash", "112, 97, 115, 115", "70617373"] {
+        assert!(!logged.contains(form), "{logged}");
+    }
 }
