@@ -46,6 +46,11 @@ impl Filler {
     }
 }
 
+/// Returns letters to replace a secret of this length. They do not depend on the secret, so they need no key.
+pub(super) fn letters_for_secret(len: usize) -> Vec<u8> {
+    Filler::new(0).letters(0, len)
+}
+
 /// Writes over bytes of which nobody knows what they are. Zeros stay zeros and others stay others: by that a start tells
 /// a torn write from rot.
 pub(super) fn blacken(bytes: &mut [u8]) {

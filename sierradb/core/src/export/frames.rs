@@ -9,9 +9,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sierradb_io::{DiskError, File};
+use uuid::Uuid;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::filler::{Filler, blacken};
+use super::filler::{Filler, blacken, letters_for_secret};
+use super::users;
 use crate::base::extension;
 use crate::base::limits::{EXPORT_PIECE_BYTES, MIN_READ_AHEAD_BYTES};
 use crate::recovery::tail_scan::leading_zero_steps;
@@ -38,7 +40,8 @@ pub(super) type Links = BTreeMap<u64, Option<Link>>;
 /// Writes the frames of one file anew, from its start to its end.
 pub(super) struct Rewriter {
     window: Window,
-    filler: Filler,
+    /// Without it, only the notes of shared users are redacted among the intact frames.
+    filler: Option<Filler>,
     /// Where the file's first byte lies in its segment: 0 but for copies of a part.
     base: u64,
     offset: u64,
@@ -61,7 +64,7 @@ impl Rewriter {
     pub(super) async fn open(
         file: Arc<dyn File>,
         (base, end): (u64, u64),
-        filler: Filler,
+        filler: Option<Filler>,
         last: Option<Link>,
         wanted: Links,
     ) -> Result<Self, DiskError> {
@@ -249,7 +252,10 @@ impl Rewriter {
         let append_time_ns = append_time_ns(frame)?;
         let events = events.collect::<Result<Vec<_>, _>>().ok()?;
         let mut body = Vec::with_capacity(frame.body.len());
-        let parts = events.iter().map(|event| Parts::of(event, &self.filler));
+        let parts = events.iter().map(|event| match &self.filler {
+            Some(filler) => Parts::of(event, filler),
+            None => Some(Parts::without_secrets(partition_key, event)),
+        });
         let parts = parts.collect::<Option<Vec<_>>>()?;
         let events = events.iter().zip(&parts).map(|(event, parts)| parts.with(event));
         put_transaction(&mut body, partition_key, append_time_ns, events);
@@ -272,6 +278,18 @@ impl Parts {
             metadata: filler.replace(event.metadata),
             payload: filler.replace(event.payload),
         })
+    }
+
+    /// The parts as they are, except for the payload of a note of shared users.
+    fn without_secrets(partition_key: Uuid, event: &EventKeys<'_>) -> Self {
+        Self {
+            extensions: Bytes::copy_from_slice(event.extensions),
+            metadata: event.metadata.to_vec(),
+            payload: match users::is_note(partition_key, event.stream_id) {
+                true => letters_for_secret(event.payload.len()),
+                false => event.payload.to_vec(),
+            },
+        }
     }
 
     fn with<'a>(&'a self, event: &EventKeys<'a>) -> NewEventRef<'a> {

@@ -5,11 +5,15 @@
 //! idempotency keys and transaction ids) become filler of the same length. This changes the checksum chain, so `checkpoint`
 //! and `index` update the checksums that those files refer to.
 //!
+//! The notes of shared users contain password hashes. If `users` finds that a directory may have such notes, its frames are
+//! rewritten without a filler too. Only the payloads of those notes change then, and bytes that belong to no intact frame.
+//!
 //! # Invariants
 //!
 //! - Nothing is written and no lock is taken. Beside a running server, the export sees what a crash at about that time
 //!   would leave.
-//! - Only files with known names are exported, so the node's private key never is.
+//! - Only files with known names are exported, so the node's private key and the files of users never are.
+//! - The payload of a note of shared users is replaced, whatever the options say.
 //! - Redaction preserves ids, stream and event names, timestamps, lengths and offsets.
 //! - Redaction preserves corruption: a corrupt field is still corrupt in the export, so the fault can be reproduced.
 
@@ -19,6 +23,7 @@ mod frames;
 mod index;
 mod plan;
 mod run;
+mod users;
 
 pub use filler::Filler;
 pub use run::{Export, ExportDepth, ExportError, ExportOptions, ExportedPart};

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use sierradb_io::{DiskError, File, Io, OpenOptions, mutant};
+use sierradb_io::{DiskError, DiskErrorKind, DiskOp, File, Io, OpenOptions, mutant};
 
 use super::checkpoint::Checkpoint;
 use super::filler::Filler;
 use super::frames::{Link, Links, Rewriter};
 use super::index::{Rewritten, digest, footer_for};
 use super::plan::{self, Job, Take};
+use super::users::SharedUsers;
 use crate::base::limits::EXPORT_PIECE_BYTES;
 use crate::checkpoint::PAGE_LEN;
 
@@ -31,7 +32,8 @@ pub enum ExportDepth {
 pub struct ExportOptions {
     /// How much.
     pub depth: ExportDepth,
-    /// What stands in for payloads and metadata; without it they are taken as they are.
+    /// What stands in for payloads and metadata; without it they are taken as they are. The payloads of the notes of shared
+    /// users are always replaced.
     pub filler: Option<Filler>,
 }
 
@@ -66,6 +68,9 @@ pub struct Export {
     io: Io,
     dir: PathBuf,
     filler: Option<Filler>,
+    users: SharedUsers,
+    /// The file of the current part, if its frames are copied unchanged.
+    plain_frames: Option<PathBuf>,
     jobs: VecDeque<Job>,
     body: Body,
     /// That of the segment that comes next, or came last.
@@ -99,11 +104,14 @@ impl Export {
         dir: &Path,
         options: ExportOptions,
     ) -> Result<(Self, Vec<DiskError>), DiskError> {
-        let (jobs, unread) = plan::jobs(io, dir, options.depth).await?;
+        let (mut jobs, unread) = plan::jobs(io, dir, options.depth).await?;
+        let users = SharedUsers::find(io, dir, jobs.make_contiguous()).await;
         let export = Self {
             io: io.clone(),
             dir: dir.to_owned(),
             filler: options.filler,
+            users,
+            plain_frames: None,
             jobs,
             body: Body::Nothing,
             checkpoint: None,
@@ -112,6 +120,15 @@ impl Export {
             digest: 0,
         };
         Ok((export, unread))
+    }
+
+    /// Whether the directory stores shared users. A server cannot read them from the export, because their notes are redacted.
+    pub fn has_shared_users(&self) -> bool {
+        self.users == SharedUsers::Present
+    }
+
+    fn rewrites_frames(&self) -> bool {
+        self.filler.is_some() || self.users != SharedUsers::Absent
     }
 
     /// The next part, whose bytes [`Self::read`] returns; `None` behind the last.
@@ -123,8 +140,8 @@ impl Export {
             (self.last, self.links, self.digest) = frames.finish();
         }
         while let Some(job) = self.jobs.pop_front() {
-            let begun = match (self.filler, job.take) {
-                (Some(_), Take::Checkpoint) => self.put_off(&job).await.map(|()| None),
+            let begun = match (self.rewrites_frames(), job.take) {
+                (true, Take::Checkpoint) => self.put_off(&job).await.map(|()| None),
                 _ => self.begin(&job).await.map(Some),
             };
             match begun {
@@ -139,8 +156,24 @@ impl Export {
     /// The next bytes of the part; `None` at its end, which may come early if the file became shorter meanwhile.
     ///
     /// # Errors
-    /// The disk's: the part ends here.
+    /// The disk's: the part ends here. It also ends with `EAGAIN` if a server begins to share its users while the part is copied
+    /// unchanged.
     pub async fn read(&mut self) -> Result<Option<Bytes>, DiskError> {
+        const EAGAIN: i32 = 11;
+        let bytes = self.read_body().await?;
+        // The flag is durable before the first note is written, so bytes that were read before it appeared have no hashes.
+        if let Some(path) = self.plain_frames.clone().filter(|_| bytes.is_some()) {
+            self.users = SharedUsers::in_manifest(&self.io, &self.dir).await;
+            if self.users != SharedUsers::Absent {
+                self.body = Body::Nothing;
+                let (op, kind) = (DiskOp::Read, DiskErrorKind::Other);
+                return Err(DiskError { op, path, offset: None, kind, errno: Some(EAGAIN) });
+            }
+        }
+        Ok(bytes)
+    }
+
+    async fn read_body(&mut self) -> Result<Option<Bytes>, DiskError> {
         match &mut self.body {
             Body::Nothing => Ok(None),
             Body::Frames(frames) => frames.next().await,
@@ -186,18 +219,21 @@ impl Export {
         let (name, len) = (job.file.clone(), end - offset);
         let mut part = ExportedPart { file: name, offset, len, file_len, is_complete };
         let links = std::mem::take(&mut self.links);
-        self.body = match (self.filler, job.take) {
-            (Some(filler), Take::Frames) => {
+        let (rewrites, filler) = (self.rewrites_frames(), self.filler);
+        let has_frames = matches!(job.take, Take::Frames | Take::Damaged { .. });
+        self.plain_frames = (has_frames && !rewrites).then(|| self.dir.join(&job.file));
+        self.body = match (rewrites, job.take) {
+            (true, Take::Frames) => {
                 Body::frames(Rewriter::open(file, (0, end), filler, self.last, links).await?)
             }
-            (Some(filler), Take::Damaged { offset }) if !mutant!(self.io, export_leaks_copies) => {
+            (true, Take::Damaged { offset }) if !mutant!(self.io, export_leaks_copies) => {
                 Body::frames(Rewriter::open(file, (offset, end), filler, None, links).await?)
             }
-            (Some(_), Take::Index) if len >= page => {
+            (true, Take::Index) if len >= page => {
                 let rest = self.footer(&job.file, file.as_ref(), file_len).await?;
                 Body::Copy { file, offset, end: end - page, rest }
             }
-            (Some(_), Take::Relinked) => {
+            (true, Take::Relinked) => {
                 let rest = self.checkpoint.take().map(|it| it.with(&links)).unwrap_or_default();
                 part.len = to_u64(rest.len());
                 Body::Copy { file, offset, end: offset, rest }

@@ -5,13 +5,15 @@
     reason = "a test fails by panicking, in its helpers too"
 )]
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
 use sierradb::export::{Export, ExportDepth, ExportOptions, Filler};
+use sierradb::note::{self, NoteStream};
 use sierradb::{
-    Database, DatabaseOptions, Direction, ExpectedVersion, NewEvent, PartitionId, ReadRange,
-    StreamId, Transaction, VerifyOptions, VerifyReport, verify,
+    Database, DatabaseOptions, Direction, ExpectedVersion, Feature, NewEvent, PartitionId,
+    ReadRange, StreamId, Transaction, VerifyOptions, VerifyReport, verify,
 };
 use sierradb_io::sim::search_size;
 use sierradb_io::{Io, OpenOptions, Prng, sim};
@@ -210,4 +212,118 @@ async fn damage(io: &Io, prng: &mut Prng) {
     let is_zeroed = prng.chance(1, 3);
     bytes.iter_mut().for_each(|byte| *byte = if is_zeroed { 0 } else { *byte ^ 0x11 });
     file.write_all_at(vec![bytes.freeze()], offset).await.unwrap();
+}
+
+const HASH: &str = "the hash of a password";
+const GROUP: &str = "the definition of a group";
+const FIRST_SEGMENT: &str = "/db/buckets/00000/0000000001.seg";
+
+async fn share_users(io: &Io, database: &Database) {
+    database.require_features(Feature::Users.into()).await.unwrap();
+    for (stream, payload) in [(NoteStream::Users, HASH), (NoteStream::Groups, GROUP)] {
+        let content = ("changed", payload.repeat(60).into());
+        let note = note::new(io, (0, stream), content, ExpectedVersion::Any);
+        database.append_events(note).await.unwrap();
+    }
+}
+
+/// A closed database with notes of shared users in its first segment and in its last one.
+async fn with_shared_users(io: &Io) {
+    let database = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+    share_users(io, &database).await;
+    database.close().await;
+    let database = fill(io).await;
+    share_users(io, &database).await;
+    database.close().await;
+}
+
+async fn open_unredacted(io: &Io) -> Export {
+    let options = ExportOptions { depth: ExportDepth::Full, filler: None };
+    Export::open(io, Path::new(DIR), options).await.unwrap().0
+}
+
+/// Returns the files of a full export without a filler, after checking that none of them has a hash.
+async fn unredacted_files(mut export: Export) -> BTreeMap<String, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    while let Some(part) = export.next().await.unwrap() {
+        let mut file = Vec::new();
+        while let Some(bytes) = export.read().await.unwrap() {
+            file.extend_from_slice(&bytes);
+        }
+        assert!(!contains(&file, HASH.as_bytes()), "{}", part.file);
+        file.resize(usize::try_from(part.file_len).unwrap(), 0);
+        files.insert(part.file, file);
+    }
+    files
+}
+
+#[test]
+fn without_a_filler_only_the_notes_of_shared_users_are_redacted() {
+    sim::run(5, async |host| {
+        let io = host.boot();
+        with_shared_users(&io).await;
+        let export = open_unredacted(&io).await;
+        assert!(export.has_shared_users());
+        let files = unredacted_files(export).await;
+        assert!(files.values().any(|file| contains(file, GROUP.as_bytes())));
+        for (name, file) in &files {
+            host.put_file(Path::new(COPY).join(name), file);
+        }
+        assert_eq!(check(&io, COPY).await.findings, []);
+        let mut read = Vec::new();
+        for dir in [DIR, COPY] {
+            let database =
+                Database::open_with(io.clone(), Path::new(dir), options()).await.unwrap();
+            read.push(events(&database).await);
+            database.close().await;
+        }
+        assert!(read[0].len() == 600 && read[0] == read[1]);
+    });
+}
+
+#[test]
+fn corrupt_notes_of_shared_users_are_redacted_whatever_the_manifest_says() {
+    // A bit is flipped in the segment header, and in the header, the key and the payload of the note.
+    for (flipped, manifest) in [(20, "own"), (4_120, "older"), (4_165, "lost"), (4_500, "own")] {
+        sim::run(6, async |host| {
+            let io = host.boot();
+            Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap().close().await;
+            let older = host.current_image("/db/manifest").unwrap();
+            let database =
+                Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+            share_users(&io, &database).await;
+            database.close().await;
+            assert!(host.flip_bit(FIRST_SEGMENT, flipped, 1));
+            let segment = host.current_image(FIRST_SEGMENT).unwrap();
+            assert!(contains(&segment[4_608..], HASH.as_bytes()));
+            host.put_file("/db/buckets/00000/damaged/0000000001.seg", &segment);
+            host.put_file("/db/buckets/00000/damaged/0000000001-4608.bin", &segment[4_608..]);
+            host.put_file("/db/buckets/00000/diverged-1/0000000001.seg", &segment);
+            match manifest {
+                "older" => host.put_file("/db/manifest", &older),
+                "lost" => assert!(host.remove_file("/db/manifest")),
+                _ => {}
+            }
+            let files = unredacted_files(open_unredacted(&io).await).await;
+            assert_eq!(files.keys().filter(|name| name.contains("/damaged/")).count(), 2);
+        });
+    }
+}
+
+#[test]
+fn users_that_are_shared_during_an_export_are_left_out() {
+    sim::run(7, async |host| {
+        let io = host.boot();
+        let database = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+        database.require_features(Feature::Notes.into()).await.unwrap();
+        database.record_feature(Feature::Notes).await.unwrap();
+        let mut export = open_unredacted(&io).await;
+        assert!(!export.has_shared_users());
+        while !FIRST_SEGMENT.ends_with(&export.next().await.unwrap().unwrap().file) {}
+        share_users(&io, &database).await;
+        assert_eq!(export.read().await.unwrap_err().path, Path::new(FIRST_SEGMENT));
+        assert_eq!(export.read().await, Ok(None));
+        assert!(export.has_shared_users());
+        database.close().await;
+    });
 }

@@ -54,7 +54,7 @@ pub enum Redaction {
     /// Also stream ids and event names; not implemented, and rejected
     #[value(hide = true)]
     Names,
-    /// Nothing
+    /// Nothing, except the password hashes of shared users
     None,
 }
 

@@ -31,6 +31,25 @@ impl Contents {
         Ok(())
     }
 
+    /// Adds a file of the data directory with this content instead of its own.
+    pub(super) async fn add_data_file(
+        &mut self,
+        file: &str,
+        content: &[u8],
+    ) -> Result<(), ArchiveError> {
+        let len = u64::try_from(content.len()).unwrap_or(u64::MAX);
+        let part = ExportedPart {
+            file: file.to_owned(),
+            offset: 0,
+            len,
+            file_len: len,
+            is_complete: true,
+        };
+        let hash = self.archive.add(&member_of(&part), content).await?;
+        self.took_part(&part, hash);
+        Ok(())
+    }
+
     /// Notes what could not be had, with all causes.
     pub(super) fn left_out(&mut self, what: &str, error: &dyn std::error::Error) {
         let causes = std::iter::successors(Some(error), |error| error.source());
@@ -63,8 +82,13 @@ impl Contents {
             }
         }
         let hash = self.archive.end().await?;
+        self.took_part(part, hash);
+        Ok(())
+    }
+
+    fn took_part(&mut self, part: &ExportedPart, hash: u64) {
         self.took(json!({
-            "path": path,
+            "path": member_of(part),
             "len": part.len,
             "xxh3": hex(hash),
             "file": part.file,
@@ -72,7 +96,6 @@ impl Contents {
             "file_len": part.file_len,
             "complete": part.is_complete,
         }));
-        Ok(())
     }
 
     /// Adds `bundle.json` with `about` in it, and ends the archive. Returns its length.

@@ -14,8 +14,8 @@
 //!
 //! - The command does not change the database, so the server can keep running. Only the final `verify` step takes the
 //!   directory lock, and it is left out if a server holds the lock.
-//! - Passwords and the node's key are never included. Payloads and metadata are replaced with filler unless `--redact none`
-//!   is given.
+//! - Passwords, their hashes and the node's key are never included. Payloads and metadata are replaced with filler unless
+//!   `--redact none` is given. The notes of shared users are always replaced.
 //! - An unreadable source is reported and left out. If the archive itself cannot be written, the partial file is removed.
 
 mod archive;

@@ -26,6 +26,11 @@ use crate::debug::ring;
 use crate::debug::watch::EVENTS;
 use crate::limits::{ASK_TIMEOUT, DEBUG_GATHER_TIME, MAX_HASHED_BYTES};
 
+/// The `users.acl` in the bundle of a directory with shared users. Without that file, a server would refuse to start on the
+/// bundle's data, because it cannot read the users from the redacted notes.
+const NO_USERS: &str =
+    "# A debug bundle contains no users. This file lets a server start on its data without them.\n";
+
 /// Writes a bundle, prints what it took and what it could not read, and returns the exit code: 0 written, 3 not possible.
 ///
 /// # Errors
@@ -258,10 +263,14 @@ impl Bundle<'_> {
                     self.progress.line(&format!("{}: {} MiB", part.file, part.len >> 20));
                     self.contents.add_part(&part, &mut export).await?;
                 }
-                Ok(None) => return Ok(()),
+                Ok(None) => break,
                 Err(error) => self.contents.left_out(&format!("data/{}", error.file), &error),
             }
         }
+        if export.has_shared_users() {
+            self.contents.add_data_file("users.acl", NO_USERS.as_bytes()).await?;
+        }
+        Ok(())
     }
 
     /// What `verify` says of as much as the bundle holds.

@@ -6,6 +6,8 @@ use std::path::Path;
 
 use clap::Parser;
 use serde_json::Value as Json;
+use sierradb::note::{self, NoteStream};
+use sierradb::{Database, DatabaseOptions, ExpectedVersion, Feature};
 use sierradb_io::{Io, os};
 use sierradb_server::bundle::run_debug_bundle;
 use sierradb_server::flags::{Command, Flags};
@@ -167,4 +169,49 @@ fn a_stopped_directory_is_checked() {
     let (_, open) = bundle(&server, "--redact none");
     assert!(open.values().any(|content| holds(content, PAYLOAD.as_bytes())));
     assert_eq!(bundle(&server, "--redact names").0, 3, "planned");
+}
+
+#[test]
+fn no_bundle_has_the_hashes_of_shared_users_and_a_server_starts_on_its_data() {
+    const HASH: &str = "#5e884898da28047151d0e56f8dc6292773603d0d6aabbdd62a11ef721d1542d8";
+    let mut server = server_with_events();
+    server.stop();
+    assert!(!bundle(&server, "").1.contains_key("data/users.acl"));
+    let (io, dir, line) = (Io::os(), server.dir(), format!("user alice on {HASH}\n"));
+    let options = os::wait(Database::sizes_of(&io, &dir)).unwrap().unwrap();
+    let database = DatabaseOptions { min_free_bytes: 0, ..options }.open(&dir).unwrap();
+    os::wait(database.require_features(Feature::Users.into())).unwrap();
+    let content = ("changed", line.clone().into());
+    let note = note::new(&io, (0, NoteStream::Users), content, ExpectedVersion::Any);
+    os::wait(database.append_events(note)).unwrap();
+    os::wait(database.close());
+    for name in ["users.acl", "users.acl.local"] {
+        std::fs::write(dir.join(name), &line).unwrap();
+    }
+
+    let bundles = ["--data full", "--data full --redact none"].map(|it| bundle(&server, it).1);
+    for members in &bundles {
+        for (name, content) in members {
+            assert!(!holds(content, HASH.as_bytes()) && !name.contains("acl.local"), "{name}");
+        }
+        let users = str::from_utf8(&members["data/users.acl"]).unwrap();
+        assert!(users.starts_with('#') && users.lines().count() == 1, "{users}");
+    }
+    let [redacted, unredacted] = bundles;
+    check(&server, &redacted);
+
+    std::fs::remove_dir_all(&dir).unwrap();
+    let about: Json = serde_json::from_slice(&unredacted["bundle.json"]).unwrap();
+    for part in about["parts"].as_array().unwrap() {
+        let Some(file) = part["file"].as_str() else { continue };
+        let path = dir.join(file);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(&path, &unredacted[part["path"].as_str().unwrap()]).unwrap();
+        let file = std::fs::File::options().write(true).open(path).unwrap();
+        file.set_len(part["file_len"].as_u64().unwrap()).unwrap();
+    }
+    server.restart();
+    let mut client = server.connect();
+    assert_eq!(client.call(&format!("AUTH '{PASSWORD}'")), ok());
+    assert!(format!("{:?}", client.call("ESCAN customer - +")).contains(PAYLOAD));
 }

@@ -1,0 +1,90 @@
+//! Finds out whether a directory stores shared users, whose notes contain password hashes and are never exported.
+//!
+//! The feature flag in the manifest is durable before the first such note is written, so it normally decides. A rebuilt manifest
+//! lacks the flag until the next startup, so the files to export are also searched for the beginning of such a note.
+
+use std::path::Path;
+
+use bytes::BytesMut;
+use sierradb_io::{DiskError, Io, OpenOptions};
+use uuid::Uuid;
+
+use super::plan::{Job, Take};
+use crate::base::features::Feature;
+use crate::base::limits::EXPORT_PIECE_BYTES;
+use crate::base::note::{self, NoteStream};
+use crate::directory::data_dir::bucket_dir;
+use crate::directory::manifest::Manifest;
+use crate::segment::event_codec::{EVENT_HEADER_LEN, TRANSACTION_HEADER_LEN};
+
+/// The bucket that stores the notes of shared users.
+const BUCKET_ID: u16 = 0;
+
+/// Where the stream id of the first event is in the body of a transaction.
+const STREAM_ID_AT: usize = TRANSACTION_HEADER_LEN + EVENT_HEADER_LEN;
+
+/// Whether a directory stores shared users.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SharedUsers {
+    Absent,
+    Present,
+    /// The manifest cannot be read. The export must assume that there are password hashes.
+    Unknown,
+}
+
+impl SharedUsers {
+    /// Looks at the manifest of `dir` only.
+    pub(super) async fn in_manifest(io: &Io, dir: &Path) -> Self {
+        match Manifest::load(io, dir).await {
+            Ok(Some(manifest)) if manifest.requires.contains(Feature::Users) => Self::Present,
+            Ok(Some(_)) => Self::Absent,
+            Ok(None) | Err(_) => Self::Unknown,
+        }
+    }
+
+    /// Looks at the manifest of `dir`, and at the frames that `jobs` export.
+    pub(super) async fn find(io: &Io, dir: &Path, jobs: &[Job]) -> Self {
+        let declared = Self::in_manifest(io, dir).await;
+        if declared == Self::Present {
+            return declared;
+        }
+        let bucket = bucket_dir(dir, BUCKET_ID);
+        for job in jobs.iter().filter(|job| matches!(job.take, Take::Frames | Take::Damaged { .. }))
+        {
+            let path = dir.join(&job.file);
+            // The export reads the same pieces, so it stops at the same error and reports it.
+            if path.starts_with(&bucket) && has_note(io, &path).await.unwrap_or(false) {
+                return Self::Present;
+            }
+        }
+        declared
+    }
+}
+
+/// Whether an event with this partition key and stream id is a note of shared users.
+pub(super) fn is_note(partition_key: Uuid, stream_id: &[u8]) -> bool {
+    partition_key == note::key_of(BUCKET_ID) && stream_id == NoteStream::Users.id().as_bytes()
+}
+
+/// Whether a file contains the beginning of a note of shared users, in an intact frame or in a corrupt one.
+async fn has_note(io: &Io, path: &Path) -> Result<bool, DiskError> {
+    let file = io.disk().open(path, OpenOptions::READ).await?;
+    let (key, stream_id) = (note::key_of(BUCKET_ID), NoteStream::Users.id());
+    let len = STREAM_ID_AT + stream_id.as_bytes().len();
+    let is_start = |it: &[u8]| it.starts_with(key.as_bytes()) && it.ends_with(stream_id.as_bytes());
+    let (mut bytes, mut offset) = (Vec::new(), 0);
+    loop {
+        let (mut piece, read) = file.read_at(BytesMut::zeroed(EXPORT_PIECE_BYTES), offset).await;
+        piece.truncate(read?);
+        if piece.is_empty() {
+            return Ok(false);
+        }
+        offset += u64::try_from(piece.len()).unwrap_or(u64::MAX);
+        bytes.extend_from_slice(&piece);
+        // Bodies begin at multiples of 8.
+        if bytes.windows(len).step_by(8).any(is_start) {
+            return Ok(true);
+        }
+        bytes.drain(..bytes.len().saturating_sub(len) / 8 * 8);
+    }
+}
