@@ -158,6 +158,9 @@ pub const DEBUG_PENDING_BYTES: usize = 4 << 20;
 /// How long lines of a ring wait for each other: what a crash takes away of them.
 pub const DEBUG_GATHER_TIME: Duration = Duration::from_millis(10);
 
+/// How long a starting server waits for the files of a ring to be opened. After that it accepts clients anyway.
+pub const DEBUG_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// How long a stopping server waits for the last lines of a ring.
 pub const DEBUG_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -16,6 +16,7 @@ const UNSENT_PUSH_BYTES: u32 = 128 << 10;
 
 /// Accepts until the server stops.
 pub(crate) async fn accept(shared: Arc<Shared>, acceptor: Acceptor) {
+    shared.debug.opened(&shared.io).await;
     loop {
         let accepted = tokio::select! {
             biased; // the end first: no connection is taken once the server stops

@@ -28,6 +28,14 @@ impl Debug {
         Self { events: ring(EVENTS, EVENT_RING_BYTES), ops }
     }
 
+    /// Waits until the rings have opened their files.
+    pub(crate) async fn opened(&self, io: &Io) {
+        self.events.opened(io).await;
+        if let Some(ops) = &self.ops {
+            ops.ring().opened(io).await;
+        }
+    }
+
     /// Writes down that `event` happened now.
     pub(crate) fn note(&self, io: &Io, event: &str, mut fields: Json) {
         if let Some(fields) = fields.as_object_mut() {

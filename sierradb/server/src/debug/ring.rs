@@ -4,16 +4,21 @@
 //! line of a half says how many there were before it. Lines are collected in memory and written by a thread of their own,
 //! without sync; whoever adds one never waits for the disk. Lines for which there is no room are dropped and counted. The
 //! first error of the disk ends the ring, and nothing else.
+//!
+//! The current half is opened at startup, before the server accepts a client. Opening it later, by its path, could write into
+//! other files that have replaced those of the data directory in the meantime.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use serde_json::Value as Json;
-use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions, Task, TaskName};
+use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions, Shutdown, Task, TaskName};
 use tokio::sync::Notify;
 
-use crate::limits::{DEBUG_CLOSE_TIMEOUT, DEBUG_GATHER_TIME, DEBUG_PENDING_BYTES};
+use crate::limits::{
+    DEBUG_CLOSE_TIMEOUT, DEBUG_GATHER_TIME, DEBUG_OPEN_TIMEOUT, DEBUG_PENDING_BYTES,
+};
 
 /// Directory of all rings inside the data directory.
 pub(crate) const DIR_NAME: &str = "debug";
@@ -32,6 +37,8 @@ struct Lines {
     max_pending_bytes: usize,
     /// There are lines, or there will be no more.
     is_due: Notify,
+    /// Signalled once the file is open, or has failed to open.
+    opened: Shutdown,
 }
 
 #[derive(Default)]
@@ -57,6 +64,7 @@ impl Ring {
             pending: Mutex::default(),
             max_pending_bytes: max_pending_bytes.min(DEBUG_PENDING_BYTES),
             is_due: Notify::new(),
+            opened: Shutdown::new(),
         });
         let halves = Halves {
             io: io.clone(),
@@ -65,11 +73,15 @@ impl Ring {
             max_bytes: max_bytes / 2,
             number: 0,
             offset: 0,
-            file: None,
         };
         let body = write(io.clone(), halves, Arc::clone(&lines));
         let writer = io.spawner().dedicated(TaskName { role: name, key: 0 }, Box::pin(body));
         Self { lines, writer }
+    }
+
+    /// Waits, for a limited time, until the file is open or has failed to open.
+    pub(crate) async fn opened(&self, io: &Io) {
+        io.timeout(DEBUG_OPEN_TIMEOUT, self.lines.opened.cancelled()).await.unwrap_or_default();
     }
 
     /// Adds a line of JSON; never waits for more than memory.
@@ -101,8 +113,18 @@ impl Ring {
     }
 }
 
-/// Writes lines until the ring is closed.
-async fn write(io: Io, mut halves: Halves, lines: Arc<Lines>) {
+/// Writes lines until the ring is closed or the disk fails.
+async fn write(io: Io, halves: Halves, lines: Arc<Lines>) {
+    if let Err(error) = write_until_closed(&io, halves, &lines).await {
+        tracing::warn!(%error, "failed to write the files in debug/; debug bundles will lack recent activity until the next restart, but events are not affected");
+        lines.pending().is_closed = true;
+    }
+}
+
+async fn write_until_closed(io: &Io, mut halves: Halves, lines: &Lines) -> Result<(), DiskError> {
+    let file = halves.resume().await;
+    lines.opened.cancel();
+    let mut file = file?;
     let mut is_closed = false;
     while !is_closed {
         lines.is_due.notified().await;
@@ -117,12 +139,9 @@ async fn write(io: Io, mut halves: Halves, lines: Arc<Lines>) {
         if dropped > 0 {
             text.extend_from_slice(format!("{{\"dropped\":{dropped}}}\n").as_bytes());
         }
-        if let Err(error) = halves.append(text.into()).await {
-            tracing::warn!(%error, "failed to write the files in debug/; debug bundles will lack recent activity until the next restart, but events are not affected");
-            lines.pending().is_closed = true;
-            return;
-        }
+        halves.append(&mut file, text.into()).await?;
     }
+    Ok(())
 }
 
 /// The two files.
@@ -135,24 +154,20 @@ struct Halves {
     /// Halves begun before this one.
     number: u64,
     offset: u64,
-    /// `None` until the first line.
-    file: Option<Arc<dyn File>>,
 }
 
 impl Halves {
-    async fn append(&mut self, text: Bytes) -> Result<(), DiskError> {
+    /// Appends to `file`, which is the current half. If that is full, the next half takes its place.
+    async fn append(&mut self, file: &mut Arc<dyn File>, text: Bytes) -> Result<(), DiskError> {
         let len = to_u64(text.len());
         if len == 0 {
             return Ok(());
         }
-        let file = match self.file.take() {
-            None => self.resume().await?,
-            Some(file) => file,
-        };
-        let file = if self.offset + len > self.max_bytes { self.begin().await? } else { file };
+        if self.offset + len > self.max_bytes {
+            *file = self.begin().await?;
+        }
         file.write_all_at(vec![text], self.offset).await?;
         self.offset += len;
-        self.file = Some(file);
         Ok(())
     }
 
@@ -294,6 +309,21 @@ mod tests {
             }
             let halves = io.disk().list(&Path::new(DIR).join(DIR_NAME)).await.unwrap();
             assert!(halves.iter().map(|half| half.len).sum::<u64>() <= 4000);
+        });
+    }
+
+    #[test]
+    fn an_opened_ring_does_not_write_into_a_file_that_replaces_its_own() {
+        sim::run(1, async |host| {
+            let (io, half) = (host.boot(), "/db/debug/test.0.jsonl");
+            io.disk().create_dir(Path::new(DIR)).await.unwrap();
+            let ring = Ring::start(&io, Path::new(DIR), "test", 4000);
+            ring.opened(&io).await;
+            io.disk().remove(Path::new(half)).await.expect("the file exists before the first line");
+            host.put_file(half, b"another file");
+            ring.push("1");
+            ring.close(&io).await;
+            assert_eq!(host.current_image(half).unwrap(), b"another file");
         });
     }
 
