@@ -28,7 +28,7 @@ const fn promise(
 }
 
 /// All of them.
-pub const PROMISES: [Promise; 35] = [
+pub const PROMISES: [Promise; 36] = [
     promise(
         "P1",
         "An acknowledged append is never lost, moved or changed",
@@ -271,6 +271,13 @@ pub const PROMISES: [Promise; 35] = [
         "P35",
         "A consumer group delivers every matching event until it is done or parked, in the order of its stream, and leases a partition to one worker at a time",
         &["group"],
+        "all",
+        &[Everything],
+    ),
+    promise(
+        "P36",
+        "No acknowledged change of the shared users is lost or overwritten, all nodes end up with the same users, and a joined or restored node has them before its first reply",
+        &["sharing"],
         "all",
         &[Everything],
     ),

@@ -18,6 +18,7 @@ mod offline;
 mod order;
 mod seat;
 mod service;
+mod sharing;
 pub mod table;
 mod users;
 
@@ -130,6 +131,8 @@ roles! {
     Find in find,
     /// An application whose workers share a consumer group.
     Groups in groups,
+    /// Administrators who change the same users through different nodes.
+    Sharing in sharing,
 }
 
 /// Adds roles to a run: those of `only`, or else a random half.

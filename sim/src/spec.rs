@@ -82,6 +82,10 @@ pub struct Settings {
     /// Whether the first start also listens for members of an existing cluster, as every start on a new disk does.
     #[serde(default)]
     pub listens_at_first: bool,
+    /// Whether the first nodes start on unused directories, and so share their users by themselves. Otherwise they act as after
+    /// an upgrade.
+    #[serde(default)]
+    pub is_new_database: bool,
     /// More settings of every server, as dotted keys with TOML values. They replace the settings above.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub extra: BTreeMap<String, String>,
@@ -299,6 +303,16 @@ impl RunSpec {
     /// Whether any role creates consumer groups. Only runs with the role `groups` do, so that others keep logs without notes.
     pub fn has_groups(&self) -> bool {
         self.roles.iter().any(|role| matches!(role, Role::Groups(_)))
+    }
+
+    /// Whether it has the role `users`, which needs separate users on each node.
+    pub fn has_local_users(&self) -> bool {
+        self.roles.iter().any(|role| matches!(role, Role::Users(_)))
+    }
+
+    /// Whether it has the role `sharing`.
+    pub fn has_shared_users(&self) -> bool {
+        self.roles.iter().any(|role| matches!(role, Role::Sharing(_)))
     }
 
     /// Whether its database takes default keys from the text in braces.

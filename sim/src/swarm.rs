@@ -74,6 +74,7 @@ impl RunSpec {
         shrink_budgets(seed, &mut settings);
         let clients = pick(&mut draw, &[1, 2, 3, 3, 3, 5]);
         settings.listens_at_first = draw.chance(1, 8);
+        settings.is_new_database = Prng::new(seed ^ 0x0075_7067_7261_6465).chance(2, 3);
         let mut spec = Self {
             seed,
             machine: machine(seed, trouble),
@@ -135,6 +136,7 @@ fn settings(draw: &mut Prng, trouble: Trouble) -> Settings {
         factor: 1,
         spares: 0,
         listens_at_first: false,
+        is_new_database: true,
         extra: BTreeMap::new(),
         files: BTreeMap::new(),
         login: None,

@@ -320,6 +320,7 @@ fn settings(
         factor: 1,
         spares: 0,
         listens_at_first: false,
+        is_new_database: false,
         extra: BTreeMap::new(),
         files: BTreeMap::new(),
         login: None,

@@ -30,6 +30,7 @@ pub mod quorum;
 pub mod recovery;
 pub mod resources;
 pub mod rights;
+pub mod sharing;
 pub mod space;
 pub mod subscription;
 pub mod times;

@@ -8,11 +8,13 @@ use sierradb_protocol::GroupName;
 
 use super::gapless::Progress;
 use super::quorum::Durable;
+use super::sharing::stored;
 use crate::disks::DIR;
 use crate::history::Seen;
 use crate::lane::everything::fleet::{Launch, Machine, Standing};
 use crate::reader::noted;
 use crate::roles::Role;
+use crate::spec::RunSpec;
 use crate::violation::{Checked, require};
 use crate::workload::stage::Stage;
 
@@ -37,9 +39,11 @@ impl Notes {
     pub fn add(&mut self, bucket: u16, note: &Seen) -> Checked {
         let is_known = match (&*note.stream, &*note.name) {
             (b"ticks", b"tick") => true,
-            (b"features", b"enabled-order" | b"enabled-brace-keys" | b"enabled-groups") => {
-                bucket == 0 && note.version < 3
-            }
+            (
+                b"features",
+                b"enabled-order" | b"enabled-brace-keys" | b"enabled-groups" | b"enabled-users",
+            ) => bucket == 0 && note.version < 4,
+            (b"users", b"part" | b"replaced" | b"changed") => bucket == 0,
             (b"groups", b"created" | b"deleted") => bucket == 0,
             (b"progress", b"progress") => true,
             _ => false,
@@ -47,6 +51,8 @@ impl Notes {
         let is_payload_right = match &*note.name {
             b"created" | b"progress" => serde_json::from_slice::<IgnoredAny>(&note.payload).is_ok(),
             b"deleted" => GroupName::new(&note.payload).is_ok(),
+            b"part" => !note.payload.is_empty(),
+            b"replaced" | b"changed" => stored::split(note).is_some(),
             _ => note.payload.is_empty(),
         };
         let is_valid = is_known
@@ -110,10 +116,12 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
         let (name, required) = (&machine.name, required_flags(&machine.host, DIR));
         let may_have_flags =
             machine.launch.get() != Launch::Single && fleet.spec.roles.iter().any(sends_ordered);
+        let may_share = may_share_users(&fleet.spec, machine);
         let is_needed = |flag: &String| match flag.as_str() {
             "brace-keys" => fleet.spec.has_brace_keys(),
             "groups" => fleet.spec.has_groups(),
-            "notes" => may_have_flags || fleet.spec.has_brace_keys() || fleet.spec.has_groups(),
+            "users" => may_share,
+            "notes" => may_have_flags || may_share || fleet.spec.has_brace_keys() || fleet.spec.has_groups(),
             _ => may_have_flags,
         };
         require(required.iter().all(is_needed), "notes", "needless-flag", || {
@@ -125,6 +133,13 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
         })?;
     }
     Ok(())
+}
+
+/// Whether a new cluster or a role may have begun to share users. A new single-node server does so only if it has any.
+fn may_share_users(spec: &RunSpec, machine: &Machine) -> bool {
+    let sends_share = spec.roles.iter().any(|role| matches!(role, Role::Commands(_) | Role::Sharing(_)));
+    let is_new_cluster = spec.settings.is_new_database && machine.launch.get() != Launch::Single;
+    is_new_cluster || (sends_share && !spec.has_local_users())
 }
 
 /// Whether a member has joined or replaced another one, and has no replica yet.

@@ -1,6 +1,7 @@
 //! P24: the model of each server's users and their permissions.
 //!
-//! Users are not replicated, so the model has a history for each machine. The history lists the users that may have been in effect,
+//! Its runs have an upgraded database that never shares its users, so the model has a history for each machine.
+//! The history lists the users that may have been in effect,
 //! in order. A request is right if the users at some point between its sending and its reply explain that reply.
 //!
 //! - [`user`], [`rules`], [`needs`] and [`categories`] say what one user may do. They are written from section 5.7 of `wire.md`.

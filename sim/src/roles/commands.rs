@@ -19,6 +19,7 @@ mod pages;
 mod reads;
 mod replies;
 mod session;
+mod sharing;
 mod steps;
 mod subscriptions;
 pub(super) mod values;

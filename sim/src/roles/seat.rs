@@ -10,7 +10,7 @@ use sierradb_protocol::{ErrorCode, Value};
 use tokio::sync::MutexGuard;
 
 use super::link::{Link, words};
-use super::members;
+use super::{members, sharing};
 use crate::config::Trouble;
 use crate::history::Failure;
 use crate::lane::everything::fleet::{Fleet, Launch, Standing};
@@ -31,7 +31,7 @@ const CONNECT_MS: u64 = 1_000;
 const POLL_MS: u64 = 50;
 
 /// A cluster that has had no fault for this long has elected leaders and redialled its links.
-const SETTLE_MS: u64 = 6_000;
+pub(super) const SETTLE_MS: u64 = 6_000;
 
 /// The place of one actor in the run.
 #[derive(Debug)]
@@ -249,11 +249,15 @@ impl Halted<'_> {
         }
         let first = fleet.machine(machine);
         fleet.factor.set(3);
-        fleet.put_files(machine);
+        let successor = sharing::begin_era(seat, machine);
+        if !successor.has_users {
+            fleet.put_files(machine);
+        }
         first.disk_changes.set(first.disk_changes.get() + 1);
         first.standing.set(Standing::Member);
         first.launch.set(Launch::First(fleet.factor.get()));
         first.start();
-        members::rebuild(seat, joiners, memory, turn).await
+        let rebuild = members::rebuild(seat, joiners, memory, turn);
+        futures_util::future::try_join(rebuild, successor.share(seat)).await.map(drop)
     }
 }

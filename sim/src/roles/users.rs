@@ -9,6 +9,8 @@
 //! - The visitor logs in with right and wrong passwords ([`logins`]).
 //! - The stranger sends requests without a login to every machine, including those that are still joining ([`stranger`]).
 //!
+//! The database is an upgraded one, whose nodes each have their own users. The role `sharing` covers shared users.
+//!
 //! No change touches the users of the trusted clients and joining nodes, or gives clients without a login more access.
 
 mod admin;
@@ -133,6 +135,7 @@ const MIX: [(Kind, u64, u64); 13] = [
 ];
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+    spec.settings.is_new_database = false;
     let closes_later = setup::draw(draw, &mut spec.settings);
     let (faults_ms, favourite) = (spec.settings.faults_ms, draw.below(60));
     let step = |draw: &mut Prng, kind, at_ms| {

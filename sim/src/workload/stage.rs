@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::judge::World;
 use crate::lane::everything::fleet::Fleet;
 use crate::oracle::rights::Rights;
+use crate::oracle::sharing::History;
 use crate::roles::table::Form;
 use crate::trace::{Actor, Trace};
 use crate::violation::{Checked, Violation, require};
@@ -30,6 +31,8 @@ pub struct Stage {
     pub fleet: Fleet,
     /// The model of the users.
     pub rights: Rights,
+    /// The model of the shared users.
+    pub sharing: RefCell<History>,
     /// The user and password of the trusted clients, if the servers require a login.
     pub login: Option<(String, String)>,
     /// For each restore or recovery so far, the number of events that each partition kept.
@@ -65,6 +68,7 @@ impl Stage {
             login: fleet.spec.settings.login.clone(),
             fleet,
             rights: Rights::default(),
+            sharing: RefCell::default(),
             eras: RefCell::default(),
             sent: RefCell::default(),
             counts: RefCell::default(),

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use sierradb_io::sim::SimHost;
 use tokio::sync::{Mutex, MutexGuard};
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::disks::DIR;
 use crate::spec::{KEY_RULE, RunSpec};
@@ -76,6 +77,8 @@ pub struct Machine {
     pub exits: RefCell<Vec<Result<(), String>>>,
     /// How often its data directory was replaced.
     pub disk_changes: Cell<u32>,
+    /// When its server last started on this disk without any record of users. It then has to read them from the log.
+    pub bare_start_ms: Cell<u64>,
     /// Whether its log has suffered bit rot.
     pub has_rot: Cell<bool>,
     /// Whether the service manager keeps its server running.
@@ -130,6 +133,7 @@ impl Machine {
     pub fn wipe(&self) {
         self.host.wipe();
         self.host.make_dir(DIR);
+        self.bare_start_ms.set(0);
         self.disk_changes.set(self.disk_changes.get() + 1);
     }
 
@@ -174,6 +178,7 @@ impl Fleet {
             standing: Cell::new(if number < founders { Standing::Member } else { Standing::Spare }),
             exits: RefCell::default(),
             disk_changes: Cell::new(0),
+            bare_start_ms: Cell::new(0),
             has_rot: Cell::new(false),
             is_wanted: Cell::new(number < founders),
             starts_once: Cell::new(false),
@@ -274,10 +279,17 @@ impl Fleet {
         wanted
     }
 
-    /// Gives a first node the files of the run's settings.
-    pub(crate) fn put_files(&self, machine: usize) {
+    /// Gives a first node the files of the run's settings. In an upgraded database, it also gets a node key, by which a server
+    /// knows that an earlier one has used the directory.
+    pub(crate) fn put_files(&self, number: usize) {
+        let (machine, key_path) = (self.machine(number), format!("{DIR}/node.key"));
         for (path, text) in &self.spec.settings.files {
-            self.machine(machine).host.put_file(path, text.as_bytes());
+            machine.host.put_file(path, text.as_bytes());
+        }
+        if !self.spec.settings.is_new_database && machine.host.current_image(&key_path).is_none() {
+            let origin = format!("{} {number} {}", self.spec.seed, machine.disk_changes.get());
+            let half = xxh3_128(origin.as_bytes()).to_le_bytes();
+            machine.host.put_file(key_path, &[half, half].concat());
         }
     }
 

@@ -12,6 +12,7 @@ use sierradb_server::config::{self, Config, ConfigFile, Sources};
 use turmoil::Sim;
 
 use super::fleet::{Fleet, Halt, Launch, Machine, Standing};
+use crate::disks::DIR;
 use crate::net::WorldNet;
 use crate::violation::Violation;
 use crate::workload::stage::Stage;
@@ -204,6 +205,10 @@ impl Node {
         if self.up_at_ms.is_some_and(|at| now_ms >= at) && self.machine().is_wanted.get() {
             self.drop_sockets(sim, others);
             self.prepare_start()?;
+            let has = |name| self.host.current_image(format!("{DIR}/{name}")).is_some();
+            if !has("users.acl") && !has("users.new") {
+                self.machine().bare_start_ms.set(now_ms);
+            }
             sim.bounce(self.name.as_str());
         }
         if !self.machine().is_serving() || self.life.stop.borrow().is_cancelled() {

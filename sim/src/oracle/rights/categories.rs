@@ -56,8 +56,8 @@ const CHANNELS: &str = "psubscribe punsubscribe subscribe unsubscribe";
 /// These commands are in `@admin` with all their subcommands except `HELP`.
 const ADMIN_FAMILIES: &str = "config ebackup ecluster latency memory module slowlog";
 
-const ADMIN: &str = "acl|deluser acl|dryrun acl|getuser acl|list acl|load acl|log acl|save acl|setuser acl|users \
-                     client|kill client|list client|no-evict";
+const ADMIN: &str = "acl|deluser acl|dryrun acl|getuser acl|list acl|load acl|log acl|save acl|setuser acl|share \
+                     acl|users client|kill client|list client|no-evict";
 
 /// Every `HELP` subcommand is fast too.
 const FAST: &str = "acl|cat acl|whoami auth client|getname client|id client|info client|no-touch client|reply \

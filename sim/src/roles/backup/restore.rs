@@ -387,6 +387,7 @@ fn check_output(job: &Job<'_>, output: &Output, loss: &salvage::Loss) -> Checked
         && rest.contains(&settings)
             == ((partition_count, bucket_count) != (usual.partition_count, usual.bucket_count))
         && rest.contains("partition.key_rule = \"braces\"") == loss.flags.contains("brace-keys")
+        && rest.contains("This snapshot has no users") != loss.flags.contains("users")
         && until == job.args.until
         && output.has_report(is_spare) == job.survey.catalogs.is_spare
         && !output.has_report(|it| *it == Report::DirectoriesNotSynced);

@@ -170,6 +170,9 @@ impl Client<'_> {
             }
             Ok(AnyCommand::EWrite(write)) => self.write(draw, request, &write),
             Ok(AnyCommand::EGroup(EGroup::Create(_))) if !self.seat.spec().has_groups() => {}
+            // These roles have a model of the users, which this command could replace.
+            Ok(AnyCommand::AclShare(_))
+                if self.seat.spec().has_local_users() || self.seat.spec().has_shared_users() => {}
             // The model of the permissions does not know the filters of these groups.
             Ok(AnyCommand::EGroup(_))
                 if self.session.user.is_some() && self.seat.spec().has_groups() => {}

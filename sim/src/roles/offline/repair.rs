@@ -227,7 +227,7 @@ fn check_events<'a>(
         let own_stream = format!("{LOST_STREAM_PREFIX}{}", uuid::Uuid::from_u128(it.partition_key));
         let is_note = it.partition >= operator.sizes.partitions;
         let is_note_stream =
-            matches!(&*it.stream, b"ticks" | b"features" | b"groups" | b"progress");
+            matches!(&*it.stream, b"ticks" | b"features" | b"groups" | b"progress" | b"users");
         let is_placed = lost.contains(&(it.partition, it.partition_key, &it.stream, it.version))
             || (!is_checkpointed && if is_note { is_note_stream } else { it.stream == own_stream });
         ensure!(is_empty && is_placed, "repair/wrong-placeholder", "{it:?}");

@@ -1,0 +1,226 @@
+//! P36: the model of the users that all nodes share.
+//!
+//! Every change gives a user a key pattern that no other change uses, called its *grant*, or deletes the user. The grants in a
+//! node's `ACL LIST` therefore tell which changes that node has applied. Such a [`View`] must be the result of the first part of one
+//! order of all changes, in which a change comes after those that were acknowledged before it was sent. It must also include
+//! the changes that are due on that node. A change without a reply may take effect at any later time, or never.
+//!
+//! [`stored`] reads the same users from the notes and from a node's copy.
+
+pub mod stored;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::violation::{Checked, require};
+
+/// The users that the model follows.
+pub const USERS: [&str; 4] = ["team0", "team1", "temp0", "temp1"];
+
+/// The start of a grant, which its number follows.
+pub const GRANT: &str = "~grant-";
+
+/// The numbers of the grants of a user. The user exists only if it has any.
+pub type Grants = BTreeSet<u64>;
+
+/// The users of a node, a file or the log.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct View(BTreeMap<String, Grants>);
+
+/// What a change does to its user.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Effect {
+    /// It adds a grant, and creates the user if necessary.
+    Add(u64),
+    /// It replaces all grants. Without any, it deletes the user.
+    Replace(Grants),
+}
+
+/// A change that was sent and not refused.
+#[derive(Debug, Clone)]
+pub struct Change {
+    /// Its user.
+    pub user: &'static str,
+    /// What it does.
+    pub effect: Effect,
+    /// Where it was sent. `None` stands for the users with which an era begins.
+    pub via: Option<Via>,
+    /// When it was sent.
+    pub sent_ms: u64,
+    /// When it was acknowledged.
+    pub acked_ms: Option<u64>,
+}
+
+/// One run of a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Via {
+    /// Its machine.
+    pub machine: usize,
+    /// How often the disk of that machine had been replaced.
+    pub disk: u32,
+    /// How often that machine had started.
+    pub boot: u64,
+}
+
+/// The changes of the present era, by their numbers.
+#[derive(Debug, Default)]
+pub struct History {
+    changes: BTreeMap<u64, Change>,
+    next: u64,
+}
+
+impl View {
+    /// Picks the users of the model from ACL lines.
+    pub fn of<'a>(lines: impl IntoIterator<Item = &'a str>) -> Self {
+        let user = |line: &str| {
+            let mut words = line.strip_prefix("user ")?.split(' ');
+            let name = words.next().filter(|name| USERS.contains(name))?;
+            let grants = words.filter_map(|word| word.strip_prefix(GRANT)?.parse().ok());
+            Some((name.to_owned(), grants.collect()))
+        };
+        Self(lines.into_iter().filter_map(user).collect())
+    }
+
+    fn grants(&self, user: &str) -> Grants {
+        self.0.get(user).cloned().unwrap_or_default()
+    }
+}
+
+impl Change {
+    fn precedes(&self, other: &Self) -> bool {
+        other.via.is_some() && self.acked_ms.is_some_and(|acked_ms| acked_ms <= other.sent_ms)
+    }
+
+    fn is_shown_in(&self, view: &View) -> bool {
+        let Some(shown) = view.0.get(self.user) else { return false };
+        match &self.effect {
+            Effect::Add(grant) => shown.contains(grant),
+            Effect::Replace(grants) => !grants.is_disjoint(shown),
+        }
+    }
+}
+
+impl History {
+    /// Forgets all changes. From `since_ms` on, the database has the users of `view`.
+    pub fn begin(&mut self, view: &View, since_ms: u64) {
+        self.changes.clear();
+        for user in USERS {
+            let effect = Effect::Replace(view.grants(user));
+            self.add(|_| Change { user, effect, via: None, sent_ms: 0, acked_ms: Some(since_ms) });
+        }
+    }
+
+    /// Forgets all changes. No view is judged until [`History::begin`].
+    pub fn clear(&mut self) {
+        self.changes.clear();
+    }
+
+    /// Whether the first users of the present era are known.
+    pub fn has_begun(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
+    /// Records a change that is sent now. Its number, which is returned, is also that of its grant.
+    pub fn add(&mut self, change: impl FnOnce(u64) -> Change) -> u64 {
+        self.next += 1;
+        self.changes.insert(self.next, change(self.next));
+        self.next
+    }
+
+    /// Records that a change was acknowledged.
+    pub fn acknowledge(&mut self, number: u64, now_ms: u64) {
+        self.changes.entry(number).and_modify(|change| change.acked_ms = Some(now_ms));
+    }
+
+    /// Records that a change will never take effect.
+    pub fn refuse(&mut self, number: u64) {
+        self.changes.remove(&number);
+    }
+
+    /// Judges the users of `holder`, which must include the acknowledged changes for which `is_due` holds.
+    ///
+    /// # Errors
+    /// If no order of the changes explains them.
+    pub fn check(&self, holder: &str, view: &View, is_due: impl Fn(&Change) -> bool) -> Checked {
+        let is_certain =
+            |it: &Change| it.acked_ms.is_some() && is_due(it) || it.via.is_some() && it.is_shown_in(view);
+        let latest = self.changes.values().filter(|it| is_certain(it)).max_by_key(|it| it.sent_ms);
+        // A node that has not caught up with a restore or a recovery may have any users.
+        let Some(latest) = latest else { return Ok(()) };
+        let is_applied = |it: &Change| it.via.is_none() || is_certain(it) || it.precedes(latest);
+        for user in USERS {
+            let changes: Vec<&Change> = self.changes.values().filter(|it| it.user == user).collect();
+            let grants = view.grants(user);
+            let detail = || format!("{holder} has {user} with {:?} after {changes:?}", view.0.get(user));
+            let is_sent = |grant: &u64| {
+                changes.iter().any(|change| match &change.effect {
+                    Effect::Add(own) => own == grant,
+                    Effect::Replace(own) => own.contains(grant),
+                })
+            };
+            let is_whole = view.0.get(user).is_none_or(|grants| !grants.is_empty());
+            require(is_whole && grants.iter().all(is_sent), "sharing", "invented", detail)?;
+            let (applied, shown) = (|it: &&&Change| is_applied(it), |it: &&&Change| it.is_shown_in(view));
+            // The replacements that can be the last one: they keep no grant that they should have removed.
+            let lasts = changes.iter().filter(|last| {
+                let is_kept = |it: &&Change| {
+                    std::ptr::eq(*it, **last) || matches!(it.effect, Effect::Add(_)) && !it.precedes(last)
+                };
+                let is_later = |it: &&Change| matches!(it.effect, Effect::Replace(_)) && last.precedes(it);
+                matches!(last.effect, Effect::Replace(_))
+                    && changes.iter().filter(shown).all(is_kept)
+                    && !changes.iter().filter(applied).any(is_later)
+            });
+            let lasts: Vec<_> = lasts.collect();
+            require(!lasts.is_empty(), "sharing", "not-revoked", detail)?;
+            let has_all = |last: &&&Change| {
+                let is_missing = |it: &&Change| match &it.effect {
+                    Effect::Add(grant) => !grants.contains(grant) && (last.via.is_none() || last.precedes(it)),
+                    Effect::Replace(_) => false,
+                };
+                matches!(&last.effect, Effect::Replace(own) if own.is_subset(&grants))
+                    && !changes.iter().filter(applied).any(is_missing)
+            };
+            require(lasts.iter().any(has_all), "sharing", "lost", detail)?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A history of one user. Each change has the times at which it was sent and acknowledged.
+    fn judge(changes: &[(Effect, u64, Option<u64>)], line: &str, due_ms: u64) -> Option<String> {
+        let mut history = History::default();
+        history.begin(&View::default(), 0);
+        for (effect, sent_ms, acked_ms) in changes.iter().cloned() {
+            let via = Some(Via { machine: 0, disk: 0, boot: 1 });
+            history.add(|_| Change { user: "temp0", effect, via, sent_ms, acked_ms });
+        }
+        let checked = history.check("n1", &View::of([line]), |it| it.acked_ms <= Some(due_ms));
+        checked.err().map(|violation| violation.signature)
+    }
+
+    #[test]
+    fn concurrent_changes_may_lag_but_must_both_arrive() {
+        let changes = [(Effect::Add(1), 10, Some(20)), (Effect::Add(2), 10, Some(30))];
+        assert_eq!(judge(&changes, "user temp0 off ~grant-2", 0), None);
+        assert_eq!(judge(&changes, "user temp0 off ~grant-2", 30).unwrap(), "sharing/lost");
+        assert_eq!(judge(&changes, "user temp0 off ~grant-3", 0).unwrap(), "sharing/invented");
+    }
+
+    #[test]
+    fn a_node_that_lags_skips_no_change() {
+        let changes = [(Effect::Add(1), 10, Some(20)), (Effect::Add(2), 25, Some(30))];
+        assert_eq!(judge(&changes, "user temp0 off ~grant-2", 0).unwrap(), "sharing/lost");
+    }
+
+    #[test]
+    fn only_an_acknowledged_deletion_must_take_effect() {
+        let with = |acked_ms| [(Effect::Add(1), 10, Some(20)), (Effect::Replace(Grants::new()), 25, acked_ms)];
+        assert_eq!(judge(&with(None), "user temp0 off ~grant-1", 99), None);
+        assert_eq!(judge(&with(None), "", 99), None);
+        assert_eq!(judge(&with(Some(30)), "user temp0 off ~grant-1", 99).unwrap(), "sharing/not-revoked");
+    }
+}

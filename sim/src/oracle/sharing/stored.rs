@@ -1,0 +1,63 @@
+//! Reads the shared users from their notes and from a node's copy. This code shares nothing with the server's.
+
+use std::collections::BTreeMap;
+
+use uuid::Uuid;
+
+use crate::history::Seen;
+
+/// The name of the stream of notes.
+pub const STREAM: &[u8] = b"users";
+
+/// The start of the comment that names the last note which a copy includes.
+const STAMP: &str = "# Copy of the shared users (do not edit this line):";
+
+/// The line of each user, by name.
+pub type Lines = BTreeMap<String, String>;
+
+/// The notes of the stream, in order.
+pub fn stream<'a>(notes: impl Iterator<Item = &'a Seen>) -> Vec<&'a Seen> {
+    let mut stream: Vec<&Seen> = notes.filter(|note| note.stream == STREAM).collect();
+    stream.sort_by_key(|note| note.version);
+    stream
+}
+
+/// The number and the text of a note `replaced` or `changed`. Its first line has the epoch and that number.
+pub fn split(note: &Seen) -> Option<(u64, &str)> {
+    let (head, text) = str::from_utf8(&note.payload).ok()?.split_once('\n')?;
+    let (epoch, number) = head.split_once(' ')?;
+    Some((epoch.parse::<u64>().ok().and(number.parse().ok())?, text))
+}
+
+/// The users after the last note. `None` if no replacement is complete, or if a note since the last one is lost.
+pub fn users(stream: &[&Seen]) -> Option<Lines> {
+    let last = stream.iter().rposition(|note| note.name == "replaced")?;
+    let (part_count, rest) = split(stream.get(last)?)?;
+    let first = last.checked_sub(usize::try_from(part_count).ok()?)?;
+    let mut text = Vec::new();
+    for part in stream.get(first..last)? {
+        text.extend((part.name == "part").then_some(&part.payload)?);
+    }
+    text.extend(rest.bytes());
+    for note in stream.iter().skip(last + 1).filter(|note| note.name != "part") {
+        let is_valid = |(start, _): &(u64, &str)| note.name == "changed" && *start == first as u64;
+        text.extend(split(note).filter(is_valid)?.1.bytes());
+    }
+    let mut lines = Lines::new();
+    for line in str::from_utf8(&text).ok()?.lines() {
+        let mut words = line.split(' ');
+        match (words.next()?, words.next()?) {
+            ("user", name) => lines.insert(name.to_owned(), line.to_owned()),
+            ("remove", name) => lines.remove(name),
+            _ => return None,
+        };
+    }
+    Some(lines)
+}
+
+/// The event id of the last note that a users file includes, if the file is a copy.
+pub fn stamp(file: &str) -> Option<u128> {
+    let mut words = file.lines().find_map(|line| line.strip_prefix(STAMP))?.split_whitespace();
+    words.find(|word| *word == "note")?;
+    Some(words.next()?.parse::<Uuid>().ok()?.as_u128())
+}

@@ -1,0 +1,173 @@
+//! Sends changes of users, and rejects the errors that no fault can explain.
+
+use sierradb_io::Prng;
+use sierradb_protocol::{ErrorCode, Value};
+
+use super::watch;
+use crate::config::Trouble;
+use crate::lane::everything::fleet::Launch;
+use crate::oracle::sharing::{Change, Effect, GRANT, Grants, USERS, View, Via, stored};
+use crate::roles::{Link, Seat, words};
+use crate::violation::{Checked, Violation, require};
+use crate::workload::stage::now_ms;
+
+/// How long a change may take while faults strike. After them, it may also wait for its turn and retry for 5 s each.
+const PATIENCE_MS: u64 = 3_000;
+const CALM_PATIENCE_MS: u64 = 12_000;
+
+/// What a change does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Grant,
+    Reset,
+    Delete,
+}
+
+/// How a request has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    Acknowledged,
+    Refused,
+    Unknown,
+}
+
+/// The server that runs on a machine now.
+pub(super) fn via(seat: &Seat, machine: usize) -> Via {
+    let own = seat.fleet().machine(machine);
+    Via { machine, disk: own.disk_changes.get(), boot: own.host.boots() }
+}
+
+/// Changes a user through a member, and sometimes looks at the result.
+pub(super) async fn send_drawn(seat: &Seat, (member, user): (u64, usize), draw: &mut Prng) -> Checked {
+    let user = USERS.get(user).copied().unwrap_or(USERS[0]);
+    // A deletion without a reply excuses the loss of any grant, so half of the users only gain grants.
+    let kind = match draw.below(4) {
+        0 if user.starts_with("temp") => Kind::Reset,
+        1 if user.starts_with("temp") => Kind::Delete,
+        _ => Kind::Grant,
+    };
+    let Some(mut link) = send(seat, seat.fleet().member(member), (user, kind)).await? else {
+        return Ok(());
+    };
+    match draw.below(12) {
+        0 => back_up(seat, &mut link).await,
+        // This node has the shared users, so neither command may change them.
+        1 => request(seat, &mut link, "ACL SHARE").await.map(drop),
+        2 => request(seat, &mut link, "ACL SAVE").await.map(drop),
+        3..6 => watch::look(seat, link.machine).await.map(drop),
+        6..9 => watch::look(seat, seat.fleet().member(draw.next_u64())).await.map(drop),
+        _ => Ok(()),
+    }
+}
+
+/// Sends one change if the users are shared. Returns the connection if the change was acknowledged.
+pub(super) async fn send(
+    seat: &Seat,
+    machine: usize,
+    (user, kind): (&'static str, Kind),
+) -> Result<Option<Link>, Violation> {
+    let (history, server) = (&seat.stage.sharing, via(seat, machine));
+    let link = seat.connect(machine).await.filter(|_| server == via(seat, machine));
+    let Some(mut link) = link.filter(|_| history.borrow().has_begun()) else { return Ok(None) };
+    let number = history.borrow_mut().add(|grant| {
+        let effect = match kind {
+            Kind::Grant => Effect::Add(grant),
+            Kind::Reset => Effect::Replace([grant].into()),
+            Kind::Delete => Effect::Replace(Grants::new()),
+        };
+        Change { user, effect, via: Some(server), sent_ms: now_ms(), acked_ms: None }
+    });
+    let line = match kind {
+        Kind::Grant => format!("ACL SETUSER {user} {GRANT}{number}"),
+        Kind::Reset => format!("ACL SETUSER {user} reset {GRANT}{number}"),
+        Kind::Delete => format!("ACL DELUSER {user}"),
+    };
+    seat.note("sharing.change", &[("n", machine as u64 + 1), ("grant", number)]);
+    match request(seat, &mut link, &line).await? {
+        Ending::Acknowledged => history.borrow_mut().acknowledge(number, now_ms()),
+        Ending::Refused => {
+            history.borrow_mut().refuse(number);
+            return Ok(None);
+        }
+        Ending::Unknown => {
+            seat.stage.count("sharing: unknown outcomes");
+            return Ok(None);
+        }
+    }
+    seat.stage.count("sharing: changes");
+    if seat.fleet().machine(machine).launch.get() != Launch::Single {
+        check_log(seat, now_ms())?;
+    }
+    Ok(Some(link))
+}
+
+/// Sends a request that changes users.
+pub(super) async fn request(seat: &Seat, link: &mut Link, line: &str) -> Result<Ending, Violation> {
+    let (healthy_ms, sent_ms) = (watch::healthy_since_ms(seat), now_ms());
+    link.send(&[words(line)]).await;
+    let reply = link.next(if seat.stage.is_quiet() { CALM_PATIENCE_MS } else { PATIENCE_MS }).await;
+    let is_healthy = healthy_ms.is_some() && healthy_ms == watch::healthy_since_ms(seat);
+    let is_calm = seat.fleet().machine(link.machine).calm_since_ms().is_some_and(|it| it < sent_ms);
+    let may_fail = matches!(seat.stage.world.trouble, Trouble::Errors | Trouble::Full);
+    let ending = match &reply {
+        Some(Value::Simple(text)) if text == "OK" => Some(Ending::Acknowledged),
+        Some(Value::Integer(0 | 1)) if line.contains("DELUSER") => Some(Ending::Acknowledged),
+        // A node that has died, or has abandoned its join, stays in the table.
+        Some(Value::Error { code: ErrorCode::TryAgain, text })
+            if text.contains("did not confirm") && seat.fleet().has_changed() =>
+        {
+            Some(Ending::Unknown)
+        }
+        None if !seat.stage.is_quiet() => Some(Ending::Unknown),
+        _ if is_healthy => None,
+        None => Some(Ending::Unknown),
+        Some(Value::Error { code, text }) => match code {
+            ErrorCode::Err if text.ends_with("kept changing the users; retry") => Some(Ending::Refused),
+            ErrorCode::Err if text.ends_with("the server is shutting down") => Some(Ending::Unknown),
+            // After a disk error, the file may hold the change although the server does not apply it.
+            ErrorCode::Err => (may_fail && !is_calm && text.contains('/')).then_some(Ending::Unknown),
+            ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout => Some(Ending::Unknown),
+            ErrorCode::MisConf | ErrorCode::WriteErr => may_fail.then_some(Ending::Unknown),
+            ErrorCode::ReadErr => seat.stage.world.read_failed(None, text).map(|()| Some(Ending::Unknown))?,
+            _ => None,
+        },
+        Some(_) => None,
+    };
+    if reply.is_none() {
+        link.close();
+    }
+    ending.ok_or_else(|| {
+        let detail = format!("{line} to n{} at {sent_ms} ms got {reply:?}", link.machine + 1);
+        Violation::new("sharing", "refused", detail)
+    })
+}
+
+/// Begins a backup. Once a server has an event, the log must then have every change, also that of a single-node server.
+async fn back_up(seat: &Seat, link: &mut Link) -> Checked {
+    let (sent_ms, has_events) = (now_ms(), seat.stage.acks.get() > 0);
+    let reply = link.ask_line("EBACKUP MOMENT").await;
+    // A server whose disk fails or stalls backs up the events that it has.
+    let is_sound = !matches!(seat.stage.world.trouble, Trouble::Errors | Trouble::Full)
+        && seat.fleet().machine(link.machine).calm_since_ms().is_some_and(|it| it < link.since_ms);
+    if matches!(reply, Some(Value::Map(_))) && has_events && is_sound {
+        seat.stage.count("sharing: backups");
+        check_log(seat, sent_ms)?;
+    }
+    Ok(())
+}
+
+/// The durable log must have the changes that were acknowledged until `until_ms`.
+pub(super) fn check_log(seat: &Seat, until_ms: u64) -> Checked {
+    let world = &seat.stage.world;
+    if !crate::disks::Device::refresh(&world.disks)? {
+        return Ok(());
+    }
+    world.advance()?;
+    let ghost = world.ghost.borrow();
+    let users = stored::users(&stored::stream(ghost.notes().iter()));
+    require(users.is_some(), "sharing", "not-durable", || {
+        "a change was acknowledged, but the log has no users".to_owned()
+    })?;
+    let view = View::of(users.iter().flat_map(|it| it.values()).map(String::as_str));
+    seat.stage.sharing.borrow().check("the log", &view, |it| it.acked_ms <= Some(until_ms))
+}

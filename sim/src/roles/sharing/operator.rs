@@ -1,0 +1,118 @@
+//! Sends `ACL SHARE` where the documentation demands it: after an upgrade, and after a restore or a recovery that has lost the
+//! shared users or some of their changes.
+
+use std::collections::BTreeMap;
+
+use sierradb_io::Prng;
+
+use super::changes::{Ending, request};
+use super::{FILE, read_file};
+use crate::lane::everything::fleet::Standing;
+use crate::oracle::sharing::{View, stored};
+use crate::roles::Seat;
+use crate::violation::{Checked, Violation};
+use crate::workload::stage::{now_ms, sleep_ms};
+
+/// The pause between two attempts.
+const RETRY_MS: u64 = 200;
+
+/// How long after the faults the operator keeps trying. Any error of a healthy cluster is reported at once.
+const PATIENCE_MS: u64 = 20_000;
+
+/// The start of the name of a user that only one node has before the users are shared.
+pub(super) const LOCAL: &str = "local-";
+
+/// An upgraded database whose users have been shared.
+#[derive(Debug)]
+pub(super) struct Upgrade {
+    /// The machine whose users were shared.
+    pub(super) source: usize,
+    /// The machines that had a user of their own, each with the number of its disk changes.
+    pub(super) locals: BTreeMap<usize, u32>,
+}
+
+/// The first node after a restore or a recovery.
+#[derive(Debug)]
+pub(in crate::roles) struct Successor {
+    machine: usize,
+    /// Whether its log has users.
+    pub(in crate::roles) has_users: bool,
+    /// Its own users, if they are to be shared.
+    unshared: Option<View>,
+}
+
+/// Begins the model of a database that shares its users by itself.
+pub(super) fn begin(seat: &Seat) {
+    if seat.spec().settings.is_new_database {
+        seat.stage.sharing.borrow_mut().begin(&View::default(), 0);
+    }
+}
+
+/// Gives some nodes of an upgraded database a user of their own, and shares the users of one node.
+pub(super) async fn upgrade(seat: &Seat, draw: &mut Prng) -> Result<Option<Upgrade>, Violation> {
+    if seat.spec().settings.is_new_database {
+        return Ok(None);
+    }
+    let (fleet, mut locals) = (seat.fleet(), BTreeMap::new());
+    let source = fleet.member(draw.next_u64());
+    for machine in fleet.with_standing(Standing::Member).into_iter().filter(|_| draw.chance(2, 3)) {
+        let link = seat.connect(machine).await.filter(|_| seat.stage.era() == 0);
+        let (Some(mut link), disk) = (link, fleet.machine(machine).disk_changes.get()) else { continue };
+        let line = format!("ACL SETUSER {LOCAL}{machine}");
+        if request(seat, &mut link, &line).await? == Ending::Acknowledged {
+            locals.insert(machine, disk);
+        }
+    }
+    let is_shared = share(seat, (source, 0), &View::default()).await?;
+    Ok(is_shared.then_some(Upgrade { source, locals }))
+}
+
+/// Sends `ACL SHARE` until it is acknowledged, and then begins the model with `view`. Returns whether it was.
+///
+/// All attempts go to one node. A late attempt on another node could replace the users again.
+async fn share(seat: &Seat, (machine, era): (usize, usize), view: &View) -> Result<bool, Violation> {
+    let until_ms = seat.spec().settings.faults_ms.max(now_ms()) + PATIENCE_MS;
+    let own = seat.fleet().machine(machine);
+    let (disk, is_same) = (own.disk_changes.get(), || seat.stage.era() == era);
+    while now_ms() < until_ms && is_same() && own.standing.get() == Standing::Member {
+        let link = seat.connect(machine).await.filter(|_| is_same() && own.disk_changes.get() == disk);
+        if let Some(mut link) = link
+            && request(seat, &mut link, "ACL SHARE").await? == Ending::Acknowledged
+        {
+            seat.stage.count("sharing: shares");
+            seat.stage.sharing.borrow_mut().begin(view, now_ms());
+            return Ok(true);
+        }
+        sleep_ms(RETRY_MS).await;
+    }
+    Ok(false)
+}
+
+/// Determines from its log and its file which users the restored or recovered directory of `machine` has.
+pub(in crate::roles) fn begin_era(seat: &Seat, machine: usize) -> Successor {
+    let (ghost, mut history) = (seat.stage.world.ghost.borrow(), seat.stage.sharing.borrow_mut());
+    let (stream, file) = (stored::stream(ghost.notes().iter()), read_file(seat, machine, FILE));
+    let (users, stamp) = (stored::users(&stream), file.as_deref().and_then(stored::stamp));
+    let is_copy_in_log = stream.iter().any(|note| Some(note.id) == stamp);
+    let mut successor = Successor { machine, has_users: users.is_some(), unshared: None };
+    history.clear();
+    match users.filter(|_| file.is_none() || is_copy_in_log) {
+        Some(users) => {
+            seat.stage.count("sharing: eras with users");
+            history.begin(&View::of(users.values().map(String::as_str)), now_ms());
+        }
+        None if stamp.is_some() || seat.spec().has_shared_users() => {
+            successor.unshared = Some(View::of(file.unwrap_or_default().lines()));
+        }
+        None => {}
+    }
+    successor
+}
+
+impl Successor {
+    /// Shares the users of the first node if that is needed.
+    pub(in crate::roles) async fn share(&self, seat: &Seat) -> Checked {
+        let Some(view) = &self.unshared else { return Ok(()) };
+        share(seat, (self.machine, seat.stage.era()), view).await.map(drop)
+    }
+}
