@@ -121,7 +121,12 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
             "brace-keys" => fleet.spec.has_brace_keys(),
             "groups" => fleet.spec.has_groups(),
             "users" => may_share,
-            "notes" => may_have_flags || may_share || fleet.spec.has_brace_keys() || fleet.spec.has_groups(),
+            "notes" => {
+                may_have_flags
+                    || may_share
+                    || fleet.spec.has_brace_keys()
+                    || fleet.spec.has_groups()
+            }
             _ => may_have_flags,
         };
         require(required.iter().all(is_needed), "notes", "needless-flag", || {
@@ -137,7 +142,8 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
 
 /// Whether a new cluster or a role may have begun to share users. A new single-node server does so only if it has any.
 fn may_share_users(spec: &RunSpec, machine: &Machine) -> bool {
-    let sends_share = spec.roles.iter().any(|role| matches!(role, Role::Commands(_) | Role::Sharing(_)));
+    let sends_share =
+        spec.roles.iter().any(|role| matches!(role, Role::Commands(_) | Role::Sharing(_)));
     let is_new_cluster = spec.settings.is_new_database && machine.launch.get() != Launch::Single;
     is_new_cluster || (sends_share && !spec.has_local_users())
 }

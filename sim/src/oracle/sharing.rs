@@ -141,16 +141,19 @@ impl History {
     /// # Errors
     /// If no order of the changes explains them.
     pub fn check(&self, holder: &str, view: &View, is_due: impl Fn(&Change) -> bool) -> Checked {
-        let is_certain =
-            |it: &Change| it.acked_ms.is_some() && is_due(it) || it.via.is_some() && it.is_shown_in(view);
+        let is_certain = |it: &Change| {
+            it.acked_ms.is_some() && is_due(it) || it.via.is_some() && it.is_shown_in(view)
+        };
         let latest = self.changes.values().filter(|it| is_certain(it)).max_by_key(|it| it.sent_ms);
         // A node that has not caught up with a restore or a recovery may have any users.
         let Some(latest) = latest else { return Ok(()) };
         let is_applied = |it: &Change| it.via.is_none() || is_certain(it) || it.precedes(latest);
         for user in USERS {
-            let changes: Vec<&Change> = self.changes.values().filter(|it| it.user == user).collect();
+            let changes: Vec<&Change> =
+                self.changes.values().filter(|it| it.user == user).collect();
             let grants = view.grants(user);
-            let detail = || format!("{holder} has {user} with {:?} after {changes:?}", view.0.get(user));
+            let detail =
+                || format!("{holder} has {user} with {:?} after {changes:?}", view.0.get(user));
             let is_sent = |grant: &u64| {
                 changes.iter().any(|change| match &change.effect {
                     Effect::Add(own) => own == grant,
@@ -159,13 +162,16 @@ impl History {
             };
             let is_whole = view.0.get(user).is_none_or(|grants| !grants.is_empty());
             require(is_whole && grants.iter().all(is_sent), "sharing", "invented", detail)?;
-            let (applied, shown) = (|it: &&&Change| is_applied(it), |it: &&&Change| it.is_shown_in(view));
+            let (applied, shown) =
+                (|it: &&&Change| is_applied(it), |it: &&&Change| it.is_shown_in(view));
             // The replacements that can be the last one: they keep no grant that they should have removed.
             let lasts = changes.iter().filter(|last| {
                 let is_kept = |it: &&Change| {
-                    std::ptr::eq(*it, **last) || matches!(it.effect, Effect::Add(_)) && !it.precedes(last)
+                    std::ptr::eq(*it, **last)
+                        || matches!(it.effect, Effect::Add(_)) && !it.precedes(last)
                 };
-                let is_later = |it: &&Change| matches!(it.effect, Effect::Replace(_)) && last.precedes(it);
+                let is_later =
+                    |it: &&Change| matches!(it.effect, Effect::Replace(_)) && last.precedes(it);
                 matches!(last.effect, Effect::Replace(_))
                     && changes.iter().filter(shown).all(is_kept)
                     && !changes.iter().filter(applied).any(is_later)
@@ -174,7 +180,9 @@ impl History {
             require(!lasts.is_empty(), "sharing", "not-revoked", detail)?;
             let has_all = |last: &&&Change| {
                 let is_missing = |it: &&Change| match &it.effect {
-                    Effect::Add(grant) => !grants.contains(grant) && (last.via.is_none() || last.precedes(it)),
+                    Effect::Add(grant) => {
+                        !grants.contains(grant) && (last.via.is_none() || last.precedes(it))
+                    }
                     Effect::Replace(_) => false,
                 };
                 matches!(&last.effect, Effect::Replace(own) if own.is_subset(&grants))
@@ -218,9 +226,14 @@ mod tests {
 
     #[test]
     fn only_an_acknowledged_deletion_must_take_effect() {
-        let with = |acked_ms| [(Effect::Add(1), 10, Some(20)), (Effect::Replace(Grants::new()), 25, acked_ms)];
+        let with = |acked_ms| {
+            [(Effect::Add(1), 10, Some(20)), (Effect::Replace(Grants::new()), 25, acked_ms)]
+        };
         assert_eq!(judge(&with(None), "user temp0 off ~grant-1", 99), None);
         assert_eq!(judge(&with(None), "", 99), None);
-        assert_eq!(judge(&with(Some(30)), "user temp0 off ~grant-1", 99).unwrap(), "sharing/not-revoked");
+        assert_eq!(
+            judge(&with(Some(30)), "user temp0 off ~grant-1", 99).unwrap(),
+            "sharing/not-revoked"
+        );
     }
 }

@@ -11,7 +11,7 @@ mod finale;
 mod operator;
 mod watch;
 
-use futures_util::future::{try_join3, try_join_all};
+use futures_util::future::{try_join_all, try_join3};
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 

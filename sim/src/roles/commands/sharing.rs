@@ -16,11 +16,14 @@ impl Client<'_> {
             _ if self.is_excused(pending, reply)? => true,
             Value::Error { code, text } => match code {
                 // A node that has died, or has abandoned its join, stays in the table.
-                ErrorCode::TryAgain => text.contains("did not confirm") && self.seat.fleet().has_changed(),
+                ErrorCode::TryAgain => {
+                    text.contains("did not confirm") && self.seat.fleet().has_changed()
+                }
                 ErrorCode::Timeout => !is_calm,
                 ErrorCode::MisConf | ErrorCode::WriteErr => may_fail,
                 ErrorCode::Err => {
-                    let is_disturbed = text.ends_with("is shutting down") || text.ends_with("the users; retry");
+                    let is_disturbed =
+                        text.ends_with("is shutting down") || text.ends_with("the users; retry");
                     (is_disturbed && !is_calm) || (text.contains('/') && may_fail)
                 }
                 _ => false,

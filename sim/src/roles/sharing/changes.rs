@@ -6,7 +6,7 @@ use sierradb_protocol::{ErrorCode, Value};
 use super::watch;
 use crate::config::Trouble;
 use crate::lane::everything::fleet::Launch;
-use crate::oracle::sharing::{Change, Effect, GRANT, Grants, USERS, View, Via, stored};
+use crate::oracle::sharing::{Change, Effect, GRANT, Grants, USERS, Via, View, stored};
 use crate::roles::{Link, Seat, words};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::now_ms;
@@ -38,7 +38,11 @@ pub(super) fn via(seat: &Seat, machine: usize) -> Via {
 }
 
 /// Changes a user through a member, and sometimes looks at the result.
-pub(super) async fn send_drawn(seat: &Seat, (member, user): (u64, usize), draw: &mut Prng) -> Checked {
+pub(super) async fn send_drawn(
+    seat: &Seat,
+    (member, user): (u64, usize),
+    draw: &mut Prng,
+) -> Checked {
     let user = USERS.get(user).copied().unwrap_or(USERS[0]);
     // A deletion without a reply excuses the loss of any grant, so half of the users only gain grants.
     let kind = match draw.below(4) {
@@ -122,13 +126,23 @@ pub(super) async fn request(seat: &Seat, link: &mut Link, line: &str) -> Result<
         _ if is_healthy => None,
         None => Some(Ending::Unknown),
         Some(Value::Error { code, text }) => match code {
-            ErrorCode::Err if text.ends_with("kept changing the users; retry") => Some(Ending::Refused),
-            ErrorCode::Err if text.ends_with("the server is shutting down") => Some(Ending::Unknown),
+            ErrorCode::Err if text.ends_with("kept changing the users; retry") => {
+                Some(Ending::Refused)
+            }
+            ErrorCode::Err if text.ends_with("the server is shutting down") => {
+                Some(Ending::Unknown)
+            }
             // After a disk error, the file may hold the change although the server does not apply it.
-            ErrorCode::Err => (may_fail && !is_calm && text.contains('/')).then_some(Ending::Unknown),
-            ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout => Some(Ending::Unknown),
+            ErrorCode::Err => {
+                (may_fail && !is_calm && text.contains('/')).then_some(Ending::Unknown)
+            }
+            ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout => {
+                Some(Ending::Unknown)
+            }
             ErrorCode::MisConf | ErrorCode::WriteErr => may_fail.then_some(Ending::Unknown),
-            ErrorCode::ReadErr => seat.stage.world.read_failed(None, text).map(|()| Some(Ending::Unknown))?,
+            ErrorCode::ReadErr => {
+                seat.stage.world.read_failed(None, text).map(|()| Some(Ending::Unknown))?
+            }
             _ => None,
         },
         Some(_) => None,

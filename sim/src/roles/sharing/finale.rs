@@ -72,8 +72,9 @@ async fn delete_leaver(seat: &Seat, members: &[usize], draw: &mut Prng) -> Check
     for mut old in links {
         let mut new = seat.dial(old.machine).await.ok_or_else(|| silent(old.machine))?;
         let (pong, admitted) = (old.ask_line("PING").await, new.ask_line(&login).await);
-        let is_locked_out = matches!(pong, None | Some(Value::Error { code: ErrorCode::NoAuth, .. }))
-            && matches!(admitted, Some(Value::Error { code: ErrorCode::WrongPass, .. }));
+        let is_locked_out =
+            matches!(pong, None | Some(Value::Error { code: ErrorCode::NoAuth, .. }))
+                && matches!(admitted, Some(Value::Error { code: ErrorCode::WrongPass, .. }));
         require(is_locked_out, "sharing", "not-revoked", || {
             format!("on n{}, a deleted user got {pong:?} and {admitted:?}", old.machine + 1)
         })?;
@@ -119,13 +120,23 @@ async fn compare(seat: &Seat, members: &[usize]) -> Result<Vec<String>, Violatio
             && logged.iter().all(|it| it.values().eq(lines.iter().filter(is_stored)))
             && View::of(file.lines()) == View::of(lines.iter().map(String::as_str));
         require(is_equal, "sharing", "disagree", || {
-            format!("n{} has {lines:?} and the file {file:?}; the first member has {first:?}, and the log {logged:?}", machine + 1)
+            format!(
+                "n{} has {lines:?} and the file {file:?}; the first member has {first:?}, and the log {logged:?}",
+                machine + 1
+            )
         })?;
         let mut link = seat.connect(machine).await.ok_or_else(|| silent(machine))?;
         let info = link.ask_line("INFO server").await.ok_or_else(|| silent(machine))?;
-        let shown = info.text().unwrap_or_default().lines().find_map(|it| it.strip_prefix("users_version:"));
+        let shown = info
+            .text()
+            .unwrap_or_default()
+            .lines()
+            .find_map(|it| it.strip_prefix("users_version:"));
         require(shown == Some(&version.to_string()), "sharing", "version", || {
-            format!("n{} shows users_version {shown:?}, but the log has {version} notes", machine + 1)
+            format!(
+                "n{} shows users_version {shown:?}, but the log has {version} notes",
+                machine + 1
+            )
         })?;
     }
     Ok(first.unwrap_or_default())
@@ -135,7 +146,10 @@ async fn compare(seat: &Seat, members: &[usize]) -> Result<Vec<String>, Violatio
 fn check_locals(seat: &Seat, upgrade: &Upgrade, lines: &[String]) -> Checked {
     for (machine, disk) in &upgrade.locals {
         let (own, start) = (seat.fleet().machine(*machine), format!("user {LOCAL}{machine} "));
-        if own.disk_changes.get() != *disk || own.standing.get() != Standing::Member || seat.stage.era() > 0 {
+        if own.disk_changes.get() != *disk
+            || own.standing.get() != Standing::Member
+            || seat.stage.era() > 0
+        {
             continue;
         }
         let is_in_effect = lines.iter().any(|line| line.starts_with(&start));
@@ -143,7 +157,11 @@ fn check_locals(seat: &Seat, upgrade: &Upgrade, lines: &[String]) -> Checked {
         let is_aside = aside.as_ref().is_some_and(|text| text.contains(&start));
         let is_source = *machine == upgrade.source;
         require((is_in_effect, is_aside) == (is_source, !is_source), "sharing", "local", || {
-            format!("after ACL SHARE on n{}, {} has {lines:?} and has set aside {aside:?}", upgrade.source + 1, own.name)
+            format!(
+                "after ACL SHARE on n{}, {} has {lines:?} and has set aside {aside:?}",
+                upgrade.source + 1,
+                own.name
+            )
         })?;
     }
     Ok(())
@@ -153,7 +171,9 @@ fn check_locals(seat: &Seat, upgrade: &Upgrade, lines: &[String]) -> Checked {
 async fn lose_file(seat: &Seat, machine: usize) -> Checked {
     let (_turn, own) = (seat.fleet().turn().await, seat.fleet().machine(machine));
     // A closed server refuses to start without its file, and a stopped node must not be replaced.
-    if seat.stage.login.is_some() || seat.spec().settings.extra.contains_key("cluster.replace_after_ms") {
+    if seat.stage.login.is_some()
+        || seat.spec().settings.extra.contains_key("cluster.replace_after_ms")
+    {
         return Ok(());
     }
     own.stop(Halt::Shutdown).await;
@@ -161,7 +181,9 @@ async fn lose_file(seat: &Seat, machine: usize) -> Checked {
     own.start();
     let until_ms = now_ms() + 20_000;
     while watch::look(seat, machine).await?.is_none() {
-        require(now_ms() < until_ms, "sharing", "no-reply", || format!("{} does not serve without its users file", own.name))?;
+        require(now_ms() < until_ms, "sharing", "no-reply", || {
+            format!("{} does not serve without its users file", own.name)
+        })?;
         sleep_ms(10).await;
     }
     seat.stage.count("sharing: files lost");

@@ -57,7 +57,9 @@ pub(super) async fn upgrade(seat: &Seat, draw: &mut Prng) -> Result<Option<Upgra
     let source = fleet.member(draw.next_u64());
     for machine in fleet.with_standing(Standing::Member).into_iter().filter(|_| draw.chance(2, 3)) {
         let link = seat.connect(machine).await.filter(|_| seat.stage.era() == 0);
-        let (Some(mut link), disk) = (link, fleet.machine(machine).disk_changes.get()) else { continue };
+        let (Some(mut link), disk) = (link, fleet.machine(machine).disk_changes.get()) else {
+            continue;
+        };
         let line = format!("ACL SETUSER {LOCAL}{machine}");
         if request(seat, &mut link, &line).await? == Ending::Acknowledged {
             locals.insert(machine, disk);
@@ -70,12 +72,17 @@ pub(super) async fn upgrade(seat: &Seat, draw: &mut Prng) -> Result<Option<Upgra
 /// Sends `ACL SHARE` until it is acknowledged, and then begins the model with `view`. Returns whether it was.
 ///
 /// All attempts go to one node. A late attempt on another node could replace the users again.
-async fn share(seat: &Seat, (machine, era): (usize, usize), view: &View) -> Result<bool, Violation> {
+async fn share(
+    seat: &Seat,
+    (machine, era): (usize, usize),
+    view: &View,
+) -> Result<bool, Violation> {
     let until_ms = seat.spec().settings.faults_ms.max(now_ms()) + PATIENCE_MS;
     let own = seat.fleet().machine(machine);
     let (disk, is_same) = (own.disk_changes.get(), || seat.stage.era() == era);
     while now_ms() < until_ms && is_same() && own.standing.get() == Standing::Member {
-        let link = seat.connect(machine).await.filter(|_| is_same() && own.disk_changes.get() == disk);
+        let link =
+            seat.connect(machine).await.filter(|_| is_same() && own.disk_changes.get() == disk);
         if let Some(mut link) = link
             && request(seat, &mut link, "ACL SHARE").await? == Ending::Acknowledged
         {

@@ -29,7 +29,8 @@ const TICK_MS: u64 = 1_000;
 
 /// Since when the cluster has been healthy, if every request must succeed now.
 pub(super) fn healthy_since_ms(seat: &Seat) -> Option<u64> {
-    let is_fast = seat.spec().settings.latency_max_ms <= 50 && seat.stage.world.trouble != Trouble::Rot;
+    let is_fast =
+        seat.spec().settings.latency_max_ms <= 50 && seat.stage.world.trouble != Trouble::Rot;
     match seat.stage.is_quiet() {
         true => seat.healthy_since_ms(),
         false => seat.fleet().calm_since_ms().filter(|_| seat.is_calm() && is_fast),
@@ -42,7 +43,10 @@ pub(super) async fn follow(seat: &Seat, machine: usize) -> Checked {
     while !seat.stage.is_quiet() || (seat.fleet().is_changing() && now_ms() < until_ms) {
         let server = Some(via(seat, machine));
         let is_due = seen != server || now_ms() >= next_ms;
-        if is_due && seat.fleet().machine(machine).host.is_up() && look(seat, machine).await?.is_some() {
+        if is_due
+            && seat.fleet().machine(machine).host.is_up()
+            && look(seat, machine).await?.is_some()
+        {
             (seen, next_ms) = (server, now_ms() + LOOK_MS);
         }
         sleep_ms(POLL_MS).await;
@@ -66,7 +70,9 @@ pub(super) async fn look(seat: &Seat, machine: usize) -> Result<Option<Vec<Strin
         let Some(reply) = link.next(GIVE_UP_MS).await.filter(is_served) else { return Ok(None) };
         replies.push(reply);
     }
-    if server != via(seat, machine) || matches!(own.standing.get(), Standing::Impostor | Standing::Spare) {
+    if server != via(seat, machine)
+        || matches!(own.standing.get(), Standing::Impostor | Standing::Spare)
+    {
         return Ok(None);
     }
     let is_closed = matches!(replies.first(), Some(Value::Error { code: ErrorCode::NoAuth, .. }));
@@ -74,13 +80,21 @@ pub(super) async fn look(seat: &Seat, machine: usize) -> Result<Option<Vec<Strin
         format!("{} replies {replies:?} to a client without a login", own.name)
     })?;
     let Some(Value::Array(lines)) = replies.last() else {
-        return Err(Violation::new("sharing", "login", format!("{} replies {replies:?}", own.name)));
+        return Err(Violation::new(
+            "sharing",
+            "login",
+            format!("{} replies {replies:?}", own.name),
+        ));
     };
-    let lines: Vec<String> = lines.iter().filter_map(|it| Some(it.text().ok()?.to_owned())).collect();
-    let healthy_ms = healthy_ms.filter(|_| healthy_ms == healthy_since_ms(seat) && own.standing.get() == Standing::Member);
+    let lines: Vec<String> =
+        lines.iter().filter_map(|it| Some(it.text().ok()?.to_owned())).collect();
+    let healthy_ms = healthy_ms
+        .filter(|_| healthy_ms == healthy_since_ms(seat) && own.standing.get() == Standing::Member);
     let keeps_copy = !matches!(seat.stage.world.trouble, Trouble::Errors | Trouble::Full);
     let is_due = |change: &Change| {
-        let Some(acked_ms) = change.acked_ms.filter(|it| *it <= sent_ms.max(own.bare_start_ms.get())) else {
+        let Some(acked_ms) =
+            change.acked_ms.filter(|it| *it <= sent_ms.max(own.bare_start_ms.get()))
+        else {
             return false;
         };
         let is_own = change.via.is_some_and(|it| {
@@ -88,7 +102,9 @@ pub(super) async fn look(seat: &Seat, machine: usize) -> Result<Option<Vec<Strin
         });
         // A reply that came sooner than the limit has waited for all connected nodes.
         let is_announced = |since_ms: u64| {
-            change.via.is_some() && since_ms + crate::roles::seat::SETTLE_MS <= change.sent_ms && acked_ms < change.sent_ms + TICK_MS
+            change.via.is_some()
+                && since_ms + crate::roles::seat::SETTLE_MS <= change.sent_ms
+                && acked_ms < change.sent_ms + TICK_MS
         };
         is_own
             || own.launch.get() == Launch::Single
@@ -96,7 +112,11 @@ pub(super) async fn look(seat: &Seat, machine: usize) -> Result<Option<Vec<Strin
             || healthy_ms.is_some_and(|it| is_announced(it) || acked_ms + 2 * TICK_MS <= sent_ms)
     };
     let holder = format!("{} at {sent_ms} ms", own.name);
-    seat.stage.sharing.borrow().check(&holder, &View::of(lines.iter().map(String::as_str)), is_due)?;
+    seat.stage.sharing.borrow().check(
+        &holder,
+        &View::of(lines.iter().map(String::as_str)),
+        is_due,
+    )?;
     seat.stage.count(if was_serving { "sharing: looks" } else { "sharing: first replies" });
     Ok(Some(lines))
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use uuid::Uuid;
 
-use crate::kill::fleet::{READY, Unit, eventually, grown};
+use crate::kill::fleet::{READY, Unit, eventually, upgraded};
 use crate::kill::raw::Reply;
 
 /// Retries `request` while the node is unavailable. Any other error fails the test.
@@ -56,7 +56,7 @@ fn wait_for_nodes(unit: &Unit, count: i64) {
 
 #[test]
 fn the_first_ordered_read_needs_all_nodes_and_later_ones_survive_the_loss_of_one() {
-    let [mut first, second, mut third] = grown(&[]);
+    let [mut first, second, mut third] = upgraded(&[]);
     append_chain(&second, 0..20);
 
     third.kill();

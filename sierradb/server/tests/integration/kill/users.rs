@@ -50,13 +50,9 @@ fn edit(unit: &Unit, change: impl Fn(String) -> String) {
     std::fs::write(unit.dir().join("users.acl"), change(file(unit, "users.acl"))).unwrap();
 }
 
-fn tool(words: &[&str], paths: &[(&str, &Path)]) -> String {
+fn tool(words: &[&str], paths: &[&Path]) -> String {
     let mut tool = Command::new(env!("CARGO_BIN_EXE_sierradb"));
-    tool.env_clear().args(words);
-    for (flag, path) in paths {
-        tool.arg(flag).arg(path);
-    }
-    let output = tool.output().unwrap();
+    let output = tool.env_clear().args(words).args(paths).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -66,8 +62,8 @@ fn restored(unit: &Unit) -> Unit {
     let (folder, mut copy) = (tempfile::tempdir().unwrap(), Unit::new(&[], &[]));
     let (mirror, server) = (folder.path().join("mirror"), unit.client.to_string());
     let backup = ["backup", "--server", &server, "--user", "admin", "--password", "secret"];
-    tool(&backup, &[("--to", &mirror)]);
-    let said = tool(&["restore"], &[("--from", &mirror), ("--dir", &copy.dir())]);
+    tool(&backup, &[&mirror]);
+    let said = tool(&["restore"], &[&mirror, &copy.dir()]);
     assert!(said.contains("password hashes are those of this snapshot"), "{said}");
     copy.start().logs(READY);
     copy

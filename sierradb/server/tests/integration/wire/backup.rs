@@ -40,9 +40,10 @@ fn a_restored_server_has_its_moment_and_takes_no_cursor_from_behind_it() {
     client.call("EAPPEND order-1 Mistaken");
     let behind = text(&get(&client.call(&format!("EALL {before}")), "cursor"));
     assert_eq!(client.call("ACL SETUSER saver on >pw %R~* +ebackup"), ok());
+    // The count includes two notes: the feature flag and the users.
     assert!(
         done(dir, &format!("{backup} --user saver --password pw"))
-            .contains(": 2 events; 1 are new")
+            .contains(": 4 events; 3 are new")
     );
     drop(server);
 
