@@ -39,7 +39,7 @@ impl Users {
         let sources = Sources::new(io, config)?;
         let (stored, has_file) = sources.read_first().await?;
         Ok(Self {
-            sharing: State::new(&stored, has_file, sources.is_external().await),
+            sharing: State::new(&sources, &stored, has_file).await,
             current: Mutex::new(sources.with(&stored)),
             stored: Arc::new(stored.into()),
             sources: Arc::new(sources),

@@ -22,7 +22,7 @@ use super::error::{ChangeError, UsersError};
 use super::marker;
 use super::notes::{Found, Lines, Notes, Snapshot, after};
 use super::registry::Users;
-use super::sources::{Change, Changed, Edit, Update};
+use super::sources::{Change, Changed, Edit, Sources, Update};
 use crate::compute::on_own_thread;
 use crate::errors;
 use crate::limits::{USERS_CHANGE_TIMEOUT, USERS_RETRY_PAUSE_MS};
@@ -44,7 +44,8 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn new(stored: &Document, has_file: bool, is_external: bool) -> Self {
+    pub(super) async fn new(sources: &Sources, stored: &Document, has_file: bool) -> Self {
+        let is_external = sources.is_external().await;
         let version = stored.position().filter(|_| !is_external).map_or(0, |it| it.version);
         Self {
             turn: Mutex::new(()),
