@@ -71,6 +71,7 @@ nav:
       - Storage: internals/storage.md
       - Replication: internals/replication.md
       - Consumer groups: internals/groups.md
+      - Shared users: internals/users.md
       - Placement: internals/placement.md
       - Simulation: internals/simulation.md
       - Style: internals/style.md
