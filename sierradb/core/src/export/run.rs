@@ -32,7 +32,7 @@ pub enum ExportDepth {
 pub struct ExportOptions {
     /// How much.
     pub depth: ExportDepth,
-    /// What stands in for payloads and metadata; without it they are taken as they are. The payloads of the notes of shared
+    /// The filler that replaces payloads and metadata. Without one, they are unchanged. The payloads of the notes of shared
     /// users are always replaced.
     pub filler: Option<Filler>,
 }

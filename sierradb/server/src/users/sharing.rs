@@ -32,7 +32,7 @@ use crate::store::Store;
 pub(super) struct State {
     /// Held while the log is compared with the file, or either is changed.
     turn: Mutex<()>,
-    /// The operator keeps the users file elsewhere, so the node takes no part.
+    /// The operator keeps the users file elsewhere, so the node does not share users.
     pub(super) is_external: bool,
     /// Whether the users file existed at startup, or was written since.
     has_file: AtomicBool,
