@@ -485,8 +485,8 @@ mod tests {
 
     /// Opens the directory as a server opens that of a first node: unless it is a member, it first checks whether the
     /// directory is empty.
-    async fn start_first_node(io: &Io) -> Result<(), StartError> {
-        let dir = Path::new(DIR);
+    async fn start_first_node(host: &SimHost, io: &Io) -> Result<(), StartError> {
+        let (dir, expected) = (Path::new(DIR), [0, 1].map(|it| (1, expected_standing(host, it))));
         if !Node::belonging(io, dir).await?.is_some_and(|it| it.is_member) {
             Node::require_empty(io, dir).await?;
         }
@@ -501,9 +501,21 @@ mod tests {
         let node = Node::open(io.clone(), NodeId(1), options).await?;
         let starts = node.logs.iter().map(|log| log.take_start().unwrap());
         let starts = starts.map(|start| (start.replica, start.standing));
-        assert_eq!(starts.collect::<Vec<_>>(), vec![(1, Standing::Sound); 2]);
+        assert_eq!(starts.collect::<Vec<_>>(), expected);
         node.database.close().await;
         Ok(())
+    }
+
+    /// No test here writes a segment header. A disk that tears sectors can leave garbage in its place while the segment is
+    /// filled with zeros. Recovery must report that, because it looks like bit rot in the first acknowledged batch.
+    fn expected_standing(host: &SimHost, bucket: u16) -> Standing {
+        let segment = host.current_image(format!("{DIR}/buckets/{bucket:05}/0000000001.seg"));
+        if segment.is_none_or(|bytes| bytes.iter().take(64).all(|byte| *byte == 0)) {
+            return Standing::Sound;
+        }
+        assert_eq!(host.config().sectors, SectorWrites::Torn);
+        let cause = "the segment header is corrupt in segment 1 at offset 0".to_owned();
+        Standing::Damaged { cause }
     }
 
     /// Loses power at this disk operation of each of two startups, then starts again. Returns whether the first was hit.
@@ -511,21 +523,21 @@ mod tests {
         for attempt in 0..2 {
             let io = host.boot();
             host.crash_at(CrashPoint::Completion(operation), CrashKind::Power);
-            let started = host.until_crash(start_first_node(&io)).await;
+            let started = host.until_crash(start_first_node(&host, &io)).await;
             if host.is_up() {
                 return started.transpose().map(|_| attempt > 0);
             }
         }
-        start_first_node(&host.boot()).await.map(|()| true)
+        start_first_node(&host, &host.boot()).await.map(|()| true)
     }
 
     #[test]
     fn a_first_node_finishes_creating_its_directory_after_a_power_loss() {
-        for seed in 0..search_size(2, 20) {
+        let disks = |seed| [SectorWrites::Atomic, SectorWrites::Torn].map(|it| (seed, it));
+        for (seed, sectors) in (0..search_size(2, 20)).flat_map(disks) {
             let metadata = if seed % 2 == 0 { Metadata::Journal } else { Metadata::Loose };
             for operation in 1.. {
-                let config =
-                    SimConfig { metadata, sectors: SectorWrites::Torn, ..SimConfig::default() };
+                let config = SimConfig { metadata, sectors, ..SimConfig::default() };
                 let seed = seed * 1_000 + operation;
                 let hit = run_with(seed, config, |host| interrupt_first_starts(host, operation));
                 if !hit.unwrap_or_else(|error| panic!("seed {seed}: {error}")) {
@@ -540,7 +552,7 @@ mod tests {
     fn a_first_node_replaces_a_state_file_whose_first_write_was_lost_or_torn() {
         for content in [&[][..], &[0; 8192], &[7; 8192]] {
             run_with(1, SimConfig::default(), |host| async move {
-                start_first_node(&host.boot()).await.unwrap();
+                start_first_node(&host, &host.boot()).await.unwrap();
                 host.kill();
                 for (path, _) in host.files() {
                     let is_later =
@@ -549,7 +561,7 @@ mod tests {
                 }
                 let state = "/data/buckets/00000/state";
                 host.put_file(state, content);
-                start_first_node(&host.boot()).await.unwrap();
+                start_first_node(&host, &host.boot()).await.unwrap();
                 assert_ne!(host.durable_image(state).unwrap(), content);
             });
         }
