@@ -39,7 +39,7 @@ mod rpc;
 mod start;
 
 pub use coordinator::Coordinator;
-pub use membership::access::{Access, AccessSource, Anonymous, PeerAccess};
+pub use membership::access::{Access, AccessSource, Anonymous, PeerAccess, SharedUsers};
 pub use membership::bootstrap::JoinError;
 pub use membership::features::EnableError;
 pub use membership::key_rule::with_brace_keys;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::{Class, NodeId};
+use uuid::Uuid;
 
 use super::trust::Greeting;
 use super::welcome::reachable_client_address;
@@ -31,6 +32,26 @@ pub struct Access {
     pub anonymous: Anonymous,
     /// Equal on nodes with the same users and permissions.
     pub users_digest: u64,
+    /// Which of the users in the log the node has.
+    pub shared: SharedUsers,
+}
+
+/// Which of the users in the log a node has. A new node must not serve with older ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SharedUsers {
+    /// The node does not share users.
+    None,
+    /// The database is new, and the log may not have the users of this node yet.
+    Pending,
+    /// The node has the users as of one note.
+    Copy {
+        /// The number of notes up to and including that one.
+        version: u64,
+        /// The event id of the note.
+        id: Uuid,
+        /// Rises whenever an operator replaces all users.
+        epoch: u64,
+    },
 }
 
 /// The users of a server. They are read for each greeting, so a peer never learns an outdated state.

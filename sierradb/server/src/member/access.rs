@@ -154,11 +154,12 @@ async fn close(
 /// Tells the other nodes when users change, and warns while this node is more open than they are. Never ends.
 pub(crate) async fn follow_access(shared: &Shared, node: &Node) {
     let logins = Logins::of(&shared.config, &shared.users);
-    let (mut published, mut was_exposed) = (logins.access(), false);
+    // The users may have changed since startup published them.
+    let (mut published, mut was_exposed) = (None, false);
     loop {
         shared.io.sleep(FOLLOW).await;
         let access = logins.access();
-        if std::mem::replace(&mut published, access) != access {
+        if published.replace(access) != Some(access) {
             node.publish_access(logins.clone());
         }
         let own = access.anonymous;
@@ -193,7 +194,7 @@ impl AccessSource for Logins {
         let mut known = self.digest.lock().unwrap_or_else(PoisonError::into_inner);
         known.take_if(|(of, _)| *of != generation);
         let (_, users_digest) = *known.get_or_insert_with(|| (generation, self.users.digest()));
-        Access { anonymous, users_digest }
+        Access { anonymous, users_digest, shared: self.users.shared() }
     }
 
     fn users(&self) -> String {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use sierradb::{Database, Feature};
-use sierradb_cluster::{JoinError, Node, PeerAccess};
+use sierradb_cluster::{JoinError, Node, PeerAccess, SharedUsers};
 use sierradb_io::{Io, TaskName, mutant};
 
 use super::apply::Effects;
@@ -65,7 +65,7 @@ pub(crate) async fn settle(users: &Arc<Users>, store: &Store) -> Result<(), Star
     }
     let wait = async {
         if is_newcomer {
-            wait_for_flags(io, node).await;
+            wait_for_peers(io, node).await;
         }
         wait_for_users(sharing, is_newcomer).await
     };
@@ -77,20 +77,23 @@ pub(crate) async fn settle(users: &Arc<Users>, store: &Store) -> Result<(), Star
     }
 }
 
-/// Waits for the greeting of a node that serves clients. It names the flags of the cluster.
-async fn wait_for_flags(io: &Io, node: &Node) {
-    let (began, mut is_logged) = (io.clock().now(), false);
+/// Waits for the greeting of a node that serves clients, which names the flags of the cluster. In a new cluster, it also waits
+/// until the first nodes have put their users into the log.
+async fn wait_for_peers(io: &Io, node: &Node) {
+    let (began, mut logged) = (io.clock().now(), "");
+    let is_pending = |peer: &PeerAccess| matches!(peer, PeerAccess::Told(it) if it.shared == SharedUsers::Pending);
     loop {
         let peers = node.peer_access();
-        let is_enabled = node.database().features().contains(Feature::Users);
-        if is_enabled || peers.is_empty() || peers.iter().any(|(_, it)| *it != PeerAccess::Unknown)
-        {
+        let awaited = if peers.iter().any(|(_, it)| is_pending(it)) {
+            "the first nodes of the cluster have shared their users"
+        } else if !peers.is_empty() && peers.iter().all(|(_, it)| *it == PeerAccess::Unknown) {
+            "another node reports whether the cluster shares its users"
+        } else {
             return;
-        }
-        if io.clock().now().since(began) >= USERS_STARTUP_WAIT
-            && !std::mem::replace(&mut is_logged, true)
-        {
-            tracing::warn!(target: "sierradb", "this new node will not serve clients until another node reports whether the cluster shares its users; check that the other nodes are up");
+        };
+        if io.clock().now().since(began) >= USERS_STARTUP_WAIT && logged != awaited {
+            tracing::warn!(target: "sierradb", "this new node will not serve clients until {awaited}; check that the other nodes are up");
+            logged = awaited;
         }
         io.sleep(USERS_STARTUP_PAUSE).await;
     }
@@ -114,7 +117,7 @@ async fn wait_for_users(sharing: Sharing<'_>, is_newcomer: bool) -> Result<(), S
     }
     let (began, mut logged) = (io.clock().now(), String::new());
     loop {
-        let caught_up = sharing.catch_up().await;
+        let caught_up = sharing.take_first_copy().await;
         let is_late = io.clock().now().since(began) >= USERS_STARTUP_WAIT;
         let cause = match &caught_up {
             Ok(true) => return Ok(()),

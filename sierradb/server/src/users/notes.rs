@@ -67,9 +67,16 @@ impl Notes<'_> {
         Ok(self.store.read_notes(STREAM, range).await?.events.pop())
     }
 
-    /// Whether the stream still has the note of `position`.
-    pub(super) async fn contains(self, position: Position) -> Result<bool, Refusal> {
-        match self.newest_until(position.version - 1).await {
+    /// Whether `shared` may replace a copy at `position`: it has a later epoch, or the stream still has the copy's note.
+    pub(super) async fn covers(
+        self,
+        shared: &Snapshot,
+        position: Position,
+    ) -> Result<bool, Refusal> {
+        if shared.position == position || shared.position.epoch > position.epoch {
+            return Ok(true);
+        }
+        match self.newest_until(position.version.saturating_sub(1)).await {
             Err(Refusal::Read { .. }) => Ok(false),
             note => Ok(note?.is_some_and(|note| note.event_id == position.id)),
         }

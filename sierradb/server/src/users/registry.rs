@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use sierradb_cluster::SharedUsers;
 use sierradb_io::Io;
 use sierradb_protocol::Refusal;
 use sierradb_protocol::command::Auth;
@@ -81,11 +82,16 @@ impl Users {
         self.sharing.version()
     }
 
+    /// The state of the shared users, as other nodes are told of it.
+    pub(crate) fn shared(&self) -> SharedUsers {
+        self.sharing.summary()
+    }
+
     /// The users that a new node may copy, as ACL lines with hashed passwords. `auth.password` is left out. So are shared
     /// users other than `default`, because their copies would outlive them.
     pub(crate) fn export(&self) -> String {
         let is_local = |user: &&Arc<User>| {
-            !self.sharing.is_begun()
+            self.shared() == SharedUsers::None
                 || user.name == DEFAULT_USER
                 || self.sources.is_fixed(&user.name)
         };

@@ -8,11 +8,12 @@
 //! - A copy never goes back: after a loss of notes, a node keeps its copy until `ACL SHARE` begins a later epoch.
 //! - An upgraded database shares nothing before `ACL SHARE`.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use sierradb::{AppendError, ExpectedVersion, Feature};
+use sierradb_cluster::{PeerAccess, SharedUsers};
 use sierradb_protocol::{PartitionId, Refusal};
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -23,6 +24,7 @@ use super::marker;
 use super::notes::{Found, Lines, Notes, Snapshot, after};
 use super::registry::Users;
 use super::sources::{Change, Changed, Edit, Sources, Update};
+use super::stamp::Position;
 use crate::compute::on_own_thread;
 use crate::errors;
 use crate::limits::{USERS_CHANGE_TIMEOUT, USERS_RETRY_PAUSE_MS};
@@ -40,25 +42,29 @@ pub(super) struct State {
     is_new: AtomicBool,
     /// Whether the file lacks changes that are in effect.
     is_unsaved: AtomicBool,
-    version: AtomicU64,
+    /// The newest note whose users are in effect.
+    position: std::sync::Mutex<Option<Position>>,
 }
 
 impl State {
     pub(super) async fn new(sources: &Sources, stored: &Document, has_file: bool) -> Self {
         let is_external = sources.is_external().await;
-        let version = stored.position().filter(|_| !is_external).map_or(0, |it| it.version);
         Self {
             turn: Mutex::new(()),
             is_external,
             has_file: has_file.into(),
             is_new: false.into(),
             is_unsaved: false.into(),
-            version: version.into(),
+            position: stored.position().filter(|_| !is_external).into(),
         }
     }
 
+    fn position(&self) -> std::sync::MutexGuard<'_, Option<Position>> {
+        self.position.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn version(&self) -> u64 {
-        self.version.load(Ordering::SeqCst)
+        self.position().map_or(0, |it| it.version)
     }
 
     pub(super) fn has_file(&self) -> bool {
@@ -69,14 +75,18 @@ impl State {
         self.is_new.load(Ordering::SeqCst)
     }
 
-    /// Whether the stored users are shared, or are about to be.
-    pub(super) fn is_begun(&self) -> bool {
-        self.is_new() || self.version() > 0
+    pub(super) fn summary(&self) -> SharedUsers {
+        // The position is set before `is_new` is cleared, so they are read in the opposite order.
+        if self.is_new() {
+            return SharedUsers::Pending;
+        }
+        let copy = |Position { version, id, epoch }| SharedUsers::Copy { version, id, epoch };
+        self.position().map_or(SharedUsers::None, copy)
     }
 
     /// Records that a copy of the shared users is in effect.
     pub(super) fn copied(&self, changed: &Changed) {
-        self.version.store(changed.stored.position().map_or(0, |it| it.version), Ordering::SeqCst);
+        *self.position() = changed.stored.position();
         self.has_file.store(true, Ordering::SeqCst);
         let was_unsaved = self.is_unsaved.swap(changed.unsaved.is_some(), Ordering::SeqCst);
         if let Some(error) = changed.unsaved.as_ref().filter(|_| !was_unsaved) {
@@ -231,6 +241,21 @@ impl<'a> Sharing<'a> {
         Ok(!matches!(self.retry(|| self.compare()).await?, Status::Stranded))
     }
 
+    /// As [`Self::catch_up`], for a node without a copy. Only the copies of its peers can reveal that notes were lost.
+    pub(super) async fn take_first_copy(self) -> Result<bool, ChangeError> {
+        let peers = self.store.node().map(|node| node.peer_access()).unwrap_or_default();
+        let found = self.notes().read().await?;
+        for (_, peer) in peers {
+            let PeerAccess::Told(access) = peer else { continue };
+            let SharedUsers::Copy { version, id, epoch } = access.shared else { continue };
+            let Found::Users(shared) = &found else { return Ok(false) };
+            if !self.notes().covers(shared, Position { version, id, epoch }).await? {
+                return Ok(false);
+            }
+        }
+        self.catch_up().await
+    }
+
     async fn compare(self) -> Result<Status, Stop> {
         let found = match self.is_enabled() {
             true => self.notes().read().await?,
@@ -263,8 +288,8 @@ impl<'a> Sharing<'a> {
             let shared = self.notes().change(shared, &difference).await.map_err(stop_of)?;
             return Ok(Status::Current(self.published(shared, known).await?));
         }
-        if let Some(own) = position.filter(|own| !is_current && own.epoch >= shared.position.epoch)
-            && !self.notes().contains(own).await?
+        if let Some(own) = position
+            && !self.notes().covers(&shared, own).await?
         {
             return Ok(Status::Stranded);
         }
@@ -316,7 +341,7 @@ impl<'a> Sharing<'a> {
         if self.store.node().is_some() {
             self.update(Update::Copy(shared.clone(), Some(known))).await?;
         } else {
-            self.state().version.store(shared.position.version, Ordering::SeqCst);
+            *self.state().position() = Some(shared.position);
         }
         self.set_new(false).await;
         Ok(shared)
@@ -373,7 +398,7 @@ impl<'a> Sharing<'a> {
     /// Ignores the stamp of a file that was put into a new directory. It may come from another database.
     pub(super) async fn forget_stamp(self) {
         self.users.stored.lock().await.stamp = None;
-        self.state().version.store(0, Ordering::SeqCst);
+        *self.state().position() = None;
     }
 
     /// Sets whether the database is new. The marker is only ever removed here; it is harmless if that fails.

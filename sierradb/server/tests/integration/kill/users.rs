@@ -235,3 +235,29 @@ fn the_file_of_a_single_server_decides_and_its_backups_follow() {
     second.start().logs(READY);
     assert_eq!(names(&second, ADMIN), "admin bob default");
 }
+
+#[test]
+fn a_new_node_does_not_serve_a_user_whose_deletion_a_recovery_has_lost() {
+    let [mut first, mut second, mut third] = grown(&[]);
+    ok(&first, &[], "ACL SETUSER eve on");
+    agree([&third], &[], "default eve");
+    third.kill();
+    eventually("the deletion", || {
+        matches!(first.ask(&[], "ACL DELUSER eve"), Some(Reply::Number(_))).then_some(())
+    });
+    // A node without a replica of bucket 0 can have a copy that is newer than every log that is left.
+    let copy = file(first.kill(), "users.acl");
+    second.kill();
+    tool(&["recover", "--new-quorum"], &[&third.dir()]);
+    edit(&third, |_| copy.clone());
+    third.flags = vec!["--allow-join".to_owned()];
+    third.start().logs(READY);
+
+    let mut new = Unit::joining(&third, &[]);
+    new.start().logs("until it has read the shared users: the log has lost changes");
+    assert!(!new.log().contains(READY));
+    third.orders(&[], "wait");
+    ok(&third, &[], "ACL SHARE");
+    new.logs(READY);
+    assert_eq!(names(&new, &[]), "default");
+}
