@@ -66,6 +66,7 @@ enum Action {
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let faults_ms = spec.settings.faults_ms;
+    let mut timed: Vec<_> = (0..STEPS.0).map(|_| (draw.below(faults_ms), Action::Chain)).collect();
     // The wall clocks alone give the right order unless they disagree.
     for _ in 0..draw.below(4) {
         let node = u8::try_from(draw.below(spec.machines().into())).unwrap_or(0);
@@ -74,7 +75,15 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
             Act::ClockJump { node, by_ms: if draw.chance(1, 2) { size_ms } else { -size_ms } };
         spec.nemesis.push(Scheduled { at_ms: draw.below(faults_ms), act });
     }
-    let mut timed: Vec<_> = (0..STEPS.0).map(|_| (draw.below(faults_ms), Action::Chain)).collect();
+    // A clock that jumps ahead soon raises all others, so only a chain that begins at once can overtake it.
+    for (at_ms, _) in &timed {
+        let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
+        if spec.settings.nodes > 1 && draw.chance(1, 2) {
+            // Each jump is longer than the earlier ones, so that it usually takes the lead.
+            let by_ms = i64::try_from(500 + at_ms / 2).unwrap_or(0);
+            spec.nemesis.push(Scheduled { at_ms: *at_ms, act: Act::ClockJump { node, by_ms } });
+        }
+    }
     let first_read_ms = draw.below(faults_ms * 2 / 3 + 1);
     for _ in 0..STEPS.1 {
         let reads = [Action::Follow, Action::Follow, Action::Follow, Action::Replay, Action::Probe];
