@@ -3,14 +3,14 @@
 use crate::{
     acl_rules, bundle_load, catalog_decode, certificate_parse, checkpoint_decode, command_parse,
     config_load, disk_ops, frame_decode, manifest_decode, message_decode, record_decode,
-    repro_load, resp_decode, sealed_index_decode, users_load,
+    repro_load, resp_decode, sealed_index_decode, user_notes, users_load,
 };
 
 /// A body with the name of its corpus.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All bodies.
-pub const TARGETS: [Target; 16] = [
+pub const TARGETS: [Target; 17] = [
     ("acl_rules", acl_rules),
     ("bundle_load", bundle_load),
     ("catalog_decode", catalog_decode),
@@ -26,6 +26,7 @@ pub const TARGETS: [Target; 16] = [
     ("repro_load", repro_load),
     ("resp_decode", resp_decode),
     ("sealed_index_decode", sealed_index_decode),
+    ("user_notes", user_notes),
     ("users_load", users_load),
 ];
 

@@ -31,6 +31,7 @@ mod repro_load;
 mod resp_decode;
 mod script;
 mod sealed_index_decode;
+mod user_notes;
 mod users_load;
 
 pub use acl_rules::acl_rules;
@@ -49,4 +50,5 @@ pub use record_decode::record_decode;
 pub use repro_load::repro_load;
 pub use resp_decode::resp_decode;
 pub use sealed_index_decode::{pack_index, sealed_index_decode};
+pub use user_notes::user_notes;
 pub use users_load::users_load;

@@ -33,6 +33,7 @@ mod user;
 pub(crate) use apply::{apply_change, reload_users, share_users};
 pub use error::UsersError;
 pub use fuzz::check_rules;
+pub use notes::fuzz::check_user_notes;
 pub(crate) use registry::Users;
 pub use sources::fuzz::{UsersInput, check_users_file};
 pub(crate) use sources::{Change, DEFAULT_USER, Edit};

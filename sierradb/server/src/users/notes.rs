@@ -20,6 +20,8 @@ use super::stamp::Position;
 use crate::limits::{USERS_CHANGES_PER_REPLACEMENT, USERS_NOTE_MAX_BYTES};
 use crate::store::Store;
 
+pub(super) mod fuzz;
+
 const STREAM: (u16, NoteStream) = (0, NoteStream::Users);
 const PART: &str = "part";
 const REPLACED: &str = "replaced";

@@ -1,40 +1,19 @@
-use sierradb::{Database, DatabaseOptions, Feature};
 use sierradb_io::Prng;
 use sierradb_io::sim::run;
 
+use super::fuzz::{open, users};
 use super::*;
-
-async fn open(io: &Io) -> Store {
-    let options = DatabaseOptions {
-        partition_count: 1,
-        bucket_count: 1,
-        segment_size_bytes: 128 << 10,
-        min_free_bytes: 0,
-        ..DatabaseOptions::default()
-    };
-    let store =
-        Store::from(Database::open_with(io.clone(), "/data".as_ref(), options).await.unwrap());
-    store.enable(Feature::Users).await.unwrap();
-    store
-}
 
 fn line(name: &str, patterns: u64) -> (String, String) {
     let patterns: Vec<_> = (0..patterns).map(|it| format!(" ~größe-{it}")).collect();
     (name.to_owned(), format!("user {name} on{}", patterns.concat()))
 }
 
-async fn users(notes: Notes<'_>) -> Option<Snapshot> {
-    match notes.read().await.unwrap() {
-        Found::Users(snapshot) => Some(snapshot),
-        Found::Nothing(_) | Found::Damaged => None,
-    }
-}
-
 #[test]
 fn a_reader_finds_what_was_written_and_needs_few_notes() {
     run(0, |host| async move {
         let (io, mut random) = (host.boot(), Prng::new(1));
-        let notes = Notes { io: &io, store: &open(&io).await };
+        let notes = Notes { io: &io, store: &open(&io, "/data".as_ref()).await };
         let mut model = Lines::new();
         let mut written = notes.replace((model.clone(), 1), after(0)).await.unwrap();
         for round in 0..200 {
@@ -58,7 +37,7 @@ fn a_reader_finds_what_was_written_and_needs_few_notes() {
 fn an_outdated_change_is_refused() {
     run(0, |host| async move {
         let io = host.boot();
-        let notes = Notes { io: &io, store: &open(&io).await };
+        let notes = Notes { io: &io, store: &open(&io, "/data".as_ref()).await };
         let base = notes.replace(([line("ann", 0)].into(), 1), after(0)).await.unwrap();
         let removal = Difference::from([("ann".to_owned(), None)]);
         notes.change(base.clone(), &removal).await.unwrap();
@@ -71,7 +50,7 @@ fn an_outdated_change_is_refused() {
 fn an_interrupted_replacement_has_no_effect() {
     run(0, |host| async move {
         let io = host.boot();
-        let notes = Notes { io: &io, store: &open(&io).await };
+        let notes = Notes { io: &io, store: &open(&io, "/data".as_ref()).await };
         let part = || notes.append((PART, "user eve on\n".into()), ExpectedVersion::Any, 0);
         part().await.unwrap();
         assert!(matches!(notes.read().await, Ok(Found::Nothing(1))));
@@ -96,7 +75,7 @@ fn a_note_that_cannot_be_understood_is_never_skipped() {
     for (name, payload) in strange {
         run(0, |host| async move {
             let io = host.boot();
-            let notes = Notes { io: &io, store: &open(&io).await };
+            let notes = Notes { io: &io, store: &open(&io, "/data".as_ref()).await };
             let append = |content| notes.append(content, ExpectedVersion::Any, 1);
             notes.replace(([line("ann", 0)].into(), 1), after(0)).await.unwrap();
             append((name, payload.into())).await.unwrap();
