@@ -45,6 +45,7 @@ use crate::violation::Checked;
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
     server("later_streams_unjudged", "permissions are checked only for the first stream of a transaction", 20),
+    server("write_prefixes_listed", "HELLO lists the prefixes that a user may append to as readable", 20),
     server("event_unjudged", "EGET returns an event without checking permissions for its stream", 20),
     server("fields_unjudged", "ESCAN with FIELDS does not check permissions for its stream", 50),
     server("rights_of_login_kept", "a connection keeps the permissions that it had at login", 20),

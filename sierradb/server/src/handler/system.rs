@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::handler::Caller;
 use crate::session::state::State;
 use crate::session::{Reply, Work};
-use crate::users::DEFAULT_USER;
+use crate::users::{Access, DEFAULT_USER};
 
 /// PING. In the subscriber mode of RESP2 the answer looks like a frame, as clients expect.
 pub(crate) fn ping(caller: &mut Caller<'_>, message: Option<Bytes>) -> Reply {
@@ -73,9 +73,14 @@ pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello, expected: Option<Uui
     {
         return refuse(caller, refusal);
     }
-    if caller.state.user.is_none() {
+    let Some(user) = &caller.state.user else {
         return Work::Done(Refusal::HelloNotLoggedIn.into());
-    }
+    };
+    let access = match mutant!(caller.shared.io, write_prefixes_listed) {
+        true => Access::Write,
+        false => Access::Read,
+    };
+    let prefixes: Vec<_> = user.prefixes(access).map(Bytes::copy_from_slice).collect();
     let found = caller.shared.database.identity();
     if let Some(expected) = expected.filter(|expected| *expected != found) {
         caller.asks_close = !mutant!(caller.shared.io, wrong_database_served);
@@ -106,7 +111,14 @@ pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello, expected: Option<Uui
         peer_id: caller.shared.peer_id.clone(),
         num_partitions: caller.shared.database.partition_count(),
     };
-    Work::Done(Reply::Hello(Box::new(reply), found))
+    let mut reply = Value::collect(|sink| reply.write_with_database_id(sink, found));
+    if let Value::Map(entries) = &mut reply
+        && !prefixes.iter().any(Bytes::is_empty)
+    {
+        let prefixes = Value::Array(prefixes.into_iter().map(Value::Bulk).collect());
+        entries.push((Value::Bulk("read_prefixes".into()), prefixes));
+    }
+    Work::Done(Reply::Tree(reply))
 }
 
 /// RESET: as after connecting. Subscriptions end without a frame.

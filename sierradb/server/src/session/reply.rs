@@ -5,8 +5,8 @@ use sierradb::{AppendResult, EventRecord, EventRef, Search, Sources};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{CommandQuery, Spec};
 use sierradb_protocol::reply::{
-    Appended, AppendedEvent, EventFields, HelloReply, MultiAppended, Written, write_command_reply,
-    write_help, write_position,
+    Appended, AppendedEvent, EventFields, MultiAppended, Written, write_command_reply, write_help,
+    write_position,
 };
 use sierradb_protocol::{ErrorCode, Sink, StreamId, Value};
 use uuid::Uuid;
@@ -56,8 +56,6 @@ pub(crate) enum Reply {
     Subscribed(Box<Prepared>),
     /// SUBSCRIBE, UNSUBSCRIBE: a frame for each channel, then those that are new begin.
     Joined(Vec<Value>, Vec<Prepared>),
-    /// HELLO, with the id of the database.
-    Hello(Box<HelloReply>, Uuid),
     /// COMMAND.
     Commands(CommandQuery),
     /// Help of this command.
@@ -165,7 +163,6 @@ impl Reply {
             Self::Position(position) => write_position(sink, *position),
             Self::Subscribed(prepared) => sink.uuid(prepared.id),
             Self::Joined(frames, _) => frames.iter().for_each(|frame| frame.write_to(sink)),
-            Self::Hello(hello, database_id) => hello.write_with_database_id(sink, *database_id),
             Self::Commands(query) => write_command_reply(sink, query),
             Self::Help(command) => write_help(sink, command),
         }

@@ -294,8 +294,13 @@ impl User {
 
     /// Whether one of its patterns is a beginning of `prefix` and a star: then it has all streams that begin so.
     pub(super) fn has_all_from(&self, access: Access, prefix: &[u8]) -> bool {
-        let is_above = |head: &[u8]| plain_head(head) == head && prefix.starts_with(head);
-        self.globs(access).any(|glob| glob.strip_suffix(b"*").is_some_and(is_above))
+        self.prefixes(access).any(|head| prefix.starts_with(head))
+    }
+
+    /// The plain text of each pattern that consists of plain text and a star.
+    pub(crate) fn prefixes(&self, access: Access) -> impl Iterator<Item = &[u8]> {
+        let heads = self.globs(access).filter_map(|glob| glob.strip_suffix(b"*"));
+        heads.filter(|head| plain_head(head) == *head)
     }
 
     fn globs(&self, access: Access) -> impl Iterator<Item = &[u8]> {

@@ -1,6 +1,9 @@
 //! Compares replies with the users that may have been in effect while their requests were in flight.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
+use sierradb_protocol::reply::Fields;
 use sierradb_protocol::{ErrorCode, Value};
 
 use super::categories::ALWAYS_ALLOWED;
@@ -157,6 +160,9 @@ impl Rights {
                 Value::Error { code: ErrorCode::WrongPass, .. } => !is_right,
                 _ if is_overload(reply) => true,
                 Value::Error { text, .. } => needs_none && text.contains("without any password"),
+                Value::Map(_) => {
+                    is_right && user.is_some_and(|it| it.read_prefixes() == read_prefixes(reply))
+                }
                 _ => is_right && !needs_none,
             }
         };
@@ -167,6 +173,12 @@ impl Rights {
             )
         })
     }
+}
+
+/// The entry `read_prefixes` of a reply to `HELLO`.
+fn read_prefixes(reply: &Value) -> Option<BTreeSet<Vec<u8>>> {
+    let prefixes = Fields::of(reply).ok()?.get("read_prefixes").ok()?.items().ok()?;
+    Some(prefixes.iter().flat_map(Value::bytes).map(Vec::from).collect())
 }
 
 /// Whether the server has refused the connection itself.

@@ -1,8 +1,10 @@
 //! A user as section 5.7 of `wire.md` describes it: what it may do, and how `ACL LIST` shows it.
 
+use std::collections::BTreeSet;
+
 use super::categories::{self, ALWAYS_ALLOWED};
 use super::passwords;
-use super::pattern::{Access, Pattern};
+use super::pattern::{Access, Pattern, literal_head};
 
 /// One user. The default value is a new user, which is off and has no permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -63,6 +65,15 @@ impl User {
     /// Whether it may read all streams that start with `prefix`, through one pattern.
     pub fn may_read_all_from(&self, prefix: &[u8]) -> bool {
         self.patterns.iter().any(|it| it.reads && it.matches_all_from(prefix))
+    }
+
+    /// The entry `read_prefixes` of its reply to `HELLO`, which is absent if it may read all streams.
+    pub fn read_prefixes(&self) -> Option<BTreeSet<Vec<u8>>> {
+        let heads = self.patterns.iter().filter(|it| it.reads).filter_map(|pattern| {
+            let head = literal_head(pattern.glob.as_bytes());
+            pattern.matches_all_from(head).then(|| head.to_vec())
+        });
+        (!self.may_read_all_from(b"")).then(|| heads.collect())
     }
 
     /// Whether it may do everything.
