@@ -5,7 +5,7 @@ use std::fmt::{Display, Write};
 use bytes::Bytes;
 
 /// Sections left out unless asked for: they grow with the number of commands.
-const LONG_SECTIONS: [&str; 2] = ["Commandstats", "Latencystats"];
+const LONG_SECTIONS: [&str; 3] = ["Commandstats", "Latencystats", "Subscribers"];
 
 /// Which sections a request asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,6 +15,7 @@ use crate::host::{self, Usage};
 use crate::limits::INFO_DAMAGED_PLACES;
 use crate::session::{Reply, Work};
 use crate::shared::Shared;
+use crate::subscription::lag;
 
 /// The level of Redis whose conventions we follow; clients decide by it.
 const REDIS_VERSION: &str = "7.4.0";
@@ -55,7 +56,12 @@ pub(crate) fn info(caller: &Caller<'_>, sections: &[Bytes]) -> Work {
             if asked.includes("Keyspace") { streams_in_time(&shared).await } else { None };
         let stats = shared.database.stats();
         let report = Report { shared: &shared, now, usage, stats, streams };
-        Reply::bulk(report.text(&asked))
+        let mut text = report.text(&asked);
+        // This section reads the store, so it follows the figures of the caches.
+        if asked.includes("Subscribers") {
+            subscribers(&shared, &mut text).await;
+        }
+        Reply::bulk(text.finish())
     };
     Work::Read { future: Box::pin(future), partition: None }
 }
@@ -72,6 +78,17 @@ pub(crate) fn db_size(caller: &Caller<'_>) -> Work {
     Work::Read { future: Box::pin(future), partition: None }
 }
 
+async fn subscribers(shared: &Shared, text: &mut InfoText) {
+    let lags = lag::measure(shared).await;
+    text.section("Subscribers");
+    for lag in lags {
+        let (client, events) = (lag.client_id, lag.unconfirmed_events);
+        let age_ms = lag.unconfirmed_age.as_millis();
+        let name = format!("subscription_{}", lag.subscription);
+        text.line(&name, format_args!("client={client},lag={events},lag_ms={age_ms}"));
+    }
+}
+
 async fn streams_in_time(shared: &Shared) -> Option<u64> {
     shared.io.timeout(STREAM_COUNT_TIMEOUT, shared.database.stream_count()).await?.ok()
 }
@@ -86,13 +103,13 @@ struct Report<'a> {
 }
 
 impl Report<'_> {
-    fn text(&self, asked: &InfoSelection) -> String {
+    fn text(&self, asked: &InfoSelection) -> InfoText {
         let mut text = InfoText::default();
         for title in SECTIONS.into_iter().filter(|title| asked.includes(title)) {
             text.section(title);
             self.section(title, &mut text);
         }
-        text.finish()
+        text
     }
 
     fn section(&self, name: &str, text: &mut InfoText) {
@@ -141,6 +158,9 @@ impl Report<'_> {
         text.line("key_rule", self.shared.database.key_rule().name());
         text.line("users_version", self.shared.users.version());
         text.line("order_clock_ahead_ms", self.shared.database.order_clock_ahead().as_millis());
+        if let Some(tls) = &self.shared.tls {
+            text.line("tls_certificate_expiry", tls.validity().not_after_secs);
+        }
     }
 
     fn clients(&self, text: &mut InfoText) {

@@ -1,9 +1,9 @@
-//! Measures how far subscriptions are behind. A subscription only records its position, and a scrape does the rest.
+//! Measures how far subscriptions are behind. A subscription only records its position, and a scrape or INFO does the rest.
 //!
 //! There are two lags. The *unsent* lag counts events that the server has not queued for the client yet. The *consumer*
 //! lag adds those that are queued or sent but not confirmed. An event is confirmed by `EACK` if the subscription has a
 //! window or has ever been acknowledged, and otherwise when the socket takes its frame.
-#![cfg_attr(not(feature = "http"), expect(dead_code, reason = "only metrics ask"))]
+#![cfg_attr(not(feature = "http"), expect(dead_code, reason = "only metrics show the unsent lag"))]
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,7 +24,7 @@ use crate::subscription::read::{Found, read_on};
 /// the reported age greater.
 const REMEMBERED_BATCHES: usize = 64;
 
-/// The positions of subscriptions: at most [`LAG_SUBSCRIPTIONS`], and none without an HTTP port.
+/// The positions of subscriptions: at most [`LAG_SUBSCRIPTIONS`].
 #[derive(Debug, Default)]
 pub(crate) struct Positions(Mutex<BTreeMap<Uuid, Arc<Tracked>>>);
 
@@ -81,7 +81,6 @@ impl<'a> Position<'a> {
         client: Arc<Client>,
         sources: &Sources,
     ) -> Option<Self> {
-        shared.config.http_address.as_ref()?;
         let sources = sources.iter().cloned().collect();
         let progress =
             Mutex::new(Progress { sources, next_cursor: 0, batches: SentBatches::default() });

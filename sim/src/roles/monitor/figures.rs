@@ -10,7 +10,7 @@ use crate::violation::{Checked, Violation};
 const METRICS_PAGE: &str = include_str!("../../../../sierradb/docs/reference/metrics.md");
 
 /// The sections of `INFO all`, in order.
-pub(super) const SECTIONS: [&str; 18] = [
+pub(super) const SECTIONS: [&str; 19] = [
     "server",
     "clients",
     "memory",
@@ -29,6 +29,7 @@ pub(super) const SECTIONS: [&str; 18] = [
     "consensus",
     "cache",
     "index",
+    "subscribers",
 ];
 
 /// Fields of `INFO` that always have the same value.

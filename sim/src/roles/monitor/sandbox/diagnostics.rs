@@ -187,7 +187,7 @@ impl Sandbox {
             (format!("INFO {} nosuch {second}", first.to_uppercase()), draw.chance(1, 4));
         let request = if is_default { pick(draw, &["INFO", "INFO default"]) } else { &named };
         let is_wanted = |name: &&str| match is_default {
-            true => !["commandstats", "latencystats"].contains(name),
+            true => !["commandstats", "latencystats", "subscribers"].contains(name),
             false => [first, second].contains(name),
         };
         let expected: Vec<&str> = SECTIONS.into_iter().filter(is_wanted).collect();

@@ -128,6 +128,23 @@ impl Sandbox {
         Ok(())
     }
 
+    /// Checks that `INFO subscribers` agrees with metrics that [`Self::check_lags`] has accepted.
+    pub(super) fn check_subscribers(&self, info: &Figures, metrics: &Figures) -> Checked {
+        let samples = metrics.below("sierradb_consumer_lag_events").len();
+        same("lag/info", "the number of subscribers", info.below("subscribers.").len(), samples)?;
+        for (client, connection) in &self.connections {
+            for Subscription { id, .. } in &connection.subscriptions {
+                let labels = consumer_labels(id, *client, &connection.shown.address);
+                let lag = metrics.number(&format!("sierradb_consumer_lag_events{labels}"))?;
+                let age_us = metrics.micros(&format!("sierradb_consumer_lag_seconds{labels}"))?;
+                let line = format!("client={client},lag={lag},lag_ms={}", age_us / 1_000);
+                let found = info.get(&format!("subscribers.subscription_{id}"));
+                same("lag/info", "a subscriber", found.unwrap_or_default(), line.as_str())?;
+            }
+        }
+        Ok(())
+    }
+
     fn check_lag(&self, metrics: &Figures, subscription: &Subscription, consumer: &str) -> Checked {
         let Subscription { id, stream, window, acknowledged, received } = subscription;
         let is_followed = |it: &&Seen| stream.is_none_or(|name| it.stream == name.as_bytes());

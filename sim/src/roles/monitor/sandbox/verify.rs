@@ -37,6 +37,7 @@ impl Sandbox {
         self.check_counters(&info)?;
         self.check_commands(&info)?;
         self.check_store(&info)?;
+        self.check_subscribers(&info, &metrics)?;
         self.record(pending, &reply);
         Ok(())
     }
