@@ -73,6 +73,16 @@ impl Rights {
         self.constant(machine, user, since_ms, |user| user.may(Access::Read, stream))
     }
 
+    /// The [readable prefixes](User::read_prefixes) of a user, if they have certainly not changed since `since_ms`.
+    pub fn read_prefixes(
+        &self,
+        machine: usize,
+        user: &str,
+        since_ms: u64,
+    ) -> Option<Option<std::collections::BTreeSet<Vec<u8>>>> {
+        self.constant(machine, user, since_ms, User::read_prefixes)
+    }
+
     /// A property of a user, if it has certainly had one value since `since_ms`.
     fn constant<T: PartialEq>(
         &self,

@@ -12,7 +12,7 @@ use super::client::{Client, Pending};
 use super::log;
 use super::replies::{Dialect, Reply, bulk, ensure, number, shown, simple};
 use crate::roles::table::Entry;
-use crate::violation::Checked;
+use crate::violation::{Checked, Violation};
 
 impl Client<'_> {
     pub(super) fn judge_other(
@@ -98,8 +98,22 @@ impl Client<'_> {
             ("num_partitions", number(self.world.partitions.into())),
             ("database_id", bulk(database_id.to_string())),
         ];
-        Reply { dialect, ..reply }
-            .is("hello", Value::Map(fields.map(|(key, it)| (bulk(key), it)).into()))
+        let prefixes = self.judge_prefixes(reply)?.map(|it| ("read_prefixes", it.clone()));
+        let fields = fields.into_iter().chain(prefixes).map(|(key, it)| (bulk(key), it));
+        Reply { dialect, ..reply }.is("hello", Value::Map(fields.collect()))
+    }
+
+    /// Returns the entry `read_prefixes` of a limited user. Its order is not defined.
+    fn judge_prefixes<'r>(&self, reply: Reply<'r>) -> Result<Option<&'r Value>, Violation> {
+        let (Some(user), Some(link)) = (&self.session.user, &self.link) else { return Ok(None) };
+        let entry = reply.field("read_prefixes");
+        let found = entry.and_then(|it| it.items().ok());
+        let found = found.map(|items| items.iter().flat_map(Value::bytes).map(Vec::from).collect());
+        let expected = self.seat.stage.rights.read_prefixes(link.machine, user, link.since_ms);
+        ensure(expected.as_ref().is_none_or(|it| *it == found), "hello/prefixes", || {
+            format!("expected {expected:?}, found {found:?}")
+        })?;
+        Ok(entry)
     }
 
     fn protocol(&self) -> u64 {
