@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use bytes::BytesMut;
-use sierradb_io::{DiskError, Io, OpenOptions};
+use sierradb_io::{DiskError, Io, OpenOptions, mutant};
 use uuid::Uuid;
 
 use super::plan::{Job, Take};
@@ -36,6 +36,7 @@ impl SharedUsers {
     /// Looks at the manifest of `dir` only.
     pub(super) async fn in_manifest(io: &Io, dir: &Path) -> Self {
         match Manifest::load(io, dir).await {
+            _ if mutant!(io, export_leaks_users) => Self::Absent,
             Ok(Some(manifest)) if manifest.requires.contains(Feature::Users) => Self::Present,
             Ok(Some(_)) => Self::Absent,
             Ok(None) | Err(_) => Self::Unknown,
@@ -45,7 +46,7 @@ impl SharedUsers {
     /// Looks at the manifest of `dir`, and at the frames that `jobs` export.
     pub(super) async fn find(io: &Io, dir: &Path, jobs: &[Job]) -> Self {
         let declared = Self::in_manifest(io, dir).await;
-        if declared == Self::Present {
+        if declared == Self::Present || mutant!(io, export_leaks_users) {
             return declared;
         }
         let bucket = bucket_dir(dir, BUCKET_ID);

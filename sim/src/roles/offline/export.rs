@@ -1,7 +1,7 @@
 //! Exports a directory as `sierradb debug-bundle` does, and checks the export.
 //!
 //! It holds exactly the documented files. Without redaction they have their original bytes. With redaction they hold no
-//! payload, and `verify` finds in them what it finds in the directory.
+//! payload, and `verify` finds in them what it finds in the directory. The notes of shared users are always redacted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +14,10 @@ use super::check::{ensure, same, same_items, succeeds};
 use super::database::SECRET;
 use super::directory::{Directory, PAGE, narrow, put, span, used_len, wide};
 use super::findings::{Item, item};
-use super::formats::{Checkpoint, Log, Sizes};
+use super::formats::{Checkpoint, Log, Sizes, manifest_value};
 use super::verify;
 use crate::history::Seen;
+use crate::oracle::sharing::stored;
 use crate::violation::{Checked, Violation};
 
 /// An exported part with its bytes.
@@ -30,6 +31,14 @@ enum Share {
     LastPage,
 }
 
+/// The content that an export replaces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Redaction {
+    Nothing,
+    Users,
+    All,
+}
+
 /// Exports the loaded `source` with random options. Afterwards the disk may hold the export instead.
 pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
     let depths = [ExportDepth::Meta, ExportDepth::Tail, ExportDepth::Full, ExportDepth::Full];
@@ -41,21 +50,42 @@ pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
     let unexplained = failed.iter().find(|name| !explains_failure(source, name));
     same("export/failed", unexplained, None)?;
 
+    let log = Log::read(source, 0);
+    let users = stored::stream(log.notes());
+    // A manifest that cannot be read may have the flag.
+    let flags = manifest_value::<String>(source, "requires")
+        .filter(|_| !source.unreadable.contains_key("manifest"));
+    let redaction = match filler {
+        Some(_) => Redaction::All,
+        None if !users.is_empty() || flags.is_none_or(|it| it.contains("users")) => {
+            Redaction::Users
+        }
+        None => Redaction::Nothing,
+    };
     let mut expected = expected_files(source, depth);
     let mut export = Directory::default();
     for (part, bytes) in parts.iter().filter(|(part, _)| !failed.contains(&part.file)) {
         let share = expected.remove(&part.file);
         ensure!(share.is_some(), "export/extra-file", "{part:?}");
-        check_part(source, (part, bytes), share.unwrap_or(Share::All), filler.is_some())?;
+        check_part(source, (part, bytes), share.unwrap_or(Share::All), redaction)?;
+        if part.file.starts_with("buckets/00000/") && !users.is_empty() {
+            let text = String::from_utf8_lossy(bytes);
+            let mut payloads = users.iter().filter_map(|note| str::from_utf8(&note.payload).ok());
+            let leak = payloads.find(|it| it.contains("user ") && text.contains(it));
+            ensure!(leak.is_none(), "export/users", "{} holds {leak:?}", part.file);
+        }
         let mut file = vec![0; narrow(part.file_len)];
         put(&mut file, part.offset, bytes);
         export.files.insert(part.file.clone(), file.into());
     }
     same("export/missing-file", expected.keys().find(|name| !failed.contains(*name)), None)?;
     bench.count("offline-exports");
-    match filler.filter(|_| depth == ExportDepth::Full && source.unreadable.is_empty()) {
-        Some(filler) => check_redacted(bench, (source, &export), filler).await,
-        None => Ok(()),
+    match redaction != Redaction::Nothing
+        && depth == ExportDepth::Full
+        && source.unreadable.is_empty()
+    {
+        true => check_redacted(bench, (source, &export), filler).await,
+        false => Ok(()),
     }
 }
 
@@ -119,7 +149,7 @@ fn check_part(
     source: &Directory,
     (part, bytes): (&ExportedPart, &[u8]),
     share: Share,
-    is_redacted: bool,
+    redaction: Redaction,
 ) -> Checked {
     let (name, file) = (&part.file, source.bytes(&part.file));
     let (file_len, has_frames) = (wide(file.len()), name.contains(".seg") || name.contains(".bin"));
@@ -137,8 +167,9 @@ fn check_part(
     )?;
     same("export/length", (name, wide(bytes.len())), (name, len))?;
     let is_rewritten = has_frames || name.ends_with(".idx") || name.ends_with(".ckp");
-    if is_redacted && is_complete && is_rewritten {
-        let has_secret = String::from_utf8_lossy(bytes).contains(SECRET);
+    if redaction != Redaction::Nothing && is_complete && is_rewritten {
+        let has_secret =
+            redaction == Redaction::All && String::from_utf8_lossy(bytes).contains(SECRET);
         ensure!(!has_secret, "export/leak", "{name} holds a payload, metadata or a tag");
     } else {
         ensure!(bytes == span(file, offset, len), "export/bytes", "{name} differs");
@@ -150,7 +181,7 @@ fn check_part(
 async fn check_redacted(
     bench: &mut Bench,
     (source, export): (&Directory, &Directory),
-    filler: Filler,
+    filler: Option<Filler>,
 ) -> Checked {
     for bucket in 0..Sizes::of(source).buckets {
         let (plain, redacted) = (Log::read(source, bucket), Log::read(export, bucket));
@@ -158,7 +189,17 @@ async fn check_redacted(
             log.frames.iter().map(|it| (it.segment, it.offset, it.len, it.term, it.kind)).collect()
         };
         same_items("export/frames", &shape(&redacted), &shape(&plain))?;
-        plain.events().zip(redacted.events()).try_for_each(|it| check_event(it, filler))?;
+        let users = stored::stream(plain.notes());
+        for (plain, redacted) in plain.events().zip(redacted.events()) {
+            match filler {
+                Some(filler) => check_event((plain, redacted), filler)?,
+                None if users.contains(&plain) => {
+                    let payload = redacted.payload.clone();
+                    same("export/event", redacted, &Seen { payload, ..plain.clone() })?;
+                }
+                None => same("export/event", redacted, plain)?,
+            }
+        }
         for segment in export.numbers(bucket, "ckp") {
             // For each record of the checkpoint: whether it names the checksum of its frame.
             let matches = |directory, log: &Log| -> Vec<bool> {
