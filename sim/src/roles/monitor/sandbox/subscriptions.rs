@@ -137,9 +137,13 @@ impl Sandbox {
                 let labels = consumer_labels(id, *client, &connection.shown.address);
                 let lag = metrics.number(&format!("sierradb_consumer_lag_events{labels}"))?;
                 let age_us = metrics.micros(&format!("sierradb_consumer_lag_seconds{labels}"))?;
-                let line = format!("client={client},lag={lag},lag_ms={}", age_us / 1_000);
+                // The metric was rounded to the nearest microsecond, and INFO rounds down.
+                let lines = [age_us.saturating_sub(1), age_us]
+                    .map(|it| format!("client={client},lag={lag},lag_ms={}", it / 1_000));
                 let found = info.get(&format!("subscribers.subscription_{id}"));
-                same("lag/info", "a subscriber", found.unwrap_or_default(), line.as_str())?;
+                ensure(lines.iter().any(|it| Some(it.as_str()) == found), "lag/info", || {
+                    format!("a subscriber is {found:?}; expected one of {lines:?}")
+                })?;
             }
         }
         Ok(())
