@@ -66,7 +66,6 @@ enum Action {
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let faults_ms = spec.settings.faults_ms;
-    let mut timed: Vec<_> = (0..STEPS.0).map(|_| (draw.below(faults_ms), Action::Chain)).collect();
     // The wall clocks alone give the right order unless they disagree.
     for _ in 0..draw.below(4) {
         let node = u8::try_from(draw.below(spec.machines().into())).unwrap_or(0);
@@ -75,15 +74,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
             Act::ClockJump { node, by_ms: if draw.chance(1, 2) { size_ms } else { -size_ms } };
         spec.nemesis.push(Scheduled { at_ms: draw.below(faults_ms), act });
     }
-    // A clock that jumps ahead soon raises all others, so only a chain that begins at once can overtake it.
-    for (at_ms, _) in &timed {
-        let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
-        if spec.settings.nodes > 1 && draw.chance(1, 2) {
-            // Each jump is longer than the earlier ones, so that it usually takes the lead.
-            let by_ms = i64::try_from(500 + at_ms / 2).unwrap_or(0);
-            spec.nemesis.push(Scheduled { at_ms: *at_ms, act: Act::ClockJump { node, by_ms } });
-        }
-    }
+    let mut timed: Vec<_> = (0..STEPS.0).map(|_| (draw.below(faults_ms), Action::Chain)).collect();
     let first_read_ms = draw.below(faults_ms * 2 / 3 + 1);
     for _ in 0..STEPS.1 {
         let reads = [Action::Follow, Action::Follow, Action::Follow, Action::Replay, Action::Probe];
@@ -95,7 +86,22 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         timed.extend(draw.chance(1, one_in).then_some((faults_ms, action)));
     }
     let step = |(at_ms, action)| Timed { at_ms, step: Step { action, seed: draw.next_u64() } };
-    vec![timed.into_iter().map(step).collect()]
+    let script: Script<Step> = timed.into_iter().map(step).collect();
+    // A node that holds every bucket learns the clocks from its logs. There, further jumps would only hide a missing lease.
+    if spec.settings.nodes > 3 {
+        jump_before_chains(draw, spec, &script);
+    }
+    vec![script]
+}
+
+/// A clock that jumps ahead soon raises all others, so only a chain that begins at once can overtake it.
+fn jump_before_chains(draw: &mut Prng, spec: &mut RunSpec, script: &[Timed<Step>]) {
+    for Timed { at_ms, .. } in script.iter().filter(|it| it.step.action == Action::Chain) {
+        let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
+        // Each jump is longer than the earlier ones, so that it usually takes the lead.
+        let by_ms = i64::try_from(500 + at_ms * at_ms / 5_000).unwrap_or(0);
+        spec.nemesis.push(Scheduled { at_ms: *at_ms, act: Act::ClockJump { node, by_ms } });
+    }
 }
 
 pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
