@@ -121,7 +121,7 @@ pub const REPLICA: [Mutant; 30] = [
 
 /// The bugs that the clients of the lane `everything` must catch. Each role lists its own.
 #[rustfmt::skip]
-pub const SERVERS: [Mutant; 32] = [
+pub const SERVERS: [Mutant; 31] = [
     servers(1, "sync_skipped_rarely", "one fsync in a thousand is skipped", 200),
     servers(1, "resume_plus_one", "a subscription starts one event too late", 20),
     servers(1, "resume_minus_one", "a subscription starts one event too early", 20),
@@ -150,7 +150,6 @@ pub const SERVERS: [Mutant; 32] = [
     servers(1, "output_never_freed", "output buffer memory is never released", 100),
     servers(1, "queued_never_freed", "the memory of a queued MULTI transaction is never released", 100),
     servers(1, "unsubscribed_unasked", "a server that shuts down sends unsolicited unsubscribe messages", 100),
-    servers(3, "pull_stale", "a read across partitions does not ask for the commit index", 200),
     servers(3, "damage_left", "a corrupt replica is never repaired from the other nodes", 200),
     servers(3, "introduction_ignored", "nodes ignore the peer addresses that other nodes announce", 100),
     servers(3, "parcel_reversed", "a batch of forwarded appends arrives in reverse order", 100),

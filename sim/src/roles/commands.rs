@@ -37,6 +37,7 @@ use crate::workload::stage::now_ms;
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
     servers(1, "window_skips_frame", "a scan skips the first frame that it has not prefetched", 250),
+    servers(3, "pull_stale", "a read across partitions does not ask for the commit index", 200),
     server("wrong_database_served", "a client that expects another database stays connected", 50),
     server("reset_keeps_subscriptions", "subscriptions continue after RESET", 20),
     server("prefix_ignored", "ESTREAMS lists streams that do not have the prefix", 20),
