@@ -2,6 +2,7 @@
 
 use sierradb_io::Prng;
 use sierradb_protocol::id::default_partition_key;
+use sierradb_protocol::limits::TIMESTAMP_MAX_MS;
 use sierradb_protocol::{ErrorCode, Filter, Key, PartitionId, Selector, StreamId};
 use uuid::Uuid;
 
@@ -113,7 +114,7 @@ impl<'a> Vocabulary<'a> {
             let id = draw.pick(ghost.ids_of(partition, None));
             let stored = id.and_then(|id| ghost.events().get(id));
             let ms = stored.map_or(EARLY_MS, |it| it.timestamp_ns / 1_000_000);
-            filter = filter.since(ms + draw.below(2));
+            filter = filter.since((ms + draw.below(2)).min(TIMESTAMP_MAX_MS));
         }
         if draw.chance(1, 3) { filter.without_payload() } else { filter }
     }
