@@ -95,11 +95,9 @@ impl Sources {
         // A planned change has already read the file and includes its edits.
         if let Some(text) = old.as_ref().filter(|text| !is_planned && !is_blank(text)) {
             match self.parse(text, known) {
-                // Somebody may have edited the file, and not have sent ACL LOAD yet.
-                Ok(mut found)
-                    if known.is_exact_copy()
-                        && found.stamp.is_none_or(|it| Some(it) == known.stamp) =>
-                {
+                // Somebody may have edited the file, and not have sent ACL LOAD yet. Only the stamp proves that: a file
+                // without one may be the first file, which failed writes have left behind.
+                Ok(mut found) if known.is_exact_copy() && found.stamp == known.stamp => {
                     found.repeat_change(known, stored);
                     content = found;
                 }
