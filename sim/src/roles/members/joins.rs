@@ -70,7 +70,12 @@ pub(super) async fn abandon(operator: &mut Operator<'_>, via: u8, after_ms: u64)
     machine.forbid_restart();
     machine.host.crash_at(CrashPoint::Mark("node.admitted", 1), CrashKind::Kill);
     let boots = machine.host.boots();
-    while now_ms() < until_ms && (machine.host.boots() == boots || machine.host.is_up()) {
+    // The end of the faults disarms that crash, so the node is lost at that moment instead.
+    let was_quiet = operator.seat.stage.is_quiet();
+    while now_ms() < until_ms
+        && operator.seat.stage.is_quiet() == was_quiet
+        && (machine.host.boots() == boots || machine.host.is_up())
+    {
         sleep_ms(1).await;
     }
     retire(operator, spare).await;
