@@ -46,6 +46,7 @@ nav:
   - Operating:
       - Production checklist: operate/checklist.md
       - Installing, monitoring and upgrading: operate/operations.md
+      - The web console: operate/console.md
       - Sizing: operate/sizing.md
       - Backups: operate/backup.md
       - Clusters: operate/cluster.md

@@ -2,15 +2,15 @@
 
 use crate::{
     acl_rules, bundle_load, catalog_decode, certificate_parse, checkpoint_decode, command_parse,
-    config_load, disk_ops, frame_decode, manifest_decode, message_decode, record_decode,
-    repro_load, resp_decode, sealed_index_decode, user_notes, users_load,
+    config_load, disk_ops, frame_decode, manifest_decode, message_decode, payload_show,
+    record_decode, repro_load, resp_decode, sealed_index_decode, user_notes, users_load,
 };
 
 /// A body with the name of its corpus.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All bodies.
-pub const TARGETS: [Target; 17] = [
+pub const TARGETS: [Target; 18] = [
     ("acl_rules", acl_rules),
     ("bundle_load", bundle_load),
     ("catalog_decode", catalog_decode),
@@ -22,6 +22,7 @@ pub const TARGETS: [Target; 17] = [
     ("frame_decode", frame_decode),
     ("manifest_decode", manifest_decode),
     ("message_decode", message_decode),
+    ("payload_show", payload_show),
     ("record_decode", record_decode),
     ("repro_load", repro_load),
     ("resp_decode", resp_decode),

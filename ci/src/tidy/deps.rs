@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The arrows of the picture. What can be reached along them is allowed, nothing else.
-const ARROWS: [(&str, &[&str]); 10] = [
+const ARROWS: [(&str, &[&str]); 11] = [
     ("sierradb-fuzz", &["sim"]),
     ("sim", &["sierradb-server"]),
-    ("sierradb-server", &["sierradb-cluster", "sierradb-net"]),
+    ("sierradb-server", &["sierradb-cluster", "sierradb-console", "sierradb-net"]),
+    ("sierradb-console", &["sierradb-client"]),
     ("sierradb-cluster", &["sierradb"]),
     ("sierradb", &["sierradb-io", "sierradb-protocol"]),
     ("sierradb-net", &["sierradb-io", "sierradb-protocol"]),
@@ -20,8 +21,6 @@ const ARROWS: [(&str, &[&str]); 10] = [
     ("sierradb-io", &[]),
     ("ci", &[]),
 ];
-/// Arrows for tests alone: the README's client example is a doctest of the server.
-const TEST_ARROWS: [(&str, &str); 1] = [("sierradb-server", "sierradb-client")];
 /// Crates from outside that have one home.
 const HOMES: [(&str, &str); 3] =
     [("raft", "sierradb-cluster"), ("libp2p", "sierradb-net"), ("turmoil", "sim")];
@@ -113,8 +112,7 @@ fn check_arrow(
     findings: &mut Vec<Finding>,
 ) {
     let ours = workspace.packages.contains_key(name);
-    let in_tests = kind == "dev" && TEST_ARROWS.contains(&(package, name));
-    if ours && name != package && !in_tests && !reachable(package).contains(name) {
+    if ours && name != package && !reachable(package).contains(name) {
         let text = format!("must not depend on {name} ({kind})");
         findings.push(Finding::new("dependency", package, 0, text));
     }

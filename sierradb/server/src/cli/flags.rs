@@ -7,6 +7,8 @@ use crate::cli::tool::{
     BackupArgs, BenchArgs, ClusterArgs, DumpFilter, GroupArgs, ImportArgs, PingArgs, RestoreArgs,
     ServerArgs,
 };
+#[cfg(feature = "console")]
+use crate::cli::web::{self, ConsoleArgs};
 use crate::config::path;
 
 const EXAMPLES: &str = "\
@@ -123,6 +125,10 @@ pub struct ServeFlags {
     /// Discover other nodes on the local network with mDNS [default: true only in a cluster without --seed or --join]
     #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true")]
     pub mdns: Option<bool>,
+    /// Also serve the web console, on 127.0.0.1:9080 or on the given loopback address
+    #[cfg(feature = "console")]
+    #[arg(long, value_name = "IP:PORT", num_args = 0..=1, default_missing_value = web::DEFAULT_ADDRESS)]
+    pub console: Option<std::net::SocketAddr>,
 }
 
 /// The subcommands.
@@ -193,6 +199,14 @@ pub enum Command {
     /// Exit codes: 0 success, 2 invalid command line, 3 the command failed (the reason is on stderr).
     #[command(after_help = GROUP_EXAMPLES)]
     Group(GroupArgs),
+    /// Serve the web console of a running server
+    ///
+    /// Visitors log in with the server's users, so the console ignores --password and the password in the configuration. With
+    /// --user, they must log in even if the server is open.
+    ///
+    /// Exit codes: 2 invalid command line, 3 the console failed to start.
+    #[cfg(feature = "console")]
+    Console(ConsoleArgs),
     /// Print a shell completion script
     #[command(after_help = COMPLETIONS_EXAMPLES)]
     Completions {
@@ -305,6 +319,8 @@ impl Command {
             Self::Ping(args) => Some(&mut args.server),
             Self::Cluster(args) => Some(args.action.server()),
             Self::Group(args) => Some(args.action.server()),
+            #[cfg(feature = "console")]
+            Self::Console(args) => Some(&mut args.server),
             Self::Backup(args) => (!args.check).then_some(&mut args.server),
             Self::Serve(_)
             | Self::Restore(_)

@@ -28,3 +28,5 @@ pub mod process;
 pub mod recover;
 pub mod repair;
 pub mod tool;
+#[cfg(feature = "console")]
+mod web;

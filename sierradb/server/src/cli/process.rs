@@ -34,6 +34,8 @@ use crate::cli::recover;
 use crate::cli::repair;
 use crate::cli::tool;
 use crate::cli::tool::ServerArgs;
+#[cfg(feature = "console")]
+use crate::cli::web;
 use crate::config::{self, Config, ConfigError};
 use crate::logging;
 use crate::ops::reload::reload_on_request;
@@ -83,7 +85,9 @@ pub fn main() -> ExitCode {
         Some(command) => return run_other(command),
     };
     let wrong = |error| Failure { text: format!("config error: {error}"), is_of_settings: true };
-    let Err(failure) = configure(serve_flags).map_err(wrong).and_then(serve) else {
+    let Err(failure) =
+        configure(serve_flags).map_err(wrong).and_then(|config| serve(config, serve_flags))
+    else {
         return ExitCode::SUCCESS;
     };
     logging::last_words(&failure.text);
@@ -96,6 +100,12 @@ fn run_other(command: &Command) -> ExitCode {
     let mut command = command.clone();
     if let Some(Err(error)) = command.server().map(ServerArgs::take_settings) {
         return ExitCode::from(fail(error).unwrap_or(FAILED));
+    }
+    #[cfg(feature = "console")]
+    if let Command::Console(args) = &command {
+        return ExitCode::from(
+            web::run_console(args).map_or_else(fail, |()| Ok(0)).unwrap_or(FAILED),
+        );
     }
     let work = async {
         let io = Io::os();
@@ -118,6 +128,8 @@ fn run_other(command: &Command) -> ExitCode {
                 clap_complete::generate(*shell, &mut Flags::command(), "sierradb", &mut script);
                 std::io::stdout().write_all(&script).map(|()| 0)
             }
+            #[cfg(feature = "console")]
+            Command::Console(_) => Ok(0), // it has its own runtime
             Command::Serve(_) => Ok(0), // it has been served already
         }
     };
@@ -125,7 +137,11 @@ fn run_other(command: &Command) -> ExitCode {
     code.map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
-fn serve(mut config: Config) -> Result<(), Failure> {
+#[cfg_attr(
+    not(feature = "console"),
+    expect(unused_variables, reason = "only --console is not a setting")
+)]
+fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), Failure> {
     end_process_on_panic();
     #[cfg(target_os = "linux")]
     if config.memory_limit_bytes.is_some_and(|limit| limit < HUGE_PAGES_MIN_BYTES)
@@ -151,6 +167,9 @@ fn serve(mut config: Config) -> Result<(), Failure> {
         .map_err(|error| format!("failed to start worker threads: {error}"))?;
     let options = OsOptions { read_threads: config.read_threads, syncs };
     let io = Io::os_on(runtime.handle().clone(), options);
+    #[cfg(feature = "console")]
+    let mut console =
+        flags.console.map(|address| web::Port::beside(&config, address)).transpose()?;
     runtime.block_on(async {
         let signals = Signals::install()
             .map_err(|error| format!("failed to install signal handlers: {error}"))?;
@@ -158,6 +177,10 @@ fn serve(mut config: Config) -> Result<(), Failure> {
         tokio::spawn(signals.watch(stop.clone(), Arc::clone(&reload)));
         let ready = |shared: &Arc<Shared>| {
             tokio::spawn(reload_on_request(Arc::clone(shared), reload));
+            #[cfg(feature = "console")]
+            if let Some(console) = console.take() {
+                console.start(shared.addr);
+            }
             tell_readiness();
         };
         let served = run_and_tell(io, config, stop, ready).await;
@@ -195,6 +218,11 @@ fn end_process_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
+        // The console is only a client, and a panic there ends one connection of a browser.
+        #[cfg(feature = "console")]
+        if std::thread::current().name() == Some(web::THREAD) {
+            return;
+        }
         std::process::exit(101);
     }));
 }

@@ -1,0 +1,110 @@
+//! The state that all requests share, and the entry point for a browser's connection.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use sierradb_client::TaggedEvent;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Semaphore;
+use tokio_io_timeout::TimeoutWriter;
+
+use crate::error::{PageError, StartError};
+use crate::http::guard::Guard;
+use crate::http::logins::Logins;
+use crate::http::request::respond;
+use crate::limits::{
+    MAX_DOWNLOADS, MAX_LIVE_VIEWS, MAX_LOGIN_ATTEMPTS, MAX_PAGES, REQUEST_TIMEOUT, STALL_TIMEOUT,
+};
+use crate::server::Server;
+
+/// The settings of a console.
+pub struct ConsoleOptions {
+    /// The client address of the server, as `host:port`.
+    pub server: String,
+    /// Present if the connections to the server use TLS.
+    pub tls: Option<ServerTls>,
+    /// The name that the login form suggests. With it, visitors must log in even if the server is open.
+    pub user: Option<String>,
+    /// The `https` URL under which other machines reach the console. With it, visitors must always log in.
+    pub public_url: Option<String>,
+    /// The port that the console listens on. Browsers share cookies between ports, so it is part of the cookie's name.
+    pub port: u16,
+    /// Parses a time into milliseconds since 1970, as the command line does.
+    pub parse_time: fn(&str) -> Result<u64, String>,
+    /// Formats an event as `sierradb dump` does.
+    pub dump_line: fn(&TaggedEvent) -> String,
+}
+
+/// The PEM data for connections to the server.
+pub struct ServerTls {
+    /// The trusted CA certificates.
+    pub authorities: Vec<u8>,
+    /// The client certificate and its key.
+    pub identity: Option<(Vec<u8>, Vec<u8>)>,
+}
+
+/// A connection from a browser.
+pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+/// A console. Its owner accepts connections and passes them to [`Console::serve`].
+pub struct Console {
+    pub(crate) options: ConsoleOptions,
+    pub(crate) guard: Guard,
+    pub(crate) logins: Logins,
+    pub(crate) login_attempts: Semaphore,
+    pub(crate) pages: Semaphore,
+    pub(crate) live_views: Arc<Semaphore>,
+    pub(crate) downloads: Arc<Semaphore>,
+}
+
+// The futures are boxed, so that they are compiled once, in this crate.
+impl Console {
+    /// Creates a console, without contacting the server.
+    ///
+    /// # Errors
+    /// If the public URL is invalid.
+    pub fn new(options: ConsoleOptions) -> Result<Arc<Self>, StartError> {
+        Ok(Arc::new(Self {
+            guard: Guard::new(options.public_url.as_deref())?,
+            logins: Logins::new(&options),
+            login_attempts: Semaphore::new(MAX_LOGIN_ATTEMPTS),
+            pages: Semaphore::new(MAX_PAGES),
+            live_views: Arc::new(Semaphore::new(MAX_LIVE_VIEWS)),
+            downloads: Arc::new(Semaphore::new(MAX_DOWNLOADS)),
+            options,
+        }))
+    }
+
+    /// Fails if the console has a public URL, and the server is not known to require a login.
+    pub fn check_server(&self) -> BoxFuture<'_, Result<(), StartError>> {
+        Box::pin(async {
+            if self.options.public_url.is_none() {
+                return Ok(());
+            }
+            match Server::connect(&self.options, None).await {
+                Err(PageError::Login) => Ok(()),
+                Err(error) => Err(StartError::Unchecked { cause: error.to_string() }),
+                Ok(_) => Err(StartError::OpenServer),
+            }
+        })
+    }
+
+    /// Serves the requests of one connection until it is closed.
+    pub fn serve(self: Arc<Self>, socket: Box<dyn Socket>) -> BoxFuture<'static, ()> {
+        let service = hyper::service::service_fn(move |request| {
+            respond(Arc::clone(&self), request).map(Ok::<_, Infallible>).boxed()
+        });
+        let mut socket = TimeoutWriter::new(socket);
+        socket.set_timeout(Some(STALL_TIMEOUT));
+        let mut builder = http1::Builder::new();
+        builder.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
+        // An error means that the browser has left, which ends every live view.
+        builder.serve_connection(TokioIo::new(Box::pin(socket)), service).map(drop).boxed()
+    }
+}

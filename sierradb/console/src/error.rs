@@ -1,0 +1,101 @@
+//! The errors of the console. Those of a page are sentences for its visitor.
+
+use hyper::StatusCode;
+use sierradb_client::{ClientError, ErrorCode};
+use sierradb_protocol::reply::ReplyError;
+
+/// Why the console does not start.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each message names its fields")]
+pub enum StartError {
+    #[error(
+        "'{url}' is not a valid address for browsers; write it as https://host/ or https://host/path/"
+    )]
+    Url { url: String },
+    #[error(
+        "the server accepts clients without a login, so its console must stay on this machine; set auth.password, or run ACL SETUSER default off"
+    )]
+    OpenServer,
+    #[error("failed to check that the server requires a login. {cause}")]
+    Unchecked { cause: String },
+}
+
+/// Why a page cannot be shown, or a change was not made.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PageError {
+    #[error("The server requires a login.")]
+    Login,
+    #[error("This needs more permissions. {0}.")]
+    Denied(String),
+    #[error("The console cannot reach the server: {0}.")]
+    Unreachable(String),
+    #[error("The server cannot do this now: {0}.")]
+    Unavailable(String),
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{0}")]
+    NotFound(String),
+    #[error("{0}")]
+    Busy(&'static str),
+}
+
+pub(crate) type Result<T, E = PageError> = std::result::Result<T, E>;
+
+impl PageError {
+    pub(crate) fn status(&self) -> StatusCode {
+        match self {
+            Self::Login | Self::Denied(_) => StatusCode::FORBIDDEN,
+            Self::Unreachable(_) | Self::Unavailable(_) | Self::Busy(_) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+            Self::Invalid(_) => StatusCode::BAD_REQUEST,
+            Self::NotFound(_) => StatusCode::NOT_FOUND,
+        }
+    }
+
+    /// Whether the same request may succeed once the server is back.
+    pub(crate) fn is_temporary(&self) -> bool {
+        matches!(self, Self::Unreachable(_) | Self::Unavailable(_))
+    }
+}
+
+/// Turns a missing permission into `None`, for a part that a page can do without.
+pub(crate) fn if_permitted<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(PageError::Denied(_)) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+impl From<ClientError> for PageError {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::Refused { code: ErrorCode::NoAuth | ErrorCode::WrongPass, .. } => {
+                Self::Login
+            }
+            ClientError::Refused { code: ErrorCode::NoPerm, text } => Self::Denied(text),
+            ClientError::Refused { code: ErrorCode::NotFound, text } => {
+                Self::NotFound(format!("The server replied: {text}."))
+            }
+            ClientError::Connection(cause)
+                if cause.kind() == redis::ErrorKind::AuthenticationFailed =>
+            {
+                Self::Login
+            }
+            ClientError::Connection(cause) => Self::Unreachable(cause.to_string()),
+            error if error.is_retryable() || error.is_outcome_unknown() => {
+                Self::Unavailable(error.to_string())
+            }
+            error => Self::Invalid(format!("The request failed: {error}.")),
+        }
+    }
+}
+
+impl From<ReplyError> for PageError {
+    fn from(error: ReplyError) -> Self {
+        Self::Invalid(format!(
+            "The console does not understand a reply: {error}. Use the same version for the console and the server."
+        ))
+    }
+}

@@ -1,0 +1,87 @@
+//! Sends the updates of a page as server-sent events.
+//!
+//! | Event | Data, as a JSON string |
+//! |---|---|
+//! | `page` | the new content |
+//! | `problem` | why the content is out of date |
+//! | `reload` | nothing; the login has ended |
+//!
+//! An update is rendered only when the connection can take it, so a slow browser causes no queue.
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, stream};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{sleep, timeout};
+
+use super::page;
+use super::response::{Response, streamed};
+use crate::error::PageError;
+use crate::limits::{LIVE_INTERVAL, LIVE_PATIENCE, LIVE_UPDATES_PER_CONNECTION};
+use crate::pages::routes::Route;
+use crate::visit::Visit;
+
+const CONTENT_TYPE: &str = "text/event-stream";
+
+struct View {
+    route: &'static Route,
+    visit: Visit,
+    updates: u32,
+    _permit: OwnedSemaphorePermit,
+}
+
+pub(super) fn respond(route: &'static Route, visit: Visit) -> Response {
+    let Ok(permit) = visit.console.live_views.clone().try_acquire_owned() else {
+        let refusal = event("problem", "Too many live views are open. Close some of them.");
+        return streamed(CONTENT_TYPE, stream::iter([Ok(refusal)]).boxed());
+    };
+    let first = View { route, visit, updates: 0, _permit: permit }.update();
+    let events = stream::unfold((Some(first), String::new()), |(work, last)| async move {
+        let mut work = work?;
+        let (event, next) = match timeout(LIVE_PATIENCE, &mut work).await {
+            Ok((event, view)) => (event, view.map(View::update)),
+            Err(_) => (event("problem", "The server is slow to reply."), Some(work)),
+        };
+        // A comment keeps proxies from closing the connection.
+        let sent = if event == last { ":\n\n".to_owned() } else { event.clone() };
+        Some((Ok(sent), (next, event)))
+    });
+    streamed(CONTENT_TYPE, events.boxed())
+}
+
+impl View {
+    /// Returns the next event, and the view unless it has ended.
+    fn update(mut self) -> BoxFuture<'static, (String, Option<Self>)> {
+        async move {
+            if self.updates > 0 {
+                sleep(LIVE_INTERVAL).await;
+            }
+            self.updates = self.updates.wrapping_add(1);
+            let visit = &mut self.visit;
+            let content = match &visit.login {
+                Some(login) if !visit.console.logins.renew(login) => Err(PageError::Login),
+                _ => page::render(self.route, visit).await,
+            };
+            if content.is_err() || self.updates.is_multiple_of(LIVE_UPDATES_PER_CONNECTION) {
+                visit.disconnect();
+            }
+            match content {
+                Err(PageError::Login) => (event("reload", ""), None),
+                Err(error) if error.is_temporary() => {
+                    (event("problem", &error.to_string()), Some(self))
+                }
+                content => {
+                    let goes_on = content.is_ok();
+                    (
+                        event("page", &page::markup(self.route, visit, content).0),
+                        goes_on.then_some(self),
+                    )
+                }
+            }
+        }
+        .boxed()
+    }
+}
+
+fn event(name: &str, data: &str) -> String {
+    format!("event: {name}\ndata: {}\n\n", serde_json::Value::from(data))
+}

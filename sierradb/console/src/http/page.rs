@@ -1,0 +1,95 @@
+//! Sends a page. A slow one is sent in parts: the frame, reports of progress, and then the content.
+//!
+//! The style sheet shows a report only while nothing follows it. The response owns the search, so leaving the page ends it.
+
+use std::sync::Arc;
+
+use futures_util::{FutureExt, StreamExt, stream};
+use hyper::StatusCode;
+use maud::{Markup, html};
+use tokio::time::timeout;
+
+use super::response::{HTML, Response, redirect, streamed, whole};
+use crate::error::{PageError, Result};
+use crate::limits::{PAGE_PATIENCE, PAGE_TIMEOUT, PROGRESS_INTERVAL};
+use crate::pages::routes::Route;
+use crate::view::frame;
+use crate::visit::{Content, Visit};
+
+pub(super) async fn respond(route: &'static Route, mut visit: Visit) -> Response {
+    // The browser must get the redirect after a change, or a reload would send the form again.
+    if visit.form.is_some() {
+        let content = render(route, &mut visit).await;
+        return finished(route, &visit, content);
+    }
+    let (start, progress) = (frame::start(route, &visit), visit.progress.clone());
+    let mut work = async move { (render(route, &mut visit).await, visit) }.boxed();
+    if let Ok((content, visit)) = timeout(PAGE_PATIENCE, &mut work).await {
+        return finished(route, &visit, content);
+    }
+    let start = start + &frame::progress(progress.get()).0;
+    let rest = stream::unfold(Some((work, progress)), move |state| async move {
+        let (mut work, progress) = state?;
+        Some(match timeout(PROGRESS_INTERVAL, &mut work).await {
+            Ok((content, visit)) => (markup(route, &visit, content).0 + frame::END, None),
+            Err(_) => (frame::progress(progress.get()).0, Some((work, progress))),
+        })
+    });
+    streamed(HTML, stream::iter([start]).chain(rest).map(Ok).boxed())
+}
+
+/// Runs the function of a page, within the limits.
+pub(super) async fn render(route: &Route, visit: &mut Visit) -> Result<Content> {
+    let console = Arc::clone(&visit.console);
+    let work = async {
+        let _permit = if route.reads_events() { console.pages.acquire().await.ok() } else { None };
+        (route.render)(visit).await
+    };
+    let late = PageError::Busy(
+        "The search was stopped after 5 minutes. Add an event name, a tag or a time to it.",
+    );
+    timeout(PAGE_TIMEOUT, work).await.unwrap_or(Err(late))
+}
+
+pub(super) fn finished(route: &Route, visit: &Visit, content: Result<Content>) -> Response {
+    if let Ok(Content::Redirect(link)) = &content {
+        return redirect(link);
+    }
+    let status = content.as_ref().map_or_else(PageError::status, |_| StatusCode::OK);
+    framed(route, visit, status, content)
+}
+
+pub(super) fn framed(
+    route: &Route,
+    visit: &Visit,
+    status: StatusCode,
+    content: Result<Content>,
+) -> Response {
+    whole(
+        status,
+        HTML,
+        (frame::start(route, visit) + &markup(route, visit, content).0 + frame::END).into(),
+    )
+}
+
+/// The element that a live update replaces.
+pub(super) fn markup(route: &Route, visit: &Visit, content: Result<Content>) -> Markup {
+    let (content, live) = match content {
+        Ok(Content::Fixed(content)) => (content, None),
+        Ok(Content::Live(content, link)) => (content, Some(link)),
+        Ok(Content::Redirect(link)) => (html! { a #redirect href=(link) { "Continue" } }, None),
+        Err(PageError::Login) => {
+            (frame::login_form(visit.console.options.user.as_deref(), &visit.link, None), None)
+        }
+        Err(error) => {
+            let retries = error.is_temporary() && visit.form.is_none() && route.is_page();
+            let content = html! {
+                h1 { (route.title(&visit.link)) }
+                (frame::problem(&error))
+                @if retries { p.muted { "This page appears as soon as " (visit.console.options.server) " can serve it." } }
+            };
+            (content, retries.then(|| visit.link.clone()))
+        }
+    };
+    html! { div #page data-live=[live] { (content) } }
+}

@@ -1,0 +1,106 @@
+//! Checks a request, reads its form, and passes it to an asset, a login, a download or a page.
+
+use std::sync::Arc;
+
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::{Method, Request, StatusCode};
+
+use super::logins::Login;
+use super::response::{Response, plain, redirect, whole, with_header};
+use super::{download, live, page};
+use crate::console::Console;
+use crate::error::{PageError, Result};
+use crate::limits::{FORM_MAX_BYTES, LOGIN_MAX_BYTES, REQUEST_TIMEOUT};
+use crate::link::Link;
+use crate::pages::routes;
+use crate::server::Server;
+use crate::view::frame::login_form;
+use crate::visit::{Content, Visit};
+
+const ASSETS: [(&str, &str, &str); 3] = [
+    ("console.css", "text/css; charset=utf-8", include_str!("../../assets/console.css")),
+    ("console.js", "text/javascript; charset=utf-8", include_str!("../../assets/console.js")),
+    ("icon.svg", "image/svg+xml", include_str!("../../assets/icon.svg")),
+];
+
+pub(crate) async fn respond(console: Arc<Console>, request: Request<Incoming>) -> Response {
+    let (head, body) = request.into_parts();
+    if let Err(reason) = console.guard.check(&head.method, &head.headers) {
+        return plain(StatusCode::FORBIDDEN, reason);
+    }
+    // A proxy may or may not remove its sub-path.
+    let name = head.uri.path().rsplit('/').next().unwrap_or_default();
+    let route = routes::find(name);
+    let link = Link::parse(route.page, head.uri.query().unwrap_or_default().as_bytes());
+    let login = console.logins.find(&head.headers);
+    let mut visit = Visit::new(console, link, login);
+    match head.method {
+        Method::GET | Method::HEAD => {}
+        Method::POST if route.has_form || name == "logout" => {
+            let read =
+                tokio::time::timeout(REQUEST_TIMEOUT, Limited::new(body, FORM_MAX_BYTES).collect());
+            let Ok(Ok(form)) = read.await else {
+                return plain(
+                    StatusCode::PAYLOAD_TOO_LARGE,
+                    "The form is incomplete or larger than 1 MiB, so nothing was changed. Use a client for large events.",
+                );
+            };
+            visit.form = Some(Link::parse("", &form.to_bytes()));
+        }
+        _ => {
+            return plain(StatusCode::METHOD_NOT_ALLOWED, "This page does not accept that method.");
+        }
+    }
+    if let Some((_, content_type, text)) = ASSETS.into_iter().find(|(it, ..)| *it == name) {
+        return whole(StatusCode::OK, content_type, text.into());
+    }
+    let wants_updates = head.headers.get("accept").is_some_and(|it| it == "text/event-stream");
+    let download = match (name, &visit.form) {
+        ("login", Some(form)) => return log_in(&visit, form).await,
+        ("logout", Some(_)) => {
+            visit.login.inspect(|login| visit.console.logins.end(login));
+            return redirect(&Link::to(""));
+        }
+        ("events.jsonl", None) => download::rows(&mut visit).await,
+        ("bytes", None) => download::bytes(&mut visit).await,
+        (_, None) if wants_updates => return live::respond(route, visit),
+        _ => return page::respond(route, visit).await,
+    };
+    download.unwrap_or_else(|error| page::finished(route, &visit, Err(error)))
+}
+
+async fn log_in(visit: &Visit, form: &Link) -> Response {
+    // The link is built again from a known page, so that it cannot lead to another site.
+    let next = form.get("next").unwrap_or_default().trim_start_matches("./");
+    let (page, query) = next.split_once('?').unwrap_or((next, ""));
+    let next = Link::parse(routes::find(page).page, query.as_bytes());
+    let user = form.get("user").unwrap_or("default");
+    let login = Login::new(user, form.get("password").unwrap_or_default());
+    let Err(error) = check(&visit.console, &login).await else {
+        visit.login.iter().for_each(|earlier| visit.console.logins.end(earlier));
+        return with_header(redirect(&next), "set-cookie", &visit.console.logins.begin(login));
+    };
+    let problem = match &error {
+        PageError::Login => {
+            "The user name or the password is wrong, or the user is disabled.".to_owned()
+        }
+        other => other.to_string(),
+    };
+    let form = login_form(Some(user), &next, Some(&problem));
+    page::framed(routes::find("login"), visit, error.status(), Ok(Content::Fixed(form)))
+}
+
+async fn check(console: &Console, login: &Login) -> Result<()> {
+    // Without a password, the client would not log in at all.
+    if login.password.is_empty() || login.user.len().max(login.password.len()) > LOGIN_MAX_BYTES {
+        return Err(PageError::Login);
+    }
+    let permit = console.login_attempts.try_acquire();
+    let _permit =
+        permit.map_err(|_| PageError::Busy("Too many logins are in flight. Try again."))?;
+    // A server that was opened after the console's startup accepts any password for `default`.
+    let checked = console.check_server().await;
+    checked.map_err(|error| PageError::Invalid(format!("The console refuses logins: {error}")))?;
+    Server::connect(&console.options, Some(login)).await.map(drop)
+}

@@ -1,0 +1,90 @@
+//! The URLs of the console: the name of a page, and parameters.
+//!
+//! Names of streams and groups are always parameters. In a path, browsers would resolve `..`, even if it is escaped.
+
+use std::fmt;
+use std::str::FromStr;
+
+use maud::Render;
+use sierradb_protocol::id::default_partition_key;
+use uuid::Uuid;
+
+use crate::error::{PageError, Result};
+
+/// A relative URL, or the fields of a form. A parameter with an empty value counts as absent.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Link {
+    pub(crate) page: &'static str,
+    parameters: Vec<(String, String)>,
+}
+
+impl Link {
+    pub(crate) fn to(page: &'static str) -> Self {
+        Self { page, parameters: Vec::new() }
+    }
+
+    pub(crate) fn parse(page: &'static str, query: &[u8]) -> Self {
+        let parameters = form_urlencoded::parse(query).into_owned();
+        Self { page, parameters: parameters.filter(|(_, value)| !value.is_empty()).collect() }
+    }
+
+    /// A page about a stream. The key is left out if it follows from the id under both key rules.
+    pub(crate) fn to_stream(page: &'static str, stream: &str, key: Uuid) -> Self {
+        let link = Self::to(page).with("stream", stream);
+        let is_implied = !stream.contains('{') && key == default_partition_key(stream.as_bytes());
+        if is_implied { link } else { link.with("key", key) }
+    }
+
+    /// The same parameters for another page.
+    pub(crate) fn on(&self, page: &'static str) -> Self {
+        Self { page, ..self.clone() }
+    }
+
+    pub(crate) fn with(&self, name: &str, value: impl ToString) -> Self {
+        let (mut link, value) = (self.without(&[name]), value.to_string());
+        link.parameters.extend((!value.is_empty()).then(|| (name.to_owned(), value)));
+        link
+    }
+
+    pub(crate) fn without(&self, names: &[&str]) -> Self {
+        let mut link = self.clone();
+        link.parameters.retain(|(name, _)| !names.contains(&name.as_str()));
+        link
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.parameters.iter().find(|(it, _)| it == name).map(|(_, value)| value.as_str())
+    }
+
+    pub(crate) fn require(&self, name: &str) -> Result<&str> {
+        self.get(name)
+            .ok_or_else(|| PageError::Invalid(format!("A value for “{name}” is missing.")))
+    }
+
+    pub(crate) fn parsed<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
+        self.get(name).map(|value| value.parse().map_err(|_| invalid(name))).transpose()
+    }
+
+    pub(crate) fn query(&self) -> String {
+        form_urlencoded::Serializer::new(String::new()).extend_pairs(&self.parameters).finish()
+    }
+}
+
+pub(crate) fn invalid(name: &str) -> PageError {
+    PageError::Invalid(format!(
+        "“{name}” in this URL is invalid. Check that the URL is complete, and that it belongs to this database."
+    ))
+}
+
+impl fmt::Display for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mark = if self.parameters.is_empty() { "" } else { "?" };
+        write!(f, "./{}{mark}{}", self.page, self.query())
+    }
+}
+
+impl Render for Link {
+    fn render_to(&self, buffer: &mut String) {
+        self.to_string().render_to(buffer);
+    }
+}

@@ -1,0 +1,256 @@
+//! Finds the first or the last matches between two cursors.
+//!
+//! The server searches only forwards. To go backwards, a track reads a span that ends where the previous one began. The span
+//! grows while matches are rare, and is halved if one read does not reach its end.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, stream};
+use uuid::Uuid;
+
+use crate::error::Result;
+use crate::limits::{READ_EVENTS, REQUESTS_IN_FLIGHT};
+use crate::visit::Progress;
+
+/// The position of an event in a list.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub(crate) track: usize,
+    pub(crate) position: u64,
+}
+
+/// An event without its payload.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Row {
+    pub(crate) place: Place,
+    pub(crate) time_ms: u64,
+    pub(crate) stream: String,
+    pub(crate) key: Uuid,
+    pub(crate) transaction: Uuid,
+    pub(crate) version: u64,
+    pub(crate) name: String,
+    pub(crate) tags: Vec<String>,
+    /// The beginning of the payload as text, and the payload's length.
+    pub(crate) preview: Option<(String, usize)>,
+}
+
+/// The matches of one read, and the first position that it has not examined.
+pub(crate) struct Chunk {
+    pub(crate) rows: Vec<Row>,
+    pub(crate) next: u64,
+}
+
+pub(crate) trait Tracks: Sync {
+    /// Reads up to `count` matches. It examines at least one position.
+    fn read(&self, from: Place, count: u64) -> BoxFuture<'_, Result<Chunk>>;
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Older,
+    Newer,
+}
+
+pub(crate) struct Scanned {
+    /// In the direction of the scan.
+    pub(crate) rows: Vec<Row>,
+    /// Where the next scan begins. It is the far end of the range unless a match is left.
+    pub(crate) cursor: Vec<u64>,
+}
+
+struct Track {
+    number: usize,
+    direction: Direction,
+    unread: Range<u64>,
+    /// Matches that were read and not taken yet, in the direction of the scan.
+    rows: VecDeque<Row>,
+    span: u64,
+}
+
+pub(crate) async fn scan(
+    source: &dyn Tracks,
+    range: Range<&[u64]>,
+    direction: Direction,
+    limit: usize,
+    progress: &Progress,
+) -> Result<Scanned> {
+    let span = (limit / range.end.len().max(1)) as u64 + 3;
+    let track = |(number, (start, end)): (usize, (&u64, &u64))| Track {
+        number,
+        direction,
+        unread: *start..*end,
+        rows: VecDeque::new(),
+        span,
+    };
+    let mut tracks: Vec<_> = range.start.iter().zip(range.end).enumerate().map(track).collect();
+    let total = distance(range);
+    let (mut rows, mut done) = (Vec::new(), 0);
+    progress.set(0, total);
+    loop {
+        // The next row is known only once every track has a match or has ended.
+        while tracks.iter().any(Track::needs_read) {
+            let reads: Vec<_> = tracks
+                .iter_mut()
+                .filter(|it| it.needs_read())
+                .map(|it| it.read(source).boxed())
+                .collect();
+            let mut reads = stream::iter(reads).buffered(REQUESTS_IN_FLIGHT);
+            while let Some(examined) = reads.next().await {
+                done += examined?;
+                progress.set(done, total);
+            }
+        }
+        let heads =
+            tracks.iter_mut().filter_map(|it| Some(((it.rows.front()?.time_ms, it.number), it)));
+        let next = match direction {
+            Direction::Older => heads.max_by_key(|(order, _)| *order),
+            Direction::Newer => heads.min_by_key(|(order, _)| *order),
+        };
+        match next {
+            Some((_, track)) if rows.len() < limit => rows.extend(track.rows.pop_front()),
+            _ => return Ok(Scanned { rows, cursor: tracks.iter().map(Track::cursor).collect() }),
+        }
+    }
+}
+
+/// The number of positions between two cursors.
+pub(crate) fn distance(range: Range<&[u64]>) -> u64 {
+    range.start.iter().zip(range.end).map(|(start, end)| end.saturating_sub(*start)).sum()
+}
+
+impl Track {
+    fn needs_read(&self) -> bool {
+        self.rows.is_empty() && !self.unread.is_empty()
+    }
+
+    fn cursor(&self) -> u64 {
+        let next = self.rows.front().map(|row| row.place.position);
+        match self.direction {
+            Direction::Older => next.map_or(self.unread.end, |position| position + 1),
+            Direction::Newer => next.unwrap_or(self.unread.start),
+        }
+    }
+
+    /// Reads once, and returns by how much the unread range has shrunk.
+    async fn read(&mut self, source: &dyn Tracks) -> Result<u64> {
+        let Range { start, end } = self.unread;
+        let from = match self.direction {
+            Direction::Older => end.saturating_sub(self.span).max(start),
+            Direction::Newer => start,
+        };
+        let count = self.span.min(end - from).min(READ_EVENTS);
+        let Chunk { mut rows, next } =
+            source.read(Place { track: self.number, position: from }, count).await?;
+        rows.retain(|row| row.place.position < end);
+        match self.direction {
+            Direction::Newer => (self.unread.start, self.span) = (next.min(end), count * 2),
+            Direction::Older if next < end => {
+                self.span = (end - from) / 2;
+                return Ok(0);
+            }
+            Direction::Older => {
+                // A read continues past its span until it has `count` matches. A span of at least that length bounds the waste.
+                self.span = if rows.is_empty() {
+                    (next - from).saturating_mul(2)
+                } else {
+                    (end - from) * 2
+                };
+                self.unread.end = from;
+                rows.reverse();
+            }
+        }
+        self.rows = rows.into();
+        Ok(end - start - (self.unread.end - self.unread.start))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use super::*;
+
+    struct Log {
+        ends: Vec<u64>,
+        matches: fn(u64) -> bool,
+        /// A read stops after this many positions, as the server does after a second.
+        effort: u64,
+        examined: AtomicU64,
+    }
+
+    impl Tracks for Log {
+        fn read(&self, from: Place, count: u64) -> BoxFuture<'_, Result<Chunk>> {
+            let mut chunk = Chunk { rows: Vec::new(), next: from.position };
+            while chunk.next < self.ends[from.track].min(from.position + self.effort)
+                && (chunk.rows.len() as u64) < count
+            {
+                if (self.matches)(chunk.next) {
+                    // Clients can give timestamps that do not rise.
+                    let (place, time_ms) = (Place { position: chunk.next, ..from }, chunk.next ^ 5);
+                    chunk.rows.push(Row { place, time_ms, ..Row::default() });
+                }
+                chunk.next += 1;
+            }
+            assert!(chunk.next > from.position);
+            self.examined.fetch_add(chunk.next - from.position, Ordering::Relaxed);
+            std::future::ready(Ok(chunk)).boxed()
+        }
+    }
+
+    fn page(log: &Log, range: Range<&[u64]>, direction: Direction) -> Scanned {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        runtime.block_on(scan(log, range, direction, 50, &Progress::default())).unwrap()
+    }
+
+    #[test]
+    fn paging_shows_every_match_once_in_the_order_of_its_track() {
+        let filters: [fn(u64) -> bool; 5] =
+            [|_| true, |_| false, |it| it % 97 == 0, |it| it < 300, |it| it / 150 % 3 == 1];
+        for (matches, effort) in filters.into_iter().flat_map(|it| [(it, 1), (it, 70), (it, 9_999)])
+        {
+            let log = Log { ends: vec![900, 0, 1, 333], matches, effort, examined: 0.into() };
+            for direction in [Direction::Older, Direction::Newer] {
+                let (mut start, mut end, mut rows) = (vec![0; 4], log.ends.clone(), Vec::new());
+                while start != end {
+                    let page = page(&log, &start..&end, direction);
+                    assert!(
+                        rows.is_empty() || !page.rows.is_empty(),
+                        "a link led to an empty page"
+                    );
+                    rows.extend(page.rows);
+                    *(if direction == Direction::Older { &mut end } else { &mut start }) =
+                        page.cursor;
+                }
+                if direction == Direction::Older {
+                    rows.reverse();
+                }
+                for (track, end) in log.ends.iter().enumerate() {
+                    let found = rows
+                        .iter()
+                        .filter(|it| it.place.track == track)
+                        .map(|it| it.place.position);
+                    assert!(
+                        found.eq((0..*end).filter(|it| matches(*it))),
+                        "{direction:?}, effort {effort}"
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_cost_of_a_page_follows_the_distance_to_its_matches() {
+        let cost = |matches, effort| {
+            let log = Log { ends: vec![200_000], matches, effort, examined: 0.into() };
+            page(&log, &[0]..&log.ends, Direction::Older);
+            log.examined.into_inner()
+        };
+        assert!(cost(|_| true, 200_000) < 60);
+        for effort in [5_000, 200_000] {
+            assert!(cost(|it| it == 7, effort) < 3 * 200_000);
+            assert!(cost(|it| it < 100_000, effort) < 12 * 100_000);
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The commands that read the events of a list.
+
+use futures_util::future::BoxFuture;
+use sierradb_client::{FoundEvents, KeyRule, TaggedEvent, Value};
+use sierradb_protocol::id::default_partition_key;
+use sierradb_protocol::limits::SELECTOR_VALUES_MAX;
+use sierradb_protocol::reply::TaggedBatch;
+use uuid::Uuid;
+
+use super::scan::{Chunk, Place, Row, Tracks};
+use crate::error::{PageError, Result};
+use crate::limits::{MAX_PARTITIONS, READ_BYTES};
+use crate::link::{Link, invalid};
+use crate::server::{Server, field, lossy, text};
+use crate::visit::Visit;
+
+const FIELDS: [&str; 8] = [
+    "FIELDS",
+    "6",
+    "partition_key",
+    "transaction_id",
+    "stream_version",
+    "timestamp",
+    "event_name",
+    "tags",
+];
+
+pub(crate) struct Source {
+    server: Server,
+    kind: Kind,
+    /// The filter of `EREAD`, or the key of `ESCAN`.
+    arguments: Vec<String>,
+}
+
+enum Kind {
+    /// One track, whose positions are versions.
+    Stream(String),
+    /// One track, whose positions are sequences. These two arguments name the key.
+    Key(&'static str, String),
+    /// A track for each partition.
+    Partitions,
+}
+
+impl Source {
+    /// The source that the URL of a visit describes.
+    pub(crate) async fn of(visit: &mut Visit) -> Result<Self> {
+        let (server, link) = (visit.server().await?, &visit.link);
+        let Some(stream) = link.get("stream") else {
+            let mut source = Self::partitions(server, link)?;
+            if let Some(since) = link.get("since") {
+                source.arguments.extend(["SINCE".to_owned(), visit.parse_time(since)?.to_string()]);
+            }
+            return Ok(source);
+        };
+        if link.get("view") != Some("story") {
+            return Self::stream(server, link);
+        }
+        let key: Uuid =
+            link.parsed("key")?.unwrap_or_else(|| default_partition_key(stream.as_bytes()));
+        // The server has an index for the name of a key, but scans the partition for a UUID.
+        let name = KeyRule::Braces.text(stream.as_bytes());
+        let kind = match default_partition_key(name) == key {
+            true => Kind::Key("KEY", lossy(name)),
+            false => Kind::Key("PARTITION_KEY", key.to_string()),
+        };
+        Ok(Self { kind, ..Self::partitions(server, &Link::default())? })
+    }
+
+    pub(crate) fn stream(server: Server, link: &Link) -> Result<Self> {
+        let arguments = key_arguments(link).into_iter().map(str::to_owned).collect();
+        Ok(Self { server, kind: Kind::Stream(link.require("stream")?.to_owned()), arguments })
+    }
+
+    /// All events that the user may read and that have the `name`, `prefix` and `tag` of `filter`.
+    pub(crate) fn partitions(server: Server, filter: &Link) -> Result<Self> {
+        let prefixes = match (filter.get("prefix"), &server.prefixes) {
+            (Some(prefix), _) => vec![prefix.to_owned()],
+            (None, None) => Vec::new(),
+            (None, Some(own)) if own.is_empty() => return Err(no_prefixes()),
+            (None, Some(own)) => own.clone(),
+        };
+        let alternative = |prefixes: &[String]| -> Vec<String> {
+            let others = [("NAME", filter.get("name")), ("TAG", filter.get("tag"))];
+            let all = prefixes.iter().map(|it| ("PREFIX", Some(it.as_str()))).chain(others);
+            all.filter_map(|(word, value)| Some([word.to_owned(), value?.to_owned()]))
+                .flatten()
+                .collect()
+        };
+        let arguments = match prefixes.is_empty() {
+            true => alternative(&[]),
+            false => prefixes
+                .chunks(SELECTOR_VALUES_MAX)
+                .map(alternative)
+                .collect::<Vec<_>>()
+                .join(&"OR".to_owned()),
+        };
+        Ok(Self { server, kind: Kind::Partitions, arguments })
+    }
+
+    pub(crate) fn is_stream(&self) -> bool {
+        matches!(self.kind, Kind::Stream(_))
+    }
+
+    /// Whether every position holds an event of the list.
+    pub(crate) fn is_dense(&self) -> bool {
+        self.is_stream() || (matches!(self.kind, Kind::Partitions) && self.arguments.is_empty())
+    }
+
+    /// The cursor after the newest event.
+    pub(crate) async fn ends(&self) -> Result<Vec<u64>> {
+        if let Kind::Stream(stream) = &self.kind {
+            let version = self.call(&["ESVER", stream], &[]).await?;
+            return Ok(vec![version.number().map_or(0, |last: u64| last + 1)]);
+        }
+        let mut ends = self.search("*", "LATEST", &["NOPAYLOAD", "COUNT", "0"]).await?.next;
+        if ends.len() > MAX_PARTITIONS {
+            return Err(PageError::Invalid(format!(
+                "The console lists the events of at most {MAX_PARTITIONS} partitions. Open a stream by its id."
+            )));
+        }
+        ends.sort_by_cached_key(|(partition, _)| lossy(partition).parse::<u16>().ok());
+        Ok(ends.into_iter().map(|(_, end)| end).collect())
+    }
+
+    /// Reads one event with its payload.
+    pub(crate) fn event(&self, place: Place) -> BoxFuture<'_, Result<TaggedEvent>> {
+        Box::pin(async move {
+            let position = place.position.to_string();
+            let event = if let Kind::Stream(stream) = &self.kind {
+                TaggedBatch::read(&self.call(&["ESCAN", stream, &position, &position], &[]).await?)?
+                    .events
+                    .pop()
+            } else {
+                let mut found =
+                    self.search(&place.track.to_string(), &position, &["COUNT", "1"]).await?;
+                found.events.pop().filter(|it| it.partition_sequence == place.position)
+            };
+            event.ok_or_else(|| PageError::NotFound("There is no such event.".to_owned()))
+        })
+    }
+
+    async fn search(&self, partitions: &str, from: &str, options: &[&str]) -> Result<FoundEvents> {
+        let (word, name) = match &self.kind {
+            Kind::Key(word, key) => (*word, key.as_str()),
+            Kind::Stream(_) | Kind::Partitions => ("PARTITIONS", partitions),
+        };
+        Ok(FoundEvents::read(&self.call(&["EREAD", word, name, "FROM", from], options).await?)?)
+    }
+
+    /// Sends a command with the filter or the key of this source.
+    pub(crate) fn call(
+        &self,
+        start: &[&str],
+        options: &[&str],
+    ) -> BoxFuture<'static, Result<Value>> {
+        let own: Vec<_> = self.arguments.iter().map(String::as_str).collect();
+        self.server.call(&[start, &own, options].concat())
+    }
+}
+
+impl Tracks for Source {
+    fn read(&self, from: Place, count: u64) -> BoxFuture<'_, Result<Chunk>> {
+        Box::pin(async move {
+            let (position, count) = (from.position.to_string(), count.to_string());
+            let chunk = if let Kind::Stream(stream) = &self.kind {
+                let reply =
+                    self.call(&["ESCAN", stream, &position, "+", "COUNT", &count], &FIELDS).await?;
+                let rows = field(&reply, "events").items()?.iter().map(|it| stream_row(stream, it));
+                let rows = rows.collect::<Result<Vec<_>>>()?;
+                Chunk { next: rows.last().map_or(0, |row| row.version + 1), rows }
+            } else {
+                let options = ["NOPAYLOAD", "COUNT", &count, "BYTES", &READ_BYTES.to_string()];
+                let found = self.search(&from.track.to_string(), &position, &options).await?;
+                let rows = found.events.iter().map(|event| found_row(from.track, event)).collect();
+                Chunk { rows, next: found.next.first().map_or(0, |(_, next)| *next) }
+            };
+            // The server makes progress unless the position is at or past the end of the track.
+            if chunk.next > from.position { Ok(chunk) } else { Err(invalid("position")) }
+        })
+    }
+}
+
+/// The arguments that name the partition key in `link`, if it has one.
+pub(crate) fn key_arguments(link: &Link) -> Vec<&str> {
+    link.get("key").map(|key| vec!["PARTITION_KEY", key]).unwrap_or_default()
+}
+
+fn no_prefixes() -> PageError {
+    PageError::Denied(
+        "A list needs a pattern such as ~order-*. Enter the id of a stream in the search box"
+            .to_owned(),
+    )
+}
+
+fn stream_row(stream: &str, fields: &Value) -> Result<Row> {
+    let [key, transaction, version, time, name, tags] = fields.items()? else {
+        return Err(fields.unexpected("six fields").into());
+    };
+    Ok(Row {
+        place: Place { track: 0, position: version.number()? },
+        time_ms: time.number()?,
+        stream: stream.to_owned(),
+        key: key.uuid()?,
+        transaction: transaction.uuid()?,
+        version: version.number()?,
+        name: text(name),
+        tags: tags.items()?.iter().map(text).collect(),
+        preview: None,
+    })
+}
+
+fn found_row(track: usize, event: &TaggedEvent) -> Row {
+    Row {
+        place: Place { track, position: event.partition_sequence },
+        time_ms: event.timestamp_ms,
+        stream: lossy(&event.stream_id),
+        key: event.partition_key,
+        transaction: event.transaction_id,
+        version: event.stream_version,
+        name: lossy(&event.event_name),
+        tags: event.tags.iter().map(|tag| lossy(tag)).collect(),
+        preview: None,
+    }
+}

@@ -1,0 +1,92 @@
+//! Renders a list of events with its controls.
+
+use maud::{Markup, html};
+
+use super::scan::Row;
+use super::source::Source;
+use super::window::{Window, format_cursor, is_oldest_first};
+use crate::error::Result;
+use crate::link::Link;
+use crate::view::format::{count, name, plural, size, time};
+use crate::view::parts::{button, tab, table, tags};
+use crate::visit::{Content, Visit};
+
+/// The tags of a row. The page of its event has all of them.
+const SHOWN_TAGS: usize = 3;
+
+/// Reads the list of a visit, and shows it below `heading`. Without events, it shows `empty`.
+pub(crate) async fn show(visit: &mut Visit, heading: &Markup, empty: &Markup) -> Result<Content> {
+    let source = Source::of(visit).await?;
+    let window = Window::read(&source, visit).await?;
+    let (link, is_ascending) =
+        (visit.link.without(&["before", "after"]), is_oldest_first(&visit.link));
+    let has_older = window.older.iter().any(|position| *position > 0);
+    let mut ordered: Vec<_> = window.rows.iter().collect();
+    if is_ascending {
+        ordered.reverse();
+    }
+    let newest = if is_ascending { link.with("before", "end") } else { link.clone() };
+    let content = html! {
+        (heading)
+        div.toolbar #pager {
+            nav.joined aria-label="Pages" {
+                (button("Oldest", has_older.then(|| link.with("after", "start"))))
+                (button("Older", has_older.then(|| link.with("before", format_cursor(&window.older)))))
+                (button("Newer", window.has_newer.then(|| link.with("after", format_cursor(&window.newer)))))
+                (button("Newest", (!window.is_live).then_some(newest)))
+            }
+            nav.joined aria-label="Order" {
+                (tab("Newest first", &link.with("order", "newest"), !is_ascending))
+                (tab("Oldest first", &link.with("order", "oldest"), is_ascending))
+            }
+            (button("Download", (!ordered.is_empty()).then(|| link.on("events.jsonl").with("rows", window.places()))))
+            @if window.skipped > 0 {
+                span.muted #skipped {
+                    "The live view skipped " @if !source.is_dense() { "up to " } (plural(window.skipped, "event")) " to keep up."
+                }
+            }
+        }
+        @if !ordered.is_empty() {
+            (rows("Events", &ordered, &source))
+        } @else if has_older || window.has_newer {
+            p.empty { "There are no further events in this direction." }
+        } @else {
+            (empty)
+        }
+    };
+    Ok(if window.is_live {
+        Content::Live(content, window.resume_link(&visit.link))
+    } else {
+        Content::Fixed(content)
+    })
+}
+
+pub(crate) fn rows(label: &str, rows: &[&Row], source: &Source) -> Markup {
+    let has_streams = !source.is_stream();
+    table(
+        label,
+        "events",
+        &html! {
+            thead { tr {
+                th.time { "Time (UTC)" }
+                @if has_streams { th.stream { "Stream" } }
+                th.number.version { "Version" } th.event { "Event" } th { "Payload" } th.number.size { "Size" }
+            } }
+            tbody { @for row in rows {
+                @let stream = Link::to_stream("stream", &row.stream, row.key);
+                tr id={ "row-" (row.place.track) "-" (row.place.position) } {
+                    td.time { (time(row.time_ms)) }
+                    @if has_streams { td.stream { a href=(stream) title=(row.stream) { (name(&row.stream)) } } }
+                    td.number.version { (count(row.version)) }
+                    td.event { a href=(stream.on("event").with("version", row.version)) title=(row.name) { (name(&row.name)) } }
+                    td.preview {
+                        (tags(row.tags.get(..SHOWN_TAGS).unwrap_or(&row.tags)))
+                        @if row.tags.len() > SHOWN_TAGS { "+" (row.tags.len() - SHOWN_TAGS) " " }
+                        @if let Some((text, _)) = &row.preview { (name(text)) } @else { "(not loaded)" }
+                    }
+                    td.number.size { @if let Some((_, len)) = row.preview { (size(len as u64)) } }
+                }
+            } }
+        },
+    )
+}

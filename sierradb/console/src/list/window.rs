@@ -1,0 +1,169 @@
+//! The rows of one page of a list, and the cursors on both sides of them.
+//!
+//! The URL of a live view describes its window. So a paused view continues where it was, without a new search and without
+//! state in the console.
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::scan::{Direction, Place, Row, Tracks, distance, scan};
+use super::source::Source;
+use crate::error::Result;
+use crate::limits::{PAGE_ROWS, PAYLOADS_IN_FLIGHT, PREVIEW_BUDGET_BYTES, REQUESTS_IN_FLIGHT};
+use crate::link::{Link, invalid};
+use crate::payload::show::preview;
+use crate::visit::{Progress, Visit};
+
+/// The parameters of [`Window::resume_link`].
+const STATE: [&str; 4] = ["rows", "older", "newer", "skipped"];
+
+#[derive(Clone)]
+pub(crate) struct Window {
+    /// Newest first.
+    pub(super) rows: Vec<Row>,
+    pub(super) older: Vec<u64>,
+    pub(super) newer: Vec<u64>,
+    pub(super) has_newer: bool,
+    /// Whether it follows new events.
+    pub(super) is_live: bool,
+    /// The positions that the live view has passed without showing them.
+    pub(super) skipped: u64,
+}
+
+impl Window {
+    /// Reads the page of a visit, or brings that of a live view up to date.
+    pub(super) async fn read(source: &Source, visit: &mut Visit) -> Result<Self> {
+        let ends = source.ends().await?;
+        let known = match &visit.window {
+            Some(window) => Some(window.clone()),
+            None => Self::resume(source, &visit.link, &ends).await?,
+        };
+        visit.link = visit.link.without(&STATE);
+        let window = match known {
+            Some(window) => window.follow(source, ends, &visit.progress).await?,
+            None => Self::search(source, visit, ends).await?,
+        };
+        visit.window = window.is_live.then(|| window.clone());
+        Ok(window)
+    }
+
+    async fn search(source: &Source, visit: &Visit, ends: Vec<u64>) -> Result<Self> {
+        let (link, start) = (&visit.link, vec![0; ends.len()]);
+        let (before, after) = (cursor(link, "before", &ends)?, cursor(link, "after", &ends)?);
+        let is_pinned = after.is_some() || link.get("before").is_some_and(|it| it != "end");
+        let (mut rows, older, newer);
+        if after.is_some() || (before.is_none() && is_oldest_first(link)) {
+            older = after.unwrap_or(start);
+            let found =
+                scan(source, &older..&ends, Direction::Newer, PAGE_ROWS, &visit.progress).await?;
+            (rows, newer) = (found.rows, found.cursor);
+            rows.reverse();
+        } else {
+            newer = before.unwrap_or_else(|| ends.clone());
+            let found =
+                scan(source, &start..&newer, Direction::Older, PAGE_ROWS, &visit.progress).await?;
+            (rows, older) = (found.rows, found.cursor);
+        }
+        add_previews(source, &mut rows).await?;
+        let has_newer = newer != ends;
+        Ok(Self { rows, older, newer, has_newer, is_live: !is_pinned && !has_newer, skipped: 0 })
+    }
+
+    /// Adds the newest events. If more than a page has arrived, it skips the others.
+    async fn follow(
+        mut self,
+        source: &Source,
+        ends: Vec<u64>,
+        progress: &Progress,
+    ) -> Result<Self> {
+        let mut found =
+            scan(source, &self.newer..&ends, Direction::Older, PAGE_ROWS, progress).await?;
+        add_previews(source, &mut found.rows).await?;
+        let skipped = distance(&self.newer..&found.cursor);
+        if skipped > 0 {
+            (self.rows, self.older) = (Vec::new(), found.cursor);
+        }
+        self.rows.splice(..0, found.rows);
+        for Row { place, .. } in self.rows.drain(self.rows.len().min(PAGE_ROWS)..).rev() {
+            self.older.get_mut(place.track).into_iter().for_each(|it| *it = place.position + 1);
+        }
+        Ok(Self { newer: ends, skipped: self.skipped.saturating_add(skipped), ..self })
+    }
+
+    pub(super) fn resume_link(&self, link: &Link) -> Link {
+        let link = link
+            .with("older", format_cursor(&self.older))
+            .with("newer", format_cursor(&self.newer));
+        link.with("rows", self.places()).with("skipped", self.skipped)
+    }
+
+    async fn resume(source: &Source, link: &Link, ends: &[u64]) -> Result<Option<Self>> {
+        let (Ok(Some(older)), Ok(Some(newer))) =
+            (cursor(link, "older", ends), cursor(link, "newer", ends))
+        else {
+            return Ok(None);
+        };
+        let places = parse_places(link.get("rows").unwrap_or_default(), ends)?;
+        let reads: Vec<_> = places.into_iter().map(|place| source.read(place, 1)).collect();
+        let chunks: Vec<_> = stream::iter(reads).buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
+        let mut rows: Vec<_> = chunks.into_iter().flat_map(|chunk| chunk.rows).collect();
+        add_previews(source, &mut rows).await?;
+        let skipped = link.parsed("skipped")?.unwrap_or(0);
+        Ok(Some(Self { rows, older, newer, has_newer: false, is_live: true, skipped }))
+    }
+
+    /// The places of the rows, as [`parse_places`] reads them.
+    pub(super) fn places(&self) -> String {
+        let places =
+            self.rows.iter().map(|row| format!("{}-{}", row.place.track, row.place.position));
+        places.collect::<Vec<_>>().join(".")
+    }
+}
+
+/// A story and a search from a time are read from their beginning, unless the URL says otherwise.
+pub(super) fn is_oldest_first(link: &Link) -> bool {
+    let by_default = link.get("since").is_some() || link.get("view") == Some("story");
+    link.get("order").map_or(by_default, |order| order == "oldest")
+}
+
+pub(super) fn format_cursor(cursor: &[u64]) -> String {
+    cursor.iter().map(u64::to_string).collect::<Vec<_>>().join(".")
+}
+
+fn cursor(link: &Link, name: &str, ends: &[u64]) -> Result<Option<Vec<u64>>> {
+    let cursor: Vec<u64> = match link.get(name) {
+        None => return Ok(None),
+        Some("start") => vec![0; ends.len()],
+        Some("end") => ends.to_vec(),
+        Some(text) => {
+            text.split('.').map(str::parse).collect::<Result<_, _>>().map_err(|_| invalid(name))?
+        }
+    };
+    let fits = cursor.len() == ends.len() && cursor.iter().zip(ends).all(|(it, end)| it <= end);
+    if fits { Ok(Some(cursor)) } else { Err(invalid(name)) }
+}
+
+pub(crate) fn parse_places(text: &str, ends: &[u64]) -> Result<Vec<Place>> {
+    let place = |text: &str| {
+        let (track, position) = text.split_once('-')?;
+        let place = Place { track: track.parse().ok()?, position: position.parse().ok()? };
+        (place.position < *ends.get(place.track)?).then_some(place)
+    };
+    let places: Option<Vec<_>> = text.split_terminator('.').map(place).collect();
+    places.filter(|it| it.len() <= PAGE_ROWS).ok_or_else(|| invalid("rows"))
+}
+
+/// Lists are searched without payloads, because each of them can have many megabytes.
+pub(crate) async fn add_previews(source: &Source, rows: &mut [Row]) -> Result<()> {
+    let reads: Vec<_> = rows.iter().map(|row| source.event(row.place)).collect();
+    let (mut events, mut bytes) = (stream::iter(reads).buffered(PAYLOADS_IN_FLIGHT), 0);
+    for row in rows {
+        let Some(event) = events.try_next().await? else { break };
+        row.preview = Some((preview(&event.payload), event.payload.len()));
+        // One large event does not use up the budget.
+        bytes += (event.payload.len() + event.metadata.len()).min(PREVIEW_BUDGET_BYTES / 2);
+        if bytes >= PREVIEW_BUDGET_BYTES {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,80 @@
+//! The form that appends an event. It has an event id, so sending it twice stores one event.
+
+use maud::{Markup, html};
+use sierradb_client::Appended;
+use uuid::Uuid;
+
+use crate::error::{PageError, Result, if_permitted};
+use crate::link::Link;
+use crate::list::source::{Source, key_arguments};
+use crate::view::format::name;
+use crate::view::frame::problem;
+use crate::view::parts::input;
+use crate::visit::{Content, Visit};
+
+pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+    if let Some(values) = visit.form.clone() {
+        return Ok(match append(visit, &values).await {
+            Ok(event) => Content::Redirect(event),
+            Err(error) => Content::Fixed(form(&visit.link, &values, Some(&error))),
+        });
+    }
+    let (server, mut last) = (visit.server().await?, None);
+    if visit.link.get("stream").is_some() {
+        let ends = if_permitted(Source::stream(server, &visit.link)?.ends().await)?;
+        last = ends.and_then(|ends| ends.first()?.checked_sub(1));
+    }
+    let expected = last.map_or_else(|| "empty".to_owned(), |version| version.to_string());
+    let values = Link::default()
+        .with("key", visit.link.get("key").unwrap_or_default())
+        .with("expected", expected)
+        .with("id", Uuid::new_v4());
+    Ok(Content::Fixed(form(&visit.link, &values, None)))
+}
+
+async fn append(visit: &mut Visit, values: &Link) -> Result<Link> {
+    let server = visit.server().await?;
+    let stream = visit.link.require("stream").or_else(|_| values.require("stream"))?;
+    // A browser sends each line break as CRLF.
+    let [payload, metadata] =
+        ["payload", "metadata"].map(|it| values.get(it).unwrap_or_default().replace("\r\n", "\n"));
+    let mut request = vec![
+        "EAPPEND",
+        stream,
+        values.require("name")?,
+        "PAYLOAD",
+        &payload,
+        "METADATA",
+        &metadata,
+    ];
+    request.extend([
+        "EVENT_ID",
+        values.require("id")?.trim(),
+        "EXPECTED_VERSION",
+        values.require("expected")?.trim(),
+    ]);
+    request.extend(key_arguments(values));
+    let appended = Appended::read(&server.call(&request).await?)?;
+    Ok(Link::to_stream("event", stream, appended.partition_key)
+        .with("version", appended.stream_version))
+}
+
+fn form(link: &Link, values: &Link, error: Option<&PageError>) -> Markup {
+    html! { form.card.append method="post" action=(link) {
+        h1 { "Append an event" @if let Some(id) = link.get("stream") { " to " a href=(link.on("stream")) { (name(id)) } } }
+        @if let Some(error) = error {
+            (problem(error))
+            @if error.is_temporary() { p { "The event may have been stored. Send the form again unchanged, which cannot store it twice." } }
+            @if matches!(error, PageError::Login) { p { a href="./login" target="_blank" { "Log in in another tab" } ", and send the form again." } }
+        }
+        @if link.get("stream").is_none() { (input("Stream", "stream", values, "")) }
+        (input("Event name", "name", values, ""))
+        (input("Expected version", "expected", values, "a number, empty, exists or any"))
+        // A browser drops the first line break of a text area.
+        label { "Payload" textarea name="payload" rows="8" spellcheck="false" { "\n" (values.get("payload").unwrap_or_default()) } }
+        label { "Metadata" textarea name="metadata" rows="2" spellcheck="false" { "\n" (values.get("metadata").unwrap_or_default()) } }
+        (input("Partition key", "key", values, "only if the application appends to this stream with a key"))
+        (input("Event id", "id", values, ""))
+        div.toolbar { button.primary { "Append" } span.muted { "A stored event cannot be changed." } }
+    } }
+}

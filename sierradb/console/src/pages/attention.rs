@@ -1,0 +1,141 @@
+//! The lines of the overview that need an operator's attention. The thresholds are those of the packaged alerts.
+
+use maud::{Markup, html};
+use sierradb_client::{GroupInfo, Value};
+
+use crate::link::Link;
+use crate::server::{Properties, field, number, text};
+use crate::view::format::{count, name, plural, seconds, size};
+
+const LAG_EVENTS: u64 = 100_000;
+const CERTIFICATE_SECONDS: u64 = 14 * 86_400;
+const CLOCK_AHEAD_MS: u64 = 10_000;
+
+/// The alert extrapolates six hours of history, which the console does not have.
+const DISK_FREE_BYTES: u64 = 2 << 30;
+
+#[derive(Default)]
+pub(super) struct Attention {
+    lines: Vec<Markup>,
+    /// The subjects that could not be checked.
+    pub(super) unchecked: Vec<String>,
+}
+
+impl Attention {
+    pub(super) fn check_server(&mut self, info: &Properties, now_secs: u64) {
+        if let ranges @ 1.. = info.number("quarantined") {
+            let first = info.text("damaged_0").replace(',', ", ");
+            self.add(
+                "bad",
+                "corruption",
+                &html! { "This node has " (plural(ranges, "corrupt range")) ": " (first) "." },
+            );
+        }
+        if let buckets @ 1.. = info.number("unavailable_buckets") {
+            let cause = info
+                .0
+                .get("append_refusing_cause")
+                .map_or("a problem of this node's disk", String::as_str);
+            self.add(
+                "bad",
+                "refused-appends",
+                &html! { "Appends are refused in " (plural(buckets, "bucket")) ": " (cause) "." },
+            );
+        }
+        if let Ok(free @ ..DISK_FREE_BYTES) = info.text("disk_free_bytes").parse() {
+            self.add("warn", "disk-space", &html! { "The disk has only " (size(free)) " free." });
+        }
+        if let ahead_ms @ CLOCK_AHEAD_MS.. = info.number("order_clock_ahead_ms") {
+            self.add("warn", "clocks", &html! { "New timestamps are " (seconds(ahead_ms / 1_000)) " ahead of this node's clock." });
+        }
+        match info.text("tls_certificate_expiry").parse().map(|it: u64| it.saturating_sub(now_secs))
+        {
+            Ok(0) => self.add(
+                "bad",
+                "certificates",
+                &html! { "The server's TLS certificate has expired." },
+            ),
+            Ok(left @ ..CERTIFICATE_SECONDS) => {
+                self.add(
+                    "warn",
+                    "certificates",
+                    &html! { "The server's TLS certificate expires in " (seconds(left)) "." },
+                );
+            }
+            _ => {}
+        }
+        let lags = super::clients::subscriptions(info)
+            .into_iter()
+            .filter(|(_, it)| it.number("lag") > LAG_EVENTS);
+        if let slow @ 1.. = lags.count() {
+            let subject =
+                html! { a href=(Link::to("clients")) { (plural(slow as u64, "subscription")) } };
+            self.add(
+                "warn",
+                "lag",
+                &html! { "The lag of " (subject) " is above " (count(LAG_EVENTS)) " events." },
+            );
+        }
+    }
+
+    pub(super) fn check_cluster(&mut self, status: &Value, nodes: &[Value]) {
+        for node in nodes.iter().filter(|node| text(field(node, "status")) != "up") {
+            let subject = html! { a href=(Link::to("cluster")) { "Node " (number(node, "node_id").unwrap_or(0)) } };
+            self.add("bad", "nodes", &html! { (subject) " is " (text(field(node, "status"))) ". " (text(field(node, "reason"))) });
+        }
+        if let Some(replicas @ 1..) = number(status, "quarantined") {
+            self.add(
+                "bad",
+                "corruption",
+                &html! { "This node has " (plural(replicas, "suspended replica")) "." },
+            );
+        }
+    }
+
+    /// For a user who may not send `ECLUSTER`.
+    pub(super) fn check_peers(&mut self, info: &Properties) {
+        if let down @ 1.. =
+            info.number("node_count").saturating_sub(info.number("peers_connected") + 1)
+        {
+            self.add(
+                "bad",
+                "nodes",
+                &html! { "This node cannot reach " (plural(down, "other node")) "." },
+            );
+        }
+        self.unchecked.push("the replicas".to_owned());
+    }
+
+    pub(super) fn check_group(&mut self, group: &GroupInfo) {
+        let subject = html! { "The group " a href=(Link::to("group").with("group", &group.name)) { (name(&group.name)) } };
+        if group.parked() > 0 {
+            self.add(
+                "warn",
+                "parked-streams",
+                &html! { (subject) " has " (plural(group.parked(), "parked stream")) "." },
+            );
+        }
+        if group.lag() > LAG_EVENTS {
+            self.add(
+                "warn",
+                "lag",
+                &html! { (subject) " is " (count(group.lag())) " events behind." },
+            );
+        }
+    }
+
+    fn add(&mut self, class: &str, section: &str, sentence: &Markup) {
+        self.lines.push(html! { li.notice.(class) { span { (sentence) } a.end href={ "./help#" (section) } { "What to do" } } });
+    }
+
+    pub(super) fn render(&self) -> Markup {
+        html! { ul #attention {
+            @for line in &self.lines { (line) }
+            @if !self.unchecked.is_empty() {
+                li.notice { "The console could not check " (self.unchecked.join(" and ")) "." }
+            } @else if self.lines.is_empty() {
+                li.notice.good { "Nothing needs attention." }
+            }
+        } }
+    }
+}

@@ -1,0 +1,88 @@
+//! The connections of a node, its subscriptions, and its slow log.
+
+use std::cmp::Reverse;
+
+use maud::{Markup, html};
+use sierradb_client::Value;
+
+use crate::error::{Result, if_permitted};
+use crate::limits::PAGE_ROWS;
+use crate::server::{Properties, text};
+use crate::view::format::{count, micros, name, seconds, size, time};
+use crate::view::parts::{paged, table};
+use crate::visit::{Content, Visit};
+
+pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+    let server = visit.server().await?;
+    let list = text(&server.call(&["CLIENT", "LIST"]).await?);
+    let lines: Vec<_> = list.lines().collect();
+    let parse = |line: &&str| Properties::parse(line, ' ', '=');
+    let (shown, pages) = paged(&lines, &visit.link, "page")?;
+    let subscriptions = subscriptions(&server.info(&["subscribers"]).await?);
+    let (subscriptions, subscription_pages) = paged(&subscriptions, &visit.link, "subscriptions")?;
+    let slow = if_permitted(server.call(&["SLOWLOG", "GET", &PAGE_ROWS.to_string()]).await)?;
+    Ok(visit.live(html! {
+        div.heading { h1 { "Clients" } span.muted { "of " (visit.console.options.server) } }
+        h2 { "Connections" }
+        (pages)
+        (table("Connections", "", &html! {
+            thead { tr {
+                @for title in ["Id", "Address", "Name", "User", "Library", "Last command"] { th { (title) } }
+                @for title in ["Age", "Idle", "Unsent"] { th.number { (title) } }
+            } }
+            tbody { @for client in shown.iter().map(parse) { tr {
+                @for column in ["id", "addr", "name", "user", "lib-name", "cmd"] { td { (name(client.text(column))) } }
+                td.number { (seconds(client.number("age"))) }
+                td.number { (seconds(client.number("idle"))) }
+                td.number { (size(client.number("omem"))) }
+            } } }
+        }))
+        h2 { "Subscriptions" }
+        (subscription_pages)
+        @if subscriptions.is_empty() { p.muted { "No client has a subscription." } } @else {
+            (table("Subscriptions", "", &html! {
+                thead { tr { th { "Subscription" } th { "Client" } th.number { "Lag in events" } th.number { "Lag in time" } } }
+                tbody { @for (id, it) in subscriptions { tr {
+                    @let start = format!("id={} ", it.text("client"));
+                    td { code { (id) } }
+                    td { @if let Some(client) = lines.iter().find(|line| line.starts_with(&start)).map(parse) {
+                        (client.text("addr")) " " (name(client.text("name")))
+                    } }
+                    td.number { (count(it.number("lag"))) } td.number { (seconds(it.number("lag_ms") / 1_000)) }
+                } } }
+            }))
+        }
+        h2 { "Slow log" }
+        @match slow.as_ref().map(Value::items).transpose()? {
+            None => p.muted { "The slow log needs the permission +slowlog|get." },
+            Some([]) => p.muted { "No request was slow." },
+            Some(entries) => (slow_log(entries)),
+        }
+    }))
+}
+
+/// The subscriptions in `INFO subscribers` with their ids, by falling lag.
+pub(super) fn subscriptions(info: &Properties) -> Vec<(String, Properties)> {
+    let parse = |(name, line): (&String, &String)| {
+        Some((name.strip_prefix("subscription_")?.to_owned(), Properties::parse(line, ',', '=')))
+    };
+    let mut all: Vec<_> = info.0.iter().filter_map(parse).collect();
+    all.sort_by_cached_key(|(_, it)| Reverse(it.number("lag")));
+    all
+}
+
+fn slow_log(entries: &[Value]) -> Markup {
+    table(
+        "Slow log",
+        "",
+        &html! {
+            thead { tr { th { "Time (UTC)" } th.number { "Duration" } th { "Request" } th { "Client" } } }
+            tbody { @for entry in entries { @if let Ok([_, second, duration, request, address, client, ..]) = entry.items() { tr {
+                td { (time(second.number().unwrap_or(0_u64).saturating_mul(1_000))) }
+                td.number { (micros(duration.number().unwrap_or(0))) }
+                td { code { (name(&request.items().unwrap_or_default().iter().map(text).collect::<Vec<_>>().join(" "))) } }
+                td { (text(address)) " " (name(&text(client))) }
+            } } } }
+        },
+    )
+}

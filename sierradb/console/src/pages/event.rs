@@ -1,0 +1,154 @@
+//! One event, with its payload, its metadata and its transaction.
+
+use maud::{Markup, html};
+use sierradb_client::TaggedEvent;
+
+use crate::error::{Result, if_permitted};
+use crate::limits::PAGE_ROWS;
+use crate::link::{Link, invalid};
+use crate::list::scan::{Direction, Place, scan};
+use crate::list::source::Source;
+use crate::list::table;
+use crate::list::window::add_previews;
+use crate::payload::show::Decoding;
+use crate::server::{Server, lossy};
+use crate::view::format::{count, name, size, time};
+use crate::view::parts::{button, command, fact, scope, tab, tags};
+use crate::visit::{Content, Progress, Visit};
+
+/// A larger event has no command that appends a copy.
+const COMMAND_MAX_BYTES: usize = 2_048;
+
+/// The event that the URL of a visit names.
+pub(crate) async fn read(visit: &mut Visit) -> Result<TaggedEvent> {
+    let source = Source::stream(visit.server().await?, &visit.link)?;
+    let position = visit.link.parsed("version")?.ok_or_else(|| invalid("version"))?;
+    source.event(Place { track: 0, position }).await
+}
+
+pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+    let (event, server) = (read(visit).await?, visit.server().await?);
+    let (link, options) = (&visit.link, &visit.console.options);
+    let (id, version, event_name) =
+        (lossy(&event.stream_id), event.stream_version, lossy(&event.event_name));
+    let stream = Link::to_stream("stream", &id, event.partition_key);
+    let has_newer =
+        Source::stream(server.clone(), link)?.ends().await?.iter().any(|end| *end > version + 1);
+    let transaction = if_permitted(transaction(server, &event).await)?;
+    let (key, own_tags) = (
+        event.partition_key.to_string(),
+        event.tags.iter().map(|it| lossy(it)).collect::<Vec<_>>(),
+    );
+    Ok(Content::Fixed(html! {
+        div.heading {
+            h1 { (name(&event_name)) }
+            span.muted { "version " (count(version)) " of " a href=(stream) { (name(&id)) } }
+            nav.joined.end aria-label="Pages" {
+                (button("Older", version.checked_sub(1).map(|it| link.with("version", it))))
+                (button("Newer", has_newer.then(|| link.with("version", version + 1))))
+            }
+        }
+        div.columns {
+            div {
+                (part("Payload", &event.payload, link))
+                (part("Metadata", &event.metadata, link))
+            }
+            dl.card.details {
+                (fact("Time (UTC)", html! { (time(event.timestamp_ms)) " " span.muted { "(" (event.timestamp_ms) ")" } }))
+                @if !own_tags.is_empty() { (fact("Tags", tags(&own_tags))) }
+                (fact("Event id", html! { code { (event.event_id) } }))
+                (fact("Transaction id", html! { code { (event.transaction_id) } }))
+                (fact("Partition key", html! { a href=(stream.with("view", "story")) { code { (key) } } }))
+                (fact("Position", format!("sequence {} of partition {}", count(event.partition_sequence), event.partition_id.get())))
+            }
+        }
+        (transaction.unwrap_or_default())
+        h2 { "Read it with redis-cli" }
+        (command(options, &["EGET", &event.event_id.to_string()]))
+        @if let Some(arguments) = copy_arguments(&event, &key) {
+            h2 { "Append a copy with redis-cli" }
+            (command(options, &arguments))
+        }
+    }))
+}
+
+fn part(title: &str, bytes: &[u8], link: &Link) -> Markup {
+    let (parameter, guess) = (title.to_lowercase(), Decoding::guess(bytes));
+    let chosen = Decoding::ALL
+        .into_iter()
+        .find(|it| link.get(&parameter) == Some(it.name()))
+        .unwrap_or(guess);
+    html! { section.part id=(parameter) {
+        div.heading {
+            h2 { (title) }
+            @if bytes.is_empty() { span.muted { "empty" } } @else {
+                span.muted { (size(bytes.len() as u64)) ", guessed: " (if guess == Decoding::Hex { "binary" } else { guess.name() }) }
+                nav.joined.end aria-label={ "Decoding of the " (parameter) } { @for decoding in Decoding::ALL {
+                    (tab(decoding.name(), &link.with(&parameter, decoding.name()), decoding == chosen))
+                } }
+                a.button href=(link.on("bytes").with("part", &parameter)) { "Download" }
+            }
+        }
+        @if !bytes.is_empty() {
+            @let limit = (bytes.len() > chosen.shown_bytes()).then(|| size(chosen.shown_bytes() as u64));
+            @if let Some(content) = chosen.render(bytes) {
+                pre.hex[chosen == Decoding::Hex] tabindex="0" { code { (content) } }
+                @if let Some(limit) = limit { p.muted { "Only the first " (limit) " are shown. The download has all bytes." } }
+            } @else {
+                p.muted {
+                    "These bytes cannot be decoded as " (chosen.name()) "."
+                    @if let Some(limit) = limit { " The console decodes at most " (limit) "." }
+                }
+            }
+        }
+    } }
+}
+
+/// Lists the neighbours of an event in its partition that were stored with it.
+async fn transaction(server: Server, event: &TaggedEvent) -> Result<Markup> {
+    let source = Source::partitions(server.clone(), &Link::default())?;
+    let (mut end, reach) = (source.ends().await?, PAGE_ROWS as u64 / 2);
+    let (mut start, track) = (end.clone(), usize::from(event.partition_id.get()));
+    if let Some((start, end)) = start.get_mut(track).zip(end.get_mut(track)) {
+        *start = event.partition_sequence.saturating_sub(reach);
+        *end = (event.partition_sequence + reach).min(*end);
+    }
+    let mut rows =
+        scan(&source, &start..&end, Direction::Newer, PAGE_ROWS, &Progress::default()).await?.rows;
+    rows.retain(|row| row.transaction == event.transaction_id);
+    if rows.len() < 2 {
+        return Ok(Markup::default());
+    }
+    add_previews(&source, &mut rows).await?;
+    Ok(html! {
+        h2 { "Transaction " (scope(&server)) }
+        @if rows.len() as u64 >= reach { p.muted { "These are the nearest events of the transaction. It may have more." } }
+        (table::rows("Transaction", &rows.iter().collect::<Vec<_>>(), &source))
+    })
+}
+
+/// Returns `None` unless the event is small and consists of text that is safe to paste into a terminal.
+fn copy_arguments<'a>(event: &'a TaggedEvent, key: &'a str) -> Option<Vec<&'a str>> {
+    (event.payload.len() + event.metadata.len() <= COMMAND_MAX_BYTES).then_some(())?;
+    let text = |bytes| {
+        str::from_utf8(bytes)
+            .ok()
+            .filter(|it| !it.contains(|it: char| it.is_control() && it != '\n'))
+    };
+    let mut arguments = vec![
+        "EWRITE",
+        "*",
+        "PARTITION_KEY",
+        key,
+        "EVENT",
+        text(&event.stream_id)?,
+        text(&event.event_name)?,
+    ];
+    let parts = [("PAYLOAD", &event.payload), ("METADATA", &event.metadata)];
+    for (word, bytes) in
+        event.tags.iter().map(|tag| ("TAG", tag)).chain(parts).filter(|(_, it)| !it.is_empty())
+    {
+        arguments.extend([word, text(bytes)?]);
+    }
+    Some(arguments)
+}

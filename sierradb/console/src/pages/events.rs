@@ -1,0 +1,42 @@
+//! The events of all streams, with filters.
+
+use maud::html;
+
+use crate::error::{PageError, Result};
+use crate::link::Link;
+use crate::list::table;
+use crate::view::frame::problem;
+use crate::view::parts::{empty_database, input, scope};
+use crate::visit::{Content, Visit};
+
+pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+    let (server, link) = (visit.server().await?, &visit.link);
+    let is_filtered = ["name", "prefix", "tag", "since"].iter().any(|it| link.get(it).is_some());
+    let heading = html! {
+        div.heading {
+            h1 { "Events" }
+            (scope(&server))
+        }
+        form.fields #filters action="./events" {
+            (input("Event name", "name", link, "any"))
+            (input("Stream prefix", "prefix", link, "any"))
+            (input("Tag", "tag", link, "any"))
+            (input("Since (UTC)", "since", link, "YYYY-MM-DD hh:mm"))
+            button { "Filter" }
+            @if is_filtered { a.button href=(Link::to("events")) { "Clear" } }
+        }
+    };
+    let empty = match is_filtered || server.prefixes.is_some() {
+        true => {
+            html! { p.empty { "No events match. Filters are literal: case and spaces count, and * is not a wildcard." } }
+        }
+        false => empty_database(&visit.console.options),
+    };
+    match table::show(visit, &heading, &empty).await {
+        // The form stays, so that the visitor can correct it.
+        Err(error @ (PageError::Invalid(_) | PageError::Denied(_) | PageError::Busy(_))) => {
+            Ok(Content::Fixed(html! { (heading) (problem(&error)) }))
+        }
+        shown => shown,
+    }
+}

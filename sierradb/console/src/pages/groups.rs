@@ -1,0 +1,163 @@
+//! Consumer groups: their lag, their consumers and their parked streams.
+
+use futures_util::{StreamExt, stream};
+use maud::{Markup, html};
+use sierradb_client::{GroupInfo, ParkedStream};
+
+use crate::error::{PageError, Result};
+use crate::limits::REQUESTS_IN_FLIGHT;
+use crate::link::Link;
+use crate::list::scan::{Place, Tracks};
+use crate::list::source::Source;
+use crate::server::{Server, lossy, text};
+use crate::view::format::{compact, count, micros, name, plural};
+use crate::view::parts::{command, fact, paged, table};
+use crate::visit::{Content, Visit};
+
+/// The cells of the heat map in a row. With more partitions, a cell shows the highest lag of several.
+const STRIP_CELLS: usize = 64;
+
+/// The darkest level of the heat map. Each level stands for ten times the lag.
+const MAX_HEAT: u32 = 6;
+
+pub(super) async fn list(visit: &mut Visit) -> Result<Content> {
+    let server = visit.server().await?;
+    let names = names(&server).await?;
+    let (names, pages) = paged(&names, &visit.link, "page")?;
+    let groups = describe(&server, names).await?;
+    Ok(visit.live(html! {
+        h1 { "Consumer groups" }
+        (pages)
+        @if groups.is_empty() {
+            div.empty {
+                h2 { "There are no groups" @if server.prefixes.is_some() { " that your user may see" } }
+                p { "A group shares events among workers, and keeps each stream in order. This command creates one." }
+                (command(&visit.console.options, &["EGROUP", "CREATE", "mailer", "FROM", "0", "PREFIX", "order-"]))
+            }
+        } @else { (summary(&groups)) }
+    }))
+}
+
+pub(super) async fn names(server: &Server) -> Result<Vec<String>> {
+    Ok(server.call(&["EGROUP", "LIST"]).await?.items()?.iter().map(text).collect())
+}
+
+/// Leaves out groups that were deleted meanwhile.
+pub(super) async fn describe(server: &Server, names: &[String]) -> Result<Vec<GroupInfo>> {
+    let calls: Vec<_> = names.iter().map(|name| server.call(&["EGROUP", "INFO", name])).collect();
+    let (mut replies, mut groups) = (stream::iter(calls).buffered(REQUESTS_IN_FLIGHT), Vec::new());
+    while let Some(reply) = replies.next().await {
+        if !matches!(reply, Err(PageError::NotFound(_))) {
+            groups.push(GroupInfo::read(&reply?)?);
+        }
+    }
+    Ok(groups)
+}
+
+pub(super) fn summary(groups: &[GroupInfo]) -> Markup {
+    table(
+        "Consumer groups",
+        "",
+        &html! {
+            thead { tr { th { "Group" } th.number { "Parked" } th.number { "Lag" } th { "Lag by partition" } th { "Filter" } } }
+            tbody { @for group in groups { tr id={ "group-" (group.id) } {
+                td { a href=(Link::to("group").with("group", &group.name)) { (name(&group.name)) } }
+                td.number { @if group.parked() > 0 { span.badge.warn { (count(group.parked())) } } @else { "0" } }
+                td.number { (count(group.lag())) }
+                td { span.strip role="img" aria-label={ "Behind in " (plural(group.partitions.iter().filter(|it| it.lag > 0).count() as u64, "partition")) } {
+                    @for cell in group.partitions.chunks(group.partitions.len().div_ceil(STRIP_CELLS).max(1)) {
+                        i class=(heat(cell.iter().map(|it| it.lag).max().unwrap_or(0))) {}
+                    }
+                } }
+                td.preview { (filter(group)) }
+            } } }
+        },
+    )
+}
+
+pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+    let (server, link) = (visit.server().await?, &visit.link);
+    let id = link.require("group")?;
+    let own = Link::to("group").with("group", id);
+    if visit.form.is_some() {
+        server
+            .call(&["EGROUP", "RETRY", id, link.require("partition")?, link.require("stream")?])
+            .await?;
+        return Ok(Content::Redirect(link.without(&["partition", "stream"])));
+    }
+    if let Some((track, position)) = link.parsed("partition")?.zip(link.parsed("sequence")?) {
+        // The server does not report the key of a parked stream, so its link leads through its event.
+        let chunk = Source::partitions(server, &Link::default())?
+            .read(Place { track, position }, 1)
+            .await?;
+        let row = chunk.rows.first().filter(|row| row.place.position == position);
+        let row = row.ok_or_else(|| PageError::NotFound("There is no such event.".to_owned()))?;
+        return Ok(Content::Redirect(
+            Link::to_stream("event", &row.stream, row.key).with("version", row.version),
+        ));
+    }
+    let group = GroupInfo::read(&server.call(&["EGROUP", "INFO", id]).await?)?;
+    let parked = ParkedStream::read_all(&server.call(&["EGROUP", "PARKED", id]).await?)?;
+    let (parked, parked_pages) = paged(&parked, link, "parked")?;
+    let busy: Vec<_> =
+        group.partitions.iter().filter_map(|it| Some((it.consumer.as_ref()?, it))).collect();
+    let (busy, busy_pages) = paged(&busy, link, "consumers")?;
+    Ok(visit.live(html! {
+        h1 { (name(id)) }
+        dl.facts {
+            (fact("Lag", plural(group.lag(), "event")))
+            (fact("Parked", plural(group.parked(), "stream")))
+            (fact("Lease", micros(group.lease_ms.saturating_mul(1_000))))
+            (fact("Tries", group.max_tries.map_or_else(|| "unlimited".to_owned(), |it| it.to_string())))
+            (fact("Filter", html! { code { (filter(&group)) } }))
+        }
+        h2 { "Lag by partition" }
+        dl.heat { @for it in &group.partitions {
+            div class=(heat(it.lag)) title={ "Lag " (count(it.lag)) ", next sequence " (count(it.next)) } {
+                dt { (it.partition.get()) } dd { (compact(it.lag)) }
+            }
+        } }
+        h2 { "Parked streams" }
+        (parked_pages)
+        @if parked.is_empty() { p.muted { "No stream is parked." } } @else {
+            (table("Parked streams", "", &html! {
+                thead { tr { th { "Stream" } th.number { "Version" } th { "Reason" } th.number { "Action" } } }
+                tbody { @for it in parked {
+                    @let (stream, partition) = (lossy(&it.stream_id), it.partition.get());
+                    tr id={ "parked-" (partition) "-" (it.partition_sequence) } {
+                        td { a href=(own.with("partition", partition).with("sequence", it.partition_sequence)) { (name(&stream)) } }
+                        td.number { (count(it.stream_version)) }
+                        td.wrap { (name(&it.reason)) }
+                        td.number { @if it.is_retrying { span.badge { "retrying" } } @else {
+                            form method="post" action=(link.with("partition", partition).with("stream", &stream)) {
+                                button aria-label={ "Retry " (stream) } { "Retry" }
+                            }
+                        } }
+                    }
+                } }
+            }))
+        }
+        h2 { "Consumers" }
+        (busy_pages)
+        @if busy.is_empty() { p.muted { "No consumer holds a batch at the moment." } } @else {
+            (table("Consumers", "", &html! {
+                thead { tr { th { "Consumer" } th.number { "Partition" } th.number { "Next sequence" } th.number { "Failed tries" } } }
+                tbody { @for (consumer, it) in busy { tr {
+                    td { (name(consumer)) } td.number { (it.partition.get()) } td.number { (count(it.next)) } td.number { (it.tries) }
+                } } }
+            }))
+        }
+    }))
+}
+
+fn filter(group: &GroupInfo) -> Markup {
+    if group.filter.is_empty() {
+        name("all events")
+    } else {
+        name(&lossy(&group.filter.join(&b' ')))
+    }
+}
+
+fn heat(lag: u64) -> String {
+    format!("heat-{}", lag.checked_ilog10().map_or(0, |level| level + 1).min(MAX_HEAT))
+}

@@ -1,0 +1,16 @@
+//! The pages. Each is a function from a `Visit` to its content, and `routes` lists them.
+
+mod append;
+mod attention;
+mod clients;
+mod cluster;
+pub(crate) mod event;
+mod events;
+mod groups;
+mod help;
+mod overview;
+pub(crate) mod routes;
+mod search;
+mod stream;
+mod streams;
+pub(crate) mod traffic;

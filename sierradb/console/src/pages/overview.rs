@@ -1,0 +1,82 @@
+//! The overview: warnings, traffic, sizes and consumer groups.
+
+use std::time::UNIX_EPOCH;
+
+use maud::html;
+use sierradb_client::GroupInfo;
+
+use super::attention::Attention;
+use super::groups;
+use crate::error::{Result, if_permitted};
+use crate::limits::PAGE_ROWS;
+use crate::server::Server;
+use crate::view::format::{count, seconds, size};
+use crate::view::parts::{empty_database, fact};
+use crate::visit::{Content, Visit};
+
+/// `Keyspace` is left out, because counting the streams can take a second.
+const SECTIONS: [&str; 8] = [
+    "server",
+    "clients",
+    "memory",
+    "persistence",
+    "partitions",
+    "segments",
+    "consensus",
+    "subscribers",
+];
+
+pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+    let server = visit.server().await?;
+    let (info, mut attention) = (server.info(&SECTIONS).await?, Attention::default());
+    attention.check_server(&info, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+    let histograms = if_permitted(server.call(&["LATENCY", "HISTOGRAM"]).await)?;
+    histograms.iter().for_each(|it| visit.traffic.add(it));
+    let nodes = info.number("node_count");
+    if nodes > 1 {
+        let status = if_permitted(server.call(&["ECLUSTER", "STATUS"]).await)?;
+        match status.zip(if_permitted(server.call(&["ECLUSTER", "NODES"]).await)?) {
+            Some((status, nodes)) => attention.check_cluster(&status, nodes.items()?),
+            None => attention.check_peers(&info),
+        }
+    }
+    // Without a leader, a request about groups would wait for seconds, just when this page is needed most.
+    let groups = match nodes > 1 && info.number("unavailable_buckets") > 0 {
+        true => None,
+        false => check_groups(&server, &mut attention).await.ok(),
+    };
+    attention.unchecked.extend(groups.is_none().then(|| "the consumer groups".to_owned()));
+    let content = html! {
+        div.heading {
+            h1 { "Overview" }
+            span.muted {
+                @if nodes > 1 { "node " (info.text("node_index")) " at " } (visit.console.options.server)
+                " · version " (info.text("sierradb_version")) " · up for " (seconds(info.number("uptime_in_seconds")))
+            }
+        }
+        (attention.render())
+        @if info.number("events") == 0 && info.number("held") > 0 { (empty_database(&visit.console.options)) }
+        @if histograms.is_some() { (visit.traffic.charts()) } @else { p.notice { "The charts need the permission +latency|histogram." } }
+        dl.tiles #sizes {
+            (fact("Events", count(info.number("events"))))
+            (fact("Log on disk", size(info.number("bytes"))))
+            (fact("Disk free", size(info.number("disk_free_bytes"))))
+            (fact("Memory", size(info.number("used_memory_rss"))))
+            (fact("Connections", count(info.number("connected_clients"))))
+            (fact("Nodes up", format!("{} of {nodes}", info.number("peers_connected") + 1)))
+        }
+        @if let Some(groups) = groups.filter(|it| !it.is_empty()) { h2 { "Consumer groups" } (groups::summary(&groups)) }
+    };
+    Ok(visit.live(content))
+}
+
+async fn check_groups(server: &Server, attention: &mut Attention) -> Result<Vec<GroupInfo>> {
+    let mut names = groups::names(server).await?;
+    if names.len() > PAGE_ROWS {
+        attention.unchecked.push(format!("the consumer groups after the first {PAGE_ROWS}"));
+        names.truncate(PAGE_ROWS);
+    }
+    let groups = groups::describe(server, &names).await?;
+    groups.iter().for_each(|group| attention.check_group(group));
+    Ok(groups)
+}

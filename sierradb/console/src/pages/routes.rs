@@ -1,0 +1,101 @@
+//! The table of pages.
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+
+use super::{
+    append, clients, cluster, event, events, groups, help, overview, search, stream, streams,
+};
+use crate::error::{PageError, Result};
+use crate::link::Link;
+use crate::view::frame::login_form;
+use crate::visit::{Content, Visit};
+
+pub(crate) const MENU: [(&str, &str); 7] = [
+    ("", "Overview"),
+    ("events", "Events"),
+    ("streams", "Streams"),
+    ("groups", "Groups"),
+    ("cluster", "Cluster"),
+    ("clients", "Clients"),
+    ("help", "Help"),
+];
+
+type Render = fn(&mut Visit) -> BoxFuture<'_, Result<Content>>;
+
+pub(crate) struct Route {
+    pub(crate) page: &'static str,
+    label: &'static str,
+    /// The entry of [`MENU`] that it belongs to.
+    pub(crate) menu: Option<&'static str>,
+    /// Whether it accepts a POST. A page changes something only if its visit has a form.
+    pub(crate) has_form: bool,
+    pub(crate) render: Render,
+}
+
+static ROUTES: [Route; 16] = [
+    route("", "Overview", Some(""), |it| overview::show(it).boxed()),
+    route("events", "Events", Some("events"), |it| events::show(it).boxed()),
+    route("streams", "Streams", Some("streams"), |it| streams::show(it).boxed()),
+    route("stream", "Stream", Some("streams"), |it| stream::show(it).boxed()),
+    route("jump", "Jump", Some("streams"), |it| stream::jump(it).boxed()),
+    route("event", "Event", Some("streams"), |it| event::show(it).boxed()),
+    route("append", "Append", Some("streams"), |it| append::show(it).boxed()).with_form(),
+    route("groups", "Groups", Some("groups"), |it| groups::list(it).boxed()),
+    route("group", "Group", Some("groups"), |it| groups::show(it).boxed()).with_form(),
+    route("cluster", "Cluster", Some("cluster"), |it| cluster::show(it).boxed()),
+    route("clients", "Clients", Some("clients"), |it| clients::show(it).boxed()),
+    route("help", "Help", Some("help"), |_| async { Ok(help::show()) }.boxed()),
+    route("search", "Search", None, |it| search::show(it).boxed()),
+    route("login", "Log in", None, |it| login(it).boxed()).with_form(),
+    // `http::download` serves these two, and uses their routes for its errors.
+    route("events.jsonl", DOWNLOAD, None, not_found),
+    route("bytes", DOWNLOAD, None, not_found),
+];
+
+const DOWNLOAD: &str = "Download";
+
+static UNKNOWN: Route = route("", "Not found", None, not_found);
+
+pub(crate) fn find(page: &str) -> &'static Route {
+    ROUTES.iter().find(|route| route.page == page).unwrap_or(&UNKNOWN)
+}
+
+impl Route {
+    const fn with_form(self) -> Self {
+        Self { has_form: true, ..self }
+    }
+
+    pub(crate) fn reads_events(&self) -> bool {
+        matches!(self.menu, Some("events" | "streams")) || self.page == "search"
+    }
+
+    pub(crate) fn is_page(&self) -> bool {
+        self.label != DOWNLOAD
+    }
+
+    /// The subject comes first, because a narrow browser tab shows only the beginning.
+    pub(crate) fn title(&self, link: &Link) -> String {
+        let subjects =
+            ["stream", "version", "view", "group", "q", "name", "prefix", "tag", "since"];
+        let words = subjects.into_iter().filter_map(|name| link.get(name));
+        words.chain([self.label]).collect::<Vec<_>>().join(" · ")
+    }
+}
+
+const fn route(
+    page: &'static str,
+    label: &'static str,
+    menu: Option<&'static str>,
+    render: Render,
+) -> Route {
+    Route { page, label, menu, has_form: false, render }
+}
+
+async fn login(visit: &Visit) -> Result<Content> {
+    Ok(Content::Fixed(login_form(visit.console.options.user.as_deref(), &Link::to(""), None)))
+}
+
+fn not_found(_: &mut Visit) -> BoxFuture<'_, Result<Content>> {
+    async { Err(PageError::NotFound("The console has no such page.".to_owned())) }.boxed()
+}

@@ -1,0 +1,59 @@
+//! The search box. It tries its text as an event id, a stream id, a tag, an event name, and finally a prefix.
+
+use sierradb_client::{FoundPage, TaggedEvent, Value};
+use uuid::Uuid;
+
+use super::stream::describe;
+use crate::error::{PageError, Result, if_permitted};
+use crate::link::Link;
+use crate::list::source::Source;
+use crate::server::{Server, lossy};
+use crate::visit::{Content, Progress, Visit};
+
+pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+    let (server, typed) = (visit.server().await?, visit.link.require("q")?);
+    let text = Some(typed.trim()).filter(|it| !it.is_empty()).unwrap_or(typed);
+    if let Ok(id) = Uuid::try_parse(text)
+        && let Some(reply @ Value::Map(_)) =
+            if_permitted(server.call(&["EGET", &id.to_string()]).await)?
+    {
+        let event = TaggedEvent::read(&reply)?;
+        let link = Link::to_stream("event", &lossy(&event.stream_id), event.partition_key);
+        return Ok(Content::Redirect(link.with("version", event.stream_version)));
+    }
+    for id in [typed, text] {
+        let link = Link::to("stream").with("stream", id);
+        if if_permitted(describe(&server, &link).await)?.flatten().is_some() {
+            return Ok(Content::Redirect(link));
+        }
+    }
+    for kind in ["tag", "name"] {
+        let link = Link::to("events").with(kind, text);
+        if if_permitted(has_match(&server, &link, &visit.progress).await)? == Some(true) {
+            return Ok(Content::Redirect(link));
+        }
+    }
+    let mut prefix = text.trim_end_matches('*');
+    if let Some(own) =
+        server.prefixes.as_ref().filter(|own| !own.iter().any(|it| prefix.starts_with(it)))
+    {
+        let none =
+            || PageError::NotFound("Nothing that your user may read matches this text.".to_owned());
+        prefix = own.iter().find(|it| it.starts_with(prefix)).ok_or_else(none)?;
+    }
+    Ok(Content::Redirect(Link::to("streams").with("prefix", prefix)))
+}
+
+async fn has_match(server: &Server, filter: &Link, progress: &Progress) -> Result<bool> {
+    let source = Source::partitions(server.clone(), filter)?;
+    let (ends, mut cursor) = (source.ends().await?, "0".to_owned());
+    loop {
+        let page =
+            FoundPage::read(&source.call(&["EALL", &cursor], &["NOPAYLOAD", "COUNT", "1"]).await?)?;
+        if !page.has_more || !page.events.is_empty() {
+            return Ok(!page.events.is_empty());
+        }
+        progress.set_cursor(&page.cursor, &ends);
+        cursor = page.cursor.to_string();
+    }
+}

@@ -1,0 +1,92 @@
+//! The events of one stream, or its *story*: the events of all streams with its partition key.
+
+use maud::html;
+use sierradb_client::{StreamInfo, Value};
+
+use crate::error::{PageError, Result};
+use crate::link::Link;
+use crate::list::source::{Source, key_arguments};
+use crate::list::table;
+use crate::server::Server;
+use crate::view::format::{count, name, time};
+use crate::view::parts::{fact, scope, tab};
+use crate::visit::{Content, Visit};
+
+/// A jump takes a number from here on as milliseconds since 1970, and a smaller one as a version.
+const MIN_TIME_MS: u64 = 100_000_000_000;
+
+pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+    let server = visit.server().await?;
+    let id = visit.link.require("stream")?.to_owned();
+    let Some(info) = describe(&server, &visit.link).await? else {
+        return Ok(visit.live(html! {
+            h1 { (name(&id)) }
+            p.empty {
+                "This stream has no events under " @if visit.link.get("key").is_some() { "this" } @else { "its default" } " partition key. "
+                a href=(Link::to("streams").with("prefix", &id)) { "Look for it under other keys" } " before you "
+                a href=(visit.link.on("append")) { "append its first event" } "."
+            }
+        }));
+    };
+    let own = Link::to_stream("stream", &id, info.partition_key);
+    visit.link = visit.link.with("key", own.get("key").unwrap_or_default());
+    let is_story = visit.link.get("view") == Some("story");
+    let heading = html! {
+        div.heading {
+            h1 { (name(&id)) }
+            nav.joined aria-label="View" {
+                (tab("This stream", &own, !is_story))
+                (tab("Story of its key", &own.with("view", "story"), is_story))
+            }
+            @if is_story { (scope(&server)) }
+            form.joined.end action="./jump" {
+                // A browser would change the line breaks of an id in a field of its own.
+                input type="hidden" name="in" value=(own.query());
+                input name="to" required aria-label="Version or time" placeholder="Version or time" autocomplete="off";
+                button { "Jump" }
+            }
+            a.button href=(own.on("append")) { "Append" }
+        }
+        dl.facts {
+            (fact("Events", count(info.stream_version + 1)))
+            (fact("First", time(info.first_timestamp_ms)))
+            (fact("Last", time(info.last_timestamp_ms)))
+            (fact("Partition", info.partition_id.get()))
+            (fact("Partition key", html! { code { (info.partition_key) } }))
+        }
+    };
+    table::show(
+        visit,
+        &heading,
+        &html! { p.empty { "A story needs a pattern such as ~order-* for its streams." } },
+    )
+    .await
+}
+
+/// Leads to the page that begins at a version or a time.
+pub(super) async fn jump(visit: &mut Visit) -> Result<Content> {
+    let server = visit.server().await?;
+    let (link, target) =
+        (Link::parse("stream", visit.link.require("in")?.as_bytes()), visit.link.require("to")?);
+    let end: u64 = Source::stream(server.clone(), &link)?.ends().await?.iter().sum();
+    let version = match target.trim().replace(',', "").parse() {
+        Ok(version @ ..MIN_TIME_MS) => version,
+        _ => {
+            let seek =
+                ["ESEEK", link.require("stream")?, "TIME", &visit.parse_time(target)?.to_string()];
+            server.call(&[&seek[..], &key_arguments(&link)].concat()).await?.number().unwrap_or(end)
+        }
+    };
+    if version >= end {
+        return Err(PageError::NotFound(format!("The stream has no event at or after {target}.")));
+    }
+    Ok(Content::Redirect(link.with("order", "oldest").with("after", version)))
+}
+
+/// Returns `None` if the stream in `link` has no events.
+pub(super) async fn describe(server: &Server, link: &Link) -> Result<Option<StreamInfo>> {
+    let reply: Value = server
+        .call(&[vec!["ESINFO", link.require("stream")?], key_arguments(link)].concat())
+        .await?;
+    Ok(StreamInfo::read(&reply)?)
+}

@@ -1,0 +1,124 @@
+//! Categories, and the streams with a prefix.
+
+use std::collections::BTreeSet;
+
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use maud::html;
+use sierradb_client::StreamPage;
+use tokio::time::Instant;
+
+use super::stream::describe;
+use crate::error::{Result, if_permitted};
+use crate::limits::{CATEGORY_SAMPLE, LISTING_PATIENCE, PAGE_ROWS, REQUESTS_IN_FLIGHT};
+use crate::link::Link;
+use crate::list::scan::{Direction, scan};
+use crate::list::source::Source;
+use crate::server::{Server, lossy};
+use crate::view::format::{count, name, time};
+use crate::view::parts::{button, empty_database, input, table};
+use crate::visit::{Content, Progress, Visit};
+
+pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+    let server = visit.server().await?;
+    let source = Source::partitions(server.clone(), &Link::default())?;
+    let ends = source.ends().await?;
+    let own_prefix = server.prefixes.iter().flatten().next().map(String::as_str);
+    let prefix = visit.link.get("prefix").or(own_prefix).unwrap_or_default();
+    let (link, is_empty) = (visit.link.with("prefix", prefix), ends.iter().all(|end| *end == 0));
+    let page = list(&server, &link, &visit.progress, &ends).await?;
+    let links: Vec<_> = page
+        .streams
+        .iter()
+        .map(|it| Link::to_stream("stream", &lossy(&it.stream_id), it.partition_key))
+        .collect();
+    let reads: Vec<_> =
+        links.iter().map(|link| describe(&server, link).map(if_permitted).boxed()).collect();
+    let infos: Vec<_> = stream::iter(reads).buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
+    let categories: BTreeSet<String> = match &server.prefixes {
+        Some(own) => own.iter().cloned().collect(),
+        None => {
+            let start = vec![0; ends.len()];
+            let newest = scan(
+                &source,
+                &start..&ends,
+                Direction::Older,
+                CATEGORY_SAMPLE,
+                &Progress::default(),
+            )
+            .await?;
+            let ids = newest.rows.iter().map(|row| row.stream.as_str());
+            ids.chain(links.iter().filter_map(|it| it.get("stream"))).filter_map(category).collect()
+        }
+    };
+    let content = html! {
+        h1 { "Streams" }
+        form.fields action="./streams" {
+            (input("Prefix", "prefix", &link, "any"))
+            button { "List" }
+            @if !categories.is_empty() { div.categories {
+                span.muted { @if server.prefixes.is_some() { "Your prefixes" } @else { "Categories of recent events" } }
+                @for category in categories.iter().take(PAGE_ROWS) {
+                    a.tag href=(Link::to("streams").with("prefix", category)) { (name(category)) }
+                }
+            } }
+        }
+        div.toolbar {
+            nav.joined aria-label="Pages" {
+                (button("Start", link.get("cursor").map(|_| link.without(&["cursor"]))))
+                (button("More", page.has_more.then(|| link.with("cursor", &page.cursor))))
+            }
+            (button("Show their events", Some(Link::to("events").with("prefix", prefix))))
+            @if page.has_more { span.muted { "The list goes through one partition after another, and is not complete yet." } }
+        }
+        @if is_empty {
+            (empty_database(&visit.console.options))
+        } @else if links.is_empty() {
+            p.empty { "No " @if link.get("cursor").is_some() { "further " } "stream id begins with “" (name(prefix)) "”." }
+        } @else {
+            (table("Streams", "", &html! {
+                thead { tr { th { "Stream" } th.number { "Events" } th { "Last event" } th { "Last time (UTC)" } th.number { "Partition" } } }
+                tbody { @for (link, info) in links.iter().zip(infos) { tr {
+                    td { a href=(link) { (name(link.get("stream").unwrap_or_default())) } }
+                    @if let Some(info) = info.flatten() {
+                        td.number { (count(info.stream_version + 1)) }
+                        td { a href=(link.on("event").with("version", info.stream_version)) { (name(&lossy(&info.last_event_name))) } }
+                        td { (time(info.last_timestamp_ms)) }
+                        td.number { (info.partition_id.get()) }
+                    }
+                } } }
+            }))
+        }
+    };
+    Ok(if is_empty { visit.live(content) } else { Content::Fixed(content) })
+}
+
+/// The server scans the log for streams, so one page can take many requests.
+async fn list(
+    server: &Server,
+    link: &Link,
+    progress: &Progress,
+    ends: &[u64],
+) -> Result<StreamPage> {
+    let (mut cursor, mut streams) = (link.get("cursor").unwrap_or("0").to_owned(), Vec::new());
+    let prefix = link.get("prefix").map(|it| vec!["PREFIX", it]).unwrap_or_default();
+    let started = Instant::now();
+    progress.set(0, ends.iter().sum());
+    loop {
+        let wanted = (PAGE_ROWS - streams.len()).to_string();
+        let request = [&["ESTREAMS", &cursor, "COUNT", &wanted][..], &prefix].concat();
+        let mut page = StreamPage::read(&server.call(&request).await?)?;
+        streams.append(&mut page.streams);
+        let is_enough = !streams.is_empty() && started.elapsed() > LISTING_PATIENCE;
+        if !page.has_more || streams.len() >= PAGE_ROWS || is_enough {
+            streams.sort_by(|a, b| a.stream_id.cmp(&b.stream_id));
+            return Ok(StreamPage { streams, ..page });
+        }
+        progress.set_cursor(&page.cursor, ends);
+        cursor = page.cursor.to_string();
+    }
+}
+
+/// A stream id up to and including its first separator. The server has an index for such prefixes.
+fn category(stream: &str) -> Option<String> {
+    stream.get(..=stream.find(['-', ':', '/', '{'])?).map(str::to_owned)
+}

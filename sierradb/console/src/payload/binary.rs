@@ -1,0 +1,66 @@
+//! Decodes CBOR and MessagePack into a notation like JSON. Byte strings appear as `h'00ff'`, and tags as `1(…)`.
+
+use crate::limits::{MAX_DEPTH, SHOWN_BYTES};
+
+/// Returns `None` unless the bytes are exactly one value.
+pub(super) fn cbor(mut bytes: &[u8]) -> Option<String> {
+    (bytes.len() <= SHOWN_BYTES).then_some(())?;
+    let value = ciborium::de::from_reader_with_recursion_limit(&mut bytes, MAX_DEPTH).ok()?;
+    bytes.is_empty().then(|| of_cbor(&value))
+}
+
+/// Returns `None` unless the bytes are exactly one value.
+pub(super) fn message_pack(mut bytes: &[u8]) -> Option<String> {
+    (bytes.len() <= SHOWN_BYTES).then_some(())?;
+    // The library counts each level twice.
+    let value = rmpv::decode::read_value_with_max_depth(&mut bytes, 2 * MAX_DEPTH).ok()?;
+    bytes.is_empty().then(|| of_message_pack(&value))
+}
+
+fn of_cbor(value: &ciborium::Value) -> String {
+    use ciborium::Value;
+    match value {
+        Value::Integer(number) => i128::from(*number).to_string(),
+        Value::Float(number) => format!("{number:?}"),
+        Value::Bytes(bytes) => hex(bytes),
+        Value::Text(text) => quoted(text),
+        Value::Bool(flag) => flag.to_string(),
+        Value::Tag(tag, value) => format!("{tag}({})", of_cbor(value)),
+        Value::Array(items) => array(items, of_cbor),
+        Value::Map(entries) => map(entries, of_cbor),
+        _ => "null".to_owned(),
+    }
+}
+
+fn of_message_pack(value: &rmpv::Value) -> String {
+    use rmpv::Value;
+    match value {
+        Value::Nil => "null".to_owned(),
+        Value::Boolean(flag) => flag.to_string(),
+        Value::Integer(number) => number.to_string(),
+        Value::F32(number) => format!("{number:?}"),
+        Value::F64(number) => format!("{number:?}"),
+        Value::String(text) => text.as_str().map_or_else(|| hex(text.as_bytes()), quoted),
+        Value::Binary(bytes) => hex(bytes),
+        Value::Ext(kind, bytes) => format!("ext{kind}({})", hex(bytes)),
+        Value::Array(items) => array(items, of_message_pack),
+        Value::Map(entries) => map(entries, of_message_pack),
+    }
+}
+
+fn array<T>(items: &[T], show: fn(&T) -> String) -> String {
+    format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(","))
+}
+
+fn map<T>(entries: &[(T, T)], show: fn(&T) -> String) -> String {
+    let entries = entries.iter().map(|(key, value)| format!("{}:{}", show(key), show(value)));
+    format!("{{{}}}", entries.collect::<Vec<_>>().join(","))
+}
+
+fn quoted(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
+}
+
+pub(super) fn hex(bytes: &[u8]) -> String {
+    format!("h'{}'", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+}

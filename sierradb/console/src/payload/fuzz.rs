@@ -1,0 +1,31 @@
+//! The entry point through which a fuzzer checks the decodings of a payload.
+
+use super::indent::indent;
+use super::show::{Decoding, preview};
+use crate::limits::PREVIEW_CHARS;
+
+/// Shows the bytes in every decoding.
+///
+/// # Panics
+/// If the guessed decoding fails, the bytes become markup, or indenting changes anything but the space between tokens.
+#[doc(hidden)]
+pub fn check_payload(bytes: &[u8]) {
+    assert!(Decoding::guess(bytes).render(bytes).is_some());
+    assert!(preview(bytes).chars().count() <= PREVIEW_CHARS + 1);
+    for markup in Decoding::ALL.into_iter().filter_map(|decoding| decoding.render(bytes)) {
+        let own = ["span class=\"", "/span>", "a href=\"./search?q=", "/a>"];
+        let is_own = |tag: &str| own.iter().any(|it| tag.starts_with(it));
+        assert!(markup.0.split('<').skip(1).all(is_own), "{}", markup.0);
+    }
+    if let Some(text) = Decoding::Json.decode(bytes) {
+        let mut indented = String::new();
+        indent(&text, &mut |piece, _| indented.push_str(piece));
+        let content = |text: &str| {
+            (
+                text.split_whitespace().collect::<String>(),
+                serde_json::from_str::<serde_json::Value>(text).ok(),
+            )
+        };
+        assert_eq!(content(&indented), content(&text));
+    }
+}

@@ -1,0 +1,7 @@
+//! Shows payloads and metadata. `show` chooses a decoding, `binary` turns CBOR and MessagePack into text, and `indent` lays
+//! that text and JSON out.
+
+mod binary;
+pub(crate) mod fuzz;
+mod indent;
+pub(crate) mod show;

@@ -1,0 +1,110 @@
+//! A connection to the server as the user of one visitor.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use sierradb_client::{AnyCommand, ClientOptions, SierraAnyCommandExt, SierraClient, Value};
+use sierradb_protocol::reply::Fields;
+use uuid::Uuid;
+
+use crate::console::ConsoleOptions;
+use crate::error::{PageError, Result};
+use crate::http::logins::Login;
+
+/// The name of the console's connections in `CLIENT LIST`.
+const CLIENT_NAME: &str = "console";
+
+/// A connection. Clones share it, and it is closed with the last of them.
+#[derive(Clone)]
+pub(crate) struct Server {
+    client: SierraClient,
+    /// The stream prefixes that the user may read, unless it may read all streams.
+    pub(crate) prefixes: Option<Vec<String>>,
+}
+
+impl Server {
+    pub(crate) fn connect<'a>(
+        options: &'a ConsoleOptions,
+        login: Option<&Login>,
+    ) -> BoxFuture<'a, Result<Self>> {
+        let escape =
+            |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
+        let login = login.map(|it| format!("{}:{}@", escape(&it.user), escape(&it.password)));
+        let scheme = if options.tls.is_some() { "rediss" } else { "redis" };
+        let url = format!("{scheme}://{}{}", login.unwrap_or_default(), options.server);
+        let mut client = ClientOptions::new(&url).retry_for(Duration::ZERO);
+        if let Some(tls) = &options.tls {
+            client = client.trust(tls.authorities.clone());
+            if let Some((certificate, key)) = tls.identity.clone() {
+                client = client.certificate(certificate, key);
+            }
+        }
+        Box::pin(async {
+            let server = Self { client: client.connect().await?, prefixes: None };
+            let hello = server.call(&["HELLO", "3", "SETNAME", CLIENT_NAME]).await?;
+            let prefixes = field(&hello, "read_prefixes").items().ok();
+            Ok(Self { prefixes: prefixes.map(|it| it.iter().map(text).collect()), ..server })
+        })
+    }
+
+    pub(crate) fn database_id(&self) -> Option<Uuid> {
+        self.client.database_id()
+    }
+
+    /// Sends a command, which is given as its arguments.
+    pub(crate) fn call(&self, arguments: &[&str]) -> BoxFuture<'static, Result<Value>> {
+        let arguments: Vec<_> =
+            arguments.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
+        let command = AnyCommand::from_args(&arguments)
+            .map_err(|error| PageError::Invalid(format!("The request is invalid: {error}.")));
+        let client = self.client.clone();
+        Box::pin(async move { Ok(client.run_any(command?).await?) })
+    }
+
+    /// Reads sections of `INFO`.
+    pub(crate) async fn info(&self, sections: &[&str]) -> Result<Properties> {
+        let reply = self.call(&[&["INFO"], sections].concat()).await?;
+        Ok(Properties::parse(reply.text()?, '\n', ':'))
+    }
+}
+
+/// Named values from a text, such as the reply to `INFO` or a line of `CLIENT LIST`.
+pub(crate) struct Properties(pub(crate) BTreeMap<String, String>);
+
+impl Properties {
+    pub(crate) fn parse(text: &str, separator: char, equals: char) -> Self {
+        let pairs = text.split(separator).filter_map(|pair| pair.trim_end().split_once(equals));
+        Self(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    /// The value, or an empty text if it is absent.
+    pub(crate) fn text(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// The value, or 0 if it is absent.
+    pub(crate) fn number(&self, name: &str) -> u64 {
+        self.text(name).parse().unwrap_or(0)
+    }
+}
+
+/// An entry of a map, or null if the server does not send it.
+pub(crate) fn field<'a>(map: &'a Value, name: &'static str) -> &'a Value {
+    Fields::of(map).and_then(|fields| fields.get(name)).unwrap_or(&Value::Null)
+}
+
+/// An entry of a map, if it is a number.
+pub(crate) fn number(map: &Value, name: &'static str) -> Option<u64> {
+    field(map, name).number().ok()
+}
+
+/// A string, or an empty text for any other value.
+pub(crate) fn text(value: &Value) -> String {
+    lossy(&value.bytes().unwrap_or_default())
+}
+
+pub(crate) fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

@@ -1,0 +1,70 @@
+//! Formats numbers, times and names.
+
+use maud::{Markup, html};
+use time::OffsetDateTime;
+
+/// A number with separators, such as `1,234,567`.
+pub(crate) fn count(number: u64) -> String {
+    match number / 1_000 {
+        0 => number.to_string(),
+        thousands => format!("{},{:03}", count(thousands), number % 1_000),
+    }
+}
+
+pub(crate) fn plural(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
+/// A short number, such as `1.2M`.
+pub(crate) fn compact(number: u64) -> String {
+    scaled(number, "", &[(1_000, "k"), (1_000_000, "M"), (1_000_000_000, "G")])
+}
+
+pub(crate) fn size(bytes: u64) -> String {
+    scaled(
+        bytes,
+        " B",
+        &[(1 << 10, " KiB"), (1 << 20, " MiB"), (1 << 30, " GiB"), (1 << 40, " TiB")],
+    )
+}
+
+pub(crate) fn micros(micros: u64) -> String {
+    scaled(micros, " µs", &[(1_000, " ms"), (1_000_000, " s")])
+}
+
+pub(crate) fn seconds(seconds: u64) -> String {
+    scaled(seconds, " s", &[(60, " min"), (3_600, " h"), (86_400, " d")])
+}
+
+fn scaled(value: u64, smallest: &str, units: &[(u64, &str)]) -> String {
+    let (factor, unit) =
+        units.iter().copied().rfind(|(factor, _)| value >= *factor).unwrap_or((1, smallest));
+    match (value / factor, value % factor * 10 / factor) {
+        (whole, tenths) if whole < 100 && tenths > 0 => format!("{whole}.{tenths}{unit}"),
+        (whole, _) => format!("{whole}{unit}"),
+    }
+}
+
+/// A time in UTC, in a form that the console's own fields accept.
+pub(crate) fn time(time_ms: u64) -> Markup {
+    let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000)
+    else {
+        return html! { (time_ms) };
+    };
+    let (hour, minute, second, milli) = time.to_hms_milli();
+    html! { time { span.muted { (time.date()) } (format!(" {hour:02}:{minute:02}:{second:02}.{milli:03}")) } }
+}
+
+/// A text from a user. It keeps its spaces, and right-to-left letters do not reorder the text around it.
+pub(crate) fn name(text: &str) -> Markup {
+    html! { bdi { (text.chars().map(visible).collect::<String>()) } }
+}
+
+/// Replaces a control character with its symbol, such as `␊`.
+pub(crate) fn visible(letter: char) -> char {
+    match letter {
+        '\0'..='\x1f' => char::from_u32(0x2400 + u32::from(letter)).unwrap_or(letter),
+        '\x7f' => '␡',
+        _ => letter,
+    }
+}

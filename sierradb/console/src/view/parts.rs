@@ -1,0 +1,89 @@
+//! Small elements that several pages have.
+
+use maud::{Markup, Render, html};
+
+use super::format::{count, name};
+use crate::console::ConsoleOptions;
+use crate::error::Result;
+use crate::limits::PAGE_ROWS;
+use crate::link::Link;
+use crate::server::Server;
+
+/// A link that looks like a button. Without a target it is disabled, and keeps its place.
+pub(crate) fn button(label: &str, target: Option<Link>) -> Markup {
+    html! { a.button role="link" aria-disabled=(target.is_none()) href=[target] { (label) } }
+}
+
+pub(crate) fn tab(label: &str, target: &Link, is_current: bool) -> Markup {
+    html! { a.button href=(target) aria-current=[is_current.then_some("true")] { (label) } }
+}
+
+/// A table that scrolls sideways in a narrow window, also with the keyboard.
+pub(crate) fn table(label: &str, class: &str, content: &Markup) -> Markup {
+    html! { div.table role="region" aria-label=(label) tabindex="0" { table class=(class) { (content) } } }
+}
+
+/// An entry of a `dl`.
+pub(crate) fn fact(label: &str, value: impl Render) -> Markup {
+    html! { div { dt { (label) } dd { (value) } } }
+}
+
+/// A text field, with the value that `values` has for it.
+pub(crate) fn input(label: &str, name: &str, values: &Link, hint: &str) -> Markup {
+    html! { label { (label) input name=(name) value=[values.get(name)] placeholder=(hint) autocomplete="off" spellcheck="false"; } }
+}
+
+pub(crate) fn tags(tags: &[String]) -> Markup {
+    html! { @for tag in tags { a.tag href=(Link::to("events").with("tag", tag)) { (name(tag)) } " " } }
+}
+
+/// Tells a limited user that a list is not complete.
+pub(crate) fn scope(server: &Server) -> Markup {
+    html! { @if let Some(prefixes) = server.prefixes.as_ref().filter(|it| !it.is_empty()) {
+        span.muted { "only streams that begin with " (name(&prefixes.join(", "))) }
+    } }
+}
+
+/// A `redis-cli` command for a POSIX shell, with a button that copies it.
+pub(crate) fn command(options: &ConsoleOptions, arguments: &[&str]) -> Markup {
+    let (host, port) = options.server.rsplit_once(':').unwrap_or((&options.server, "9090"));
+    let tls: &[&str] = if options.tls.is_some() { &["--tls"] } else { &[] };
+    let words =
+        [&["redis-cli", "-3", "-h", host.trim_matches(['[', ']']), "-p", port], tls, arguments]
+            .concat();
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_.:/".contains(it);
+    let quoted = |word: &&str| match word.chars().all(is_plain) {
+        true => (*word).to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    };
+    html! { div.command {
+        code { (words.iter().map(quoted).collect::<Vec<_>>().join(" ")) }
+        button type="button" data-copy { "Copy" }
+    } }
+}
+
+pub(crate) fn empty_database(options: &ConsoleOptions) -> Markup {
+    html! { div.empty {
+        h2 { "There are no events yet" }
+        p { "Append the first one with this command, or " a href=(Link::to("append")) { "with a form" } "." }
+        (command(options, &["EAPPEND", "user-1", "UserRegistered", "PAYLOAD", r#"{"name":"Alice"}"#]))
+    } }
+}
+
+/// Returns the page of `items` that the parameter `parameter` selects, and the links to its neighbours.
+pub(crate) fn paged<'a, T>(
+    items: &'a [T],
+    link: &Link,
+    parameter: &str,
+) -> Result<(&'a [T], Markup)> {
+    let pages = items.len().div_ceil(PAGE_ROWS).max(1);
+    let page = link.parsed(parameter)?.unwrap_or(1).clamp(1, pages);
+    let links = html! { @if pages > 1 { div.toolbar {
+        span.joined {
+            (button("Previous", (page > 1).then(|| link.with(parameter, page - 1))))
+            (button("Next", (page < pages).then(|| link.with(parameter, page + 1))))
+        }
+        span.muted { "Page " (page) " of " (pages) ", " (count(items.len() as u64)) " in total" }
+    } } };
+    Ok((items.chunks(PAGE_ROWS).nth(page - 1).unwrap_or_default(), links))
+}

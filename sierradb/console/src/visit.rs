@@ -1,0 +1,113 @@
+//! The input and the output of a page.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use maud::Markup;
+use sierradb_client::Cursor;
+use uuid::Uuid;
+
+use crate::console::Console;
+use crate::error::{PageError, Result};
+use crate::http::logins::Login;
+use crate::link::Link;
+use crate::list::window::Window;
+use crate::pages::traffic::Traffic;
+use crate::server::Server;
+
+/// One request for a page. A live view keeps it between its updates.
+pub(crate) struct Visit {
+    pub(crate) console: Arc<Console>,
+    pub(crate) link: Link,
+    /// The fields of a POST.
+    pub(crate) form: Option<Link>,
+    pub(crate) login: Option<Arc<Login>>,
+    pub(crate) progress: Progress,
+    /// The rows that a live list shows.
+    pub(crate) window: Option<Window>,
+    /// The samples of the live charts.
+    pub(crate) traffic: Traffic,
+    server: Option<Server>,
+    database_id: Option<Uuid>,
+}
+
+/// The content of a page, without the frame.
+pub(crate) enum Content {
+    Fixed(Markup),
+    /// The browser asks this URL for updates.
+    Live(Markup, Link),
+    Redirect(Link),
+}
+
+/// How many events a search has examined, and how many it may have to examine.
+#[derive(Clone, Default)]
+pub(crate) struct Progress(Arc<Mutex<Option<(u64, u64)>>>);
+
+impl Visit {
+    pub(crate) fn new(console: Arc<Console>, link: Link, login: Option<Arc<Login>>) -> Self {
+        let (progress, traffic) = Default::default();
+        Self {
+            console,
+            link,
+            form: None,
+            login,
+            progress,
+            window: None,
+            traffic,
+            server: None,
+            database_id: None,
+        }
+    }
+
+    /// The connection of this visit. No other visit shares it, so a long search delays no other page, and the server
+    /// checks the password each time.
+    pub(crate) async fn server(&mut self) -> Result<Server> {
+        if let Some(server) = &self.server {
+            return Ok(server.clone());
+        }
+        let options = &self.console.options;
+        if self.login.is_none() && (options.user.is_some() || options.public_url.is_some()) {
+            return Err(PageError::Login);
+        }
+        let server = Server::connect(options, self.login.as_deref()).await;
+        if let (Err(PageError::Login), Some(login)) = (&server, &self.login) {
+            self.console.logins.end(login);
+            self.login = None;
+        }
+        let server = server?;
+        // In a restored database, the same positions can mean other events.
+        if std::mem::replace(&mut self.database_id, server.database_id()) != self.database_id {
+            self.window = None;
+        }
+        Ok(self.server.insert(server).clone())
+    }
+
+    pub(crate) fn disconnect(&mut self) {
+        self.server = None;
+    }
+
+    /// Content that is updated by rendering the same URL again.
+    pub(crate) fn live(&self, markup: Markup) -> Content {
+        Content::Live(markup, self.link.clone())
+    }
+
+    pub(crate) fn parse_time(&self, text: &str) -> Result<u64> {
+        let parsed = (self.console.options.parse_time)(text);
+        parsed
+            .map_err(|cause| PageError::Invalid(format!("“{text}” is not a valid time: {cause}.")))
+    }
+}
+
+impl Progress {
+    pub(crate) fn set(&self, done: u64, total: u64) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((done.min(total), total));
+    }
+
+    /// The same for a cursor of the server. It has a checksum after the positions of the partitions.
+    pub(crate) fn set_cursor(&self, cursor: &Cursor, ends: &[u64]) {
+        self.set(cursor.next.iter().take(ends.len()).sum(), ends.iter().sum());
+    }
+
+    pub(crate) fn get(&self) -> Option<(u64, u64)> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
