@@ -1,0 +1,103 @@
+// Starts real servers and consoles on free ports. Each function takes the test that cleans up after it.
+
+import { execFileSync, spawn } from "node:child_process";
+import { createSocket } from "node:dgram";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
+import { createClient } from "redis";
+
+export const BINARY = resolve(process.env.SIERRADB_TEST_BINARY ?? join(import.meta.dirname, "../../../target/debug/sierradb"));
+
+const root = mkdtempSync(join(tmpdir(), "console-"));
+process.on("exit", () => rmSync(root, { recursive: true, force: true, maxRetries: 3 }));
+export const folder = () => mkdtempSync(join(root, "test-"));
+
+/** Finds a port below the ephemeral range. As in the server's tests, a UDP socket reserves it until this process ends. */
+export async function freePort() {
+  for (let port = 20_000; port < 32_000; port++) {
+    const reservation = createSocket("udp4").bind(port, "127.0.0.1").unref();
+    try {
+      await once(reservation, "listening");
+      const probe = createServer().listen(port, "127.0.0.1");
+      await once(probe, "listening");
+      await once(probe.close(), "close");
+      return port;
+    } catch {
+      reservation.close();
+    }
+  }
+  throw new Error("no port is free");
+}
+
+/** Runs the binary until it has printed the URL of its console. It fails with the output if the process ends first. */
+export function start(t, args, settings = {}) {
+  const cwd = folder();
+  const env = { HOME: cwd, SIERRA_MEMORY_LIMIT_BYTES: String(256 << 20), ...settings };
+  const child = spawn(BINARY, args, { cwd, env });
+  const closed = once(child, "close");
+  const kill = () => (child.kill("SIGKILL"), closed);
+  t.after(kill);
+  let output = "";
+  return new Promise((ready, fail) => {
+    for (const stream of [child.stdout, child.stderr]) {
+      stream.on("data", (text) => {
+        const url = /console .*is at (\S+)\n/.exec((output += text))?.[1];
+        if (url) ready({ url, child, cwd, kill, output: () => output });
+      });
+    }
+    closed.then(() => fail(new Error(output)));
+  });
+}
+
+/** Starts a server with `--console`. `send` takes a line of simple arguments, and then any others. */
+export async function startServer(t, { flags = [], settings = {}, port, dir = folder() } = {}) {
+  port ??= await freePort();
+  const address = `127.0.0.1:${port}`;
+  const server = await start(t, ["--dir", dir, "--client-address", address, "--console=127.0.0.1:0", ...flags], settings);
+  const options = { url: `redis://${address}`, password: settings.SIERRA_AUTH_PASSWORD, RESP: 3, socket: { reconnectStrategy: false } };
+  const client = await createClient(options).on("error", () => {}).connect();
+  const send = (line, ...others) => client.sendCommand([...line.split(" "), ...others]);
+  const tool = (...args) => execFileSync(BINARY, [...args, "--server", address], { encoding: "utf8", stdio: "pipe" });
+  return { ...server, address, port, dir, send, tool };
+}
+
+export function startConsole(t, server, ...flags) {
+  const listen = flags.includes("--listen") ? [] : ["--listen", "127.0.0.1:0"];
+  return start(t, ["console", "--server", server.address, ...listen, ...flags]);
+}
+
+export async function startCluster(t) {
+  const nodes = [];
+  while (nodes.length < 3) {
+    const role = nodes.length ? ["--join", nodes[0].address] : ["--allow-join"];
+    const flags = [...role, "--mdns=false", "--cluster-address", `/ip4/127.0.0.1/tcp/${await freePort()}`];
+    nodes.push(await startServer(t, { flags }));
+  }
+  nodes[0].tool("cluster", "wait");
+  return nodes;
+}
+
+/** Appends `count` events in one transaction. `event` returns the arguments of one. */
+export function appendMany(server, count, event) {
+  return server.send("EWRITE *", ...Array.from({ length: count }, (_, number) => ["EVENT", ...event(number)]).flat());
+}
+
+/** Parks the first stream of a new group. */
+export async function park(server, group, reason, ...filter) {
+  await server.send("EGROUP CREATE", group, "FROM", "0", ...filter);
+  const { partition, delivery, events } = await server.send("EGROUP READ", group, "worker-1", "BLOCK", "20000");
+  await server.send("EGROUP PARK", group, ...[partition, delivery, events[0].partition_sequence].map(String), reason);
+}
+
+/** Creates a certificate for 127.0.0.1 that is valid for five days. */
+export function certificate() {
+  const [cert, key] = ["cert.pem", "key.pem"].map((name) => join(folder(), name));
+  const options =
+    "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 5 -subj /CN=test " +
+    "-addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1";
+  execFileSync("openssl", [...options.split(" "), "-keyout", key, "-out", cert], { stdio: "pipe" });
+  return { cert, key };
+}
