@@ -8,6 +8,7 @@
 //!
 //! - If the server fails to start, the last line of its log gives the reason, even if the configuration could not be loaded.
 //! - A panic in any thread of the server ends the process with exit code 101, so a server never runs with a task missing.
+//!   The thread of the web console is exempt.
 //! - Subcommands start no logger. They print to stdout and stderr themselves, and return their own exit codes.
 #![expect(
     clippy::disallowed_methods,
