@@ -20,6 +20,7 @@ pub fn user_notes(bytes: &[u8]) {
         let mut pieces = note.splitn(2, |byte| *byte == b' ');
         Some((std::str::from_utf8(pieces.next()?).ok()?, pieces.next().unwrap_or_default()))
     });
-    let notes: Vec<_> = notes.collect();
+    // The log cannot hold other names.
+    let notes: Vec<_> = notes.filter(|(name, _)| (1..=255).contains(&name.len())).collect();
     run(0, |host| async move { check_user_notes(&host.boot(), Path::new("/data"), &notes).await });
 }
