@@ -13,6 +13,7 @@ mod cluster;
 mod command;
 mod event;
 mod fields;
+mod gaps;
 mod group;
 mod hello;
 mod info;
@@ -29,6 +30,10 @@ pub use cluster::{
 pub use command::{write_command_reply, write_help};
 pub use event::{Event, EventFields};
 pub use fields::{Fields, ReplyError};
+pub use gaps::{
+    TrimmedFrame, read_first_version, read_frame_erased, read_trimmed, write_erased_event_frame,
+    write_trimmed, write_trimmed_page_head, write_trimmed_pulled_head, write_trimmed_scan_head,
+};
 pub use group::{GroupBatch, GroupInfo, GroupPartition, ParkedStream, write_group_batch_head};
 pub use hello::HelloReply;
 pub use info::{InfoSelection, InfoText};

@@ -7,6 +7,7 @@ use crate::cursor::Cursor;
 use crate::partition::PartitionId;
 use crate::reply::event::Event;
 use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::gaps::{write_trimmed_page_head, write_trimmed_pulled_head};
 use crate::value::{Sink, Value};
 
 /// Reply of EREAD.
@@ -75,9 +76,7 @@ pub struct StreamInfo {
 /// Writes what the reply of EREAD begins with; so many [events](crate::reply::EventFields::write_to) follow, then where
 /// [to go on](write_pulled_next). `has_ahead` says whether that speaks of sources that end before their position.
 pub fn write_pulled_head<S: Sink + ?Sized>(sink: &mut S, events: usize, has_ahead: bool) {
-    sink.map(if has_ahead { 3 } else { 2 });
-    sink.word("events");
-    sink.array(events);
+    write_trimmed_pulled_head(sink, events, has_ahead, 0);
 }
 
 /// Writes what the reply of EREAD ends with. `ahead` are the sources that end before their position, with where they end;
@@ -95,9 +94,15 @@ pub fn write_pulled_next<S: Sink + ?Sized>(
     }
 }
 
-/// Writes the start of the reply to an `EREAD` with a filter or a key. The events follow, and then [`write_found_next`].
-pub fn write_found_head<S: Sink + ?Sized>(sink: &mut S, events: usize, has_ahead: bool) {
-    sink.map(if has_ahead { 4 } else { 3 });
+/// Writes the start of the reply to an `EREAD` with a filter or a key. The events follow, and then [`write_found_next`]
+/// and [`write_trimmed`](super::write_trimmed).
+pub fn write_found_head<S: Sink + ?Sized>(
+    sink: &mut S,
+    events: usize,
+    has_ahead: bool,
+    trimmed: u64,
+) {
+    sink.map(3 + usize::from(has_ahead) + usize::from(trimmed > 0));
     sink.word("events");
     sink.array(events);
 }
@@ -161,10 +166,7 @@ pub fn write_event_page_head<S: Sink + ?Sized>(
     (cursor, has_more): (&Cursor, bool),
     events: usize,
 ) {
-    sink.map(3);
-    write_place(sink, cursor, has_more);
-    sink.word("events");
-    sink.array(events);
+    write_trimmed_page_head(sink, (cursor, has_more), events, 0);
 }
 
 /// Writes what the reply of ESTREAMS begins with; so many [streams](write_listed_stream) follow.
@@ -188,7 +190,7 @@ pub fn write_listed_stream<S: Sink + ?Sized>(sink: &mut S, stream_id: &[u8], par
     sink.uuid(partition_key);
 }
 
-fn write_place<S: Sink + ?Sized>(sink: &mut S, cursor: &Cursor, has_more: bool) {
+pub(super) fn write_place<S: Sink + ?Sized>(sink: &mut S, cursor: &Cursor, has_more: bool) {
     sink.word("cursor");
     sink.word(&cursor.to_string());
     sink.word("has_more");
@@ -258,7 +260,12 @@ impl StreamPage {
 impl StreamInfo {
     /// Writes the reply.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
-        sink.map(9);
+        self.write_from(0, sink);
+    }
+
+    /// Writes the reply for a stream whose events before `first_version` are trimmed.
+    pub fn write_from<S: Sink + ?Sized>(&self, first_version: u64, sink: &mut S) {
+        sink.map(9 + usize::from(first_version > 0));
         sink.word("stream_id");
         sink.bulk(&self.stream_id);
         sink.word("partition_key");
@@ -277,6 +284,10 @@ impl StreamInfo {
         sink.bulk(&self.last_event_name);
         sink.word("last_partition_sequence");
         sink.integer(self.last_partition_sequence);
+        if first_version > 0 {
+            sink.word("first_version");
+            sink.integer(first_version);
+        }
     }
 
     /// Reads the reply; `None` if there is no such stream.

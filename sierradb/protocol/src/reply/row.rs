@@ -9,6 +9,7 @@ use uuid::Uuid;
 use crate::field::{EventField, FieldList};
 use crate::partition::PartitionId;
 use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::gaps::{is_erased, trimmed_of};
 use crate::reply::tags::{read_tags, tags_of};
 use crate::value::Value;
 
@@ -36,7 +37,7 @@ pub struct EventRow {
     pub event_name: Option<Bytes>,
     /// Its metadata.
     pub metadata: Option<Bytes>,
-    /// Its payload.
+    /// Its payload. If this field was selected, `None` means that the event is erased.
     pub payload: Option<Bytes>,
     /// Its tags, sorted and without duplicates.
     pub tags: Option<Vec<Bytes>>,
@@ -48,6 +49,8 @@ pub struct EventRow {
 pub struct RowBatch {
     /// Whether the range has more events after these.
     pub has_more: bool,
+    /// The number of trimmed events that the read has passed.
+    pub trimmed: u64,
     /// One row for each event, in the order of the scan.
     pub rows: Vec<EventRow>,
 }
@@ -71,7 +74,7 @@ impl EventRow {
         for field in fields.as_slice() {
             if *field == EventField::Tags {
                 row.tags = Some(tags_of(&map)?);
-            } else {
+            } else if *field != EventField::Payload || !is_erased(&map)? {
                 row.set(*field, map.get(field.name())?)?;
             }
         }
@@ -127,6 +130,7 @@ impl RowBatch {
         let rows = reply.get("events")?.items()?.iter().map(read_event);
         Ok(Self {
             has_more: reply.get("has_more")?.boolean()?,
+            trimmed: trimmed_of(&reply)?,
             rows: rows.collect::<Result<_, _>>()?,
         })
     }
@@ -179,7 +183,7 @@ mod tests {
                 events.iter().for_each(|event| event.fields().write_to(sink));
             });
             let rows = events.into_iter().map(|event| selected(event, fields)).collect();
-            let batch = RowBatch { has_more, rows };
+            let batch = RowBatch { has_more, trimmed: 0, rows };
             prop_assert_eq!(RowBatch::read(&with_rows, fields), Ok(batch.clone()));
             prop_assert_eq!(RowBatch::read(&resp2(with_rows), fields), Ok(batch.clone()));
             prop_assert_eq!(RowBatch::read_maps(&with_maps, fields), Ok(batch.clone()));

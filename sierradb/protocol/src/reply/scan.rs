@@ -2,6 +2,7 @@
 
 use crate::reply::event::{Event, EventFields};
 use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::gaps::write_trimmed_scan_head;
 use crate::value::{Sink, Value};
 
 /// Reply of ESCAN and EPSCAN.
@@ -16,11 +17,7 @@ pub struct EventBatch {
 /// Writes what a scan of so many events begins with; the [events](EventFields::write_to) follow. `has_more` must be
 /// exact.
 pub fn write_scan_head<S: Sink + ?Sized>(sink: &mut S, has_more: bool, events: usize) {
-    sink.map(2);
-    sink.word("has_more");
-    sink.boolean(has_more);
-    sink.word("events");
-    sink.array(events);
+    write_trimmed_scan_head(sink, has_more, events, 0);
 }
 
 /// Writes the reply to a scan that begins behind the event that comes next, which will be version or sequence `end`.

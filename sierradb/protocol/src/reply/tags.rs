@@ -11,6 +11,7 @@ use crate::field::EventField;
 use crate::limits::TAGS_MAX;
 use crate::reply::event::{BULK_OVERHEAD, Event};
 use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::gaps::{is_erased, trimmed_of};
 use crate::reply::pull::{read_cursor, read_positions};
 use crate::value::Value;
 
@@ -25,6 +26,8 @@ pub struct TaggedEvent {
     pub event: Event,
     /// Its tags in UTF-8, sorted and without duplicates.
     pub tags: Vec<Bytes>,
+    /// Whether `EERASE` has removed its payload, metadata and tags.
+    pub is_erased: bool,
 }
 
 /// The reply to `EREAD`, with tags.
@@ -37,6 +40,8 @@ pub struct FoundEvents {
     pub next: Vec<(Bytes, u64)>,
     /// Whether the server stopped before it had examined all events. Only a read with a filter or a key reports this.
     pub has_more: bool,
+    /// The number of trimmed events that the read has passed.
+    pub trimmed: u64,
 }
 
 /// The reply to `EALL`, with tags.
@@ -47,6 +52,8 @@ pub struct FoundPage {
     pub cursor: Cursor,
     /// Whether the server stopped before it had examined all events.
     pub has_more: bool,
+    /// The number of trimmed events that the read has passed.
+    pub trimmed: u64,
     /// The events. Those of one partition are in order.
     pub events: Vec<TaggedEvent>,
 }
@@ -57,6 +64,8 @@ pub struct FoundPage {
 pub struct TaggedBatch {
     /// Whether the range has more events after these.
     pub has_more: bool,
+    /// The number of trimmed events that the read has passed.
+    pub trimmed: u64,
     /// The events, in the order of the scan.
     pub events: Vec<TaggedEvent>,
 }
@@ -64,7 +73,7 @@ pub struct TaggedBatch {
 impl TaggedEvent {
     /// Joins an event and its tags.
     pub fn new(event: Event, tags: Vec<Bytes>) -> Self {
-        Self { event, tags }
+        Self { event, tags, is_erased: false }
     }
 
     /// Reads an event map.
@@ -74,7 +83,11 @@ impl TaggedEvent {
     /// Fails if the value is not an event map, or if a field is missing or has the wrong type.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
-        Ok(Self { event: Event::from_fields(&fields)?, tags: tags_of(&fields)? })
+        Ok(Self {
+            event: Event::from_fields(&fields)?,
+            tags: tags_of(&fields)?,
+            is_erased: is_erased(&fields)?,
+        })
     }
 }
 
@@ -96,6 +109,7 @@ impl FoundEvents {
         let fields = Fields::of(value)?;
         Ok(Self {
             events: read_events(&fields)?,
+            trimmed: trimmed_of(&fields)?,
             next: read_positions(fields.get("next")?)?,
             has_more: fields.find("has_more").map_or(Ok(false), Value::boolean)?,
         })
@@ -111,7 +125,12 @@ impl FoundPage {
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         let has_more = fields.get("has_more")?.boolean()?;
-        Ok(Self { cursor: read_cursor(&fields)?, has_more, events: read_events(&fields)? })
+        Ok(Self {
+            cursor: read_cursor(&fields)?,
+            has_more,
+            events: read_events(&fields)?,
+            trimmed: trimmed_of(&fields)?,
+        })
     }
 }
 
@@ -123,7 +142,11 @@ impl TaggedBatch {
     /// Fails if the value is an error or another reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
-        Ok(Self { has_more: fields.get("has_more")?.boolean()?, events: read_events(&fields)? })
+        Ok(Self {
+            has_more: fields.get("has_more")?.boolean()?,
+            events: read_events(&fields)?,
+            trimmed: trimmed_of(&fields)?,
+        })
     }
 }
 

@@ -153,7 +153,7 @@ impl Filtered {
         let (has_more, ahead) = self.fill(&mut sources, &mut page).await?;
         let next: Vec<_> = sources.iter().map(|it| (ahead::name(it), it.next)).collect();
         Ok(page.page.finish(
-            |sink, events| write_found_head(sink, events, !ahead.is_empty()),
+            |sink, events| write_found_head(sink, events, !ahead.is_empty(), 0),
             |sink| write_found_next(sink, next.into_iter(), Ahead::told(&ahead), has_more),
         ))
     }

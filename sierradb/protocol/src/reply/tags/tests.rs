@@ -75,16 +75,16 @@ proptest! {
         let batch = RowBatch::read(&rows, fields).unwrap();
         prop_assert_eq!(batch.rows[0].tags.as_ref(), Some(&event.tags));
         prop_assert_eq!(RowBatch::read_maps(&maps, fields), Ok(batch));
-        prop_assert_eq!(TaggedBatch::read(&maps), Ok(TaggedBatch { has_more, events: vec![event] }));
+        prop_assert_eq!(TaggedBatch::read(&maps), Ok(TaggedBatch { has_more, trimmed: 0, events: vec![event] }));
     }
 
     #[test]
     fn filtered_reads_carry_tags_and_has_more(event in any_tagged(), has_more: bool, has_ahead: bool) {
         let next = vec![(Bytes::from("21"), 812)];
         let ahead = if has_ahead { vec![(Bytes::from("21"), 5)] } else { Vec::new() };
-        let found = FoundEvents { events: vec![event.clone()], next: next.clone(), has_more };
+        let found = FoundEvents { events: vec![event.clone()], next: next.clone(), has_more, trimmed: 0 };
         for reply in both_forms(|sink| {
-            write_found_head(sink, 1, has_ahead);
+            write_found_head(sink, 1, has_ahead, 0);
             event.fields().write_tagged(tags(&event), sink);
             write_found_next(sink, next.iter().cloned(), ahead.iter().cloned(), has_more);
         }) {
@@ -97,7 +97,7 @@ proptest! {
             write_event_page_head(sink, (&Cursor::default(), has_more), 1);
             event.fields().write_tagged(tags(&event), sink);
         });
-        prop_assert_eq!(FoundPage::read(&page), Ok(FoundPage { cursor: Cursor::default(), has_more, events: vec![event] }));
+        prop_assert_eq!(FoundPage::read(&page), Ok(FoundPage { cursor: Cursor::default(), has_more, trimmed: 0, events: vec![event] }));
     }
 
     #[test]

@@ -1,0 +1,232 @@
+//! How replies show erased events and report trimmed ones.
+//!
+//! The entries `erased`, `trimmed` and `first_version` come last in their map, and only if something was removed. So all
+//! other replies keep their bytes, and clients that read a RESP2 map by position keep working.
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use crate::command::PushKind;
+use crate::cursor::Cursor;
+use crate::field::{EventField, FieldList};
+use crate::reply::event::EventFields;
+use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::pull::{read_positions, write_place, write_positions};
+use crate::value::{Sink, Value};
+
+/// The frame `trimmed`: a subscription with `PUSH event` has passed trimmed events.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TrimmedFrame {
+    /// The subscription.
+    pub subscription_id: Uuid,
+    /// The cursor that the next event will have.
+    pub next_cursor: u64,
+    /// By stream id or partition, the number of trimmed events that no earlier frame has reported.
+    pub counts: Vec<(Bytes, u64)>,
+}
+
+impl TrimmedFrame {
+    /// A frame about one stream or partition.
+    #[must_use]
+    pub fn new(subscription_id: Uuid, next_cursor: u64, source: Bytes, count: u64) -> Self {
+        Self { subscription_id, next_cursor, counts: vec![(source, count)] }
+    }
+
+    /// Writes the frame.
+    pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
+        sink.push(4);
+        sink.word("trimmed");
+        sink.uuid(self.subscription_id);
+        sink.integer(self.next_cursor);
+        write_positions(sink, self.counts.iter().cloned());
+    }
+
+    /// Reads the frame. Returns `None` for another kind, which [`Frame::read`](super::Frame::read) reads.
+    ///
+    /// # Errors
+    /// If the frame is malformed.
+    pub fn read(frame: &Value) -> Result<Option<Self>, ReplyError> {
+        match frame.items()? {
+            [kind, id, cursor, counts] if kind.text()? == "trimmed" => Ok(Some(Self {
+                subscription_id: id.uuid()?,
+                next_cursor: cursor.number()?,
+                counts: read_positions(counts)?,
+            })),
+            _ => Ok(None),
+        }
+    }
+}
+
+impl EventFields<'_> {
+    /// Writes the event map of an erased event, whose payload and metadata are empty.
+    #[cold]
+    pub fn write_erased<S: Sink + ?Sized>(&self, sink: &mut S) {
+        let fields = EventField::ALL.iter().filter(|field| **field != EventField::Tags);
+        sink.map(fields.clone().count() + 1);
+        for &field in fields {
+            sink.word(field.name());
+            self.write_field(field, &[], sink);
+        }
+        sink.word("erased");
+        sink.boolean(true);
+    }
+
+    /// Writes the row of an erased event, in which the payload is null.
+    #[cold]
+    pub fn write_erased_row<S: Sink + ?Sized>(&self, fields: FieldList, sink: &mut S) {
+        sink.array(fields.as_slice().len());
+        for &field in fields.as_slice() {
+            if field == EventField::Payload {
+                sink.null();
+            } else {
+                self.write_field(field, &[], sink);
+            }
+        }
+    }
+}
+
+/// As [`write_event_frame`](super::write_event_frame), for an erased event.
+pub fn write_erased_event_frame<S: Sink + ?Sized>(
+    sink: &mut S,
+    kind: PushKind,
+    subscription_id: Uuid,
+    cursor: u64,
+    event: &EventFields<'_>,
+) {
+    sink.push(4);
+    sink.word(kind.as_str());
+    sink.uuid(subscription_id);
+    sink.integer(cursor);
+    event.write_erased(sink);
+}
+
+/// As [`write_scan_head`](super::write_scan_head), for a reply that ends with [`write_trimmed`].
+pub fn write_trimmed_scan_head<S: Sink + ?Sized>(
+    sink: &mut S,
+    has_more: bool,
+    events: usize,
+    trimmed: u64,
+) {
+    sink.map(2 + usize::from(trimmed > 0));
+    sink.word("has_more");
+    sink.boolean(has_more);
+    sink.word("events");
+    sink.array(events);
+}
+
+/// As [`write_event_page_head`](super::write_event_page_head), for a reply that ends with [`write_trimmed`].
+pub fn write_trimmed_page_head<S: Sink + ?Sized>(
+    sink: &mut S,
+    (cursor, has_more): (&Cursor, bool),
+    events: usize,
+    trimmed: u64,
+) {
+    sink.map(3 + usize::from(trimmed > 0));
+    write_place(sink, cursor, has_more);
+    sink.word("events");
+    sink.array(events);
+}
+
+/// As [`write_pulled_head`](super::write_pulled_head), for a reply that ends with [`write_trimmed`].
+pub fn write_trimmed_pulled_head<S: Sink + ?Sized>(
+    sink: &mut S,
+    events: usize,
+    has_ahead: bool,
+    trimmed: u64,
+) {
+    sink.map(2 + usize::from(has_ahead) + usize::from(trimmed > 0));
+    sink.word("events");
+    sink.array(events);
+}
+
+/// Writes the entry `trimmed`, unless the count is 0.
+pub fn write_trimmed<S: Sink + ?Sized>(sink: &mut S, trimmed: u64) {
+    if trimmed > 0 {
+        sink.word("trimmed");
+        sink.integer(trimmed);
+    }
+}
+
+/// Reads how many trimmed events a reply of `ESCAN`, `EPSCAN`, `EREAD` or `EALL` has passed.
+///
+/// # Errors
+/// If the reply is not a map, or the entry is not a number.
+pub fn read_trimmed(reply: &Value) -> Result<u64, ReplyError> {
+    trimmed_of(&Fields::of(reply)?)
+}
+
+/// Reads the first version that is not trimmed from a reply of `ESINFO`. It is 0 if there is no such stream, and one above
+/// the stream's version if all its events are trimmed.
+///
+/// # Errors
+/// If the reply is neither null nor a map, or the entry is not a number.
+pub fn read_first_version(reply: &Value) -> Result<u64, ReplyError> {
+    if *reply == Value::Null {
+        return Ok(0);
+    }
+    Fields::of(reply)?.find("first_version").map_or(Ok(0), Value::number)
+}
+
+/// Reads whether the event in a frame is erased. A frame without an event gives false.
+///
+/// # Errors
+/// If the frame is malformed.
+pub fn read_frame_erased(frame: &Value) -> Result<bool, ReplyError> {
+    match frame.items()? {
+        [kind, _, _, event] if matches!(kind.text()?, "message" | "event") => {
+            is_erased(&Fields::of(event)?)
+        }
+        _ => Ok(false),
+    }
+}
+
+pub(super) fn trimmed_of(reply: &Fields<'_>) -> Result<u64, ReplyError> {
+    reply.find("trimmed").map_or(Ok(0), Value::number)
+}
+
+pub(super) fn is_erased(event: &Fields<'_>) -> Result<bool, ReplyError> {
+    event.find("erased").map_or(Ok(false), Value::boolean)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::reply::event::tests::any_event;
+    use crate::reply::fields::resp2;
+    use crate::reply::{Event, EventBatch, EventRow, RowBatch, TaggedBatch};
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(16))]
+
+        #[test]
+        fn old_and_new_readers_accept_erased_and_trimmed(event in any_event(), trimmed in 0..3_u64) {
+            let event = Event { payload: Bytes::new(), metadata: Bytes::new(), ..event };
+            let fields = FieldList::new(EventField::Payload).with(EventField::Tags);
+            let row = Value::collect(|sink| event.fields().write_erased_row(fields, sink));
+            let row = EventRow::read(&row, fields).unwrap();
+            prop_assert_eq!(&row.payload, &None);
+            let reply = Value::collect(|sink| {
+                write_trimmed_scan_head(sink, false, 1, trimmed);
+                event.fields().write_erased(sink);
+                write_trimmed(sink, trimmed);
+            });
+            for reply in [resp2(reply.clone()), reply] {
+                prop_assert_eq!(&EventBatch::read(&reply).unwrap().events[0], &event);
+                let batch = TaggedBatch::read(&reply).unwrap();
+                prop_assert_eq!((batch.events[0].is_erased, batch.trimmed), (true, trimmed));
+                prop_assert_eq!(&RowBatch::read_maps(&reply, fields).unwrap().rows[0], &row);
+            }
+        }
+    }
+
+    #[test]
+    fn the_frame_is_read_as_it_was_written() {
+        let frame = TrimmedFrame::new(Uuid::from_u128(1), 2, "s".into(), 3);
+        let value = Value::collect(|sink| frame.write_to(sink));
+        assert_eq!(TrimmedFrame::read(&value), Ok(Some(frame.clone())));
+        assert_eq!(TrimmedFrame::read(&resp2(value)), Ok(Some(frame)));
+    }
+}
