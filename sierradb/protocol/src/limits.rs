@@ -68,3 +68,9 @@ pub const LEASE_MAX_MS: u64 = 3_600_000;
 
 /// The largest `COUNT` of `EGROUP READ`.
 pub const GROUP_BATCH_MAX: u64 = 10_000;
+
+/// The most event ids of one `EERASE`. More are refused.
+pub const ERASE_IDS_MAX: usize = 1_000;
+
+/// The longest `REASON` of `EERASE`. A longer one is refused.
+pub const ERASE_REASON_MAX_BYTES: usize = 255;

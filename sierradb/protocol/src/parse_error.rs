@@ -9,8 +9,9 @@ use crate::error_code::ErrorCode;
 use crate::field::{EventField, FIELD_COUNT};
 use crate::filter::FilterError;
 use crate::limits::{
-    CLIENT_NAME_MAX_BYTES, CONSUMER_NAME_MAX_BYTES, GROUP_NAME_MAX_BYTES, PASSWORD_MAX_BITS,
-    STREAM_ID_MAX_BYTES, TIMESTAMP_MAX_MS, WRITE_ID_MAX_BYTES,
+    CLIENT_NAME_MAX_BYTES, CONSUMER_NAME_MAX_BYTES, ERASE_IDS_MAX, ERASE_REASON_MAX_BYTES,
+    GROUP_NAME_MAX_BYTES, PASSWORD_MAX_BITS, STREAM_ID_MAX_BYTES, TIMESTAMP_MAX_MS,
+    WRITE_ID_MAX_BYTES,
 };
 use crate::quote::Quoted;
 use crate::stream_id::{EventNameError, StreamIdError};
@@ -193,6 +194,24 @@ pub enum ParseError {
     OrInCheck,
     #[error("invalid version {word} in CHECK STREAM: expected a number, exists or empty")]
     InvalidCheckVersion { word: Quoted },
+    #[error(
+        "invalid event id {word}: expected a UUID; to erase a stream, use EERASE STREAM <stream_id>"
+    )]
+    InvalidEraseTarget { word: Quoted },
+    #[error("EERASE takes at most {ERASE_IDS_MAX} event ids: split the request")]
+    TooManyEraseIds,
+    #[error(
+        "invalid REASON {word}: expected 1 to {ERASE_REASON_MAX_BYTES} bytes of UTF-8 without control characters"
+    )]
+    InvalidReason { word: Quoted },
+    #[error("ETRIM needs exactly one of BEFORE <version> and UNDO")]
+    TrimAction,
+    #[error(
+        "invalid prefix {word}: expected 1 to {STREAM_ID_MAX_BYTES} bytes of UTF-8 without null bytes"
+    )]
+    InvalidRulePrefix { word: Quoted },
+    #[error("a retention rule needs a limit: give AGE, COUNT or BYTES")]
+    RuleWithoutLimit,
     #[error(transparent)]
     Filter(#[from] FilterError),
     #[error(transparent)]
@@ -288,6 +307,12 @@ impl ParseError {
             | Self::SharedCheck
             | Self::OrInCheck
             | Self::InvalidCheckVersion { .. }
+            | Self::InvalidEraseTarget { .. }
+            | Self::TooManyEraseIds
+            | Self::InvalidReason { .. }
+            | Self::TrimAction
+            | Self::InvalidRulePrefix { .. }
+            | Self::RuleWithoutLimit
             | Self::Filter(_)
             | Self::StreamId(_)
             | Self::EventName(_) => ErrorCode::InvalidArg,

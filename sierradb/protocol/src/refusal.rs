@@ -71,6 +71,10 @@ pub enum Refusal {
     StreamsDenied { user: String },
     #[error("User {user} has no permissions to read the stream of this event")]
     EventDenied { user: String },
+    #[error("User {user} has no permissions to append to the stream of event {event_id}")]
+    EraseDenied { user: String, event_id: Uuid },
+    #[error("User {user} has no permissions to append to all streams with the prefix {prefix}")]
+    PrefixDenied { user: String, prefix: Quoted },
     #[error("no user was changed: {cause}")]
     UsersUnchanged { cause: String },
     #[error("Unknown category {category}: run ACL CAT to list the categories")]
@@ -211,6 +215,32 @@ pub enum Refusal {
     TooManyParked { partition: PartitionId, limit: usize },
     #[error("FROM {from} is not between the parked version {first} and the end of the stream")]
     RetryOutOfRange { from: u64, first: u64 },
+    #[error(
+        "event {event_id} was not found, so nothing was erased: check the id and any PARTITION_KEY"
+    )]
+    NoSuchEvent { event_id: Uuid },
+    #[error(
+        "several partitions have an event {event_id}, so nothing was erased: choose one with PARTITION_KEY"
+    )]
+    AmbiguousEvent { event_id: Uuid },
+    #[error(
+        "stream {stream_id} was not found: check its id, and give its PARTITION_KEY if it has one"
+    )]
+    NoSuchStream { stream_id: Quoted },
+    #[error(
+        "BEFORE {before} is beyond the end of the stream, so nothing was trimmed: its last version is {last}"
+    )]
+    TrimBeyondEnd { before: u64, last: u64 },
+    #[error(
+        "bucket {bucket} has too many erased events that are not overwritten yet: repeat the command later to finish it"
+    )]
+    ErasureBacklog { bucket: u16 },
+    #[error("there is no retention rule for the prefix {prefix}: ERETAIN LIST shows the rules")]
+    NoSuchRule { prefix: Quoted },
+    #[error("this database has its limit of {limit} retention rules: delete one first")]
+    TooManyRules { limit: usize },
+    #[error("other requests are changing the same trims or retention rules: retry")]
+    RemovalContended,
     #[error("failed to enable the feature in the manifest: {cause}")]
     ManifestUnwritten { cause: String },
     /// Another refusal, which the leader of a bucket has already put into words.
@@ -290,6 +320,8 @@ impl Refusal {
             Self::CommandDenied { .. }
             | Self::StreamDenied { .. }
             | Self::StreamsDenied { .. }
+            | Self::EraseDenied { .. }
+            | Self::PrefixDenied { .. }
             | Self::EventDenied { .. } => ErrorCode::NoPerm,
             Self::WrongLogin => ErrorCode::WrongPass,
             Self::NotLoggedIn | Self::HelloNotLoggedIn => ErrorCode::NoAuth,
@@ -311,6 +343,9 @@ impl Refusal {
             | Self::BeyondBatch { .. }
             | Self::NotInBatch { .. }
             | Self::RetryOutOfRange { .. }
+            | Self::AmbiguousEvent { .. }
+            | Self::TrimBeyondEnd { .. }
+            | Self::TooManyRules { .. }
             | Self::Invalid { .. }
             | Self::FeatureUnsupported { .. }
             | Self::FeatureNeedsPartitions { .. }
@@ -324,15 +359,20 @@ impl Refusal {
             | Self::TooManySubscriptions { .. }
             | Self::CursorBehind { .. }
             | Self::CursorNotSent { .. } => ErrorCode::InvalidArg,
-            Self::NoSuchSubscription | Self::NoSuchGroup { .. } | Self::DeliveryExpired { .. } => {
-                ErrorCode::NotFound
-            }
+            Self::NoSuchSubscription
+            | Self::NoSuchEvent { .. }
+            | Self::NoSuchStream { .. }
+            | Self::NoSuchRule { .. }
+            | Self::NoSuchGroup { .. }
+            | Self::DeliveryExpired { .. } => ErrorCode::NotFound,
             Self::Relayed { code, .. } => *code,
             Self::TooManyAppends { .. }
             | Self::TooManyQueued
             | Self::Outrun { .. }
             | Self::NoMoment
             | Self::GroupsContended
+            | Self::RemovalContended
+            | Self::ErasureBacklog { .. }
             | Self::TooManyParked { .. }
             | Self::FeatureUnconfirmed { .. }
             | Self::OrderUnsettled { .. }

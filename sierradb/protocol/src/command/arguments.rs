@@ -143,6 +143,17 @@ pub(super) fn number(
     args.read(option, parse_number, |word| ParseError::InvalidNumber { what, word })
 }
 
+/// Parses a number from `min` to `max`.
+pub(super) fn bounded(
+    args: &mut Args<'_>,
+    what: &'static str,
+    min: u64,
+    max: u64,
+) -> Result<u64, ParseError> {
+    let read = |word: &[u8]| parse_number(word).filter(|it| (min..=max).contains(it));
+    args.read(what, read, |word| ParseError::OutOfRange { what, word, min, max })
+}
+
 /// Where to go on.
 pub(super) fn cursor(args: &mut Args<'_>) -> Result<Cursor, ParseError> {
     let word = args.word()?;

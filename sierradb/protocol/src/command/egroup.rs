@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 pub(super) use self::table::SPEC;
 use crate::args::{Args, Upper, parse_number, set_once};
+use crate::command::arguments::bounded;
 use crate::command::epsub::map_partition;
 use crate::command::escan::{encode_fields, field_list};
 use crate::command::filter_options::{FilterOptions, encode_filter};
@@ -348,9 +349,4 @@ fn delivery(args: &mut Args<'_>) -> Result<Delivery, ParseError> {
 fn position(args: &mut Args<'_>, what: &'static str) -> Result<u64, ParseError> {
     let read = |word: &[u8]| parse_number(word).filter(|it| *it <= POSITION_MAX);
     args.read(what, read, |word| ParseError::InvalidNumber { what, word })
-}
-
-fn bounded(args: &mut Args<'_>, what: &'static str, min: u64, max: u64) -> Result<u64, ParseError> {
-    let read = |word: &[u8]| parse_number(word).filter(|it| (min..=max).contains(it));
-    args.read(what, read, |word| ParseError::OutOfRange { what, word, min, max })
 }

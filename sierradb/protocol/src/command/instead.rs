@@ -18,11 +18,11 @@ pub enum CommandNote {
 
 const WRITES: &str = "SierraDB stores events, not values: append one with EAPPEND <stream_id> <event_name> PAYLOAD <data>";
 const READS: &str = "SierraDB stores events, not values: read a stream with ESCAN <stream_id>";
-const DELETES: &str = "events cannot be deleted: append an event that records the deletion. To discard all data, restart the server with an empty data directory";
+const DELETES: &str = "ETRIM removes the oldest events of a stream, ERETAIN does so by age or size, and EERASE erases personal data. To discard all data, restart the server with an empty data directory";
 const LISTS: &str = "ESTREAMS 0 lists the streams";
 const LENGTH: &str = "ESVER <stream_id> returns the version of the last event; versions start at 0";
 const WAITS: &str = "to wait for events, use EREAD STREAMS <stream_id> FROM <version> BLOCK 4000";
-const GROUPS: &str = "SierraDB has no consumer groups: store your position, then resume with EREAD STREAMS <stream_id> FROM <version> or with ESUB";
+const GROUPS: &str = "EGROUP HELP lists the commands for consumer groups";
 const PUBLISHES: &str = "EAPPEND <stream_id> <event_name> PAYLOAD <data> stores an event and sends it to all subscribers";
 const SCRIPTS: &str = "scripts are not supported: use EMAPPEND for atomic appends and EXPECTED_VERSION for conditions";
 const STOPS: &str = "stop the server with Ctrl-C or SIGTERM; no acknowledged event is lost";

@@ -24,6 +24,7 @@ use crate::command::eall::{self, EAll, EAllFiltered, EAllOrdered};
 use crate::command::eappend::{self, EAppend};
 use crate::command::ebackup::{self, EBackup};
 use crate::command::ecluster::{self, ECluster};
+use crate::command::eerase::{self, EErase};
 use crate::command::eget::{self, EGet};
 use crate::command::egroup::{self, EGroup};
 use crate::command::emappend::{self, EMAppend};
@@ -33,12 +34,14 @@ use crate::command::epseq::{self, EPSeq};
 use crate::command::epsub::{self, EPSub, EPSubFiltered};
 use crate::command::eread::{self, ERead};
 use crate::command::eread_filtered::EReadFiltered;
+use crate::command::eretain::{self, ERetain};
 use crate::command::escan::{self, EScan, EScanFields};
 use crate::command::eseek::{self, ESeek};
 use crate::command::esinfo::{self, ESInfo};
 use crate::command::estreams::{self, EStreams};
 use crate::command::esub::{self, ESub};
 use crate::command::esver::{self, ESVer};
+use crate::command::etrim::{self, ETrim};
 use crate::command::eunsub::{self, EUnsub};
 use crate::command::ewrite::{self, EWrite};
 use crate::command::hello::{self, CheckedHello, Hello};
@@ -163,6 +166,10 @@ commands! {
     Echo(Bytes) = redis::ECHO;
     /// `ECLUSTER …`.
     ECluster(ECluster) = ecluster::SPEC;
+    = eerase::SPEC, added {
+        /// Erase the content of events.
+        EErase(EErase),
+    };
     /// Read an event by id.
     EGet(EGet) = eget::SPEC;
     = egroup::SPEC, added {
@@ -187,6 +194,10 @@ commands! {
         /// Read the events of partitions or of a key that pass a filter, or wait for them.
         EReadFiltered(EReadFiltered),
     };
+    = eretain::SPEC, added {
+        /// Retention rules.
+        ERetain(ERetain),
+    };
     /// Read events of a stream.
     EScan(EScan) = escan::SPEC, added {
         /// Read selected fields of the events of a stream.
@@ -202,6 +213,10 @@ commands! {
     ESub(ESub) = esub::SPEC;
     /// Version of the last event of a stream.
     ESVer(ESVer) = esver::SPEC;
+    = etrim::SPEC, added {
+        /// Trim a stream, or undo that.
+        ETrim(ETrim),
+    };
     /// End a subscription.
     EUnsub(EUnsub) = eunsub::SPEC;
     = ewrite::SPEC, added {

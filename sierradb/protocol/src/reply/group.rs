@@ -286,7 +286,11 @@ impl ParkedStream {
     }
 }
 
-fn write_number<S: Sink + ?Sized>(sink: &mut S, name: &'static str, number: impl Into<u64>) {
+pub(super) fn write_number<S: Sink + ?Sized>(
+    sink: &mut S,
+    name: &'static str,
+    number: impl Into<u64>,
+) {
     sink.word(name);
     sink.integer(number.into());
 }
@@ -295,6 +299,9 @@ fn read_partition(fields: &Fields<'_>) -> Result<PartitionId, ReplyError> {
     fields.get("partition")?.number().map(PartitionId::new)
 }
 
-fn nullable<'a>(fields: &Fields<'a>, name: &'static str) -> Result<Option<&'a Value>, ReplyError> {
+pub(super) fn nullable<'a>(
+    fields: &Fields<'a>,
+    name: &'static str,
+) -> Result<Option<&'a Value>, ReplyError> {
     fields.get(name).map(|value| Some(value).filter(|it| **it != Value::Null))
 }

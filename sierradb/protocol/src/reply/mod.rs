@@ -19,6 +19,7 @@ mod hello;
 mod info;
 mod pull;
 mod push;
+mod removal;
 mod row;
 mod scan;
 mod tags;
@@ -46,6 +47,7 @@ pub use push::{
     Frame, FrameEnd, read_frame_tags, write_ahead, write_end, write_event_frame, write_subscribed,
     write_tagged_event_frame,
 };
+pub use removal::{Erased, ListedRule, RetentionEstimate};
 pub use row::{EventRow, RowBatch};
 pub use scan::{
     EventBatch, read_event, read_position, write_event, write_position, write_scan_ahead,

@@ -57,6 +57,8 @@ pub struct Config {
     pub scrub_interval: Duration,
     /// And no faster than this.
     pub scrub_bytes_per_second: u64,
+    /// The time for which a trim can be undone.
+    pub trim_grace: Duration,
     /// Its part of a cluster; `None` for a node that is alone.
     pub cluster: Option<ClusterConfig>,
     /// Threads for reads that miss the page cache.
@@ -330,6 +332,7 @@ pub fn check(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigErro
         filter_bytes: settings.number("cache.filter_bytes"),
         head_bytes: settings.number("cache.head_bytes"),
         stream_bytes: settings.number("cache.stream_bytes"),
+        trim_grace: Duration::from_millis(settings.number("trim.grace_ms")),
         scrub_interval: Duration::from_secs(settings.number("scrub.interval_hours") * 3_600),
         scrub_bytes_per_second: settings.number("scrub.bytes_per_second"),
         cluster,

@@ -274,6 +274,10 @@ pub const KEYS: &[Key] = &[
         "Address (host:port) of an OpenTelemetry collector that receives the slow log as spans, \
          by OTLP over HTTP. If unset, no traces are sent",
     ),
+    key("trim.grace_ms", number(0, 315_360_000_000), Some("86400000")).help(
+        "Milliseconds for which a trim can be undone. After that, compaction may free the space of \
+         its events. Give all nodes the same value",
+    ),
 ];
 
 /// Keys of older versions: accepted, without effect, with a warning.

@@ -73,6 +73,7 @@ pub(crate) fn target(shared: &Shared, command: &AnyCommand) -> Target {
         }
         AnyCommand::EGroup(command) if group::only_reads(command) => Target::ReadAny,
         AnyCommand::EPSubFiltered(_) | AnyCommand::EGroup(_) => Target::Everything,
+        AnyCommand::EErase(_) | AnyCommand::ETrim(_) | AnyCommand::ERetain(_) => Target::Everything,
         AnyCommand::AclGenPass(_) => Target::Nothing,
         AnyCommand::AclDryRun(_) | AnyCommand::AclShare(_) | AnyCommand::CheckedHello(_) => {
             Target::Everything
@@ -183,6 +184,9 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
             | Target::Refused(_) => misled("EWRITE"),
         },
         AnyCommand::EGroup(command) => group::run(caller, command),
+        AnyCommand::EErase(_) | AnyCommand::ETrim(_) | AnyCommand::ERetain(_) => {
+            misled("a removal")
+        }
         AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
         AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),
         AnyCommand::AclShare(_) => acl::share(caller),

@@ -62,7 +62,10 @@ impl Denials {
             Refusal::StreamDenied { user, stream_id, .. } => {
                 (&self.streams, ("key", Object::Stream(stream_id.as_str().to_owned())), user)
             }
-            Refusal::StreamsDenied { user } | Refusal::EventDenied { user } => {
+            Refusal::StreamsDenied { user }
+            | Refusal::EventDenied { user }
+            | Refusal::EraseDenied { user, .. }
+            | Refusal::PrefixDenied { user, .. } => {
                 (&self.streams, ("key", Object::Command(command.name.to_owned())), user)
             }
             _ => return,

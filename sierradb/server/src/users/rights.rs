@@ -6,8 +6,8 @@
 
 use sierradb_io::{Io, mutant};
 use sierradb_protocol::command::{
-    AnyCommand, Command, EBackup, EGroup, ESub, EWrite, Entry, Memory, Pattern, PubSub,
-    ReadSources, Topic,
+    AnyCommand, Command, EBackup, EGroup, ESub, EWrite, Entry, EraseTarget, Memory, Pattern,
+    PubSub, ReadSources, Topic,
 };
 use sierradb_protocol::{Condition, Filter, Quoted, Refusal, Selector, StreamId};
 
@@ -26,7 +26,10 @@ pub(crate) fn judge(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Re
         return Ok(());
     }
     let entry = Entry::of_any(command);
-    judge_name(user, entry)?;
+    let is_erase = matches!(command, AnyCommand::EErase(_));
+    let as_append =
+        (is_erase && mutant!(io, erase_needs_only_write)).then(|| Entry::find(b"eappend"));
+    judge_name(user, as_append.flatten().unwrap_or(entry))?;
     // The lint above reports a new variant that is missing here.
     match command {
         AnyCommand::Base(command) => judge_streams(io, user, command),
@@ -38,6 +41,13 @@ pub(crate) fn judge(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Re
         AnyCommand::EPSubFiltered(it) => judge_filter(io, user, &it.filter),
         AnyCommand::EWrite(write) => judge_write(io, user, write),
         AnyCommand::EGroup(command) => judge_group(io, user, command),
+        AnyCommand::EErase(erase) => match &erase.target {
+            EraseTarget::Stream(stream_id) => stream(user, Access::Write, stream_id),
+            // The handler checks their streams, once it has found the events.
+            EraseTarget::Events(_) => Ok(()),
+        },
+        AnyCommand::ETrim(trim) => stream(user, Access::Write, &trim.stream_id),
+        AnyCommand::ERetain(command) => command.prefix().map_or(Ok(()), |it| judge_rule(user, it)),
         AnyCommand::AclDryRun(_)
         | AnyCommand::AclGenPass(_)
         | AnyCommand::AclShare(_)
@@ -66,6 +76,14 @@ fn judge_group(io: &Io, user: &User, command: &EGroup) -> Result<(), Refusal> {
         EGroup::Read(_) => Entry::find(b"eread").map_or(Ok(()), |it| judge_name(user, it)),
         _ => Ok(()),
     }
+}
+
+/// The user must be allowed to append to every stream that a retention rule can trim.
+fn judge_rule(user: &User, prefix: &str) -> Result<(), Refusal> {
+    if user.has_all_from(Access::Write, prefix.as_bytes()) {
+        return Ok(());
+    }
+    Err(Refusal::PrefixDenied { user: user.name.clone(), prefix: Quoted::new(prefix.as_bytes()) })
 }
 
 /// The user must be allowed to read every stream in which `filter` can match an event.

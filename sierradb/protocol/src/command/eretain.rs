@@ -1,0 +1,229 @@
+//! `ERETAIN`: retention rules.
+
+use std::time::Duration;
+
+use crate::args::{Args, Upper, set_once};
+use crate::command::arguments::{BYTES, COUNT, bounded};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
+use crate::command::suggest::{Place, unknown_option};
+use crate::command::table::AnyCommand;
+use crate::command::words::Words;
+use crate::limits::{POSITION_MAX, TIMESTAMP_MAX_MS};
+use crate::parse_error::ParseError;
+use crate::quote::Quoted;
+use crate::stream_id::StreamId;
+
+const PREFIX: Argument = Argument::new("prefix", Kind::String);
+
+const ADMIN: Spec = Spec { flags: &[Flag::Admin], group: "event", since: "0.6.0", ..BASE };
+
+pub(super) const SPEC: Spec = Spec {
+    name: "ERETAIN",
+    arity: -2,
+    summary: "Manages retention rules, which trim streams by age, length or size.",
+    examples: &[
+        "ERETAIN SET sensor- AGE 2592000000 DRYRUN",
+        "ERETAIN SET sensor- AGE 2592000000",
+        "ERETAIN LIST",
+        "ERETAIN DELETE sensor- UNDO",
+    ],
+    subcommands: &[
+        Spec {
+            name: "DELETE",
+            arity: -3,
+            summary: "Deletes a rule. UNDO also restores the trimmed events of its streams whose grace period has not ended.",
+            arguments: &[PREFIX, Argument::token("UNDO", "undo").optional()],
+            parse_any: Some(ERetain::parse_delete),
+            ..ADMIN
+        },
+        Spec { since: ADMIN.since, parse_any: Some(|_| Ok(ERetain::Help.into())), ..HELP },
+        Spec {
+            name: "LIST",
+            arity: 2,
+            summary: "Lists the rules, and the consumer groups that hold them back.",
+            parse_any: Some(|_| Ok(ERetain::List.into())),
+            ..ADMIN
+        },
+        Spec {
+            name: "SET",
+            arity: -3,
+            summary: "Creates or replaces the rule for the streams with a prefix. DRYRUN only counts the events that exceed it.",
+            arguments: &[
+                PREFIX,
+                Argument::option("AGE", "milliseconds", Kind::Integer),
+                COUNT,
+                BYTES,
+                Argument::token("DRYRUN", "dryrun").optional(),
+            ],
+            parse_any: Some(ERetain::parse_set),
+            ..ADMIN
+        },
+    ],
+    ..ADMIN
+};
+
+/// A subcommand of `ERETAIN`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ERetain {
+    /// Lists the subcommands.
+    Help,
+    /// Lists the rules.
+    List,
+    /// Creates the rule for a prefix, or replaces it.
+    Set(RetentionRule),
+    /// `SET … DRYRUN`: counts the events that exceed a rule, and stores nothing.
+    DryRun(RetentionRule),
+    /// Deletes the rule with this prefix.
+    Delete(String),
+    /// `DELETE … UNDO`: also takes back the trims of its streams that are not final.
+    Undo(String),
+}
+
+/// Limits for the streams with a prefix. An event is trimmed if it exceeds any of them. The server refuses a rule without
+/// a limit, and a limit of 0.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RetentionRule {
+    /// The literal start of the stream ids. It must not be empty.
+    pub prefix: String,
+    /// The longest time since the server appended an event.
+    pub age_ms: Option<u64>,
+    /// The most events of each stream.
+    pub count: Option<u64>,
+    /// The most bytes of content of all these streams in each partition.
+    pub bytes: Option<u64>,
+}
+
+impl RetentionRule {
+    /// A rule that has no limit yet.
+    pub fn new(prefix: impl Into<String>) -> Self {
+        Self { prefix: prefix.into(), age_ms: None, count: None, bytes: None }
+    }
+
+    /// Limits the age of events.
+    #[must_use]
+    pub fn age(self, age: Duration) -> Self {
+        Self { age_ms: Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)), ..self }
+    }
+
+    /// Limits the length of each stream.
+    #[must_use]
+    pub fn count(self, events: u64) -> Self {
+        Self { count: Some(events), ..self }
+    }
+
+    /// Limits the size in each partition.
+    #[must_use]
+    pub fn bytes(self, bytes: u64) -> Self {
+        Self { bytes: Some(bytes), ..self }
+    }
+}
+
+impl From<ERetain> for AnyCommand {
+    fn from(command: ERetain) -> Self {
+        Self::ERetain(command)
+    }
+}
+
+impl ERetain {
+    /// The prefix that it names, if any.
+    pub fn prefix(&self) -> Option<&str> {
+        match self {
+            Self::Help | Self::List => None,
+            Self::Set(rule) | Self::DryRun(rule) => Some(&rule.prefix),
+            Self::Delete(prefix) | Self::Undo(prefix) => Some(prefix),
+        }
+    }
+
+    fn parse_set(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        const OPTIONS: &[&str] = &["AGE", "COUNT", "BYTES", "DRYRUN"];
+        let (mut rule, mut dry_run) = (RetentionRule::new(prefix(args)?), None);
+        while let Some(word) = args.next_word() {
+            let (limit, option, max) = match Upper::of(&word).as_bytes() {
+                b"AGE" => (&mut rule.age_ms, "AGE", TIMESTAMP_MAX_MS),
+                b"COUNT" => (&mut rule.count, "COUNT", POSITION_MAX),
+                b"BYTES" => (&mut rule.bytes, "BYTES", POSITION_MAX),
+                b"DRYRUN" => {
+                    set_once(&mut dry_run, "DRYRUN", ())?;
+                    continue;
+                }
+                _ => return Err(unknown_option("ERETAIN SET", OPTIONS, &word, Place::Elsewhere)),
+            };
+            set_once(limit, option, bounded(args, option, 1, max)?)?;
+        }
+        rule.age_ms.or(rule.count).or(rule.bytes).ok_or(ParseError::RuleWithoutLimit)?;
+        Ok(if dry_run.is_some() { Self::DryRun(rule) } else { Self::Set(rule) }.into())
+    }
+
+    fn parse_delete(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let (prefix, mut undo) = (prefix(args)?, None);
+        while let Some(word) = args.next_word() {
+            if !word.eq_ignore_ascii_case(b"UNDO") {
+                return Err(unknown_option("ERETAIN DELETE", &["UNDO"], &word, Place::Elsewhere));
+            }
+            set_once(&mut undo, "UNDO", ())?;
+        }
+        Ok(if undo.is_some() { Self::Undo(prefix) } else { Self::Delete(prefix) }.into())
+    }
+
+    pub(crate) fn encode(&self, words: &mut Words) {
+        let (name, last) = match self {
+            Self::Help => ("HELP", None),
+            Self::List => ("LIST", None),
+            Self::Set(_) => ("SET", None),
+            Self::DryRun(_) => ("SET", Some("DRYRUN")),
+            Self::Delete(_) => ("DELETE", None),
+            Self::Undo(_) => ("DELETE", Some("UNDO")),
+        };
+        words.keyword(name);
+        self.prefix().iter().for_each(|prefix| words.text(prefix));
+        if let Self::Set(rule) | Self::DryRun(rule) = self {
+            words.option("AGE", rule.age_ms);
+            words.option("COUNT", rule.count);
+            words.option("BYTES", rule.bytes);
+        }
+        last.into_iter().for_each(|word| words.keyword(word));
+    }
+}
+
+fn prefix(args: &mut Args<'_>) -> Result<String, ParseError> {
+    let word = args.word()?;
+    let prefix = StreamId::from_bytes(word.to_bytes()).map(|it| it.as_str().to_owned());
+    prefix.map_err(|_invalid| ParseError::InvalidRulePrefix { word: Quoted::new(&word) })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::test_support::{parsed_any, refused, words};
+
+    #[test]
+    fn each_subcommand_is_encoded_as_it_is_parsed() {
+        for line in [
+            "ERETAIN HELP",
+            "ERETAIN LIST",
+            "ERETAIN SET a- AGE 1 COUNT 2 BYTES 3",
+            "ERETAIN SET a- COUNT 2 DRYRUN",
+            "ERETAIN DELETE UNDO",
+            "ERETAIN DELETE a- UNDO",
+        ] {
+            assert_eq!(parsed_any(line).to_args(), words(line));
+        }
+    }
+
+    #[test]
+    fn an_error_names_the_argument() {
+        for (line, error) in [
+            ("ERETAIN SET a-", "needs a limit"),
+            ("ERETAIN SET a- DRYRUN", "needs a limit"),
+            ("ERETAIN SET '' AGE 1", "invalid prefix ''"),
+            ("ERETAIN SET a- AGE 30d", "invalid AGE '30d'"),
+            ("ERETAIN SET a- COUNT 0", "invalid COUNT '0'"),
+            ("ERETAIN SET a- BYTES 1 BYTES 2", "bytes already specified"),
+            ("ERETAIN SET a- COUNT 1 DRY_RUN", "did you mean DRYRUN?"),
+            ("ERETAIN DELETE a- b-", "unknown option 'b-'"),
+        ] {
+            assert!(refused(line).contains(error), "{line}: {}", refused(line));
+        }
+    }
+}

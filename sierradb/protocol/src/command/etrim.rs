@@ -1,0 +1,130 @@
+//! `ETRIM`.
+
+use uuid::Uuid;
+
+use crate::args::{Args, Upper, set_once};
+use crate::command::arguments::{PARTITION_KEY, STREAM_ID, bounded};
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
+use crate::command::suggest::{Place, unknown_option};
+use crate::command::table::AnyCommand;
+use crate::command::words::Words;
+use crate::limits::POSITION_MAX;
+use crate::parse_error::ParseError;
+use crate::stream_id::StreamId;
+
+pub(super) const SPEC: Spec = Spec {
+    name: "ETRIM",
+    arity: -3,
+    flags: &[Flag::Admin, Flag::Repeatable],
+    group: "event",
+    since: "0.6.0",
+    summary: "Removes the oldest events of a stream, or restores them during the grace period.",
+    examples: &["ETRIM user-123 BEFORE 1", "ETRIM user-123 UNDO"],
+    arguments: &[
+        STREAM_ID,
+        Argument::new(
+            "action",
+            Kind::OneOf(&[
+                Argument::new("version", Kind::Integer).behind("BEFORE"),
+                Argument::token("UNDO", "undo"),
+            ]),
+        ),
+        PARTITION_KEY,
+    ],
+    parse_any: Some(ETrim::parse),
+    ..BASE
+};
+
+/// `ETRIM`: moves the first version of a stream. The reply is that version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ETrim {
+    /// The stream.
+    pub stream_id: StreamId,
+    /// The change.
+    pub action: TrimAction,
+    /// The partition key. Without one, the stream has its default key.
+    pub partition_key: Option<Uuid>,
+}
+
+/// The change that an [`ETrim`] makes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TrimAction {
+    /// Trims the events before this version, which is at most the last version plus one.
+    Before(u64),
+    /// Restores all trimmed events whose grace period has not ended.
+    Undo,
+}
+
+impl ETrim {
+    /// Trims the events before `version`.
+    pub fn before(stream_id: StreamId, version: u64) -> Self {
+        Self { stream_id, action: TrimAction::Before(version), partition_key: None }
+    }
+
+    /// Takes back the trims that are not final.
+    pub fn undo(stream_id: StreamId) -> Self {
+        Self { stream_id, action: TrimAction::Undo, partition_key: None }
+    }
+
+    /// Sets the partition key.
+    #[must_use]
+    pub fn partition_key(self, key: Uuid) -> Self {
+        Self { partition_key: Some(key), ..self }
+    }
+
+    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        const OPTIONS: &[&str] = &["BEFORE", "UNDO", "PARTITION_KEY"];
+        let stream_id = args.stream_id()?;
+        let (mut action, mut partition_key) = (None, None);
+        while let Some(word) = args.next_word() {
+            match Upper::of(&word).as_bytes() {
+                b"BEFORE" | b"UNDO" if action.is_some() => return Err(ParseError::TrimAction),
+                b"BEFORE" => {
+                    action = Some(TrimAction::Before(bounded(args, "BEFORE", 0, POSITION_MAX)?));
+                }
+                b"UNDO" => action = Some(TrimAction::Undo),
+                b"PARTITION_KEY" => {
+                    let key = args.uuid("PARTITION_KEY", "partition key")?;
+                    set_once(&mut partition_key, "PARTITION_KEY", key)?;
+                }
+                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, Place::Elsewhere)),
+            }
+        }
+        let action = action.ok_or(ParseError::TrimAction)?;
+        Ok(AnyCommand::ETrim(Self { stream_id, action, partition_key }))
+    }
+
+    pub(crate) fn encode(&self, words: &mut Words) {
+        words.bytes(self.stream_id.to_bytes());
+        match self.action {
+            TrimAction::Before(version) => words.option("BEFORE", Some(version)),
+            TrimAction::Undo => words.keyword("UNDO"),
+        }
+        words.option("PARTITION_KEY", self.partition_key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::test_support::{KEY, parsed_any, refused, words};
+
+    #[test]
+    fn both_forms_are_encoded_as_they_are_parsed() {
+        for line in ["ETRIM UNDO BEFORE 0", &format!("ETRIM a UNDO PARTITION_KEY {KEY}")] {
+            assert_eq!(parsed_any(line).to_args(), words(line));
+        }
+    }
+
+    #[test]
+    fn an_error_names_the_argument() {
+        for (line, error) in [
+            ("ETRIM a 5", "unknown option '5'"),
+            ("ETRIM a BEFORE -1", "invalid BEFORE '-1'"),
+            ("ETRIM a BEFORE 5 UNDO", "exactly one of"),
+            (&format!("ETRIM a PARTITION_KEY {KEY}"), "exactly one of"),
+        ] {
+            assert!(refused(line).contains(error), "{line}: {}", refused(line));
+        }
+    }
+}
