@@ -160,6 +160,7 @@ impl Node {
             agreed_features: Mutex::default(),
             link,
         });
+        shared.decide_on_salts();
         logs.into_iter().for_each(|log| shared.run_replica(log));
         for bucket in buckets {
             shared.mind("follow", bucket.into(), Arc::clone(&shared).follow_when_needed(bucket));
@@ -318,6 +319,7 @@ impl Shared {
         }
         *lock(&self.layout) = Arc::new(Layout::new(table.clone()));
         self.greeting().set_table(table);
+        self.decide_on_salts();
         if !trust.is_member() {
             self.io.mark(site!("node.removed"));
             self.dismissed.cancel();

@@ -68,6 +68,8 @@ pub use base::note;
 pub use base::options::{DatabaseOptions, Preallocate};
 #[doc(hidden)]
 pub use base::order::{ClosedBucket, Horizon};
+#[doc(hidden)]
+pub use base::removal;
 pub use base::search::{Matches, Search};
 pub use base::stats::{
     BucketStats, CacheStats, DamagedPlace, IndexStats, ScrubStats, Stats, StreamCacheStats,

@@ -1,8 +1,9 @@
 //! An open data directory: its lock, its buckets and its background tasks.
 //!
 //! [`Store::open`] locks the directory, loads or creates the manifest, checks that no log has lost segments, and
-//! recovers all buckets in parallel. It then starts the log writers and four background tasks: sealing and checkpoints,
-//! disk space, index merges, and the scrub. A single-node store opens every bucket. In a cluster it opens only the
+//! recovers all buckets in parallel. It then starts the log writers and six background tasks: sealing and checkpoints,
+//! disk space, index merges, the scrub, redaction and compaction.
+//! A single-node store opens every bucket. In a cluster it opens only the
 //! replicas that this node holds, and can add and remove them while it runs.
 //!
 //! [`Store::close`] stops admitting appends, waits a bounded time for those in flight, and stops the tasks. Dropping a
@@ -11,7 +12,7 @@
 //! Invariants:
 //! - Partition `p` belongs to bucket `p % bucket_count`.
 //! - No writer or background task starts before every bucket has recovered.
-//! - The log writers and the four background tasks each hold the directory lock until they end, so another process
+//! - The log writers and the six background tasks each hold the directory lock until they end, so another process
 //!   cannot open the directory while one of them may still write.
 
 use std::borrow::Cow;
@@ -39,7 +40,9 @@ use crate::directory::data_dir::{self, bucket_dir, locked};
 use crate::directory::log_ends::{self, Ends};
 use crate::directory::manifest::{Manifest, raise_transaction_limit};
 use crate::index::lookup::damage_notes;
-use crate::maintain::{Indexes, Maintenance, Notes, Scrub, SpaceWatch};
+use crate::maintain::{
+    Indexes, Maintenance, Notes, Scrub, SpaceWatch, keep_compacting, keep_redacting,
+};
 use crate::recovery;
 use crate::recovery::open::{Recovered, RecoverySettings};
 use crate::replica::{Members, ReplicaLog};
@@ -49,6 +52,7 @@ mod features;
 pub(crate) mod folders;
 mod launcher;
 pub(crate) mod ordered;
+mod removal;
 mod replicas;
 mod search;
 mod stream_count;
@@ -174,6 +178,11 @@ impl Store {
         helpers.push(dedicated("space", locked(&lock, space.run(stop.clone()))));
         helpers.push(dedicated("index", locked(&lock, indexes.clone().run(stop.clone()))));
         helpers.push(dedicated("scrub", locked(&lock, scrub.clone().run(stop.clone()))));
+        let redaction = keep_redacting(io.clone(), feed.clone(), buckets.clone(), stop.clone());
+        helpers.push(dedicated("redact", locked(&lock, redaction)));
+        let compacted = (buckets.clone(), options.min_free_bytes);
+        let compaction = keep_compacting(io.clone(), feed.clone(), compacted, stop.clone());
+        helpers.push(dedicated("compact", locked(&lock, compaction)));
         let threads = options.write_threads.unwrap_or(buckets.len());
         let writers = start_writers(&io, writers, threads, &lock);
         let all = || buckets.each().map(|open| open.bucket.clone()).collect();
@@ -406,6 +415,7 @@ async fn prepare(
         block_bytes: options.cache_block_bytes,
     }));
     let (held, members) = held_buckets(&io, &dir, settings.bucket_count, holding).await?;
+    feed.set_salting(members.is_none());
     let ends = Ends::load(&io, &dir, &held).await?;
     let is_sole = |members: &Members, id| members.voters.get(&id).is_some_and(|it| it.len() <= 1);
     let is_alone = |id: &u16| members.as_ref().is_none_or(|members| is_sole(members, *id));

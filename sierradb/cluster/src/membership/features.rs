@@ -140,6 +140,23 @@ impl Shared {
         }
     }
 
+    /// Turns salts on once all nodes have said that they know them, and off when one says that it does not. An older leader
+    /// would take the retry of a salted append for a different append.
+    pub(crate) fn decide_on_salts(&self) {
+        let layout = self.layout();
+        let others = layout.table.rows.iter().map(Row::node).filter(|node| *node != self.id());
+        let known: Vec<_> = others
+            .map(|node| {
+                self.greetings().get(&node).map(|it| it.supports(Feature::Redaction.into()))
+            })
+            .collect();
+        if known.contains(&Some(false)) {
+            self.database.set_salting(false);
+        } else if !known.contains(&None) {
+            self.database.set_salting(true);
+        }
+    }
+
     /// Whether the sender of `greeting` has all features that are enabled here.
     pub(crate) fn is_supported_by(&self, greeting: &Greeting) -> bool {
         greeting.supports(self.database.features())

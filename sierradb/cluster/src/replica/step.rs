@@ -250,6 +250,11 @@ impl Replica {
         self.finish(effects);
     }
 
+    /// Drops all applied entries from memory. Later sends read them from disk.
+    pub(crate) fn drop_applied(&mut self) {
+        self.node.mut_store().drop_applied();
+    }
+
     /// Tells the others what is committed, if this replica leads and they do not know. New entries say it, too: with some
     /// about to leave, messages of their own would be in vain.
     pub(crate) fn tell_commit(&mut self, effects: &mut Vec<Effect>) {

@@ -60,6 +60,10 @@ pub(crate) struct Driver {
     check: LeaderCheck,
     /// Ticks for which the last failed read for another replica still counts, and the entry that it failed at.
     blocked: (u32, u64),
+    /// The rounds of redaction after which the entries in memory were dropped.
+    redaction_rounds: u64,
+    /// Whether one of them has ended since the last read from disk.
+    is_fetch_stale: bool,
 }
 
 /// Whether this node can do what a leader must.
@@ -132,6 +136,8 @@ impl Driver {
             deferred: DeferredAppends::default(),
             check: LeaderCheck::default(),
             blocked: (0, 0),
+            redaction_rounds: 0,
+            is_fetch_stale: false,
         }
     }
 
@@ -143,7 +149,8 @@ impl Driver {
         let mut next_tick = io.clock().now() + TICK;
         let mut tick = io.clock().sleep_until(next_tick);
         loop {
-            match self.next_event(&stop, &mut tick).await {
+            let event = self.next_event(&stop, &mut tick).await;
+            match self.drop_erased(event) {
                 Event::Stop => break,
                 Event::Tick => {
                     // Ticks that were missed, while the machine slept, say, are not made up for.
@@ -215,6 +222,26 @@ impl Driver {
         }
         self.handle.log.follow();
         self.handle.set_status(Status { applied: self.status.applied, ..Status::default() });
+    }
+
+    /// Makes sure that no replica gets content from memory that this one has redacted.
+    fn drop_erased(&mut self, event: Event) -> Event {
+        let (log, before) = (&self.handle.log, self.redaction_rounds);
+        self.redaction_rounds = log.redaction_rounds();
+        if self.redaction_rounds != before && !mutant!(self.io, raft_keeps_erased) {
+            self.replica.drop_applied();
+            self.is_fetch_stale = true;
+        }
+        match event {
+            Event::Fetched((wanted, entries)) if self.is_fetch_stale => {
+                self.is_fetch_stale = false;
+                Event::Fetched((
+                    wanted,
+                    entries.into_iter().map(|it| log.without_erased(it)).collect(),
+                ))
+            }
+            event => event,
+        }
     }
 
     /// Spares this replica from now on. The one before it gets what it is owed.

@@ -128,6 +128,14 @@ impl LogStorage {
         }
     }
 
+    /// Drops all applied entries from memory, because they may hold erased content.
+    pub(crate) fn drop_applied(&mut self) {
+        while let Some(first) = self.ring.pop_front_if(|first| first.index <= self.applied) {
+            self.ring_bytes -= size_of_entry(&first);
+        }
+        self.fetched.clear();
+    }
+
     /// What is to be read from disk since the last call.
     pub(crate) fn take_wanted(&mut self) -> Vec<Wanted> {
         std::mem::take(self.wanted.get_mut())

@@ -145,6 +145,7 @@ impl Shared {
             Ok(_) => self.greetings().insert(peer, greeting),
             Err(_) => self.greetings().remove(&peer),
         };
+        self.decide_on_salts();
     }
 
     /// Goes by the table that was noted last, if that is news. `peers` were trusted before: they are told, and say again

@@ -7,6 +7,7 @@
 //! Invariants:
 //! - The comparison covers the partition key, the number of events, and each event's id, stream, name, payload,
 //!   metadata and extensions. Expected versions are not compared.
+//! - The content of a redacted event is not compared, because the outcome would confirm a guess.
 //! - A timestamp is compared only if the retry supplies one. The original must then have supplied the same one.
 
 use sierradb_io::MutantFlag;
@@ -34,6 +35,8 @@ pub(crate) struct Bugs {
     pub(crate) ignores_metadata: MutantFlag,
     /// One of them may have more events.
     pub(crate) ignores_rest: MutantFlag,
+    /// A salted transaction differs from its retry.
+    pub(crate) compares_salt: MutantFlag,
 }
 
 /// Compares `transaction` with the stored `frame`.
@@ -55,12 +58,14 @@ pub(crate) fn compare(
         let event = event?;
         let stored_time =
             (!event.flags.contains(EventFlags::TIMESTAMP_ASSIGNED)).then_some(event.timestamp_ns);
+        let has_same_content = event.payload == draft.payload
+            && (event.metadata == draft.metadata || bugs.ignores_metadata.is_on())
+            && event.extensions == draft.extensions;
         let same = event.event_id == draft.event_id
             && event.stream_id == draft.stream_id.as_bytes()
             && event.name == draft.event_name.as_bytes()
-            && event.payload == draft.payload
-            && (event.metadata == draft.metadata || bugs.ignores_metadata.is_on())
-            && event.extensions == draft.extensions
+            && (event.flags.contains(EventFlags::REDACTED) || has_same_content)
+            && !(bugs.compares_salt.is_on() && event.salt.is_some())
             && same_time(draft, stored_time);
         if !same {
             return Ok(Identity::Different);

@@ -25,6 +25,7 @@ pub(crate) mod idempotency;
 pub(crate) mod overlay;
 pub(crate) mod planned;
 pub(crate) mod planner;
+pub(crate) mod salts;
 #[cfg(test)]
 pub(crate) mod testing;
 pub(crate) mod version_check;

@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 use uuid::Uuid;
 
 use crate::base::event::{AppendResult, AppendedEvent};
+use crate::base::extension::Salt;
 use crate::base::transaction::{EventDraft, IdOrigin};
 use crate::index::lookup::StreamPlace;
 use crate::index::secondary::terms::Terms;
@@ -31,6 +32,7 @@ pub(crate) struct Planned {
     pub(crate) terms: Terms,
     /// Bytes of its body.
     pub(crate) body_len: u32,
+    pub(crate) salt: Option<Salt>,
     /// Its events, if one has an id that the caller gave: a retry is compared with them. Else none.
     pub(crate) given: Vec<EventDraft>,
 }
@@ -52,9 +54,9 @@ pub(crate) struct PlannedEvent {
 
 impl Planned {
     /// Bytes of the body of an entry with these events.
-    pub(crate) fn body_len(drafts: &[EventDraft]) -> u32 {
+    pub(crate) fn body_len(drafts: &[EventDraft], salt_len: usize) -> u32 {
         let lens = drafts.iter().map(|draft| event_ref(draft, 0, 0).encoded_len());
-        let len = lens.fold(TRANSACTION_HEADER_LEN, usize::saturating_add);
+        let len = lens.fold(TRANSACTION_HEADER_LEN + salt_len, usize::saturating_add);
         u32::try_from(len).expect("the limit of a transaction is far below 4 GiB")
     }
 
@@ -69,7 +71,13 @@ impl Planned {
 
     /// Appends its body to `out`; `drafts` are its events.
     pub(crate) fn put_body(&self, drafts: &[EventDraft], out: &mut Vec<u8>) {
-        put_transaction(out, self.partition_key, self.append_time_ns, self.encoded(drafts));
+        put_transaction(
+            out,
+            self.partition_key,
+            self.append_time_ns,
+            self.salt,
+            self.encoded(drafts),
+        );
     }
 
     fn encoded<'a>(&'a self, drafts: &'a [EventDraft]) -> impl Iterator<Item = NewEventRef<'a>> {

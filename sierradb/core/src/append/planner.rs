@@ -34,9 +34,11 @@ use self::earlier::Earlier;
 use super::idempotency::{self, Identity};
 use super::overlay::{Head, OverlaidHead, Overlay, StreamName};
 use super::planned::{Planned, PlannedEvent};
+use super::salts::Salts;
 use super::version_check::{Judgement, Standing, current, judge};
 use crate::base::error::{AppendError, ReadError};
 use crate::base::event::AppendResult;
+use crate::base::extension::SALT_LEN;
 use crate::base::hash::{event_id_hash, stream_hash};
 use crate::base::order::OrderClock;
 use crate::base::transaction::{EventDraft, IdOrigin, Transaction};
@@ -146,6 +148,7 @@ pub(crate) struct Planner {
     committed_index: u64,
     hash_seed: u64,
     overlay: Overlay,
+    pub(crate) salts: Option<Salts>,
     pub(crate) bugs: Bugs,
 }
 
@@ -207,6 +210,7 @@ impl Planner {
             committed_index: end.last_index,
             hash_seed,
             overlay: Overlay::new(hash_seed),
+            salts: None,
             bugs: Bugs::default(),
         }
     }
@@ -565,7 +569,8 @@ impl Planner {
         let drafts = &transaction.events;
         assert_eq!(drafts.len(), events.len(), "each event has its number");
         let count = u16::try_from(drafts.len()).expect("transactions are bounded when made");
-        let body_len = Planned::body_len(drafts);
+        let salt = self.salts.as_mut().and_then(|salts| salts.next(transaction));
+        let body_len = Planned::body_len(drafts, salt.map_or(0, |_| SALT_LEN));
         let append_time_ns = self.clock.next(now_ns);
         let index = self.next_index;
         self.next_index += 1;
@@ -592,6 +597,7 @@ impl Planner {
             append_time_ns,
             events,
             body_len,
+            salt,
             given: Vec::new(),
         }
     }

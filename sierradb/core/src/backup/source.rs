@@ -86,7 +86,9 @@ impl Database {
             found => (place, found),
         };
         let (file, end) = found.ok_or_else(|| place.lacks("the log ends before this position"))?;
-        read_frames(file.as_ref(), place, end).await
+        bucket.load_removals().await?;
+        let frames = read_frames(file.as_ref(), place, end).await?;
+        Ok(Frames { bytes: bucket.stored_without_erased(frames.bytes), ..frames })
     }
 
     fn open_bucket(&self, bucket_id: u16) -> Result<Arc<Bucket>, ReadError> {

@@ -50,6 +50,11 @@ impl EventRecord {
     pub fn tags(&self) -> impl Iterator<Item = &[u8]> {
         extension::tags(&self.extensions)
     }
+
+    /// Whether the event was erased. It then has no payload, no metadata and no tags.
+    pub fn is_erased(&self) -> bool {
+        self.extensions == extension::ERASED_MARKER
+    }
 }
 
 /// A stored event that borrows from the read buffer. An [`EventVisitor`] receives events in this form.
@@ -88,6 +93,16 @@ impl<'a> EventRef<'a> {
     pub fn tags(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         extension::tags(self.extensions)
     }
+
+    /// As [`EventRecord::is_erased`].
+    pub fn is_erased(&self) -> bool {
+        self.extensions == extension::ERASED_MARKER
+    }
+
+    /// Returns the event with `marker` in place of its content.
+    pub(crate) fn without_content(&self, marker: &'static [u8]) -> Self {
+        Self { metadata: &[], payload: &[], extensions: marker, ..*self }
+    }
 }
 
 impl EventRef<'_> {
@@ -112,7 +127,12 @@ impl EventRef<'_> {
             event_name: part(self.event_name),
             metadata: part(self.metadata),
             payload: part(self.payload),
-            extensions: part(self.extensions),
+            extensions: match self.extensions {
+                extension::ERASED_MARKER | extension::COMPACTED_MARKER => {
+                    Bytes::from_static(extension::ERASED_MARKER)
+                }
+                stored => part(stored),
+            },
         }
     }
 }

@@ -31,6 +31,21 @@ const ENCRYPTION: u16 = 0x4006;
 /// Bytes before a value.
 const HEADER_LEN: usize = 4;
 
+/// The random bytes of a transaction.
+pub(crate) type Salt = [u8; 4];
+
+/// The type (0x13) and the length of the extension that holds a [`Salt`]. Only the log has it, and readers never see it.
+pub(crate) const SALT_HEADER: [u8; HEADER_LEN] = [0x13, 0, 4, 0];
+
+/// The length of that extension.
+pub(crate) const SALT_LEN: usize = HEADER_LEN + size_of::<Salt>();
+
+/// The extensions that readers get for an erased event: the type 0x14 without a value. It is never stored.
+pub(crate) const ERASED_MARKER: &[u8] = &[0x14, 0, 0, 0];
+
+/// The same for an event whose content a compaction has dropped. It never leaves the store.
+pub(crate) const COMPACTED_MARKER: &[u8] = &[0x15, 0, 0, 0];
+
 /// One optional field of an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -312,6 +327,21 @@ pub(crate) fn transaction_id(extensions: &[u8]) -> Result<Option<Uuid>, Extensio
     let (kind, len) = (TRANSACTION_ID, value.len());
     let id = Uuid::from_slice(value);
     id.map(Some).map_err(|_| ExtensionError::Length { kind, len, min: 16, max: 16 })
+}
+
+/// The encoded extension that holds the transaction id, or nothing.
+pub(crate) fn transaction_id_entry(extensions: &[u8]) -> &[u8] {
+    let mut rest = extensions;
+    let mut encoded = entries(extensions).map_while(|entry| {
+        let Entry { kind, value } = entry.ok()?;
+        Some((kind, rest.split_off(..HEADER_LEN + value.len())?))
+    });
+    encoded.find(|(kind, _)| *kind == TRANSACTION_ID).unwrap_or_default().1
+}
+
+/// Whether a salt after `extensions` keeps their types ascending.
+pub(crate) fn may_end_with_salt(extensions: &[u8]) -> bool {
+    entries(extensions).all(|entry| entry.is_ok_and(|entry| entry.kind <= TRANSACTION_ID))
 }
 
 fn find(extensions: &[u8], kind: u16) -> Result<Option<&[u8]>, ExtensionError> {

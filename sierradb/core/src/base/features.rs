@@ -19,12 +19,23 @@ pub enum Feature {
     Groups,
     /// Logs contain the users that all nodes share.
     Users,
+    /// Logs contain tombstones and redacted events, and segments can be compacted.
+    Redaction,
+    /// Logs contain trims and retention rules, and segments can be compacted.
+    Trim,
 }
 
 impl Feature {
     /// All features of this release.
-    pub const ALL: [Self; 5] =
-        [Self::Notes, Self::Order, Self::BraceKeys, Self::Groups, Self::Users];
+    pub const ALL: [Self; 7] = [
+        Self::Notes,
+        Self::Order,
+        Self::BraceKeys,
+        Self::Groups,
+        Self::Users,
+        Self::Redaction,
+        Self::Trim,
+    ];
 
     /// Its name in the manifest and in messages.
     pub const fn name(self) -> &'static str {
@@ -34,6 +45,8 @@ impl Feature {
             Self::BraceKeys => "brace-keys",
             Self::Groups => "groups",
             Self::Users => "users",
+            Self::Redaction => "redaction",
+            Self::Trim => "trim",
         }
     }
 
@@ -64,6 +77,11 @@ impl Features {
     /// Whether it has `feature`.
     pub fn contains(self, feature: Feature) -> bool {
         self.0 & feature.bit() != 0
+    }
+
+    /// Whether events may have been erased or trimmed.
+    pub fn allow_removals(self) -> bool {
+        self.contains(Feature::Redaction) || self.contains(Feature::Trim)
     }
 
     /// The features that either set has.

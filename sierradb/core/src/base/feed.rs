@@ -7,12 +7,12 @@
 //! In a cluster other nodes may have more than this one: those who follow a partition wait for either.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use sierradb_protocol::PartitionId;
 use tokio::sync::Notify;
 
-use super::features::Features;
+use super::features::{Feature, Features};
 use super::note::count_with_hidden;
 use super::order::OrderClock;
 
@@ -25,6 +25,11 @@ pub(crate) struct Feed {
     pub(crate) clock: Arc<OrderClock>,
     /// The bits of the [`Features`] that the manifest on disk requires.
     features: AtomicU32,
+    /// The number of partitions that are not hidden.
+    visible_count: u16,
+    /// Notified when a feature is enabled, and when a note is committed that may be a removal.
+    pub(crate) noted: Notify,
+    is_salting: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -42,12 +47,16 @@ impl Feed {
             any: Notify::new(),
             clock: Arc::default(),
             features: AtomicU32::new(0),
+            visible_count: partition_count,
+            noted: Notify::new(),
+            is_salting: AtomicBool::new(false),
         }
     }
 
     /// The feed of a database with these counts. It also has the hidden partitions, if there can be any.
     pub(crate) fn with_hidden(partition_count: u16, bucket_count: u16) -> Self {
-        Self::new(count_with_hidden(partition_count, bucket_count).unwrap_or(partition_count))
+        let all = count_with_hidden(partition_count, bucket_count).unwrap_or(partition_count);
+        Self { visible_count: partition_count, ..Self::new(all) }
     }
 
     /// The features that are durably enabled.
@@ -57,6 +66,27 @@ impl Feed {
 
     pub(crate) fn add_features(&self, features: Features) {
         self.features.fetch_or(features.0, Ordering::AcqRel);
+        self.noted.notify_waiters();
+    }
+
+    /// Waits until events may be erased or trimmed.
+    pub(crate) async fn removals_enabled(&self) {
+        loop {
+            let noted = self.noted.notified();
+            if self.features().allow_removals() {
+                return;
+            }
+            noted.await;
+        }
+    }
+
+    /// Whether new transactions get a salt. Every release that knows notes also knows salts.
+    pub(crate) fn is_salting(&self) -> bool {
+        self.is_salting.load(Ordering::Relaxed) || self.features().contains(Feature::Notes)
+    }
+
+    pub(crate) fn set_salting(&self, is_on: bool) {
+        self.is_salting.store(is_on, Ordering::Relaxed);
     }
 
     /// The watermark; 0 for a partition that does not exist.
@@ -110,6 +140,9 @@ impl Feed {
     pub(crate) fn wake(&self, partition: PartitionId) {
         if let Some(cell) = self.cell(partition) {
             cell.raised.notify_waiters();
+        }
+        if partition.get() >= self.visible_count && self.features().allow_removals() {
+            self.noted.notify_waiters();
         }
     }
 

@@ -481,3 +481,54 @@ pub const BACKUP_MOMENTS: usize = 256;
 
 /// Longest list of a backup's moments, or of a restored directory's partitions, that is read.
 pub const MAX_CATALOG_BYTES: usize = 8 << 20;
+
+/// The most events that one removal note lists. A larger removal takes several notes.
+pub(crate) const MAX_NOTE_TARGETS: usize = 16_384;
+
+/// The part of the transaction limit that a removal note leaves for its name and metadata.
+pub(crate) const NOTE_RESERVE_BYTES: u64 = 800;
+
+/// The highest sequence that a removal may name. A note or file with a higher one counts as corrupt.
+pub(crate) const MAX_REMOVABLE_SEQUENCE: u64 = (1 << 48) - 1;
+
+/// Trims begin their grace period in batches, at most this many per period. A trim waits for the next batch.
+pub(crate) const GRACE_STEPS: u32 = 1024;
+
+/// The most batches of undoable trims. Further trims join the newest batch, whose grace period begins again.
+pub(crate) const MAX_TRIM_BATCHES: usize = 2048;
+
+/// The progress of a grace period is saved at least this often. A restart can extend the period by as much.
+pub(crate) const GRACE_SAVE_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// The salts that a bucket draws from the operating system at a time.
+pub(crate) const SALTS_PER_DRAW: usize = 256;
+
+/// The most events of one bucket that are redacted in one round. Other buckets have their turn before the next one.
+pub(crate) const REDACTION_BATCH_EVENTS: usize = 65_536;
+
+/// Redaction pauses to overwrite no more than this on average.
+pub(crate) const REDACTION_BYTES_PER_SECOND: u64 = 64 << 20;
+
+/// No round of redaction needs a longer journal. A longer file counts as corrupt.
+pub(crate) const MAX_JOURNAL_BYTES: usize = 512 * REDACTION_BATCH_EVENTS;
+
+/// How often failed redactions are retried, and segments are checked for compaction.
+pub(crate) const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The bitmaps of a bucket are saved less often the larger they are, to write no more than this on average.
+pub(crate) const REMOVALS_SAVE_BYTES_PER_SECOND: u64 = 64 << 10;
+
+/// A segment is compacted once that would free this share of its data.
+pub(crate) const COMPACTION_SHARE_PERCENT: u64 = 25;
+
+/// The trimmed events, and the others, that are read to estimate that share.
+pub(crate) const COMPACTION_SAMPLES: u64 = 32;
+
+/// Compaction pauses to process no more of a log than this.
+pub(crate) const COMPACTION_BYTES_PER_SECOND: u64 = 32 << 20;
+
+/// The work between two pauses of a compaction.
+pub(crate) const COMPACTION_STEP_BYTES: u64 = 512 << 10;
+
+/// The most frame bytes in a block of a compacted segment. A larger frame gets a block of its own.
+pub(crate) const COMPACTED_BLOCK_BYTES: u64 = 64 << 10;

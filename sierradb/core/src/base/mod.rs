@@ -8,6 +8,7 @@
 //! - `feed` holds the watermark of each partition and wakes the tasks that wait for it.
 //! - `order` is the clock for append times, `note` the records that the server writes for itself, and `features` the
 //!   flags for data that older releases do not understand.
+//! - `removal` encodes the notes that erase and trim events. `varint` and `envelope` are parts of binary formats.
 //! - `membership` encodes the voters and learners of a bucket.
 //! - `hash` computes the seeded hashes that indexes use, `lines` is the checksummed text format of small files, and
 //!   `sorted` compares many items in less than quadratic time.
@@ -17,6 +18,7 @@
 //! - A `Transaction` is validated when it is built. Checks that depend on the database belong to `append`.
 //! - A watermark never falls. It rises only after its events are durable and indexed.
 
+pub(crate) mod envelope;
 pub(crate) mod error;
 pub(crate) mod event;
 pub(crate) mod extension;
@@ -30,7 +32,9 @@ pub(crate) mod membership;
 pub mod note;
 pub(crate) mod options;
 pub(crate) mod order;
+pub mod removal;
 pub(crate) mod search;
 pub(crate) mod sorted;
 pub(crate) mod stats;
 pub(crate) mod transaction;
+pub(crate) mod varint;

@@ -39,11 +39,22 @@ pub enum NoteStream {
     Progress,
     /// In bucket 0: the users that all nodes share. The payloads contain password hashes.
     Users,
+    /// In every bucket: [erasures and trims](super::removal).
+    Removals,
+    /// In bucket 0: the retention rules.
+    Retention,
 }
 
 impl NoteStream {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Features, Self::Groups, Self::Progress, Self::Ticks, Self::Users];
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Features,
+        Self::Groups,
+        Self::Progress,
+        Self::Removals,
+        Self::Retention,
+        Self::Ticks,
+        Self::Users,
+    ];
 
     /// Its stream id.
     #[expect(clippy::missing_panics_doc, reason = "the names are valid")]
@@ -54,6 +65,8 @@ impl NoteStream {
             Self::Groups => "groups",
             Self::Progress => "progress",
             Self::Users => "users",
+            Self::Removals => "removals",
+            Self::Retention => "retention",
         };
         StreamId::new(name).expect("the name is short and not empty")
     }
@@ -106,8 +119,19 @@ pub(crate) fn tick(io: &Io, bucket_id: u16) -> Transaction {
 /// If `name` is not a valid event name.
 pub fn new(
     io: &Io,
+    place: (u16, NoteStream),
+    content: (&str, Bytes),
+    expected: ExpectedVersion,
+) -> Transaction {
+    with_metadata(io, place, content, Bytes::new(), expected)
+}
+
+/// As [`new`], with metadata.
+pub(crate) fn with_metadata(
+    io: &Io,
     (bucket_id, stream): (u16, NoteStream),
     (name, payload): (&str, Bytes),
+    metadata: Bytes,
     expected: ExpectedVersion,
 ) -> Transaction {
     let event = EventDraft {
@@ -118,7 +142,7 @@ pub fn new(
         event_name: EventName::new(name.to_owned()).expect("the name is short and not empty"),
         timestamp_ns: None,
         payload,
-        metadata: Bytes::new(),
+        metadata,
         extensions: Bytes::new(),
     };
     let key = key_of(bucket_id);

@@ -106,4 +106,6 @@ pub struct Matches {
     pub next: u64,
     /// Whether the requested range continues at `next`.
     pub has_more: bool,
+    /// The number of trimmed events that the search has passed, whether or not they would match.
+    pub trimmed: u64,
 }

@@ -14,6 +14,7 @@ use crate::bucket::running::Bucket;
 use crate::cache::opened::ReadFrame;
 use crate::index::lookup::WantedPartition;
 use crate::read::pick::record_of;
+use crate::read::visibility::Showing;
 
 /// Looks for `event_id` in partition `hinted`, then in all others.
 ///
@@ -23,13 +24,14 @@ pub(crate) async fn read_event(
     buckets: &[Arc<Bucket>],
     hinted: PartitionId,
     event_id: Uuid,
+    showing: Showing,
 ) -> Result<Option<EventRecord>, ReadError> {
     let count = buckets.first().map_or(1, |bucket| bucket.segment_set.bucket_count());
     let first = hinted.get().checked_rem(count).unwrap_or(0);
     let hinted_bucket = buckets.iter().filter(|bucket| bucket.id == first);
     let others = buckets.iter().filter(|bucket| bucket.id != first);
     let mut uncertain = None;
-    let mut lowest: Option<(u16, ReadFrame)> = None;
+    let mut lowest: Option<(&Bucket, ReadFrame)> = None;
     for bucket in hinted_bucket.chain(others) {
         let segment_set = &bucket.segment_set;
         let wanted = WantedPartition::Preferably(hinted.get());
@@ -44,10 +46,10 @@ pub(crate) async fn read_event(
         if let Some(frame) = found.frame {
             let partition = frame.header.partition;
             if partition == hinted.get() {
-                return record(bucket.id, &frame, event_id);
+                return record(bucket, &frame, event_id, showing).await;
             }
             if lowest.as_ref().is_none_or(|(_, known)| partition < known.header.partition) {
-                lowest = Some((bucket.id, frame));
+                lowest = Some((bucket, frame));
             }
         }
         if let Some(damage) = found.damage {
@@ -55,7 +57,7 @@ pub(crate) async fn read_event(
         }
     }
     match (lowest, uncertain) {
-        (Some((bucket_id, frame)), _) => record(bucket_id, &frame, event_id),
+        (Some((bucket, frame)), _) => record(bucket, &frame, event_id, showing).await,
         (None, Some(error)) => Err(error),
         (None, None) => Ok(None),
     }
@@ -80,13 +82,15 @@ pub(crate) async fn locate_events(
     Ok(places)
 }
 
-fn record(
-    bucket_id: u16,
+async fn record(
+    bucket: &Bucket,
     frame: &ReadFrame,
     event_id: Uuid,
+    showing: Showing,
 ) -> Result<Option<EventRecord>, ReadError> {
-    record_of(frame, event_id).map_err(|error| ReadError::Damaged {
-        bucket_id,
+    let visibility = bucket.visibility(PartitionId::new(frame.header.partition), showing).await?;
+    record_of(frame, event_id, &visibility).map_err(|error| ReadError::Damaged {
+        bucket_id: bucket.id,
         segment: 0,
         offset: frame.offset,
         cause: error.to_string(),

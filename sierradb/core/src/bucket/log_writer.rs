@@ -25,12 +25,12 @@ use crate::base::limits::{
     GROUP_COMMIT_MARK, HANDLE_CHECK_INTERVAL, SPACE_CHECK_INTERVAL, SYNCS_PER_MARKER,
 };
 use crate::cache::block_cache::BlockCache;
-use crate::cache::fetch::CachedFile;
 use crate::checkpoint::sync_marker::{DurableEnd, SyncMarkers};
 use crate::directory::log_space::LogSpace;
 use crate::directory::state_file::Slots;
 use crate::index::lookup::DataFile;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd};
+use crate::segment::view::SegmentView;
 
 /// The log of a bucket as a start leaves it.
 pub(crate) struct Log {
@@ -216,8 +216,12 @@ impl LogWriter {
         self.log.active = ActiveSegment::new(header);
         self.log.has_header = false;
         self.log.space.set_end(FIRST_FRAME_OFFSET);
-        let data = CachedFile::new(raw.clone(), self.log.cache.clone(), FIRST_FRAME_OFFSET);
-        Ok(Arc::new(DataFile { number: header.number, data, raw }))
+        Ok(DataFile::new(
+            header.number,
+            SegmentView::new(raw),
+            self.log.cache.clone(),
+            FIRST_FRAME_OFFSET,
+        ))
     }
 
     /// Whether any sync has completed since the last sync marker.

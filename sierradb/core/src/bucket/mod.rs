@@ -24,6 +24,7 @@ pub(crate) mod find_event;
 pub(crate) mod index_entries;
 pub(crate) mod log_writer;
 pub(crate) mod open_buckets;
+mod removals;
 pub(crate) mod running;
 pub(crate) mod seal;
 mod search;

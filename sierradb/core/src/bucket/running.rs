@@ -40,7 +40,7 @@ use crate::index::lookup::identify::Wanted;
 use crate::index::lookup::{
     Found, FoundStream, Places, SegmentSet, Segments, WantedPartition, live_hash,
 };
-use crate::segment::frame::Frame;
+use crate::index::removed::Removals;
 
 /// One bucket: its admission, its set of segments, and the wake-ups between its tasks.
 #[derive(Debug)]
@@ -49,6 +49,7 @@ pub(crate) struct Bucket {
     bucket_count: u16,
     pub(crate) io: Io,
     pub(crate) segment_set: Arc<SegmentSet>,
+    pub(crate) removals: Removals,
     pub(crate) feed: Arc<Feed>,
     admission: Mutex<Admission>,
     /// Something was planned, or the bucket closes.
@@ -150,7 +151,7 @@ impl View for LiveView<'_> {
 impl Bucket {
     pub(crate) fn new(
         io: Io,
-        segment_set: Arc<SegmentSet>,
+        (segment_set, removals): (Arc<SegmentSet>, Removals),
         feed: Arc<Feed>,
         admission: Admission,
         maintain_wake: Arc<Notify>,
@@ -161,6 +162,7 @@ impl Bucket {
             bucket_count: segment_set.bucket_count(),
             io,
             segment_set,
+            removals,
             feed,
             admission: Mutex::new(admission),
             writer_wake: Notify::new(),
@@ -397,7 +399,13 @@ impl Bucket {
             let found = found.map_err(AppendError::Read)?;
             let is_used = found.frame.is_some();
             facts.seen.extend(found.seen);
-            facts.ids.insert(event_id, found.frame.map(|frame| Arc::new(Frame::clone(&frame))));
+            let frame = match &found.frame {
+                Some(frame) => {
+                    Some(Arc::new(self.for_comparison(frame).await.map_err(AppendError::Read)?))
+                }
+                None => None,
+            };
+            facts.ids.insert(event_id, frame);
             if is_used {
                 return Ok(facts); // which decides, whatever the others are
             }

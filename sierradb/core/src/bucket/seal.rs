@@ -15,7 +15,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, DiskErrorKind, File, Io, mutant, site};
+use sierradb_io::{DiskError, DiskErrorKind, File, Io, Shutdown, mutant, site};
 
 use super::index_entries::{Collected, IndexEntries, Memory};
 use super::running::Bucket;
@@ -25,6 +25,7 @@ use crate::index::file::footer::Format;
 use crate::index::file::index_file;
 use crate::index::file::page::Keys;
 use crate::index::file::pages::IndexError;
+use crate::index::file::run::Span;
 use crate::index::file::sealed::{Expect, SealedIndex};
 use crate::index::lookup::sources::Source;
 use crate::index::lookup::{DataFile, SealedSegment};
@@ -250,6 +251,10 @@ pub(crate) async fn seal_next(
 /// Writes the secondary index of the oldest rolled segment. If that does not happen here, a background task does it later.
 async fn store_secondary(bucket: &Bucket, segment: &Arc<SealedSegment>) {
     let Some(files) = &bucket.segment_set.secondary else { return };
+    let Some(_build) = files.builds.begin(Span::single(segment.file.number), &Shutdown::new())
+    else {
+        return;
+    };
     let index = bucket.segment_set.read().live.first().and_then(|it| it.secondary.index().cloned());
     if let Some(index) = index
         && let Err(error) = files.store(segment, &index).await

@@ -104,6 +104,10 @@ impl<K: Hash + Eq> Clock<K> {
         });
     }
 
+    pub(super) fn remove(&mut self, key: &K) {
+        self.bytes -= self.entries.swap_remove(key).map_or(0, |entry| cost_of(&entry.bytes));
+    }
+
     pub(super) fn clear(&mut self) {
         (self.entries, self.bytes) = (map(HASH_KEY), 0);
     }

@@ -5,7 +5,7 @@
 //! Reads [add](Fill) the events that they have fetched from the log, and commits extend entries that end just before them.
 //!
 //! Invariants:
-//! - An entry holds only verified, committed events. Those never change, so an entry can be incomplete but never stale.
+//! - An entry holds only verified, committed events. Readers hide those that were erased or trimmed since.
 //! - The cache never says how long a stream is. A reader takes that from the index.
 //! - A hit compares the partition and the whole stream id, so a hash collision is a miss.
 //! - A shard is locked only for a lookup or an insertion. Entries are immutable, and are built and read without the lock.
@@ -55,6 +55,8 @@ pub(crate) struct Bugs {
     extends_over_gap: MutantFlag,
     /// A stream seems to end where its entry does.
     pub(crate) knows_head: MutantFlag,
+    /// Cached events are served although they are erased.
+    pub(crate) serves_erased: MutantFlag,
 }
 
 /// See the module. It holds nothing until it is given a [budget](Self::set_max_bytes).
@@ -89,6 +91,7 @@ impl StreamCache {
             ignores_partition: mutant_flag!(io, cache_ignores_partition),
             extends_over_gap: mutant_flag!(io, extended_over_gap),
             knows_head: mutant_flag!(io, head_from_cache),
+            serves_erased: mutant_flag!(io, cached_content_served),
         };
         let entry_versions = io.knob(site!("streams.entry_versions"), STREAM_ENTRY_VERSIONS, 2);
         Self { entry_versions, bugs, ..Self::default() }
@@ -137,6 +140,13 @@ impl StreamCache {
         let entry = shard.entries.peek_if_read(&key, UNREAD_EXTENSIONS_MAX);
         let end = entry.map(|bytes| versions_of(bytes).end);
         end.is_some_and(|end| end == version || self.bugs.extends_over_gap.is_on())
+    }
+
+    /// Removes entries, so that erased content does not stay in memory.
+    pub(crate) fn remove(&self, keys: Vec<Key>) {
+        for key in keys.into_iter().filter(|_| !self.bugs.serves_erased.is_on()) {
+            self.shard(key).entries.remove(&key);
+        }
     }
 
     /// Adds its figures to `stats`.
@@ -188,7 +198,8 @@ impl StreamCache {
         version / self.entry_versions
     }
 
-    fn key(&self, name: StreamName<'_>, version: u64) -> Key {
+    /// The key of the entry that `version` belongs to.
+    pub(crate) fn key(&self, name: StreamName<'_>, version: u64) -> Key {
         let hash =
             if self.bugs.ignores_partition.is_on() { xxh3_64(name.stream_id) } else { name.hash };
         (hash, self.number_of(version))

@@ -27,6 +27,7 @@ use uuid::Uuid;
 
 use super::PAGE_LEN;
 use super::marker_ring::RING_OFFSET;
+use crate::base::varint;
 use crate::index::memory::live::{LastFrame, LiveFrame, LiveIndex, RecalledEvent, RecalledStream};
 use crate::index::memory::streams::{NewStream, StreamRef};
 
@@ -101,7 +102,7 @@ impl DeltaBuilder {
             put_flagged(&mut self.body, shape, key_hash.is_some());
         }
         if is_new_partition {
-            put_varint(&mut self.body, frame.first_sequence);
+            varint::put(&mut self.body, frame.first_sequence);
         }
         if let Some(key_hash) = key_hash {
             self.body.put_u32_le(key_hash);
@@ -110,7 +111,7 @@ impl DeltaBuilder {
             assert!(nth == 0 || event.key_hash.is_none(), "only first events have keys");
             self.body.extend_from_slice(&event.id_hash.to_le_bytes());
             if event.stream.0 < self.known_streams {
-                put_varint(&mut self.body, u64::from(event.stream.0) + 1);
+                varint::put(&mut self.body, u64::from(event.stream.0) + 1);
             } else {
                 self.put_new_stream(index, event.stream);
             }
@@ -143,8 +144,8 @@ impl DeltaBuilder {
         assert_eq!(stream.0, self.known_streams, "new streams are numbered in order");
         self.known_streams += 1;
         let (partition, id) = index.stream_name(stream).expect("the frame was pushed");
-        put_varint(&mut self.body, 0);
-        put_varint(&mut self.body, u64::from(partition));
+        varint::put(&mut self.body, 0);
+        varint::put(&mut self.body, u64::from(partition));
         self.body.put_u8(u8::try_from(id.len()).expect("checked by the index"));
         self.body.extend_from_slice(id);
         let key = index.chosen_key(stream);
@@ -412,20 +413,9 @@ impl<'a> Reader<'a, '_> {
     }
 }
 
-/// LEB128: seven bits a byte, lowest first, the highest bit of all but the last set.
-#[inline]
-fn put_varint(out: &mut Vec<u8>, value: u64) {
-    let mut left = value;
-    while left >= 0x80 {
-        out.push(u8::try_from(left & 0x7f).unwrap_or(0) | 0x80);
-        left >>= 7;
-    }
-    out.push(u8::try_from(left).unwrap_or(0));
-}
-
 fn put_flagged(out: &mut Vec<u8>, value: u64, flag: bool) {
     assert!(value <= u64::MAX >> 1, "a value below 2^63 leaves room for a flag: {value}");
-    put_varint(out, (value << 1) | u64::from(flag));
+    varint::put(out, (value << 1) | u64::from(flag));
 }
 
 #[cfg(test)]

@@ -61,3 +61,24 @@ async fn store(io: &Io, dir: &Path, name: &str, bytes: BytesMut) -> Result<(), D
     file.sync_data().await?;
     io.disk().sync_dir(&kept).await
 }
+
+/// Whether a file in `damaged/` is a copy of some bytes, and not a whole file that a repair has set aside.
+pub(crate) fn is_copy(name: &str) -> bool {
+    name.split('.').any(|part| part == "bin")
+}
+
+/// Durably deletes those copies, because they may hold erased content.
+///
+/// # Errors
+/// The disk fails.
+pub(crate) async fn delete_copies(io: &Io, dir: &Path) -> Result<(), DiskError> {
+    let kept = dir.join(DAMAGED_NAME);
+    let entries = match io.disk().list(&kept).await {
+        Err(error) if error.kind == DiskErrorKind::NotFound => return Ok(()),
+        entries => entries?,
+    };
+    for entry in entries.iter().filter(|entry| is_copy(&entry.name)) {
+        io.remove_if_present(&kept.join(&entry.name)).await?;
+    }
+    io.disk().sync_dir(&kept).await
+}

@@ -19,7 +19,9 @@
 
 pub(crate) mod damaged;
 pub(crate) mod data_dir;
+pub(crate) mod journal;
 pub(crate) mod log_ends;
 pub(crate) mod log_space;
 pub(crate) mod manifest;
+pub(crate) mod overwrite;
 pub(crate) mod state_file;

@@ -257,8 +257,9 @@ impl Rewriter {
             None => Some(Parts::without_secrets(partition_key, event)),
         });
         let parts = parts.collect::<Option<Vec<_>>>()?;
+        let salt = events.first()?.salt.map(|_| *b"salt");
         let events = events.iter().zip(&parts).map(|(event, parts)| parts.with(event));
-        put_transaction(&mut body, partition_key, append_time_ns, events);
+        put_transaction(&mut body, partition_key, append_time_ns, salt, events);
         Some(body.into())
     }
 }

@@ -12,7 +12,7 @@
 //! - One lock guards the segment list and the in-memory indexes, and writers raise the watermark under it. A reader
 //!   that sees an event therefore also sees a watermark that covers it.
 //! - The lock is never held during disk I/O. A location found under it stays valid, because readers keep the file open
-//!   and committed bytes never change.
+//!   and committed frames never move.
 //! - Every unsealed segment is newer than every sealed one.
 
 pub(crate) mod damage_notes;
@@ -60,6 +60,7 @@ use crate::cache::fetch::{self, Keep};
 use crate::cache::opened::{OpenedFrame, ReadFrame, is_large};
 use crate::cache::streams::StreamCache;
 use crate::segment::frame::{self, FRAME_HEADER_LEN, FrameError};
+use crate::segment::reader::read_frame;
 
 /// The segments of one bucket and how to find things in them.
 #[derive(Debug)]
@@ -100,6 +101,10 @@ pub(crate) struct Bugs {
     pub(crate) skips_unsealed: MutantFlag,
     /// A search skips the events that have no secondary index.
     pub(crate) skips_unindexed: MutantFlag,
+    /// A scan reports more events although only trimmed ones follow.
+    pub(crate) counts_trimmed: MutantFlag,
+    /// A scan returns the salt as an extension.
+    pub(crate) shows_salt: MutantFlag,
 }
 
 impl Bugs {
@@ -113,6 +118,8 @@ impl Bugs {
             misses_chunk_end: mutant_flag!(io, chunk_end_missed),
             skips_unsealed: mutant_flag!(io, unsealed_skipped),
             skips_unindexed: mutant_flag!(io, unindexed_skipped),
+            counts_trimmed: mutant_flag!(io, has_more_ignores_trims),
+            shows_salt: mutant_flag!(io, salt_shown),
         }
     }
 }
@@ -448,7 +455,7 @@ impl SegmentSet {
     }
 
     /// Reads and verifies the frame at `offset` of a file, whose neighbours nobody wants.
-    pub(super) async fn single_frame(
+    pub(crate) async fn single_frame(
         &self,
         file: &DataFile,
         offset: u64,
@@ -485,7 +492,24 @@ impl SegmentSet {
         if is_large(&header) {
             yield_now().await; // each of reading, checking and opening it takes some milliseconds
         }
-        self.decode(file, bytes, offset).map_err(|error| self.frame_error(file, offset, &error))
+        let error = match self.decode(file, bytes, offset) {
+            Ok(frame) => return Ok(frame),
+            Err(error) => error,
+        };
+        // Its blocks may be from before and after a redaction.
+        if file.view.generation() > 0
+            && let Ok(frame) = Box::pin(read_frame(file.raw.as_ref(), offset)).await
+        {
+            return Ok(ReadFrame::Plain(frame));
+        }
+        Err(self.frame_error(file, offset, &error))
+    }
+
+    /// Drops the frames of a file from memory, after a redaction.
+    pub(crate) fn drop_cached_frames(&self, file: &DataFile) {
+        file.data.invalidate();
+        let recent = std::mem::take(&mut self.write().recent);
+        drop(recent); // outside the lock
     }
 
     /// The frame that `bytes` of a file begin with, opened if it is a large one.

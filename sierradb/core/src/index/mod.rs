@@ -20,6 +20,7 @@
 pub(crate) mod file;
 pub(crate) mod lookup;
 pub(crate) mod memory;
+pub(crate) mod removed;
 pub(crate) mod secondary;
 #[cfg(test)]
 mod testing;

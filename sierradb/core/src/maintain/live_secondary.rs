@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use sierradb_io::{mutant, site};
+use sierradb_io::{Shutdown, mutant, site};
 
 use super::indexes::Indexes;
 use super::retries::Retries;
@@ -15,6 +15,7 @@ use crate::bucket::open_buckets::OpenBucket;
 use crate::bucket::running::Bucket;
 use crate::index::file::run::Span;
 use crate::index::lookup::LiveSegment;
+use crate::index::secondary::builds::Claim;
 use crate::index::secondary::scan::{ScanFailure, scan_from};
 use crate::index::secondary::unsealed;
 
@@ -23,6 +24,11 @@ pub(super) async fn save(bucket: &Bucket, dir: &Path, is_closing: bool) {
     if bucket.is_read_only() {
         return;
     }
+    // Every purge of tags deletes this file, whichever segment it is for.
+    let Some(_build) = begin_build(bucket, Span { first: 0, last: u64::MAX }, &Shutdown::new())
+    else {
+        return;
+    };
     let min_bytes = bucket.io.knob(site!("secondary.save_bytes"), SECONDARY_SAVE_BYTES, 4096);
     let begun = bucket.segment_set.write().live.last_mut().and_then(|live| {
         let min_growth = if is_closing { 1 } else { live.secondary.save_interval(min_bytes) };
@@ -54,9 +60,11 @@ pub(super) async fn keep_restoring(indexes: &Indexes) {
                 missing.map(|live| Span::single(live.file.number)).collect()
             };
             for span in missing {
+                let stop = open.stop.child_token();
                 if retries.may_try(open.bucket.id, span, clock.now())
+                    && let Some(_build) = begin_build(&open.bucket, span, &stop)
                     && let Some(Err(error)) =
-                        open.stop.run_until_cancelled(restore(indexes, &open, span.first)).await
+                        stop.run_until_cancelled(restore(indexes, &open, span.first)).await
                 {
                     note_failure(&open.bucket, span, &error, &mut retries);
                 }
@@ -101,4 +109,8 @@ fn with_segment<T>(
     change: impl FnOnce(&mut LiveSegment) -> T,
 ) -> Option<T> {
     bucket.segment_set.write().live.iter_mut().find(|live| live.file.number == number).map(change)
+}
+
+fn begin_build<'a>(bucket: &'a Bucket, span: Span, cancel: &Shutdown) -> Option<Claim<'a>> {
+    bucket.segment_set.secondary.as_ref()?.builds.begin(span, cancel)
 }

@@ -1,4 +1,4 @@
-//! The background work of a store. Four tasks serve all buckets, each on its own thread.
+//! The background work of a store. Six tasks serve all buckets, each on its own thread.
 //!
 //! # How it works
 //! - `run` ([`Maintenance`]) seals rolled segments and rebuilds corrupt index files. It also extends checkpoints
@@ -8,9 +8,10 @@
 //!   builds missing secondary indexes (`secondary`). `retries` provides the backoff after failures.
 //! - `live_secondary` saves the secondary index of unsealed segments for `run`, and restores it for `indexes`.
 //! - `scrub` ([`Scrub`]) slowly reads all stored data to find bit rot.
+//! - `redaction` overwrites erased content, and `compaction` frees the space of erased and trimmed events.
 //!
 //! # Invariants
-//! - No task here changes a frame, and a crash at any point loses no event.
+//! - No task here changes a frame header, and a crash at any point loses no event.
 //! - Appends and reads never wait for a checkpoint, a merge or the scrub. A log does wait if sealing falls too far behind,
 //!   and a read waits for the rebuild of an index file that it needs.
 //! - Failed work is retried, except that a failed sync or truncation of a segment poisons its bucket. A bucket whose segment
@@ -20,19 +21,23 @@
 //! `index` and `directory`. `store` starts and stops the tasks.
 
 mod checkpoint;
+mod compaction;
 mod filters;
 mod indexes;
 mod live_secondary;
 mod merge;
 mod notes;
+mod redaction;
 mod retries;
 mod run;
 mod scrub;
 mod secondary;
 mod space;
 
+pub(crate) use compaction::keep_compacting;
 pub(crate) use indexes::Indexes;
 pub(crate) use notes::Notes;
+pub(crate) use redaction::keep_redacting;
 pub(crate) use run::Maintenance;
 pub(crate) use scrub::Scrub;
 pub(crate) use space::SpaceWatch;

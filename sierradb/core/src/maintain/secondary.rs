@@ -35,6 +35,8 @@ pub(super) async fn keep_files(indexes: &Indexes, stop: &Shutdown) {
         for open in indexes.buckets.each().take_while(|_| !stop.is_cancelled()) {
             let OpenBucket { bucket, dir, stop, .. } = &*open;
             let Some(files) = &bucket.segment_set.secondary else { continue };
+            // A redaction cancels this token if the file covers its segment.
+            let stop = &stop.child_token();
             let builder = Builder { merger: Merger { indexes, bucket, dir, stop }, files };
             has_worked |= builder.build_next(&mut retries).await;
         }
@@ -73,7 +75,10 @@ impl Builder<'_> {
         let may_try = |span: &Span| retries.may_try(bucket.id, *span, now);
         let all = Span { first: 0, last: 0 };
         let (span, outcome) = if self.files.stored().is_some() {
-            let Some(span) = self.files.due(sealed.last_number()).into_iter().find(may_try) else {
+            let mut due = self.files.due(sealed.last_number()).into_iter().filter(may_try);
+            let Some((span, _build)) =
+                due.find_map(|span| Some((span, self.files.builds.begin(span, stop)?)))
+            else {
                 return false;
             };
             (

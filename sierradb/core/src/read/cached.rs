@@ -4,7 +4,8 @@ use sierradb_protocol::{PartitionId, StreamId};
 use smallvec::SmallVec;
 
 use super::outlet::{Outlet, Window};
-use crate::base::event::{EventVisitor, ReadRange, Visited};
+use super::visibility::Visibility;
+use crate::base::event::{Direction, EventVisitor, ReadRange, Visited};
 use crate::base::hash::stream_hash;
 use crate::base::limits::IMMEDIATE_READ_ENTRIES;
 use crate::cache::streams::StreamName;
@@ -24,9 +25,9 @@ pub enum Immediate {
 /// Visits all events of a read, or none.
 pub(crate) fn try_visit_stream(
     segment_set: &SegmentSet,
-    partition: PartitionId,
-    stream_id: &StreamId,
+    (partition, stream_id): (PartitionId, &StreamId),
     range: ReadRange,
+    visibility: &Visibility,
     visitor: &mut dyn EventVisitor,
 ) -> Immediate {
     let (cache, partition) = (&segment_set.streams, partition.get());
@@ -51,7 +52,22 @@ pub(crate) fn try_visit_stream(
         left = window.skip(part.len(), range.direction);
         found.push((entry, part));
     }
-    let mut out = Outlet::new(range, whole, visitor);
+    if visibility.trims().is_some()
+        && range.direction == Direction::Backward
+        && wanted.len() < whole.len()
+    {
+        return Immediate::Uncached(wanted.len()); // the rest may be trimmed
+    }
+    // Trimmed events are the oldest of their stream.
+    let oldest = found.iter().find(|(_, part)| part.first == wanted.first);
+    let oldest = oldest.and_then(|(entry, _)| entry.events(wanted.first..wanted.first + 1).next());
+    if oldest.is_some_and(|event| visibility.show(&event).is_none()) {
+        return Immediate::Uncached(wanted.len());
+    }
+    let visibility =
+        if cache.bugs.serves_erased.is_on() { &Visibility::POSITIONS } else { visibility };
+    let mut out = Outlet::new(range, whole, visibility, visitor);
     found.iter().for_each(|(entry, part)| out.push_cached(entry, *part));
-    Immediate::Done(out.finish(whole))
+    out.is_full |= wanted.len() < whole.len();
+    Immediate::Done(out.finish(whole, true))
 }

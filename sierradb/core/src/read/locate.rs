@@ -16,7 +16,7 @@ use crate::base::limits::PREFETCHED_INDEX_PAGES;
 use crate::index::lookup::identify::Wanted;
 use crate::index::lookup::search::{Part, Search};
 use crate::index::lookup::sources::Sealed;
-use crate::index::lookup::{Place, Places, SealedSegment, SegmentSet, overlap};
+use crate::index::lookup::{DataFile, Place, Places, SealedSegment, SegmentSet, overlap};
 
 /// Parts that a stream is expected to have at most, to save growing.
 const USUAL_PARTS: usize = 16;
@@ -93,6 +93,20 @@ pub(super) async fn of_partition(
     let offsets = segment.index.partition_offsets(&entry, nth, count).await;
     let offsets = offsets.map_err(|error| segment_set.index_error(&segment.file, &error))?;
     Ok(vec![in_order(sealed_places(segment, start, &offsets), direction)])
+}
+
+/// Returns the segment and the offset of the frame that holds a sequence.
+///
+/// # Errors
+/// The index cannot be read.
+pub(crate) async fn frame_of(
+    segment_set: &SegmentSet,
+    partition: u16,
+    sequence: u64,
+) -> Result<Option<(Arc<DataFile>, u64)>, ReadError> {
+    let places =
+        of_partition(segment_set, partition, sequence..=sequence, Direction::Forward).await?.pop();
+    Ok(places.and_then(|Places { file, frames }| Some((file, frames.first()?.offset))))
 }
 
 /// The position that is read first.

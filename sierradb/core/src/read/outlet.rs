@@ -3,6 +3,7 @@
 use smallvec::SmallVec;
 use tokio::task::yield_now;
 
+use super::visibility::Visibility;
 use crate::base::event::{Direction, EventRef, EventVisitor, ReadRange, Visited};
 use crate::base::limits::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES};
 use crate::cache::streams::Entry;
@@ -60,8 +61,11 @@ impl Window {
 /// The visitor of a scan, and how much it has received.
 pub(super) struct Outlet<'a> {
     pub(super) range: ReadRange,
+    pub(super) visibility: &'a Visibility,
     visitor: &'a mut dyn EventVisitor,
     pub(super) events: usize,
+    /// The version and the sequence of the last event that was passed on.
+    last: Option<(u64, u64)>,
     bytes: usize,
     /// The bytes since the scan last yielded.
     turn_bytes: usize,
@@ -71,10 +75,24 @@ pub(super) struct Outlet<'a> {
 
 impl<'a> Outlet<'a> {
     /// Tells `visitor` how many events of `window` to expect.
-    pub(super) fn new(range: ReadRange, window: Window, visitor: &'a mut dyn EventVisitor) -> Self {
+    pub(super) fn new(
+        range: ReadRange,
+        window: Window,
+        visibility: &'a Visibility,
+        visitor: &'a mut dyn EventVisitor,
+    ) -> Self {
         let expected = usize::try_from(window.len()).unwrap_or(usize::MAX);
         visitor.expect(expected.min(range.max_events).min(SCAN_CHUNK_EVENTS));
-        Self { range, visitor, events: 0, bytes: 0, turn_bytes: 0, is_full: range.max_events == 0 }
+        Self {
+            range,
+            visibility,
+            visitor,
+            events: 0,
+            last: None,
+            bytes: 0,
+            turn_bytes: 0,
+            is_full: range.max_events == 0,
+        }
     }
 
     /// How many more events it takes.
@@ -90,8 +108,18 @@ impl<'a> Outlet<'a> {
         }
     }
 
-    /// Passes the next event on, unless it exceeds the size limit. It must not be full.
+    /// Passes the next event on, unless it is hidden or exceeds the size limit. It must not be full.
     pub(super) fn push(&mut self, event: &EventRef<'_>) {
+        if self.visibility.leaves(event) {
+            return self.pass_on(event);
+        }
+        match self.visibility.show(event) {
+            Some(shown) => self.pass_on(&shown),
+            None => self.turn_bytes = self.turn_bytes.saturating_add(event.data_len()),
+        }
+    }
+
+    fn pass_on(&mut self, event: &EventRef<'_>) {
         let bytes = event.data_len();
         if self.events > 0 && self.bytes.saturating_add(bytes) > self.range.max_bytes {
             self.is_full = true;
@@ -101,12 +129,12 @@ impl<'a> Outlet<'a> {
         self.bytes = self.bytes.saturating_add(bytes);
         self.turn_bytes = self.turn_bytes.saturating_add(bytes);
         self.events += 1;
+        self.last = Some((event.stream_version, event.partition_sequence));
         self.is_full = self.events >= self.range.max_events;
     }
 
     /// Passes on the events of `window`, which `entry` has, until it is full.
     pub(super) fn push_cached(&mut self, entry: &Entry, window: Window) {
-        let window = window.take(self.room(), self.range.direction);
         let events = entry.events(window.first..window.last + 1);
         match self.range.direction {
             Direction::Forward => self.push_all(events),
@@ -124,8 +152,13 @@ impl<'a> Outlet<'a> {
         }
     }
 
-    /// The result of a scan of `window`. Positions have no gaps, so the count tells whether more follows.
-    pub(super) fn finish(&self, window: Window) -> Visited {
-        Visited { events: self.events, has_more: (self.events as u64) < window.len() }
+    /// The result of a scan of `window`, which holds versions if it `is_stream`. Its far end must not be trimmed.
+    pub(super) fn finish(&self, window: Window, is_stream: bool) -> Visited {
+        let far_end = match self.range.direction {
+            Direction::Forward => window.last,
+            Direction::Backward => window.first,
+        };
+        let last = self.last.map(|(version, sequence)| if is_stream { version } else { sequence });
+        Visited { events: self.events, has_more: self.is_full && last != Some(far_end) }
     }
 }

@@ -6,6 +6,7 @@ use sierradb_protocol::{PartitionId, StreamId};
 
 use super::candidates::{Step, Work};
 use super::scan::visit_stream;
+use super::visibility::Visibility;
 use crate::base::error::ReadError;
 use crate::base::event::{Direction, EventRef, EventVisitor, ReadRange};
 use crate::base::limits::SEARCH_OWN_STREAM_EVENTS;
@@ -96,8 +97,13 @@ impl<'a> OwnStream<'a> {
 
     async fn read(&self, range: ReadRange, work: &mut Work) -> Result<Vec<(u64, u64)>, ReadError> {
         let mut numbers = Numbers(Vec::new());
-        let visit =
-            visit_stream(self.segment_set, self.partition, self.stream_id, range, &mut numbers);
+        let visit = visit_stream(
+            self.segment_set,
+            (self.partition, self.stream_id),
+            range,
+            &Visibility::POSITIONS,
+            &mut numbers,
+        );
         Box::pin(visit).await?;
         work.add(numbers.0.len() as u64).await;
         Ok(numbers.0)

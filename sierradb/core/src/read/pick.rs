@@ -6,11 +6,12 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use sierradb_protocol::PartitionId;
 
+use super::visibility::Visibility;
 use crate::base::event::{EventRecord, EventRef};
 use crate::base::extension::{self, ExtensionError};
 use crate::cache::opened::{OpenedFrame, ReadFrame};
 use crate::index::lookup::identify::Wanted;
-use crate::segment::event_codec::{EventError, EventKeys, event_keys};
+use crate::segment::event_codec::{EventError, EventFlags, EventKeys, event_keys};
 use crate::segment::frame::Frame;
 
 /// What is read.
@@ -147,7 +148,7 @@ pub(super) fn event_ref<'a>(
     (partition_key, transaction_id): (Uuid, Uuid),
     event: &EventKeys<'a>,
 ) -> EventRef<'a> {
-    EventRef {
+    let stored = EventRef {
         event_id: event.event_id,
         partition_key,
         partition_id: PartitionId::new(frame.header.partition),
@@ -161,13 +162,23 @@ pub(super) fn event_ref<'a>(
         payload: event.payload,
         extensions: event.extensions,
         body: &frame.body,
+    };
+    if !event.flags.contains(EventFlags::REDACTED) {
+        return stored;
     }
+    let is_compacted = event.flags.contains(EventFlags::COMPACTED);
+    stored.without_content(if is_compacted {
+        extension::COMPACTED_MARKER
+    } else {
+        extension::ERASED_MARKER
+    })
 }
 
 /// The record of `event_id` in a frame that holds it. Only the extensions of that event and the first are looked into.
 pub(crate) fn record_of(
     frame: &ReadFrame,
     event_id: Uuid,
+    visibility: &Visibility,
 ) -> Result<Option<EventRecord>, EventError> {
     let readable = |event: &EventKeys<'_>| {
         let refused = |source| EventError::Extensions { position: event.position, source };
@@ -179,7 +190,7 @@ pub(crate) fn record_of(
         };
         readable(&event)?;
         let ids = (opened.partition_key, transaction_id(frame, &first));
-        return Ok(Some(event_ref(frame, ids, &event).to_record()));
+        return Ok(visibility.show(&event_ref(frame, ids, &event)).map(|it| it.to_record()));
     }
     let (partition_key, events) = event_keys(frame)?;
     let mut first = None;
@@ -191,7 +202,7 @@ pub(crate) fn record_of(
         }
         readable(&event)?;
         let ids = (partition_key, transaction_id(frame, &first));
-        return Ok(Some(event_ref(frame, ids, &event).to_record()));
+        return Ok(visibility.show(&event_ref(frame, ids, &event)).map(|it| it.to_record()));
     }
     Ok(None)
 }

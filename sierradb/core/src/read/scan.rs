@@ -1,15 +1,18 @@
 //! Reading a stream or a partition, both ways, in bounded batches.
 //!
 //! The end of a range is fixed once, at the start: nothing above it is returned however long the scan takes, and
-//! everything below it exists for ever. Versions and sequences are gapless, so whether more follows is known without
+//! everything below it exists for ever. Trimmed events are taken off both ends, so whether more follows is known without
 //! reading it.
 
 use sierradb_protocol::{PartitionId, StreamId};
 
 use super::outlet::{Outlet, Window};
 use super::pick::{Picked, Refused, Source};
+use super::trimmed::{narrow_partition, narrow_stream};
+use super::visibility::{Showing, Visibility};
 use crate::base::error::ReadError;
 use crate::base::event::{Direction, EventVisitor, ReadRange, Visited};
+use crate::base::extension::{SALT_HEADER, SALT_LEN};
 use crate::base::limits::SCAN_CHUNK_EVENTS;
 use crate::cache::fetch::Keep;
 use crate::cache::opened::ReadFrame;
@@ -22,15 +25,16 @@ use crate::read::locate;
 /// Shows events of a stream by version. Nothing was shown if it fails.
 pub(crate) async fn visit_stream(
     segment_set: &SegmentSet,
-    partition: PartitionId,
-    stream_id: &StreamId,
+    (partition, stream_id): (PartitionId, &StreamId),
     range: ReadRange,
+    visibility: &Visibility,
     visitor: &mut dyn EventVisitor,
 ) -> Result<Visited, ReadError> {
     let needs_all = range.start == 0 && range.direction == Direction::Forward;
     let StreamEnd { stream, next_version, damage } =
         segment_set.end_of_stream(partition.get(), stream_id, needs_all).await?;
-    scan(segment_set, Source::Stream(&stream), (next_version, damage), range, visitor).await
+    scan(segment_set, Source::Stream(&stream), (next_version, damage), range, visibility, visitor)
+        .await
 }
 
 /// Shows events of a partition by sequence. Nothing was shown if it fails.
@@ -38,11 +42,12 @@ pub(crate) async fn visit_partition(
     segment_set: &SegmentSet,
     partition: PartitionId,
     range: ReadRange,
+    visibility: &Visibility,
     visitor: &mut dyn EventVisitor,
 ) -> Result<Visited, ReadError> {
     let end = segment_set.end_of_partition(partition);
     let source = Source::Partition { partition: partition.get() };
-    scan(segment_set, source, end, range, visitor).await
+    scan(segment_set, source, end, range, visibility, visitor).await
 }
 
 async fn scan(
@@ -50,12 +55,13 @@ async fn scan(
     source: Source<'_>,
     (next, damage): (u64, Option<Damage>),
     range: ReadRange,
+    visibility: &Visibility,
     visitor: &mut dyn EventVisitor,
 ) -> Result<Visited, ReadError> {
     let cache = &segment_set.streams;
     let name = match source {
         Source::Stream(&Wanted { partition, id, hash, .. })
-            if damage.is_none() && cache.is_enabled() =>
+            if damage.is_none() && cache.is_enabled() && visibility.showing != Showing::Stored =>
         {
             Some(StreamName { partition, stream_id: id.as_bytes(), hash })
         }
@@ -63,7 +69,17 @@ async fn scan(
     };
     // Behind damage there may be more of this range: a scan that would end there must not look complete.
     let hides_more = damage.filter(|_| range.end >= next && range.start <= range.end);
-    let window = match (Window::of(range, next), &hides_more) {
+    let window = match (Window::of(range, next), visibility.trims(), source) {
+        (window, ..) if segment_set.bugs.counts_trimmed.is_on() => window,
+        (Some(window), Some(removed), Source::Partition { .. }) => {
+            narrow_partition(removed, window)
+        }
+        (Some(window), Some(_), Source::Stream(stream)) => {
+            Box::pin(narrow_stream(segment_set, (stream, visibility), window, range)).await
+        }
+        (window, ..) => window,
+    };
+    let window = match (window, &hides_more) {
         // A backward scan begins behind the damage: what lies before it is not the newest.
         (Some(_), Some(damage)) if range.direction == Direction::Backward => {
             return Err(segment_set.damaged(damage));
@@ -72,26 +88,48 @@ async fn scan(
         (None, Some(damage)) => return Err(segment_set.damaged(damage)),
         (None, None) => return Ok(Visited { events: 0, has_more: false }),
     };
-    let mut out = Outlet::new(range, window, visitor);
+    let mut out = Outlet::new(range, window, visibility, visitor);
+    match read_window(segment_set, (source, name), window, &mut out).await {
+        Err(error) if out.events == 0 => return Err(error),
+        Err(_) => return Ok(Visited { events: out.events, has_more: true }),
+        Ok(()) => {}
+    }
+    let visited = out.finish(window, matches!(source, Source::Stream(_)));
+    match hides_more {
+        Some(damage) if visited.events == 0 && !visited.has_more => {
+            Err(segment_set.damaged(&damage))
+        }
+        Some(_) => Ok(Visited { has_more: true, ..visited }),
+        None => Ok(visited),
+    }
+}
+
+/// Reads `window` until `out` is full. The stream cache is used if the source has a `name` in it.
+async fn read_window(
+    segment_set: &SegmentSet,
+    (source, name): (Source<'_>, Option<StreamName<'_>>),
+    window: Window,
+    out: &mut Outlet<'_>,
+) -> Result<(), ReadError> {
+    let (cache, range) = (&segment_set.streams, out.range);
     let mut fill = name.map(|name| Fill::new(cache, name));
     let mut left = Some(window);
     while let Some(window) = left.filter(|_| !out.is_full) {
         if let Some(entry) = name.and_then(|name| cache.get(name, window.anchor(range.direction))) {
-            let part = window.within(&entry);
+            let part = window.within(&entry).take(out.room(), range.direction);
             out.take_turn().await;
             out.push_cached(&entry, part);
             left = window.skip(part.len(), range.direction);
             continue;
         }
         let chunk = window.take(out.room().min(SCAN_CHUNK_EVENTS), range.direction);
-        match read_chunk(segment_set, source, chunk, (&mut out, fill.as_mut())).await {
-            Ok(read) => left = window.skip(read, range.direction),
-            Err(error) if out.events == 0 => return Err(error),
-            Err(_) => return Ok(Visited { events: out.events, has_more: true }),
+        let read = read_chunk(segment_set, source, chunk, (out, fill.as_mut())).await?;
+        left = window.skip(read, range.direction);
+        if let (Source::Partition { .. }, Some(removed)) = (source, out.visibility.trims()) {
+            left = left.and_then(|left| narrow_partition(removed, left));
         }
     }
-    let visited = out.finish(window);
-    Ok(Visited { has_more: visited.has_more || hides_more.is_some(), ..visited })
+    Ok(())
 }
 
 /// Reads a chunk from the log, or a part of it on the reader's side. Returns how many of its events.
@@ -106,6 +144,14 @@ async fn read_chunk(
         segment_set.streams.count_miss();
     }
     let mut located = places_of(segment_set, source, chunk, out.range.direction).await?;
+    let mut trimmed = 0;
+    if let (Source::Partition { .. }, Some(removed)) = (source, out.visibility.trims()) {
+        for Places { frames, .. } in &mut located {
+            let count = frames.len();
+            frames.retain(|place| !removed.trimmed.contains(place.position));
+            trimmed += (count - frames.len()) as u64;
+        }
+    }
     let allowance = Allowance::new(segment_set.prefetched_frames, keep);
     let is_cut = fetch_ahead(source, &mut located, allowance);
     for Places { file, frames } in &mut located {
@@ -126,9 +172,13 @@ async fn read_chunk(
                 && next.offset == offset
                 && !out.is_full
             {
-                let Some(event) = picked.at(next.position) else {
+                let Some(mut event) = picked.at(next.position) else {
                     return Err(misplaced(segment_set, source, file, (offset, next.position)));
                 };
+                if segment_set.bugs.shows_salt.is_on() {
+                    let salt = event.body.windows(SALT_LEN).find(|it| it.starts_with(&SALT_HEADER));
+                    event.extensions = salt.unwrap_or(event.extensions);
+                }
                 out.push(&event);
                 if let Some(fill) = &mut fill {
                     fill.add(&event);
@@ -138,7 +188,7 @@ async fn read_chunk(
         }
     }
     let skipped = u64::from(is_cut && segment_set.bugs.skips_frame.is_on());
-    Ok(located.iter().map(|places| places.frames.len() as u64).sum::<u64>() + skipped)
+    Ok(located.iter().map(|places| places.frames.len() as u64).sum::<u64>() + trimmed + skipped)
 }
 
 fn pick<'a>(

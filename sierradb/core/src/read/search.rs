@@ -6,6 +6,7 @@ use sierradb_protocol::PartitionId;
 
 use super::candidates::{Candidates, Step, Work};
 use super::scan::visit_partition;
+use super::visibility::Visibility;
 use crate::base::error::ReadError;
 use crate::base::event::{EventRef, EventVisitor, ReadRange};
 use crate::base::limits::{
@@ -21,7 +22,7 @@ use crate::segment::event_codec::append_time_of_body;
 /// [`ReadError`] if the first sequence cannot be read or ruled out.
 pub(crate) async fn search(
     segment_set: &SegmentSet,
-    partition: PartitionId,
+    (partition, visibility): (PartitionId, &Visibility),
     search: &Search,
     range: ReadRange,
     work: u64,
@@ -37,19 +38,24 @@ pub(crate) async fn search(
     let (mut found, mut work) = (Collector::new(search, range), Work::new(work));
     // Most searches for few events find them among the first candidates, so runs start short.
     let mut run_events = range.max_events.clamp(1, SCAN_CHUNK_EVENTS);
+    let first = visibility.skip(range.start..end);
+    found.matches.next = first;
     while found.matches.next < end && !found.is_full && !work.is_spent() {
         let (run, after) =
             next_run(&mut candidates, found.matches.next..end, run_events as u64, &mut work).await;
         found.matches.next = run.start;
-        match read_run((segment_set, partition), run.end, &mut found, &mut work).await {
+        match read_run((segment_set, partition, visibility), run.end, &mut found, &mut work).await {
             Ok(()) if found.matches.next == run.end => found.matches.next = after,
-            Err(error) if found.matches.next == range.start => return Err(error),
+            Err(error) if found.matches.next == first => return Err(error),
             Ok(()) | Err(_) => break,
         }
+        found.matches.next = visibility.skip(found.matches.next..end);
         run_events = (2 * run_events).min(SCAN_CHUNK_EVENTS);
     }
-    let has_more = found.matches.next < end || hides_more.is_some();
-    Ok(Matches { has_more, ..found.matches })
+    let next = visibility.skip(found.matches.next..end);
+    let trimmed =
+        visibility.trims().map_or(0, |it| it.trimmed.range_cardinality(range.start..next));
+    Ok(Matches { next, has_more: next < end || hides_more.is_some(), trimmed, ..found.matches })
 }
 
 /// Returns the next sequences to read, which may be none, and the position up to which no other candidate follows.
@@ -83,7 +89,7 @@ async fn next_run(
 
 /// Checks the events before `end`, until the page is full or the work is spent.
 async fn read_run(
-    (segment_set, partition): (&SegmentSet, PartitionId),
+    (segment_set, partition, visibility): (&SegmentSet, PartitionId, &Visibility),
     end: u64,
     found: &mut Collector<'_>,
     work: &mut Work,
@@ -91,7 +97,10 @@ async fn read_run(
     while found.matches.next < end {
         let part = ReadRange::from(found.matches.next, SCAN_CHUNK_EVENTS);
         let part = ReadRange { end: end - 1, max_bytes: SCAN_TURN_BYTES, ..part };
-        visit_partition(segment_set, partition, part, found).await?;
+        let visited = visit_partition(segment_set, partition, part, visibility, found).await?;
+        if !visited.has_more && !found.is_full {
+            found.matches.next = end; // the last events may be trimmed
+        }
         work.add(std::mem::take(&mut found.work)).await;
         if found.is_full || work.is_spent() {
             break;

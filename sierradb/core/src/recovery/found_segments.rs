@@ -12,12 +12,16 @@ use super::verdict::{Later, Scene, Verdict, judge, max_frame_len};
 use crate::base::limits::{START_READ_ATTEMPTS, START_READ_PAUSE};
 use crate::checkpoint;
 use crate::checkpoint::file::Recalled;
+use crate::directory::journal::JOURNAL_NAME;
 use crate::directory::log_ends::End;
 use crate::directory::manifest::Manifest;
+use crate::directory::overwrite::view_of;
 use crate::recovery::tail_scan::{Nature, TailScan, holds_bytes, inspect};
 use crate::segment::around::Unreadable;
-use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader};
+use crate::segment::compacted;
+use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader, SegmentHeaderError};
 use crate::segment::reader::{ReadHeaderError, read_segment_header};
+use crate::segment::view::SegmentView;
 
 /// A segment file.
 pub(crate) struct FoundSegment {
@@ -25,6 +29,8 @@ pub(crate) struct FoundSegment {
     pub(crate) file: Arc<dyn File>,
     /// The same for a look that would rather see the device than what lies in memory.
     pub(crate) scanned: Arc<dyn File>,
+    /// What both are, if the file is compacted or may be half overwritten.
+    pub(crate) view: Option<Arc<SegmentView>>,
     pub(crate) len: u64,
     pub(crate) header: Result<SegmentHeader, ReadHeaderError>,
     pub(crate) has_index: bool,
@@ -62,6 +68,7 @@ pub(crate) async fn find_segments(
     logs.sort_by_key(|(number, _)| std::cmp::Reverse(*number));
     let mut found = Vec::with_capacity(logs.len());
     let mut has_successor = false;
+    let has_journal = entries.iter().any(|entry| entry.name == JOURNAL_NAME);
     for (number, entry) in logs {
         let index_name = SegmentFile::Index.name(number);
         let has_index = entries.iter().any(|other| other.name == index_name);
@@ -81,8 +88,19 @@ pub(crate) async fn find_segments(
             (file, scanned)
         };
         let header = read_header(io, &scanned, unreadable).await?;
-        has_successor = header.is_ok();
-        found.push(FoundSegment { number, file, scanned, len: entry.len, header, has_index });
+        let is_compacted =
+            header == Err(SegmentHeaderError::Magic { found: compacted::format::MAGIC }.into());
+        let mut segment =
+            FoundSegment { number, file, scanned, view: None, len: entry.len, header, has_index };
+        if is_compacted || has_journal {
+            let view = view_of(io, (dir, number), segment.file, unreadable).await?;
+            segment.file = view.clone();
+            (segment.scanned, segment.len) = (segment.file.clone(), view.len().await?);
+            (segment.header, segment.view) =
+                (read_header(io, &segment.file, unreadable).await?, Some(view));
+        }
+        has_successor = segment.header.is_ok();
+        found.push(segment);
     }
     found.reverse();
     Ok(found)

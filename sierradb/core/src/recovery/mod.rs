@@ -23,6 +23,7 @@
 pub(crate) mod diagnosis;
 pub(crate) mod found_segments;
 pub(crate) mod open;
+mod removals;
 pub(crate) mod replay;
 pub(crate) mod tail_scan;
 pub(crate) mod terms;

@@ -36,10 +36,13 @@ use crate::directory::data_dir::{REPLACING_NAME, bucket_dir};
 use crate::directory::log_ends::{Ends, files_of};
 use crate::directory::log_space::LogSpace;
 use crate::directory::manifest::Manifest;
+use crate::directory::overwrite;
 use crate::directory::state_file::{FLAG_QUARANTINED, FLAG_REPAIRING, Found, Slots, State};
 use crate::index::lookup::sources::Sealed;
 use crate::index::lookup::{Damage, LiveSegment, SegmentSet, Segments};
 use crate::index::memory::recent::RecentFrames;
+use crate::index::removed::Removals;
+use crate::index::removed::file::REMOVALS_NAME;
 use crate::index::secondary::files::SecondaryFiles;
 use crate::recovery::terms::terms;
 use crate::replica::log::Mark;
@@ -94,6 +97,7 @@ impl RecoverySettings {
 /// A bucket ready to run.
 pub(crate) struct Recovered {
     pub(crate) segment_set: Arc<SegmentSet>,
+    pub(crate) removals: Removals,
     pub(crate) start: PlanStart,
     pub(crate) health: Health,
     pub(crate) log: Log,
@@ -143,6 +147,8 @@ async fn recover_once(
     let dir = bucket_dir(&settings.dir, bucket_id);
     let state = read_state(io, &dir, (bucket_id, unreadable), settings).await?;
     let mut walk = Replay::new(io, bucket_id, settings, &state, (Mode::Repair, unreadable));
+    let entries = files_of(io, &dir).await?;
+    overwrite::finish(io, (&dir, &entries), unreadable).await?;
     let candidates = list_segments(io, (bucket_id, settings), unreadable).await?;
     walk.run(candidates, state.first_segment).await?;
     if walk.active.is_none() {
@@ -150,7 +156,8 @@ async fn recover_once(
     }
     walk.store_unproven().await?;
     walk.settle();
-    walk.finish(state).await
+    let removals = walk.removals(entries.iter().any(|entry| entry.name == REMOVALS_NAME)).await?;
+    walk.finish(state, removals).await
 }
 
 /// The state; quarantined if what it held before is lost.
@@ -360,7 +367,7 @@ impl Replay<'_> {
         Ok(Some(RecoveredReplica { tail, marks, start, members, segment }))
     }
 
-    async fn finish(mut self, state: State) -> Result<Recovered, OpenError> {
+    async fn finish(mut self, state: State, removals: Removals) -> Result<Recovered, OpenError> {
         let replica = self.replica(&state).await?;
         let Self { settings, bucket_id, io, .. } = self;
         let manifest = &settings.manifest;
@@ -418,7 +425,7 @@ impl Replay<'_> {
             term,
             hash_seed: manifest.hash_seed,
         };
-        Ok(Recovered { segment_set: Arc::new(segment_set), start, health, log, replica })
+        Ok(Recovered { segment_set: Arc::new(segment_set), removals, start, health, log, replica })
     }
 
     pub(super) fn partitions(&self) -> impl Iterator<Item = u16> {

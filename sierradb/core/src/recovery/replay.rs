@@ -28,7 +28,7 @@ use super::open::RecoverySettings;
 use super::verdict::Verdict;
 use crate::base::error::OpenError;
 use crate::base::limits::{MAX_TIME_PROBES, START_READ_ATTEMPTS, START_READ_PAUSE};
-use crate::cache::fetch::{CachedFile, read};
+use crate::cache::fetch::read;
 use crate::checkpoint;
 use crate::checkpoint::delta::{DeltaBuilder, LogPosition};
 use crate::checkpoint::file::Recalled;
@@ -42,11 +42,13 @@ use crate::recovery::tail_scan::{Nature, TailScan};
 use crate::recovery::terms::Span;
 use crate::replica::tail::{Tail, TailSegment};
 use crate::segment::around::Unreadable;
+use crate::segment::compacted::expand;
 use crate::segment::event_codec::append_time_ns;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentHeader};
 use crate::segment::frame::{Bugs, Frame};
 use crate::segment::reader::{BadCause, FrameReader, ScanError, read_frame};
 use crate::segment::space::SegmentSpace;
+use crate::segment::view::SegmentView;
 
 /// Recovery on its way through the segments of one bucket.
 pub(super) struct Replay<'a> {
@@ -144,7 +146,15 @@ impl<'a> Replay<'a> {
             self.unproven = None; // all before a segment is synced before it begins
             let end = match self.sealed(candidate, header, later).await? {
                 Some(end) => Some(end),
-                None => self.unsealed(candidate, header, later).await?,
+                None => {
+                    // The log may continue in this segment.
+                    if let Some(view) =
+                        candidate.view.as_ref().filter(|_| self.mode == Mode::Repair)
+                    {
+                        expand(self.io, (&self.dir, candidate.number), view).await?;
+                    }
+                    self.unsealed(candidate, header, later).await?
+                }
             };
             let sealed = self.sealed.last().filter(|it| it.file.number == header.number).cloned();
             self.spans.push(Span { header, file: candidate.file.clone(), sealed });
@@ -450,8 +460,7 @@ impl<'a> Replay<'a> {
     }
 
     pub(super) fn data_file(&self, number: u64, file: &Arc<dyn File>) -> Arc<DataFile> {
-        let data = CachedFile::new(file.clone(), self.settings.cache.clone(), 0);
-        Arc::new(DataFile { number, data, raw: file.clone() })
+        DataFile::new(number, SegmentView::new(file.clone()), self.settings.cache.clone(), 0)
     }
 }
 

@@ -122,14 +122,13 @@ impl ReplicaEntry {
 
     /// The entry in a frame that was read back.
     pub(crate) fn read(frame: &Frame) -> Self {
-        let FrameHeader { index, term, prev_crc, kind, .. } = frame.header;
+        let FrameHeader { index, term, kind, .. } = frame.header;
         match kind {
             FrameKind::NoOp => return Self::no_op(index, term),
             FrameKind::Transaction | FrameKind::Membership | FrameKind::Control => {}
         }
         let mut bytes = Vec::new();
-        let place = FramePlace { index, term, prev_crc, offset: frame.offset };
-        frame::append(&frame.entry(), place, &mut bytes);
+        frame.put_stored(&mut bytes);
         Self { index, term, frame: bytes.into() }
     }
 

@@ -128,7 +128,7 @@ impl ReplicaLog {
                 }
                 return Ok(found);
             }
-            found.push(ReplicaEntry::read(&frame));
+            found.push(self.entry_to_send(frame));
         }
     }
 

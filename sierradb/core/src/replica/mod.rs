@@ -22,6 +22,7 @@
 
 mod commit;
 mod entry;
+mod erased;
 mod fetch;
 mod fingerprint;
 pub(crate) mod log;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{DiskError, File, site};
+use sierradb_io::{DiskError, File, mutant, site};
 
 use super::entry::ReplicaEntry;
 use super::log::ReplicaLog;
@@ -17,9 +17,11 @@ use crate::cache::fetch::read;
 use crate::directory::damaged::keep_copy;
 use crate::index::lookup::DataFile;
 use crate::segment::around::{PAGE_BYTES, Unreadable};
+use crate::segment::compacted::expand;
 use crate::segment::file::ActiveSegment;
 use crate::segment::frame::{self, FRAME_HEADER_LEN};
 use crate::segment::reader::{FrameReader, ScanError, read_segment_header};
+use crate::segment::redact::filler_len;
 use crate::segment::space::zeros;
 
 /// Walks over a segment in which damage was met, and stops at each committed entry that cannot be read.
@@ -188,11 +190,26 @@ impl Mender {
         let shared = &self.log.shared;
         let (io, file) = (&shared.bucket.io, &self.file.raw);
         let (start, end) = (self.whole.end().end_offset, self.segment.end().end_offset);
+        // The targets of a note that cannot be read are redacted after its own repair.
+        shared.bucket.load_removals().await.unwrap_or_default();
+        let _turn = self.file.rewrite_turn().await;
+        expand(io, (&shared.files.dir, self.file.number), &self.file.view).await?;
         if !start.is_multiple_of(PAGE_BYTES) {
             read(file.as_ref(), start - 1, 1).await?; // its page keeps what lies before
         }
         keep_copy(io, &shared.files.dir, (self.file.number, file), start..end).await?;
-        let mut bytes = vec![std::mem::take(&mut self.pending).into()];
+        // The other node may have redacted fewer of these events than this one, or more.
+        let mut frames = Bytes::from(std::mem::take(&mut self.pending));
+        if !mutant!(io, mend_restores_content) {
+            frames = shared.bucket.stored_without_erased(frames);
+        }
+        let has_filler = frame::all(&frames).any(|frame| filler_len(&frame) > 0);
+        let _pause = if has_filler {
+            shared.bucket.segment_set.purge_tags(self.file.number).await?
+        } else {
+            None
+        };
+        let mut bytes = vec![frames];
         bytes.extend(zeros(usize::try_from(pad).unwrap_or(0)));
         file.write_all_at(bytes, start).await?;
         if pad > 0 {

@@ -12,7 +12,7 @@ use sierradb_io::{DiskError, File};
 use crate::base::limits::MAX_UNREADABLE_PAGES;
 
 /// Stands for each byte that cannot be read.
-const UNREADABLE: u8 = 0xdb;
+pub(super) const UNREADABLE: u8 = 0xdb;
 
 /// What is read, or cannot be read, as a whole.
 pub(crate) const PAGE_BYTES: u64 = 4 << 10;

@@ -21,7 +21,7 @@ use bytes::{Buf, BufMut, Bytes};
 use uuid::Uuid;
 
 use super::frame::{Frame, FrameHeader, FrameKind};
-use crate::base::extension::ExtensionError;
+use crate::base::extension::{ExtensionError, SALT_HEADER, SALT_LEN, Salt};
 use crate::base::limits::{
     MAX_EVENT_NAME_LEN, MAX_EVENTS_PER_TRANSACTION, MAX_EXTENSIONS_LEN, MAX_STREAM_ID_LEN,
 };
@@ -31,6 +31,9 @@ pub(crate) const TRANSACTION_HEADER_LEN: usize = 24;
 
 /// Bytes of an event before its parts.
 pub(crate) const EVENT_HEADER_LEN: usize = 46;
+
+/// The position of the lengths and the flags in an event.
+pub(super) const EVENT_LENGTHS_AT: usize = 32;
 
 const _: () = assert!(MAX_STREAM_ID_LEN == u8::MAX as usize);
 const _: () = assert!(MAX_EVENT_NAME_LEN == u8::MAX as usize);
@@ -48,6 +51,16 @@ impl EventFlags {
     pub(crate) const TIMESTAMP_ASSIGNED: Self = Self(1);
     /// The event id was made by the node.
     pub(crate) const ID_ASSIGNED: Self = Self(2);
+    /// The content was replaced with filler.
+    pub(crate) const REDACTED: Self = Self(4);
+    /// The same because of a final trim.
+    pub(crate) const COMPACTED: Self = Self(4 | 8);
+    /// The last extension is the salt of the transaction.
+    const SALTED: Self = Self(16);
+
+    pub(super) const fn bits(self) -> u16 {
+        self.0
+    }
 
     /// These and those.
     #[must_use]
@@ -106,13 +119,14 @@ pub(crate) fn put_transaction<'a>(
     out: &mut Vec<u8>,
     partition_key: Uuid,
     append_time_ns: u64,
+    mut salt: Option<Salt>,
     events: impl IntoIterator<Item = NewEventRef<'a>>,
 ) {
     out.extend_from_slice(partition_key.as_bytes());
     out.extend_from_slice(&append_time_ns.to_le_bytes());
     let mut event_count = 0;
     for event in events {
-        put_event(&event, out);
+        put_event(&event, salt.take(), out);
         event_count += 1;
     }
     assert!(event_count > 0, "a transaction has at least one event");
@@ -129,13 +143,14 @@ pub(crate) fn encode_transaction(
     events: &[NewEventRef<'_>],
 ) -> Bytes {
     let mut body = Vec::with_capacity(encoded_len(events));
-    put_transaction(&mut body, partition_key, append_time_ns, events.iter().copied());
+    put_transaction(&mut body, partition_key, append_time_ns, None, events.iter().copied());
     Bytes::from(body)
 }
 
-fn put_event(event: &NewEventRef<'_>, out: &mut Vec<u8>) {
+fn put_event(event: &NewEventRef<'_>, salt: Option<Salt>, out: &mut Vec<u8>) {
     assert!(!event.stream_id.is_empty(), "event {} has an empty stream id", event.event_id);
     let limit = "the planner checks lengths before anything is encoded";
+    let (salt_len, salted) = salt.map_or((0, 0), |_| (SALT_LEN, EventFlags::SALTED.0));
     let mut header = [0; EVENT_HEADER_LEN];
     let mut fields = header.as_mut_slice();
     fields.put_slice(event.event_id.as_bytes());
@@ -143,14 +158,19 @@ fn put_event(event: &NewEventRef<'_>, out: &mut Vec<u8>) {
     fields.put_u64_le(event.timestamp_ns);
     fields.put_u32_le(u32::try_from(event.payload.len()).expect(limit));
     fields.put_u32_le(u32::try_from(event.metadata.len()).expect(limit));
-    fields.put_u16_le(u16::try_from(event.extensions.len()).expect(limit));
+    fields.put_u16_le(u16::try_from(event.extensions.len() + salt_len).expect(limit));
     fields.put_u8(u8::try_from(event.stream_id.len()).expect(limit));
     fields.put_u8(u8::try_from(event.name.len()).expect(limit));
-    fields.put_u16_le(event.flags.0);
+    fields.put_u16_le(event.flags.0 & !EventFlags::SALTED.0 | salted);
     out.extend_from_slice(&header);
-    for part in [event.stream_id, event.name, event.extensions, event.metadata, event.payload] {
+    for part in [event.stream_id, event.name, event.extensions] {
         out.extend_from_slice(part);
     }
+    if let Some(salt) = salt {
+        out.extend_from_slice([SALT_HEADER, salt].as_flattened());
+    }
+    out.extend_from_slice(event.metadata);
+    out.extend_from_slice(event.payload);
 }
 
 /// An event as borrowed bytes: what indexes and recovery need, without a reference count touched.
@@ -170,8 +190,10 @@ pub(crate) struct EventKeys<'a> {
     pub(crate) stream_id: &'a [u8],
     /// Event name.
     pub(crate) name: &'a [u8],
-    /// Extensions, still encoded.
+    /// Extensions without the salt, still encoded.
     pub(crate) extensions: &'a [u8],
+    /// The salt of the transaction, or the fix bytes that have replaced it.
+    pub(crate) salt: Option<Salt>,
     /// Metadata.
     pub(crate) metadata: &'a [u8],
     /// Payload.
@@ -183,7 +205,7 @@ impl EventKeys<'_> {
     pub(crate) fn encoded_len(&self) -> u32 {
         let parts = [self.stream_id, self.name, self.extensions, self.metadata, self.payload];
         let len = parts.iter().fold(EVENT_HEADER_LEN, |sum, part| sum.saturating_add(part.len()));
-        u32::try_from(len).unwrap_or(u32::MAX)
+        u32::try_from(len.saturating_add(self.salt.map_or(0, |_| SALT_LEN))).unwrap_or(u32::MAX)
     }
 }
 
@@ -220,7 +242,7 @@ impl<'a> Events<'a> {
         // A length that memory cannot hold cannot be available either.
         let metadata_len = usize::try_from(metadata_len).unwrap_or(usize::MAX);
         let payload_len = usize::try_from(payload_len).unwrap_or(usize::MAX);
-        let event = EventKeys {
+        let mut event = EventKeys {
             position: self.next_position,
             event_id,
             stream_version,
@@ -229,9 +251,16 @@ impl<'a> Events<'a> {
             stream_id: self.take(stream_id_len)?,
             name: self.take(name_len)?,
             extensions: self.take(extensions_len)?,
+            salt: None,
             metadata: self.take(metadata_len)?,
             payload: self.take(payload_len)?,
         };
+        if flags.contains(EventFlags::SALTED)
+            && let Some((rest, salt)) = event.extensions.split_last_chunk()
+            && let Some(others) = rest.strip_suffix(&SALT_HEADER)
+        {
+            (event.extensions, event.salt) = (others, Some(*salt));
+        }
         self.next_position += 1;
         Ok(event)
     }
@@ -338,6 +367,11 @@ pub(crate) fn append_time_ns(frame: &Frame) -> Option<u64> {
 /// The same from the body of a frame that is known to be a transaction.
 pub(crate) fn append_time_of_body(body: &[u8]) -> Option<u64> {
     body.get(size_of::<Uuid>()..)?.try_get_u64_le().ok()
+}
+
+/// Whether the body of a transaction has a salt.
+pub(crate) fn is_salted(body: &[u8]) -> bool {
+    event_at(body, first_event_at(), 0).is_ok_and(|first| first.salt.is_some())
 }
 
 /// A transaction in a verified frame.

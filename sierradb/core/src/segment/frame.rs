@@ -375,6 +375,18 @@ impl Frame {
         self.offset + self.header.frame_len()
     }
 
+    /// Appends the frame as it is stored. It keeps its mask, although a redacted body might get another one.
+    pub(crate) fn put_stored(&self, out: &mut Vec<u8>) {
+        let FrameHeader { body_crc, body_len, mask, index, term, prev_crc, .. } = self.header;
+        let (mut header, place) =
+            ([0; FRAME_HEADER_LEN], FramePlace { index, term, prev_crc, offset: self.offset });
+        put_header(&mut header, &self.header.fields(), (body_crc, body_len, mask), place);
+        // Masking and unmasking are the same operation.
+        let parts = [&header, &*unmasked(&self.header, &self.body), pad_for(self.body.len())];
+        out.reserve(parts.iter().map(|part| part.len()).sum());
+        parts.iter().for_each(|part| out.extend_from_slice(part));
+    }
+
     /// The log entry in it, as its leader made it.
     pub(crate) fn entry(&self) -> LogEntry {
         let fields = self.header.fields();
@@ -388,6 +400,12 @@ impl Frame {
 /// [`FrameError`]; [`FrameError::Short`] if the frame goes on behind `bytes`, with the length needed.
 pub(crate) fn decode(bytes: Bytes, offset: u64) -> Result<Frame, FrameError> {
     Bugs::default().decode(bytes, offset)
+}
+
+/// The frames in `bytes`, up to the first invalid one. Their offsets count from the start of `bytes`.
+pub(crate) fn all(bytes: &Bytes) -> impl Iterator<Item = Frame> {
+    let at = |offset: u64| decode(bytes.slice(usize::try_from(offset).ok()?..), offset).ok();
+    std::iter::successors(at(0), move |frame| at(frame.end_offset()))
 }
 
 /// The rest of [`decode`] for a caller that has checked the header already.

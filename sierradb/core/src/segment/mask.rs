@@ -37,6 +37,11 @@ fn pattern(mask: u8) -> [u8; 8] {
     })
 }
 
+/// The pattern of a frame with this mask, if its body is masked.
+pub(super) fn key_of(mask: u8) -> Option<[u8; 8]> {
+    (1..=PATTERNS).contains(&mask).then(|| pattern(mask))
+}
+
 /// XORs `body` with pattern `mask`; twice gives the body back.
 pub(crate) fn apply(mask: u8, body: &mut [u8]) {
     let pattern = pattern(mask);

@@ -10,6 +10,8 @@
 //! - `reader` reads verified frames, in order or at an offset. `window` is its read buffer.
 //! - `space` creates segment files and preallocates them ahead of the writer.
 //! - `around` lets recovery, verification and repair skip unreadable pages. `flipped` corrects a single flipped bit.
+//! - `redact` replaces content with filler, with `crc_fix`, and describes the change as a `patch`. `compacted` compresses
+//!   sealed segments. `view` hides both kinds of change from readers.
 //!
 //! # Invariants
 //! - Nothing in a segment is specific to a node, so the same entries produce the same files on all replicas.
@@ -20,6 +22,8 @@
 //! write and commit, and `recovery` decides what an invalid frame means.
 
 pub(crate) mod around;
+pub(crate) mod compacted;
+mod crc_fix;
 pub(crate) mod event_codec;
 pub(crate) mod file;
 #[cfg(test)]
@@ -27,8 +31,11 @@ mod fixture;
 pub(crate) mod flipped;
 pub(crate) mod frame;
 pub(crate) mod mask;
+pub(crate) mod patch;
 pub(crate) mod reader;
+pub(crate) mod redact;
 pub(crate) mod space;
 #[cfg(test)]
 pub(crate) mod testing;
+pub(crate) mod view;
 pub(crate) mod window;

@@ -89,6 +89,13 @@ impl FrameReader {
         }
         let want = usize::try_from(frame_len).unwrap_or(usize::MAX);
         self.window.load(offset, want).await?;
+        // A redaction may have changed the frame between two reads.
+        if self.window.is_joined(offset)
+            && self.bugs.body(&header, self.window.loaded(offset)).is_err()
+        {
+            self.window.forget();
+            self.window.load(offset, want).await?;
+        }
         let available = self.window.loaded(offset).len();
         if available < want {
             return Err(self.short(frame_len, available)); // the file was cut meanwhile

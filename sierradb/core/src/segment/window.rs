@@ -16,6 +16,8 @@ pub(crate) struct Window {
     start: u64,
     bytes: Bytes,
     next_read: usize,
+    /// The bytes before this offset are from an earlier read than the others.
+    seam: u64,
     /// If it goes on behind what the disk cannot read.
     around: Option<Around>,
 }
@@ -28,7 +30,7 @@ impl Window {
     pub(crate) async fn open(file: Arc<dyn File>) -> Result<Self, DiskError> {
         let len = file.len().await?;
         let next_read = MIN_READ_AHEAD_BYTES;
-        Ok(Self { file, len, start: 0, bytes: Bytes::new(), next_read, around: None })
+        Ok(Self { file, len, start: 0, bytes: Bytes::new(), next_read, seam: 0, around: None })
     }
 
     /// The same for one that does that with what the disk cannot read.
@@ -85,12 +87,23 @@ impl Window {
                 let behind = offset + u64::try_from(known).unwrap_or(u64::MAX);
                 let (rest, result) = file.read_at(rest, behind).await;
                 buffer.unsplit(rest);
+                self.seam = behind;
                 buffer.truncate(known + result?);
             }
         }
         (self.start, self.bytes) = (offset, buffer.freeze());
         self.next_read = (self.next_read * 2).min(MAX_READ_AHEAD_BYTES);
         Ok(())
+    }
+
+    /// Whether the bytes from `offset` on come from more than one read.
+    pub(crate) fn is_joined(&self, offset: u64) -> bool {
+        offset < self.seam
+    }
+
+    /// Makes the next load read everything again.
+    pub(crate) fn forget(&mut self) {
+        self.bytes.clear();
     }
 
     /// What of the bytes read so far could not be, if it goes on behind that.

@@ -40,6 +40,7 @@ use crate::bucket::running::Bucket;
 use crate::directory::manifest::Manifest;
 use crate::read::cached::{self, Immediate};
 use crate::read::scan;
+use crate::read::visibility::Showing;
 use crate::replica::{Members, Membership, ReplicaLog};
 use crate::store::{Holding, Store};
 
@@ -53,11 +54,12 @@ pub struct Database {
     pub(crate) store: Arc<Store>,
     /// Whether reads accept the hidden partitions.
     pub(super) sees_notes: bool,
+    pub(super) showing: Showing,
 }
 
 impl Database {
     pub(super) fn of(store: Arc<Store>) -> Self {
-        Self { store, sees_notes: false }
+        Self { store, sees_notes: false, showing: Showing::Visible }
     }
 
     /// Opens the database in `dir` with default options, or creates it. Use [`DatabaseOptions::open`] for other options.
@@ -189,7 +191,7 @@ impl Database {
         event_id: Uuid,
     ) -> Result<Option<EventRecord>, ReadError> {
         let hinted = self.store.partition_of_key(event_id);
-        let found = find_event::read_event(buckets, hinted, event_id).await?;
+        let found = find_event::read_event(buckets, hinted, event_id, self.showing).await?;
         // Hidden partitions have the highest numbers, so a note is found only if no event has its id.
         Ok(found.filter(|event| event.partition_id.get() < self.partition_count()))
     }
@@ -233,10 +235,16 @@ impl Database {
         visitor: &mut dyn EventVisitor,
     ) -> Result<Visited, ReadError> {
         let bucket = self.bucket_or_error(partition)?;
-        let mut attempts = 0;
+        let (visibility, mut attempts) = (bucket.visibility(partition, self.showing).await?, 0);
         loop {
-            match scan::visit_stream(&bucket.segment_set, partition, stream_id, range, visitor)
-                .await
+            match scan::visit_stream(
+                &bucket.segment_set,
+                (partition, stream_id),
+                range,
+                &visibility,
+                visitor,
+            )
+            .await
             {
                 Err(error) if bucket.is_mended(&error, &mut attempts).await => {}
                 outcome => return outcome,
@@ -269,9 +277,11 @@ impl Database {
         visitor: &mut dyn EventVisitor,
     ) -> Result<Visited, ReadError> {
         let bucket = self.bucket_or_error(partition)?;
-        let mut attempts = 0;
+        let (visibility, mut attempts) = (bucket.visibility(partition, self.showing).await?, 0);
         loop {
-            match scan::visit_partition(&bucket.segment_set, partition, range, visitor).await {
+            match scan::visit_partition(&bucket.segment_set, partition, range, &visibility, visitor)
+                .await
+            {
                 Err(error) if bucket.is_mended(&error, &mut attempts).await => {}
                 outcome => return outcome,
             }
@@ -295,6 +305,14 @@ impl Database {
                 outcome => break outcome?,
             }
         };
+        if mutant!(self.store.io, trimmed_stream_restarts)
+            && Box::pin(self.read_stream(partition, stream_id, ReadRange::from(0, 1)))
+                .await?
+                .events
+                .is_empty()
+        {
+            return Ok(None);
+        }
         match end.damage {
             Some(damage) => Err(bucket.segment_set.damaged(&damage)),
             None => Ok(end.next_version.checked_sub(1)),
@@ -523,7 +541,16 @@ impl Database {
         visitor: &mut dyn EventVisitor,
     ) -> Immediate {
         let Ok(bucket) = self.bucket_or_error(partition) else { return Immediate::Unknown };
-        cached::try_visit_stream(&bucket.segment_set, partition, stream_id, range, visitor)
+        let Some(visibility) = bucket.try_visibility(partition, self.showing) else {
+            return Immediate::Unknown;
+        };
+        cached::try_visit_stream(
+            &bucket.segment_set,
+            (partition, stream_id),
+            range,
+            &visibility,
+            visitor,
+        )
     }
 
     /// Returns the number of events that a stream has on this node, if memory knows it.

@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 
 use crate::append::admission::{self, Admission, AdmissionLimits};
 use crate::append::planner::{PlanStart, Planner};
+use crate::append::salts::Salts;
 use crate::base::feed::Feed;
 use crate::base::limits::KEPT_HEADS;
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
@@ -50,13 +51,13 @@ impl Launcher {
         recovered: Recovered,
         lock: &Arc<DirLock>,
     ) -> (Running, Option<Writer>) {
-        let Recovered { segment_set, start, health, log, replica } = recovered;
+        let Recovered { segment_set, removals, start, health, log, replica } = recovered;
         let (io, id) = (&self.io, segment_set.bucket_id());
         let last_append_time_ns = start.last_append_time_ns;
         let mut admission = Admission::new(id, self.limits, self.planner(id, start), health);
         admission.bugs = admission::Bugs::of(io);
         let (feed, wake) = (self.feed.clone(), self.maintain_wake.clone());
-        let mut bucket = Bucket::new(io.clone(), segment_set, feed, admission, wake);
+        let mut bucket = Bucket::new(io.clone(), (segment_set, removals), feed, admission, wake);
         bucket.times = Times::new(self.settings.partition_count, last_append_time_ns);
         let bucket = Arc::new(bucket);
         let open = Arc::new(OpenBucket {
@@ -91,10 +92,14 @@ impl Launcher {
         if !mutant!(io, clock_per_bucket) {
             planner.share_clock(&self.feed.clock);
         }
+        if io.knob(site!("planner.salts"), 1, 0) > 0 {
+            planner.salts = Some(Salts::new(io.clone(), Arc::clone(&self.feed)));
+        }
         let kept_heads = u64::try_from(KEPT_HEADS).unwrap_or(u64::MAX);
         planner.keep_heads(io.knob(site!("planner.kept_heads"), kept_heads, 1));
         planner.bugs.identity.ignores_metadata = mutant_flag!(io, metadata_not_compared);
         planner.bugs.identity.ignores_rest = mutant_flag!(io, rest_not_compared);
+        planner.bugs.identity.compares_salt = mutant_flag!(io, salt_compared);
         planner.bugs.conditions = crate::append::planner::conditions::Bugs::of(io);
         planner.bugs.tidies_open = mutant_flag!(io, open_heads_forgotten);
         planner

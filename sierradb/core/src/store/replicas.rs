@@ -18,7 +18,7 @@ use crate::segment::around::Unreadable;
 use crate::segment::file::SegmentFile;
 
 /// A replica that is set aside goes to a folder with this name and a number.
-const DIVERGED_PREFIX: &str = "diverged-";
+pub(super) const DIVERGED_PREFIX: &str = "diverged-";
 
 impl Store {
     /// Opens a bucket as replica `id`, which has promised nothing so far. A log that is there is kept.

@@ -8,7 +8,7 @@ use sierradb_io::{DiskError, File, Io, OpenOptions};
 
 use super::indexes::{no_cache, with_causes};
 use super::report::{Findings, Place, Problem};
-use crate::cache::fetch::{CachedFile, read};
+use crate::cache::fetch::read;
 use crate::directory::log_ends::files_of;
 use crate::index::file::pages::IndexError;
 use crate::index::file::run::{MergeError, Output, Run, Span, merge};
@@ -17,6 +17,7 @@ use crate::index::lookup::sources::Sealed;
 use crate::index::lookup::{DataFile, SealedSegment};
 use crate::recovery::found_segments::FoundSegment;
 use crate::segment::file::SegmentFile;
+use crate::segment::view::SegmentView;
 
 /// Merges each run of a bucket again and compares it with its file. One that was made of other index files is no
 /// finding: repairs leave those behind, and a start removes them.
@@ -58,9 +59,9 @@ pub(super) async fn inputs(
             found.get(found.binary_search_by_key(&number, |it| it.number).ok()?)?.file.clone();
         let path = dir.join(SegmentFile::Index.name(number));
         let index = SealedIndex::open(io, &path, None, cache.clone()).await.ok()?;
-        let data = CachedFile::new(raw.clone(), cache.clone(), 0);
+
         segments.push(Arc::new(SealedSegment {
-            file: Arc::new(DataFile { number, data, raw }),
+            file: DataFile::new(number, SegmentView::new(raw), cache.clone(), 0),
             index,
         }));
     }

@@ -2,10 +2,14 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use sierradb_io::File;
+use tokio::sync::{Mutex, MutexGuard};
 
+use crate::cache::block_cache::BlockCache;
 use crate::cache::fetch::CachedFile;
+use crate::segment::view::SegmentView;
 
 /// A segment's data file.
 pub(crate) struct DataFile {
@@ -14,6 +18,45 @@ pub(crate) struct DataFile {
     pub(crate) data: CachedFile,
     /// For those who scan, cut or check it whole.
     pub(crate) raw: Arc<dyn File>,
+    /// The same file, for those who redact or compact it.
+    pub(crate) view: Arc<SegmentView>,
+    turn: Mutex<()>,
+    is_turn_wanted: AtomicBool,
+}
+
+impl DataFile {
+    /// A segment whose first `stable_end` bytes may be cached.
+    pub(crate) fn new(
+        number: u64,
+        view: Arc<SegmentView>,
+        cache: Arc<BlockCache>,
+        stable_end: u64,
+    ) -> Arc<Self> {
+        let raw: Arc<dyn File> = view.clone();
+        let data = CachedFile::new(Arc::clone(&raw), cache, stable_end);
+        Arc::new(Self {
+            number,
+            data,
+            raw,
+            view,
+            turn: Mutex::new(()),
+            is_turn_wanted: AtomicBool::new(false),
+        })
+    }
+
+    /// Waits for the right to change committed frames, which a redaction, a compaction and a repair need. Readers and
+    /// appends never wait for it.
+    pub(crate) async fn rewrite_turn(&self) -> MutexGuard<'_, ()> {
+        self.is_turn_wanted.store(true, Ordering::Release);
+        let turn = self.turn.lock().await;
+        self.is_turn_wanted.store(false, Ordering::Release);
+        turn
+    }
+
+    /// Whether another task has asked for that right since it was last given.
+    pub(crate) fn is_turn_wanted(&self) -> bool {
+        self.is_turn_wanted.load(Ordering::Acquire)
+    }
 }
 
 impl fmt::Debug for DataFile {

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use sierradb_io::{DiskError, DiskErrorKind, Io, site};
 use tokio::sync::Notify;
 
+use super::builds::Builds;
 use super::directory::Identity;
 use super::file::{SecondaryFile, file_name};
 use super::memory::MemoryIndex;
@@ -26,11 +27,12 @@ use crate::index::lookup::sources::Sealed;
 /// The files of one bucket.
 #[derive(Debug)]
 pub(crate) struct SecondaryFiles {
-    io: Io,
-    dir: PathBuf,
+    pub(super) io: Io,
+    pub(super) dir: PathBuf,
+    pub(crate) builds: Builds,
     cache: Arc<BlockCache>,
     /// Wakes the task that builds secondary indexes.
-    wake: Arc<Notify>,
+    pub(super) wake: Arc<Notify>,
     /// The number of files that are merged into one.
     fan_in: u64,
     max_open: u64,
@@ -54,6 +56,7 @@ impl SecondaryFiles {
         Self {
             io: io.clone(),
             dir,
+            builds: Builds::default(),
             cache,
             wake,
             fan_in: io.knob(site!("secondary.fan_in"), RUN_INPUTS, 2),

@@ -18,12 +18,14 @@
 //! A lookup returns a range of candidates: there are none between the position asked for and its start, and it says
 //! nothing about sequences after its end. The range may be empty, but it always ends after that position.
 
+pub(crate) mod builds;
 pub(crate) mod directory;
 pub(crate) mod file;
 pub(crate) mod files;
 pub(crate) mod live;
 pub(crate) mod memory;
 pub(crate) mod postings;
+pub(crate) mod purge;
 pub(crate) mod rows;
 pub(crate) mod scan;
 pub(crate) mod terms;

@@ -25,7 +25,7 @@ use crate::index::lookup::DataFile;
 use crate::segment::file::LogEnd;
 use crate::segment::reader::read_frame;
 
-const FILE_NAME: &str = "unsealed.sdx";
+pub(super) const FILE_NAME: &str = "unsealed.sdx";
 
 /// The file for an index that covers segment `number` up to `end`.
 pub(crate) fn encode(index: &MemoryIndex, number: u64, end: LogPosition, seed: u64) -> Vec<Bytes> {

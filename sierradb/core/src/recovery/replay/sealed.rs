@@ -11,11 +11,12 @@ use crate::base::limits::MAX_ROLLED_SEGMENTS;
 use crate::bucket::seal::{self, SealError};
 use crate::index::file::pages::IndexError;
 use crate::index::file::sealed::{Expect, SealedIndex};
-use crate::index::lookup::SealedSegment;
+use crate::index::lookup::{DataFile, SealedSegment};
 use crate::recovery::found_segments::FoundSegment;
 use crate::segment::around::Unreadable;
 use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader};
 use crate::segment::reader::ScanError;
+use crate::segment::view::SegmentView;
 
 impl Replay<'_> {
     /// Takes a segment over by its index file; `None` if it is not sealed.
@@ -169,8 +170,9 @@ impl Replay<'_> {
         let path = self.dir.join(SegmentFile::Index.name(candidate.number));
         let cache = self.settings.cache.clone();
         let index = SealedIndex::open(self.io, &path, Some(expect), cache).await?;
-        let file = self.data_file(candidate.number, &candidate.file);
-        file.data.raise_stable_end(u64::MAX);
+        let view =
+            candidate.view.clone().unwrap_or_else(|| SegmentView::new(candidate.file.clone()));
+        let file = DataFile::new(candidate.number, view, self.settings.cache.clone(), u64::MAX);
         Ok(SealedSegment { file, index })
     }
 

@@ -1,0 +1,49 @@
+//! Random salts for transactions.
+//!
+//! A redacted frame keeps its checksum, which would confirm a guess of short content. The checksum also covers the salt,
+//! and redaction overwrites that. Salts come from the operating system, so that the remaining ones do not reveal it.
+
+use std::fmt;
+use std::sync::Arc;
+
+use sierradb_io::Io;
+
+use crate::base::extension::{self, Salt};
+use crate::base::feed::Feed;
+use crate::base::limits::SALTS_PER_DRAW;
+use crate::base::transaction::Transaction;
+
+/// The salts of one bucket.
+pub(crate) struct Salts {
+    io: Io,
+    feed: Arc<Feed>,
+    unused: Vec<Salt>,
+}
+
+impl Salts {
+    pub(crate) fn new(io: Io, feed: Arc<Feed>) -> Self {
+        Self { io, feed, unused: Vec::new() }
+    }
+
+    /// Returns the salt for a transaction, if it gets one. Notes are never erased.
+    pub(super) fn next(&mut self, transaction: &Transaction) -> Option<Salt> {
+        let first = transaction.events.first()?;
+        if !self.feed.is_salting()
+            || transaction.is_note()
+            || !extension::may_end_with_salt(&first.extensions)
+        {
+            return None;
+        }
+        if self.unused.is_empty() {
+            self.unused.resize(SALTS_PER_DRAW, Salt::default());
+            self.io.entropy().fill_secret(self.unused.as_flattened_mut());
+        }
+        self.unused.pop()
+    }
+}
+
+impl fmt::Debug for Salts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Salts").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,169 @@
+//! The notes that erase, trim and restore events, and the types that describe removed events.
+//!
+//! A note lists sequences, so a replica applies it without a clock and without reading any event.
+//!
+//! | Event name | Payload, as varints |
+//! |---|---|
+//! | `erased`, `trimmed`, `restored` | the partition, the first sequence, and the difference to each further one |
+//! | `elapsed` | the milliseconds since the previous such note, and the grace period in milliseconds |
+
+use bytes::Bytes;
+use sierradb_protocol::{ExpectedVersion, PartitionId};
+use uuid::Uuid;
+
+use super::limits::{MAX_NOTE_TARGETS, MAX_REMOVABLE_SEQUENCE};
+use super::varint;
+
+/// The content of a note in [`NoteStream::Removals`](super::note::NoteStream::Removals).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Removal {
+    /// A tombstone: the events lose their content for good.
+    Erase(Targets),
+    /// The events are hidden.
+    Trim(Targets),
+    /// The events are visible again, unless their trim is final.
+    Restore(Targets),
+    /// Trims get older. Those since the previous note of this kind begin their grace period now.
+    Elapsed {
+        /// At least this much time has passed since the previous note of this kind.
+        elapsed_ms: u64,
+        /// Trims of at least this age become final.
+        grace_ms: u64,
+    },
+}
+
+/// Events of one partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Targets {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The sequences, ascending and unique.
+    pub sequences: Vec<u64>,
+}
+
+impl Removal {
+    /// Returns the event name and the payload of the note.
+    ///
+    /// # Panics
+    /// The sequences are not ascending, or there are too many.
+    pub fn encode(&self) -> (&'static str, Bytes) {
+        let (name, numbers) = match self {
+            Self::Erase(targets) => ("erased", targets.numbers()),
+            Self::Trim(targets) => ("trimmed", targets.numbers()),
+            Self::Restore(targets) => ("restored", targets.numbers()),
+            Self::Elapsed { elapsed_ms, grace_ms } => ("elapsed", vec![*elapsed_ms, *grace_ms]),
+        };
+        let mut payload = Vec::new();
+        numbers.into_iter().for_each(|number| varint::put(&mut payload, number));
+        (name, payload.into())
+    }
+
+    /// Parses a note. Returns `None` for any other event, such as the placeholder of a lost note.
+    pub fn decode(name: &[u8], mut payload: &[u8]) -> Option<Self> {
+        match name {
+            b"erased" => Targets::decode(payload).map(Self::Erase),
+            b"trimmed" => Targets::decode(payload).map(Self::Trim),
+            b"restored" => Targets::decode(payload).map(Self::Restore),
+            b"elapsed" => {
+                let (elapsed_ms, grace_ms) =
+                    (varint::take(&mut payload)?, varint::take(&mut payload)?);
+                payload.is_empty().then_some(Self::Elapsed { elapsed_ms, grace_ms })
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Targets {
+    fn numbers(&self) -> Vec<u64> {
+        assert!(self.sequences.is_sorted_by(|a, b| a < b), "the targets of a note are ascending");
+        assert!(self.sequences.len() <= MAX_NOTE_TARGETS, "a note has too many targets");
+        let previous = [0].iter().chain(&self.sequences);
+        let differences =
+            self.sequences.iter().zip(previous).map(|(this, previous)| this - previous);
+        [u64::from(self.partition.get())].into_iter().chain(differences).collect()
+    }
+
+    fn decode(mut payload: &[u8]) -> Option<Self> {
+        let partition = PartitionId::new(u16::try_from(varint::take(&mut payload)?).ok()?);
+        let mut sequences: Vec<u64> = Vec::new();
+        while !payload.is_empty() {
+            let previous = sequences.last().copied();
+            let sequence = previous.unwrap_or(0).checked_add(varint::take(&mut payload)?)?;
+            if previous == Some(sequence)
+                || sequence > MAX_REMOVABLE_SEQUENCE
+                || sequences.len() == MAX_NOTE_TARGETS
+            {
+                return None;
+            }
+            sequences.push(sequence);
+        }
+        Some(Self { partition, sequences })
+    }
+}
+
+/// The removals of one bucket on this node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RemovalStatus {
+    /// The number of notes that are in effect.
+    pub notes: u64,
+    /// The number of erased events.
+    pub erased: u64,
+    /// The erased events whose content may still be in a file.
+    pub unredacted: u64,
+    /// The number of trimmed events.
+    pub trimmed: u64,
+    /// The trimmed events that can still be restored.
+    pub undoable: u64,
+}
+
+impl RemovalStatus {
+    /// The expected version of a note that is valid only in this state.
+    pub fn expected(&self) -> ExpectedVersion {
+        self.notes.checked_sub(1).map_or(ExpectedVersion::Empty, ExpectedVersion::Exact)
+    }
+}
+
+/// The removals of all buckets on this node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RemovalStats {
+    /// The number of erased events.
+    pub erased: u64,
+    /// The erased events whose content may still be in a file.
+    pub unredacted: u64,
+    /// The number of trimmed events.
+    pub trimmed: u64,
+    /// The trimmed events that can still be restored.
+    pub undoable: u64,
+    /// The number of compacted segments.
+    pub compacted_segments: u64,
+    /// The disk space that their compaction has freed.
+    pub saved_bytes: u64,
+}
+
+/// An event without its content, with everything that a removal needs to know about it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outline {
+    /// The event id.
+    pub event_id: Uuid,
+    /// The partition key.
+    pub partition_key: Uuid,
+    /// The stream id.
+    pub stream_id: Bytes,
+    /// The position in the partition.
+    pub sequence: u64,
+    /// The position in the stream.
+    pub version: u64,
+    /// The append time in nanoseconds since the Unix epoch.
+    pub append_time_ns: u64,
+    /// The size of the payload, metadata and extensions, or 0 once they are redacted.
+    pub content_bytes: u64,
+    /// Whether a tombstone lists it.
+    pub has_tombstone: bool,
+    /// Whether its content is too short to be redacted on disk.
+    pub is_too_short: bool,
+    /// Whether it is trimmed.
+    pub is_trimmed: bool,
+    /// Whether it is trimmed and can still be restored.
+    pub is_undoable: bool,
+}

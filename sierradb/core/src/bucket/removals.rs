@@ -1,0 +1,139 @@
+//! Keeps the [bitmaps of removed events](crate::index::removed) up to date for the readers of a bucket.
+//!
+//! A commit does nothing for removals. Instead, each read first checks whether the hidden partition has grown, and loads
+//! the new notes if so. The same code therefore serves a single node, a replica and the time after startup.
+//!
+//! # Invariant
+//! A read applies all notes that were committed on this node when it began. If one cannot be read, the read fails.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use sierradb_protocol::PartitionId;
+use tokio::task::yield_now;
+
+use super::running::Bucket;
+use crate::base::error::ReadError;
+use crate::base::event::{EventRecord, ReadRange};
+use crate::base::limits::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES};
+use crate::base::note::NoteStream;
+use crate::read::scan::visit_stream;
+use crate::read::visibility::{Showing, Visibility};
+use crate::segment::frame::{self, Frame};
+use crate::segment::redact::redact;
+
+impl Bucket {
+    /// Returns the hidden partition and its watermark, if it may have removal notes that are not loaded.
+    fn unloaded(&self) -> Option<(PartitionId, u64)> {
+        let hidden = self.removals.hidden.filter(|_| self.feed.features().allow_removals())?;
+        let watermark = self.feed.watermark(hidden);
+        (watermark != self.removals.loaded_at.load(Ordering::Acquire))
+            .then_some((hidden, watermark))
+    }
+
+    /// Returns what a read of `partition` may show, unless notes must be loaded first.
+    pub(crate) fn try_visibility(
+        &self,
+        partition: PartitionId,
+        showing: Showing,
+    ) -> Option<Visibility> {
+        if !self.feed.features().allow_removals() || self.removals.hidden == Some(partition) {
+            return Some(Visibility { removed: None, showing });
+        }
+        self.unloaded()
+            .is_none()
+            .then(|| Visibility { removed: self.removals.of(partition.get()), showing })
+    }
+
+    /// Returns what a read of `partition` may show.
+    ///
+    /// # Errors
+    /// A note cannot be read.
+    pub(crate) async fn visibility(
+        &self,
+        partition: PartitionId,
+        showing: Showing,
+    ) -> Result<Visibility, ReadError> {
+        if let Some(visibility) = self.try_visibility(partition, showing) {
+            return Ok(visibility);
+        }
+        Box::pin(self.load_removals()).await?;
+        Ok(Visibility { removed: self.removals.of(partition.get()), showing })
+    }
+
+    /// Applies the removal notes that are committed on this node.
+    ///
+    /// # Errors
+    /// A note cannot be read.
+    pub(crate) async fn load_removals(&self) -> Result<(), ReadError> {
+        let Some((hidden, watermark)) = self.unloaded() else { return Ok(()) };
+        let mut attempts = 0;
+        while let Err(error) = self.load_notes(hidden).await {
+            if !self.is_mended(&error, &mut attempts).await {
+                return Err(error);
+            }
+        }
+        self.removals.loaded_at.store(watermark, Ordering::Release);
+        Ok(())
+    }
+
+    async fn load_notes(&self, hidden: PartitionId) -> Result<(), ReadError> {
+        let stream_id = NoteStream::Removals.id();
+        let end =
+            self.segment_set.end_of_stream(hidden.get(), &stream_id, false).await?.next_version;
+        loop {
+            let next = self.removals.state().notes;
+            if next >= end {
+                return Ok(());
+            }
+            let range = ReadRange {
+                end: end - 1,
+                max_bytes: SCAN_TURN_BYTES,
+                ..ReadRange::from(next, SCAN_CHUNK_EVENTS)
+            };
+            let mut notes: Vec<EventRecord> = Vec::new();
+            let visited = visit_stream(
+                &self.segment_set,
+                (hidden, &stream_id),
+                range,
+                &Visibility::STORED,
+                &mut notes,
+            )
+            .await?;
+            notes.iter().for_each(|note| self.removals.apply(note, self.io.clock().now()));
+            if visited.has_more {
+                yield_now().await;
+            }
+        }
+    }
+
+    /// Returns `frame` without the content that the loaded tombstones erase, or `None` if it has no such content.
+    pub(crate) fn without_erased(&self, frame: &Frame) -> Option<Frame> {
+        let removed = self.removals.of(frame.header.partition)?;
+        let redacted = redact(frame, |sequence| removed.erasure_flags(sequence));
+        redacted.ok().flatten().map(|it| it.frame)
+    }
+
+    /// The same for consecutive valid frames as they are stored.
+    pub(crate) fn stored_without_erased(&self, frames: Bytes) -> Bytes {
+        if self.removals.state().partitions.values().all(|it| it.erased.is_empty()) {
+            return frames;
+        }
+        let mut out = Vec::with_capacity(frames.len());
+        frame::all(&frames)
+            .for_each(|frame| self.without_erased(&frame).unwrap_or(frame).put_stored(&mut out));
+        assert_eq!(out.len(), frames.len(), "the frames were verified");
+        out.into()
+    }
+
+    /// Returns `frame` as a retry is compared with it: without content that is erased or finally trimmed.
+    pub(super) async fn for_comparison(&self, frame: &Frame) -> Result<Frame, ReadError> {
+        let removed = self
+            .visibility(PartitionId::new(frame.header.partition), Showing::Stored)
+            .await?
+            .removed;
+        let redacted = removed
+            .and_then(|it| redact(frame, |sequence| it.final_flags(sequence)).ok().flatten());
+        Ok(redacted.map_or_else(|| frame.clone(), |it| it.frame))
+    }
+}

@@ -1,0 +1,134 @@
+//! Applies redactions to the segment files of a bucket, and opens segments that may be compacted or half overwritten.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use sierradb_io::{DiskError, DiskErrorKind, Entry, File, Io, OpenOptions, mutant, site};
+
+use super::journal::{JOURNAL_NAME, Journal};
+use crate::segment::around::Unreadable;
+use crate::segment::compacted::{CompactError, CompactedFile, remove_draft, rewrite};
+use crate::segment::file::SegmentFile;
+use crate::segment::patch::FramePatch;
+use crate::segment::view::SegmentView;
+
+/// The reason why frames could not be overwritten.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OverwriteError {
+    /// The segment is intact, and the work can be repeated.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The same for a compacted segment.
+    #[error(transparent)]
+    Compacted(#[from] CompactError),
+    /// A write or sync of the segment has failed. No segment of the bucket may be changed until [`finish`] has run in
+    /// another process.
+    #[error(transparent)]
+    Segment(DiskError),
+}
+
+/// Applies the patches of `journal` to its segment, which `view` presents. This is durable on return.
+///
+/// # Errors
+/// The disk fails. `view` still presents valid frames.
+pub(crate) async fn overwrite(
+    io: &Io,
+    dir: &Path,
+    view: &SegmentView,
+    journal: Journal,
+) -> Result<(), OverwriteError> {
+    if let Some(compacted) = view.compacted() {
+        io.mark(site!("redaction.in_compacted"));
+        let outcome = match rewrite(io, (dir, journal.segment), &compacted, &journal.frames).await {
+            Ok(replacement) => replacement.install(view).await.map_err(Into::into),
+            Err(error) => Err(error.into()),
+        };
+        remove_draft(io, dir, journal.segment).await?;
+        return outcome;
+    }
+    if !mutant!(io, overwrite_before_journal) {
+        io.replace_file(dir, JOURNAL_NAME, journal.encode()).await?;
+    }
+    io.mark(site!("redaction.journal_written"));
+    let frames: Arc<[FramePatch]> = journal.frames.into();
+    view.show(Arc::clone(&frames));
+    write(io, view, &frames).await.map_err(OverwriteError::Segment)?;
+    view.show(Arc::default());
+    Ok(io.remove_if_present(&dir.join(JOURNAL_NAME)).await?)
+}
+
+async fn write(io: &Io, file: &dyn File, frames: &[FramePatch]) -> Result<(), DiskError> {
+    for frame in frames {
+        for (offset, bytes) in frame.writes() {
+            file.write_all_at(vec![bytes], offset).await?;
+            io.mark(site!("redaction.patched"));
+        }
+    }
+    if mutant!(io, redacted_before_sync) { Ok(()) } else { file.sync_data().await }
+}
+
+/// Finishes an interrupted overwrite in the bucket that has these `entries`, and removes unfinished replacements of its
+/// segments.
+///
+/// # Errors
+/// The disk fails.
+pub(crate) async fn finish(
+    io: &Io,
+    (dir, entries): (&Path, &[Entry]),
+    unreadable: Unreadable,
+) -> Result<(), DiskError> {
+    for entry in entries {
+        if let Some((SegmentFile::Log, number)) =
+            entry.name.strip_suffix(".tmp").and_then(SegmentFile::parse)
+        {
+            remove_draft(io, dir, number).await?;
+        }
+    }
+    if entries.iter().all(|entry| entry.name != JOURNAL_NAME) {
+        return Ok(());
+    }
+    io.mark(site!("redaction.finished_at_startup"));
+    // After a kill, the name of the journal may exist only in the kernel's cache.
+    io.disk().sync_dir(dir).await?;
+    if let Some(journal) = Journal::load(io, dir, unreadable).await? {
+        match io
+            .disk()
+            .open(&dir.join(SegmentFile::Log.name(journal.segment)), OpenOptions::WRITE)
+            .await
+        {
+            Ok(file) => {
+                write(io, file.as_ref(), &journal.fitting(file.as_ref(), unreadable).await?).await?
+            }
+            Err(error) if error.kind == DiskErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    io.remove_if_present(&dir.join(JOURNAL_NAME)).await
+}
+
+/// Presents `file`, which is segment `number` of the bucket in `dir`, with its original offsets. An interrupted overwrite
+/// is completed in memory.
+///
+/// # Errors
+/// The disk fails.
+pub(crate) async fn view_of(
+    io: &Io,
+    (dir, number): (&Path, u64),
+    file: Arc<dyn File>,
+    unreadable: Unreadable,
+) -> Result<Arc<SegmentView>, DiskError> {
+    let view = SegmentView::new(Arc::clone(&file));
+    let compacted = match CompactedFile::open(file, &dir.join(SegmentFile::Log.name(number))).await
+    {
+        Err(error) if error.is_unreadable() && unreadable == Unreadable::IsDamage => None,
+        compacted => compacted?,
+    };
+    if let Some(compacted) = compacted {
+        view.switch_to_compacted(compacted);
+    } else if let Some(journal) = Journal::load(io, dir, unreadable).await?
+        && journal.segment == number
+    {
+        view.show(journal.fitting(view.as_ref(), unreadable).await?.into());
+    }
+    Ok(view)
+}

@@ -1,0 +1,87 @@
+//! The file `removals`, which saves the bitmaps of a bucket so that startup need not read all notes again.
+//!
+//! It has the magic `SIERRRM1`, its content, and a CRC-32C of both. Numbers are varints, and bitmaps have the portable
+//! 64-bit Roaring format. A *set* is a count, followed by that many pairs of a partition and a bitmap. The content is:
+//!
+//! 1. the number of notes, and the sequence after the last one;
+//! 2. the sets of the erased, the trimmed and the unredacted events, and of the trims whose grace period has not begun;
+//! 3. up to the end, the age in milliseconds and the set of each batch of undoable trims.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use roaring::RoaringTreemap;
+
+use super::sets::EventSet;
+use super::state::RemovalState;
+use crate::base::limits::MAX_REMOVABLE_SEQUENCE;
+use crate::base::{envelope, varint};
+
+pub(crate) const REMOVALS_NAME: &str = "removals";
+
+pub(crate) const MAGIC: [u8; 8] = *b"SIERRRM1";
+
+impl RemovalState {
+    pub(crate) fn encode(&self) -> Bytes {
+        envelope::wrap(MAGIC, |out| {
+            varint::put(out, self.notes);
+            varint::put(out, self.next_sequence);
+            put_set(out, self.partitions.iter().map(|(partition, it)| (partition, &it.erased)));
+            put_set(out, self.partitions.iter().map(|(partition, it)| (partition, &it.trimmed)));
+            put_set(out, self.unredacted.0.iter());
+            put_set(out, self.newest.0.iter());
+            for (age_ms, batch) in &self.batches {
+                varint::put(out, *age_ms);
+                put_set(out, batch.0.iter());
+            }
+        })
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let rest = &mut envelope::open(MAGIC, bytes)?;
+        let (notes, next_sequence) = (varint::take(rest)?, varint::take(rest)?);
+        let (erased, trimmed) = (take_set(rest)?, take_set(rest)?);
+        let (unredacted, newest) = (take_set(rest)?, take_set(rest)?);
+        let mut undoable = newest.clone();
+        let mut state = Self { notes, next_sequence, unredacted, newest, ..Self::default() };
+        while !rest.is_empty() {
+            let (age_ms, batch) = (varint::take(rest)?, take_set(rest)?);
+            undoable.unite(batch.clone());
+            state.batches.push_back((age_ms, batch));
+        }
+        for (partition, set) in erased.0 {
+            Arc::make_mut(state.partitions.entry(partition).or_default()).erased = set;
+        }
+        for (partition, set) in trimmed.0 {
+            let removed = Arc::make_mut(state.partitions.entry(partition).or_default());
+            removed.undoable = undoable.0.remove(&partition).unwrap_or_default() & &set;
+            removed.trimmed = set;
+        }
+        (notes <= next_sequence && next_sequence <= MAX_REMOVABLE_SEQUENCE).then_some(state)
+    }
+}
+
+fn put_set<'a>(
+    out: &mut Vec<u8>,
+    sets: impl Iterator<Item = (&'a u16, &'a RoaringTreemap)> + Clone,
+) {
+    let sets = sets.filter(|(_, set)| !set.is_empty());
+    varint::put(out, sets.clone().count() as u64);
+    for (partition, set) in sets {
+        varint::put(out, u64::from(*partition));
+        set.serialize_into(&mut *out).expect("writing to memory does not fail");
+    }
+}
+
+fn take_set(rest: &mut &[u8]) -> Option<EventSet> {
+    let mut sets = EventSet::default();
+    for _ in 0..varint::take(rest)? {
+        let partition = u16::try_from(varint::take(rest)?).ok()?;
+        let set = RoaringTreemap::deserialize_from(&mut *rest).ok()?;
+        if set.max()? > MAX_REMOVABLE_SEQUENCE {
+            return None;
+        }
+        sets.0.insert(partition, set);
+    }
+    Some(sets)
+}

@@ -1,0 +1,117 @@
+//! Sets of events.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use roaring::RoaringTreemap;
+
+use crate::base::removal::Targets;
+use crate::segment::event_codec::EventFlags;
+
+/// Sequences by partition. No partition has an empty set.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct EventSet(pub(super) BTreeMap<u16, RoaringTreemap>);
+
+impl EventSet {
+    pub(crate) fn insert(&mut self, partition: u16, sequence: u64) {
+        self.0.entry(partition).or_default().insert(sequence);
+    }
+
+    pub(crate) fn add(&mut self, targets: &Targets) {
+        targets
+            .sequences
+            .iter()
+            .for_each(|sequence| self.insert(targets.partition.get(), *sequence));
+    }
+
+    pub(crate) fn contains(&self, partition: u16, sequence: u64) -> bool {
+        self.0.get(&partition).is_some_and(|set| set.contains(sequence))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.0.values().map(RoaringTreemap::len).sum()
+    }
+
+    /// The partition and the sequence of each event, ascending.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u16, u64)> {
+        self.0.iter().flat_map(|(partition, set)| std::iter::repeat(*partition).zip(set))
+    }
+
+    pub(crate) fn unite(&mut self, other: Self) {
+        other
+            .0
+            .into_iter()
+            .for_each(|(partition, set)| *self.0.entry(partition).or_default() |= set);
+    }
+
+    pub(crate) fn subtract(&mut self, other: &Self) {
+        for (partition, removed) in &other.0 {
+            let Some(set) = self.0.get_mut(partition) else { continue };
+            *set -= removed;
+            if set.is_empty() {
+                self.0.remove(partition);
+            }
+        }
+    }
+}
+
+/// The removed sequences of one partition.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Removed {
+    pub(crate) erased: RoaringTreemap,
+    pub(crate) trimmed: RoaringTreemap,
+    /// The trimmed events that can still be restored.
+    pub(crate) undoable: RoaringTreemap,
+}
+
+impl Removed {
+    /// The flags that an event gets from its erasure.
+    pub(crate) fn erasure_flags(&self, sequence: u64) -> EventFlags {
+        if self.erased.contains(sequence) { EventFlags::REDACTED } else { EventFlags::NONE }
+    }
+
+    /// The flags that an event gets from its erasure or from a final trim.
+    pub(crate) fn final_flags(&self, sequence: u64) -> EventFlags {
+        let is_final = self.trimmed.contains(sequence) && !self.undoable.contains(sequence);
+        if is_final { EventFlags::COMPACTED } else { self.erasure_flags(sequence) }
+    }
+
+    /// The number of finally trimmed events among `sequences`.
+    pub(crate) fn count_final(&self, sequences: Range<u64>) -> u64 {
+        self.trimmed.range_cardinality(sequences.clone())
+            - self.undoable.range_cardinality(sequences)
+    }
+
+    /// The first of `sequences` that is not trimmed, or their end.
+    pub(crate) fn skip_forward(&self, Range { start, end }: Range<u64>) -> u64 {
+        start
+            + longest(end.saturating_sub(start), |part| {
+                self.trimmed.contains_range(start + part.start..start + part.end)
+            })
+    }
+
+    /// One above the last of `sequences` that is not trimmed, or their start.
+    pub(crate) fn skip_backward(&self, Range { start, end }: Range<u64>) -> u64 {
+        end - longest(end.saturating_sub(start), |part| {
+            self.trimmed.contains_range(end - part.end..end - part.start)
+        })
+    }
+}
+
+/// Returns the largest `len` up to `max` for which all of `0..len` is covered, in a logarithmic number of steps.
+fn longest(max: u64, is_covered: impl Fn(Range<u64>) -> bool) -> u64 {
+    let (mut len, mut step, mut is_growing) = (0, 1, true);
+    while step > 0 {
+        if step <= max - len && is_covered(len..len + step) {
+            len += step;
+        } else {
+            is_growing = false;
+        }
+        step = if is_growing { 2 * step } else { step / 2 };
+    }
+    len
+}

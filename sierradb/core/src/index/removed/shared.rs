@@ -1,0 +1,109 @@
+//! The removals of a running bucket, which its readers and background tasks share.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
+
+use sierradb_io::{Io, Mono};
+use sierradb_protocol::PartitionId;
+use tokio::sync::Notify;
+
+use super::sets::{EventSet, Removed};
+use super::state::{Bugs, RemovalState};
+use crate::base::event::EventRecord;
+use crate::base::removal::Removal;
+
+/// The removals of one bucket.
+#[derive(Debug)]
+pub(crate) struct Removals {
+    state: RwLock<RemovalState>,
+    /// The partition of the bucket's notes, if the database has one.
+    pub(crate) hidden: Option<PartitionId>,
+    /// The watermark of that partition before the notes were last loaded.
+    pub(crate) loaded_at: AtomicU64,
+    /// The monotonic time at which the last note `elapsed` was applied, or the bucket was opened.
+    aged_at: AtomicU64,
+    /// The tombstones among this many notes are redacted.
+    redacted_notes: AtomicU64,
+    /// The number of finished rounds of redaction.
+    rounds: AtomicU64,
+    /// Notified when notes were applied or events were redacted.
+    pub(crate) changed: Notify,
+    bugs: Bugs,
+}
+
+impl Removals {
+    pub(crate) fn new(io: &Io, hidden: Option<PartitionId>, state: RemovalState) -> Self {
+        Self {
+            state: RwLock::new(state),
+            hidden,
+            loaded_at: AtomicU64::new(u64::MAX),
+            aged_at: AtomicU64::new(io.clock().now().0),
+            redacted_notes: AtomicU64::new(0),
+            rounds: AtomicU64::new(0),
+            changed: Notify::new(),
+            bugs: Bugs::of(io),
+        }
+    }
+
+    /// The effect of the notes that were loaded so far.
+    pub(crate) fn state(&self) -> RwLockReadGuard<'_, RemovalState> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn state_mut(&self) -> RwLockWriteGuard<'_, RemovalState> {
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The same for one partition, if any of its events were ever removed.
+    pub(crate) fn of(&self, partition: u16) -> Option<Arc<Removed>> {
+        self.state().partitions.get(&partition).cloned()
+    }
+
+    /// Applies a committed note if it is the next one. Another reader may have been faster.
+    pub(crate) fn apply(&self, note: &EventRecord, now: Mono) {
+        let removal = Removal::decode(&note.event_name, &note.payload);
+        let mut state = self.state_mut();
+        if state.notes != note.stream_version {
+            return;
+        }
+        state.apply(removal.as_ref(), note.partition_sequence, self.bugs);
+        if let Some(Removal::Elapsed { .. }) = removal {
+            self.aged_at.store(now.0, Ordering::Release);
+        }
+        drop(state);
+        if removal.is_none() {
+            tracing::warn!(
+                partition = note.partition_id.get(),
+                version = note.stream_version,
+                "a record of an erasure or a trim was lost in a repair, and trims that were not final are undone; repeat the erasures and trims of that time"
+            );
+        }
+        self.changed.notify_waiters();
+    }
+
+    /// A time that has certainly passed since the last note `elapsed` in `_state`.
+    pub(crate) fn elapsed(&self, _state: &RemovalState, now: Mono) -> Duration {
+        now.since(Mono(self.aged_at.load(Ordering::Acquire)))
+    }
+
+    /// Records that no file holds the content of `events`, nor of any other target of the first `notes` notes.
+    pub(crate) fn record_redacted(&self, events: &EventSet, notes: u64) {
+        self.rounds.fetch_add(1, Ordering::AcqRel);
+        self.state_mut().unredacted.subtract(events);
+        self.redacted_notes.fetch_max(notes, Ordering::AcqRel);
+        self.changed.notify_waiters();
+    }
+
+    /// Whether the tombstones among the first `notes` notes are redacted.
+    pub(crate) fn is_redacted(&self, notes: u64) -> bool {
+        let state = self.state();
+        (state.notes >= notes && state.unredacted.is_empty())
+            || self.redacted_notes.load(Ordering::Acquire) >= notes
+    }
+
+    /// A number that rises before a redaction is reported as done.
+    pub(crate) fn rounds(&self) -> u64 {
+        self.rounds.load(Ordering::Acquire)
+    }
+}

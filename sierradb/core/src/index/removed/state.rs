@@ -1,0 +1,141 @@
+//! Applies removal notes to the bitmaps of a bucket. This needs no clock and no I/O.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use sierradb_io::{Io, MutantFlag, mutant_flag};
+
+use super::sets::{EventSet, Removed};
+use crate::base::limits::{GRACE_SAVE_INTERVAL, GRACE_STEPS, MAX_TRIM_BATCHES};
+use crate::base::removal::{Removal, RemovalStatus, Targets};
+
+/// The effect of the first `notes` removal notes of a bucket.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct RemovalState {
+    pub(crate) notes: u64,
+    /// The sequence of the hidden partition that follows the last of those notes.
+    pub(crate) next_sequence: u64,
+    /// A reader keeps its partition's sets for the whole read.
+    pub(crate) partitions: BTreeMap<u16, Arc<Removed>>,
+    /// The erased events whose content may still be in a file of this replica.
+    pub(crate) unredacted: EventSet,
+    /// The undoable trims in their grace period, oldest first, each batch with its age in milliseconds.
+    pub(super) batches: VecDeque<(u64, EventSet)>,
+    /// The undoable trims whose grace period begins with the next note `elapsed`.
+    pub(super) newest: EventSet,
+}
+
+/// Deliberate bugs of the bitmaps.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Bugs {
+    /// Final trims can be undone.
+    restores_final: MutantFlag,
+    /// Readers keep the bitmap from before an undo.
+    keeps_stale: MutantFlag,
+}
+
+impl Bugs {
+    pub(super) fn of(io: &Io) -> Self {
+        Self {
+            restores_final: mutant_flag!(io, undo_restores_final),
+            keeps_stale: mutant_flag!(io, stale_bitmap_used),
+        }
+    }
+}
+
+impl RemovalState {
+    /// Applies the next note, which has this sequence. `None` stands for a lost note.
+    pub(crate) fn apply(&mut self, note: Option<&Removal>, sequence: u64, bugs: Bugs) {
+        (self.notes, self.next_sequence) = (self.notes + 1, sequence + 1);
+        let mut restored = EventSet::default();
+        match note {
+            Some(Removal::Erase(targets)) => {
+                self.partition(targets.partition.get()).erased.extend(&targets.sequences);
+                self.unredacted.add(targets);
+            }
+            Some(Removal::Trim(targets)) => self.trim(targets),
+            Some(Removal::Restore(targets)) => restored.add(targets),
+            Some(Removal::Elapsed { elapsed_ms, grace_ms }) => {
+                self.age(*elapsed_ms, *grace_ms, bugs)
+            }
+            // The lost note may have undone any trim, so none of them may become final.
+            None => {
+                restored.unite(self.newest.clone());
+                self.batches.iter().for_each(|(_, batch)| restored.unite(batch.clone()));
+            }
+        }
+        if !restored.is_empty() {
+            self.restore(&restored, bugs);
+        }
+    }
+
+    fn partition(&mut self, partition: u16) -> &mut Removed {
+        Arc::make_mut(self.partitions.entry(partition).or_default())
+    }
+
+    fn trim(&mut self, Targets { partition, sequences }: &Targets) {
+        let removed = Arc::make_mut(self.partitions.entry(partition.get()).or_default());
+        for &sequence in sequences {
+            if removed.trimmed.insert(sequence) {
+                removed.undoable.insert(sequence);
+                self.newest.insert(partition.get(), sequence);
+            }
+        }
+    }
+
+    fn restore(&mut self, events: &EventSet, bugs: Bugs) {
+        for (partition, sequences) in &events.0 {
+            let removed = self.partition(*partition);
+            let restored = sequences & &removed.undoable;
+            removed.undoable -= &restored;
+            if !bugs.keeps_stale.is_on() {
+                removed.trimmed -= &restored;
+            }
+        }
+        self.newest.subtract(events);
+        self.batches.iter_mut().for_each(|(_, batch)| batch.subtract(events));
+        self.batches.retain(|(_, batch)| !batch.is_empty());
+    }
+
+    fn age(&mut self, elapsed_ms: u64, grace_ms: u64, bugs: Bugs) {
+        self.batches.iter_mut().for_each(|(age_ms, _)| *age_ms = age_ms.saturating_add(elapsed_ms));
+        if !self.newest.is_empty() {
+            let is_full = self.batches.len() >= MAX_TRIM_BATCHES;
+            let (_, mut batch) = self.batches.pop_back_if(|_| is_full).unwrap_or_default();
+            batch.unite(std::mem::take(&mut self.newest));
+            batch.0.values_mut().for_each(|set| _ = set.optimize());
+            self.batches.push_back((0, batch));
+        }
+        while let Some((_, batch)) = self.batches.pop_front_if(|(age_ms, _)| *age_ms >= grace_ms) {
+            for (partition, sequences) in
+                batch.0.into_iter().filter(|_| !bugs.restores_final.is_on())
+            {
+                let removed = self.partition(partition);
+                removed.undoable -= sequences;
+                removed.trimmed.optimize();
+            }
+        }
+    }
+
+    /// Whether a note `elapsed` is due, if the last one is `elapsed` ago.
+    pub(crate) fn is_grace_note_due(&self, elapsed: Duration, grace: Duration) -> bool {
+        let left = self
+            .batches
+            .front()
+            .map(|(age_ms, _)| grace.saturating_sub(Duration::from_millis(*age_ms)));
+        left.is_some_and(|left| elapsed >= left.min(GRACE_SAVE_INTERVAL))
+            || (!self.newest.is_empty() && elapsed >= grace / GRACE_STEPS)
+    }
+
+    pub(crate) fn status(&self) -> RemovalStatus {
+        let sum = |count: fn(&Arc<Removed>) -> u64| self.partitions.values().map(count).sum();
+        RemovalStatus {
+            notes: self.notes,
+            erased: sum(|it| it.erased.len()),
+            unredacted: self.unredacted.len(),
+            trimmed: sum(|it| it.trimmed.len()),
+            undoable: sum(|it| it.undoable.len()),
+        }
+    }
+}

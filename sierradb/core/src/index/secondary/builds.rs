@@ -1,0 +1,82 @@
+//! Keeps the tasks that build secondary indexes away from a segment while tags are removed from it.
+//!
+//! Otherwise a task could read a tag before its redaction, and store its hash afterwards.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use sierradb_io::Shutdown;
+use tokio::sync::Notify;
+
+use crate::index::file::run::Span;
+
+/// The work in progress on the secondary indexes of one bucket.
+#[derive(Debug, Default)]
+pub(crate) struct Builds {
+    /// By a number of their own. A build has a token that cancels it, and a pause has none.
+    claims: Mutex<BTreeMap<u64, (Span, Option<Shutdown>)>>,
+    ended: Notify,
+}
+
+/// A build or a pause, which lasts until this is dropped.
+pub(crate) struct Claim<'a> {
+    builds: &'a Builds,
+    key: u64,
+    wake: Option<&'a Notify>,
+}
+
+impl Builds {
+    fn claims(&self) -> MutexGuard<'_, BTreeMap<u64, (Span, Option<Shutdown>)>> {
+        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Begins a build for `span`, unless one of its segments is paused. `cancel` tells the build to give way to a pause.
+    pub(crate) fn begin(&self, span: Span, cancel: &Shutdown) -> Option<Claim<'_>> {
+        let mut claims = self.claims();
+        let is_paused =
+            claims.values().any(|(paused, cancel)| cancel.is_none() && covers(span, paused.first));
+        (!is_paused).then(|| Claim {
+            builds: self,
+            key: add(&mut claims, (span, Some(cancel.clone()))),
+            wake: None,
+        })
+    }
+
+    /// Ends the builds that cover a segment and prevents new ones. `wake` is notified when the pause ends.
+    pub(super) async fn pause<'a>(&'a self, segment: u64, wake: &'a Notify) -> Claim<'a> {
+        let key = add(&mut self.claims(), (Span::single(segment), None));
+        let pause = Claim { builds: self, key, wake: Some(wake) };
+        loop {
+            let ended = self.ended.notified();
+            let running: Vec<_> = self
+                .claims()
+                .values()
+                .filter(|it| covers(it.0, segment))
+                .filter_map(|it| it.1.clone())
+                .collect();
+            if running.is_empty() {
+                return pause;
+            }
+            running.iter().for_each(Shutdown::cancel);
+            ended.await;
+        }
+    }
+}
+
+pub(super) fn covers(span: Span, segment: u64) -> bool {
+    (span.first..=span.last).contains(&segment)
+}
+
+fn add<T>(claims: &mut BTreeMap<u64, T>, claim: T) -> u64 {
+    let key = claims.last_key_value().map_or(0, |(last, _)| last + 1);
+    claims.insert(key, claim);
+    key
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.builds.claims().remove(&self.key);
+        self.builds.ended.notify_waiters();
+        self.wake.into_iter().for_each(Notify::notify_waiters);
+    }
+}

@@ -1,0 +1,290 @@
+//! The task that removes erased content from the files of all buckets, and saves their bitmaps.
+//!
+//! A round takes a batch of unredacted events. For each segment that has some, it deletes the indexes of their tags,
+//! overwrites the frames and drops them from the caches. Last, it deletes the copies in `damaged/`.
+//!
+//! # Invariants
+//! - An event counts as redacted only once all of that is durable.
+//! - Every step can be repeated, so a crash before the bitmaps are saved only costs time.
+//! - An event in a corrupt frame stays unredacted until the frame is repaired. It does not hold up other events.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use sierradb_io::{Io, Mono, Shutdown, mutant, site};
+
+use crate::base::feed::Feed;
+use crate::base::hash::stream_hash;
+use crate::base::limits::{
+    REDACTION_BATCH_EVENTS, REDACTION_BYTES_PER_SECOND, REMOVAL_CHECK_INTERVAL,
+    REMOVALS_SAVE_BYTES_PER_SECOND,
+};
+use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
+use crate::bucket::running::Bucket;
+use crate::cache::streams::StreamName;
+use crate::directory::damaged::delete_copies;
+use crate::directory::journal::Journal;
+use crate::directory::overwrite::{OverwriteError, overwrite};
+use crate::index::lookup::DataFile;
+use crate::index::removed::EventSet;
+use crate::index::removed::file::REMOVALS_NAME;
+use crate::read::locate::frame_of;
+use crate::segment::compacted::remove_draft;
+use crate::segment::event_codec::{EventFlags, event_keys};
+use crate::segment::frame::Frame;
+use crate::segment::reader::read_frame;
+use crate::segment::redact::redact_with;
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// Redacts until `stop`. It sleeps as long as the database has never removed anything.
+pub(crate) async fn keep_redacting(
+    io: Io,
+    feed: Arc<Feed>,
+    buckets: Arc<OpenBuckets>,
+    stop: Shutdown,
+) {
+    if stop.run_until_cancelled(feed.removals_enabled()).await.is_none() {
+        return;
+    }
+    let mut schedules: BTreeMap<u16, Schedule> = BTreeMap::new();
+    loop {
+        let (noted, is_closing) = (feed.noted.notified(), stop.is_cancelled());
+        let mut has_worked = false;
+        for open in buckets.each().filter(|open| !open.bucket.is_read_only()) {
+            let schedule = schedules.entry(open.bucket.id).or_default();
+            if !schedule.bucket.ptr_eq(&Arc::downgrade(&open.bucket)) {
+                *schedule =
+                    Schedule { bucket: Arc::downgrade(&open.bucket), ..Schedule::default() };
+            }
+            has_worked |= !is_closing && schedule.redact(&open).await;
+            schedule.save(&open, is_closing).await;
+        }
+        if is_closing {
+            return;
+        }
+        if !has_worked {
+            stop.run_until_cancelled(io.timeout(REMOVAL_CHECK_INTERVAL, noted)).await;
+        }
+    }
+}
+
+/// When the work for one bucket is due.
+#[derive(Default)]
+struct Schedule {
+    bucket: Weak<Bucket>,
+    /// The time of the next attempt, if the last one has failed.
+    retry_at: Option<Mono>,
+    /// The numbers of notes and of rounds that the file `removals` reflects.
+    saved: (u64, u64),
+    next_save: Option<Mono>,
+}
+
+impl Schedule {
+    /// Runs a round if one is due, and returns whether it has succeeded.
+    async fn redact(&mut self, open: &OpenBucket) -> bool {
+        let bucket = &open.bucket;
+        if Some(bucket.io.clock().now()) < self.retry_at {
+            return false;
+        }
+        let mut round = Round {
+            open,
+            batch: EventSet::default(),
+            done: EventSet::default(),
+            failure: None,
+            bytes: 0,
+        };
+        if let Err(error) = round.run().await {
+            bucket.io.mark(site!("redaction.failed"));
+            let is_first =
+                self.retry_at.replace(bucket.io.clock().now() + REMOVAL_CHECK_INTERVAL).is_none();
+            if is_first && !open.stop.is_cancelled() {
+                tracing::warn!(bucket = bucket.id, %error, "failed to remove erased content from the disk; retrying, and this node stays pending until then. Check the disk. If a single node reports corruption, run `sierradb repair`");
+            }
+            return false;
+        }
+        self.retry_at = None;
+        !round.done.is_empty()
+    }
+
+    async fn save(&mut self, OpenBucket { bucket, dir, .. }: &OpenBucket, is_closing: bool) {
+        let (removals, now) = (&bucket.removals, bucket.io.clock().now());
+        let current = (removals.state().notes, removals.rounds());
+        if current == self.saved || (Some(now) < self.next_save && !is_closing) {
+            return;
+        }
+        let state = removals.state().clone();
+        let bytes = state.encode();
+        drop(state);
+        let pause = Duration::from_secs(bytes.len() as u64 / REMOVALS_SAVE_BYTES_PER_SECOND);
+        self.next_save = Some(now + pause.max(REMOVAL_CHECK_INTERVAL));
+        match bucket.io.replace_file(dir, REMOVALS_NAME, bytes).await {
+            Ok(()) => self.saved = current,
+            Err(error) => {
+                tracing::debug!(bucket = bucket.id, %error, "failed to save the removed events; the next startup reads more notes")
+            }
+        }
+    }
+}
+
+/// The redaction of one batch of events.
+struct Round<'a> {
+    open: &'a OpenBucket,
+    batch: EventSet,
+    done: EventSet,
+    /// The first reason why an event of the batch is not done.
+    failure: Option<Failure>,
+    /// The bytes of the frames that were overwritten since the last pause.
+    bytes: u64,
+}
+
+/// The frames of one segment that hold events of the batch.
+type Frames = (Arc<DataFile>, BTreeSet<u64>);
+
+impl Round<'_> {
+    async fn run(&mut self) -> Result<(), Failure> {
+        let OpenBucket { bucket, dir, stop, .. } = self.open;
+        let loaded = stop.run_until_cancelled(bucket.load_removals()).await;
+        self.failure = loaded.and_then(Result::err).map(Into::into);
+        let (notes, count) = self.take_batch();
+        let segments = stop.run_until_cancelled(self.locate()).await.unwrap_or_default();
+        for frames in segments.into_values() {
+            if let Err(error) = self.redact_segment(frames).await {
+                self.failure.get_or_insert(error);
+            }
+            let pause = Duration::from_millis(self.bytes * 1000 / REDACTION_BYTES_PER_SECOND);
+            if !pause.is_zero() {
+                self.bytes = 0;
+                stop.run_until_cancelled(bucket.io.sleep(pause)).await;
+            }
+        }
+        if !self.done.is_empty() {
+            delete_copies(&bucket.io, dir).await?;
+            // This also covers files that an earlier process has renamed or removed.
+            bucket.io.disk().sync_dir(dir).await?;
+            bucket
+                .removals
+                .record_redacted(&self.done, if self.done.len() == count { notes } else { 0 });
+            bucket.io.mark(site!("redaction.done"));
+        }
+        self.failure.take().map_or(Ok(()), Err)
+    }
+
+    /// Chooses the batch. Returns the number of notes so far, and of all events that they leave unredacted.
+    fn take_batch(&mut self) -> (u64, u64) {
+        let bucket = &self.open.bucket;
+        let state = bucket.removals.state();
+        // After a restart, a replica can know of tombstones before it learns again that they are committed.
+        if bucket
+            .removals
+            .hidden
+            .is_some_and(|hidden| bucket.feed.watermark(hidden) >= state.next_sequence)
+        {
+            let events = state.unredacted.iter().take(REDACTION_BATCH_EVENTS);
+            events.for_each(|(partition, sequence)| self.batch.insert(partition, sequence));
+        }
+        (state.notes, state.unredacted.len())
+    }
+
+    async fn locate(&mut self) -> BTreeMap<u64, Frames> {
+        let (bucket, mut segments) = (&self.open.bucket, BTreeMap::<u64, Frames>::new());
+        for (partition, sequence) in self.batch.iter().collect::<Vec<_>>() {
+            match frame_of(&bucket.segment_set, partition, sequence).await {
+                Ok(Some((file, offset))) => {
+                    _ = segments
+                        .entry(file.number)
+                        .or_insert((file, BTreeSet::new()))
+                        .1
+                        .insert(offset)
+                }
+                Ok(None) => {
+                    _ = self.failure.get_or_insert_with(|| "an erased event is in no index".into())
+                }
+                Err(error) => {
+                    bucket.maintain_wake.notify_one(); // an index may have to be rebuilt
+                    self.failure.get_or_insert(error.into());
+                }
+            }
+        }
+        segments
+    }
+
+    async fn redact_segment(&mut self, (file, offsets): Frames) -> Result<(), Failure> {
+        let OpenBucket { bucket, dir, stop, .. } = self.open;
+        let (io, segment_set) = (&bucket.io, &bucket.segment_set);
+        let is_unguarded = mutant!(io, redaction_lost_in_compaction);
+        let _turn = if is_unguarded { None } else { Some(file.rewrite_turn().await) };
+        if !is_unguarded {
+            remove_draft(io, dir, file.number).await?;
+        }
+        let mut journal = Journal { segment: file.number, frames: Vec::new() };
+        let (mut events, mut had_tags, mut cached) = (EventSet::default(), false, Vec::new());
+        for offset in offsets {
+            let Some(frame) = stop.run_until_cancelled(read_frame(file.raw.as_ref(), offset)).await
+            else {
+                return Ok(());
+            };
+            let frame = match frame {
+                Ok(frame) => frame,
+                Err(error) => {
+                    self.failure
+                        .get_or_insert(segment_set.frame_error(&file, offset, &error).into());
+                    continue;
+                }
+            };
+            let is_target = |sequence| self.batch.contains(frame.header.partition, sequence);
+            let flags_of = |sequence| {
+                if is_target(sequence) { EventFlags::REDACTED } else { EventFlags::NONE }
+            };
+            if let Some(redacted) = redact_with(&frame, flags_of, mutant!(io, salt_kept))? {
+                had_tags |= redacted.had_tags;
+                self.bytes += frame.header.frame_len();
+                journal.frames.push(redacted.into_patch());
+            }
+            self.list_targets(&frame, &mut events, &mut cached)?;
+        }
+        if !journal.frames.is_empty() {
+            let _pause = if had_tags { segment_set.purge_tags(file.number).await? } else { None };
+            self.write(&file, journal).await?;
+        }
+        segment_set.drop_cached_frames(&file);
+        segment_set.streams.remove(cached);
+        self.done.unite(events);
+        Ok(())
+    }
+
+    /// Adds the events of the batch that `frame` has to `events`, and their keys in the stream cache to `cached`.
+    fn list_targets(
+        &self,
+        frame: &Frame,
+        events: &mut EventSet,
+        cached: &mut Vec<(u64, u64)>,
+    ) -> Result<(), Failure> {
+        let (segment_set, partition) = (&self.open.bucket.segment_set, frame.header.partition);
+        for (event, sequence) in event_keys(frame)?.1.flatten().zip(frame.header.first_sequence..) {
+            if self.batch.contains(partition, sequence) {
+                let hash = stream_hash(segment_set.hash_seed(), partition, event.stream_id);
+                let name = StreamName { partition, stream_id: event.stream_id, hash };
+                cached.push(segment_set.streams.key(name, event.stream_version));
+                events.insert(partition, sequence);
+            }
+        }
+        Ok(())
+    }
+
+    async fn write(&self, file: &DataFile, journal: Journal) -> Result<(), Failure> {
+        let OpenBucket { bucket, dir, space, .. } = self.open;
+        // After a failed overwrite, its journal must stay for the next startup.
+        if bucket.is_read_only() {
+            return Err("the bucket is read-only".into());
+        }
+        let outcome = overwrite(&bucket.io, dir, &file.view, journal).await;
+        if let Err(OverwriteError::Segment(error)) = &outcome {
+            bucket.poison(&error.to_string());
+            space.stop();
+        }
+        Ok(outcome?)
+    }
+}

@@ -1,0 +1,73 @@
+//! Narrows the range of a scan to the events that are not trimmed, without reading the others.
+
+use super::locate;
+use super::outlet::Window;
+use super::pick::{Picked, Source};
+use super::visibility::Visibility;
+use crate::base::event::{Direction, ReadRange};
+use crate::cache::streams::StreamName;
+use crate::index::lookup::SegmentSet;
+use crate::index::lookup::identify::Wanted;
+use crate::index::removed::Removed;
+
+/// Removes the trimmed sequences at both ends of `window`.
+pub(super) fn narrow_partition(removed: &Removed, window: Window) -> Option<Window> {
+    let first = removed.skip_forward(window.first..window.last + 1);
+    let end = removed.skip_backward(first..window.last + 1);
+    (first < end).then(|| Window { first, last: end - 1 })
+}
+
+/// Removes the trimmed versions from `window`, as far as they matter for `range`. They are the oldest of their stream.
+pub(super) async fn narrow_stream(
+    segment_set: &SegmentSet,
+    (stream, visibility): (&Wanted<'_>, &Visibility),
+    window: Window,
+    range: ReadRange,
+) -> Option<Window> {
+    // A backward scan needs to know only whether one more event follows its page.
+    let oldest = match range.direction {
+        Direction::Forward => window.first,
+        Direction::Backward => {
+            window.take(range.max_events.saturating_add(1), range.direction).first
+        }
+    };
+    let (mut first, mut low, mut high, mut tried) = (window.first, oldest, window.last + 1, oldest);
+    while low < high {
+        match is_hidden(segment_set, stream, visibility, tried).await {
+            Some(true) => (first, low) = (tried + 1, tried + 1),
+            Some(false) => high = tried,
+            // An unreadable event does not matter if a later one is trimmed. Otherwise the scan reports it.
+            None if tried == low => low += 1,
+            None => high = tried,
+        }
+        tried = low.midpoint(high);
+    }
+    (first <= window.last).then_some(Window { first, ..window })
+}
+
+/// Returns whether a version is hidden, or `None` if it cannot be read.
+async fn is_hidden(
+    segment_set: &SegmentSet,
+    stream: &Wanted<'_>,
+    visibility: &Visibility,
+    version: u64,
+) -> Option<bool> {
+    let name = StreamName {
+        partition: stream.partition,
+        stream_id: stream.id.as_bytes(),
+        hash: stream.hash,
+    };
+    if let Some(entry) = segment_set.streams.get(name, version) {
+        return entry
+            .events(version..version + 1)
+            .next()
+            .map(|event| visibility.show(&event).is_none());
+    }
+    let places = locate::of_stream(segment_set, stream, version..=version, Direction::Forward)
+        .await
+        .ok()?
+        .pop()?;
+    let frame = segment_set.single_frame(&places.file, places.frames.first()?.offset).await.ok()?;
+    let event = Picked::new(Source::Stream(stream), &frame).ok()?.at(version)?;
+    Some(visibility.show(&event).is_none())
+}

@@ -1,0 +1,155 @@
+//! Presents a compacted file as the segment that it was made from.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use sierradb_io::{DiskError, DiskErrorKind, DiskFut, DiskOp, File, Fut};
+
+use super::format::{Block, HEAD_LEN, Head, len_of};
+use crate::segment::around::UNREADABLE;
+use crate::segment::file::FIRST_FRAME_OFFSET;
+
+/// A read-only segment. A corrupt block reads as bytes that are no frames, like any other corruption.
+pub(crate) struct CompactedFile {
+    file: Arc<dyn File>,
+    path: PathBuf,
+    pub(super) head: Head,
+    pub(super) blocks: Vec<Block>,
+}
+
+impl CompactedFile {
+    /// Opens `file`, which is at `path`. Returns `None` if it is not compacted, or its head or both tables are corrupt.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub(crate) async fn open(
+        file: Arc<dyn File>,
+        path: &Path,
+    ) -> Result<Option<Arc<Self>>, DiskError> {
+        let Some(head) = Head::decode(&read(file.as_ref(), &(0..HEAD_LEN as u64)).await?) else {
+            return Ok(None);
+        };
+        let (len, mut outcome) = (file.len().await?, Ok(None));
+        for table in head.tables().into_iter().filter(|table| table.end <= len) {
+            match read(file.as_ref(), &table).await.map(|bytes| head.decode_table(&bytes)) {
+                Ok(Some(blocks)) => {
+                    return Ok(Some(Arc::new(Self { file, path: path.to_owned(), head, blocks })));
+                }
+                Ok(None) => {}
+                Err(error) => outcome = Err(error),
+            }
+        }
+        outcome
+    }
+
+    /// The length of the segment.
+    pub(crate) fn original_len(&self) -> u64 {
+        self.blocks.last().map_or(FIRST_FRAME_OFFSET, |last| last.original.end)
+    }
+
+    /// The length of the file on disk.
+    pub(crate) fn stored_len(&self) -> u64 {
+        let [_, last] = self.head.tables();
+        last.end
+    }
+
+    /// The filler that the segment had when it was compacted.
+    pub(crate) fn filler_bytes(&self) -> u64 {
+        self.head.filler_bytes
+    }
+
+    /// Reads a block without decoding it.
+    pub(super) async fn stored(&self, block: &Block) -> Result<BytesMut, DiskError> {
+        read(self.file.as_ref(), &block.stored).await
+    }
+
+    /// Appends the bytes that the segment has in `range` to `out`.
+    async fn read_into(&self, out: &mut BytesMut, range: Range<u64>) -> Result<(), DiskError> {
+        let part_of = |whole: &Range<u64>| {
+            let index = |offset: u64| len_of(&(whole.start..offset.clamp(whole.start, whole.end)));
+            index(range.start)..index(range.end)
+        };
+        if range.start < FIRST_FRAME_OFFSET {
+            out.extend_from_slice(
+                &self.head.segment.encode().slice(part_of(&(0..FIRST_FRAME_OFFSET))),
+            );
+        }
+        let first = self.blocks.partition_point(|block| block.original.end <= range.start);
+        let end = self.blocks.partition_point(|block| block.original.start < range.end);
+        for block in self.blocks.get(first..end).unwrap_or_default() {
+            let (frames, part) =
+                (block.decode(&self.stored(block).await?), part_of(&block.original));
+            match frames.as_ref().and_then(|frames| frames.get(part.clone())) {
+                Some(bytes) => out.extend_from_slice(bytes),
+                None => out.resize(out.len() + part.len(), UNREADABLE),
+            }
+        }
+        Ok(())
+    }
+
+    fn refuse(&self, op: DiskOp) -> DiskFut<'_, ()> {
+        let (path, kind) = (self.path.clone(), DiskErrorKind::ReadOnly);
+        Box::pin(std::future::ready(Err(DiskError { op, path, offset: None, kind, errno: None })))
+    }
+}
+
+async fn read(file: &dyn File, range: &Range<u64>) -> Result<BytesMut, DiskError> {
+    let mut bytes = BytesMut::zeroed(len_of(range));
+    if file.try_read_at(&mut bytes, range.start)? == Some(bytes.len()) {
+        return Ok(bytes);
+    }
+    let (bytes, read) = file.read_at(bytes, range.start).await;
+    read.map(|_| bytes)
+}
+
+impl File for CompactedFile {
+    fn read_at(
+        &self,
+        mut buf: BytesMut,
+        offset: u64,
+    ) -> Fut<'_, (BytesMut, Result<usize, DiskError>)> {
+        Box::pin(async move {
+            let range = offset..offset.saturating_add(buf.len() as u64);
+            buf.clear();
+            let count = self.read_into(&mut buf, range).await.map(|()| buf.len());
+            (buf, count)
+        })
+    }
+
+    /// Decompression is too slow for a speculative read.
+    fn try_read_at(&self, _buf: &mut [u8], _offset: u64) -> Result<Option<usize>, DiskError> {
+        Ok(None)
+    }
+
+    fn write_all_at(&self, _bufs: Vec<Bytes>, _offset: u64) -> DiskFut<'_, ()> {
+        self.refuse(DiskOp::Write)
+    }
+
+    /// The file was synced before it got its name.
+    fn sync_data(&self) -> DiskFut<'_, ()> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn allocate(&self, _len: u64) -> DiskFut<'_, ()> {
+        self.refuse(DiskOp::Allocate)
+    }
+
+    fn zero_range(&self, _offset: u64, _len: u64) -> DiskFut<'_, ()> {
+        self.refuse(DiskOp::Zero)
+    }
+
+    fn len(&self) -> DiskFut<'_, u64> {
+        Box::pin(std::future::ready(Ok(self.original_len())))
+    }
+
+    /// The rebuild of an index sets a segment to the length that it has.
+    fn set_len(&self, len: u64) -> DiskFut<'_, ()> {
+        if len == self.original_len() {
+            Box::pin(std::future::ready(Ok(())))
+        } else {
+            self.refuse(DiskOp::SetLen)
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! Writes the files that replace a sealed segment: a compacted one, a redacted copy of that, or a plain one again.
+//!
+//! Each is written as `<segment>.seg.tmp`. A caller that does not install it must call [`remove_draft`].
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use sierradb_io::{DiskError, File, Io, OpenOptions, mutant, site};
+use zstd::bulk::Compressor;
+
+use super::CompactedFile;
+use super::format::{Block, Head, ZSTD_LEVEL, encode_block, encode_table, len_of};
+use crate::base::limits::{
+    COMPACTED_BLOCK_BYTES, COMPACTION_STEP_BYTES, MERGE_SYNC_BYTES, START_READ_ATTEMPTS,
+    START_READ_PAUSE,
+};
+use crate::segment::around::UNREADABLE;
+use crate::segment::event_codec::{EventError, EventFlags};
+use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentFile, SegmentHeader};
+use crate::segment::patch::{FramePatch, overlapping};
+use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_segment_header};
+use crate::segment::redact::{filler_len, redact};
+use crate::segment::view::SegmentView;
+
+/// The reason why a compacted file could not be written. The segment is unchanged.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CompactError {
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error(transparent)]
+    Header(#[from] ReadHeaderError),
+    /// The frames of the segment cannot be read.
+    #[error(transparent)]
+    Frames(#[from] ScanError),
+    #[error(transparent)]
+    Events(#[from] EventError),
+    #[error("failed to compress a block: {0}")]
+    Zstd(#[from] std::io::Error),
+    #[error("the compacted file does not read back as it was written")]
+    Unverified,
+}
+
+fn draft_path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(SegmentFile::Log.name(number)).with_added_extension("tmp")
+}
+
+/// Removes the unfinished replacement of a segment, if there is one.
+///
+/// # Errors
+/// The disk fails.
+pub(crate) async fn remove_draft(io: &Io, dir: &Path, number: u64) -> Result<(), DiskError> {
+    io.remove_if_present(&draft_path(dir, number)).await
+}
+
+/// A file that will replace a segment.
+pub(crate) struct Replacement<'a> {
+    io: &'a Io,
+    dir: &'a Path,
+    number: u64,
+    file: Arc<dyn File>,
+    /// The bytes that are not written yet, and their offset.
+    buffer: Vec<u8>,
+    written: u64,
+    synced: u64,
+    blocks: Vec<Block>,
+    /// The finished file, unless it is a plain one.
+    compacted: Option<Arc<CompactedFile>>,
+}
+
+impl<'a> Replacement<'a> {
+    async fn create(io: &'a Io, dir: &'a Path, number: u64) -> Result<Self, DiskError> {
+        remove_draft(io, dir, number).await?;
+        let file = io.disk().open(&draft_path(dir, number), OpenOptions::CREATE_NEW).await?;
+        let (buffer, written, blocks) = (Vec::new(), FIRST_FRAME_OFFSET, Vec::new());
+        Ok(Self { io, dir, number, file, buffer, written, synced: 0, blocks, compacted: None })
+    }
+
+    async fn push(&mut self, original_len: usize, stored: &[u8]) -> Result<(), DiskError> {
+        self.blocks.push(Block::after(
+            self.blocks.last(),
+            original_len as u64,
+            stored.len() as u64,
+        ));
+        self.buffer.extend_from_slice(stored);
+        if self.buffer.len() as u64 >= COMPACTION_STEP_BYTES { self.flush().await } else { Ok(()) }
+    }
+
+    async fn flush(&mut self) -> Result<(), DiskError> {
+        let (bytes, offset) = (std::mem::take(&mut self.buffer), self.written);
+        self.written += bytes.len() as u64;
+        self.file.write_all_at(vec![bytes.into()], offset).await?;
+        // One large sync at the end would delay the syncs of the logs.
+        if self.written - self.synced >= MERGE_SYNC_BYTES {
+            self.synced = self.written;
+            self.file.sync_data().await?;
+        }
+        Ok(())
+    }
+
+    /// Completes a compacted file, syncs it and opens it.
+    async fn finish(
+        &mut self,
+        segment: SegmentHeader,
+        filler_bytes: u64,
+    ) -> Result<Arc<CompactedFile>, CompactError> {
+        self.flush().await?;
+        let block_count =
+            u32::try_from(self.blocks.len()).expect("a segment has fewer than 2^32 frames");
+        let head = Head { block_count, table_offset: self.written, filler_bytes, segment };
+        for table in head.tables() {
+            self.file.write_all_at(vec![encode_table(&self.blocks)], table.start).await?;
+        }
+        self.file.write_all_at(vec![head.encode()], 0).await?;
+        if !mutant!(self.io, rename_before_sync) {
+            self.file.sync_data().await?;
+        }
+        self.compacted = CompactedFile::open(Arc::clone(&self.file), &self.path()).await?;
+        self.compacted.clone().ok_or(CompactError::Unverified)
+    }
+
+    fn path(&self) -> PathBuf {
+        self.dir.join(SegmentFile::Log.name(self.number))
+    }
+
+    /// Replaces the segment, on disk and in `view`. This is durable on return.
+    ///
+    /// # Errors
+    /// The disk fails. If the rename fails, `view` keeps the old file.
+    pub(crate) async fn install(self, view: &SegmentView) -> Result<(), DiskError> {
+        self.io.mark(site!("compaction.written"));
+        self.io.disk().rename(&draft_path(self.dir, self.number), &self.path()).await?;
+        match self.compacted {
+            Some(compacted) => view.switch_to_compacted(compacted),
+            None => view.switch_to_plain(self.file),
+        }
+        self.io.mark(site!("compaction.renamed"));
+        self.io.disk().sync_dir(self.dir).await
+    }
+}
+
+/// Compacts a sealed segment in steps, so that the caller can pace the work or give it up.
+pub(crate) struct Compactor<'a> {
+    source: FrameReader,
+    draft: Replacement<'a>,
+    zstd: Compressor<'static>,
+    /// The frames of the next block.
+    block: Vec<u8>,
+    block_bytes: u64,
+    filler_bytes: u64,
+    /// Reads the new file back, once it is written.
+    check: Option<FrameReader>,
+    is_verified: bool,
+    /// Whether tags were removed, which secondary indexes may still list.
+    pub(crate) had_tags: bool,
+}
+
+impl<'a> Compactor<'a> {
+    /// Begins to compact segment `number`, whose frames must end with its file.
+    ///
+    /// # Errors
+    /// The segment header cannot be read, or the disk fails.
+    pub(crate) async fn begin(
+        io: &'a Io,
+        dir: &'a Path,
+        number: u64,
+        source: Arc<dyn File>,
+    ) -> Result<Self, CompactError> {
+        let header = read_segment_header(source.as_ref()).await?;
+        Ok(Self {
+            source: FrameReader::open(source, ActiveSegment::new(header)).await?,
+            draft: Replacement::create(io, dir, number).await?,
+            zstd: Compressor::new(ZSTD_LEVEL)?,
+            block: Vec::new(),
+            block_bytes: io.knob(site!("compaction.block_bytes"), COMPACTED_BLOCK_BYTES, 512),
+            filler_bytes: 0,
+            check: None,
+            is_verified: false,
+            had_tags: false,
+        })
+    }
+
+    /// Copies or verifies about [`COMPACTION_STEP_BYTES`] of the segment. Events are redacted according to the flags
+    /// that `flags_of` returns for their partition and sequence. Returns whether the work is done.
+    ///
+    /// # Errors
+    /// The segment or the new file is corrupt, or the disk fails.
+    pub(crate) async fn step(
+        &mut self,
+        flags_of: impl Fn(u16, u64) -> EventFlags,
+    ) -> Result<bool, CompactError> {
+        let Some(check) = &mut self.check else { return self.copy(flags_of).await.map(|()| false) };
+        let until = check.segment().end().end_offset + COMPACTION_STEP_BYTES;
+        while !self.is_verified && check.segment().end().end_offset < until {
+            match check.next().await {
+                Ok(Some(_)) => {}
+                Ok(None) if check.segment() == self.source.segment() => self.is_verified = true,
+                Err(ScanError::Disk(error)) => return Err(error.into()),
+                Ok(None) | Err(ScanError::Bad(_)) => return Err(CompactError::Unverified),
+            }
+        }
+        Ok(self.is_verified)
+    }
+
+    /// Returns the new file, once [`Self::step`] has reported the end.
+    pub(crate) fn finish(self) -> Replacement<'a> {
+        assert!(self.is_verified, "only a verified file replaces a segment");
+        self.draft
+    }
+
+    async fn copy(
+        &mut self,
+        flags_of: impl Fn(u16, u64) -> EventFlags,
+    ) -> Result<(), CompactError> {
+        let until = self.source.segment().end().end_offset + COMPACTION_STEP_BYTES;
+        while let Some(mut frame) = self.source.next().await? {
+            // A large frame gets a block of its own, so that reads of its neighbours do not decompress it.
+            if self.block.len() as u64 + frame.header.frame_len() > self.block_bytes {
+                self.end_block(frame.offset).await?;
+            }
+            if let Some(redacted) =
+                redact(&frame, |sequence| flags_of(frame.header.partition, sequence))?
+            {
+                self.had_tags |= redacted.had_tags;
+                frame = redacted.frame;
+            }
+            self.filler_bytes += filler_len(&frame);
+            frame.put_stored(&mut self.block);
+            if frame.end_offset() >= until {
+                return Ok(());
+            }
+        }
+        let segment = *self.source.segment();
+        self.end_block(segment.end().end_offset).await?;
+        let compacted = self.draft.finish(*segment.header(), self.filler_bytes).await?;
+        self.check =
+            Some(FrameReader::open(compacted, ActiveSegment::new(*segment.header())).await?);
+        Ok(())
+    }
+
+    async fn end_block(&mut self, end_offset: u64) -> Result<(), CompactError> {
+        let len = self.block.len();
+        if len > 0 {
+            let stored = encode_block(&mut self.zstd, &mut self.block, end_offset - len as u64)?;
+            self.block.clear();
+            self.draft.push(len, &stored).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes a copy of a compacted segment with `patches` applied. Other blocks are copied as they are, even corrupt ones.
+///
+/// # Errors
+/// A patched block is corrupt, or the disk fails.
+pub(crate) async fn rewrite<'a>(
+    io: &'a Io,
+    (dir, number): (&'a Path, u64),
+    old: &CompactedFile,
+    patches: &[FramePatch],
+) -> Result<Replacement<'a>, CompactError> {
+    let (mut draft, mut zstd) =
+        (Replacement::create(io, dir, number).await?, Compressor::new(ZSTD_LEVEL)?);
+    let mut checksums = Vec::with_capacity(old.blocks.len());
+    for block in &old.blocks {
+        let mut stored = Vec::from(old.stored(block).await?);
+        if let patches @ [_, ..] = overlapping(patches, block.original.clone()) {
+            let mut frames = block.decode(&stored).ok_or(CompactError::Unverified)?;
+            patches.iter().for_each(|patch| patch.apply(&mut frames, block.original.start));
+            stored = encode_block(&mut zstd, &mut frames, block.original.start)?;
+        }
+        checksums.push(crc32c::crc32c(&stored));
+        draft.push(len_of(&block.original), &stored).await?;
+    }
+    let new = draft.finish(old.head.segment, old.filler_bytes()).await?;
+    for (block, checksum) in new.blocks.iter().zip(checksums) {
+        if crc32c::crc32c(&new.stored(block).await?) != checksum {
+            return Err(CompactError::Unverified);
+        }
+    }
+    Ok(draft)
+}
+
+/// Turns a segment into a plain file if it is compacted, so that it can be written to. Blocks that stay unreadable become
+/// corrupt frames. This is durable on return.
+///
+/// # Errors
+/// The disk fails.
+pub(crate) async fn expand(
+    io: &Io,
+    (dir, number): (&Path, u64),
+    view: &SegmentView,
+) -> Result<(), DiskError> {
+    let Some(old) = view.compacted() else { return Ok(()) };
+    io.mark(site!("compaction.expanded"));
+    let expanded = async {
+        let mut draft = Replacement::create(io, dir, number).await?;
+        draft.file.write_all_at(vec![old.head.segment.encode()], 0).await?;
+        for block in &old.blocks {
+            let frames = read_with_retries(io, &old, block).await?;
+            let frames = frames.unwrap_or_else(|| vec![UNREADABLE; len_of(&block.original)]);
+            draft.push(frames.len(), &frames).await?;
+        }
+        draft.flush().await?;
+        draft.file.sync_data().await?;
+        draft.install(view).await
+    };
+    let outcome = expanded.await;
+    outcome.and(remove_draft(io, dir, number).await)
+}
+
+/// Returns the frames of a block, or `None` if it is corrupt or stays unreadable.
+async fn read_with_retries(
+    io: &Io,
+    file: &CompactedFile,
+    block: &Block,
+) -> Result<Option<Vec<u8>>, DiskError> {
+    for _ in 0..=START_READ_ATTEMPTS {
+        match file.stored(block).await {
+            Err(error) if error.is_unreadable() => io.sleep(START_READ_PAUSE).await,
+            stored => return Ok(block.decode(&stored?)),
+        }
+    }
+    // If the disk reads nothing at all, the block may well be intact.
+    file.stored(&Block { original: 0..0, stored: 0..1 }).await.map(|_| None)
+}

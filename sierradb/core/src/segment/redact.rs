@@ -1,0 +1,162 @@
+//! Redaction: replaces the content of events with filler, without changing the header or the length of their frame.
+//!
+//! A redacted event has the flag `REDACTED`, no metadata, and no extensions except the transaction id and the salt. Its
+//! payload is filler that takes up the freed bytes. Four *fix bytes* restore the checksum of the body. They replace the
+//! salt, or in a frame without salt the last four bytes of the first redacted event.
+//!
+//! # Invariants
+//! - The result depends only on which events are redacted, not on the order of the redactions.
+//! - The frame keeps its mask. The filler byte is even and all mask bytes are odd, so no sector of filler is zero.
+
+use bytes::BufMut;
+use smallvec::{SmallVec, smallvec};
+
+use super::crc_fix::fix_bytes;
+use super::event_codec::{
+    EVENT_HEADER_LEN, EVENT_LENGTHS_AT, EventError, EventFlags, EventKeys, TRANSACTION_HEADER_LEN,
+    event_keys,
+};
+use super::frame::Frame;
+use super::mask;
+use super::patch::{FramePatch, Patch};
+use crate::base::extension::{self, SALT_HEADER, SALT_LEN};
+
+const FILLER: u8 = b'X';
+
+/// The number of fix bytes. In a frame without salt, an event with less content cannot be redacted.
+pub(crate) const FIX_LEN: usize = 4;
+
+/// A frame after a redaction.
+#[derive(Debug)]
+pub(crate) struct Redacted {
+    pub(crate) frame: Frame,
+    /// Whether tags were removed, which secondary indexes may still list.
+    pub(crate) had_tags: bool,
+    /// The changes to the body, before masking.
+    patches: Vec<Patch>,
+}
+
+impl Redacted {
+    /// Returns the changes to the stored frame.
+    pub(crate) fn into_patch(mut self) -> FramePatch {
+        if let Some(key) = mask::key_of(self.frame.header.mask) {
+            for Patch { start, pattern, .. } in &mut self.patches {
+                let key =
+                    key.iter().cycle().skip(*start % key.len()).take(pattern.len().max(key.len()));
+                *pattern = key.zip(pattern.iter().cycle()).map(|(key, byte)| key ^ byte).collect();
+            }
+        }
+        FramePatch { place: self.frame.offset..self.frame.end_offset(), patches: self.patches }
+    }
+}
+
+/// The bytes of an event that redaction turns into filler.
+pub(crate) fn content_len(extensions: &[u8], metadata: &[u8], payload: &[u8]) -> usize {
+    extensions.len() - extension::transaction_id_entry(extensions).len()
+        + metadata.len()
+        + payload.len()
+}
+
+/// Adds the flags that `flags_of` returns for each sequence, and redacts the events that get [`EventFlags::REDACTED`].
+/// Returns `None` if nothing changes.
+///
+/// # Errors
+/// The body is not a transaction.
+pub(crate) fn redact(
+    frame: &Frame,
+    flags_of: impl Fn(u64) -> EventFlags,
+) -> Result<Option<Redacted>, EventError> {
+    redact_with(frame, flags_of, false)
+}
+
+/// As [`redact`]. `keeps_salt` is a deliberate bug.
+pub(crate) fn redact_with(
+    frame: &Frame,
+    flags_of: impl Fn(u64) -> EventFlags,
+    keeps_salt: bool,
+) -> Result<Option<Redacted>, EventError> {
+    if !frame.header.kind.has_events() {
+        return Ok(None);
+    }
+    let (mut patches, mut fix_at, mut end) = (Vec::new(), None, TRANSACTION_HEADER_LEN);
+    let (mut is_salted, mut is_changed, mut had_tags, mut has_old_fix) =
+        (false, false, false, false);
+    for event in event_keys(frame)?.1 {
+        let (event, start) = (event?, end);
+        end += event.encoded_len() as usize;
+        let holds_salt = event.position == 0 && event.salt.is_some() && !keeps_salt;
+        is_salted |= holds_salt;
+        let content_len = content_len(event.extensions, event.metadata, event.payload);
+        let flags =
+            event.flags.with(flags_of(frame.header.first_sequence + u64::from(event.position)));
+        let is_redacted =
+            flags.contains(EventFlags::REDACTED) && (is_salted || content_len >= FIX_LEN);
+        if holds_salt {
+            let after =
+                if is_redacted { content_len } else { event.metadata.len() + event.payload.len() };
+            fix_at = Some(end - after - FIX_LEN);
+        }
+        if !is_redacted {
+            continue;
+        }
+        fix_at.get_or_insert(end - FIX_LEN);
+        // The first event that was redacted earlier may have fix bytes, which become filler again.
+        let may_have_fix = event.flags.contains(EventFlags::REDACTED)
+            && !std::mem::replace(&mut has_old_fix, true);
+        if flags != event.flags || may_have_fix {
+            is_changed |= flags != event.flags;
+            had_tags |= extension::tags(event.extensions).next().is_some();
+            let salt = event.salt.map(|salt| if keeps_salt { salt } else { [0; FIX_LEN] });
+            patches.extend(patches_of(&EventKeys { flags, salt, ..event }, start, content_len));
+        }
+    }
+    let Some(fix_at) = fix_at.filter(|_| is_changed) else { return Ok(None) };
+    let mut body = frame.body.to_vec();
+    patches
+        .iter()
+        .chain([&Patch::literal(fix_at, &[0; FIX_LEN])])
+        .for_each(|it| it.apply(&mut body, 0));
+    let fix = Patch::literal(fix_at, &fix_bytes(&body, fix_at, frame.header.body_crc));
+    fix.apply(&mut body, 0);
+    patches.push(fix);
+    let frame = Frame { header: frame.header, offset: frame.offset, body: body.into() };
+    Ok(Some(Redacted { frame, had_tags, patches }))
+}
+
+/// The patches that redact the event at `start`.
+fn patches_of(
+    event: &EventKeys<'_>,
+    start: usize,
+    content_len: usize,
+) -> impl Iterator<Item = Patch> + use<> {
+    const FITS: &str = "no length exceeds one that the frame already has";
+    let mut kept =
+        SmallVec::<[u8; 4 * SALT_LEN]>::from(extension::transaction_id_entry(event.extensions));
+    kept.extend(event.salt.into_iter().flat_map(|salt| SALT_HEADER.into_iter().chain(salt)));
+    let mut lengths = [0; EVENT_HEADER_LEN - EVENT_LENGTHS_AT];
+    let mut fields = lengths.as_mut_slice();
+    fields.put_u32_le(u32::try_from(content_len).expect(FITS));
+    fields.put_u32_le(0);
+    fields.put_u16_le(u16::try_from(kept.len()).expect(FITS));
+    fields.put_u8(u8::try_from(event.stream_id.len()).expect(FITS));
+    fields.put_u8(u8::try_from(event.name.len()).expect(FITS));
+    fields.put_u16_le(event.flags.bits());
+    let kept_at = start + EVENT_HEADER_LEN + event.stream_id.len() + event.name.len();
+    let filler =
+        Patch { start: kept_at + kept.len(), len: content_len, pattern: smallvec![FILLER] };
+    let patches = [
+        Patch::literal(start + EVENT_LENGTHS_AT, &lengths),
+        Patch::literal(kept_at, &kept),
+        filler,
+    ];
+    patches.into_iter().filter(|patch| patch.len > 0)
+}
+
+/// The bytes of filler in a frame.
+pub(crate) fn filler_len(frame: &Frame) -> u64 {
+    let events = event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten());
+    events
+        .filter(|event| event.flags.contains(EventFlags::REDACTED))
+        .map(|event| event.payload.len() as u64)
+        .sum()
+}

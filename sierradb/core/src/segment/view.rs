@@ -1,0 +1,142 @@
+//! A segment as readers see it, while its file is redacted in place or replaced by a compacted one.
+//!
+//! # Invariant
+//! One read returns each frame either as it was before a change or as it is after it. A reader that joins a frame from
+//! several reads can get a mix of both, so it reads the frame again in one piece before it reports corruption.
+
+use std::fmt;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use bytes::{Bytes, BytesMut};
+use sierradb_io::{DiskError, DiskFut, File, Fut};
+
+use super::compacted::CompactedFile;
+use super::patch::{FramePatch, overlapping};
+
+/// A segment with its original offsets.
+pub(crate) struct SegmentView {
+    state: RwLock<Arc<State>>,
+}
+
+#[derive(Clone)]
+struct State {
+    file: Arc<dyn File>,
+    /// The same file, if it is compacted.
+    compacted: Option<Arc<CompactedFile>>,
+    /// The changes that the file may have only in part, ascending.
+    patches: Arc<[FramePatch]>,
+    /// The number of earlier states.
+    generation: u64,
+}
+
+impl State {
+    fn patch(&self, bytes: &mut [u8], offset: u64) {
+        for frame in overlapping(&self.patches, offset..offset.saturating_add(bytes.len() as u64)) {
+            frame.apply(bytes, offset);
+        }
+    }
+}
+
+impl SegmentView {
+    /// The view of a file that is not compacted.
+    pub(crate) fn new(file: Arc<dyn File>) -> Arc<Self> {
+        let state = State { file, compacted: None, patches: Arc::default(), generation: 0 };
+        Arc::new(Self { state: RwLock::new(Arc::new(state)) })
+    }
+
+    /// Returns the file if it is compacted.
+    pub(crate) fn compacted(&self) -> Option<Arc<CompactedFile>> {
+        self.state().compacted.clone()
+    }
+
+    /// A number that rises with every change. It is 0 until the first one.
+    pub(crate) fn generation(&self) -> u64 {
+        self.state.read().unwrap_or_else(PoisonError::into_inner).generation
+    }
+
+    /// Applies `patches` to all reads from now on, in place of the previous ones.
+    pub(crate) fn show(&self, patches: Arc<[FramePatch]>) {
+        self.change(|state| state.patches = patches);
+    }
+
+    pub(crate) fn switch_to_compacted(&self, file: Arc<CompactedFile>) {
+        self.change(|state| (state.compacted, state.file) = (Some(Arc::clone(&file)), file));
+    }
+
+    pub(crate) fn switch_to_plain(&self, file: Arc<dyn File>) {
+        self.change(|state| (state.compacted, state.file) = (None, file));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut new = State { generation: state.generation + 1, ..State::clone(&state) };
+        change(&mut new);
+        let old = std::mem::replace(&mut *state, Arc::new(new));
+        drop(state);
+        drop(old); // outside the lock, because closing a replaced file frees its blocks
+    }
+
+    fn state(&self) -> Arc<State> {
+        Arc::clone(&self.state.read().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl File for SegmentView {
+    fn read_at(
+        &self,
+        mut buf: BytesMut,
+        offset: u64,
+    ) -> Fut<'_, (BytesMut, Result<usize, DiskError>)> {
+        Box::pin(async move {
+            let len = buf.len();
+            // A read is repeated only if a change overtakes it, and each change waits for at least one sync.
+            loop {
+                let state = self.state();
+                let (mut bytes, read) = state.file.read_at(buf, offset).await;
+                if read.is_err() || state.generation == self.generation() {
+                    state.patch(&mut bytes, offset);
+                    return (bytes, read);
+                }
+                bytes.resize(len, 0);
+                buf = bytes;
+            }
+        })
+    }
+
+    fn try_read_at(&self, buf: &mut [u8], offset: u64) -> Result<Option<usize>, DiskError> {
+        let state = self.state();
+        let count = state.file.try_read_at(buf, offset)?;
+        state.patch(buf, offset);
+        Ok(count.filter(|_| state.generation == self.generation()))
+    }
+
+    fn write_all_at(&self, bufs: Vec<Bytes>, offset: u64) -> DiskFut<'_, ()> {
+        Box::pin(async move { self.state().file.write_all_at(bufs, offset).await })
+    }
+
+    fn sync_data(&self) -> DiskFut<'_, ()> {
+        Box::pin(async move { self.state().file.sync_data().await })
+    }
+
+    fn allocate(&self, len: u64) -> DiskFut<'_, ()> {
+        Box::pin(async move { self.state().file.allocate(len).await })
+    }
+
+    fn zero_range(&self, offset: u64, len: u64) -> DiskFut<'_, ()> {
+        Box::pin(async move { self.state().file.zero_range(offset, len).await })
+    }
+
+    fn len(&self) -> DiskFut<'_, u64> {
+        Box::pin(async move { self.state().file.len().await })
+    }
+
+    fn set_len(&self, len: u64) -> DiskFut<'_, ()> {
+        Box::pin(async move { self.state().file.set_len(len).await })
+    }
+}
+
+impl fmt::Debug for SegmentView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SegmentView").finish_non_exhaustive()
+    }
+}

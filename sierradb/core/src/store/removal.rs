@@ -1,0 +1,279 @@
+//! The parts of erasure and trimming that the server needs from its local replica.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use sierradb_io::{DiskError, EntryKind};
+use sierradb_protocol::{ExpectedVersion, PartitionId, StreamId};
+
+use super::database::Database;
+use super::replicas::DIVERGED_PREFIX;
+use crate::base::error::ReadError;
+use crate::base::event::{EventRef, EventVisitor, ReadRange};
+use crate::base::extension::COMPACTED_MARKER;
+use crate::base::limits::{MAX_NOTE_TARGETS, NOTE_RESERVE_BYTES};
+use crate::base::note::{self, NoteStream};
+use crate::base::removal::{Outline, Removal, RemovalStats, RemovalStatus};
+use crate::base::transaction::Transaction;
+use crate::bucket::running::Bucket;
+use crate::directory::damaged::{DAMAGED_NAME, delete_copies, is_copy};
+use crate::directory::data_dir::bucket_dir;
+use crate::directory::log_ends::files_of;
+use crate::index::removed::Removed;
+use crate::read::visibility::Showing;
+use crate::segment::event_codec::{append_time_of_body, is_salted};
+use crate::segment::redact::{FIX_LEN, content_len};
+
+/// The longest varint of a sequence.
+const TARGET_BYTES: u64 = 7;
+
+#[doc(hidden)]
+impl Database {
+    /// Returns a handle whose reads include trimmed events. Those that are compacted look erased.
+    #[must_use]
+    pub fn with_trimmed(&self) -> Self {
+        Self { showing: Showing::WithTrimmed, ..self.clone() }
+    }
+
+    /// Sets whether new transactions get a salt. A single-node database starts with salt, and a cluster node without.
+    pub fn set_salting(&self, is_on: bool) {
+        self.store.feed.set_salting(is_on);
+    }
+
+    /// The most targets that fit into one note, beside 600 bytes of metadata.
+    pub fn note_capacity(&self) -> usize {
+        let fitting =
+            self.max_transaction_bytes().saturating_sub(NOTE_RESERVE_BYTES) / TARGET_BYTES;
+        usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, MAX_NOTE_TARGETS)
+    }
+
+    /// Builds the note for a removal. Its feature must be enabled before it is appended.
+    pub fn removal_note(
+        &self,
+        bucket_id: u16,
+        removal: &Removal,
+        metadata: Bytes,
+        expected: ExpectedVersion,
+    ) -> Transaction {
+        note::with_metadata(
+            &self.store.io,
+            (bucket_id, NoteStream::Removals),
+            removal.encode(),
+            metadata,
+            expected,
+        )
+    }
+
+    /// Returns the state of a bucket after all notes that are committed on this node.
+    ///
+    /// # Errors
+    /// This node does not hold the bucket, or a note cannot be read.
+    pub async fn removal_status(&self, bucket_id: u16) -> Result<RemovalStatus, ReadError> {
+        Ok(self.with_loaded_removals(PartitionId::new(bucket_id)).await?.removals.state().status())
+    }
+
+    /// Statistics for monitoring.
+    pub fn removal_stats(&self) -> RemovalStats {
+        let mut stats = RemovalStats::default();
+        for bucket in self.store.buckets().iter() {
+            let status = bucket.removals.state().status();
+            stats.erased += status.erased;
+            stats.unredacted += status.unredacted;
+            stats.trimmed += status.trimmed;
+            stats.undoable += status.undoable;
+            let sealed = bucket.segment_set.read().sealed.clone();
+            for file in sealed.iter().filter_map(|segment| segment.file.view.compacted()) {
+                stats.compacted_segments += 1;
+                stats.saved_bytes += file.original_len().saturating_sub(file.stored_len());
+            }
+        }
+        stats
+    }
+
+    /// Describes events of a stream, including trimmed ones. The result is empty only at the end of the range.
+    ///
+    /// # Errors
+    /// As [`Database::read_stream`].
+    pub async fn outline_stream(
+        &self,
+        partition: PartitionId,
+        stream_id: &StreamId,
+        range: ReadRange,
+    ) -> Result<Vec<Outline>, ReadError> {
+        let (stored, mut outlines) = self.begin_outlines(partition).await?;
+        stored.visit_stream(partition, stream_id, range, &mut outlines).await?;
+        Ok(outlines.found)
+    }
+
+    /// The same for a partition.
+    ///
+    /// # Errors
+    /// As [`Database::read_partition`].
+    pub async fn outline_partition(
+        &self,
+        partition: PartitionId,
+        range: ReadRange,
+    ) -> Result<Vec<Outline>, ReadError> {
+        let (stored, mut outlines) = self.begin_outlines(partition).await?;
+        stored.visit_partition(partition, range, &mut outlines).await?;
+        Ok(outlines.found)
+    }
+
+    /// Returns up to `max` trimmed sequences below `before` that can still be restored, newest first.
+    ///
+    /// # Errors
+    /// As [`Database::removal_status`].
+    pub async fn undoable(
+        &self,
+        partition: PartitionId,
+        before: u64,
+        max: usize,
+    ) -> Result<Vec<u64>, ReadError> {
+        let removed = self
+            .with_loaded_removals(partition)
+            .await?
+            .removals
+            .of(partition.get())
+            .unwrap_or_default();
+        let mut sequences = removed.undoable.iter();
+        sequences.advance_back_to(before);
+        Ok(sequences.rev().filter(|sequence| *sequence < before).take(max).collect())
+    }
+
+    /// Returns the note that advances the grace period of a bucket's trims, if one is due. The leader appends it.
+    ///
+    /// # Errors
+    /// As [`Database::removal_status`].
+    pub async fn due_grace_note(
+        &self,
+        bucket_id: u16,
+        grace: Duration,
+    ) -> Result<Option<Transaction>, ReadError> {
+        let bucket = self.with_loaded_removals(PartitionId::new(bucket_id)).await?;
+        let state = bucket.removals.state();
+        let elapsed = bucket.removals.elapsed(&state, self.store.io.clock().now());
+        let [elapsed_ms, grace_ms] =
+            [elapsed, grace].map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
+        // The expected version keeps two leaders from counting the same time twice.
+        let note = || {
+            self.removal_note(
+                bucket_id,
+                &Removal::Elapsed { elapsed_ms, grace_ms },
+                Bytes::new(),
+                state.status().expected(),
+            )
+        };
+        Ok(state.is_grace_note_due(elapsed, grace).then(note))
+    }
+
+    /// Waits until no file of a bucket on this node holds content that its first `notes` notes erase. Returns `false` if
+    /// that is not certain within `patience`.
+    pub async fn wait_until_redacted(
+        &self,
+        bucket_id: u16,
+        notes: u64,
+        patience: Duration,
+    ) -> bool {
+        let wait = async {
+            let bucket = self.store.buckets.get(bucket_id);
+            while let Some(bucket) = &bucket {
+                let changed = bucket.removals.changed.notified();
+                if bucket.removals.is_redacted(notes) {
+                    break;
+                }
+                changed.await;
+            }
+            let (database, lock, is_open) =
+                (self.clone(), self.store.dir_lock()?, bucket.is_some());
+            let check = async move {
+                let is_clean = database.has_no_leftovers(bucket_id, is_open).await;
+                drop(lock);
+                Ok(is_clean?)
+            };
+            super::on_own_thread(&self.store.io, check).await.ok()
+        };
+        self.store.io.timeout(patience, wait).await == Some(Some(true))
+    }
+
+    /// Whether the folder of a bucket has no frames outside its open log. It logs those that only the operator may delete.
+    async fn has_no_leftovers(&self, bucket_id: u16, is_open: bool) -> Result<bool, DiskError> {
+        let (io, dir) = (&self.store.io, bucket_dir(&self.store.recovery.dir, bucket_id));
+        let (entries, mut kept) = (files_of(io, &dir).await?, Vec::new());
+        for entry in &entries {
+            if entry.name == DAMAGED_NAME {
+                let folder = dir.join(DAMAGED_NAME);
+                let files = files_of(io, &folder).await?.into_iter();
+                kept.extend(files.filter(|it| !is_copy(&it.name)).map(|it| folder.join(it.name)));
+            } else if entry.name.starts_with(DIVERGED_PREFIX)
+                || entry.name.rsplit('.').next() == Some("new")
+            {
+                kept.push(dir.join(&entry.name));
+            }
+        }
+        if let Some(first) = kept.first() {
+            tracing::warn!(bucket = bucket_id, count = kept.len(), first = %first.display(), "data that a repair has set aside may contain erased content; this node stays pending until you delete it");
+        }
+        if !is_open && !entries.is_empty() {
+            delete_copies(io, &dir).await?;
+            io.disk().sync_dir(&dir).await?;
+        }
+        Ok(kept.is_empty()
+            && (is_open || entries.iter().all(|entry| entry.kind != EntryKind::File)))
+    }
+
+    async fn with_loaded_removals(&self, partition: PartitionId) -> Result<Arc<Bucket>, ReadError> {
+        let bucket = self.bucket_or_error(partition)?.into_owned();
+        bucket.load_removals().await?;
+        Ok(bucket)
+    }
+
+    async fn begin_outlines(&self, partition: PartitionId) -> Result<(Self, Outlines), ReadError> {
+        let removed = self
+            .with_loaded_removals(partition)
+            .await?
+            .removals
+            .of(partition.get())
+            .unwrap_or_default();
+        Ok((
+            Self { showing: Showing::Stored, ..self.clone() },
+            Outlines { removed, found: Vec::new() },
+        ))
+    }
+}
+
+/// Describes events whose references point into whole frame bodies.
+struct Outlines {
+    removed: Arc<Removed>,
+    found: Vec<Outline>,
+}
+
+impl EventVisitor for Outlines {
+    fn expect(&mut self, events: usize) {
+        self.found.reserve(events);
+    }
+
+    fn event(&mut self, event: &EventRef<'_>) {
+        let (sequence, is_compacted) =
+            (event.partition_sequence, event.extensions == COMPACTED_MARKER);
+        let is_redacted = is_compacted || event.is_erased();
+        let content_len = if is_redacted {
+            0
+        } else {
+            content_len(event.extensions, event.metadata, event.payload)
+        };
+        self.found.push(Outline {
+            event_id: event.event_id,
+            partition_key: event.partition_key,
+            stream_id: Bytes::copy_from_slice(event.stream_id),
+            sequence,
+            version: event.stream_version,
+            append_time_ns: append_time_of_body(event.body).expect("the frame was decoded"),
+            content_bytes: content_len as u64,
+            has_tombstone: self.removed.erased.contains(sequence),
+            is_too_short: (1..FIX_LEN).contains(&content_len) && !is_salted(event.body),
+            is_trimmed: is_compacted || self.removed.trimmed.contains(sequence),
+            is_undoable: !is_compacted && self.removed.undoable.contains(sequence),
+        });
+    }
+}
