@@ -14,8 +14,8 @@ use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
 use sierradb::note::NoteStream;
 use sierradb::{
     AppendError, Arrival, Database, EventBatch, EventPlace, EventRecord, EventVisitor, Feature,
-    Horizon, Matches, PendingAppend, ReadError, ReadRange, Search, Stats, TimedEvent, Transaction,
-    Visited,
+    Horizon, Matches, PendingAppend, ReadError, ReadRange, Search, Source, Stats, Subject,
+    TimedEvent, Transaction, Visited,
 };
 use sierradb_cluster::{BucketView, EnableError, Node, NodeView};
 use sierradb_io::NodeId;
@@ -154,6 +154,69 @@ impl Store {
         }
     }
 
+    /// Reads a stream or a partition.
+    pub(crate) async fn visit(
+        &self,
+        partition: PartitionId,
+        subject: &Subject,
+        range: ReadRange,
+        visitor: &mut dyn EventVisitor,
+    ) -> Result<Visited, ReadError> {
+        match subject {
+            Subject::Stream(id) => self.visit_stream(partition, id, range, visitor).await,
+            Subject::Partition => self.visit_partition(partition, range, visitor).await,
+        }
+    }
+
+    /// As [`Self::visit`], with the trimmed events. Their content must not reach a client.
+    pub(crate) async fn visit_with_trimmed(
+        &self,
+        partition: PartitionId,
+        subject: &Subject,
+        range: ReadRange,
+        visitor: &mut dyn EventVisitor,
+    ) -> Result<Visited, ReadError> {
+        match &self.node {
+            Some(node) => {
+                Box::pin(node.visit_with_trimmed(partition, subject, range, visitor)).await
+            }
+            None => {
+                Self::from(self.database.with_trimmed())
+                    .visit(partition, subject, range, visitor)
+                    .await
+            }
+        }
+    }
+
+    /// The version or sequence that the next event of a stream or partition will get.
+    pub(crate) async fn next_position(
+        &self,
+        partition: PartitionId,
+        subject: &Subject,
+    ) -> Result<u64, ReadError> {
+        match subject {
+            Subject::Stream(id) => {
+                Ok(self.stream_version(partition, id).await?.map_or(0, |last| last + 1))
+            }
+            Subject::Partition => self.next_sequence(partition).await,
+        }
+    }
+
+    /// The first version of a stream that is not trimmed. If all events are trimmed, this is the version of the next one.
+    pub(crate) async fn first_version(
+        &self,
+        partition: PartitionId,
+        stream_id: &StreamId,
+    ) -> Result<u64, ReadError> {
+        if !self.may_have_trims() {
+            return Ok(0);
+        }
+        let next = self.stream_version(partition, stream_id).await?.map_or(0, |last| last + 1);
+        let mut first: Vec<EventRecord> = Vec::new();
+        self.visit_stream(partition, stream_id, ReadRange::from(0, 1), &mut first).await?;
+        Ok(first.pop().map_or(next, |event| event.stream_version))
+    }
+
     pub(crate) async fn stream_version(
         &self,
         partition: PartitionId,
@@ -215,7 +278,45 @@ impl Store {
 
     /// Whether all events that a follower was woken for are here. To be asked before they are read.
     fn is_level(&self, partition: PartitionId) -> bool {
-        self.node.is_none() || self.database.is_level(partition)
+        self.node.as_ref().is_none_or(|node| {
+            self.database.is_level(partition) && node.has_known_removals(partition)
+        })
+    }
+
+    /// Whether positions can have gaps.
+    pub(crate) fn may_have_trims(&self) -> bool {
+        self.features().contains(Feature::Trim)
+    }
+
+    /// Whether events may have been erased or trimmed.
+    pub(crate) fn may_have_removals(&self) -> bool {
+        self.may_have_trims() || self.features().contains(Feature::Redaction)
+    }
+
+    /// Makes the reads for followers see the erasures and trims that a bucket has committed by now.
+    pub(crate) async fn learn_removals(&self, bucket_id: u16) -> Result<(), ReadError> {
+        match &self.node {
+            Some(node) => node.learn_removals(bucket_id).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a source may have events, visible or trimmed, at or after its position. This asks no other node.
+    pub(crate) async fn may_go_on(&self, source: &Source) -> bool {
+        let Source { partition, next, .. } = *source;
+        let Subject::Stream(stream_id) = &source.subject else {
+            return self.watch_all().watermark(partition) > next;
+        };
+        if let Some(node) = &self.node
+            && !(node.may_serve_locally(partition).await && self.is_level(partition))
+        {
+            return true;
+        }
+        !self
+            .database
+            .stream_version(partition, stream_id)
+            .await
+            .is_ok_and(|last| last < Some(next))
     }
 
     /// Events of a stream for a follower: those up to the watermark that woke it. Read here if they are here.

@@ -2,7 +2,7 @@
 //!
 //! Times that clients give need not rise, so only who knows the latest time of all events before a place can say that none
 //! of them is as late as the one asked for. That is kept for every [`RUN`](TIME_RUN_EVENTS) of events, a number each: a
-//! search reads one run, and goes on reading only where nobody has looked before. Events never change, so neither does
+//! search reads one run, and goes on reading only where nobody has looked before. Times never change, so neither does
 //! what is kept; with too much of it, what was asked for longest ago is forgotten.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -45,6 +45,17 @@ pub(crate) enum Question {
         search: WireSearch,
         range: Range,
     },
+    /// As `Stream`, or as `Partition` without a stream, with the trimmed events. It exists from protocol 1 on.
+    WithTrimmed {
+        partition: u16,
+        stream_id: Option<Bytes>,
+        range: Range,
+    },
+    /// The places of all events with an id, also of trimmed ones. It exists from protocol 1 on.
+    Places {
+        bucket_id: u16,
+        event_id: Uuid,
+    },
 }
 
 /// Which events, and how many.
@@ -76,6 +87,7 @@ pub(crate) enum Found {
         events: Vec<(u64, Event)>,
         next: u64,
         has_more: bool,
+        trimmed: u64,
     },
 }
 

@@ -21,32 +21,29 @@ impl Node {
     /// [`ReadError`].
     pub async fn read_event(&self, event_id: Uuid) -> Result<Option<EventRecord>, ReadError> {
         let (shared, database) = (&self.shared, &self.shared.database);
-        // What is visible is committed, whoever leads.
         if let Ok(Some(event)) = database.read_event(event_id).await
             && shared.may_serve_locally(event.partition_id).await
         {
-            return Ok(Some(event));
-        }
-        let mut lowest: Option<EventRecord> = None;
-        for bucket_id in 0..database.bucket_count() {
-            let partition = PartitionId::new(bucket_id);
-            let found = shared.event_here(bucket_id, event_id, true).await;
-            let found = match found {
-                Ok(found) => found,
-                Err(error) => {
-                    let question = Question::EventIn { bucket_id, event_id };
-                    let batch = shared.ask(partition, question, error).await?;
-                    batch.events.into_iter().next()
-                }
-            };
-            if let Some(event) = found {
-                let is_lower = |it: &EventRecord| it.partition_id > event.partition_id;
-                if lowest.as_ref().is_none_or(is_lower) {
-                    lowest = Some(event);
-                }
+            // What is visible is committed, whoever leads. But this replica may not know yet that it was removed.
+            if !shared.checks_removals() {
+                return Ok(Some(event));
+            }
+            let bucket_id = event.partition_id.get() % database.bucket_count();
+            drop(event);
+            if let Some(event) = shared.event_in(bucket_id, event_id).await? {
+                return Ok(Some(event));
             }
         }
-        Ok(lowest)
+        let hinted = database.partition_of_key(event_id);
+        let mut best: Option<EventRecord> = None;
+        for bucket_id in 0..database.bucket_count() {
+            let found = shared.event_in(bucket_id, event_id).await?;
+            best = best
+                .into_iter()
+                .chain(found)
+                .min_by_key(|it| (it.partition_id != hinted, it.partition_id));
+        }
+        Ok(best)
     }
 
     /// As [`Database::read_stream`](sierradb::Database::read_stream), of all that is committed.
@@ -163,6 +160,18 @@ impl Node {
 }
 
 impl Shared {
+    /// Looks for an event here, or else on another node that holds the bucket.
+    async fn event_in(
+        &self,
+        bucket_id: u16,
+        event_id: Uuid,
+    ) -> Result<Option<EventRecord>, ReadError> {
+        let here = self.event_here(bucket_id, event_id, true).await;
+        let Err(error) = here else { return here };
+        let question = Question::EventIn { bucket_id, event_id };
+        Ok(self.ask(PartitionId::new(bucket_id), question, error).await?.events.into_iter().next())
+    }
+
     /// An event of any bucket here; `None` is certain of this one.
     async fn event_here(
         &self,
@@ -172,10 +181,13 @@ impl Shared {
     ) -> Result<Option<EventRecord>, ReadError> {
         let handle = self.replicas.handle(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
         self.caught_up(PartitionId::new(bucket_id), may_leave).await?;
-        let found = match self.database.read_event(event_id).await {
-            // Corruption in another bucket of this node must not fail the lookup in this one.
-            Err(_) => self.database.read_event_in(bucket_id, event_id).await?,
-            Ok(found) => found,
+        // The other buckets of this node may lack a removal, and corruption in them must not fail the lookup in this one.
+        let found = if !self.checks_removals()
+            && let Ok(found) = self.database.read_event(event_id).await
+        {
+            found
+        } else {
+            self.database.read_event_in(bucket_id, event_id).await?
         };
         match found {
             // It may be in another bucket than the one that has caught up.
@@ -197,7 +209,23 @@ impl Shared {
             Question::Search { partition, range, .. } if !self.knows_filters(node)? => {
                 search::unfiltered(partition, range)
             }
-            Question::EventIn { event_id, .. } if is_outdated() => Question::Event { event_id },
+            Question::EventIn { event_id, .. } | Question::Places { event_id, .. }
+                if is_outdated() =>
+            {
+                Question::Event { event_id }
+            }
+            // Nothing can be trimmed while a node runs an older release.
+            Question::Places { bucket_id, event_id } if !self.knows_filters(node)? => {
+                Question::EventIn { bucket_id, event_id }
+            }
+            Question::WithTrimmed { partition, ref stream_id, range }
+                if is_outdated() || !self.knows_filters(node)? =>
+            {
+                match stream_id.clone() {
+                    Some(stream_id) => Question::Stream { partition, stream_id, range },
+                    None => Question::Partition { partition, range },
+                }
+            }
             _ => question.clone(),
         })
     }
@@ -304,7 +332,9 @@ impl Shared {
 
     /// Reads for another node, which could not. Nobody else is asked.
     async fn find(&self, question: Question) -> Result<Found, ReadError> {
-        let database = &self.database;
+        let with_trimmed =
+            matches!(question, Question::WithTrimmed { .. }).then(|| self.database.with_trimmed());
+        let database = with_trimmed.as_ref().unwrap_or(&self.database);
         let stream = |id: bytes::Bytes| {
             StreamId::from_bytes(id).map_err(|error| ReadError::Damaged {
                 bucket_id: 0,
@@ -320,16 +350,21 @@ impl Shared {
             }
             Question::EventIn { bucket_id, event_id } => {
                 let event = self.event_here(bucket_id, event_id, false).await?;
-                self.with_same_id(event).await.into()
+                EventBatch { events: event.into_iter().collect(), has_more: false }.into()
             }
-            Question::Stream { partition, stream_id, range } => {
+            Question::Places { bucket_id, event_id } => {
+                self.locate_for_another(bucket_id, event_id).await?.into()
+            }
+            Question::Stream { partition, stream_id, range }
+            | Question::WithTrimmed { partition, stream_id: Some(stream_id), range } => {
                 let partition = PartitionId::new(partition);
                 self.catch_up_for_another(partition).await?;
                 let stream = stream(stream_id)?;
                 let read = |range| database.read_stream(partition, &stream, range);
                 pieces::read(&self.io, range.into(), |it| it.stream_version, read).await?.into()
             }
-            Question::Partition { partition, range } => {
+            Question::Partition { partition, range }
+            | Question::WithTrimmed { partition, stream_id: None, range } => {
                 let partition = PartitionId::new(partition);
                 self.catch_up_for_another(partition).await?;
                 let read = |range| database.read_partition(partition, range);

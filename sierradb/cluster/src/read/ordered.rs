@@ -48,7 +48,8 @@ impl Node {
     ) -> Result<Vec<TimedEvent>, ReadError> {
         let shared = &self.shared;
         // What is visible is committed, so a local result needs no quorum.
-        if let Ok(events) = shared.database.read_timed(partition, range).await
+        if self.has_known_removals(partition)
+            && let Ok(events) = shared.database.read_timed(partition, range).await
             && !events.is_empty()
             && shared.may_serve_locally(partition).await
         {

@@ -1,8 +1,7 @@
 //! Finds all events that share an id, for a user who may read only some of them.
 //!
-//! A node that answers [`Question::EventIn`] sends the event that it has found, and after it a stub for every event with
-//! the same id. A stub has only the partition, the sequence and the stream. Older nodes read only the first event of an
-//! answer and send no stubs, so both versions understand each other.
+//! A node answers [`Question::Places`] with a stub for every such event, also for trimmed ones. A stub has only the
+//! partition, the sequence and the stream. An older release is asked [`Question::EventIn`], and finds at most one event.
 
 use bytes::Bytes;
 use sierradb::{EventBatch, EventPlace, EventRecord, PartitionId, ReadError};
@@ -20,10 +19,10 @@ impl Node {
         let shared = &self.shared;
         let mut places = Vec::new();
         for bucket_id in 0..shared.database.bucket_count() {
-            let found = match shared.locate_here(bucket_id, event_id).await {
+            let found = match shared.locate_here(bucket_id, event_id, true).await {
                 Ok(found) => found,
                 Err(error) => {
-                    let question = Question::EventIn { bucket_id, event_id };
+                    let question = Question::Places { bucket_id, event_id };
                     let batch = shared.ask(PartitionId::new(bucket_id), question, error).await?;
                     batch.events.into_iter().map(place_of).collect()
                 }
@@ -42,9 +41,10 @@ impl Shared {
         &self,
         bucket_id: u16,
         event_id: Uuid,
+        may_leave: bool,
     ) -> Result<Vec<EventPlace>, ReadError> {
         let handle = self.replicas.handle(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
-        self.caught_up(PartitionId::new(bucket_id), true).await?;
+        self.caught_up(PartitionId::new(bucket_id), may_leave).await?;
         let places = self.database.locate_events(event_id).await?;
         if handle.retired.is_cancelled() {
             return Err(ReadError::NoLeader { bucket_id });
@@ -52,14 +52,17 @@ impl Shared {
         Ok(places)
     }
 
-    /// The answer to [`Question::EventIn`] that begins with `first`.
-    pub(super) async fn with_same_id(&self, first: Option<EventRecord>) -> EventBatch {
-        let Some(first) = first else { return EventBatch { events: Vec::new(), has_more: false } };
-        // Corruption elsewhere must not hide the event that was found.
-        let places = self.database.locate_events(first.event_id).await.unwrap_or_default();
-        let others = places.into_iter().filter(|place| place.partition_id != first.partition_id);
-        let stubs: Vec<_> = others.map(|place| stub(first.event_id, place)).collect();
-        EventBatch { events: std::iter::once(first).chain(stubs).collect(), has_more: false }
+    /// The answer to [`Question::Places`], which has only stubs.
+    pub(super) async fn locate_for_another(
+        &self,
+        bucket_id: u16,
+        event_id: Uuid,
+    ) -> Result<EventBatch, ReadError> {
+        let places = self.locate_here(bucket_id, event_id, false).await?.into_iter();
+        Ok(EventBatch {
+            events: places.map(|place| stub(event_id, place)).collect(),
+            has_more: false,
+        })
     }
 }
 

@@ -38,11 +38,11 @@ impl Node {
             range: range.into(),
         };
         match shared.ask_others(partition, question).await {
-            Some(Found::Matches { events, next, has_more }) => {
+            Some(Found::Matches { events, next, has_more, trimmed }) => {
                 let mut matches = Matches::default();
                 (matches.append_times_ns, matches.events) =
                     events.into_iter().map(|(time_ns, event)| (time_ns, event.into())).unzip();
-                (matches.next, matches.has_more) = (next, has_more);
+                (matches.next, matches.has_more, matches.trimmed) = (next, has_more, trimmed);
                 Ok(matches)
             }
             Some(Found::Events { events, has_more }) => {
@@ -81,9 +81,9 @@ impl Shared {
                 matches
             }
         };
-        let Matches { events, append_times_ns, next, has_more, .. } = matches;
+        let Matches { events, append_times_ns, next, has_more, trimmed, .. } = matches;
         let events = append_times_ns.into_iter().zip(events.into_iter().map(Into::into));
-        Ok(Found::Matches { events: events.collect(), next, has_more })
+        Ok(Found::Matches { events: events.collect(), next, has_more, trimmed })
     }
 }
 

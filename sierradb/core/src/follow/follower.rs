@@ -15,7 +15,8 @@ const BATCH_EVENTS: usize = 256;
 
 /// Events of a stream or of all partitions: those of the past, then each as soon as it is durable.
 ///
-/// Each source comes in order and without a gap, no event twice. Nothing is kept in memory for it but a batch of events:
+/// Each source comes in order and no event twice. The only gaps are trimmed events.
+/// Nothing is kept in memory for it but a batch of events:
 /// a slow reader reads on from the disk.
 #[derive(Debug)]
 pub struct Follower {

@@ -182,7 +182,12 @@ impl Port {
             port: self.listener.local_addr().port(),
             parse_time,
             dump_line: |event| {
-                json::event(&event.fields(), event.tags.iter().map(AsRef::as_ref), None)
+                json::event(
+                    &event.fields(),
+                    event.tags.iter().map(AsRef::as_ref),
+                    event.is_erased,
+                    None,
+                )
             },
         }
     }

@@ -26,6 +26,9 @@ pub(super) struct Position {
     /// Whether that first event has failed in a batch of its own.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) has_failed_alone: bool,
+    /// The end of that batch.
+    #[serde(default, skip_serializing_if = "is_default")]
+    alone_end: u64,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -41,14 +44,22 @@ impl Position {
         if next >= self.failed_end && next > self.next {
             *self = Self::at(next);
         } else if next > self.next {
-            *self = Self { next, failures: 1, has_failed_alone: false, ..*self };
+            *self = Self { next, failures: 1, has_failed_alone: false, alone_end: 0, ..*self };
         }
     }
 
     fn fail(&mut self, batch: &Batch) {
         self.failures = self.failures.saturating_add(1);
         self.failed_end = self.failed_end.max(batch.end);
-        self.has_failed_alone |= batch.events == 1;
+        if batch.events == 1 {
+            (self.has_failed_alone, self.alone_end) = (true, batch.end);
+        }
+    }
+
+    /// Whether the failures belong to events before `sequence`.
+    pub(super) fn has_failed_before(&self, sequence: u64) -> bool {
+        let end = if self.has_failed_alone { self.alone_end } else { self.failed_end };
+        self.failures > 0 && self.next < end && end <= sequence
     }
 }
 

@@ -19,7 +19,7 @@ use super::offer::{has_work, is_free};
 use super::progress::GroupState;
 use crate::errors;
 use crate::limits::{GROUP_BATCH_MAX_BYTES, GROUP_SKIPS_UNSAVED, GROUP_TICK, PARKED_MAX};
-use crate::session::fields;
+use crate::session::write_record;
 use crate::shared::Shared;
 
 /// A partition that is reserved for one read, and the events to look for.
@@ -158,6 +158,14 @@ impl Plan<'_> {
         {
             found.events.retain(|it| !cursor.parks.contains_key(stream_of(it)));
         }
+        // The event that failed was trimmed, or has lost its tags. The next one must not be parked for those failures.
+        if let Some(first) = found.events.first()
+            && shared.database.may_have_removals()
+            && self.position.has_failed_before(first.partition_sequence)
+        {
+            cursor.track(found.batch.stream()).advance(first.partition_sequence);
+            return Ok(None);
+        }
         found.batch.events = found.events.len();
         if found.events.is_empty() || self.gives_up(cursor) {
             if self.pass(cursor, found) {
@@ -255,10 +263,7 @@ fn encode(
     let mut sink = Encoder::new(&mut bytes, dialect);
     write_group_batch_head(&mut sink, delivery, (found.batch.end, tries), found.events.len());
     for event in &found.events {
-        match read.fields {
-            Some(list) => fields(event).write_row(list, event.tags(), &mut sink),
-            None => fields(event).write_tagged(event.tags(), &mut sink),
-        }
+        write_record(&mut sink, event, read.fields);
     }
     drop(sink);
     bytes.freeze()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sierradb::{EventRecord, ReadRange};
+use sierradb::{EventRecord, EventRef, EventVisitor, ReadRange, Search, Subject};
 use sierradb_io::mutant;
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{EGroup, RetryStream};
@@ -124,6 +124,26 @@ impl Leader<'_> {
         Ok(found.map_err(errors::of_read)?.events.pop())
     }
 
+    /// The event at a sequence, if a worker may have received it before it was trimmed or lost its tags.
+    async fn delivered_at(
+        self,
+        partition: PartitionId,
+        sequence: u64,
+    ) -> Result<Option<EventRecord>, Fault> {
+        let database = &self.shared.database;
+        let event = self.event_at(partition, sequence).await?;
+        if event.is_some() || !database.may_have_removals() {
+            return Ok(event);
+        }
+        let range = ReadRange { end: sequence, ..ReadRange::from(sequence, 1) };
+        let mut found = Removed { search: &self.group.search, event: None };
+        database
+            .visit_with_trimmed(partition, &Subject::Partition, range, &mut found)
+            .await
+            .map_err(errors::of_read)?;
+        Ok(found.event)
+    }
+
     async fn park(
         self,
         delivery: Delivery,
@@ -131,7 +151,7 @@ impl Leader<'_> {
         reason: &[u8],
     ) -> Result<Outcome, Fault> {
         let Delivery { partition, number } = delivery;
-        let event = self.event_at(partition, sequence).await?;
+        let event = self.delivered_at(partition, sequence).await?;
         let mut reason =
             String::from_utf8_lossy(reason.get(..PARK_REASON_MAX_BYTES).unwrap_or(reason))
                 .into_owned();
@@ -190,8 +210,13 @@ impl Leader<'_> {
         if let Some(last) = from_version.and_then(|it| it.checked_sub(1)) {
             let version = database.stream_version(*partition, stream_id).await;
             end = version.map_err(errors::of_read)?.map_or(0, |it| it + 1);
-            let read = database.read_stream(*partition, stream_id, ReadRange::from(last, 1)).await;
-            skipped = read.map_err(errors::of_read)?.events.pop();
+            let (subject, mut events) =
+                (Subject::Stream(stream_id.clone()), Vec::<EventRecord>::new());
+            database
+                .visit_with_trimmed(*partition, &subject, ReadRange::from(last, 1), &mut events)
+                .await
+                .map_err(errors::of_read)?;
+            skipped = events.pop();
         }
         self.lead.change_cursor(self.shared, (self.group, *partition), |cursor, _| {
             let Some(park) = cursor.park_mut(stream_id.as_str()) else { return Ok(false) };
@@ -258,5 +283,20 @@ impl Leader<'_> {
             });
             Outcome::Parked(rows.take(PARKED_LISTED_MAX).collect())
         })
+    }
+}
+
+/// Keeps an event that passes a filter, or that may have passed it before it was erased.
+struct Removed<'a> {
+    search: &'a Search,
+    event: Option<EventRecord>,
+}
+
+impl EventVisitor for Removed<'_> {
+    fn expect(&mut self, _events: usize) {}
+
+    fn event(&mut self, event: &EventRef<'_>) {
+        self.event =
+            (event.is_erased() || self.search.matches(event)).then(|| self.search.record(event));
     }
 }

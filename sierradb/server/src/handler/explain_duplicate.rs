@@ -80,9 +80,10 @@ fn differences(stored: &EventRecord, sent: &WriteEvent, partition_key: Uuid) -> 
         ("stream id", stored.stream_id == sent.stream_id.as_bytes()),
         ("event name", stored.event_name == sent.event_name.as_bytes()),
         ("timestamp", sent.timestamp_ms.is_none_or(|sent| sent == time)),
-        ("payload", stored.payload == sent.payload),
-        ("metadata", stored.metadata == sent.metadata),
-        ("tags", stored.tags().eq(tags)),
+        // Erased content is not compared, so that the reply cannot confirm a guess.
+        ("payload", stored.is_erased() || stored.payload == sent.payload),
+        ("metadata", stored.is_erased() || stored.metadata == sent.metadata),
+        ("tags", stored.is_erased() || stored.tags().eq(tags)),
     ];
     all.into_iter().filter(|(_, is_same)| !is_same).map(|(name, _)| name).collect()
 }

@@ -1,6 +1,6 @@
 //! ESINFO and MEMORY USAGE, which read only a few events of a stream.
 
-use sierradb::{Direction, EventRecord, EventRef, EventVisitor, ReadError, ReadRange};
+use sierradb::{Direction, EventRecord, EventRef, EventVisitor, ReadError, ReadRange, Subject};
 use sierradb_protocol::command::{ESInfo, MEMORY_SAMPLES};
 use sierradb_protocol::reply::StreamInfo;
 use sierradb_protocol::{PartitionId, StreamId, Value};
@@ -34,11 +34,14 @@ pub(crate) fn describe(caller: &Caller<'_>, partition: PartitionId, command: ESI
             last_event_name: last.event_name.clone(),
             last_partition_sequence: last.partition_sequence,
         };
-        Ok(Value::collect(|sink| info.write_to(sink)))
+        // Events may have been appended and trimmed since the last one was read.
+        let first_version =
+            database.first_version(partition, &stream_id).await?.min(last.stream_version + 1);
+        Ok(Value::collect(|sink| info.write_from(first_version, sink)))
     })
 }
 
-/// MEMORY USAGE: the length of the stream times what its newest events take on average.
+/// MEMORY USAGE: the number of visible events times what the newest ones take on average.
 pub(crate) fn memory_usage(
     caller: &Caller<'_>,
     partition: PartitionId,
@@ -63,7 +66,9 @@ pub(crate) fn memory_usage(
             end = sizes.lowest.checked_sub(1).filter(|_| read.has_more);
         }
         let average = u128::from(sizes.bytes) / u128::from(sizes.events.max(1));
-        let total = average.saturating_mul(u128::from(last) + 1);
+        let visible =
+            (last + 1).saturating_sub(database.first_version(partition, &stream_id).await?);
+        let total = average.saturating_mul(visible.into());
         Ok(number(u64::try_from(total).unwrap_or(u64::MAX)))
     })
 }
@@ -85,7 +90,7 @@ impl EventVisitor for Sizes {
     }
 }
 
-/// The first event of a stream, or read backwards the last.
+/// The first event of a stream, or read backwards the last. It may be trimmed.
 async fn edge(
     database: &Store,
     partition: PartitionId,
@@ -94,7 +99,9 @@ async fn edge(
 ) -> Result<Option<EventRecord>, ReadError> {
     let mut found: Vec<EventRecord> = Vec::new();
     let range = ReadRange { direction, ..ReadRange::from(0, 1) };
-    database.visit_stream(partition, stream_id, range, &mut found).await?;
+    database
+        .visit_with_trimmed(partition, &Subject::Stream(stream_id.clone()), range, &mut found)
+        .await?;
     Ok(found.pop())
 }
 

@@ -2,6 +2,7 @@
 //!
 //! An event is returned only while the next event of every partition is known, so the order does not depend on the size
 //! of reads or pages. With a filter, only matches count as events, and positions advance past the others.
+//! Positions also advance past trimmed events.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

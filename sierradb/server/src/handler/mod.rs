@@ -31,6 +31,7 @@ mod merge;
 pub(crate) mod meter;
 mod ordered;
 mod page;
+mod passed;
 pub(crate) mod pull;
 pub(crate) mod read;
 mod scan;

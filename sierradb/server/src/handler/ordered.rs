@@ -6,17 +6,18 @@
 
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use sierradb::{Horizon, ReadError, ReadRange, Search, Sources, TimedEvent};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{EAll, EAllFiltered};
-use sierradb_protocol::reply::write_event_page_head;
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
 
 use super::Caller;
 use super::merge::{Merge, Step};
 use super::meter::{LongRead, Meter, measured};
 use super::page::Page;
+use super::passed::Passed;
 use super::pull::{refuse_ahead, sources_at, time_left, wait_at_most};
 use super::search::{Limits, SearchTime};
 use crate::errors;
@@ -52,6 +53,15 @@ struct Ordered {
     limits: Limits,
 }
 
+/// The result of one read of a partition.
+struct Part {
+    events: Vec<TimedEvent>,
+    /// The sequence at which to continue.
+    read_to: u64,
+    /// The trimmed events that a search has passed. Without a filter, the gaps in the sequences show them instead.
+    trimmed: u64,
+}
+
 impl LongRead for Ordered {
     async fn read(&self, meter: &mut Meter) -> Reply {
         let reply = self.page(meter).await;
@@ -65,26 +75,58 @@ impl Ordered {
         let mut sources = sources_at(shared, &self.cursor).await?;
         let mut horizon = self.horizon().await?;
         refuse_ahead(shared, &sources).await?;
+        if shared.database.may_have_removals() {
+            let buckets = 0..shared.database.bucket_count();
+            try_join_all(buckets.map(|it| shared.database.learn_removals(it)))
+                .await
+                .map_err(errors::of_read)?;
+        }
         let _blocked = self.limits.block_ms.map(|_| shared.metrics.block());
         let mut page = Page::new(self.dialect);
         let (next, has_more) = loop {
             let held_bytes = shared.config.network.reply_max_bytes;
             let mut merge = Merge::new(&horizon, sources.iter().map(|it| it.next), held_bytes);
-            let filled = self.fill(&mut merge, &mut page, meter).await;
-            // After some events, the next request meets the error again.
-            if page.items() > 0 || meter.is_short() {
-                break merge.finish();
-            }
-            filled.map_err(errors::of_read)?;
+            let mut passed = Passed::default();
+            let filled = self.fill((&mut merge, &mut passed), &mut page, meter).await;
             let (next, has_more) = merge.finish();
-            if !self.wait(&mut sources, &next, has_more).await.map_err(errors::of_read)? {
+            if meter.is_short() {
+                break (next, has_more);
+            }
+            // After some events, the next request meets the error again.
+            if page.items() == 0 {
+                filled.map_err(errors::of_read)?;
+            }
+            page.trimmed += self
+                .count_trimmed((&sources, &next), page.items(), passed)
+                .await
+                .map_err(errors::of_read)?;
+            if page.items() > 0
+                || !self.wait(&mut sources, &next, has_more).await.map_err(errors::of_read)?
+            {
                 break (next, has_more);
             }
             horizon = self.horizon().await?;
         };
         let cursor = Cursor::sealed(0, next, shared.database.identity());
-        let place = (&cursor, has_more);
-        Ok(page.finish(|sink, events| write_event_page_head(sink, place, events), |_| {}))
+        Ok(page.finish_at(&cursor, has_more))
+    }
+
+    /// Counts the trimmed events of a merge that has moved from `sources` to `next` and returned this many `events`.
+    async fn count_trimmed(
+        &self,
+        (sources, next): (&Sources, &[u64]),
+        events: usize,
+        mut passed: Passed,
+    ) -> Result<u64, ReadError> {
+        let moves = sources.iter().zip(next);
+        let Some(search) = &self.search else {
+            let positions: u64 = moves.map(|(source, next)| next.saturating_sub(source.next)).sum();
+            return Ok(positions.saturating_sub(events as u64));
+        };
+        for (source, next) in moves {
+            passed.settle((&self.shared.database, search), source.partition, *next).await?;
+        }
+        Ok(passed.trimmed)
     }
 
     async fn horizon(&self) -> Result<Horizon, Refusal> {
@@ -123,7 +165,7 @@ impl Ordered {
     /// Writes events to `page` until it is full, the merge ends, or the search time is used up.
     async fn fill(
         &self,
-        merge: &mut Merge,
+        (merge, passed): (&mut Merge, &mut Passed),
         page: &mut Page,
         meter: &mut Meter,
     ) -> Result<(), ReadError> {
@@ -159,7 +201,7 @@ impl Ordered {
                 return Ok(());
             }
             page.take_turn().await;
-            if !self.read_for(merge, reads, time).await? {
+            if !self.read_for((merge, passed), reads, time).await? {
                 return Ok(());
             }
         }
@@ -168,17 +210,22 @@ impl Ordered {
     /// Adds the results of `reads` to `merge`. Returns false if the search time ran out, which ends the merge.
     async fn read_for(
         &self,
-        merge: &mut Merge,
+        (merge, passed): (&mut Merge, &mut Passed),
         reads: Vec<(PartitionId, ReadRange)>,
         time: Option<SearchTime>,
     ) -> Result<bool, ReadError> {
+        if let Some(search) = &self.search {
+            for (partition, range) in &reads {
+                passed.settle((&self.shared.database, search), *partition, range.start).await?;
+            }
+        }
         // The future of a read is large. Without a box, the stream would copy it several times.
         let read = |(partition, range)| {
             Box::pin(self.read_one(partition, range)).map(move |read| (partition, range, read))
         };
         let mut results = stream::iter(reads).map(read).buffered(ORDERED_READS_AT_ONCE);
         while let Some((partition, range, read)) = results.next().await {
-            let (events, read_to) = read?;
+            let Part { events, read_to, trimmed } = read?;
             // The bucket was replaced or repaired since its end was read.
             if read_to == range.start {
                 let bucket_id = partition.get() % self.shared.database.bucket_count();
@@ -186,6 +233,7 @@ impl Ordered {
             }
             let is_unfinished = events.is_empty() && read_to <= range.end;
             merge.add(partition, events, read_to);
+            passed.add(partition, range.start..read_to, trimmed);
             if let Some(time) = time {
                 tokio::task::yield_now().await;
                 // The next request must find the first match of every partition again. So a read that stopped after a
@@ -198,18 +246,25 @@ impl Ordered {
         Ok(true)
     }
 
-    /// Returns the next events or matches of a partition, and the sequence at which to continue.
-    async fn read_one(
-        &self,
-        partition: PartitionId,
-        range: ReadRange,
-    ) -> Result<(Vec<TimedEvent>, u64), ReadError> {
+    /// Returns the next events or matches of a partition.
+    async fn read_one(&self, partition: PartitionId, range: ReadRange) -> Result<Part, ReadError> {
         let Some(search) = &self.search else {
-            let events = self.shared.database.read_timed(partition, range).await?;
-            let read_to = events.last().map_or(range.start, |(_, it)| it.partition_sequence + 1);
-            return Ok((events, read_to));
+            let store = &self.shared.database;
+            let events = store.read_timed(partition, range).await?;
+            let read_to = match events.last() {
+                Some((_, last)) => last.partition_sequence + 1,
+                // The range was committed before the read, so all of it is trimmed unless the log has become shorter.
+                None if store.may_have_trims()
+                    && Box::pin(store.next_sequence(partition)).await? > range.end =>
+                {
+                    range.end + 1
+                }
+                None => range.start,
+            };
+            return Ok(Part { events, read_to, trimmed: 0 });
         };
         let found = Box::pin(search_partition(&self.shared, partition, search, range)).await?;
-        Ok((found.append_times_ns.into_iter().zip(found.events).collect(), found.next))
+        let events = found.append_times_ns.into_iter().zip(found.events).collect();
+        Ok(Part { events, read_to: found.next, trimmed: found.trimmed })
     }
 }

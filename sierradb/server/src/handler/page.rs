@@ -6,9 +6,11 @@
 use bytes::{Buf, BytesMut};
 use sierradb::EventRecord;
 use sierradb_net::{Dialect, Encoder};
+use sierradb_protocol::Cursor;
+use sierradb_protocol::reply::{write_trimmed, write_trimmed_page_head};
 
 use crate::limits::PAGE_TURN_BYTES;
-use crate::session::{Reply, fields};
+use crate::session::{Reply, write_record};
 
 /// Bytes kept free in front: enough for a count, and for the place to go on in some dozen partitions.
 const HEAD_ROOM: usize = 512;
@@ -18,13 +20,15 @@ pub(super) struct Page {
     bytes: BytesMut,
     dialect: Dialect,
     items: usize,
+    /// The trimmed events that the read has passed.
+    pub(super) trimmed: u64,
     /// Where others had their turn last.
     turn: usize,
 }
 
 impl Page {
     pub(super) fn new(dialect: Dialect) -> Self {
-        Self { bytes: BytesMut::zeroed(HEAD_ROOM), dialect, items: 0, turn: HEAD_ROOM }
+        Self { bytes: BytesMut::zeroed(HEAD_ROOM), dialect, items: 0, trimmed: 0, turn: HEAD_ROOM }
     }
 
     /// How many items there are.
@@ -40,7 +44,7 @@ impl Page {
     /// Adds events.
     pub(super) fn add(&mut self, events: &[EventRecord]) {
         let mut encoder = Encoder::new(&mut self.bytes, self.dialect);
-        events.iter().for_each(|event| fields(event).write_tagged(event.tags(), &mut encoder));
+        events.iter().for_each(|event| write_record(&mut encoder, event, None));
         self.items += events.len();
     }
 
@@ -57,14 +61,26 @@ impl Page {
         }
     }
 
-    /// Puts `head` before the items, and `tail` behind them.
+    /// Completes the reply of EALL.
+    pub(super) fn finish_at(self, cursor: &Cursor, has_more: bool) -> Reply {
+        let trimmed = self.trimmed;
+        self.finish(
+            |sink, events| write_trimmed_page_head(sink, (cursor, has_more), events, trimmed),
+            |_| {},
+        )
+    }
+
+    /// Puts `head` before the items, and `tail` after them. The entry `trimmed` comes last, and `head` must count it.
     pub(super) fn finish(
         self,
         head: impl FnOnce(&mut Encoder<'_>, usize),
         tail: impl FnOnce(&mut Encoder<'_>),
     ) -> Reply {
-        let Self { mut bytes, dialect, items, .. } = self;
-        tail(&mut Encoder::new(&mut bytes, dialect));
+        let Self { mut bytes, dialect, items, trimmed, .. } = self;
+        let mut end = Encoder::new(&mut bytes, dialect);
+        tail(&mut end);
+        write_trimmed(&mut end, trimmed);
+        drop(end);
         let mut before = BytesMut::new();
         head(&mut Encoder::new(&mut before, dialect), items);
         match HEAD_ROOM.checked_sub(before.len()) {

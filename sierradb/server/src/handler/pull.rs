@@ -5,17 +5,18 @@
 //!
 //! Where a source cannot be read, the others are: the error comes once nothing else is left to tell.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use sierradb::{EventRecord, ReadError, ReadRange, Source, Sources, Subject};
 use sierradb_io::{Io, Mono, mutant, mutant_flag};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{EAll, ERead, EStreams, ReadSources};
 use sierradb_protocol::reply::{
-    write_event_page_head, write_pulled_head, write_pulled_next, write_stream_page_head,
+    write_pulled_next, write_stream_page_head, write_trimmed_pulled_head,
 };
 use sierradb_protocol::{Cursor, CursorFault, PartitionId, Refusal};
 
@@ -30,7 +31,7 @@ use crate::limits::{
 use crate::session::{Reply, Work};
 use crate::shared::Shared;
 use crate::subscription::ahead::{self, Ahead};
-use crate::subscription::read::{read_on, wait_for_events};
+use crate::subscription::read::{find_on, read_on, wait_for_events};
 use crate::subscription::starts;
 
 /// EREAD.
@@ -85,8 +86,9 @@ impl Pull {
     async fn events(&self, command: &ERead, meter: &mut Meter) -> Result<Reply, Refusal> {
         let mut metered = Metered { page: Page::new(self.dialect), meter };
         let (sources, ahead) = pull(&self.shared, command, self.now, &mut metered).await?;
+        let trimmed = metered.page.trimmed;
         Ok(metered.page.finish(
-            |sink, events| write_pulled_head(sink, events, !ahead.is_empty()),
+            |sink, events| write_trimmed_pulled_head(sink, events, !ahead.is_empty(), trimmed),
             |sink| {
                 let next: Vec<_> = sources.iter().map(|it| (ahead::name(it), it.next)).collect();
                 write_pulled_next(sink, next.into_iter(), Ahead::told(&ahead));
@@ -106,8 +108,7 @@ impl Pull {
         let next = next.collect();
         let turn = u16::try_from(sources.turn()).unwrap_or(0);
         let cursor = Cursor::sealed(turn, next, shared.database.identity());
-        let place = (&cursor, has_more);
-        Ok(metered.page.finish(|sink, events| write_event_page_head(sink, place, events), |_| {}))
+        Ok(metered.page.finish_at(&cursor, has_more))
     }
 
     async fn streams(&self, command: &EStreams) -> Result<Reply, Refusal> {
@@ -305,7 +306,23 @@ pub(super) async fn learn_ends(shared: &Shared, sources: &mut Sources) {
     let mut partitions: Vec<_> = sources.iter().map(|source| source.partition).collect();
     partitions.sort_unstable();
     partitions.dedup();
-    for (partition, learned) in join_all(partitions.into_iter().map(learn)).await {
+    let bucket_of = |partition: PartitionId| partition.get() % shared.database.bucket_count();
+    let mut buckets = BTreeSet::new();
+    if shared.database.may_have_removals() {
+        buckets.extend(partitions.iter().copied().map(bucket_of));
+    }
+    let removals = join_all(buckets.iter().map(|it| shared.database.learn_removals(*it)));
+    let (ends, removals) = join(join_all(partitions.into_iter().map(learn)), removals).await;
+    for (bucket_id, learned) in buckets.into_iter().zip(removals) {
+        if let Err(error) = learned {
+            sources
+                .iter_mut()
+                .filter(|it| bucket_of(it.partition) == bucket_id)
+                .for_each(Source::cut);
+            sources.note_error(error);
+        }
+    }
+    for (partition, learned) in ends {
         if let Err(error) = learned {
             let of_it = sources.iter_mut().filter(|source| source.partition == partition);
             of_it.for_each(Source::cut);
@@ -357,7 +374,7 @@ async fn gather(shared: &Shared, sources: &mut Sources, mut room: Room, page: &m
     while room.events > 0 && room.bytes > 0 {
         let Some(turn) = sources.next_turn(&feed) else { break };
         let events = room.events.min(SUBSCRIPTION_BATCH_EVENTS);
-        let batch = match read_on(&shared.database, turn.source(), events, room.bytes).await {
+        let batch = match find_on(shared, turn.source(), None, (events, room.bytes)).await {
             Ok(batch) => batch,
             Err(error) => {
                 turn.failed(error);
@@ -370,7 +387,8 @@ async fn gather(shared: &Shared, sources: &mut Sources, mut room: Room, page: &m
         {
             return repeat_turn(sources);
         }
-        turn.delivered(&batch);
+        turn.passed(batch.next, batch.has_more);
+        page.page.trimmed += batch.trimmed;
         room.take(&batch.events);
         if !page.allows(&batch.events) {
             page.meter.allows(whole); // so much it will ask for
@@ -388,7 +406,7 @@ pub(super) fn repeat_turn(sources: &mut Sources) {
     *sources = std::mem::replace(sources, Sources::new(Vec::new())).beginning_with(last);
 }
 
-/// Looks through the partitions for events that begin a stream.
+/// Looks through the partitions for events that begin a stream, also trimmed ones.
 /// Returns where to go on, and whether there is more: at the end, with streams that will begin later.
 async fn list(
     shared: &Shared,
@@ -409,7 +427,10 @@ async fn list(
         loop {
             listing.begin(*next);
             let range = ReadRange::from(*next, LIST_BATCH_EVENTS);
-            let read = shared.database.visit_partition(partition, range, &mut listing).await;
+            let read = shared
+                .database
+                .visit_with_trimmed(partition, &Subject::Partition, range, &mut listing)
+                .await;
             let has_more = match read {
                 Ok(read) => read.has_more,
                 Err(error) => {

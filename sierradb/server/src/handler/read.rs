@@ -64,19 +64,26 @@ impl Find {
             return Ok(None);
         }
         let hinted = database.partition_of_key(self.command.event_id);
-        let places = database.locate_events(self.command.event_id).await?;
-        let readable = places.iter().filter(|place| user.may(Access::Read, &place.stream_id));
-        let Some(place) = readable.min_by_key(|it| (it.partition_id != hinted, it.partition_id))
-        else {
+        let mut places = database.locate_events(self.command.event_id).await?;
+        places.retain(|place| user.may(Access::Read, &place.stream_id));
+        places.sort_by_key(|it| (it.partition_id != hinted, it.partition_id));
+        if places.is_empty() {
             let refusal = Refusal::EventDenied { user: user.name.clone() };
             denials.request(io, &self.client, Command::EGet(self.command).spec(), &refusal);
-            return Ok(None);
-        };
-        let (range, mut events) = (ReadRange::from(place.partition_sequence, 1), Vec::new());
-        database.visit_partition(place.partition_id, range, &mut events).await?;
-        Ok(events.pop().filter(|event| {
-            event.event_id == self.command.event_id && event.stream_id == place.stream_id
-        }))
+        }
+        // Some of the places may hold trimmed events.
+        for place in places {
+            let (sequence, mut events) = (place.partition_sequence, Vec::<EventRecord>::new());
+            let range = ReadRange { end: sequence, ..ReadRange::from(sequence, 1) };
+            database.visit_partition(place.partition_id, range, &mut events).await?;
+            events.retain(|it| {
+                it.event_id == self.command.event_id && it.stream_id == place.stream_id
+            });
+            if let Some(event) = events.pop() {
+                return Ok(Some(event));
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -152,6 +159,7 @@ fn scan(
         fields,
         dialect: caller.state.dialect,
         ends_early: mutant_flag!(caller.shared.io, scan_ends_early),
+        hides_trimmed: mutant_flag!(caller.shared.io, trimmed_not_reported),
     };
     let is_shared = caller.shared.last_scan.is_shared_by(caller.client.id);
     let reply = Box::pin(scan.reply()); // large: each future around it would hold a copy

@@ -1,10 +1,16 @@
 //! Encodes the reply to a scan directly from the log, event by event.
 
+use std::ops::Range;
+
 use bytes::BytesMut;
-use sierradb::{EventRef, EventVisitor, Immediate, ReadRange, Subject, Visited};
+use sierradb::{
+    Direction, EventRef, EventVisitor, Immediate, ReadError, ReadRange, Subject, Visited,
+};
 use sierradb_io::{MutantFlag, mutant};
 use sierradb_net::{Dialect, Encoder, OutputBudget};
-use sierradb_protocol::reply::{tags_len, write_scan_ahead, write_scan_head};
+use sierradb_protocol::reply::{
+    tags_len, write_scan_ahead, write_trimmed, write_trimmed_scan_head,
+};
 use sierradb_protocol::{FieldList, PartitionId, Sink, StreamId};
 
 use crate::errors;
@@ -22,6 +28,9 @@ const HEAD_ROOM: usize = 64;
 /// About what a reply has of an event beside its data.
 const EVENT_WORDS_BYTES: usize = 256;
 
+/// The span of no positions. The first event replaces both of its bounds.
+const NOTHING_SEEN: Range<u64> = Range { start: u64::MAX, end: 0 };
+
 /// What is scanned.
 pub(super) enum Source {
     Stream(PartitionId, StreamId),
@@ -35,13 +44,16 @@ impl Source {
         }
     }
 
+    fn subject(&self) -> Subject {
+        match self {
+            Self::Stream(_, id) => Subject::Stream(id.clone()),
+            Self::Partition(_) => Subject::Partition,
+        }
+    }
+
     /// Whether it ends before the event that `start` would be.
     async fn find_ahead(&self, database: &Store, start: u64) -> Option<Ahead> {
-        let (partition, subject) = match self {
-            Self::Stream(partition, id) => (*partition, Subject::Stream(id.clone())),
-            Self::Partition(partition) => (*partition, Subject::Partition),
-        };
-        let source = sierradb::Source::new(partition, subject, start);
+        let source = sierradb::Source::new(self.partition(), self.subject(), start);
         ahead::find(database, std::iter::once(&source)).await.pop()
     }
 }
@@ -57,12 +69,26 @@ pub(super) struct Scan {
     pub(super) dialect: Dialect,
     /// What is left out is not told.
     pub(super) ends_early: MutantFlag,
+    /// Deliberate bug: the reply lacks the entry `trimmed`.
+    pub(super) hides_trimmed: MutantFlag,
 }
 
 impl Scan {
     /// Reads, and writes the reply meanwhile.
     pub(super) fn reply(self) -> impl Future<Output = Reply> {
         measured(self.output.clone(), self)
+    }
+
+    /// Returns the position after the last event of the source, whether or not that event is trimmed.
+    async fn end(&self) -> Result<u64, ReadError> {
+        let (partition, subject) = (self.source.partition(), self.source.subject());
+        match self.database.next_position(partition, &subject).await {
+            // The events before the corruption can still be read.
+            Err(ReadError::Damaged { .. }) if subject == Subject::Partition => {
+                Ok(self.database.watch_all().watermark(partition))
+            }
+            end => end,
+        }
     }
 }
 
@@ -71,21 +97,43 @@ impl LongRead for Scan {
         let Self { database, source, range, fields, dialect, ends_early, .. } = self;
         let (range, dialect) = (*range, *dialect);
         let mut bytes = BytesMut::new();
-        let mut writer = Writer::new(&mut bytes, dialect, *fields, meter);
-        let visited = match source {
-            Source::Stream(partition, stream_id) => {
-                database.visit_stream(*partition, stream_id, range, &mut writer).await
+        let is_stream = matches!(source, Source::Stream(..));
+        let mut writer = Writer::new(&mut bytes, (*fields, dialect), is_stream, meter);
+        // Trimmed events after the last visible one are counted up to an end that was known before the read. A stream has
+        // such events only if it has no visible ones, so most scans of streams save that lookup.
+        let (mut needs_end, mut end) = (!is_stream && database.may_have_trims(), 0);
+        let mut visited = loop {
+            if needs_end {
+                match Box::pin(self.end()).await {
+                    Ok(found) if is_stream && found <= range.start => {
+                        break Visited { events: 0, has_more: false };
+                    }
+                    Ok(found) => end = found,
+                    Err(error) => return errors::of_read(error).into(),
+                }
             }
-            Source::Partition(partition) => {
-                database.visit_partition(*partition, range, &mut writer).await
+            let visited = match source {
+                Source::Stream(partition, stream_id) => {
+                    database.visit_stream(*partition, stream_id, range, &mut writer).await
+                }
+                Source::Partition(partition) => {
+                    database.visit_partition(*partition, range, &mut writer).await
+                }
+            };
+            match visited {
+                Ok(Visited { events: 0, has_more: false })
+                    if !needs_end && database.may_have_trims() =>
+                {
+                    needs_end = true
+                }
+                Ok(visited) => break visited,
+                Err(error) => return errors::of_read(error).into(),
             }
         };
-        let mut visited = match visited {
-            Ok(visited) => visited,
-            Err(error) => return errors::of_read(error).into(),
-        };
+        let trimmed = count_trimmed(range, end, writer.seen.clone(), &visited);
         visited.has_more &= !ends_early.is_on();
-        writer.finish(&visited);
+        writer
+            .finish(&visited, if trimmed > 0 && self.hides_trimmed.is_on() { 0 } else { trimmed });
         let is_beyond = visited.events == 0 && !visited.has_more && range.start <= range.end;
         if is_beyond && let Some(ahead) = source.find_ahead(database, range.start).await {
             return encoded(dialect, |sink| write_scan_ahead(sink, ahead.end));
@@ -110,13 +158,18 @@ pub(super) fn from_cache(
     }
     let reply = measured_now(&shared.output, |meter| {
         let mut bytes = BytesMut::new();
-        let mut writer = Writer::new(&mut bytes, dialect, fields, meter);
+        let mut writer = Writer::new(&mut bytes, (fields, dialect), true, meter);
         match shared.database.try_visit_stream(partition, stream_id, range, &mut writer) {
-            // A start beyond the end of the stream gets a different reply.
-            Immediate::Done(visited) if visited.events == 0 && range.start > 0 => most = 0,
+            // A start beyond the end of the stream gets a different reply, and so does a range of trimmed events.
+            Immediate::Done(visited)
+                if visited.events == 0 && (range.start > 0 || shared.database.may_have_trims()) =>
+            {
+                most = 0
+            }
             Immediate::Done(mut visited) => {
+                let trimmed = count_trimmed(range, 0, writer.seen.clone(), &visited);
                 visited.has_more &= !mutant!(shared.io, scan_ends_early);
-                writer.finish(&visited);
+                writer.finish(&visited, trimmed);
                 return Some(Reply::Encoded(bytes));
             }
             Immediate::Uncached(events) => most = events,
@@ -125,6 +178,19 @@ pub(super) fn from_cache(
         None
     });
     reply.ok_or(most)
+}
+
+/// Counts the trimmed events that a scan has passed: up to its last event if more follow, and otherwise in all of `range`.
+///
+/// `seen` spans the positions of its events. All positions before `end` existed when the scan began.
+fn count_trimmed(range: ReadRange, end: u64, seen: Range<u64>, visited: &Visited) -> u64 {
+    let end = end.min(range.end.saturating_add(1)).max(seen.end);
+    let passed = match (visited.has_more, range.direction) {
+        (false, _) => range.start..end,
+        (true, Direction::Forward) => range.start..seen.end,
+        (true, Direction::Backward) => seen.start..end,
+    };
+    passed.end.saturating_sub(passed.start).saturating_sub(visited.events as u64)
 }
 
 /// Writes the events of a reply one after another, and then its head.
@@ -137,6 +203,10 @@ struct Writer<'a> {
     meter: &'a mut Meter,
     /// Bytes of events that there was no memory for.
     left_out: usize,
+    /// Whether positions are versions instead of sequences.
+    is_stream: bool,
+    /// Spans the positions of the events so far.
+    seen: Range<u64>,
 }
 
 impl<'a> Writer<'a> {
@@ -144,21 +214,31 @@ impl<'a> Writer<'a> {
     #[inline]
     fn new(
         bytes: &'a mut BytesMut,
-        dialect: Dialect,
-        fields: Option<FieldList>,
+        (fields, dialect): (Option<FieldList>, Dialect),
+        is_stream: bool,
         meter: &'a mut Meter,
     ) -> Self {
         let encoder = Encoder::new(bytes, dialect);
-        let mut writer = Self { encoder, fields, expected: 0, meter, left_out: 0 };
+        let mut writer = Self {
+            encoder,
+            fields,
+            expected: 0,
+            meter,
+            left_out: 0,
+            is_stream,
+            seen: NOTHING_SEEN,
+        };
         writer.encoder.reserve_head(HEAD_ROOM);
         writer
     }
 
     /// Completes the reply by putting the head directly before the events.
     #[inline]
-    fn finish(mut self, visited: &Visited) {
-        self.encoder
-            .put_head(HEAD_ROOM, |head| write_scan_head(head, visited.has_more, visited.events));
+    fn finish(mut self, visited: &Visited, trimmed: u64) {
+        write_trimmed(&mut self.encoder, trimmed);
+        self.encoder.put_head(HEAD_ROOM, |head| {
+            write_trimmed_scan_head(head, visited.has_more, visited.events, trimmed)
+        });
     }
 }
 
@@ -169,6 +249,8 @@ impl EventVisitor for Writer<'_> {
 
     fn event(&mut self, stored: &EventRef<'_>) {
         let event = fields_in_place(stored);
+        let position = if self.is_stream { event.stream_version } else { event.partition_sequence };
+        self.seen = self.seen.start.min(position)..self.seen.end.max(position + 1);
         let len = match self.fields {
             Some(fields) => event.row_len(fields, stored.tags()),
             None => stored.data_len() + EVENT_WORDS_BYTES,
@@ -188,6 +270,8 @@ impl EventVisitor for Writer<'_> {
             self.encoder.expect(room.saturating_add(HEAD_ROOM).min(SCAN_ROOM_MAX_BYTES));
         }
         match self.fields {
+            Some(fields) if stored.is_erased() => event.write_erased_row(fields, &mut self.encoder),
+            None if stored.is_erased() => event.write_erased(&mut self.encoder),
             Some(fields) => event.write_row(fields, stored.tags(), &mut self.encoder),
             None => event.write_tagged(stored.tags(), &mut self.encoder),
         }

@@ -12,7 +12,7 @@ use sierradb::{Search, Source, Sources};
 use sierradb_io::{Io, Mono, site};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{EAllFiltered, EReadFiltered, FilteredSources};
-use sierradb_protocol::reply::{write_event_page_head, write_found_head, write_found_next};
+use sierradb_protocol::reply::{write_found_head, write_found_next};
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
 
 use super::Caller;
@@ -152,8 +152,9 @@ impl Filtered {
         learn_ends(&self.shared, &mut sources).await;
         let (has_more, ahead) = self.fill(&mut sources, &mut page).await?;
         let next: Vec<_> = sources.iter().map(|it| (ahead::name(it), it.next)).collect();
+        let trimmed = page.page.trimmed;
         Ok(page.page.finish(
-            |sink, events| write_found_head(sink, events, !ahead.is_empty(), 0),
+            |sink, events| write_found_head(sink, events, !ahead.is_empty(), trimmed),
             |sink| write_found_next(sink, next.into_iter(), Ahead::told(&ahead), has_more),
         ))
     }
@@ -167,8 +168,7 @@ impl Filtered {
         let turn = u16::try_from(sources.turn()).unwrap_or(0);
         let next = sources.iter().map(|source| source.next).collect();
         let cursor = Cursor::sealed(turn, next, shared.database.identity());
-        let place = (&cursor, has_more);
-        Ok(page.page.finish(|sink, events| write_event_page_head(sink, place, events), |_| {}))
+        Ok(page.page.finish_at(&cursor, has_more))
     }
 
     /// Writes matches to `page`, and waits for one if the request blocks.
@@ -238,6 +238,7 @@ impl Filtered {
             }
             let end = ends.of(source.partition);
             source.advance(found.next, found.has_more && found.next < end, end);
+            page.page.trimmed += found.trimmed;
             room.take(&found.events);
             if !page.allows(&found.events) {
                 page.meter.allows(whole); // the read is repeated with this much memory

@@ -2,6 +2,9 @@
 //!
 //! Times that clients give need not rise. So what lies before the answer is read once, run by run on the second thread, and
 //! [remembered](crate::times): the next search reads one run, and what came since.
+//!
+//! The remembered times include trimmed events, so they stay true after a trim or its undo. A second pass then continues
+//! from the event that was found to the first visible one that is late enough.
 
 use std::sync::Arc;
 
@@ -48,7 +51,7 @@ async fn find(shared: &Shared, searched: Searched, time_ms: u64) -> Result<Optio
     let Start { next, latest_ms } = shared.times.start(&searched, time_ms);
     let next = next + u64::from(mutant!(shared.io, seek_passes_one));
     let by_version = matches!(searched.1, Subject::Stream(_));
-    let mut look = Look { by_version, time_ms, next, latest_ms, found: None };
+    let mut look = Look { by_version, time_ms, next, latest_ms, with_trimmed: true, found: None };
     // What is asked for often lies near, and each event may cost a read.
     let mut count = FIRST_TIMES_READ;
     loop {
@@ -57,10 +60,15 @@ async fn find(shared: &Shared, searched: Searched, time_ms: u64) -> Result<Optio
         count = count.saturating_mul(2);
         let (visited, seen) = beside(&shared.io, work).await?;
         look = seen;
-        if look.found.is_some() {
-            return Ok(look.found);
+        match look.found {
+            Some(next) if look.with_trimmed && shared.database.may_have_trims() => {
+                (look, count) = (Look { next, with_trimmed: false, found: None, ..look }, 1);
+                continue;
+            }
+            Some(place) => return Ok(Some(place)),
+            None => {}
         }
-        if look.next.is_multiple_of(TIME_RUN_EVENTS) && look.next > begin {
+        if look.with_trimmed && look.next.is_multiple_of(TIME_RUN_EVENTS) && look.next > begin {
             shared.times.learn(&searched, look.next, look.latest_ms);
         }
         if !visited.has_more {
@@ -78,9 +86,10 @@ async fn look_on(
 ) -> Result<(Visited, Look), ReadError> {
     let rest = count.min(TIME_RUN_EVENTS - look.next % TIME_RUN_EVENTS);
     let range = ReadRange::from(look.next, usize::try_from(rest).unwrap_or(usize::MAX));
-    let visited = match &subject {
-        Subject::Stream(id) => database.visit_stream(partition, id, range, &mut look).await,
-        Subject::Partition => database.visit_partition(partition, range, &mut look).await,
+    let visited = if look.with_trimmed {
+        database.visit_with_trimmed(partition, &subject, range, &mut look).await
+    } else {
+        database.visit(partition, &subject, range, &mut look).await
     };
     visited.map(|visited| (visited, look))
 }
@@ -89,6 +98,8 @@ async fn look_on(
 #[derive(Debug, Clone, Copy)]
 struct Look {
     by_version: bool,
+    /// Whether this is the first pass, which also looks at trimmed events.
+    with_trimmed: bool,
     time_ms: u64,
     /// The place behind all that was looked at.
     next: u64,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use sierradb_net::Dialect;
 use sierradb_protocol::command::PushKind;
-use sierradb_protocol::reply::{EventFields, write_tagged_event_frame};
+use sierradb_protocol::reply::{EventFields, write_erased_event_frame, write_tagged_event_frame};
 use sierradb_protocol::{Sink, glob_matches_exactly};
 use uuid::Uuid;
 
@@ -55,15 +55,20 @@ impl Form {
         cursor: u64,
         event: &EventFields<'_>,
         tags: impl IntoIterator<Item = &'t [u8]>,
+        is_erased: bool,
     ) {
         match self {
+            Self::Push(kind) if is_erased => {
+                write_erased_event_frame(sink, *kind, id, cursor, event)
+            }
             Self::Push(kind) => write_tagged_event_frame(sink, *kind, id, cursor, event, tags),
             Self::Channel { name, has_window } => {
-                let payload = json::event(event, tags, has_window.then_some((id, cursor)));
+                let payload =
+                    json::event(event, tags, is_erased, has_window.then_some((id, cursor)));
                 write_message(sink, name, &payload);
             }
             Self::Pattern { name, glob } => {
-                let payload = json::event(event, tags, None);
+                let payload = json::event(event, tags, is_erased, None);
                 for channel in names(event).iter().filter(|it| glob_matches_exactly(glob, it)) {
                     write_parts(sink, &[b"pmessage", name, channel, payload.as_bytes()]);
                 }
@@ -129,7 +134,7 @@ mod tests {
 
     fn frames(form: &Form) -> Vec<Vec<String>> {
         let mut sink = ValueBuilder::default();
-        form.write(&mut sink, Uuid::nil(), 5, &EVENT, []);
+        form.write(&mut sink, Uuid::nil(), 5, &EVENT, [], false);
         let text = |value: &Value| value.text().unwrap_or_default().to_owned();
         sink.finish()
             .iter()

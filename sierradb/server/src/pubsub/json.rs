@@ -11,6 +11,7 @@ use crate::debug::line::Line;
 pub(crate) fn event<'t>(
     event: &EventFields<'_>,
     tags: impl IntoIterator<Item = &'t [u8]>,
+    is_erased: bool,
     to_acknowledge: Option<(Uuid, u64)>,
 ) -> String {
     let mut line = Line::new();
@@ -32,6 +33,9 @@ pub(crate) fn event<'t>(
     let mut tags = tags.into_iter().peekable();
     if tags.peek().is_some() {
         line.texts("tags", tags);
+    }
+    if is_erased {
+        line.switch("erased", true);
     }
     line.finish()
 }
@@ -73,7 +77,7 @@ mod tests {
             payload: &[0xFF, 0x00],
         };
         let found: serde_json::Value =
-            serde_json::from_str(&event(&fields, [b"a\"".as_slice(), b"b"], None)).unwrap();
+            serde_json::from_str(&event(&fields, [b"a\"".as_slice(), b"b"], false, None)).unwrap();
         let expected = serde_json::json!({
             "event_id": "00000000-0000-0000-0000-000000000001",
             "partition_key": "00000000-0000-0000-0000-000000000002",

@@ -16,5 +16,5 @@ pub(crate) mod state;
 pub(crate) mod step;
 
 pub(crate) use order::{Work, reply_to_append};
-pub(crate) use reply::{Answer, Part, Prepared, Reply, fields, fields_in_place};
+pub(crate) use reply::{Answer, Part, Prepared, Reply, fields, fields_in_place, write_record};
 pub(crate) use step::Session;

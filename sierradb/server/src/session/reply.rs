@@ -8,7 +8,7 @@ use sierradb_protocol::reply::{
     Appended, AppendedEvent, EventFields, MultiAppended, Written, write_command_reply, write_help,
     write_position,
 };
-use sierradb_protocol::{ErrorCode, Sink, StreamId, Value};
+use sierradb_protocol::{ErrorCode, FieldList, Sink, StreamId, Value};
 use uuid::Uuid;
 
 use crate::handler::meter::{Long, Postponed};
@@ -158,7 +158,7 @@ impl Reply {
             Self::Written(result, streams) => written(result, streams).write_to(sink),
             Self::Executed(result, parts) => write_parts(sink, result.as_ref(), parts),
             Self::Queued => sink.word("QUEUED"),
-            Self::Event(Some(event)) => fields(event).write_tagged(event.tags(), sink),
+            Self::Event(Some(event)) => write_record(sink, event, None),
             Self::Event(None) => sink.null(),
             Self::Position(position) => write_position(sink, *position),
             Self::Subscribed(prepared) => sink.uuid(prepared.id),
@@ -172,6 +172,16 @@ impl Reply {
 impl From<sierradb_protocol::Refusal> for Reply {
     fn from(refusal: sierradb_protocol::Refusal) -> Self {
         Self::Failed(refusal.code(), refusal.to_string())
+    }
+}
+
+/// Writes the map of an event, or its `row` of selected fields.
+pub(crate) fn write_record(sink: &mut Encoder<'_>, event: &EventRecord, row: Option<FieldList>) {
+    match (row, event.is_erased()) {
+        (None, false) => fields(event).write_tagged(event.tags(), sink),
+        (None, true) => fields(event).write_erased(sink),
+        (Some(row), false) => fields(event).write_row(row, event.tags(), sink),
+        (Some(row), true) => fields(event).write_erased_row(row, sink),
     }
 }
 

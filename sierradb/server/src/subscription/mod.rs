@@ -8,7 +8,7 @@
 //! Invariants:
 //! - The events of a stream or partition are delivered in order, once each, and only after they are committed.
 //! - A position advances only after the frames of its batch are queued. With a filter it also passes the events that did
-//!   not match.
+//!   not match. It passes trimmed events too, which a subscriber with `PUSH event` is told.
 //! - A slow subscriber falls behind and later reads from the log. It never delays appends.
 
 pub(crate) mod ahead;

@@ -9,7 +9,7 @@ use sierradb_cluster::limits::LEADER_WAIT;
 use sierradb_io::{mutant, mutant_flag, site};
 use sierradb_net::{Encoder, PushClosed};
 use sierradb_protocol::command::PushKind;
-use sierradb_protocol::reply::{FrameEnd, write_ahead, write_end, write_subscribed};
+use sierradb_protocol::reply::{FrameEnd, TrimmedFrame, write_ahead, write_end, write_subscribed};
 use sierradb_protocol::{Refusal, Sink};
 
 use crate::clients::Client;
@@ -186,6 +186,18 @@ async fn deliver(
         };
         share = Share::Usual;
         let first_cursor = subscription.next_cursor();
+        if batch.trimmed > 0 && subscription.form == Form::Push(PushKind::Event) {
+            let frame = TrimmedFrame::new(
+                subscription.id,
+                first_cursor,
+                ahead::name(turn.source()),
+                batch.trimmed,
+            );
+            subscription
+                .sender
+                .send(encode(subscription, 0, |sink| frame.write_to(sink)), None)
+                .await?;
+        }
         for event in &batch.events {
             if mutant!(shared.io, drop_on_full_window) && subscription.room() == 1 {
                 continue;
@@ -196,7 +208,14 @@ async fn deliver(
             }
             let cursor = subscription.take_cursor();
             let frame = encode(subscription, event.data_len(), |sink| {
-                subscription.form.write(sink, subscription.id, cursor, &fields, event.tags());
+                subscription.form.write(
+                    sink,
+                    subscription.id,
+                    cursor,
+                    &fields,
+                    event.tags(),
+                    event.is_erased(),
+                );
             });
             shared.metrics.push_bytes.add_len(frame.len());
             subscription.sender.send(frame, lease.clone()).await?;

@@ -165,7 +165,7 @@ impl Reader<'_> {
         if self.filter.fits(event)
             && self.selector.matches(&event.stream_id, &event.event_name, has_tag)
         {
-            writeln!(self.out, "{}", json::event(&event.fields(), tags(), None))?;
+            writeln!(self.out, "{}", json::event(&event.fields(), tags(), event.is_erased, None))?;
         }
         Ok(())
     }

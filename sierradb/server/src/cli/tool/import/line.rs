@@ -223,7 +223,7 @@ mod tests {
                 metadata: metadata.as_bytes(),
                 payload: &payload,
             };
-            let line = parse(&json::event(&fields, tags.iter().map(String::as_bytes), None)).unwrap();
+            let line = parse(&json::event(&fields, tags.iter().map(String::as_bytes), false, None)).unwrap();
             prop_assert_eq!(line.tags, Vec::from_iter(tags));
             prop_assert_eq!((line.partition_key, line.transaction_id), (id, Some(id)));
             prop_assert_eq!(line.version, Some(stream_version));

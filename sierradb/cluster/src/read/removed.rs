@@ -1,0 +1,75 @@
+//! Keeps a lagging replica from serving erased or trimmed events, and reads trimmed events on request.
+//!
+//! A replica can have all events of a partition and still lack the note that removes one. So a request that wants to read
+//! locally first learns how many notes the bucket has committed, and then uses only a replica that has as many.
+
+use sierradb::{EventVisitor, Feature, PartitionId, ReadError, ReadRange, Subject, Visited};
+use sierradb_io::mutant;
+
+use crate::message::read::Question;
+use crate::node::{Node, Shared};
+
+impl Node {
+    /// Learns how many notes a bucket has committed, if events can be removed at all.
+    ///
+    /// # Errors
+    /// If no node can tell.
+    pub async fn learn_removals(&self, bucket_id: u16) -> Result<(), ReadError> {
+        if let Some(hidden) = self.shared.removal_partition(bucket_id)
+            && let Some(last) = Box::pin(self.partition_sequence(hidden)).await?
+        {
+            self.shared.database.note_watermark(hidden, last + 1);
+        }
+        Ok(())
+    }
+
+    /// Whether the local replica of a partition has all notes that [`Self::learn_removals`] has counted.
+    #[must_use]
+    pub fn has_known_removals(&self, partition: PartitionId) -> bool {
+        let database = &self.shared.database;
+        let hidden = self.shared.removal_partition(partition.get() % database.bucket_count());
+        hidden.is_none_or(|hidden| database.is_level(hidden))
+    }
+
+    /// As [`Self::visit_stream`] or [`Self::visit_partition`], with the trimmed events.
+    ///
+    /// # Errors
+    /// If no node can read them.
+    pub async fn visit_with_trimmed(
+        &self,
+        partition: PartitionId,
+        subject: &Subject,
+        range: ReadRange,
+        visitor: &mut dyn EventVisitor,
+    ) -> Result<Visited, ReadError> {
+        let (shared, database) = (&self.shared, self.shared.database.with_trimmed());
+        let stream = match subject {
+            Subject::Stream(id) => Some(id),
+            Subject::Partition => None,
+        };
+        let here = match (shared.caught_up(partition, true).await, stream) {
+            (Ok(()), Some(id)) => database.visit_stream(partition, id, range, visitor).await,
+            (Ok(()), None) => database.visit_partition(partition, range, visitor).await,
+            (Err(error), _) => Err(error),
+        };
+        let Err(error) = here else { return here };
+        let stream_id = stream.map(|id| id.to_bytes());
+        let question =
+            Question::WithTrimmed { partition: partition.get(), stream_id, range: range.into() };
+        Ok(shared.ask(partition, question, error).await?.show(visitor))
+    }
+}
+
+impl Shared {
+    /// Whether a local event may have been removed elsewhere. Every node has the feature before the first removal.
+    pub(super) fn checks_removals(&self) -> bool {
+        let features = self.database.features();
+        (features.contains(Feature::Redaction) || features.contains(Feature::Trim))
+            && !mutant!(self.io, stale_replica_serves_erased)
+    }
+
+    /// The hidden partition of a bucket, if its notes can remove events.
+    fn removal_partition(&self, bucket_id: u16) -> Option<PartitionId> {
+        self.database.hidden_partition(bucket_id).filter(|_| self.checks_removals())
+    }
+}
