@@ -38,6 +38,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
     /// The stream must have the default partition key. For another key or other fields, use
     /// [`EScanRequest::execute_fields`](crate::EScanRequest::execute_fields). Both methods also work with servers
     /// before 0.6.0.
+    ///
+    /// It fails with [`ClientError::Trimmed`] if an event from `start` on is trimmed.
     fn load_stream(
         &self,
         stream_id: &str,
@@ -48,6 +50,10 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
             loop {
                 let scan = self.escan(stream_id, next, None, None);
                 let page = scan.execute_fields(LoadedEvent::FIELDS).await?;
+                if page.trimmed > 0 {
+                    let (stream_id, first_version) = (stream_id.to_owned(), next + page.trimmed);
+                    return Err(ClientError::Trimmed { stream_id, first_version });
+                }
                 let last = page.rows.last().and_then(|row| row.stream_version);
                 events.reserve(page.rows.len());
                 for row in page.rows {
@@ -159,6 +165,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
 
     /// Returns the newest snapshot of a stream and the events after it. If that snapshot has another schema, or its last
     /// event is no longer in the stream, this returns no state and all events.
+    ///
+    /// It fails with [`ClientError::Trimmed`] if it needs trimmed events. Those that the snapshot includes may be trimmed.
     ///
     /// `interval` is the number of events after which the application saves a snapshot. It affects only speed: every load
     /// reads the last `interval + 1` events, and takes one round trip if the snapshot's last event is among them.

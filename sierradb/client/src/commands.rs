@@ -206,6 +206,7 @@ pub trait SierraAsyncClientExt: Sync {
     }
 
     /// Reads all events of a stream from version `start` (inclusive) into memory, with as many scans as it takes.
+    /// It leaves out trimmed events, and returns erased ones with an empty payload.
     ///
     /// The stream must have the default partition key. For another key, use [`escan`](Self::escan) with
     /// [`EScanRequest::partition_key`]. If you need only versions, names and payloads,

@@ -59,6 +59,11 @@ pub enum ClientError {
         "position {next} is past the end of stream or partition {name}, whose next position is {end}; check whether the database was restored or replaced"
     )]
     Ahead { name: String, next: u64, end: u64 },
+    /// A load needs events that are trimmed, so the state that the application would build from the rest would be wrong.
+    #[error(
+        "stream {stream_id} is trimmed before version {first_version}; undo the trim, or read from that version on"
+    )]
+    Trimmed { stream_id: String, first_version: u64 },
     /// The server has a different database than the client is bound to, so the client did not send it the request.
     /// Rebuild or roll back any state derived from events, and then create a new client.
     #[error(
@@ -92,6 +97,7 @@ impl ClientError {
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }
             | Self::Ahead { .. }
+            | Self::Trimmed { .. }
             | Self::OtherDatabase { .. }
             | Self::NoDatabaseId => false,
         }
@@ -113,6 +119,7 @@ impl ClientError {
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }
             | Self::Ahead { .. }
+            | Self::Trimmed { .. }
             | Self::OtherDatabase { .. }
             | Self::NoDatabaseId => false,
         }
@@ -138,6 +145,7 @@ impl ClientError {
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }
             | Self::Ahead { .. }
+            | Self::Trimmed { .. }
             | Self::OtherDatabase { .. }
             | Self::NoDatabaseId => None,
         }

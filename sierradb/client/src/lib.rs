@@ -94,7 +94,7 @@ pub use sierradb_protocol::reply::{
     Appended, AppendedEvent, BucketLeader, BucketState, ClusterNode, ClusterStatus, Event,
     EventBatch, EventPage, EventRow, FoundEvents, FoundPage, GroupBatch, GroupInfo, GroupPartition,
     HelloReply, ListedStream, MultiAppended, ParkedStream, PartitionPlace, PulledEvents,
-    ReplicaState, RowBatch, StreamInfo, StreamPage, TaggedEvent, Written,
+    ReplicaState, RowBatch, StreamInfo, StreamPage, TaggedBatch, TaggedEvent, Written,
 };
 pub use sierradb_protocol::{
     AnyCommand, Command, Cursor, Delivery, ErrorCode, EventField, ExpectedVersion, FieldList,

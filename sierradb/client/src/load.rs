@@ -14,6 +14,8 @@ pub struct LoadedEvent {
     pub event_name: Bytes,
     /// The payload of the event.
     pub payload: Bytes,
+    /// Whether the event is erased. Its payload is then empty.
+    pub is_erased: bool,
 }
 
 impl LoadedEvent {
@@ -27,7 +29,8 @@ impl LoadedEvent {
         Ok(Self {
             stream_version: row.stream_version.ok_or_else(|| missing(EventField::StreamVersion))?,
             event_name: row.event_name.ok_or_else(|| missing(EventField::EventName))?,
-            payload: row.payload.ok_or_else(|| missing(EventField::Payload))?,
+            is_erased: row.payload.is_none(),
+            payload: row.payload.unwrap_or_default(),
         })
     }
 }

@@ -50,6 +50,8 @@ pub struct KeyEvents {
     pub next: u64,
     /// Whether there may be more matching events. This can be true even if `events` is empty.
     pub has_more: bool,
+    /// The trimmed events that the read has passed in the partition, whether or not they would have matched.
+    pub trimmed: u64,
 }
 
 /// A partition key whose name has not been validated yet.
@@ -106,7 +108,12 @@ impl KeyQuery {
         let sources = FilteredSources::Key { key: self.key.into_key()?, from: self.from };
         let found = self.options.read(client, sources).await?;
         let next = found.next.first().ok_or(ReplyError::Missing { name: "next" })?.1;
-        Ok(KeyEvents { events: found.events, next, has_more: found.has_more })
+        Ok(KeyEvents {
+            events: found.events,
+            next,
+            has_more: found.has_more,
+            trimmed: found.trimmed,
+        })
     }
 
     pub(crate) async fn all_pages<C: SierraAnyCommandExt + ?Sized>(
@@ -121,6 +128,7 @@ impl KeyQuery {
         while found.has_more {
             let mut page = query.clone().at(found.next).page(client).await?;
             found.events.append(&mut page.events);
+            found.trimmed += page.trimmed;
             (found.next, found.has_more) = (page.next, page.has_more);
         }
         Ok(found)

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sierradb_protocol::command::{
     EPSub, ERead, ESub, FollowFrom, PushKind, ReadSources, StreamSource,
 };
-use sierradb_protocol::reply::{PulledEvents, read_ahead};
+use sierradb_protocol::reply::{FoundEvents, PulledEvents, read_ahead};
 use sierradb_protocol::{Command, PartitionSelector, PartitionSet, Quoted, StreamId, Value};
 
 use crate::commands::SierraAsyncClientExt;
@@ -96,16 +96,34 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
     /// Returns [`ClientError::Ahead`] if a position is past the end of its stream or partition. Also fails if a stream
     /// id or partition is invalid, the server rejects the request, or the connection fails.
     pub async fn execute(self) -> Result<PulledEvents, ClientError> {
+        let reply = self.send().await?;
+        let pulled = PulledEvents::read(&reply)?;
+        check_not_ahead(&reply, &pulled.next)?;
+        Ok(pulled)
+    }
+
+    /// As [`execute`](Self::execute), but the reply also has tags, marks erased events and counts trimmed ones.
+    ///
+    /// # Errors
+    ///
+    /// The same as for `execute`.
+    pub async fn execute_tagged(self) -> Result<FoundEvents, ClientError> {
+        let reply = self.send().await?;
+        let mut found = FoundEvents::read(&reply)?;
+        check_not_ahead(&reply, &found.next)?;
+        // This reply has no `has_more`, and only an empty one marks the end.
+        found.has_more = !found.events.is_empty();
+        Ok(found)
+    }
+
+    async fn send(self) -> Result<Value, ClientError> {
         let read = ERead {
             sources: self.sources?,
             count: self.count,
             bytes: self.max_bytes,
             block_ms: block_ms(self.wait),
         };
-        let reply = self.client.run(Command::ERead(read)).await?;
-        let pulled = PulledEvents::read(&reply)?;
-        check_not_ahead(&reply, &pulled.next)?;
-        Ok(pulled)
+        self.client.run(Command::ERead(read)).await
     }
 }
 

@@ -1,7 +1,7 @@
 //! Builders for `ESCAN` and `EPSCAN` requests.
 
 use sierradb_protocol::command::{EPScan, EScan, EScanFields};
-use sierradb_protocol::reply::{EventBatch, RowBatch};
+use sierradb_protocol::reply::{EventBatch, RowBatch, TaggedBatch};
 use sierradb_protocol::{
     AnyCommand, Command, ErrorCode, FieldList, PartitionSelector, Quoted, Range, RangeEnd,
     RangeStart, StreamId, parse_number,
@@ -86,6 +86,16 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EScanRequest<'c, C> {
         Ok(EventBatch::read(&reply)?)
     }
 
+    /// As [`execute`](Self::execute), but the page also has tags, marks erased events and counts trimmed ones.
+    ///
+    /// # Errors
+    ///
+    /// The same as for `execute`.
+    pub async fn execute_tagged(self) -> Result<TaggedBatch, ClientError> {
+        let client = self.client;
+        Ok(TaggedBatch::read(&client.run(Command::EScan(self.into_scan()?)).await?)?)
+    }
+
     fn into_scan(self) -> Result<EScan, ClientError> {
         Ok(EScan {
             stream_id: StreamId::new(self.stream_id)?,
@@ -155,11 +165,24 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EPScanRequest<'c, C> {
     /// Fails if the start is invalid, the partition does not exist, the server rejects the request, or the connection
     /// fails.
     pub async fn execute(self) -> Result<EventBatch, ClientError> {
+        let client = self.client;
+        Ok(EventBatch::read(&client.run(Command::EPScan(self.into_scan()?)).await?)?)
+    }
+
+    /// As [`execute`](Self::execute), but the page also has tags, marks erased events and counts trimmed ones.
+    ///
+    /// # Errors
+    ///
+    /// The same as for `execute`.
+    pub async fn execute_tagged(self) -> Result<TaggedBatch, ClientError> {
+        let client = self.client;
+        Ok(TaggedBatch::read(&client.run(Command::EPScan(self.into_scan()?)).await?)?)
+    }
+
+    fn into_scan(self) -> Result<EPScan, ClientError> {
         let range = Range { start: self.start.get()?, end: self.end };
         let (partition, is_reversed, count) = (self.partition, self.is_reversed, self.count);
-        let scan = EPScan { partition, range, is_reversed, count };
-        let reply = self.client.run(Command::EPScan(scan)).await?;
-        Ok(EventBatch::read(&reply)?)
+        Ok(EPScan { partition, range, is_reversed, count })
     }
 }
 

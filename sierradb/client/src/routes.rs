@@ -9,14 +9,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use redis::{PushInfo, PushKind};
-use sierradb_protocol::reply::{Frame, read_frame_tags};
+use sierradb_protocol::reply::{Frame, TrimmedFrame, read_frame_erased, read_frame_tags};
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
 use crate::convert;
 
-/// A frame, and the tags of its event if it has one.
-pub(crate) type TaggedFrame = (Frame, Vec<Bytes>);
+/// A frame, and what it says about its event beyond the fields of `Event`.
+pub(crate) type TaggedFrame = (Frame, Extras);
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Extras {
+    pub(crate) tags: Vec<Bytes>,
+    pub(crate) is_erased: bool,
+}
 
 /// Where frames go; clones share it.
 #[derive(Debug, Clone)]
@@ -48,6 +54,8 @@ struct Route {
     sender: Option<mpsc::Sender<TaggedFrame>>,
     /// The other end until somebody asks for it.
     unclaimed: Option<mpsc::Receiver<TaggedFrame>>,
+    /// The sum of the frames `trimmed`. The window does not limit them, so they must not take room in the queue.
+    trimmed: u64,
 }
 
 impl Routes {
@@ -68,6 +76,11 @@ impl Routes {
         route.unclaimed.take()
     }
 
+    /// The trimmed events that the server has reported for a subscription.
+    pub(crate) fn trimmed(&self, id: Uuid) -> u64 {
+        self.lock().by_id.get(&id).map_or(0, |route| route.trimmed)
+    }
+
     /// Forgets a subscription.
     pub(crate) fn remove(&self, id: Uuid) {
         self.lock().by_id.remove(&id);
@@ -80,6 +93,20 @@ impl Routes {
             return self.close();
         }
         let Ok(value) = convert::value(redis::Value::Push { kind, data }) else { return };
+        if let Ok(Some(frame)) = TrimmedFrame::read(&value) {
+            let mut table = self.lock();
+            let route = table
+                .by_id
+                .entry(frame.subscription_id)
+                .or_insert_with(|| Route::new(self.capacity));
+            route.trimmed = frame
+                .counts
+                .iter()
+                .map(|(_, count)| *count)
+                .fold(route.trimmed, u64::saturating_add);
+            return;
+        }
+        let Ok(is_erased) = read_frame_erased(&value) else { return };
         let (Ok(frame), Ok(tags)) = (Frame::read(&value), read_frame_tags(&value)) else { return };
         let id = match &frame {
             Frame::Subscribed { .. } => return,
@@ -89,7 +116,10 @@ impl Routes {
         };
         let mut table = self.lock();
         let route = table.by_id.entry(id).or_insert_with(|| Route::new(self.capacity));
-        let sent = route.sender.as_ref().map(|sender| sender.try_send((frame, tags)));
+        let sent = route
+            .sender
+            .as_ref()
+            .map(|sender| sender.try_send((frame, Extras { tags, is_erased })));
         // Full: the server broke its window, and a gap would go unnoticed, so the queue ends here. Closed: nobody
         // listens any more; the entry stays, or the next frame would open a queue again.
         if let Some(Err(mpsc::error::TrySendError::Full(_))) = sent {
@@ -117,7 +147,7 @@ impl Routes {
 impl Route {
     fn new(capacity: usize) -> Self {
         let (sender, receiver) = mpsc::channel(capacity);
-        Self { sender: Some(sender), unclaimed: Some(receiver) }
+        Self { sender: Some(sender), unclaimed: Some(receiver), trimmed: 0 }
     }
 }
 

@@ -5,7 +5,8 @@
 //! includes.
 //!
 //! Invariant: a load uses a snapshot only after it has found that event id at that version of the stream. So it never
-//! depends on a snapshot of events that a restore has removed.
+//! depends on a snapshot of events that a restore has removed. The exception is a stream that is trimmed up to and
+//! including exactly that event, whose id can no longer be read.
 
 use bytes::Bytes;
 use sierradb_protocol::reply::{Appended, Event, ReplyError, RowBatch};
@@ -85,7 +86,10 @@ pub(crate) async fn load<C: SierraAnyCommandExt + ?Sized>(
     // The additional event is the snapshot's last one, whose id must be compared.
     let recent = client.escan(stream_id, 0, None, Some(interval.saturating_add(1))).reversed();
     let (newest, recent) = tokio::join!(biased; newest.execute(), recent.execute_fields(FIELDS));
-    let mut tail = Tail { client, stream_id, events: with_ids(recent?)? };
+    let recent = recent?;
+    // A scan without events has passed the whole stream.
+    let first = recent.rows.last().and_then(|row| row.stream_version).unwrap_or(recent.trimmed);
+    let mut tail = Tail { client, stream_id, first, events: with_ids(recent)? };
     tail.events.reverse();
     let snapshot = newest?.events.pop().and_then(|event| read_snapshot(event, schema));
 
@@ -94,8 +98,18 @@ pub(crate) async fn load<C: SierraAnyCommandExt + ?Sized>(
         if let Some(at) = tail.events.iter().position(|(event, _)| *event == included) {
             return Ok(tail.into_loaded(Some(state), at + 1));
         }
+        if tail.first.checked_sub(1) == Some(included.stream_version) {
+            let loaded = tail.into_loaded(Some(state), 0);
+            return Ok(Loaded { last: loaded.last.or(Some(included)), ..loaded });
+        }
     }
     tail.extend_back_to(0).await?;
+    if tail.first > 0 {
+        return Err(ClientError::Trimmed {
+            stream_id: stream_id.to_owned(),
+            first_version: tail.first,
+        });
+    }
     Ok(tail.into_loaded(None, 0))
 }
 
@@ -115,25 +129,29 @@ fn read_snapshot(event: Event, schema: &str) -> Option<(LastEvent, Bytes)> {
 struct Tail<'a, C: ?Sized> {
     client: &'a C,
     stream_id: &'a str,
+    /// The version at which `events` begin.
+    first: u64,
     events: Vec<(LastEvent, LoadedEvent)>,
 }
 
 impl<C: SierraAnyCommandExt + ?Sized> Tail<'_, C> {
-    /// Adds the earlier events from version `start` on.
+    /// Adds the earlier events from version `start` on, as far as they are not trimmed.
     async fn extend_back_to(&mut self, start: u64) -> Result<(), ClientError> {
-        let first = self.events.first().map_or(0, |(event, _)| event.stream_version);
+        let first = self.first;
         let (mut earlier, mut next) = (Vec::new(), start);
         while next < first {
             let scan = self.client.escan(self.stream_id, next, Some(first - 1), None);
             let mut page = with_ids(scan.execute_fields(FIELDS).await?)?;
-            let (last, _) = page.last().ok_or_else(|| ReplyError::Unexpected {
-                expected: "the earlier events of the stream",
-                found: "an empty page".to_owned(),
-            })?;
+            let Some((last, _)) = page.last() else { break };
             next = last.stream_version + 1;
             earlier.append(&mut page);
         }
-        self.events.splice(..0, earlier);
+        // A trim between two pages leaves a gap, and only the events after it count.
+        let pairs = earlier.iter().rev().zip((0..first).rev());
+        let adjacent =
+            pairs.take_while(|((event, _), version)| event.stream_version == *version).count();
+        self.first -= adjacent as u64;
+        self.events.splice(..0, earlier.split_off(earlier.len() - adjacent));
         Ok(())
     }
 

@@ -10,7 +10,7 @@
 //!
 //! Invariants:
 //!
-//! - The events of each source reach the application in order, without gaps or duplicates.
+//! - The events of each source reach the application in order and without duplicates. Only trimmed events are left out.
 //! - "Latest" is resolved to fixed positions before the first subscribe, so a reconnect cannot move the start.
 //! - [`Subscription::next_message`] is cancel safe, because pending work is stored in the subscription.
 
@@ -59,7 +59,7 @@ struct Lane {
 /// A subscription to streams or partitions. It delivers the stored events from its start position, and then new ones.
 ///
 /// The events of each stream or partition arrive in order, without gaps or duplicates, also across reconnects and
-/// server restarts. There is no order between different sources.
+/// server restarts. There is no order between different sources. [Trimmed events](Self::trimmed) are left out.
 ///
 /// Dropping a subscription ends it in the background. Use [`Subscription::unsubscribe`] to wait for that.
 pub struct Subscription {
@@ -71,6 +71,8 @@ pub struct Subscription {
     coming: Option<ComingFeed>,
     /// How many events were handed out.
     handed_out: u64,
+    /// The trimmed events that earlier feeds have passed.
+    trimmed: u64,
 }
 
 type ComingFeed = Pin<Box<dyn Future<Output = Result<Feed, ClientError>> + Send>>;
@@ -181,12 +183,14 @@ impl Subscription {
             self.acknowledge_half().await?;
             let feed = self.feed().await?;
             match feed.frames.recv().await {
-                Some((Frame::Event { cursor, event, .. }, tags)) => {
+                Some((Frame::Event { cursor, event, .. }, extras)) => {
                     feed.last = Some(cursor);
                     feed.unacknowledged += 1;
                     if self.positions.pass(&event) {
                         self.handed_out += 1;
-                        return Ok(TaggedEvent::new(*event, tags));
+                        let mut event = TaggedEvent::new(*event, extras.tags);
+                        event.is_erased = extras.is_erased;
+                        return Ok(event);
                     }
                 }
                 Some((Frame::Ended { code, text, .. }, _)) => {
@@ -205,6 +209,14 @@ impl Subscription {
                 None => self.lose_feed(),
             }
         }
+    }
+
+    /// Returns the number of trimmed events that the server has passed for this subscription. A gap is counted before the
+    /// event after it is returned. After a reconnect, gaps after the last returned event are counted again.
+    #[must_use]
+    pub fn trimmed(&self) -> u64 {
+        self.trimmed
+            .saturating_add(self.feed.as_ref().map_or(0, |feed| feed.lane.routes.trimmed(feed.id)))
     }
 
     /// The feed, made again if there is none.
@@ -280,6 +292,7 @@ impl Subscription {
 
     /// The server has forgotten it; its connection may be good.
     fn end_feed(&mut self) {
+        self.trimmed = self.trimmed();
         if let Some(feed) = self.feed.take() {
             feed.lane.routes.remove(feed.id);
         }

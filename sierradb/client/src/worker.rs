@@ -61,6 +61,7 @@ impl SierraClient {
     ///   failures inside the handler. If the server cannot park the stream, the event is delivered again after a pause.
     /// - The lease is renewed between events, so each call of the handler must finish well within the group's lease. If the
     ///   lease is lost, the worker abandons the batch, and its unacknowledged events are delivered again.
+    /// - The handler also gets [erased](TaggedEvent::is_erased) events, whose payload is empty. It gets no trimmed ones.
     /// - While the server is unavailable, the worker retries without a time limit, with pauses of up to a second.
     ///
     /// When `stop` completes, the worker lets the handler finish its event, releases the rest of the batch, and returns.

@@ -88,7 +88,8 @@ function toEvent(batch, [sequence, version, streamId, eventName, payload]) {
     streamVersion: Number(version),
     streamId: streamId.toString(),
     eventName: eventName.toString(),
-    payload,
+    payload: payload ?? Buffer.alloc(0),
+    isErased: payload === null,
   };
 }
 

@@ -114,6 +114,7 @@ class Event:
     stream_id: str
     event_name: str
     payload: bytes
+    is_erased: bool  # the payload is then empty
 
 
 # The fields that the server sends. To get others, add them here and to Event.
@@ -164,7 +165,8 @@ class Worker:
                 self._report("RELEASE", *delivery, sequence)
                 return
             stream_id = stream.decode(errors="replace")
-            event = Event(*delivery, sequence, version, stream_id, name.decode(), payload)
+            content = (payload or b"", payload is None)
+            event = Event(*delivery, sequence, version, stream_id, name.decode(), *content)
             try:
                 self._handler(event)
             except Stopped:

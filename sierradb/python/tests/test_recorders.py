@@ -5,6 +5,7 @@ from itertools import product
 from typing import ClassVar
 from unittest import TestCase, mock
 
+import redis
 from eventsourcing.dcb.api import DCBAppendCondition, DCBEvent, DCBQuery, DCBQueryItem
 from eventsourcing.persistence import (
     DataError,
@@ -51,6 +52,33 @@ class Aggregates(ServerTestCase):
                 ]
                 events = self.recorder.select_events(name, gt=gt, lte=lte, desc=desc, limit=limit)
                 self.assertEqual(events, stored(name, *expected[:limit]), (gt, lte, desc, limit))
+
+    def remove(self, *command: str | int) -> None:
+        with redis.Redis.from_url(self.url) as connection:
+            connection.execute_command(*command, "PARTITION_KEY", self.recorder._log.key)
+
+    def test_erased_and_trimmed_events_are_never_misread(self) -> None:
+        for name in "abc":
+            self.recorder.insert_events(stored(name, 1, 2, 3, 4))
+        self.remove("ETRIM", "events:{Test}:a", "BEFORE", 4)
+        self.remove("EERASE", "STREAM", "events:{Test}:b")
+        self.remove("ETRIM", "events:{Test}:c", "BEFORE", 2)
+        self.assertEqual([it.id for it in self.recorder.select_notifications(1, 2)], [11, 12])
+        self.assertEqual(self.recorder.select_events("c", gt=2), stored("c", 3, 4))
+        for name in "abc":
+            self.assertRaises(DataError, self.recorder.select_events, name)
+        for name in "ab":
+            self.assertRaises(DataError, self.recorder.insert_events, stored(name, 5))
+
+    def test_erased_and_trimmed_snapshots_count_as_absent(self) -> None:
+        snapshots = SierraDBAggregateRecorder(self.client, "Test", "snapshots")
+        snapshots.insert_events(stored("a", 5) + stored("b", 5))
+        self.remove("ETRIM", "snapshots:{Test}:a", "BEFORE", 1)
+        self.remove("EERASE", "STREAM", "snapshots:{Test}:b")
+        for name in "ab":
+            self.assertEqual(snapshots.select_events(name, desc=True, limit=1), [])
+            snapshots.insert_events(stored(name, 9))
+            self.assertEqual(snapshots.select_events(name), stored(name, 9))
 
     def test_notifications_leave_out_snapshots_tracking_and_other_applications(self) -> None:
         snapshots = SierraDBAggregateRecorder(self.client, "Test", "snapshots")

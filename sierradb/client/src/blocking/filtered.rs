@@ -79,6 +79,14 @@ impl SierraClient {
     }
 }
 
+impl Events {
+    /// Returns the number of trimmed events that were passed. See [`Subscription::trimmed`](crate::Subscription::trimmed).
+    #[must_use]
+    pub fn trimmed(&self) -> u64 {
+        self.0.subscription.trimmed()
+    }
+}
+
 impl Iterator for Events {
     type Item = Result<TaggedEvent, ClientError>;
 

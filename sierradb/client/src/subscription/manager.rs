@@ -160,7 +160,7 @@ impl SubscriptionManager {
             positions.answer(&PulledEvents::read(&answer)?);
         }
         let feed = Some(hub.feed(positions.command()).await?);
-        Ok(Subscription { hub, window, positions, feed, coming: None, handed_out: 0 })
+        Ok(Subscription { hub, window, positions, feed, coming: None, handed_out: 0, trimmed: 0 })
     }
 }
 

@@ -112,7 +112,9 @@ class Log:
         source: Command = ["EREAD", "KEY", self._name, "FROM", after]
         reply = self.client.call([*source, *alternatives, "COUNT", count, *options])
         (position,) = as_map(reply.get(b"ahead") or reply[b"next"]).values()
-        events = [Event.from_reply(event) for event in reply[b"events"]]
+        # The library cannot decode an erased event, and it accepts gaps in the positions.
+        maps = map(as_map, reply[b"events"])
+        events = [Event.from_reply(it) for it in maps if not it.get(b"erased")]
         return Page(events, position, bool(reply[b"has_more"]))
 
     def pages(

@@ -31,12 +31,12 @@ class SierraDBAggregateRecorder(AggregateRecorder):
     def __init__(self, client: SierraDBClient, name: str, purpose: str = "events") -> None:
         self._log = Log(client, name)
         self._prefix = self._log.prefix(purpose)
-        self._skip_older = purpose == "snapshots"
+        self._is_snapshots = purpose == "snapshots"
 
     def insert_events(
         self, stored_events: Sequence[StoredEvent], **kwargs: Any
     ) -> Sequence[int] | None:
-        streams.append(self._log, self._entries(stored_events), skip_older=self._skip_older)
+        streams.append(self._log, self._entries(stored_events), skip_older=self._is_snapshots)
         return None
 
     def select_events(
@@ -48,7 +48,15 @@ class SierraDBAggregateRecorder(AggregateRecorder):
         desc: bool = False,
         limit: int | None = None,
     ) -> Sequence[StoredEvent]:
-        entries = streams.select(self._log, self._stream_id(originator_id), gt, lte, desc, limit)
+        entries = streams.select(
+            self._log,
+            self._stream_id(originator_id),
+            gt,
+            lte,
+            desc,
+            limit,
+            optional=self._is_snapshots,
+        )
         return [
             StoredEvent(self._originator_id(entry), entry.version, entry.name, entry.payload)
             for entry in entries

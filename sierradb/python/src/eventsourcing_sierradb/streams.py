@@ -3,11 +3,15 @@
 The server numbers the events of a stream 0, 1, 2 and so on; this module calls that the index.
 The library's versions start at 0 or 1 and can skip numbers, so they are kept in the metadata.
 Versions increase within a stream and are not negative, so an index is never above its version.
+
+Erasure and trimming take those versions away. That is a DataError where they are needed, except in
+a stream that is `optional`, such as one of snapshots.
 """
 
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import dropwhile, islice, takewhile
 from typing import Any
 
@@ -37,16 +41,21 @@ class Head:
     version: int
 
 
-def read_heads(log: Log, stream_ids: Sequence[str]) -> dict[str, Head]:
+def read_heads(log: Log, stream_ids: Sequence[str], *, optional: bool = False) -> dict[str, Head]:
     """Returns the heads of those streams that have events."""
     options: Command = ["PARTITION_KEY", log.key, "COUNT", 1]
     fields: Command = ["FIELDS", 2, "stream_version", "metadata"]
     replies = log.client.call_all([["ESCAN", it, "+", "-", *options, *fields] for it in stream_ids])
-    return {
-        stream_id: Head(index, json.loads(metadata)["version"])
-        for stream_id, reply in zip(stream_ids, replies, strict=True)
-        for index, metadata in reply[b"events"]
-    }
+    heads = {}
+    for stream_id, reply in zip(stream_ids, replies, strict=True):
+        index, metadata = next(iter(reply[b"events"]), (reply.get(b"trimmed", 0) - 1, b""))
+        if metadata:
+            heads[stream_id] = Head(index, json.loads(metadata)["version"])
+        elif index >= 0 and optional:
+            heads[stream_id] = Head(index, -1)
+        elif index >= 0:
+            raise DataError(f"the last event of {stream_id!r} is erased or trimmed")
+    return heads
 
 
 def append(log: Log, entries: Sequence[Entry], *, skip_older: bool = False) -> Sequence[int]:
@@ -58,7 +67,7 @@ def append(log: Log, entries: Sequence[Entry], *, skip_older: bool = False) -> S
     stream_ids = list({entry.stream_id for entry in entries})
     attempt = 1
     while True:
-        arguments = _plan(entries, read_heads(log, stream_ids), skip_older)
+        arguments = _plan(entries, read_heads(log, stream_ids, optional=skip_older), skip_older)
         try:
             return log.write(arguments) if arguments else []
         except IntegrityError:
@@ -90,7 +99,14 @@ def _plan(entries: Sequence[Entry], heads: dict[str, Head], skip_older: bool) ->
 
 
 def select(
-    log: Log, stream_id: str, gt: int | None, lte: int | None, desc: bool, limit: int | None
+    log: Log,
+    stream_id: str,
+    gt: int | None,
+    lte: int | None,
+    desc: bool,
+    limit: int | None,
+    *,
+    optional: bool = False,
 ) -> list[Entry]:
     """Returns up to `limit` entries whose versions are above `gt` and at most `lte`."""
     if lte is not None and lte < 0:
@@ -104,23 +120,32 @@ def select(
 
     # Each bound can make the scan begin up to two entries early.
     count = limits.PAGE_EVENTS if limit is None else limit + (0 if gt is lte is None else 2)
+    scan = partial(_scan, log, stream_id, end=lte, count=count, optional=optional)
     if desc:
-        entries = _scan(log, stream_id, 0, lte, count, desc=True)
+        entries = scan(0, desc=True)
         selected = takewhile(is_above, dropwhile(lambda it: not is_within(it), entries))
         return list(islice(selected, limit))
 
     # If no version was skipped, version gt has the index gt - 1 or gt.
     start = max((gt or 0) - 1, 0)
-    entries = _scan(log, stream_id, start, lte, count)
+    entries = scan(start, needs_start=gt is None)
     if start > 0:
         first = next(entries, None)
         if first is None or is_above(first):
-            entries = _scan(log, stream_id, 0, lte, count)
+            entries = scan(0)
     return list(islice(takewhile(is_within, filter(is_above, entries)), limit))
 
 
 def _scan(
-    log: Log, stream_id: str, start: int, end: int | None, count: int, *, desc: bool = False
+    log: Log,
+    stream_id: str,
+    start: int,
+    end: int | None,
+    count: int,
+    *,
+    optional: bool,
+    desc: bool = False,
+    needs_start: bool = False,
 ) -> Iterator[Entry]:
     """Reads an inclusive range of indexes. The first page has `count` entries; later ones grow."""
     fields: Command = ["FIELDS", 4, "stream_version", "event_name", "metadata", "payload"]
@@ -129,7 +154,14 @@ def _scan(
         count = min(count, limits.PAGE_EVENTS)
         last = "+" if end is None else end
         reply = log.client.call(["ESCAN", stream_id, start, last, "COUNT", count, *options])
+        # The library itself notices a gap between a snapshot and the next event.
+        if reply.get(b"trimmed") and not optional and (needs_start or not reply[b"events"]):
+            raise DataError(f"cannot read {stream_id!r}, because it is trimmed")
         for _, name, encoded, payload in reply[b"events"]:
+            if payload is None and optional:
+                continue
+            if payload is None:
+                raise DataError(f"cannot read {stream_id!r}, because it has erased events")
             metadata = json.loads(encoded)
             yield Entry(stream_id, metadata.pop("version"), name.decode(), payload, metadata)
         if not reply[b"has_more"]:

@@ -50,6 +50,8 @@ struct Page {
     events: Vec<TaggedEvent>,
     /// Where to continue, or `None` at the end of the source.
     next: Option<u64>,
+    /// The trimmed events that a scan has passed.
+    trimmed: u64,
 }
 
 /// Why not all events were written.
@@ -92,11 +94,18 @@ async fn dump(io: &Io, server: &ServerArgs, filter: &DumpFilter) -> Result<u64, 
     let parts = parts(&mut peer, filter).await?;
     let bar = progress(parts.iter().map(|part| part.last + 1).sum(), "events");
     let out = BufWriter::new(std::io::stdout());
-    let mut reader = Reader { peer, filter, selector, bar, out, left_out: 0 };
+    let mut reader = Reader { peer, filter, selector, bar, out, left_out: 0, trimmed: 0 };
     for part in &parts {
         reader.read(part).await?;
     }
     reader.out.flush()?;
+    if reader.trimmed > 0 {
+        let count = reader.trimmed;
+        print_above(
+            &reader.bar,
+            &format!("trimmed events are not in the dump ({count}); import it with --renumber"),
+        );
+    }
     reader.bar.finish_and_clear();
     Ok(reader.left_out)
 }
@@ -130,6 +139,7 @@ struct Reader<'a> {
     bar: ProgressBar,
     out: BufWriter<Stdout>,
     left_out: u64,
+    trimmed: u64,
 }
 
 impl Reader<'_> {
@@ -150,6 +160,7 @@ impl Reader<'_> {
             for event in page.events.iter().filter(|event| source.position(event) <= *last) {
                 self.print(event)?;
             }
+            self.trimmed += page.trimmed;
             let after = page.next.unwrap_or(u64::MAX).min(last + 1);
             self.bar.inc(after.saturating_sub(next));
             next = after;
@@ -209,7 +220,8 @@ impl Reader<'_> {
         self.peer.queue_any(&AnyCommand::EReadFiltered(read));
         let found = FoundEvents::read(&self.peer.answer().await?)?;
         let next = found.next.first().filter(|_| found.has_more).map(|(_, next)| *next);
-        Ok(Page { events: found.events, next })
+        // The count of a search includes events that would not have matched.
+        Ok(Page { events: found.events, next, trimmed: 0 })
     }
 
     async fn scan(
@@ -230,9 +242,9 @@ impl Reader<'_> {
             true => DumpError::Damaged(error),
             false => error.into(),
         })?;
-        let TaggedBatch { events, has_more, .. } = TaggedBatch::read(&reply)?;
+        let TaggedBatch { events, has_more, trimmed, .. } = TaggedBatch::read(&reply)?;
         let next = events.last().filter(|_| has_more).map(|event| source.position(event) + 1);
-        Ok(Page { events, next })
+        Ok(Page { events, next, trimmed })
     }
 
     /// Names what was left out before `next`.

@@ -170,8 +170,8 @@ impl Versions {
                     return Verdict::AtOnce(Some(error));
                 }
                 let cause = format!(
-                    "{error}; if the file has only part of a stream, or the stream already has other events, use \
-                     --renumber to append at the end of the stream"
+                    "{error}; if the file has only part of a stream, for example after a trim, or the stream already has \
+                     other events, use --renumber to append at the end of the stream"
                 );
                 Verdict::Misplaced { line, cause }
             }
@@ -230,9 +230,10 @@ fn difference(line: &Line, stored: &TaggedEvent) -> Option<&'static str> {
         ("stream_id", event.stream_id.as_bytes() == stored.stream_id),
         ("event_name", event.event_name.as_bytes() == stored.event_name),
         ("timestamp", time == stored.timestamp_ms),
-        ("payload", event.payload == stored.payload),
-        ("metadata", event.metadata == stored.metadata),
-        ("set of tags", line.tags == stored.tags),
+        // An older file does not bring erased content back.
+        ("payload", stored.is_erased || event.payload == stored.payload),
+        ("metadata", stored.is_erased || event.metadata == stored.metadata),
+        ("set of tags", stored.is_erased || line.tags == stored.tags),
     ]
     .into_iter()
     .find_map(|(field, is_equal)| (!is_equal).then_some(field))

@@ -7,7 +7,7 @@ use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 /// What `dump` and the messages of channels write, and nothing else.
-const NAMES: [&str; 16] = [
+const NAMES: [&str; 17] = [
     "event_id",
     "partition_key",
     "partition_id",
@@ -22,6 +22,7 @@ const NAMES: [&str; 16] = [
     "payload",
     "payload_base64",
     "tags",
+    "erased",
     "subscription_id",
     "cursor",
 ];

@@ -68,7 +68,7 @@ impl Line {
         let name = EventName::new(needed("event_name")?).map_err(|error| error.to_string())?;
         let key = id("partition_key")?;
         let event_id = id("event_id")?;
-        Ok(Self {
+        let line = Self {
             number: place.line,
             partition_key: key.map_or_else(|| keys.default_of(&stream_id), Ok)?,
             transaction_id: id("transaction_id")?,
@@ -85,7 +85,16 @@ impl Line {
                 ..AppendEvent::new(stream_id, name)
             },
             tags: tags(&fields)?,
-        })
+        };
+        let is_empty =
+            line.event.payload.is_empty() && line.event.metadata.is_empty() && line.tags.is_empty();
+        match fields.get("erased") {
+            Some("true") if !is_empty => {
+                Err("an erased event cannot have a payload, metadata or tags".to_owned())
+            }
+            None | Some("true" | "false") => Ok(line),
+            Some(json) => Err(format!("erased must be true or false, not {json}")),
+        }
     }
 
     /// The size of the event with its tags.
