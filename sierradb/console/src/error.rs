@@ -36,6 +36,8 @@ pub(crate) enum PageError {
     Invalid(String),
     #[error("{0}")]
     NotFound(String),
+    #[error("This event is trimmed, so it can no longer be read.")]
+    Trimmed,
     #[error("{0}")]
     Busy(&'static str),
 }
@@ -50,7 +52,7 @@ impl PageError {
                 StatusCode::SERVICE_UNAVAILABLE
             }
             Self::Invalid(_) => StatusCode::BAD_REQUEST,
-            Self::NotFound(_) => StatusCode::NOT_FOUND,
+            Self::NotFound(_) | Self::Trimmed => StatusCode::NOT_FOUND,
         }
     }
 

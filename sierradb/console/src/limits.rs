@@ -97,3 +97,6 @@ pub(crate) const CHART_SAMPLES: usize = 120;
 
 /// The page Cluster waits this long to learn whether followers have caught up, and otherwise leaves that out.
 pub(crate) const REPLICA_PATIENCE: Duration = Duration::from_millis(500);
+
+/// A live list reads its rows again after this many updates, because their events may have been erased or trimmed.
+pub(crate) const UPDATES_PER_REREAD: u32 = 5;

@@ -28,7 +28,7 @@ test("pages are accessible when the database is empty, in use, and down", async 
   const server = await startServer(t);
   const { url } = await startConsole(t, server);
   const page = await open(t, browser, url + "help");
-  for (const path of ["events", "login", "append", "help"]) await check(page, url + path);
+  for (const path of ["events", "login", "append", "help", "retention"]) await check(page, url + path);
 
   const stream = "order-" + "7".repeat(200);
   await appendMany(server, 2, () => [stream, "Placed", "TAG", stream, "PAYLOAD", `{"a":"${crypto.randomUUID()}","b":1}`, "METADATA", Buffer.alloc(40)]);
@@ -36,6 +36,12 @@ test("pages are accessible when the database is empty, in use, and down", async 
   await server.send("EAPPEND other Placed");
   const paths = ["", "events", "streams", `stream?stream=${stream}`, `event?stream=${stream}&version=0`, "groups", "group?group=mailer", "cluster", "clients"];
   for (const path of paths) await check(page, url + path);
+
+  await server.send("ERETAIN SET order- COUNT 1");
+  await appendMany(server, 2, () => ["user", "Seen", "PAYLOAD", "secret"]);
+  await server.send("EERASE STREAM user");
+  await server.send("ETRIM user BEFORE 1");
+  for (const path of ["retention", "stream?stream=user", "event?stream=user&version=0", "event?stream=user&version=1"]) await check(page, url + path);
 
   await server.kill();
   await check(page, url);

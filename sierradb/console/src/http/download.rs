@@ -31,7 +31,11 @@ pub(super) async fn rows(visit: &mut Visit) -> Result<Response> {
     let (permit, dump_line) = (admit(visit)?, visit.console.options.dump_line);
     let lines =
         stream::unfold((source, places, permit), move |(source, mut places, permit)| async move {
-            let line = source.event(places.pop()?).await.map(|event| dump_line(&event) + "\n");
+            let line = match source.event(places.pop()?).await {
+                // The event has left the list since the page was shown.
+                Err(PageError::Trimmed | PageError::NotFound(_)) => Ok(String::new()),
+                event => event.map(|event| dump_line(&event) + "\n"),
+            };
             Some((line, (source, places, permit)))
         });
     Ok(attach(streamed("application/jsonl", lines.boxed()), "events.jsonl"))

@@ -32,6 +32,8 @@ pub(crate) struct Row {
     pub(crate) version: u64,
     pub(crate) name: String,
     pub(crate) tags: Vec<String>,
+    /// In the list of a stream, this is known only together with the preview.
+    pub(crate) is_erased: bool,
     /// The beginning of the payload as text, and the payload's length.
     pub(crate) preview: Option<(String, usize)>,
 }

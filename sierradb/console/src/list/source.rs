@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use sierradb_client::{FoundEvents, KeyRule, TaggedEvent, Value};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::limits::SELECTOR_VALUES_MAX;
-use sierradb_protocol::reply::TaggedBatch;
+use sierradb_protocol::reply::{TaggedBatch, read_trimmed};
 use uuid::Uuid;
 
 use super::scan::{Chunk, Place, Row, Tracks};
@@ -101,7 +101,7 @@ impl Source {
         matches!(self.kind, Kind::Stream(_))
     }
 
-    /// Whether every position holds an event of the list.
+    /// Whether every position holds an event of the list, unless that event is trimmed.
     pub(crate) fn is_dense(&self) -> bool {
         self.is_stream() || (matches!(self.kind, Kind::Partitions) && self.arguments.is_empty())
     }
@@ -126,16 +126,23 @@ impl Source {
     pub(crate) fn event(&self, place: Place) -> BoxFuture<'_, Result<TaggedEvent>> {
         Box::pin(async move {
             let position = place.position.to_string();
-            let event = if let Kind::Stream(stream) = &self.kind {
-                TaggedBatch::read(&self.call(&["ESCAN", stream, &position, &position], &[]).await?)?
-                    .events
-                    .pop()
+            let (event, trimmed) = if let Kind::Stream(stream) = &self.kind {
+                let mut found = TaggedBatch::read(
+                    &self.call(&["ESCAN", stream, &position, &position], &[]).await?,
+                )?;
+                (found.events.pop(), found.trimmed)
             } else {
                 let mut found =
                     self.search(&place.track.to_string(), &position, &["COUNT", "1"]).await?;
-                found.events.pop().filter(|it| it.partition_sequence == place.position)
+                (
+                    found.events.pop().filter(|it| it.partition_sequence == place.position),
+                    found.trimmed,
+                )
             };
-            event.ok_or_else(|| PageError::NotFound("There is no such event.".to_owned()))
+            event.ok_or_else(|| match trimmed {
+                0 => PageError::NotFound("There is no such event.".to_owned()),
+                _ => PageError::Trimmed,
+            })
         })
     }
 
@@ -167,7 +174,8 @@ impl Tracks for Source {
                     self.call(&["ESCAN", stream, &position, "+", "COUNT", &count], &FIELDS).await?;
                 let rows = field(&reply, "events").items()?.iter().map(|it| stream_row(stream, it));
                 let rows = rows.collect::<Result<Vec<_>>>()?;
-                Chunk { next: rows.last().map_or(0, |row| row.version + 1), rows }
+                let passed = from.position.saturating_add(read_trimmed(&reply)?);
+                Chunk { next: rows.last().map_or(passed, |row| row.version + 1), rows }
             } else {
                 let options = ["NOPAYLOAD", "COUNT", &count, "BYTES", &READ_BYTES.to_string()];
                 let found = self.search(&from.track.to_string(), &position, &options).await?;
@@ -205,6 +213,7 @@ fn stream_row(stream: &str, fields: &Value) -> Result<Row> {
         version: version.number()?,
         name: text(name),
         tags: tags.items()?.iter().map(text).collect(),
+        is_erased: false,
         preview: None,
     })
 }
@@ -219,6 +228,7 @@ fn found_row(track: usize, event: &TaggedEvent) -> Row {
         version: event.stream_version,
         name: lossy(&event.event_name),
         tags: event.tags.iter().map(|tag| lossy(tag)).collect(),
+        is_erased: event.is_erased,
         preview: None,
     }
 }

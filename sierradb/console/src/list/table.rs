@@ -26,6 +26,8 @@ pub(crate) async fn show(visit: &mut Visit, heading: &Markup, empty: &Markup) ->
         ordered.reverse();
     }
     let newest = if is_ascending { link.with("before", "end") } else { link.clone() };
+    // The page of a stream names its trimmed versions itself.
+    let trimmed = if source.is_stream() { 0 } else { window.trimmed(&source) };
     let content = html! {
         (heading)
         div.toolbar #pager {
@@ -40,6 +42,9 @@ pub(crate) async fn show(visit: &mut Visit, heading: &Markup, empty: &Markup) ->
                 (tab("Oldest first", &link.with("order", "oldest"), is_ascending))
             }
             (button("Download", (!ordered.is_empty()).then(|| link.on("events.jsonl").with("rows", window.places()))))
+            @if trimmed > 0 {
+                span.muted #trimmed { "This page leaves out " (plural(trimmed, "trimmed event")) "." }
+            }
             @if window.skipped > 0 {
                 span.muted #skipped {
                     "The live view skipped " @if !source.is_dense() { "up to " } (plural(window.skipped, "event")) " to keep up."
@@ -50,7 +55,8 @@ pub(crate) async fn show(visit: &mut Visit, heading: &Markup, empty: &Markup) ->
             (rows("Events", &ordered, &source))
         } @else if has_older || window.has_newer {
             p.empty { "There are no further events in this direction." }
-        } @else {
+        } @else if trimmed > 0 { p.empty { "All events are trimmed." } }
+        @else {
             (empty)
         }
     };
@@ -82,9 +88,10 @@ pub(crate) fn rows(label: &str, rows: &[&Row], source: &Source) -> Markup {
                     td.preview {
                         (tags(row.tags.get(..SHOWN_TAGS).unwrap_or(&row.tags)))
                         @if row.tags.len() > SHOWN_TAGS { "+" (row.tags.len() - SHOWN_TAGS) " " }
-                        @if let Some((text, _)) = &row.preview { (name(text)) } @else { "(not loaded)" }
+                        @if row.is_erased { span.badge { "erased" } }
+                        @else if let Some((text, _)) = &row.preview { (name(text)) } @else { "(not loaded)" }
                     }
-                    td.number.size { @if let Some((_, len)) = row.preview { (size(len as u64)) } }
+                    td.number.size { @if let (Some((_, len)), false) = (&row.preview, row.is_erased) { (size(*len as u64)) } }
                 }
             } }
         },

@@ -7,8 +7,10 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::scan::{Direction, Place, Row, Tracks, distance, scan};
 use super::source::Source;
-use crate::error::Result;
-use crate::limits::{PAGE_ROWS, PAYLOADS_IN_FLIGHT, PREVIEW_BUDGET_BYTES, REQUESTS_IN_FLIGHT};
+use crate::error::{PageError, Result};
+use crate::limits::{
+    PAGE_ROWS, PAYLOADS_IN_FLIGHT, PREVIEW_BUDGET_BYTES, REQUESTS_IN_FLIGHT, UPDATES_PER_REREAD,
+};
 use crate::link::{Link, invalid};
 use crate::payload::show::preview;
 use crate::visit::{Progress, Visit};
@@ -27,6 +29,8 @@ pub(crate) struct Window {
     pub(super) is_live: bool,
     /// The positions that the live view has passed without showing them.
     pub(super) skipped: u64,
+    /// The updates since all rows were read.
+    updates: u32,
 }
 
 impl Window {
@@ -65,7 +69,15 @@ impl Window {
         }
         add_previews(source, &mut rows).await?;
         let has_newer = newer != ends;
-        Ok(Self { rows, older, newer, has_newer, is_live: !is_pinned && !has_newer, skipped: 0 })
+        Ok(Self {
+            rows,
+            older,
+            newer,
+            has_newer,
+            is_live: !is_pinned && !has_newer,
+            skipped: 0,
+            updates: 0,
+        })
     }
 
     /// Adds the newest events. If more than a page has arrived, it skips the others.
@@ -75,6 +87,10 @@ impl Window {
         ends: Vec<u64>,
         progress: &Progress,
     ) -> Result<Self> {
+        self.updates = (self.updates + 1) % UPDATES_PER_REREAD;
+        if self.updates == 0 {
+            self.read_again(source, progress).await?;
+        }
         let mut found =
             scan(source, &self.newer..&ends, Direction::Older, PAGE_ROWS, progress).await?;
         add_previews(source, &mut found.rows).await?;
@@ -87,6 +103,26 @@ impl Window {
             self.older.get_mut(place.track).into_iter().for_each(|it| *it = place.position + 1);
         }
         Ok(Self { newer: ends, skipped: self.skipped.saturating_add(skipped), ..self })
+    }
+
+    async fn read_again(&mut self, source: &Source, progress: &Progress) -> Result<()> {
+        if self.trimmed(source) > 0 {
+            // An undo may have brought rows back.
+            let found =
+                scan(source, &self.older..&self.newer, Direction::Older, PAGE_ROWS, progress)
+                    .await?;
+            (self.rows, self.older) = (found.rows, found.cursor);
+        } else {
+            let places: Vec<_> = self.rows.iter().map(|row| row.place).collect();
+            self.rows = rows_at(source, &places).await?;
+        }
+        add_previews(source, &mut self.rows).await
+    }
+
+    /// The trimmed events between the two cursors. With a filter they cannot be told from other events, and this is 0.
+    pub(super) fn trimmed(&self, source: &Source) -> u64 {
+        let positions = if source.is_dense() { distance(&self.older..&self.newer) } else { 0 };
+        positions.saturating_sub(self.rows.len() as u64)
     }
 
     pub(super) fn resume_link(&self, link: &Link) -> Link {
@@ -103,12 +139,10 @@ impl Window {
             return Ok(None);
         };
         let places = parse_places(link.get("rows").unwrap_or_default(), ends)?;
-        let reads: Vec<_> = places.into_iter().map(|place| source.read(place, 1)).collect();
-        let chunks: Vec<_> = stream::iter(reads).buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
-        let mut rows: Vec<_> = chunks.into_iter().flat_map(|chunk| chunk.rows).collect();
+        let mut rows = rows_at(source, &places).await?;
         add_previews(source, &mut rows).await?;
         let skipped = link.parsed("skipped")?.unwrap_or(0);
-        Ok(Some(Self { rows, older, newer, has_newer: false, is_live: true, skipped }))
+        Ok(Some(Self { rows, older, newer, has_newer: false, is_live: true, skipped, updates: 0 }))
     }
 
     /// The places of the rows, as [`parse_places`] reads them.
@@ -152,12 +186,28 @@ pub(crate) fn parse_places(text: &str, ends: &[u64]) -> Result<Vec<Place>> {
     places.filter(|it| it.len() <= PAGE_ROWS).ok_or_else(|| invalid("rows"))
 }
 
+/// Reads the rows that are still at these places. Where one is gone, the server returns a later event.
+async fn rows_at(source: &Source, places: &[Place]) -> Result<Vec<Row>> {
+    let reads: Vec<_> = places.iter().map(|place| source.read(*place, 1)).collect();
+    let chunks: Vec<_> = stream::iter(reads).buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
+    let rows = chunks.into_iter().zip(places);
+    Ok(rows
+        .filter_map(|(mut chunk, place)| chunk.rows.pop().filter(|row| row.place == *place))
+        .collect())
+}
+
 /// Lists are searched without payloads, because each of them can have many megabytes.
 pub(crate) async fn add_previews(source: &Source, rows: &mut [Row]) -> Result<()> {
     let reads: Vec<_> = rows.iter().map(|row| source.event(row.place)).collect();
     let (mut events, mut bytes) = (stream::iter(reads).buffered(PAYLOADS_IN_FLIGHT), 0);
     for row in rows {
-        let Some(event) = events.try_next().await? else { break };
+        let event = match events.next().await {
+            // It was trimmed, or has lost the tag of the filter, since the list was read.
+            Some(Err(PageError::Trimmed | PageError::NotFound(_))) => continue,
+            Some(event) => event?,
+            None => break,
+        };
+        row.is_erased = event.is_erased;
         row.preview = Some((preview(&event.payload), event.payload.len()));
         // One large event does not use up the budget.
         bytes += (event.payload.len() + event.metadata.len()).min(PREVIEW_BUDGET_BYTES / 2);

@@ -75,6 +75,6 @@ fn form(link: &Link, values: &Link, error: Option<&PageError>) -> Markup {
         label { "Metadata" textarea name="metadata" rows="2" spellcheck="false" { "\n" (values.get("metadata").unwrap_or_default()) } }
         (input("Partition key", "key", values, "only if the application appends to this stream with a key"))
         (input("Event id", "id", values, ""))
-        div.toolbar { button.primary { "Append" } span.muted { "A stored event cannot be changed." } }
+        div.toolbar { button.primary { "Append" } span.muted { "A stored event cannot be edited, only erased or trimmed." } }
     } }
 }

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use sierradb_client::TaggedEvent;
 
-use crate::error::{Result, if_permitted};
+use crate::error::{PageError, Result, if_permitted};
 use crate::limits::PAGE_ROWS;
 use crate::link::{Link, invalid};
 use crate::list::scan::{Direction, Place, scan};
@@ -27,7 +27,11 @@ pub(crate) async fn read(visit: &mut Visit) -> Result<TaggedEvent> {
 }
 
 pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
-    let (event, server) = (read(visit).await?, visit.server().await?);
+    let event = match read(visit).await {
+        Err(PageError::Trimmed) => return trimmed(&visit.link),
+        event => event?,
+    };
+    let server = visit.server().await?;
     let (link, options) = (&visit.link, &visit.console.options);
     let (id, version, event_name) =
         (lossy(&event.stream_id), event.stream_version, lossy(&event.event_name));
@@ -49,9 +53,16 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             }
         }
         div.columns {
-            div {
+            @if event.is_erased {
+                div.card #erased {
+                    h2 { "This event is erased" }
+                    p.muted { "Its payload, metadata and tags were removed for good. Its name, ids, time and position stay." }
+                }
+            } @else {
+                div {
                 (part("Payload", &event.payload, link))
                 (part("Metadata", &event.metadata, link))
+            }
             }
             dl.card.details {
                 (fact("Time (UTC)", html! { (time(event.timestamp_ms)) " " span.muted { "(" (event.timestamp_ms) ")" } }))
@@ -65,10 +76,22 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
         (transaction.unwrap_or_default())
         h2 { "Read it with redis-cli" }
         (command(options, &["EGET", &event.event_id.to_string()]))
-        @if let Some(arguments) = copy_arguments(&event, &key) {
+        @if let Some(arguments) = copy_arguments(&event, &key).filter(|_| !event.is_erased) {
             h2 { "Append a copy with redis-cli" }
             (command(options, &arguments))
         }
+    }))
+}
+
+fn trimmed(link: &Link) -> Result<Content> {
+    let stream =
+        link.without(&["version", "payload", "metadata"]).on("stream").with("order", "oldest");
+    Ok(Content::Fixed(html! {
+        div.heading {
+            h1 { "Trimmed event" }
+            span.muted { "version " (link.require("version")?) " of " a href=(stream) { (name(link.require("stream")?)) } }
+        }
+        p.empty { (PageError::Trimmed) " " a href=(stream) { "Show the rest of the stream" } "." }
     }))
 }
 

@@ -7,7 +7,7 @@ use sierradb_client::{GroupInfo, ParkedStream};
 use crate::error::{PageError, Result};
 use crate::limits::REQUESTS_IN_FLIGHT;
 use crate::link::Link;
-use crate::list::scan::{Place, Tracks};
+use crate::list::scan::Place;
 use crate::list::source::Source;
 use crate::server::{Server, lossy, text};
 use crate::view::format::{compact, count, micros, name, plural};
@@ -87,14 +87,10 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     }
     if let Some((track, position)) = link.parsed("partition")?.zip(link.parsed("sequence")?) {
         // The server does not report the key of a parked stream, so its link leads through its event.
-        let chunk = Source::partitions(server, &Link::default())?
-            .read(Place { track, position }, 1)
-            .await?;
-        let row = chunk.rows.first().filter(|row| row.place.position == position);
-        let row = row.ok_or_else(|| PageError::NotFound("There is no such event.".to_owned()))?;
-        return Ok(Content::Redirect(
-            Link::to_stream("event", &row.stream, row.key).with("version", row.version),
-        ));
+        let event =
+            Source::partitions(server, &Link::default())?.event(Place { track, position }).await?;
+        let link = Link::to_stream("event", &lossy(&event.stream_id), event.partition_key);
+        return Ok(Content::Redirect(link.with("version", event.stream_version)));
     }
     let group = GroupInfo::read(&server.call(&["EGROUP", "INFO", id]).await?)?;
     let parked = ParkedStream::read_all(&server.call(&["EGROUP", "PARKED", id]).await?)?;

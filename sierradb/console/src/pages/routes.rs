@@ -4,7 +4,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use super::{
-    append, clients, cluster, event, events, groups, help, overview, search, stream, streams,
+    append, clients, cluster, event, events, groups, help, overview, retention, search, stream,
+    streams,
 };
 use crate::error::{PageError, Result};
 use crate::link::Link;
@@ -33,7 +34,7 @@ pub(crate) struct Route {
     pub(crate) render: Render,
 }
 
-static ROUTES: [Route; 16] = [
+static ROUTES: [Route; 17] = [
     route("", "Overview", Some(""), |it| overview::show(it).boxed()),
     route("events", "Events", Some("events"), |it| events::show(it).boxed()),
     route("streams", "Streams", Some("streams"), |it| streams::show(it).boxed()),
@@ -41,6 +42,7 @@ static ROUTES: [Route; 16] = [
     route("jump", "Jump", Some("streams"), |it| stream::jump(it).boxed()),
     route("event", "Event", Some("streams"), |it| event::show(it).boxed()),
     route("append", "Append", Some("streams"), |it| append::show(it).boxed()).with_form(),
+    route("retention", "Retention rules", Some("streams"), |it| retention::show(it).boxed()),
     route("groups", "Groups", Some("groups"), |it| groups::list(it).boxed()),
     route("group", "Group", Some("groups"), |it| groups::show(it).boxed()).with_form(),
     route("cluster", "Cluster", Some("cluster"), |it| cluster::show(it).boxed()),

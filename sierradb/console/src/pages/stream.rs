@@ -2,6 +2,7 @@
 
 use maud::html;
 use sierradb_client::{StreamInfo, Value};
+use sierradb_protocol::reply::read_first_version;
 
 use crate::error::{PageError, Result};
 use crate::link::Link;
@@ -18,7 +19,7 @@ const MIN_TIME_MS: u64 = 100_000_000_000;
 pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     let server = visit.server().await?;
     let id = visit.link.require("stream")?.to_owned();
-    let Some(info) = describe(&server, &visit.link).await? else {
+    let Some((info, first_version)) = describe(&server, &visit.link).await? else {
         return Ok(visit.live(html! {
             h1 { (name(&id)) }
             p.empty {
@@ -48,19 +49,28 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             a.button href=(own.on("append")) { "Append" }
         }
         dl.facts {
-            (fact("Events", count(info.stream_version + 1)))
+            (fact("Events", count((info.stream_version + 1).saturating_sub(first_version))))
             (fact("First", time(info.first_timestamp_ms)))
             (fact("Last", time(info.last_timestamp_ms)))
             (fact("Partition", info.partition_id.get()))
             (fact("Partition key", html! { code { (info.partition_key) } }))
         }
+        @if first_version > 0 {
+            p.notice #trimmed {
+                @if first_version == 1 { "Version 0 is trimmed." }
+                @else { "Versions 0 to " (count(first_version - 1)) " are trimmed." }
+            }
+        }
     };
-    table::show(
-        visit,
-        &heading,
-        &html! { p.empty { "A story needs a pattern such as ~order-* for its streams." } },
-    )
-    .await
+    let empty = html! {
+        p.empty {
+            @if first_version > info.stream_version {
+                "All events of this stream are trimmed. The next one gets version " (count(first_version)) "."
+            } @else if is_story { "A story needs a pattern such as ~order-* for its streams." }
+            @else { "The events of this page are trimmed." }
+        }
+    };
+    table::show(visit, &heading, &empty).await
 }
 
 /// Leads to the page that begins at a version or a time.
@@ -83,10 +93,10 @@ pub(super) async fn jump(visit: &mut Visit) -> Result<Content> {
     Ok(Content::Redirect(link.with("order", "oldest").with("after", version)))
 }
 
-/// Returns `None` if the stream in `link` has no events.
-pub(super) async fn describe(server: &Server, link: &Link) -> Result<Option<StreamInfo>> {
+/// Returns the stream in `link` and its first version that is not trimmed, or `None` if it has never had an event.
+pub(super) async fn describe(server: &Server, link: &Link) -> Result<Option<(StreamInfo, u64)>> {
     let reply: Value = server
         .call(&[vec!["ESINFO", link.require("stream")?], key_arguments(link)].concat())
         .await?;
-    Ok(StreamInfo::read(&reply)?)
+    Ok(StreamInfo::read(&reply)?.zip(Some(read_first_version(&reply)?)))
 }

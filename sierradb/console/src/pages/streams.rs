@@ -51,7 +51,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
         }
     };
     let content = html! {
-        h1 { "Streams" }
+        div.heading { h1 { "Streams" } a.button.end href=(Link::to("retention")) { "Retention rules" } }
         form.fields action="./streams" {
             (input("Prefix", "prefix", &link, "any"))
             button { "List" }
@@ -79,8 +79,11 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
                 thead { tr { th { "Stream" } th.number { "Events" } th { "Last event" } th { "Last time (UTC)" } th.number { "Partition" } } }
                 tbody { @for (link, info) in links.iter().zip(infos) { tr {
                     td { a href=(link) { (name(link.get("stream").unwrap_or_default())) } }
-                    @if let Some(info) = info.flatten() {
-                        td.number { (count(info.stream_version + 1)) }
+                    @if let Some((info, trimmed)) = info.flatten() {
+                        td.number {
+                            @if trimmed > 0 { span.badge { (count(trimmed)) " trimmed" } " " }
+                            (count((info.stream_version + 1).saturating_sub(trimmed)))
+                        }
                         td { a href=(link.on("event").with("version", info.stream_version)) { (name(&lossy(&info.last_event_name))) } }
                         td { (time(info.last_timestamp_ms)) }
                         td.number { (info.partition_id.get()) }

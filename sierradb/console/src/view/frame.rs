@@ -57,7 +57,8 @@ pub(crate) fn progress(progress: Option<(u64, u64)>) -> Markup {
 }
 
 pub(crate) fn problem(error: &PageError) -> Markup {
-    let is_expected = matches!(error, PageError::Denied(_) | PageError::NotFound(_));
+    let is_expected =
+        matches!(error, PageError::Denied(_) | PageError::NotFound(_) | PageError::Trimmed);
     html! { p.notice.bad[!is_expected] { (error) } }
 }
 

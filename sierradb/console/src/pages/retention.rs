@@ -1,0 +1,58 @@
+//! The retention rules, and the consumer groups that hold them back.
+
+use maud::{Markup, html};
+use sierradb_protocol::reply::ListedRule;
+
+use crate::error::{Result, if_permitted};
+use crate::link::Link;
+use crate::view::format::{count, name, seconds, size};
+use crate::view::parts::{command, paged, table};
+use crate::visit::{Content, Visit};
+
+pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+    let server = visit.server().await?;
+    let Some(reply) = if_permitted(server.call(&["ERETAIN", "LIST"]).await)? else {
+        return Ok(Content::Fixed(html! {
+            h1 { "Retention rules" }
+            p.notice { span { "Your user may not list the retention rules. It needs the permission " code { "+eretain|list" } "." } }
+        }));
+    };
+    let rules = ListedRule::read_all(&reply)?;
+    let (rules, pages) = paged(&rules, &visit.link, "page")?;
+    Ok(visit.live(html! {
+        h1 { "Retention rules" }
+        (pages)
+        @if rules.is_empty() {
+            div.empty {
+                h2 { "There are no retention rules" @if server.prefixes.is_some() { " that your user may see" } }
+                p { "A rule trims old events. This command shows what a rule of 30 days would trim, and changes nothing." }
+                (command(&visit.console.options, &["ERETAIN", "SET", "telemetry-", "AGE", "2592000000", "DRYRUN"]))
+            }
+        } @else {
+            (table("Retention rules", "", &html! {
+                thead { tr {
+                    th { "Prefix" } th { "Held back by" }
+                    th.number { "Age" } th.number { "Events per stream" } th.number { "Size per partition" }
+                } }
+                tbody { @for rule in rules { (row(rule)) } }
+            }))
+            p.muted { "An event is trimmed once it exceeds any limit of a rule, unless a consumer group has yet to process it." }
+        }
+    }))
+}
+
+fn row(ListedRule { rule, held_by, .. }: &ListedRule) -> Markup {
+    let age = |ms| if ms < 1_000 { format!("{ms} ms") } else { seconds(ms / 1_000) };
+    html! {
+        tr {
+            td { a href=(Link::to("streams").with("prefix", &rule.prefix)) { (name(&rule.prefix)) } }
+            td.groups {
+                @if held_by.is_empty() { span.muted { "no group" } }
+                @for group in held_by { a.badge.warn href=(Link::to("group").with("group", group)) { (name(group)) } " " }
+            }
+            @for limit in [rule.age_ms.map(age), rule.count.map(count), rule.bytes.map(size)] {
+                td.number { @if let Some(limit) = limit { (limit) } @else { span.muted { "no limit" } } }
+            }
+        }
+    }
+}
