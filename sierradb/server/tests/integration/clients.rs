@@ -11,6 +11,8 @@ mod examples;
 mod follow;
 mod foreign;
 #[cfg(test)]
+mod gaps;
+#[cfg(test)]
 mod groups;
 #[cfg(test)]
 mod guide;

@@ -16,6 +16,7 @@ mod cluster;
 mod disks;
 mod fleet;
 mod follower;
+mod gaps;
 mod groups;
 mod histories;
 mod joining;

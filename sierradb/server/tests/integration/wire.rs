@@ -16,6 +16,7 @@ mod connection;
 mod directory;
 mod filters;
 mod follow;
+pub(crate) mod gaps;
 mod group_tool;
 mod groups;
 mod harness;

@@ -216,3 +216,36 @@ fn a_user_needs_the_streams_of_the_filter_and_permission_to_read() {
     is_refused(&mut login("reader", "~* +@read"), "EGROUP READ g w", "NOPERM");
     assert_eq!(drain(&mut worker), [0]);
 }
+
+#[test]
+fn a_stream_can_be_parked_and_retried_after_its_events_are_trimmed() {
+    let (_server, mut client) = start("", "aabaac");
+    let batch = read(&mut client, "w").unwrap();
+    assert_eq!(client.call("ETRIM a BEFORE 2"), Value::Integer(2));
+    assert_eq!(client.call("ETRIM c BEFORE 1"), Value::Integer(1));
+    assert_eq!(client.call(&request("PARK", &batch, "0 failed")), ok());
+    assert_eq!(drain(&mut client), [2]);
+    assert_eq!(client.call("EGROUP RETRY g 0 a FROM 1"), Value::Integer(1));
+    assert_eq!(drain(&mut client), [3, 4]);
+    let info = GroupInfo::read(&client.call("EGROUP INFO g")).unwrap();
+    assert_eq!((info.lag(), info.parked()), (0, 0));
+}
+
+#[test]
+fn the_failures_of_a_trimmed_event_do_not_park_the_next_one() {
+    let (_server, mut client) = start("LEASE 100 TRIES 1", "ab");
+    assert_eq!(sequences(&read(&mut client, "w1 COUNT 1").unwrap()), [0]);
+    assert_eq!(client.call("ETRIM a BEFORE 1"), Value::Integer(1));
+    let next = read(&mut client, "w2 BLOCK 0").unwrap();
+    assert_eq!((sequences(&next), next.tries), (vec![1], 1));
+}
+
+#[test]
+fn a_repeated_batch_has_no_erased_content() {
+    let (_server, mut client) = start("", "");
+    client.call("EAPPEND a E PAYLOAD secret");
+    assert_eq!(read(&mut client, "w").unwrap().events[0].payload, "secret");
+    client.call("EERASE STREAM a");
+    let event = read(&mut client, "w").unwrap().events.remove(0);
+    assert!(event.is_erased && event.payload.is_empty());
+}

@@ -376,3 +376,29 @@ fn all_parts_of_a_dump_end_at_one_moment() {
         ["my-stream", "orders"].map(|stream| integer(&client.call(&format!("ESVER {stream}"))));
     assert!(more[1] > i64::try_from(last + 5).unwrap(), "{last}, then {more:?}: nothing happened");
 }
+
+#[test]
+fn a_dump_marks_erased_events_and_needs_new_versions_after_a_trim() {
+    let (old, new) = (TestServer::start(), TestServer::start());
+    let mut client = old.resp3();
+    client.call("EWRITE * EVENT s A PAYLOAD secret EVENT s B PAYLOAD secret");
+    let before = dump(&old, &[]);
+    client.call("EERASE STREAM s");
+    assert_eq!(import(&old, before.lines().next().unwrap(), &[]).0, 0);
+    client.call("ETRIM s BEFORE 1");
+    let output = run(tool(&old, Path::new("/"), &["dump", "--stream", "s"]), "");
+    assert_eq!(
+        ended(&output),
+        (0, "trimmed events are not in the dump (1); import it with --renumber\n".to_owned())
+    );
+    let dumped = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(history(&dumped)[0]["erased"], true);
+
+    let (code, said) = import(&new, &dumped, &[]);
+    assert!(code == 3 && said.contains("--renumber"), "{said}");
+    let (code, said) =
+        import(&new, &dumped.replace(r#""payload":"""#, r#""payload":"x""#), &["--renumber"]);
+    assert!(code == 3 && said.contains("an erased event cannot have"), "{said}");
+    assert_eq!(import(&new, &dumped, &["--renumber"]).0, 0);
+    assert_eq!(payloads(&mut new.resp3(), "s"), [""]);
+}
