@@ -1,18 +1,22 @@
-//! Lets the server keep state on the leader of each bucket, as consumer groups do.
+//! Lets the server keep state on the leader of each bucket, as consumer groups and retention do.
 //!
 //! The node says in which term it leads, confirms that with a majority, carries opaque requests to other nodes, and tells
 //! the [`Coordinator`] before a planned change of leader.
 //!
 //! # Invariant
 //!
-//! Requests are sent only after the feature `groups` or `users` is enabled, so every peer understands them.
+//! Requests go only to peers that understand them: their feature is enabled, or the peer has said that it supports it.
 
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use sierradb::Feature;
 use sierradb_io::{Fut, NodeId};
 
 use crate::limits::{CALL_TIMEOUT, PREPARE_TRANSFER_TIMEOUT};
+use crate::membership::features::EnableError;
+use crate::membership::ids::index_of;
+use crate::membership::table::Row;
 use crate::message::rpc::Content;
 use crate::node::{Node, Shared};
 use crate::replication::handle::ReplicaHandle;
@@ -59,6 +63,26 @@ impl Node {
     /// The other nodes that are connected and trusted.
     pub fn connected_peers(&self) -> Vec<NodeId> {
         self.shared.greetings().keys().copied().collect()
+    }
+
+    /// All nodes in the table, including those that are down, joining or leaving.
+    pub fn members(&self) -> Vec<NodeId> {
+        self.shared.layout().table.rows.iter().map(Row::node).collect()
+    }
+
+    /// Whether another node is connected and runs a release with `feature`.
+    pub fn is_supported_by(&self, peer: NodeId, feature: Feature) -> bool {
+        self.shared.greetings().get(&peer).is_some_and(|it| it.supports(feature.into()))
+    }
+
+    /// Checks that all connected nodes run a release with `feature`, without enabling it.
+    ///
+    /// # Errors
+    /// [`EnableError::Unsupported`] names one that does not.
+    pub fn check_support(&self, feature: Feature) -> Result<(), EnableError> {
+        let greetings = self.shared.greetings();
+        let older = greetings.iter().find(|(_, it)| !it.supports(feature.into()));
+        older.map_or(Ok(()), |(peer, _)| Err(EnableError::Unsupported(index_of(*peer))))
     }
 
     /// Sends a request to the coordinator of another node. `None` if it does not reply; it may still have acted.

@@ -328,6 +328,66 @@ pub(crate) const SEARCH_TIME_MS: u64 = 1_000;
 /// A blocking ordered read waits this long before it closes a new horizon, if the last one let it make no progress.
 pub(crate) const ORDERED_RETRY_PAUSE: Duration = Duration::from_millis(10);
 
+/// The most events that one step of an erasure, a trim or a retention rule examines. The next step goes on from there.
+pub(crate) const REMOVAL_STEP_EVENTS: u64 = 1_024;
+
+/// The same for their size, unless the first event is larger.
+pub(crate) const REMOVAL_STEP_BYTES: usize = 1 << 20;
+
+/// A step of many lookups ends after this time, well before a request between nodes times out.
+pub(crate) const REMOVAL_STEP_TIME: Duration = Duration::from_millis(100);
+
+/// The pause before a step is repeated. After the append timeout, its command gets `CLUSTERDOWN`.
+pub(crate) const REMOVAL_RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// How often a node checks its feature flags, its clock, the grace period of trims, and its request log.
+pub(crate) const REMOVAL_TICK: Duration = Duration::from_secs(1);
+
+/// A short grace period shortens the intervals of trims and retention, but not below this.
+pub(crate) const REMOVAL_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The name of the user in a removal note is cut to this length.
+pub(crate) const AUDIT_USER_MAX_BYTES: usize = 255;
+
+/// While a leader has this many erased events that it has not overwritten, further erasures get `TRYAGAIN`.
+pub(crate) const UNREDACTED_MAX: u64 = 2_000_000;
+
+/// `EERASE` waits this long for the nodes, and reports the others as pending.
+pub(crate) const ERASURE_WAIT: Duration = Duration::from_secs(1);
+
+/// The most ids in one event `sierradb.erased`. More take several events.
+pub(crate) const ERASURE_NOTICE_IDS: usize = 1_000;
+
+/// The most retention rules of a database. Another one is refused.
+pub(crate) const RETENTION_RULES_MAX: usize = 256;
+
+/// The most rules times partitions, which lowers that limit for a database with many partitions.
+pub(crate) const RETENTION_CURSORS_MAX: usize = 1 << 18;
+
+/// How often a change of the rules is tried while others change them too. Then it gets `TRYAGAIN`.
+pub(crate) const RULE_CHANGE_ATTEMPTS: usize = 8;
+
+/// The time between two passes of the retention rules.
+pub(crate) const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The longest wait for rules, groups or clocks of other nodes. Without those that it needs, retention trims nothing.
+pub(crate) const RETENTION_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// After each slice, retention pauses this many times as long as it has read.
+pub(crate) const RETENTION_PAUSE_FACTOR: u32 = 12;
+
+/// Shorter pauses are added up.
+pub(crate) const RETENTION_PAUSE_MIN: Duration = Duration::from_millis(1);
+
+/// Longer pauses are cut, because such a slice has mostly waited for the disk or for other requests.
+pub(crate) const RETENTION_PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// The most groups that one bucket names as holding a rule back. The others are left out.
+pub(crate) const RETENTION_HOLDERS_MAX: usize = 16;
+
+/// The wall clock has jumped if it gains more than this on the monotonic clock between two readings.
+pub(crate) const CLOCK_JUMP_MIN: Duration = Duration::from_secs(1);
+
 /// The most consumer groups of a database. Another `EGROUP CREATE` is refused.
 pub(crate) const GROUPS_MAX: usize = 10_000;
 

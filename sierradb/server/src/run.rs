@@ -29,6 +29,7 @@ use crate::client_port::ClientPort;
 use crate::clients::Clients;
 use crate::config::{Config, split_address};
 use crate::conn::{self, Tls};
+use crate::coordinator;
 use crate::debug::Debug;
 use crate::debug::watch::watch;
 use crate::groups::{self, Groups};
@@ -43,6 +44,7 @@ use crate::node_key::{self, IdentityError};
 use crate::ops::slow::Slow;
 use crate::ops::tuning::Tuning;
 use crate::pubsub::Bridge;
+use crate::removal::{self, Removals};
 use crate::shared::{LastScan, Shared};
 use crate::store::Store;
 use crate::subscription::lag::Positions;
@@ -246,6 +248,7 @@ impl Server {
             tuning: Tuning::new(&config.log),
             bridge: Bridge::default(),
             groups: Groups::new(database.bucket_count()),
+            removals: Removals::new(&io, database.bucket_count()),
             budget: Budget::new(&io),
             uploads: Uploads::new(&io, config.network.max_request_bytes),
             output,
@@ -289,7 +292,9 @@ impl Server {
             shared.io.spawner().spawn(TaskName { role: "access", key: 0 }, Box::pin(body));
         }
         users::follow::start(&shared);
+        coordinator::start(&shared);
         groups::start(&shared);
+        removal::start(&shared);
         send_traces(&shared);
         if let Some(http) = &http {
             http.show(&shared);

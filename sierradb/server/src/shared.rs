@@ -19,6 +19,7 @@ use crate::metrics::Metrics;
 use crate::ops::slow::Slow;
 use crate::ops::tuning::Tuning;
 use crate::pubsub::Bridge;
+use crate::removal::Removals;
 use crate::store::Store;
 use crate::subscription::lag::Positions;
 use crate::subscription::turns::Turns;
@@ -51,6 +52,7 @@ pub(crate) struct Shared {
     /// Subscriptions of pub/sub.
     pub(crate) bridge: Bridge,
     pub(crate) groups: Groups,
+    pub(crate) removals: Removals,
     /// Who scanned last.
     pub(crate) last_scan: LastScan,
     /// Where times lie, as far as somebody has looked.

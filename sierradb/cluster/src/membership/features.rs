@@ -48,7 +48,7 @@ impl Greeting {
         self.extras.iter().flat_map(|extras| &extras.enabled).map(String::as_str)
     }
 
-    fn supports(&self, features: Features) -> bool {
+    pub(crate) fn supports(&self, features: Features) -> bool {
         let supported = || self.extras.iter().flat_map(|extras| &extras.supported);
         features.names().all(|name| supported().any(|it| it == name))
     }

@@ -5,10 +5,10 @@
 //! Tags and conditions are only counted, and write ids are left out.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use sierradb::AppendResult;
-use sierradb_io::Mono;
+use sierradb_io::{DiskError, Io, Mono};
 use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, EScan, EWrite, Spec};
 use sierradb_protocol::{ExpectedVersion, Range};
 use xxhash_rust::xxh3::xxh3_64;
@@ -27,11 +27,19 @@ pub(crate) struct OpLog {
     ring: Ring,
     /// Wall time less monotonic time at the start, in microseconds: times are spaced as they really were.
     epoch_us: u64,
+    /// When the log was last cleared. Requests that began earlier are not recorded, even if they end later.
+    cleared: RwLock<Mono>,
 }
 
 impl OpLog {
     pub(crate) fn new(ring: Ring, now: Mono, now_us: u64) -> Self {
-        Self { ring, epoch_us: now_us.saturating_sub(now.0 / 1000) }
+        Self { ring, epoch_us: now_us.saturating_sub(now.0 / 1000), cleared: RwLock::new(Mono(0)) }
+    }
+
+    /// Removes all requests that have begun so far. That is durable on return.
+    pub(super) async fn clear(&self, io: &Io) -> Result<(), DiskError> {
+        *self.cleared.write().unwrap_or_else(PoisonError::into_inner) = io.clock().now();
+        self.ring.clear().await
     }
 
     pub(crate) fn ring(&self) -> &Ring {
@@ -67,7 +75,11 @@ impl Journal {
     fn write(&self, started: Mono, mut line: Line) {
         line.number("t_us", self.log.epoch_us + started.0 / 1000);
         line.number("conn", self.client);
-        self.log.ring.push(&line.finish());
+        // The lock is held during the push, so that the line cannot arrive after the ring is cleared.
+        let cleared = self.log.cleared.read().unwrap_or_else(PoisonError::into_inner);
+        if started >= *cleared {
+            self.log.ring.push(&line.finish());
+        }
     }
 }
 

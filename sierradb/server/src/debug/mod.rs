@@ -7,10 +7,11 @@
 //! Invariants:
 //! - Recording never waits for the disk. Lines that do not fit into the buffer are dropped and counted.
 //! - A disk error stops the ring and nothing else.
-//! - Payloads and metadata are recorded only by length and hash, and passwords not at all.
+//! - Payloads and metadata are recorded only by length and hash, and passwords not at all. An erasure starts the request log anew.
 
 pub(crate) mod journal;
 pub(crate) mod line;
+mod purge;
 mod record;
 pub(crate) mod ring;
 pub(crate) mod watch;

@@ -7,7 +7,8 @@ use sierradb_io::Io;
 
 use crate::config::Config;
 use crate::debug::journal::{Journal, OPS, OpLog};
-use crate::debug::ring::Ring;
+use crate::debug::purge::Purge;
+use crate::debug::ring::{DIR_NAME, Ring};
 use crate::debug::watch::EVENTS;
 use crate::limits::EVENT_RING_BYTES;
 
@@ -15,6 +16,7 @@ use crate::limits::EVENT_RING_BYTES;
 pub(crate) struct Debug {
     events: Ring,
     ops: Option<Arc<OpLog>>,
+    pub(crate) purge: Purge,
 }
 
 impl Debug {
@@ -25,7 +27,8 @@ impl Debug {
             let ring = ring(OPS, config.op_log_bytes);
             Arc::new(OpLog::new(ring, io.clock().now(), now_us(io)))
         });
-        Self { events: ring(EVENTS, EVENT_RING_BYTES), ops }
+        let purge = Purge::new(io, config.dir.join(DIR_NAME), ops.clone());
+        Self { events: ring(EVENTS, EVENT_RING_BYTES), ops, purge }
     }
 
     /// Waits until the rings have opened their files.

@@ -33,6 +33,8 @@ pub(crate) struct Ring {
 }
 
 struct Lines {
+    /// Locked before `pending`, for as long as lines are on their way to the disk.
+    halves: tokio::sync::Mutex<Halves>,
     pending: Mutex<Pending>,
     max_pending_bytes: usize,
     /// There are lines, or there will be no more.
@@ -60,12 +62,6 @@ impl Ring {
     pub(crate) fn start(io: &Io, dir: &Path, name: &'static str, max_bytes: u64) -> Self {
         // A quarter: what is written at once fits into a half.
         let max_pending_bytes = usize::try_from(max_bytes / 4).unwrap_or(usize::MAX);
-        let lines = Arc::new(Lines {
-            pending: Mutex::default(),
-            max_pending_bytes: max_pending_bytes.min(DEBUG_PENDING_BYTES),
-            is_due: Notify::new(),
-            opened: Shutdown::new(),
-        });
         let halves = Halves {
             io: io.clone(),
             dir: dir.join(DIR_NAME),
@@ -73,8 +69,16 @@ impl Ring {
             max_bytes: max_bytes / 2,
             number: 0,
             offset: 0,
+            is_removed: false,
         };
-        let body = write(io.clone(), halves, Arc::clone(&lines));
+        let lines = Arc::new(Lines {
+            halves: halves.into(),
+            pending: Mutex::default(),
+            max_pending_bytes: max_pending_bytes.min(DEBUG_PENDING_BYTES),
+            is_due: Notify::new(),
+            opened: Shutdown::new(),
+        });
+        let body = write(io.clone(), Arc::clone(&lines));
         let writer = io.spawner().dedicated(TaskName { role: name, key: 0 }, Box::pin(body));
         Self { lines, writer }
     }
@@ -101,6 +105,15 @@ impl Ring {
         }
     }
 
+    /// Removes all lines so far, even if a disk error has ended the ring. That is durable on return.
+    pub(super) async fn clear(&self) -> Result<(), DiskError> {
+        let mut halves = self.lines.halves.lock().await;
+        self.lines.pending().text.clear();
+        halves.is_removed = true;
+        self.lines.is_due.notify_one();
+        remove(&halves.io, &halves.dir, halves.name).await
+    }
+
     /// Writes what is there, and takes no more.
     pub(crate) async fn close(&self, io: &Io) {
         self.lines.pending().is_closed = true;
@@ -114,15 +127,15 @@ impl Ring {
 }
 
 /// Writes lines until the ring is closed or the disk fails.
-async fn write(io: Io, halves: Halves, lines: Arc<Lines>) {
-    if let Err(error) = write_until_closed(&io, halves, &lines).await {
+async fn write(io: Io, lines: Arc<Lines>) {
+    if let Err(error) = write_until_closed(&io, &lines).await {
         tracing::warn!(%error, "failed to write the files in debug/; debug bundles will lack recent activity until the next restart, but events are not affected");
         lines.pending().is_closed = true;
     }
 }
 
-async fn write_until_closed(io: &Io, mut halves: Halves, lines: &Lines) -> Result<(), DiskError> {
-    let file = halves.resume().await;
+async fn write_until_closed(io: &Io, lines: &Lines) -> Result<(), DiskError> {
+    let file = lines.halves.lock().await.resume().await;
     lines.opened.cancel();
     let mut file = file?;
     let mut is_closed = false;
@@ -130,6 +143,10 @@ async fn write_until_closed(io: &Io, mut halves: Halves, lines: &Lines) -> Resul
         lines.is_due.notified().await;
         if !lines.pending().is_closed {
             io.sleep(DEBUG_GATHER_TIME).await; // one write for many lines
+        }
+        let mut halves = lines.halves.lock().await;
+        if halves.is_removed {
+            file = halves.begin().await?;
         }
         let Pending { mut text, dropped, .. } = {
             let mut pending = lines.pending();
@@ -154,6 +171,8 @@ struct Halves {
     /// Halves begun before this one.
     number: u64,
     offset: u64,
+    /// Whether the open file was deleted, so that the next half must begin.
+    is_removed: bool,
 }
 
 impl Halves {
@@ -206,6 +225,7 @@ impl Halves {
         self.offset = to_u64(head.len());
         file.write_all_at(vec![head.into()], 0).await?;
         self.number += 1;
+        self.is_removed = false;
         Ok(file)
     }
 }
@@ -215,6 +235,28 @@ const HEAD_BYTES: usize = 64;
 
 fn path(dir: &Path, name: &str, half: u64) -> PathBuf {
     dir.join(format!("{name}.{half}.jsonl"))
+}
+
+/// Whether ring `name` has a file in the directory of rings `dir`, or that cannot be found out.
+pub(super) async fn may_exist(io: &Io, dir: &Path, name: &str) -> bool {
+    for half in [0, 1] {
+        let opened = io.disk().open(&path(dir, name, half), OpenOptions::READ).await;
+        if !opened.is_err_and(|error| error.kind == DiskErrorKind::NotFound) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Deletes the files of ring `name` in the directory of rings `dir`. That is durable on return.
+pub(super) async fn remove(io: &Io, dir: &Path, name: &str) -> Result<(), DiskError> {
+    for half in [0, 1] {
+        io.remove_if_present(&path(dir, name, half)).await?;
+    }
+    match io.disk().sync_dir(dir).await {
+        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(()),
+        synced => synced,
+    }
 }
 
 /// Which half begins with `head`.
@@ -246,7 +288,7 @@ pub(crate) async fn read(io: &Io, dir: &Path, name: &str) -> Result<Recorded, Di
     let mut halves = Vec::new();
     let mut missing = None;
     for half in [0, 1] {
-        match read_half(io, &path(&dir.join(DIR_NAME), name, half)).await {
+        match read_file(io, &path(&dir.join(DIR_NAME), name, half)).await {
             Ok(text) => halves.push(text),
             Err(error) if error.kind == DiskErrorKind::NotFound => missing = Some(error),
             Err(error) => return Err(error),
@@ -259,7 +301,7 @@ pub(crate) async fn read(io: &Io, dir: &Path, name: &str) -> Result<Recorded, Di
     Ok(Recorded { halves })
 }
 
-async fn read_half(io: &Io, path: &Path) -> Result<Vec<u8>, DiskError> {
+pub(super) async fn read_file(io: &Io, path: &Path) -> Result<Vec<u8>, DiskError> {
     let file = io.disk().open(path, OpenOptions::READ).await?;
     let len = usize::try_from(file.len().await?).unwrap_or(usize::MAX);
     let (mut bytes, read) = file.read_at(BytesMut::zeroed(len), 0).await;

@@ -7,6 +7,7 @@
 //! - `progress` saves that state as notes in the bucket's own log, and replays them for the next leader.
 //! - `offer` says where a worker can get a batch, `deliver` builds one, and `serve` runs the other requests on a leader.
 //! - `route` finds the leaders for the node that a client has asked. `upkeep` has the background work and the handover.
+//! - `holds` tells retention which events the groups still need.
 //!
 //! # Invariants
 //! - A partition has at most one delivery per group, so a stream has at most one worker at a time.
@@ -18,6 +19,7 @@
 mod cursor;
 mod definitions;
 mod deliver;
+mod holds;
 mod lead;
 mod message;
 mod offer;
@@ -27,5 +29,6 @@ mod serve;
 mod upkeep;
 
 pub(crate) use definitions::Definition;
+pub(crate) use holds::Holds;
 pub(crate) use lead::Groups;
-pub(crate) use upkeep::{Backlog, backlogs, start, stop};
+pub(crate) use upkeep::{Backlog, backlogs, prepare_transfer, start, stop};

@@ -20,7 +20,7 @@ use super::{offer, serve};
 use crate::handler::pull::time_left;
 use crate::limits::{GROUP_LEADER_WAIT, GROUP_TICK, PARKED_LISTED_MAX, SEARCH_TIME_MS, USERS_TICK};
 use crate::shared::Shared;
-use crate::{errors, users};
+use crate::{coordinator, errors, users};
 
 /// A read pauses after this many offers in a row that took no time and brought nothing.
 const OFFERS_PER_PAUSE: u32 = 64;
@@ -292,15 +292,15 @@ fn unexpected() -> Refusal {
 }
 
 async fn ask(shared: &Shared, peer: NodeId, request: &Request) -> Result<Outcome, Fault> {
-    let node = shared.database.node().ok_or(Fault::NotLeader)?;
-    let request = postcard::to_allocvec(request).map_err(|it| errors::internal(&it.to_string()))?;
-    let reply =
-        Box::pin(node.ask_coordinator(peer, request.into())).await.ok_or(Fault::NotLeader)?;
-    postcard::from_bytes(&reply).map_err(|it| errors::internal(&it.to_string()))?
+    coordinator::ask(shared, (peer, coordinator::GROUPS), request).await?.ok_or(Fault::NotLeader)?
 }
 
 /// Answers the encoded request of another node.
-pub(super) async fn answer(shared: &Arc<Shared>, request: &[u8]) -> Result<Outcome, Fault> {
+pub(crate) async fn answer(shared: &Arc<Shared>, request: &[u8]) -> impl serde::Serialize + use<> {
+    run_encoded(shared, request).await
+}
+
+async fn run_encoded(shared: &Arc<Shared>, request: &[u8]) -> Result<Outcome, Fault> {
     let definitions = &shared.groups.definitions;
     let find = async |id| definitions.find_id(shared, id).await?.ok_or(Fault::Deleted);
     match postcard::from_bytes(request).map_err(|it| errors::internal(&it.to_string()))? {

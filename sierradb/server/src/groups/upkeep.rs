@@ -2,15 +2,13 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use sierradb::Feature;
-use sierradb_cluster::Coordinator;
 use sierradb_io::{Fut, Mono, TaskName, site};
 use sierradb_protocol::GroupName;
 
 use super::lead::{Lead, State};
-use super::{route, serve};
+use super::serve;
 use crate::limits::{GROUP_SAVE_INTERVAL, GROUP_TICK, GROUP_TRANSFER_PAUSE};
 use crate::shared::Shared;
 
@@ -36,9 +34,6 @@ pub(crate) fn backlogs(shared: &Shared) -> Vec<Backlog> {
 
 /// Starts the background work, which ends when the server begins to stop.
 pub(crate) fn start(shared: &Arc<Shared>) {
-    if let Some(node) = shared.database.node() {
-        node.set_coordinator(Arc::<Shared>::downgrade(shared));
-    }
     let owner = Arc::clone(shared);
     let body = async move {
         let buckets = (0..owner.database.bucket_count()).map(|it| keep_bucket(&owner, it));
@@ -120,23 +115,15 @@ fn close(shared: &Shared, lead: &Lead, until: Mono) -> bool {
     is_needed
 }
 
-impl Coordinator for Shared {
-    fn answer(self: Arc<Self>, request: Bytes) -> Fut<'static, Bytes> {
-        Box::pin(async move {
-            let outcome = route::answer(&self, &request).await;
-            postcard::to_allocvec(&outcome).unwrap_or_default().into()
-        })
+/// Stops delivering before a planned change of leader. Returns the work that saves the state, if there is any.
+pub(crate) fn prepare_transfer(shared: Arc<Shared>, bucket_id: u16) -> Option<Fut<'static, ()>> {
+    let lead = shared.groups.lead(&shared, bucket_id)?;
+    if !close(&shared, &lead, shared.io.clock().now() + GROUP_TRANSFER_PAUSE) {
+        return None;
     }
-
-    fn prepare_transfer(self: Arc<Self>, bucket_id: u16) -> Option<Fut<'static, ()>> {
-        let lead = self.groups.lead(&self, bucket_id)?;
-        if !close(&self, &lead, self.io.clock().now() + GROUP_TRANSFER_PAUSE) {
-            return None;
+    Some(Box::pin(async move {
+        if lead.save(&shared).await.is_ok() {
+            shared.io.mark(site!("groups.handed_over"));
         }
-        Some(Box::pin(async move {
-            if lead.save(&self).await.is_ok() {
-                self.io.mark(site!("groups.handed_over"));
-            }
-        }))
-    }
+    }))
 }

@@ -10,7 +10,7 @@ use crate::errors;
 use crate::handler::append::AppendKey;
 use crate::handler::{
     Caller, acl, append, channel, client, config_get, diagnose, ebackup, ecluster, follow, group,
-    info, look, ordered, pull, read, search, seek, system, transaction, write,
+    info, look, ordered, pull, read, removal, search, seek, system, transaction, write,
 };
 use crate::session::multi::Multi;
 use crate::session::order::Touches;
@@ -185,7 +185,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
         },
         AnyCommand::EGroup(command) => group::run(caller, command),
         AnyCommand::EErase(_) | AnyCommand::ETrim(_) | AnyCommand::ERetain(_) => {
-            misled("a removal")
+            removal::run(caller, command)
         }
         AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
         AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),

@@ -34,6 +34,7 @@ mod page;
 mod passed;
 pub(crate) mod pull;
 pub(crate) mod read;
+mod removal;
 mod scan;
 mod search;
 mod seek;

@@ -11,7 +11,9 @@ use bytes::Bytes;
 use sierradb::Arrival;
 use sierradb_io::{Fut, Mono, TaskName, mutant, mutant_flag};
 use sierradb_net::{Outgoing, ProtocolError};
-use sierradb_protocol::command::{AnyCommand, Auth, ClientCommand, Command, EGroup, Spec, table};
+use sierradb_protocol::command::{
+    AnyCommand, Auth, ClientCommand, Command, EErase, EGroup, EraseTarget, Spec, table,
+};
 use sierradb_protocol::{ErrorCode, ParseError, Refusal, Request, StreamId, Word};
 
 use crate::clients::Client;
@@ -587,6 +589,12 @@ fn may_block(command: &AnyCommand) -> bool {
 fn stream_of(command: &AnyCommand) -> Option<&StreamId> {
     if let AnyCommand::EScanFields(it) = command {
         return Some(&it.scan.stream_id);
+    }
+    if let AnyCommand::ETrim(trim) = command {
+        return Some(&trim.stream_id);
+    }
+    if let AnyCommand::EErase(EErase { target: EraseTarget::Stream(stream_id), .. }) = command {
+        return Some(stream_id);
     }
     if let AnyCommand::EWrite(write) = command {
         return write.events.first().map(|it| &it.event.stream_id);

@@ -1,0 +1,154 @@
+//! The requests that a node sends to leaders and to other nodes, and their results. They travel as postcard, so new variants
+//! go at the end.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sierradb::ReadError;
+use sierradb_protocol::{PartitionId, Refusal, StreamId};
+use uuid::Uuid;
+
+use super::expiry::DryRun;
+use super::rules::Rule;
+use crate::errors;
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Runs a step on the leader of a bucket.
+    Step(u16, Step),
+    /// Waits briefly until no file of the node holds the content that these notes erase. The result is `Done` or `Pending`.
+    AwaitErasure(Vec<Mark>),
+    /// Returns the node's wall clock in nanoseconds.
+    Clock,
+}
+
+/// A bounded piece of work in one bucket. `audit` is the metadata of its notes.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Step {
+    /// Finds the events with the first of these ids.
+    Locate(Vec<Uuid>),
+    /// Returns the key and the length of a stream.
+    Describe(Stream),
+    /// Erases the first of these events.
+    EraseEvents { events: Vec<Located>, audit: Bytes },
+    /// Erases the first of the versions from `from` to `last`.
+    EraseStream { stream: Stream, from: u64, last: u64, audit: Bytes },
+    /// Trims the oldest of the versions before `before`.
+    Trim { stream: Stream, before: u64, audit: Bytes },
+    /// Restores the newest trimmed events of a stream.
+    RestoreStream { stream: Stream, audit: Bytes },
+    /// Restores the newest trimmed events with a prefix before the sequence `before`.
+    RestorePrefix { partition: u16, prefix: String, before: u64, audit: Bytes },
+    /// Waits until all earlier steps have an outcome, and returns the bucket's `Mark`.
+    Settle,
+    /// Continues a dry run in one partition, or begins it.
+    DryRun { partition: u16, rule: Rule, run: Option<DryRun> },
+    /// Returns the groups that hold rules back.
+    Held,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Outcome {
+    Done,
+    Pending,
+    Number(u64),
+    /// The events that have one of the first `ids` ids.
+    Located {
+        ids: usize,
+        events: Vec<Located>,
+    },
+    Described(Described),
+    Erased(ErasedPage),
+    /// The version or sequence that a trim or a restore has reached.
+    Reached {
+        position: u64,
+        is_done: bool,
+    },
+    Mark(Mark),
+    DryRun(DryRun),
+    Held(Vec<(Rule, Vec<String>)>),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Stream {
+    pub(super) partition: u16,
+    pub(super) id: Bytes,
+}
+
+impl Stream {
+    pub(super) fn parts(&self) -> Result<(PartitionId, StreamId), Refusal> {
+        Ok((PartitionId::new(self.partition), stream_id(&self.id)?))
+    }
+}
+
+/// A stream id that came from the store or from another node.
+pub(super) fn stream_id(bytes: &Bytes) -> Result<StreamId, Refusal> {
+    StreamId::from_bytes(bytes.clone()).map_err(|error| errors::internal(&error.to_string()))
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Described {
+    pub(super) key: Uuid,
+    pub(super) last_version: u64,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Located {
+    pub(super) event_id: Uuid,
+    pub(super) key: Uuid,
+    pub(super) stream: Stream,
+    pub(super) sequence: u64,
+}
+
+/// The events that one step has erased or has found erased, at least one.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ErasedPage {
+    pub(super) event_ids: Vec<Uuid>,
+    /// How many of them are too short to be overwritten.
+    pub(super) skipped: u64,
+    pub(super) mark: Mark,
+}
+
+/// A point in the removal notes of a bucket.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Mark {
+    pub(super) bucket_id: u16,
+    pub(super) notes: u64,
+    /// The number of events that these notes erase.
+    pub(super) erased: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Fault {
+    /// The node does not lead, has not replied, or has lost a race with another note. The step may have had its effect.
+    Retry,
+    /// The code and the text of an error reply.
+    Refused(String, String),
+}
+
+impl From<Refusal> for Fault {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::PartitionUnavailable
+            | Refusal::ShuttingDown
+            | Refusal::OutcomeUnknown
+            | Refusal::Outrun { .. }
+            | Refusal::TooManyAppends { .. }
+            | Refusal::WrongVersion { .. } => Self::Retry,
+            refusal => Self::Refused(refusal.code().as_str().to_owned(), refusal.to_string()),
+        }
+    }
+}
+
+impl From<ReadError> for Fault {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Closed | ReadError::NoSuchPartition { .. } => Self::Retry,
+            error => errors::of_read(error).into(),
+        }
+    }
+}
+
+/// The error for an outcome that does not fit its request.
+pub(super) fn unexpected() -> Refusal {
+    errors::internal("a leader has answered another step of a removal")
+}
