@@ -36,6 +36,8 @@ nav:
       - Finding events: guide/finding-events.md
       - Writing with conditions: guide/conditions.md
       - Consumer groups: guide/consumer-groups.md
+      - Erasing personal data: guide/personal-data.md
+      - Trimming and retention: guide/retention.md
       - Keys from names: guide/keys.md
       - Snapshots of aggregates: guide/snapshots.md
       - The Python library eventsourcing: guide/python.md
