@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use sierradb_protocol::command::{
-    AclDryRun, AclGenPass, AclShare, EAll, EAllOrdered, EGet, EGroup, RetryStream,
+    AclDryRun, AclGenPass, AclShare, EAll, EAllOrdered, EErase, EGet, EGroup, ERetain, ETrim,
+    RetentionRule, RetryStream,
 };
 use sierradb_protocol::reply::{
-    EventPage, FoundEvents, FoundPage, GroupBatch, GroupInfo, ParkedStream, TaggedEvent, Written,
-    read_each,
+    Erased, EventPage, FoundEvents, FoundPage, GroupBatch, GroupInfo, ListedRule, ParkedStream,
+    RetentionEstimate, TaggedEvent, Written, read_each,
 };
 use sierradb_protocol::{AnyCommand, Command, Cursor, Delivery, PartitionId, StreamId, Value};
 use uuid::Uuid;
@@ -323,6 +324,51 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
             let command = EGroup::Wait { group, partition, sequence, timeout_ms };
             Ok(self.run_any(command.into()).await?.number::<u64>()? > 0)
         }
+    }
+
+    /// Permanently erases the content of events (`EERASE`).
+    ///
+    /// Repeat the call until [`Erased::pending`] is 0, and after an error that may have interrupted it.
+    fn eerase(&self, request: EErase) -> impl Future<Output = Result<Erased, ClientError>> + Send {
+        async move { Ok(Erased::read(&self.run_any(AnyCommand::EErase(request)).await?)?) }
+    }
+
+    /// Trims a stream or undoes that, and returns its first version (`ETRIM`).
+    fn etrim(&self, request: ETrim) -> impl Future<Output = Result<u64, ClientError>> + Send {
+        async move { Ok(self.run_any(AnyCommand::ETrim(request)).await?.number()?) }
+    }
+
+    /// Creates or replaces the retention rule for a prefix (`ERETAIN SET`).
+    fn eretain_set(
+        &self,
+        rule: RetentionRule,
+    ) -> impl Future<Output = Result<(), ClientError>> + Send {
+        async move { group::expect_ok(&self.run_any(ERetain::Set(rule).into()).await?) }
+    }
+
+    /// Counts the events that exceed a rule, and stores nothing (`ERETAIN SET … DRYRUN`).
+    fn eretain_dry_run(
+        &self,
+        rule: RetentionRule,
+    ) -> impl Future<Output = Result<RetentionEstimate, ClientError>> + Send {
+        async move { Ok(RetentionEstimate::read(&self.run_any(ERetain::DryRun(rule).into()).await?)?) }
+    }
+
+    /// Returns the retention rules, sorted by prefix (`ERETAIN LIST`).
+    fn eretain_list(&self) -> impl Future<Output = Result<Vec<ListedRule>, ClientError>> + Send {
+        async move { Ok(ListedRule::read_all(&self.run_any(ERetain::List.into()).await?)?) }
+    }
+
+    /// Deletes a retention rule (`ERETAIN DELETE`).
+    ///
+    /// It fails with `NOTFOUND` if there is no such rule, which includes a retry after a lost reply.
+    fn eretain_delete(&self, prefix: &str) -> impl Future<Output = Result<(), ClientError>> + Send {
+        async move { group::expect_ok(&self.run_any(ERetain::Delete(prefix.to_owned()).into()).await?) }
+    }
+
+    /// Deletes a rule, and undoes the trims of its streams that are not final (`ERETAIN DELETE … UNDO`).
+    fn eretain_undo(&self, prefix: &str) -> impl Future<Output = Result<(), ClientError>> + Send {
+        async move { group::expect_ok(&self.run_any(ERetain::Undo(prefix.to_owned()).into()).await?) }
     }
 
     /// Returns a random 256-bit password in hexadecimal (`ACL GENPASS`).

@@ -23,6 +23,7 @@
 mod aggregates;
 mod filtered;
 mod groups;
+mod removal;
 
 use std::sync::Arc;
 

@@ -6,7 +6,8 @@
 //! - [`SierraAsyncClientExt`] appends and reads events.
 //! - [`SierraOperatorExt`] inspects the server and the cluster.
 //! - [`SierraAnyCommandExt`] reads with filters or in one order, writes with conditions and tags, loads aggregates and
-//!   saves their snapshots, and manages consumer groups. It also sends other requests that [`Command`] has no variant for.
+//!   saves their snapshots, manages consumer groups, and erases and trims events. It also sends other
+//!   requests that [`Command`] has no variant for.
 //!
 //! [`SubscriptionManager`] subscribes to streams and partitions, [`SierraClient::run_worker`] processes the events of a
 //! consumer group, and [`blocking`] is the synchronous API. The Cargo feature `tls` enables `rediss://` URLs.
@@ -87,14 +88,16 @@ pub use query::{AllQuery, KeyEvents, KeyQuery, PartitionQuery};
 pub use read::EReadRequest;
 pub use request::{EPScanRequest, EScanRequest, ScanStart};
 pub use sierradb_protocol::command::{
-    AclDryRun, AclGenPass, AclShare, CheckedHello, EAll, EAllOrdered, EPSub, EScanFields, ESub,
-    FollowFrom, PushKind, StreamSource,
+    AclDryRun, AclGenPass, AclShare, CheckedHello, EAll, EAllOrdered, EErase, EPSub, ERetain,
+    EScanFields, ESub, ETrim, EraseTarget, FollowFrom, PushKind, RetentionRule, StreamSource,
+    TrimAction,
 };
 pub use sierradb_protocol::reply::{
-    Appended, AppendedEvent, BucketLeader, BucketState, ClusterNode, ClusterStatus, Event,
+    Appended, AppendedEvent, BucketLeader, BucketState, ClusterNode, ClusterStatus, Erased, Event,
     EventBatch, EventPage, EventRow, FoundEvents, FoundPage, GroupBatch, GroupInfo, GroupPartition,
-    HelloReply, ListedStream, MultiAppended, ParkedStream, PartitionPlace, PulledEvents,
-    ReplicaState, RowBatch, StreamInfo, StreamPage, TaggedBatch, TaggedEvent, Written,
+    HelloReply, ListedRule, ListedStream, MultiAppended, ParkedStream, PartitionPlace,
+    PulledEvents, ReplicaState, RetentionEstimate, RowBatch, StreamInfo, StreamPage, TaggedBatch,
+    TaggedEvent, Written,
 };
 pub use sierradb_protocol::{
     AnyCommand, Command, Cursor, Delivery, ErrorCode, EventField, ExpectedVersion, FieldList,

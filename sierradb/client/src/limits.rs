@@ -23,3 +23,6 @@ pub const SUBSCRIPTION_WINDOW: NonZeroU32 = NonZeroU32::new(1024).expect("1024 i
 /// How long a connection may be silent before the other machine is asked whether it is still there, and between the three
 /// questions after which it is given up.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
+
+/// The additional time for an erasure, and for the dry run or undo of a retention rule. They can cover millions of events.
+pub const REMOVAL_TIMEOUT: Duration = Duration::from_secs(600);

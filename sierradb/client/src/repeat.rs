@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use sierradb_protocol::command::{EGroup, EWrite, Flag};
+use sierradb_protocol::command::{EGroup, ERetain, EWrite, Flag};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{AnyCommand, Command, ErrorCode, Key};
 
 use crate::ambient::event_id;
 use crate::error::ClientError;
+use crate::limits::REMOVAL_TIMEOUT;
 
 /// Gives ids to the events that `command` appends, so that the server recognizes a retry.
 ///
@@ -63,13 +64,16 @@ pub(crate) fn is_verdict(command: &AnyCommand, error: &ClientError) -> bool {
     }
 }
 
-/// Returns how long the server may wait for events before it replies.
+/// Returns how long the server may wait for events, or work on a removal, before it replies.
 pub(crate) fn blocks_for(command: &AnyCommand) -> Option<Duration> {
     let block_ms = match command {
         AnyCommand::Base(Command::ERead(read)) => read.block_ms,
         AnyCommand::EReadFiltered(read) => read.block_ms,
         AnyCommand::EAllFiltered(read) => read.block_ms,
         AnyCommand::EGroup(EGroup::Read(read)) => read.block_ms,
+        AnyCommand::EErase(_) | AnyCommand::ERetain(ERetain::DryRun(_) | ERetain::Undo(_)) => {
+            return Some(REMOVAL_TIMEOUT);
+        }
         // Unlike `BLOCK 0`, this timeout of 0 does not wait.
         AnyCommand::EGroup(EGroup::Wait { timeout_ms, .. }) if *timeout_ms > 0 => Some(*timeout_ms),
         _ => None,

@@ -15,7 +15,8 @@ use crate::stream_id::StreamId;
 
 const PREFIX: Argument = Argument::new("prefix", Kind::String);
 
-const ADMIN: Spec = Spec { flags: &[Flag::Admin], group: "event", since: "0.6.0", ..BASE };
+const ADMIN: Spec =
+    Spec { flags: &[Flag::Admin, Flag::Repeatable], group: "event", since: "0.6.0", ..BASE };
 
 pub(super) const SPEC: Spec = Spec {
     name: "ERETAIN",

@@ -198,6 +198,13 @@ impl Report<'_> {
         if let Some(cause) = refusing.first() {
             text.line("append_refusing_cause", cause.replace(['\r', '\n'], " "));
         }
+        let removals = self.shared.database.removal_stats();
+        text.line("erased_events", removals.erased);
+        text.line("unredacted_events", removals.unredacted);
+        text.line("trimmed_events", removals.trimmed);
+        text.line("undoable_events", removals.undoable);
+        text.line("compacted_segments", removals.compacted_segments);
+        text.line("compaction_saved_bytes", removals.saved_bytes);
     }
 
     fn totals(&self, text: &mut InfoText) {

@@ -7,6 +7,7 @@ use std::fmt::{self, Display};
 use std::sync::Arc;
 use std::time::Duration;
 
+use sierradb::removal::RemovalStats;
 use sierradb::{BucketStats, IndexStats, ScrubStats, Stats, StreamCacheStats};
 use sierradb_cluster::{BucketView, NodeView};
 use sierradb_io::NodeId;
@@ -59,6 +60,7 @@ pub(super) struct Snapshot {
     index: IndexStats,
     streams: StreamCacheStats,
     scrub: ScrubStats,
+    removals: RemovalStats,
     /// Empty for a server that is alone, as `buckets` is.
     nodes: Vec<NodeView>,
     buckets: Vec<BucketView>,
@@ -180,6 +182,12 @@ pub const METRICS: &[Metric] = &[
     counter("sierradb_scrub_read_bytes_total", "Bytes read by the scrub.", |it| {
         one(it.scrub.read_bytes)
     }),
+    gauge("sierradb_erased_events", "Erased events in the buckets of this node.", |it| one(it.removals.erased)),
+    gauge("sierradb_unredacted_events", "Erased events whose content this node has not overwritten yet.", |it| one(it.removals.unredacted)),
+    gauge("sierradb_trimmed_events", "Trimmed events in the buckets of this node.", |it| one(it.removals.trimmed)),
+    gauge("sierradb_undoable_events", "Trimmed events whose grace period has not ended.", |it| one(it.removals.undoable)),
+    gauge("sierradb_compacted_segments", "Segments that this node has compacted.", |it| one(it.removals.compacted_segments)),
+    gauge("sierradb_compaction_saved_bytes", "Disk space that compaction has freed on this node.", |it| one(it.removals.saved_bytes)),
     counter("sierradb_cache_hits_total", "Block cache hits.", |it| one(it.stats.cache.hits)),
     counter("sierradb_cache_misses_total", "Block cache misses.", |it| {
         one(it.stats.cache.misses)
@@ -257,9 +265,9 @@ impl Snapshot {
         let (nodes, buckets) =
             store.node().map(|it| (it.nodes(), it.buckets())).unwrap_or_default();
         let (stats, index, scrub) = (store.stats(), store.index_stats(), store.scrub_stats());
-        let streams = store.stream_cache_stats();
+        let (streams, removals) = (store.stream_cache_stats(), store.removal_stats());
         let groups = groups::backlogs(&server);
-        Self { server, usage, stats, index, streams, scrub, nodes, buckets, lags, groups }
+        Self { server, usage, stats, index, streams, scrub, removals, nodes, buckets, lags, groups }
     }
 
     fn sum(&self, of: fn(&BucketStats) -> u64) -> u64 {

@@ -22,6 +22,8 @@ mod identity;
 mod programs;
 mod readme;
 #[cfg(test)]
+mod removal;
+#[cfg(test)]
 mod resume;
 #[cfg(test)]
 mod server;

@@ -25,6 +25,7 @@ mod operator;
 mod ordered;
 mod raw;
 mod released;
+mod removal;
 mod rot;
 mod rules;
 mod same_id;

@@ -36,6 +36,7 @@ mod process;
 mod pubsub;
 mod pull;
 mod read;
+mod removal;
 mod table;
 mod threads;
 #[cfg(feature = "tls")]

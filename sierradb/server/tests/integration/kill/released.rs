@@ -8,7 +8,7 @@
 //!
 //! In both, `events.jsonl` is what that version dumped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,7 +17,9 @@ use serde_json::Value;
 
 use crate::kill::Process;
 use crate::kill::cluster::Cluster;
+use crate::kill::fleet::eventually;
 use crate::kill::raw::{Connection, Reply};
+use crate::kill::removal::holds;
 
 /// As the directories were made.
 const SETTINGS: [(&str, &str); 1] = [("SIERRA_SEGMENT_SIZE_BYTES", "131072")];
@@ -133,6 +135,42 @@ fn a_server_of_0_5_0_opens_whole_and_its_user_logs_in() {
     assert!(matches!(call("ESCAN order-1 - +"), Reply::Map(_)));
     process.kill();
     verify(&data);
+}
+
+#[test]
+fn events_of_both_releases_can_be_erased() {
+    for (release, settings) in [(FIRST_RELEASE, &SETTINGS[..]), (SECOND_RELEASE, &GROWN_SETTINGS)] {
+        let dir = tempfile::tempdir().unwrap();
+        unpack_of(release, "single.tar.zst", dir.path());
+        let data = dir.path().join("single");
+        let process = Process::begin(&data, settings).ready();
+        let before = dump(process.addr);
+        // A sample from all segments, and every event that has one particular text.
+        let payloads = || before.iter().filter_map(|(id, it)| Some((id, it["payload"].as_str()?)));
+        let (_, text) = payloads().find(|(_, it)| it.len() > 40 && holds(&data, it)).unwrap();
+        let mut ids: BTreeSet<_> = before.keys().step_by(before.len() / 100).collect();
+        ids.extend(payloads().filter(|(_, it)| it.contains(text)).map(|(id, _)| id));
+        let request: Vec<_> =
+            [&b"EERASE"[..]].into_iter().chain(ids.iter().map(|id| id.as_bytes())).collect();
+        let mut connection = Connection::open(process.addr).unwrap();
+        let reply = eventually("the erasure", || {
+            Some(connection.call(&request).unwrap()).filter(|it| it.number("pending") == 0)
+        });
+        assert_eq!(
+            usize::try_from(reply.number("erased") + reply.number("skipped")),
+            Ok(ids.len())
+        );
+        process.kill();
+        assert!(!holds(&data, text));
+        verify(&data);
+        let after = dump(Process::begin(&data, settings).ready().addr);
+        for (id, event) in &before {
+            match ids.contains(id) {
+                true => assert_eq!(after[id]["erased"], true, "{id}"),
+                false => assert_eq!(&after[id], event),
+            }
+        }
+    }
 }
 
 #[test]

@@ -1,0 +1,28 @@
+//! The Rust client's methods for erasure, trims and retention. The blocking ones call the asynchronous ones.
+
+use sierradb_client::{
+    EAppendOptions, EErase, ETrim, ErrorCode, RetentionRule, StreamId, blocking,
+};
+
+use crate::clients::server::Server;
+
+#[test]
+fn the_client_erases_trims_and_manages_rules() {
+    let server = Server::start();
+    let client =
+        blocking::SierraClient::connect(&format!("redis://127.0.0.1:{}", server.port)).unwrap();
+    let append = |()| client.eappend("s", "E", EAppendOptions::new().payload(b"data")).unwrap();
+    let (ids, stream) = ([(); 3].map(append).map(|it| it.event_id), || StreamId::new("s").unwrap());
+    let estimate = client.eretain_dry_run(RetentionRule::new("s").count(1)).unwrap();
+    assert_eq!((estimate.events, estimate.bytes), (2, 8));
+    assert_eq!(client.eerase(EErase::events([ids[0]]).reason("request 7")).unwrap().erased, 1);
+    assert_eq!(client.eerase(EErase::stream(stream())).unwrap().erased, 3);
+
+    let rule = RetentionRule::new("s").count(10).bytes(1_000);
+    client.eretain_set(rule.clone()).unwrap();
+    assert_eq!(client.eretain_list().unwrap()[0].rule, rule);
+    assert_eq!(client.etrim(ETrim::before(stream(), 2)).unwrap(), 2);
+    client.eretain_undo("s").unwrap();
+    assert_eq!(client.etrim(ETrim::before(stream(), 1)).unwrap(), 1);
+    assert_eq!(client.eretain_delete("s").unwrap_err().code(), Some(ErrorCode::NotFound));
+}

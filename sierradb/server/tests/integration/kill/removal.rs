@@ -1,0 +1,58 @@
+//! Erasure and retention in a cluster of real processes.
+
+use std::path::Path;
+
+use crate::kill::fleet::{READY, Unit, eventually, grown};
+use crate::kill::ordered::call;
+use crate::kill::raw::Reply;
+
+/// Whether any file in `path` contains `text`. A running server may delete files meanwhile.
+pub(super) fn holds(path: &Path, text: &str) -> bool {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|entry| holds(&entry.path(), text)),
+        Err(_) => std::fs::read(path).is_ok_and(|it| String::from_utf8_lossy(&it).contains(text)),
+    }
+}
+
+fn erase(unit: &Unit, request: &str, pending: i64) -> i64 {
+    let reply = || Some(call(unit, request)).filter(|it| it.number("pending") <= pending);
+    let reply = eventually(request, reply);
+    assert_eq!(reply.number("pending"), pending);
+    reply.number("erased")
+}
+
+#[test]
+fn a_node_that_was_down_erases_and_trims_without_being_asked() {
+    let [first, second, mut third] =
+        grown(&[("SIERRA_DEBUG_OP_LOG_BYTES", "1048576"), ("SIERRA_TRIM_GRACE_MS", "100")]);
+    // The first use of each feature needs all nodes.
+    call(&second, "EWRITE w EVENT trial E PAYLOAD trial");
+    assert_eq!(erase(&second, "EERASE STREAM trial", 0), 1);
+    assert_eq!(call(&third, "ETRIM trial BEFORE 1"), Reply::Number(1));
+
+    let write = |nth| {
+        let secret = format!("EVENT s-{nth} E TAG Lovelace PAYLOAD Lovelace METADATA Lovelace");
+        let reply = call(&third, &format!("EWRITE w {secret} EVENT s-{nth} E PAYLOAD Babbage"));
+        reply.list("events")[0].text("event_id")
+    };
+    let request = format!("EERASE {}", (0..8).map(write).collect::<Vec<_>>().join(" "));
+    call(&third, "EWRITE w EVENT sensor-1 E");
+    let traces = |unit: &Unit| ["Lovelace", "payload_xxh3"].map(|it| holds(&unit.dir(), it));
+    eventually("the content and its hash", || (traces(&third) == [true; 2]).then_some(()));
+    third.kill();
+
+    assert_eq!(erase(&second, &request, 1), 8);
+    assert_eq!([&first, &second].map(traces), [[false; 2]; 2]);
+    call(&second, "ERETAIN SET sensor- AGE 1");
+    let is_trimmed = |unit: &Unit| call(unit, "ESCAN sensor-1 - +").list("events").is_empty();
+    eventually("the trim", || is_trimmed(&first).then_some(()));
+
+    third.start().logs(READY);
+    eventually("the erasure", || (traces(&third) == [false; 2]).then_some(()));
+    assert_eq!(erase(&third, &request, 0), 8);
+    for unit in [&first, &second, &third] {
+        let scan = call(unit, "ESCAN s-3 - +");
+        assert_eq!([0, 1].map(|nth| scan.list("events")[nth].text("payload")), ["", "Babbage"]);
+        assert!(is_trimmed(unit) && holds(&unit.dir(), "Babbage"));
+    }
+}
