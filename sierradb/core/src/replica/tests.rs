@@ -14,6 +14,7 @@ use crate::{AppendError, Arrival, Database, DatabaseOptions, NewEvent, ReadRange
 
 mod aside;
 mod changes;
+mod erased;
 mod pages;
 mod seal;
 mod vote;

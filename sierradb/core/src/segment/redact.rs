@@ -160,3 +160,6 @@ pub(crate) fn filler_len(frame: &Frame) -> u64 {
         .map(|event| event.payload.len() as u64)
         .sum()
 }
+
+#[cfg(test)]
+mod tests;

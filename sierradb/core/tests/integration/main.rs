@@ -13,6 +13,7 @@ mod export;
 mod missing;
 mod model;
 mod notes;
+mod removal;
 mod rot;
 mod runs;
 mod scrub;

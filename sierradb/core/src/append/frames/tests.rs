@@ -36,7 +36,8 @@ fn push(outbox: &mut Outbox, index: u64, (byte, payload_len): (u8, u64), known_i
         fields: EntryFields::transaction(0, 1, index, 0),
         partition_key: Uuid::nil(),
         append_time_ns: 0,
-        body_len: Planned::body_len(&drafts),
+        body_len: Planned::body_len(&drafts, 0),
+        salt: None,
         events: smallvec![PlannedEvent {
             id_hash: 0,
             version: 0,

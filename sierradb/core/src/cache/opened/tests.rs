@@ -9,7 +9,9 @@ use super::*;
 use crate::base::event::{Direction, EventRecord, ReadRange};
 use crate::base::feed::Feed;
 use crate::cache::block_cache::{BlockCache, CacheOptions};
-use crate::cache::fetch::CachedFile;
+use crate::read::visibility::Visibility;
+use crate::segment::view::SegmentView;
+
 use crate::cache::testing::MemFile;
 use crate::index::lookup::{DataFile, Found, LiveSegment, SegmentSet, Segments, WantedPartition};
 use crate::index::memory::recent::RecentFrames;
@@ -61,8 +63,7 @@ fn segment_set(events: u64) -> (SegmentSet, Arc<MemFile>) {
     let frame = decode(Bytes::copy_from_slice(&bytes[start..]), FIRST_FRAME_OFFSET).unwrap();
     let raw = Arc::new(MemFile::new(bytes));
     let cache = Arc::new(BlockCache::new(CacheOptions::default()));
-    let data = CachedFile::new(raw.clone(), cache, u64::MAX);
-    let file = Arc::new(DataFile { number: 1, data, raw: raw.clone() });
+    let file = DataFile::new(1, SegmentView::new(raw.clone()), cache, u64::MAX);
     let mut live = LiveSegment::empty(file, SEED);
     live.take(&frame).unwrap();
     let feed = Arc::new(Feed::new(1));
@@ -75,15 +76,16 @@ fn segment_set(events: u64) -> (SegmentSet, Arc<MemFile>) {
 /// Reads a page; `stream` or all of the partition.
 fn page(segment_set: &SegmentSet, stream: Option<&[u8]>, range: ReadRange) -> Vec<EventRecord> {
     let mut found: Vec<EventRecord> = Vec::new();
+    let visibility = Visibility::POSITIONS;
     let partition = PartitionId::new(0);
     let runtime = Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
         let visited = match stream {
             Some(id) => {
                 let id = StreamId::new(std::str::from_utf8(id).unwrap()).unwrap();
-                visit_stream(segment_set, partition, &id, range, &mut found).await
+                visit_stream(segment_set, (partition, &id), range, &visibility, &mut found).await
             }
-            None => visit_partition(segment_set, partition, range, &mut found).await,
+            None => visit_partition(segment_set, partition, range, &visibility, &mut found).await,
         };
         assert_eq!(visited.unwrap().events, found.len());
     });
@@ -133,10 +135,12 @@ fn a_large_transaction_is_read_from_the_disk_once_however_many_pages_it_takes() 
 fn a_long_read_lets_others_run() {
     let (segment_set, _) = segment_set(EVENTS);
     let mut found: Vec<EventRecord> = Vec::new();
+    let visibility = Visibility::POSITIONS;
     let mut read = Box::pin(visit_partition(
         &segment_set,
         PartitionId::new(0),
         ReadRange::from(0, usize::MAX),
+        &visibility,
         &mut found,
     ));
     let mut turns = 1;

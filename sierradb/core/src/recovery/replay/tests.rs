@@ -83,8 +83,15 @@ fn the_newest_event_that_can_be_read_tells_the_time_of_a_checkpoint() {
     let events = events.map(|entry| log.push_entry(&entry));
     let last = log.push(b"no event", 1);
     let raw = file(log.bytes.clone());
-    let data = CachedFile::new(raw.clone(), Arc::new(BlockCache::new(CacheOptions::default())), 0);
-    let mut live = LiveSegment::empty(Arc::new(DataFile { number: 1, data, raw }), 7);
+    let mut live = LiveSegment::empty(
+        DataFile::new(
+            1,
+            SegmentView::new(raw),
+            Arc::new(BlockCache::new(CacheOptions::default())),
+            0,
+        ),
+        7,
+    );
     for frame in events.iter().chain([&last]) {
         live.take(frame).unwrap();
     }

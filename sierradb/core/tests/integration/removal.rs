@@ -1,0 +1,247 @@
+//! Erasure, trimming and compaction in the store of a single node.
+#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test fails by panicking")]
+
+mod world;
+
+use sierradb::removal::Removal;
+use sierradb::{AppendError, ReadError, ReadRange, Transaction};
+use sierradb_io::sim::{CrashKind, CrashPoint, Fault};
+use uuid::Uuid;
+
+use self::world::{GRACE, PARTITION, STREAMS, World, event, file, stream};
+
+fn simulated(seed: u64, test: impl AsyncFnOnce(World)) {
+    sierradb_io::sim::run(seed, |host| async move { test(World::new(host, seed).await).await });
+}
+
+fn single(id: u64, payload: &[u8]) -> Transaction {
+    Transaction::new(Uuid::nil(), PARTITION, [event(id, 0, payload)]).unwrap()
+}
+
+/// Fills two segments, and trims all streams but one for good.
+async fn trim_most(world: &mut World) {
+    world.fill(60).await;
+    world.remove(Removal::Trim, |it| it.stream_id != stream(0).as_bytes()).await;
+    world.pass_grace().await;
+}
+
+#[test]
+fn reads_equal_a_model_through_random_removals_and_restarts() {
+    for seed in 0..12 {
+        simulated(seed, async |mut world| {
+            world.db.set_salting(seed % 2 == 0);
+            world.fill(40).await;
+            for _ in 0..25 {
+                let (id, drawn) = (
+                    stream(world.prng.below(STREAMS)),
+                    world.prng.below(world.events.len() as u64),
+                );
+                match world.prng.below(8) {
+                    0 | 1 => {
+                        world
+                            .remove(Removal::Erase, |it| it.partition_sequence % 11 == drawn % 11)
+                            .await
+                    }
+                    2 | 3 => {
+                        world
+                            .remove(Removal::Trim, |it| {
+                                it.stream_id == id.as_bytes() && it.stream_version < drawn / 2
+                            })
+                            .await
+                    }
+                    4 => world.remove(Removal::Restore, |it| it.stream_id == id.as_bytes()).await,
+                    5 => world.pass_grace().await,
+                    6 => world.fill(8).await,
+                    _ => {
+                        world.host.power_loss();
+                        if drawn % 2 == 0 {
+                            world.host.remove_file(file("removals"));
+                        }
+                        world.restart().await;
+                    }
+                }
+                world.check_reads().await;
+            }
+            world.check_all().await;
+            world.close_and_verify().await;
+        });
+    }
+}
+
+/// Crashes at each disk operation of the background work that `begin` causes.
+fn crash_at_each_step(stride: usize, begin: impl AsyncFn(&mut World)) {
+    for operation in (1..).step_by(stride) {
+        let mut has_crashed = false;
+        simulated(1, async |mut world| {
+            begin(&mut world).await;
+            let kind = if operation % 3 == 0 { CrashKind::Kill } else { CrashKind::Power };
+            world.host.crash_at(CrashPoint::Completion(operation), kind);
+            has_crashed = world.host.until_crash(world.io.sleep(GRACE / 10)).await.is_none();
+            world.host.kill();
+            world.restart().await;
+            if has_crashed {
+                world.check_all().await;
+                world.close_and_verify().await;
+            }
+        });
+        if !has_crashed {
+            return assert!(operation > 20, "the work took only {operation} operations");
+        }
+    }
+}
+
+#[test]
+fn a_crash_during_a_redaction_loses_nothing_else_and_the_work_is_finished() {
+    crash_at_each_step(2, async |world| {
+        world.fill(30).await;
+        world.remove(Removal::Erase, |it| it.partition_sequence % 14 == 0).await;
+    });
+}
+
+#[test]
+fn a_crash_during_a_compaction_loses_nothing_else() {
+    crash_at_each_step(5, trim_most);
+}
+
+#[test]
+fn only_final_trims_are_compacted_and_a_jump_of_the_clock_makes_none_final() {
+    simulated(1, async |mut world| {
+        world.fill(60).await;
+        world.remove(Removal::Trim, |_| true).await;
+        world.idle().await;
+        assert_eq!(world.db.removal_stats().compacted_segments, 0);
+        let begun = world.io.clock().now();
+        world.host.clock_jump(30 * 86_400_000);
+        world.pass_grace().await;
+        assert!(world.io.clock().now().since(begun) >= GRACE);
+        world.idle().await;
+        assert_eq!(world.db.removal_stats().compacted_segments, world.db.stats().buckets[0].sealed);
+        assert!(world.host.durable_image(file("0000000001.seg")).unwrap().len() < 13_000);
+        world.remove(Removal::Restore, |_| true).await;
+        world.check_all().await;
+        let all = world
+            .db
+            .with_trimmed()
+            .read_partition(PARTITION, ReadRange::from(0, 1000))
+            .await
+            .unwrap()
+            .events;
+        assert_eq!((all.len(), all[0].is_erased()), (world.events.len(), true));
+    });
+}
+
+#[test]
+fn a_compacted_segment_can_be_erased_from_and_survives_the_loss_of_its_index_and_of_one_table() {
+    simulated(1, async |mut world| {
+        trim_most(&mut world).await;
+        world.idle().await;
+        let saved = world.db.removal_stats().saved_bytes;
+        assert!(saved > 0);
+        world.remove(Removal::Erase, |it| it.stream_version % 2 == 0).await;
+        world.check_all().await;
+        assert!(world.db.removal_stats().saved_bytes > saved);
+        world.close_and_verify().await;
+
+        let head = world.host.durable_image(file("0000000001.seg")).unwrap();
+        assert!(world.host.flip_bit(
+            file("0000000001.seg"),
+            u64::from_le_bytes(head[16..24].try_into().unwrap()),
+            1
+        ));
+        assert!(
+            world.host.remove_file(file("0000000001.idx"))
+                && world.host.remove_file(file("0000000002.idx"))
+        );
+        world.restart().await;
+        world.fill(5).await;
+        world.check_all().await;
+    });
+}
+
+#[test]
+fn a_retry_of_an_erased_append_does_not_confirm_a_guess() {
+    simulated(1, async |mut world| {
+        world.append(single(0, b"1984-02-29")).await;
+        assert!(world.events[0].record.extensions.is_empty(), "a reader sees no salt");
+        let guess = world.db.append_events(single(0, b"1990-01-01")).await;
+        assert!(matches!(guess, Err(AppendError::Duplicate { .. })));
+        world.remove(Removal::Erase, |_| true).await;
+        for _ in 0..2 {
+            for payload in [b"1984-02-29", b"1990-01-01"] {
+                assert!(world.db.append_events(single(0, payload)).await.unwrap().duplicate);
+            }
+            world.check_all().await;
+        }
+    });
+}
+
+#[test]
+fn only_content_of_one_to_three_bytes_without_salt_is_too_short() {
+    simulated(1, async |mut world| {
+        for (id, len) in (0..10).zip((0..5).cycle()) {
+            world.db.set_salting(id >= 5);
+            world.append(single(id, &b"abcd"[..len])).await;
+        }
+        world.remove(Removal::Erase, |_| true).await;
+        world.check_all().await;
+        let outlines =
+            world.db.outline_stream(PARTITION, &stream(0), ReadRange::from(0, 10)).await.unwrap();
+        assert_eq!(
+            outlines.iter().map(|it| it.content_bytes).collect::<Vec<_>>(),
+            [0, 1, 2, 3, 0, 0, 0, 0, 0, 0]
+        );
+        assert!(
+            outlines.iter().all(|it| it.has_tombstone && it.is_too_short == (it.content_bytes > 0))
+        );
+    });
+}
+
+#[test]
+fn a_corrupt_frame_or_a_segment_that_was_set_aside_keeps_the_node_pending() {
+    simulated(1, async |mut world| {
+        world.append(single(0, b"<secret 0> and more")).await;
+        world.fill(40).await;
+        world.host.make_dir(file("damaged"));
+        world.host.put_file(file("damaged/0000000001-4096.bin"), b"<secret 1>");
+        assert!(world.host.flip_bit(file("0000000001.seg"), 4096 + 70, 1));
+        world.remove(Removal::Erase, |_| true).await;
+        assert!(!world.is_redacted().await);
+        assert_eq!(world.words_on_disk(), [0], "the other events are redacted");
+        assert!(world.host.flip_bit(file("0000000001.seg"), 4096 + 70, 1));
+        assert!(world.is_redacted().await);
+        world.host.put_file(file("damaged/0000000001.seg"), b"<secret 1>");
+        assert!(!world.is_redacted().await);
+    });
+}
+
+#[test]
+fn content_stays_hidden_while_the_disk_is_too_full_to_redact_it() {
+    simulated(1, async |mut world| {
+        world.fill(10).await;
+        world.remove(Removal::Erase, |_| true).await;
+        world.host.inject(Fault::Fill { free_bytes: 0 });
+        assert!(!world.is_redacted().await);
+        world.check_reads().await;
+        world.host.inject(Fault::Free);
+        world.check_all().await;
+    });
+}
+
+#[test]
+fn reads_fail_if_a_note_is_corrupt_and_its_effect_was_not_saved() {
+    simulated(1, async |mut world| {
+        world.fill(3).await;
+        world.remove(Removal::Trim, |_| true).await;
+        world.fill(40).await;
+        world.close_and_verify().await;
+        let image = world.host.durable_image(file("0000000001.seg")).unwrap();
+        let note = image.windows(7).position(|it| it == b"trimmed").unwrap();
+        assert!(world.host.flip_bit(file("0000000001.seg"), note as u64, 1));
+        world.restart().await;
+        world.check_reads().await;
+        world.db.close().await;
+        assert!(world.host.remove_file(file("removals")));
+        world.restart().await;
+        assert!(matches!(world.db.load_stream(&stream(0)).await, Err(ReadError::Damaged { .. })));
+    });
+}

@@ -1,0 +1,282 @@
+//! A small database, and a model of which of its events are erased or trimmed.
+
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use sierradb::removal::{Removal, Targets};
+use sierradb::{
+    Database, DatabaseOptions, Direction, EventRecord, ExpectedVersion, Extension, Feature,
+    NewEvent, PartitionId, ReadRange, Search, Selector, StreamId, Transaction, VerifyOptions,
+    verify,
+};
+use sierradb_io::sim::SimHost;
+use sierradb_io::{Io, Prng};
+use uuid::Uuid;
+
+pub(super) const DIR: &str = "/data";
+pub(super) const PARTITION: PartitionId = PartitionId::new(0);
+pub(super) const GRACE: Duration = Duration::from_secs(20);
+pub(super) const STREAMS: u64 = 3;
+
+pub(super) fn file(name: &str) -> String {
+    format!("{DIR}/buckets/00000/{name}")
+}
+
+pub(super) fn stream(number: u64) -> StreamId {
+    StreamId::new(format!("customer-{number}")).unwrap()
+}
+
+fn word(sequence: u64) -> String {
+    format!("<secret {sequence}>")
+}
+
+#[derive(Clone)]
+pub(super) struct Expected {
+    pub(super) record: EventRecord,
+    pub(super) is_erased: bool,
+    pub(super) is_trimmed: bool,
+    pub(super) is_final: bool,
+}
+
+pub(super) struct World {
+    pub(super) host: SimHost,
+    pub(super) io: Io,
+    pub(super) db: Database,
+    pub(super) prng: Prng,
+    /// By sequence.
+    pub(super) events: Vec<Expected>,
+}
+
+async fn open(io: &Io) -> Database {
+    let options = DatabaseOptions {
+        partition_count: 1,
+        bucket_count: 1,
+        segment_size_bytes: 64 << 10,
+        cache_block_bytes: 4096,
+        min_free_bytes: 0,
+        ..DatabaseOptions::default()
+    };
+    Database::open_with(io.clone(), Path::new(DIR), options).await.unwrap()
+}
+
+impl World {
+    pub(super) async fn new(host: SimHost, seed: u64) -> Self {
+        let io = host.boot();
+        Self { db: open(&io).await, host, io, prng: Prng::new(seed), events: Vec::new() }
+    }
+
+    pub(super) async fn restart(&mut self) {
+        self.io = self.host.boot();
+        self.db = open(&self.io).await;
+    }
+
+    /// Appends transactions of up to three events, some with tags and some that need a mask.
+    pub(super) async fn fill(&mut self, transactions: u64) {
+        for _ in 0..transactions {
+            let first = self.events.len() as u64;
+            let events = (first..first + self.prng.between(1, 3)).map(|sequence| {
+                let mut noise = vec![0; usize::try_from(self.prng.between(600, 1800)).unwrap()];
+                if self.prng.chance(7, 8) {
+                    self.prng.fill(&mut noise);
+                }
+                let payload = [word(sequence).as_bytes(), &noise].concat();
+                NewEvent {
+                    metadata: word(sequence).into(),
+                    ..event(sequence, self.prng.below(STREAMS), &payload)
+                }
+            });
+            let mut transaction =
+                Transaction::new(Uuid::nil(), PARTITION, events.collect::<Vec<_>>()).unwrap();
+            let id = Extension::TransactionId(Uuid::from_u128(first.into()));
+            for extension in [Extension::Tag("vip".to_owned()), Extension::Tag(word(first)), id] {
+                if self.prng.chance(1, 2) {
+                    transaction = transaction.with_extension(0, &extension).unwrap();
+                }
+            }
+            self.append(transaction).await;
+        }
+    }
+
+    pub(super) async fn append(&mut self, transaction: Transaction) {
+        let first = self.db.append_events(transaction).await.unwrap().first_partition_sequence;
+        let stored =
+            self.db.read_partition(PARTITION, ReadRange::from(first, 10)).await.unwrap().events;
+        let expected =
+            |record| Expected { record, is_erased: false, is_trimmed: false, is_final: false };
+        self.events.extend(stored.into_iter().map(expected));
+    }
+
+    /// Commits a note for the events that `is_chosen` accepts, and updates the model.
+    pub(super) async fn remove(
+        &mut self,
+        kind: fn(Targets) -> Removal,
+        is_chosen: impl Fn(&EventRecord) -> bool,
+    ) {
+        let chosen: Vec<_> = self.events.iter_mut().filter(|it| is_chosen(&it.record)).collect();
+        let sequences = chosen.iter().map(|it| it.record.partition_sequence).collect();
+        let removal = kind(Targets { partition: PARTITION, sequences });
+        for event in chosen {
+            match removal {
+                Removal::Erase(_) => event.is_erased = true,
+                Removal::Trim(_) => event.is_trimmed = true,
+                Removal::Restore(_) | Removal::Elapsed { .. } => event.is_trimmed = event.is_final,
+            }
+        }
+        let feature =
+            if matches!(removal, Removal::Erase(_)) { Feature::Redaction } else { Feature::Trim };
+        self.db.require_features(feature.into()).await.unwrap();
+        self.db.record_feature(feature).await.unwrap();
+        self.db
+            .append_events(self.db.removal_note(0, &removal, Bytes::new(), ExpectedVersion::Any))
+            .await
+            .unwrap();
+    }
+
+    /// Acts as the leader until all trims are final.
+    pub(super) async fn pass_grace(&mut self) {
+        while self.db.removal_status(0).await.unwrap().undoable > 0 {
+            self.io.sleep(Duration::from_secs(1)).await;
+            if let Some(note) = self.db.due_grace_note(0, GRACE).await.unwrap() {
+                self.db.append_events(note).await.unwrap();
+            }
+        }
+        self.events.iter_mut().for_each(|it| it.is_final = it.is_trimmed);
+    }
+
+    pub(super) async fn is_redacted(&self) -> bool {
+        let notes = self.db.removal_status(0).await.unwrap().notes;
+        self.db.wait_until_redacted(0, notes, Duration::from_secs(10)).await
+    }
+
+    pub(super) async fn idle(&self) {
+        self.io.sleep(Duration::from_secs(6)).await;
+    }
+
+    /// The sequences whose words are durably stored in some file, without mask or compression.
+    pub(super) fn words_on_disk(&self) -> Vec<u64> {
+        let images =
+            self.host.files().into_iter().filter_map(|(path, _)| self.host.durable_image(path));
+        let text: String =
+            images.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).collect();
+        text.split("<secret ")
+            .skip(1)
+            .filter_map(|rest| rest.split_once('>')?.0.parse().ok())
+            .collect()
+    }
+
+    /// Waits for the redaction, and checks the reads and the files.
+    pub(super) async fn check_all(&mut self) {
+        self.check_reads().await;
+        assert!(self.is_redacted().await);
+        for sequence in self.words_on_disk() {
+            assert!(
+                !self.events[usize::try_from(sequence).unwrap()].is_erased,
+                "event {sequence} is on disk"
+            );
+        }
+        self.check_reads().await;
+        assert_eq!(self.db.damaged_places(), []);
+    }
+
+    pub(super) async fn close_and_verify(&self) {
+        self.idle().await;
+        self.db.close().await;
+        let report =
+            verify(&self.io, Path::new(DIR), VerifyOptions::default(), &mut |_| {}).await.unwrap();
+        assert!(report.findings.is_empty(), "{:?}", report.findings);
+    }
+
+    pub(super) async fn check_reads(&mut self) {
+        let count = self.events.len() as u64;
+        self.check_scan(None, ReadRange::from(0, usize::MAX)).await;
+        for number in (0..=STREAMS).cycle().take(12) {
+            let stream = (number < STREAMS).then(|| stream(number));
+            let len = if stream.is_some() { count / STREAMS } else { count };
+            let direction = *self.prng.pick(&[Direction::Forward, Direction::Backward]).unwrap();
+            let page = ReadRange::from(
+                self.prng.below(len),
+                *self.prng.pick(&[0, 1, 2, 5, 1000]).unwrap(),
+            );
+            let end = page.start + self.prng.below(len);
+            self.check_scan(stream.as_ref(), ReadRange { end, direction, ..page }).await;
+        }
+        let one = self.prng.pick(&self.events).unwrap();
+        let found = self.db.read_event(one.record.event_id).await.unwrap();
+        assert_same(found.as_slice(), [one].into_iter().filter(|it| !it.is_trimmed));
+        self.check_search().await;
+    }
+
+    async fn check_scan(&self, stream: Option<&StreamId>, range: ReadRange) {
+        let is_in_range = |it: &EventRecord| match stream {
+            Some(id) => {
+                it.stream_id == id.as_bytes()
+                    && (range.start..=range.end).contains(&it.stream_version)
+            }
+            None => (range.start..=range.end).contains(&it.partition_sequence),
+        };
+        let mut expected: Vec<_> =
+            self.events.iter().filter(|it| !it.is_trimmed && is_in_range(&it.record)).collect();
+        if range.direction == Direction::Backward {
+            expected.reverse();
+        }
+        let batch = match stream {
+            Some(id) => self.db.read_stream(PARTITION, id, range).await.unwrap(),
+            None => self.db.read_partition(PARTITION, range).await.unwrap(),
+        };
+        assert_eq!(batch.has_more, expected.len() > range.max_events, "{stream:?} {range:?}");
+        assert_same(&batch.events, expected.into_iter().take(range.max_events));
+        let mut cached: Vec<EventRecord> = Vec::new();
+        if let Some(sierradb::Immediate::Done(visited)) =
+            stream.map(|id| self.db.try_visit_stream(PARTITION, id, range, &mut cached))
+        {
+            assert!(
+                (cached, visited.has_more) == (batch.events, batch.has_more),
+                "{stream:?} {range:?}"
+            );
+        }
+    }
+
+    async fn check_search(&self) {
+        let (search, mut found, mut next, mut trimmed) =
+            (Search::new(Selector::new().tag("vip")), Vec::new(), 0, 0);
+        while next < self.events.len() as u64 {
+            let page = self.db.search(PARTITION, &search, ReadRange::from(next, 7)).await.unwrap();
+            assert!(page.next > next);
+            (next, trimmed) = (page.next, trimmed + page.trimmed);
+            found.extend(page.events);
+        }
+        assert_eq!(trimmed, self.events.iter().filter(|it| it.is_trimmed).count() as u64);
+        let readable = self.events.iter().filter(|it| !it.is_trimmed && !it.is_erased);
+        assert_same(&found, readable.filter(|it| it.record.tags().any(|tag| tag == b"vip")));
+    }
+}
+
+pub(super) fn event(id: u64, stream_number: u64, payload: &[u8]) -> NewEvent {
+    NewEvent {
+        event_id: Uuid::from_u128(id.into()),
+        stream_id: stream(stream_number),
+        stream_version: ExpectedVersion::Any,
+        event_name: "Moved".to_owned(),
+        timestamp: 1,
+        payload: payload.to_vec(),
+        metadata: Vec::new(),
+    }
+}
+
+fn assert_same<'a>(found: &[EventRecord], expected: impl Iterator<Item = &'a Expected> + Clone) {
+    let positions: Vec<_> =
+        found.iter().map(|it| (it.partition_sequence, it.is_erased())).collect();
+    assert_eq!(
+        positions,
+        expected.clone().map(|it| (it.record.partition_sequence, it.is_erased)).collect::<Vec<_>>()
+    );
+    for (found, expected) in found.iter().zip(expected) {
+        let mut record = expected.record.clone();
+        if expected.is_erased {
+            (record.payload, record.metadata, record.extensions) =
+                (Bytes::new(), Bytes::new(), found.extensions.clone());
+        }
+        assert!(*found == record, "event {} has changed", record.partition_sequence);
+    }
+}
