@@ -131,10 +131,8 @@ impl Mender {
             return Ok(None);
         }
         self.file.data.invalidate(); // what was read of it before may be damaged yet
-        let sealed = bucket.segment_set.read().sealed.clone();
-        let sealed = sealed.iter().find(|it| it.file.number == self.file.number);
         let was_hopeless = bucket.segment_set.repairs.revive(self.file.number);
-        if was_hopeless || sealed.is_some_and(|it| it.index.footer().segment_digest == NO_DIGEST) {
+        if was_hopeless || self.is_index_suspect() {
             bucket.rebuild_index(self.file.number).await;
         }
         bucket.segment_set.damages.mended(self.file.number);
@@ -162,6 +160,16 @@ impl Mender {
         self.segment = self.whole;
         self.pending.clear();
         Err(MendError::Misfit { segment: self.file.number, index: entry.index })
+    }
+
+    /// Whether the index file may have been built around corrupt frames. A seal that is still running may have read them
+    /// before their repair. The same task seals and rebuilds, so a rebuild follows that seal, or does nothing if there is none.
+    fn is_index_suspect(&self) -> bool {
+        let (segments, number) = (self.log.shared.bucket.segment_set.read(), self.file.number);
+        match segments.sealed.iter().find(|it| it.file.number == number) {
+            Some(sealed) => sealed.index.footer().segment_digest == NO_DIGEST,
+            None => segments.live.iter().any(|it| it.file.number == number && it.is_rolled),
+        }
     }
 
     /// Whether the frame at `start` of those that wait is the one that was at `offset`: its old header says so, or else the

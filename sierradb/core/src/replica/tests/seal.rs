@@ -1,6 +1,7 @@
 //! Sealing a segment in which an entry cannot be read.
 
-use sierradb_io::sim::{Fault, SimHost};
+use sierradb_io::DiskOp;
+use sierradb_io::sim::{Fault, OpFault, SimHost, Target};
 
 use super::*;
 
@@ -13,6 +14,34 @@ fn a_segment_is_sealed_once_its_damaged_entry_is_written_again() {
 fn a_seal_that_meets_an_unreadable_page_has_it_written_again() {
     sealed_after(&[3, 4, 5], |host, path, offset| {
         host.inject(Fault::LatentSector { path: path.into(), offset })
+    });
+}
+
+#[test]
+fn an_entry_that_is_repaired_during_a_seal_gets_a_complete_index() {
+    simulated(async |host| {
+        let io = host.boot();
+        let (database, log) = open(&io, 1).await;
+        log.lead(2);
+        let entries = planned(&io, &database, &log, &(1..=10).collect::<Vec<u32>>());
+        store(&log, Order { ticket: 1, entries: entries.clone(), ..Order::default() }).await;
+        let path = format!("{DIR}/buckets/00000/0000000001.seg");
+        assert!(host.flip_bit(&path, 4096 + entries[0].stored_len() + 200, 3));
+        let target = Target::Suffix(".idx.tmp".to_owned());
+        let fault = OpFault::Stall(Duration::from_secs(1));
+        host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault });
+        log.commit(11);
+
+        let mut mender = log.damaged().await;
+        assert_eq!(mender.next().await.unwrap(), Some(3));
+        mender.write(&entries[1]).await.unwrap();
+        assert_eq!(host.mark_hits("segment.sealed"), 0);
+        assert_eq!(mender.next().await.unwrap(), None);
+        database.close().await;
+        assert_eq!(host.mark_hits("segment.sealed_around_damage"), 1);
+        let report = verify(&io, Path::new(DIR), VerifyOptions::default(), &mut |_| {}).await;
+        let report = report.unwrap();
+        assert_eq!(report.soundness, Soundness::Sound, "{report:?}");
     });
 }
 
