@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use futures_util::future::{join4, select_all};
 use sierradb::PartitionId;
 use sierradb::replica::Fingerprint;
-use sierradb_io::{Mono, NodeId, mutant, site};
+use sierradb_io::{Io, Mono, NodeId, mutant, site};
 
 use super::compare::{Comparison, Fingerprints, Pair};
 use crate::limits::{
@@ -330,20 +330,38 @@ impl Shared {
         if authority == Authority::Majority {
             self.io.timeout(CALL_TIMEOUT, handle.committed()).await.filter(|is_known| *is_known)?;
         }
-        let status = handle.status();
-        let (term, leads) = (status.leadership.term, status.leadership.leader == handle.id);
-        let has_authority = match authority {
-            Authority::Leader { term: asked } => leads && term == asked,
-            Authority::Majority => leads && status.planning.is_some(),
-            Authority::Committed => count == 1 && first <= status.applied,
+        let status = || {
+            let status = handle.status();
+            let leads = status.leadership.leader == handle.id;
+            let has_authority = match authority {
+                Authority::Leader { term } => leads && status.leadership.term == term,
+                Authority::Majority => leads && status.planning.is_some(),
+                Authority::Committed => count == 1 && first <= status.applied,
+            };
+            (has_authority && status.takes_part).then_some(status)
         };
-        if !has_authority || !status.takes_part {
-            return None;
+        sample_when_durable(&self.io, &handle.log, (first, count), status).await
+    }
+}
+
+/// Samples a log, unless `status` returns `None`. A leader sends entries before they are durable, but only durable entries have
+/// fingerprints. This waits for entry `first`, because a replica that gets no fingerprint follows the leader unchecked.
+/// [`Shared::serve`] limits the wait.
+async fn sample_when_durable(
+    io: &Io,
+    log: &impl Fingerprints,
+    (first, count): (u64, usize),
+    status: impl Fn() -> Option<Status>,
+) -> Option<LogSample> {
+    loop {
+        let Status { leadership, applied, last_index, .. } = status()?;
+        let entries = if count == 0 { Vec::new() } else { log.read(first, count).await };
+        let may_be_in_flight = count > 0 && (applied + 1..=last_index).contains(&first);
+        if !entries.is_empty() || !may_be_in_flight {
+            let entries = entries.into_iter().map(|it| (it.term, it.content, it.chain)).collect();
+            return Some(LogSample { term: leadership.term, last_index, entries });
         }
-        let entries =
-            if count == 0 { Vec::new() } else { handle.log.fingerprints(first, count).await };
-        let entries = entries.into_iter().map(|it| (it.term, it.content, it.chain)).collect();
-        Some(LogSample { term, last_index: status.last_index, entries })
+        io.sleep(LEADER_WAIT / 10).await;
     }
 }
 
@@ -370,4 +388,36 @@ pub(super) fn answer(
         node.calls.answer(peer, number, Content::Repair(RepairCall::Sampled(sample)));
     };
     shared.serve("sample", peer, body);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A log in which only entry 5 can be read, once it is durable.
+    struct SlowLog {
+        io: Io,
+        durable_at: Mono,
+    }
+
+    impl Fingerprints for SlowLog {
+        async fn read(&self, first: u64, _: usize) -> Vec<Fingerprint> {
+            let is_readable = first == 5 && self.io.clock().now() >= self.durable_at;
+            Vec::from_iter(is_readable.then_some(Fingerprint { term: 1, content: 2, chain: 3 }))
+        }
+    }
+
+    #[test]
+    fn a_sample_waits_only_for_an_entry_that_is_being_written() {
+        sierradb_io::sim::run(1, |host| async move {
+            let io = host.boot();
+            let log = SlowLog { io: io.clone(), durable_at: io.clock().now() + LEADER_WAIT };
+            let status = || Some(Status { applied: 4, last_index: 5, ..Status::default() });
+            for (index, expected) in [(4, vec![]), (6, vec![]), (5, vec![(1, 2, 3)])] {
+                let sample = sample_when_durable(&io, &log, (index, 1), status);
+                let sample = io.timeout(CALL_TIMEOUT, sample).await.flatten().unwrap();
+                assert_eq!(sample.entries, expected, "entry {index}");
+            }
+        });
+    }
 }
