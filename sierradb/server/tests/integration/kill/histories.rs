@@ -36,6 +36,7 @@ impl Node {
         let kept = Arc::clone(&log);
         std::thread::spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
+                println!("node {number}: {line}"); // shown if the test fails
                 *kept.lock().unwrap() += &(line + "\n");
             }
         });
@@ -99,6 +100,22 @@ impl Node {
             let status = self.call(&["ECLUSTER", "STATUS"]);
             (["voters", "moving", "quarantined"].map(|it| status.number(it)) == [3, 0, 0])
                 .then_some(())
+        });
+    }
+
+    fn term(&self, bucket: usize) -> i64 {
+        eventually("the bucket has a leader", || {
+            let Reply::List(buckets) = self.call(&["ECLUSTER", "PARTITIONS"]) else { return None };
+            let Reply::Number(term) = buckets[bucket].get("term") else { return None };
+            Some(*term)
+        })
+    }
+
+    fn transfer(&self, bucket: usize, node: usize) {
+        eventually("the leadership is transferred", || {
+            let reply =
+                self.call(&["ECLUSTER", "TRANSFER", &bucket.to_string(), &node.to_string()]);
+            (!matches!(reply, Reply::Error(_))).then_some(())
         });
     }
 
@@ -265,7 +282,9 @@ fn a_replica_with_another_history_is_not_served_and_is_set_aside() {
     // Two nodes commit events. Then one of them gets its earlier logs back, and goes on with the third.
     copy(&site.dir(1), &site.dir(3));
     let (first, second) = (Node::start(&site, 0, &[FIRST]), Node::start(&site, 1, &[]));
-    let ids = [0, 1, 1, 1].map(|bucket| first.append(bucket, "forgotten"));
+    let ids = [0, 1, 1, 1, 1, 1, 1].map(|bucket| first.append(bucket, "forgotten"));
+    // The handover at shutdown begins another term, or two if its election fails.
+    let max_terms = [0, 1].map(|bucket| first.term(bucket) + 2);
     assert_eq!([first.stop(), second.stop()], [0, 0]);
     std::fs::remove_dir_all(site.dir(1).join("buckets")).unwrap();
     std::fs::remove_file(site.dir(1).join("ends")).unwrap();
@@ -273,6 +292,12 @@ fn a_replica_with_another_history_is_not_served_and_is_set_aside() {
     let [second, third] = [1, 2].map(|number| Node::start(&site, number, &[]));
     // In bucket 0 the same sequence has another event now. In bucket 1 the first node has committed more than the leader.
     second.append(0, "other");
+    // The majority needs later terms. Otherwise the first node could win an election with its history when it returns.
+    for (bucket, max_term) in max_terms.into_iter().enumerate() {
+        for node in [1, 2].into_iter().cycle().take_while(|_| second.term(bucket) <= max_term) {
+            second.transfer(bucket, node);
+        }
+    }
     let (expected, _) = third.read_after("0");
     assert_eq!(expected, ["common", "other"]);
     copy(&site.dir(0), &site.dir(4));
@@ -299,10 +324,7 @@ fn a_replica_with_another_history_is_not_served_and_is_set_aside() {
     });
 
     // The scrub finds a difference that arises while the leader stays.
-    let is_done = |reply| (!matches!(reply, Reply::Error(_))).then_some(());
-    eventually("the second node leads", || {
-        is_done(second.call(&["ECLUSTER", "TRANSFER", "0", "1"]))
-    });
+    second.transfer(0, 1);
     second.append(0, "last");
     let (expected, _) = first.read_after("0");
     assert_eq!(third.read_after("0").0, expected);
