@@ -10,7 +10,6 @@ use sierradb_io::{File, Io, Prng};
 use super::*;
 use crate::base::feed::Feed;
 use crate::base::hash::{event_id_hash, stream_hash};
-use crate::cache::fetch::CachedFile;
 use crate::cache::testing::{MemDisk, MemFile};
 use crate::index::file::entries::StreamEntry;
 use crate::index::file::footer::Format;
@@ -21,6 +20,7 @@ use crate::index::lookup::sources::{Index, Sealed, Source};
 use crate::index::lookup::{DataFile, SealedSegment, SegmentSet, Segments};
 use crate::index::memory::recent::RecentFrames;
 use crate::index::testing::{SEED, Sample, Shape, cache, now, open};
+use crate::segment::view::SegmentView;
 
 const SMALL: Shape = Shape { frames: 100, partitions: 3, streams: 40, events_per_frame: 3 };
 const ALL: Span = Span { first: 1, last: 4 };
@@ -47,8 +47,7 @@ fn segments(seed: u64, count: u64, shape: Shape) -> (Vec<Sample>, Sealed) {
             _ => {}
         }
         let raw = Arc::new(MemFile::new(Vec::new()));
-        let file =
-            Arc::new(DataFile { number, data: CachedFile::new(raw.clone(), cache(0), 0), raw });
+        let file = DataFile::new(number, SegmentView::new(raw), cache(0), 0);
         let index = open(sample.build(), None).1.unwrap();
         (sample, Arc::new(SealedSegment { file, index }))
     });
