@@ -27,6 +27,7 @@ use crate::base::lines;
 use crate::base::stats::ScrubStats;
 use crate::bucket::open_buckets::OpenBuckets;
 use crate::bucket::running::Bucket;
+use crate::bucket::seal::NO_DIGEST;
 use crate::index::file::page::PAGE_LEN;
 use crate::index::file::pages::IndexError;
 use crate::index::lookup::sources::Index;
@@ -249,6 +250,9 @@ impl Scrub {
             self.io.mark(site!("scrub.damage_found"));
             bucket.segment_set.damages.remind(file.number, offset);
             bucket.segment_set.note_damage(file.number, offset, &cause);
+        } else if sealed.as_ref().is_some_and(|it| it.index.footer().segment_digest == NO_DIGEST) {
+            // It was sealed around corruption that is gone, and a shutdown has prevented the rebuild of its index.
+            bucket.rebuild_index(file.number).await;
         }
         if let Some(sealed) = sealed
             && let Err(error) =
