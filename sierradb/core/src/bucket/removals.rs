@@ -9,14 +9,14 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use sierradb_protocol::PartitionId;
+use sierradb_protocol::{PartitionId, StreamId};
 use tokio::task::yield_now;
 
 use super::running::Bucket;
 use crate::base::error::ReadError;
 use crate::base::event::{EventRecord, ReadRange};
 use crate::base::limits::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES};
-use crate::base::note::NoteStream;
+use crate::base::note::{self, NoteStream};
 use crate::read::scan::visit_stream;
 use crate::read::visibility::{Showing, Visibility};
 use crate::segment::frame::{self, Frame};
@@ -77,10 +77,26 @@ impl Bucket {
         Ok(())
     }
 
+    /// Returns the number of notes. Their key identifies the stream without a frame, so a corrupt old note does not matter.
+    async fn count_notes(&self, hidden: u16, stream_id: &StreamId) -> Result<u64, ReadError> {
+        let sealed = {
+            let segments = self.segment_set.read();
+            if let Some(head) = segments.live_head(hidden, stream_id) {
+                return Ok(head.next_version);
+            }
+            segments.sealed.clone()
+        };
+        let wanted = self.segment_set.wanted(hidden, stream_id, note::key_of(self.id));
+        Ok(self
+            .segment_set
+            .sealed_head(&sealed, &wanted)
+            .await?
+            .map_or(0, |head| head.next_version))
+    }
+
     async fn load_notes(&self, hidden: PartitionId) -> Result<(), ReadError> {
         let stream_id = NoteStream::Removals.id();
-        let end =
-            self.segment_set.end_of_stream(hidden.get(), &stream_id, false).await?.next_version;
+        let end = self.count_notes(hidden.get(), &stream_id).await?;
         loop {
             let next = self.removals.state().notes;
             if next >= end {

@@ -161,7 +161,7 @@ fn put_event(event: &NewEventRef<'_>, salt: Option<Salt>, out: &mut Vec<u8>) {
     fields.put_u16_le(u16::try_from(event.extensions.len() + salt_len).expect(limit));
     fields.put_u8(u8::try_from(event.stream_id.len()).expect(limit));
     fields.put_u8(u8::try_from(event.name.len()).expect(limit));
-    fields.put_u16_le(event.flags.0 & !EventFlags::SALTED.0 | salted);
+    fields.put_u16_le(event.flags.0 | salted);
     out.extend_from_slice(&header);
     for part in [event.stream_id, event.name, event.extensions] {
         out.extend_from_slice(part);
