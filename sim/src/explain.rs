@@ -52,6 +52,7 @@ fn checkers(role: &Role) -> &'static [&'static str] {
         Role::Monitor(_) => &["monitor"],
         Role::Find(_) => &["find", "filter", "conditions", "keys"],
         Role::Groups(_) => &["group"],
+        Role::Forget(_) => &["erased", "trimmed", "retention"],
         Role::Sharing(_) => &["sharing"],
         Role::Order(_) => &["order", "notes"],
     }

@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::oracle::removals::REMOVABLE;
+
 /// A stream: its partition and its id.
 pub type StreamKey = (u16, String);
 
@@ -91,6 +93,43 @@ pub struct Seen {
     pub payload: Bytes,
     /// Tags, in the order in which the reader saw them.
     pub tags: Vec<Bytes>,
+    /// Whether the reader saw it as erased, or found it redacted on a disk.
+    pub is_erased: bool,
+}
+
+impl Seen {
+    /// Its partition and its sequence.
+    #[must_use]
+    pub fn position(&self) -> (u16, u64) {
+        (self.partition, self.sequence)
+    }
+
+    /// Whether its stream may be erased or trimmed.
+    #[must_use]
+    pub fn is_removable(&self) -> bool {
+        self.stream.starts_with(REMOVABLE.as_bytes())
+    }
+
+    /// The same event without its content.
+    #[must_use]
+    pub fn erased(self) -> Self {
+        Self {
+            metadata: Bytes::new(),
+            payload: Bytes::new(),
+            tags: Vec::new(),
+            is_erased: true,
+            ..self
+        }
+    }
+
+    /// Whether two copies of an event are equal, except that one of them may be redacted.
+    #[must_use]
+    pub fn is_copy_of(&self, other: &Self) -> bool {
+        self == other
+            || (self.is_removable()
+                && self.is_erased != other.is_erased
+                && self.clone().erased() == other.clone().erased())
+    }
 }
 
 /// The answer to a successful append.

@@ -30,7 +30,7 @@ const fn members(name: &'static str, seeds: u64) -> MustHit {
 }
 
 /// Marks of all lanes.
-pub const MUST_HIT: [MustHit; 60] = [
+pub const MUST_HIT: [MustHit; 64] = [
     disk("append.cold_read", 50),
     disk("append.group_commit", 200),
     disk("append.refused_full", 2_000),
@@ -76,12 +76,16 @@ pub const MUST_HIT: [MustHit; 60] = [
     everything("append.group_commit", 1_000),
     everything("appends.exhausted", 400),
     everything("checkpoint.extended", 50),
+    everything("compaction.done", 200),
     everything("feature.enabling", 50),
     everything("order.second_round", 100),
     everything("order.tick", 50),
     everything("recovery.checkpoint_used", 50),
     everything("recovery.damage", 500),
     everything("recovery.torn_tail_zeroed", 100),
+    everything("redaction.done", 50),
+    everything("redaction.finished_at_startup", 300),
+    everything("redaction.in_compacted", 500),
     everything("segment.roll", 100),
     everything("segment.sealed", 100),
     everything("segment.sealed_around_damage", 1_000),

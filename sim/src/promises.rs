@@ -28,10 +28,10 @@ const fn promise(
 }
 
 /// All of them.
-pub const PROMISES: [Promise; 36] = [
+pub const PROMISES: [Promise; 39] = [
     promise(
         "P1",
-        "An acknowledged append is never lost, moved or changed",
+        "An acknowledged append is never lost, moved or changed, unless a request erases or trims it",
         &["acked", "ghost-local", "ghost-quorum"],
         "K W N D E F S Z C",
         &[Everything, Disk, Replica],
@@ -136,7 +136,7 @@ pub const PROMISES: [Promise; 36] = [
     ),
     promise(
         "P16",
-        "The logs of all replicas become identical",
+        "The logs of all replicas become identical, except for the content of erased and finally trimmed events",
         &["segments-equal"],
         "all",
         &[Everything, Replica],
@@ -278,6 +278,27 @@ pub const PROMISES: [Promise; 36] = [
         "P36",
         "No acknowledged change of the shared users is lost or overwritten, all nodes end up with the same users, and a joined or restored node has them before its first reply",
         &["sharing"],
+        "all",
+        &[Everything],
+    ),
+    promise(
+        "P37",
+        "No read returns erased content after the reply, no file of a node holds it once no node is pending, no mirror holds it after its next run, and nothing else is erased",
+        &["erased"],
+        "all",
+        &[Everything],
+    ),
+    promise(
+        "P38",
+        "Reads skip and count exactly the trimmed events, an undo restores them until the grace period ends, and compaction loses no other content",
+        &["trimmed"],
+        "all",
+        &[Everything],
+    ),
+    promise(
+        "P39",
+        "A retention rule trims only events that exceed its limits, by append time and the clocks of a majority, and none that a consumer group still needs",
+        &["retention", "group"],
         "all",
         &[Everything],
     ),

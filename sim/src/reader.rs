@@ -3,6 +3,11 @@
 //! It shares no code with the store, so that an error in the store's own decoder cannot hide itself. It reads one
 //! frame after the other from an image and stops at the first bytes that are not the next frame; what the end
 //! means (clean, torn, damaged) is not its business.
+//!
+//! It expands a [`compacted`] segment in memory, and completes a half-overwritten frame from the redaction journal.
+
+pub mod compacted;
+mod journal;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -72,6 +77,8 @@ pub enum End {
     Nothing,
     /// A frame or segment header whose own checksum holds, but which cannot stand here.
     Wrong(String),
+    /// A frame with a malformed salt, or with a redacted event that is not just filler.
+    Redaction(String),
 }
 
 /// How far a log was read.
@@ -87,11 +94,59 @@ pub struct LogReader {
     partitions: u64,
     /// The last one that was read.
     change: Option<Arc<Change>>,
+    /// The plain bytes of `segment`, if it is compacted.
+    expanded: Option<Bytes>,
 }
 
 const HEADER_LEN: u64 = 4_096;
 const FRAME_HEADER_LEN: usize = 64;
 const SLOT_LEN: usize = 4_096;
+
+/// Flags of an event.
+const REDACTED: u16 = 4;
+const COMPACTED: u16 = 8;
+const SALTED: u16 = 16;
+
+/// Types of extensions.
+const TAG: u16 = 1;
+const TRANSACTION_ID: u16 = 0x12;
+const SALT: u16 = 0x13;
+
+/// The number of bytes that restore the checksum of a redacted frame.
+const FIX_LEN: usize = 4;
+
+fn size(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
+}
+
+/// Takes a number off the front of `rest`, in groups of seven bits with the lowest first.
+pub fn varint(rest: &mut &[u8]) -> Option<u64> {
+    let bytes = rest.split_off(..=rest.iter().position(|byte| *byte < 0x80)?)?;
+    Some(bytes.iter().rev().fold(0, |value, byte| (value << 7) | u64::from(byte & 0x7f)))
+}
+
+fn whole_file(image: &impl Image, name: &str) -> Option<Vec<u8>> {
+    let mut bytes = vec![0; size(image.read(name, 0, &mut [])?)];
+    image.read(name, 0, &mut bytes).map(|_| bytes)
+}
+
+/// The bytes between a magic and a valid checksum.
+fn unwrap_file<'a>(magic: &[u8], file: &'a [u8]) -> Option<&'a [u8]> {
+    let (covered, checksum) = file.split_last_chunk()?;
+    covered.strip_prefix(magic).filter(|_| crc32c::crc32c(covered) == u32::from_le_bytes(*checksum))
+}
+
+/// Reads from a segment file, or from its `expanded` bytes.
+fn read(
+    image: &impl Image,
+    (file, expanded): (&str, Option<&Bytes>),
+    offset: u64,
+    buf: &mut [u8],
+) -> Option<u64> {
+    let Some(bytes) = expanded else { return image.read(file, offset, buf) };
+    buf.copy_from_slice(bytes.get(size(offset)..size(offset) + buf.len())?);
+    Some(bytes.len() as u64)
+}
 
 fn le<const N: usize>(bytes: &[u8], at: usize) -> u64 {
     let field = bytes.get(at..at + N).unwrap_or_default();
@@ -122,6 +177,7 @@ impl LogReader {
             chain: 0,
             partitions: 0,
             change: None,
+            expanded: None,
         }
     }
 
@@ -177,6 +233,14 @@ impl LogReader {
                 if entered.is_err() {
                     *self = before;
                 }
+                // The next segment does not follow if this one was compacted while it was being read.
+                if matches!(entered, Err(End::Wrong(_)))
+                    && self.expanded.is_none()
+                    && let Some(expanded) = compacted::read(image, self.segment)
+                {
+                    self.expanded = Some(expanded);
+                    return self.frame(image);
+                }
                 entered
             }
             other => other,
@@ -187,6 +251,9 @@ impl LogReader {
     fn enter(&mut self, image: &impl Image, number: u64) -> Result<(), End> {
         let mut header = [0; 64];
         let len = image.read(&segment_name(number), 0, &mut header).ok_or(End::Nothing)?;
+        let expanded =
+            header.starts_with(compacted::MAGIC).then(|| compacted::read(image, number)).flatten();
+        header = expanded.as_ref().and_then(|it| it.first_chunk().copied()).unwrap_or(header);
         if len < HEADER_LEN || le32(&header, 60) != crc(&header, 0, 60) {
             return Err(End::Nothing);
         }
@@ -201,13 +268,15 @@ impl LogReader {
             return wrong("it does not continue the previous segment");
         }
         (self.segment, self.offset, self.partitions) = (number, HEADER_LEN, le::<4>(&header, 56));
+        self.expanded = expanded;
         Ok(())
     }
 
     fn frame(&mut self, image: &impl Image) -> Result<StoredFrame, End> {
         let mut header = [0; FRAME_HEADER_LEN];
-        let file = segment_name(self.segment);
-        let file_len = image.read(&file, self.offset, &mut header).ok_or(End::Nothing)?;
+        let name = segment_name(self.segment);
+        let file = (name.as_str(), self.expanded.as_ref());
+        let file_len = read(image, file, self.offset, &mut header).ok_or(End::Nothing)?;
         if header.get(..4) != Some(b"SFR1") || le32(&header, 4) != crc(&header, 8, 64) {
             return Err(End::Nothing);
         }
@@ -218,13 +287,9 @@ impl LogReader {
             return Err(End::Nothing);
         }
         let mut body = vec![0; usize::try_from(padded).unwrap_or_default()];
-        image.read(&file, self.offset + 64, &mut body);
-        let pad = body.split_off(usize::try_from(body_len).unwrap_or_default());
-        unmask(&mut body, header[61]);
-        if crc(&body, 0, body.len()) != le32(&header, 8) || !is_pad(&pad) {
-            return Err(End::Nothing);
-        }
-        let body = Bytes::from(body);
+        read(image, file, self.offset + 64, &mut body);
+        let body =
+            verified_body(image, (self.segment, self.offset), &header, body).ok_or(End::Nothing)?;
         let (index, term) = (le::<8>(&header, 40), le::<8>(&header, 48));
         if le32(&header, 16) != self.chain || index != self.next_index || term < self.term {
             let detail =
@@ -248,6 +313,32 @@ impl LogReader {
         self.chain = le32(&header, 4);
         Ok(frame)
     }
+}
+
+/// Unmasks and checks the stored body and pad of the frame at this segment and offset.
+fn verified_body(
+    image: &impl Image,
+    place: (u64, u64),
+    header: &[u8; FRAME_HEADER_LEN],
+    mut body: Vec<u8>,
+) -> Option<Bytes> {
+    let len = size(le::<4>(header, 12));
+    body.get(len..).filter(|pad| is_pad(pad))?;
+    body.truncate(len);
+    unmask(&mut body, header[61]);
+    if crc(&body, 0, len) != le32(header, 8) {
+        unmask(&mut body, header[61]);
+        journal::complete(image, place, &mut body)?;
+        unmask(&mut body, header[61]);
+        (crc(&body, 0, len) == le32(header, 8)).then_some(())?;
+    }
+    Some(body.into())
+}
+
+/// The events of the `stored` frame at this segment and offset, if its body is valid. Its header is not checked.
+pub fn events_at(image: &impl Image, place: (u64, u64), stored: &[u8]) -> Option<Vec<Seen>> {
+    let (header, body) = stored.split_first_chunk()?;
+    events(header, &verified_body(image, place, header, body.to_vec())?).ok()
 }
 
 /// Checksum of the header of the frame that begins at `offset`, if one does.
@@ -305,7 +396,8 @@ fn is_pad(pad: &[u8]) -> bool {
     pad.iter().all(|byte| usize::from(*byte) == pad.len())
 }
 
-fn unmask(body: &mut [u8], mask: u8) {
+/// Applies or removes a mask.
+pub fn unmask(body: &mut [u8], mask: u8) {
     if !(1..=7).contains(&mask) {
         return;
     }
@@ -326,15 +418,42 @@ fn take(left: &mut Bytes, len: usize) -> Option<Bytes> {
     (len <= left.len()).then(|| left.split_to(len))
 }
 
-/// The values of the extensions of type 1.
-fn tags(mut extensions: Bytes) -> Option<Vec<Bytes>> {
-    let mut tags = Vec::new();
+/// The types and values of extensions.
+fn entries(mut extensions: Bytes) -> Option<Vec<(u16, Bytes)>> {
+    let mut entries = Vec::new();
     while !extensions.is_empty() {
         let head = take(&mut extensions, 4)?;
-        let value = take(&mut extensions, le16(&head, 2).into())?;
-        tags.extend((le16(&head, 0) == 1).then_some(value));
+        entries.push((le16(&head, 0), take(&mut extensions, le16(&head, 2).into())?));
     }
-    Some(tags)
+    Some(entries)
+}
+
+/// Checks the salt and the filler of an event, and drops the filler. `has_fix` says whether the frame has had a place for its
+/// fix bytes: the salt, or else the end of the first redacted event.
+fn without_filler(
+    event: Seen,
+    flags: u16,
+    extensions: &[(u16, Bytes)],
+    has_fix: &mut bool,
+) -> Result<Seen, End> {
+    let mut is_valid = flags & (REDACTED | COMPACTED) != COMPACTED;
+    if flags & SALTED != 0 {
+        is_valid &= !std::mem::replace(has_fix, true)
+            && extensions.last().is_some_and(|(kind, salt)| (*kind, salt.len()) == (SALT, FIX_LEN));
+    }
+    if event.is_erased {
+        let fix_len = if std::mem::replace(has_fix, true) { 0 } else { FIX_LEN };
+        is_valid &= event.metadata.is_empty()
+            && extensions.iter().all(|it| matches!(it.0, TRANSACTION_ID | SALT))
+            && event.payload.starts_with(&vec![b'X'; event.payload.len().saturating_sub(fix_len)]);
+    }
+    if !is_valid {
+        return Err(End::Redaction(format!(
+            "flags {flags} and {extensions:?} in {:.600}",
+            format!("{event:?}")
+        )));
+    }
+    Ok(if event.is_erased { event.erased() } else { event })
 }
 
 fn events(header: &[u8], body: &Bytes) -> Result<Vec<Seen>, End> {
@@ -342,7 +461,7 @@ fn events(header: &[u8], body: &Bytes) -> Result<Vec<Seen>, End> {
     let mut left = part(body, 24..body.len()).ok_or_else(broken)?;
     let key =
         u128::from_be_bytes(body.get(..16).and_then(|k| k.try_into().ok()).ok_or_else(broken)?);
-    let mut events = Vec::new();
+    let (mut events, mut has_fix) = (Vec::new(), false);
     for nth in 0..le::<2>(header, 22) {
         let fixed = take(&mut left, 46).ok_or_else(broken)?;
         let lens = [
@@ -355,7 +474,9 @@ fn events(header: &[u8], body: &Bytes) -> Result<Vec<Seen>, End> {
         let [stream, name, extensions, metadata, payload] =
             lens.map(|len| take(&mut left, usize::try_from(len).unwrap_or(usize::MAX)));
 
-        events.push(Seen {
+        let (flags, extensions) =
+            (le16(&fixed, 44), extensions.and_then(entries).ok_or_else(broken)?);
+        let event = Seen {
             id: u128::from_be_bytes(
                 fixed.get(..16).and_then(|id| id.try_into().ok()).ok_or_else(broken)?,
             ),
@@ -369,8 +490,10 @@ fn events(header: &[u8], body: &Bytes) -> Result<Vec<Seen>, End> {
             name: name.ok_or_else(broken)?,
             metadata: metadata.ok_or_else(broken)?,
             payload: payload.ok_or_else(broken)?,
-            tags: extensions.and_then(tags).ok_or_else(broken)?,
-        });
+            tags: extensions.iter().filter(|it| it.0 == TAG).map(|it| it.1.clone()).collect(),
+            is_erased: flags & REDACTED != 0,
+        };
+        events.push(without_filler(event, flags, &extensions, &mut has_fix)?);
     }
     if left.is_empty() { Ok(events) } else { Err(broken()) }
 }

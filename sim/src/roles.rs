@@ -10,6 +10,7 @@
 mod backup;
 mod commands;
 mod find;
+mod forget;
 mod groups;
 mod link;
 mod members;
@@ -133,6 +134,8 @@ roles! {
     Groups in groups,
     /// Administrators who change the same users through different nodes.
     Sharing in sharing,
+    /// An application whose events are erased, trimmed and retained.
+    Forget in forget,
 }
 
 /// Adds roles to a run: those of `only`, or else a random half.

@@ -16,6 +16,9 @@ use crate::workload::plan::{ClientPlan, Request};
 /// The setting that decides which part of a stream id gives its default key.
 pub const KEY_RULE: &str = "partition.key_rule";
 
+/// The setting that decides how long a trim can be undone.
+pub const GRACE: &str = "trim.grace_ms";
+
 /// Everything a run is made of.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -308,6 +311,18 @@ impl RunSpec {
     /// Whether it has the role `users`, which needs separate users on each node.
     pub fn has_local_users(&self) -> bool {
         self.roles.iter().any(|role| matches!(role, Role::Users(_)))
+    }
+
+    /// Whether it has the role `forget`.
+    #[must_use]
+    pub fn has_removals(&self) -> bool {
+        self.roles.iter().any(|role| matches!(role, Role::Forget(_)))
+    }
+
+    /// How long a trim can be undone.
+    #[must_use]
+    pub fn grace_ms(&self) -> u64 {
+        self.settings.extra.get(GRACE).and_then(|it| it.parse().ok()).unwrap_or(86_400_000)
     }
 
     /// Whether it has the role `sharing`.

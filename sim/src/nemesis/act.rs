@@ -186,7 +186,7 @@ pub enum Moment {
     Sync(u64),
     /// In the so-manieth sync of a segment from now that can be torn.
     TornSync(u64),
-    /// At the so-manieth hit of a coverage mark, one of [`CRASH_MARKS`] or [`REPLICA_MARKS`].
+    /// At the so-manieth hit of a coverage mark, one of [`CRASH_MARKS`], [`REMOVAL_MARKS`] or [`REPLICA_MARKS`].
     Mark(String, u64),
     /// Some disk operations after a coverage mark of any name.
     AfterMark {
@@ -246,6 +246,16 @@ pub const CRASH_MARKS: [&str; 6] = [
     "recovery.index_rebuilt",
     "checkpoint.extended",
     "append.group_commit",
+];
+
+/// Marks in the middle of a redaction or a compaction.
+pub const REMOVAL_MARKS: [&str; 6] = [
+    "redaction.journal_written",
+    "redaction.patched",
+    "redaction.finished_at_startup",
+    "redaction.done",
+    "compaction.written",
+    "compaction.renamed",
 ];
 
 /// Marks that only replicas have.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sierradb_io::DiskOp;
 use sierradb_io::sim::{CrashKind, CrashPoint, Fault, OpFault, SimHost, Target};
 
-use super::act::{Act, CRASH_MARKS, Failing, Moment, REPLICA_MARKS};
+use super::act::{Act, CRASH_MARKS, Failing, Moment, REMOVAL_MARKS, REPLICA_MARKS};
 
 /// Free bytes that are left when something else fills a disk.
 const FULL_BYTES: u64 = 4_096;
@@ -66,7 +66,11 @@ fn crash_point(moment: &Moment) -> Option<CrashPoint> {
             operation: (*operation).max(1),
         },
         Moment::Mark(name, nth) => {
-            let known = CRASH_MARKS.into_iter().chain(REPLICA_MARKS).find(|known| known == name)?;
+            let known = CRASH_MARKS
+                .into_iter()
+                .chain(REPLICA_MARKS)
+                .chain(REMOVAL_MARKS)
+                .find(|known| known == name)?;
             CrashPoint::Mark(known, (*nth).max(1))
         }
     })

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use sierradb_protocol::{Filter, Selector};
 
+use super::ghost::Ghost;
 use super::order::key;
 use crate::history::Seen;
 use crate::violation::{Checked, Violation, require};
@@ -50,11 +51,26 @@ impl Wanted {
             && (alternatives.is_empty() || alternatives.iter().any(|it| selects(it, event)))
     }
 
-    /// The sequences of the durable events in `span` that pass.
+    /// Whether a stored event passes, and cannot have been trimmed or have lost the tags that it needs.
+    #[must_use]
+    pub fn requires(&self, ghost: &Ghost, event: &Seen) -> bool {
+        self.passes_erasure(ghost, event) && !ghost.removals.window().may_hide(event.position())
+    }
+
+    /// Whether a stored event passes, even if it may have been erased.
+    #[must_use]
+    pub fn passes_erasure(&self, ghost: &Ghost, event: &Seen) -> bool {
+        self.passes(event)
+            && (!ghost.removals.window().may_blank(event.position())
+                || self.passes(&event.clone().erased()))
+    }
+
+    /// The sequences of the durable events in `span` that a read must return.
     pub fn sequences(&self, world: &World, span: Span) -> Vec<u64> {
         let ghost = world.ghost.borrow();
         let events = ghost.events_from(span.partition, span.start);
-        let passing = events.take_while(|it| it.sequence < span.next).filter(|it| self.passes(it));
+        let passing =
+            events.take_while(|it| it.sequence < span.next).filter(|it| self.requires(&ghost, it));
         passing.map(|it| it.sequence).collect()
     }
 
@@ -68,7 +84,7 @@ impl Wanted {
         require(is_right, "filter", "unwanted", || {
             format!("{self:?} returned {:.400}", format!("{event:?}"))
         })?;
-        if self.filter.omits_payload {
+        if self.filter.omits_payload && !event.is_erased {
             world.advance()?;
             let ghost = world.ghost.borrow();
             event.payload =
@@ -89,8 +105,14 @@ impl Wanted {
             let is_placed = (span.start..=end.max(span.start)).contains(&span.next);
             require(is_placed, "filter", "position", || format!("{span:?} of {end} events"))?;
             let own = events.iter().filter(|it| it.partition == span.partition);
-            let found: Vec<u64> = own.map(|it| it.sequence).collect();
-            let expected = self.sequences(world, *span);
+            let found: Vec<u64> = own.clone().map(|it| it.sequence).collect();
+            let mut expected = self.sequences(world, *span);
+            // The read may have found them before they were removed.
+            let removable =
+                own.filter(|it| it.is_removable() && self.passes(it)).map(|it| it.sequence);
+            expected.extend(removable.filter(|it| (span.start..span.next).contains(it)));
+            expected.sort_unstable();
+            expected.dedup();
             require(found == expected, "filter", "events", || {
                 format!("{span:?} has {:.300} for {self:?}", format!("{expected:?}, not {found:?}"))
             })?;
@@ -110,7 +132,7 @@ impl Wanted {
         let following = spans.iter().filter_map(|span| {
             let floor = ledger.sequence_floor(span.partition);
             let rest = ghost.events_from(span.partition, span.next);
-            rest.take_while(|it| it.sequence < floor).find(|it| self.passes(it))
+            rest.take_while(|it| it.sequence < floor).find(|it| self.requires(&ghost, it))
         });
         let first = following.map(|it| key(&ghost, it)).min();
         let keys: Vec<_> = events.iter().map(|it| key(&ghost, it)).chain(first).collect();

@@ -7,10 +7,12 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use sierradb_io::sim::SimHost;
 
+use super::erased::{self, NOTICE};
 use super::gapless::Progress;
 use super::invention;
 use super::ledger::{Ledger, Place};
 use super::notes::Notes;
+use super::removals::Removals;
 use super::times::{self, Timeline};
 use crate::disks::Device;
 use crate::history::{Acked, Seen};
@@ -85,6 +87,10 @@ pub struct Ghost {
     timeline: Timeline,
     /// The notes. They are in neither `events` nor `progress`.
     notes: Notes,
+    /// The erasures and trims among the notes.
+    pub removals: Removals,
+    /// The events that were redacted when they were read. `events` has their submitted content.
+    redacted: BTreeSet<u128>,
 }
 
 /// A frame that was read.
@@ -128,6 +134,8 @@ impl Ghost {
             steps: BTreeMap::new(),
             timeline: Timeline::default(),
             notes: Notes::default(),
+            removals: Removals::new(buckets),
+            redacted: BTreeSet::new(),
         }
     }
 
@@ -175,6 +183,7 @@ impl Ghost {
             }
             for id in step.events.iter().rev() {
                 self.notes.take_back(*id);
+                self.removals.take_back(bucket_id, *id);
                 require(ledger.place(*id).is_none(), "acked", "lost/replaced", || {
                     format!("event {id:032x} was seen by a client but was replaced on disk")
                 })?;
@@ -215,6 +224,7 @@ impl Ghost {
                 Ok(Some(frame))
             }
             Err(End::Nothing) => Ok(None),
+            Err(End::Redaction(what)) => Err(Violation::new("erased", "format", what)),
             Err(End::Wrong(what)) => Err(Violation::new("gapless", "log/frame", what)),
         }
     }
@@ -233,13 +243,22 @@ impl Ghost {
         self.tips.insert((bucket, place.segment), (place.offset + place.len, place.len));
         self.frames.push(place.clone());
         if frame.is_note {
+            for note in frame.events.iter().filter(|it| it.stream == "removals") {
+                self.removals.add(place.bucket, note)?;
+            }
             return frame.events.iter().try_for_each(|note| self.notes.add(place.bucket, note));
         }
         let mut events = Vec::with_capacity(frame.events.len());
-        for seen in frame.events {
+        for mut seen in frame.events {
+            if seen.name == NOTICE {
+                erased::check_notice(self, &seen)?;
+                self.generated.push(seen.id);
+                self.insert(seen)?;
+                continue;
+            }
             let (op, nth) = invention::origin(ledger, &seen)?;
             events.push((op, nth));
-            self.progress.next(&seen)?;
+
             let draft = ledger.op(op).submission.events.get(nth);
             if draft.is_some_and(|draft| draft.timestamp_ns.is_none()) {
                 times::given(frame.append_time_ns, &seen)?;
@@ -248,13 +267,17 @@ impl Ghost {
             if draft.is_some_and(|draft| draft.id != id) {
                 self.generated.push(id);
             }
-            for stream in [None, Some(seen.stream.clone())] {
-                self.ids.entry((seen.partition, stream)).or_default().push(id);
+            if let Some(draft) = draft.filter(|_| seen.is_erased).cloned() {
+                self.redacted.insert(id);
+                seen = Seen {
+                    payload: draft.payload,
+                    metadata: draft.metadata,
+                    tags: draft.tags,
+                    is_erased: false,
+                    ..seen
+                };
             }
-            let before = self.events.insert(id, seen);
-            require(before.is_none(), "idempotent", "log/stored-twice", || {
-                format!("event {id:032x} is in the log twice")
-            })?;
+            self.insert(seen)?;
         }
         if let Some((op, _)) = events.first() {
             let whole = ledger.op(*op).submission.events.len();
@@ -266,6 +289,29 @@ impl Ghost {
             })?;
         }
         Ok(())
+    }
+
+    fn insert(&mut self, seen: Seen) -> Checked {
+        self.progress.next(&seen)?;
+        let id = seen.id;
+        for stream in [None, Some(seen.stream.clone())] {
+            self.ids.entry((seen.partition, stream)).or_default().push(id);
+        }
+        require(self.events.insert(id, seen).is_none(), "idempotent", "log/stored-twice", || {
+            format!("event {id:032x} is in the log twice")
+        })
+    }
+
+    /// The events that had no content on the disk when they were first read.
+    #[must_use]
+    pub fn redacted(&self) -> &BTreeSet<u128> {
+        &self.redacted
+    }
+
+    /// Lets the redacted events of a restored or recovered log be shown as erased.
+    pub fn inherit_redacted(&mut self) {
+        let events = self.redacted.iter().filter_map(|id| self.events.get(id));
+        self.removals.inherited = events.map(Seen::position).collect();
     }
 
     /// Every event of an acknowledgement must be durable, where the answer says it is.
@@ -356,7 +402,11 @@ impl Ghost {
     /// Tells the ledger the ids that the server has generated for durable events.
     pub fn name_events(&mut self, ledger: &mut Ledger) {
         for seen in self.generated.drain(..).filter_map(|id| self.events.get(&id)) {
-            ledger.name(&seen.metadata, seen.id);
+            if seen.name == NOTICE {
+                ledger.adopt(seen);
+            } else {
+                ledger.name(&seen.metadata, seen.id);
+            }
         }
     }
 

@@ -10,6 +10,7 @@ use sierradb_protocol::reply::ParkedStream;
 
 use super::filter::Wanted;
 use super::ghost::Ghost;
+use super::removals::RETAINED;
 use crate::history::Seen;
 use crate::violation::{Checked, require};
 use crate::workload::stage::now_ms;
@@ -66,6 +67,8 @@ pub struct GroupModel {
     pub has_tries: bool,
     /// The lowest and the highest possible start of each partition. They differ after `FROM LATEST`.
     pub starts: BTreeMap<u16, (u64, u64)>,
+    /// The ends of the partitions when the group was known to exist. Retention rules must wait for it from there on.
+    pub held_from: Option<BTreeMap<u16, u64>>,
     /// By event id, the number of requests that may have marked it as done.
     done: BTreeMap<u128, u32>,
     /// By event id, the last delivery in which it was certainly marked as done.
@@ -96,6 +99,7 @@ impl GroupModel {
     /// A restore or recovery has set the group back. It must still skip no event that was never done.
     pub fn begin_era(&mut self) {
         self.era += 1;
+        self.held_from = None;
         self.leases.clear();
         self.acknowledged.clear();
         self.parks.values_mut().for_each(|park| park.acknowledged_ms = None);
@@ -103,8 +107,14 @@ impl GroupModel {
     }
 
     /// Whether the group need not deliver an event any more.
-    pub fn may_be_done(&self, event: &Seen) -> bool {
-        !self.wanted.passes(event)
+    pub fn may_be_done(&self, ghost: &Ghost, event: &Seen) -> bool {
+        let is_held = event.stream.starts_with(RETAINED.as_bytes())
+            && self
+                .held_from
+                .as_ref()
+                .is_some_and(|ends| ends.get(&event.partition) <= Some(&event.sequence));
+        !self.wanted.passes_erasure(ghost, event)
+            || (!is_held && ghost.removals.window().may_hide(event.position()))
             || self.starts.get(&event.partition).is_some_and(|it| event.sequence < it.1)
             || self.done.get(&event.id).is_some_and(|count| *count > 0)
             || self.may_be_skipped(event)
@@ -162,7 +172,7 @@ impl GroupModel {
         let previous =
             earlier.filter_map(|id| ghost.events().get(id)).find(|it| self.wanted.passes(it));
         let is_in_batch = |it: &Seen| batch.events.iter().any(|own| own.id == it.id);
-        let pending = previous.filter(|it| !self.may_be_done(it) && !is_in_batch(it));
+        let pending = previous.filter(|it| !self.may_be_done(ghost, it) && !is_in_batch(it));
         require(pending.is_none(), "group", "out-of-order", || {
             format!("{}, but {:?} is not done", place(), pending.map(|it| it.sequence))
         })?;
@@ -307,7 +317,7 @@ impl GroupModel {
             own.any(|it| it.stream_id == event.stream && it.stream_version <= event.version)
         };
         let mut passed = ghost.events_from(partition, 0).take_while(|it| it.sequence < next);
-        let lost = passed.find(|it| !self.may_be_done(it) && !waits(it));
+        let lost = passed.find(|it| !self.may_be_done(ghost, it) && !waits(it));
         require(lost.is_none(), "group", "skipped", || {
             let lost = lost.map(|it| (&it.stream, it.sequence));
             format!(

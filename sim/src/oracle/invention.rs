@@ -29,14 +29,16 @@ pub fn origin(ledger: &Ledger, seen: &Seen) -> Result<(OpId, usize), Violation> 
 }
 
 fn differing(submission: &Submission, draft: &Draft, seen: &Seen) -> Option<&'static str> {
+    let is_blank = seen.is_erased && seen.is_removable() && *seen == seen.clone().erased();
     let checks = [
         ("partition", submission.partition == seen.partition),
         ("partition key", submission.partition_key == seen.partition_key),
         ("stream", draft.stream.as_bytes() == seen.stream),
         ("name", draft.name.as_bytes() == seen.name),
-        ("metadata", draft.metadata == seen.metadata),
-        ("payload", draft.payload == seen.payload),
-        ("list of tags", draft.tags == seen.tags),
+        ("metadata", is_blank || draft.metadata == seen.metadata),
+        ("payload", is_blank || draft.payload == seen.payload),
+        ("list of tags", is_blank || draft.tags == seen.tags),
+        ("erased marker", seen.is_erased == is_blank),
         ("timestamp", draft.timestamp_ns.is_none_or(|at| at == seen.timestamp_ns)),
     ];
     checks.into_iter().find(|(_, equal)| !equal).map(|(field, _)| field)

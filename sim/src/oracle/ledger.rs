@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::history::{StreamKey, Submission};
+use crate::history::{Draft, Expected, Seen, StreamKey, Submission};
 use crate::violation::{Checked, require};
 
 /// The placeholder id of an event that is submitted without `EVENT_ID`. Such an event must have unique metadata.
@@ -156,6 +156,32 @@ impl Ledger {
         }
         self.ids.push(id);
         self.by_id.entry(id).or_default().push((op, nth));
+    }
+
+    /// Records an event that a server has appended by itself, as if a client had submitted it before the run.
+    pub fn adopt(&mut self, seen: &Seen) {
+        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        let draft = Draft {
+            id: seen.id,
+            stream: text(&seen.stream),
+            expected: Expected::Any,
+            name: text(&seen.name),
+            timestamp_ns: None,
+            payload: seen.payload.clone(),
+            metadata: seen.metadata.clone(),
+            tags: Vec::new(),
+        };
+        let submission = Submission {
+            partition: seen.partition,
+            partition_key: seen.partition_key,
+            events: vec![draft],
+        };
+        let known = self.submissions_of(seen.id).first().map(|it| it.0);
+        let op = known.unwrap_or_else(|| self.submit(submission));
+        let op = self.op_mut(op);
+        if op.fate == Fate::Refused {
+            (op.fate, op.sent_at) = (Fate::Unknown, 0);
+        }
     }
 
     /// Notes that an attempt begins.

@@ -41,14 +41,22 @@ impl Notes {
             (b"ticks", b"tick") => true,
             (
                 b"features",
-                b"enabled-order" | b"enabled-brace-keys" | b"enabled-groups" | b"enabled-users",
-            ) => bucket == 0 && note.version < 4,
+                b"enabled-order"
+                | b"enabled-brace-keys"
+                | b"enabled-groups"
+                | b"enabled-users"
+                | b"enabled-redaction"
+                | b"enabled-trim",
+            ) => bucket == 0 && note.version < 6,
             (b"users", b"part" | b"replaced" | b"changed") => bucket == 0,
             (b"groups", b"created" | b"deleted") => bucket == 0,
-            (b"progress", b"progress") => true,
+            (b"progress", b"progress") | (b"removals", _) => true,
+            (b"retention", b"rules") => bucket == 0,
             _ => false,
         };
+        let is_removal = is_of_removals(note);
         let is_payload_right = match &*note.name {
+            _ if is_removal => !note.payload.is_empty(),
             b"created" | b"progress" => serde_json::from_slice::<IgnoredAny>(&note.payload).is_ok(),
             b"deleted" => GroupName::new(&note.payload).is_ok(),
             b"part" => !note.payload.is_empty(),
@@ -58,7 +66,7 @@ impl Notes {
         let is_valid = is_known
             && note.partition_key == FIRST_KEY | u128::from(bucket)
             && is_payload_right
-            && note.metadata.is_empty();
+            && (note.metadata.is_empty() || is_removal);
         require(is_valid, "notes", "invalid", || format!("bucket {bucket} has {note:?}"))?;
         self.by_id.insert(note.id, note.clone());
         self.progress.next(note)
@@ -80,6 +88,12 @@ impl Notes {
 /// Whether a note holds the definition or the progress of consumer groups.
 pub fn is_of_groups(note: &Seen) -> bool {
     matches!(&*note.stream, b"groups" | b"progress")
+}
+
+/// Whether a note erases, trims or restores events, or holds a retention rule.
+#[must_use]
+pub fn is_of_removals(note: &Seen) -> bool {
+    matches!(&*note.stream, b"removals" | b"retention")
 }
 
 /// The flags that a directory with these notes must require.
@@ -110,7 +124,10 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
     world.advance()?;
     let needed = needed_flags(world.ghost.borrow().notes().iter());
     let sends_ordered = |role: &Role| {
-        matches!(role, Role::Commands(_) | Role::Users(_) | Role::Order(_) | Role::Find(_))
+        matches!(
+            role,
+            Role::Commands(_) | Role::Users(_) | Role::Order(_) | Role::Find(_) | Role::Forget(_)
+        )
     };
     for machine in fleet.with_standing(Standing::Member).into_iter().map(|it| fleet.machine(it)) {
         let (name, required) = (&machine.name, required_flags(&machine.host, DIR));
@@ -121,9 +138,11 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
             "brace-keys" => fleet.spec.has_brace_keys(),
             "groups" => fleet.spec.has_groups(),
             "users" => may_share,
+            "redaction" | "trim" => fleet.spec.has_removals(),
             "notes" => {
                 may_have_flags
                     || may_share
+                    || fleet.spec.has_removals()
                     || fleet.spec.has_brace_keys()
                     || fleet.spec.has_groups()
             }

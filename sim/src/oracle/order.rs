@@ -56,7 +56,8 @@ impl Order {
     pub fn check_claims(&mut self, ghost: &Ghost, ledger: &Ledger) -> Checked {
         let mut result = Ok(());
         self.claims.retain(|&(partition, sequence), returned| {
-            let id = ledger.at_sequence(partition, sequence);
+            let sequence = ghost.removals.window().pass(partition, sequence, u64::MAX);
+let id = ledger.at_sequence(partition, sequence);
             let Some(event) = id.and_then(|id| ghost.events().get(&id)) else { return true };
             let found = key(ghost, event);
             if result.is_ok() {

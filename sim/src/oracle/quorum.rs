@@ -186,7 +186,9 @@ impl<'a> Logs<'a> {
             let frame = match reader.next_frame(&image) {
                 Ok(frame) => frame,
                 Err(End::Nothing) => return Ok(log),
-                Err(End::Wrong(what)) => return Err(Violation::new("gapless", "disk", what)),
+                Err(End::Wrong(what) | End::Redaction(what)) => {
+                    return Err(Violation::new("gapless", "disk", what));
+                }
             };
             for event in frame.events {
                 let expected = next.entry(event.partition).or_default();

@@ -54,6 +54,14 @@ impl Subscription {
         self.latest.insert(source, latest);
     }
 
+    /// Lets a source skip trimmed events. `pass` returns the first position from its argument on that cannot be skipped.
+    pub fn skip(&mut self, source: &Source, pass: impl Fn(u64) -> u64) {
+        let ceiling = self.latest.get_mut(source).map(|it| &mut it.ceiling);
+        if let Some(position) = self.next.get_mut(source).or(ceiling) {
+            *position = pass(*position);
+        }
+    }
+
     /// Position of the next event of a source; `None` if that is not known yet.
     pub fn next(&self, source: &Source) -> Option<u64> {
         self.next.get(source).copied()
@@ -129,6 +137,7 @@ mod tests {
     fn at(sequence: u64) -> Seen {
         Seen {
             tags: Vec::new(),
+            is_erased: false,
             id: u128::from(sequence),
             partition: 1,
             sequence,

@@ -160,7 +160,11 @@ pub fn found(
 ) -> Checked {
     let is_late = |seen: &&Seen| seen.timestamp_ns / NANOS_PER_MILLI >= time_ms;
     let late = ghost.events().values().filter(is_late);
-    let first = late.filter_map(|seen| searched.position(seen)).min();
+    let window = ghost.removals.window();
+    let counts = |it: &&Seen| {
+        !window.may_hide(it.position()) || (answer.is_some() && searched.position(it) == answer)
+    };
+    let first = late.filter(counts).filter_map(|seen| searched.position(seen)).min();
     // Where nothing was found, something may have come since.
     let is_right = answer == first || (answer.is_none() && first.is_none_or(|it| it >= floor));
     require(is_right, "times", "search", || {

@@ -12,6 +12,7 @@ mod check;
 mod console;
 mod corrupt;
 mod embedded;
+mod erasures;
 mod files;
 mod machine;
 mod mistakes;

@@ -17,6 +17,7 @@ mod log;
 mod others;
 mod pages;
 mod reads;
+mod removals;
 mod replies;
 mod session;
 mod sharing;

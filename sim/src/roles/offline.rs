@@ -26,6 +26,7 @@ mod node;
 mod preview;
 mod recover;
 mod refusals;
+mod removed;
 mod repair;
 mod salvage;
 mod verify;
@@ -50,6 +51,7 @@ use crate::violation::{Checked, Violation};
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
+    server("salt_shown", "a read returns the salt among the extensions of an event", 20),
     server("verify_ignores_ends", "`verify` does not notice that the end of a log is missing", 40),
     server("early_page_unverified", "an index page that is read without waiting is not verified", 100),
     server("repair_not_synced", "a repair replaces segments before the new ones are synced", 40),

@@ -15,6 +15,7 @@ use crate::config::Trouble;
 use crate::history::Failure;
 use crate::lane::everything::fleet::{Fleet, Launch, Standing};
 use crate::net::WorldNet;
+use crate::oracle::mandates;
 use crate::spec::RunSpec;
 use crate::violation::{Checked, Violation};
 use crate::workload::answer::{self, Awaited};
@@ -214,7 +215,7 @@ impl Seat {
         }
         self.note("op.halt_all", &[]);
         let wanted = self.fleet().kill_all().await;
-        self.stage.world.advance()?;
+        mandates::check(&self.stage)?;
         self.stage.world.disks.freeze(true);
         Ok(Some(Halted { seat: self, wanted, memory, _turn: turn }))
     }

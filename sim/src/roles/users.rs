@@ -44,6 +44,7 @@ use crate::violation::Checked;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
+    server("erase_needs_only_write", "a user who may append may also erase", 60),
     server("later_streams_unjudged", "permissions are checked only for the first stream of a transaction", 20),
     server("write_prefixes_listed", "HELLO lists the prefixes that a user may append to as readable", 20),
     server("event_unjudged", "EGET returns an event without checking permissions for its stream", 20),

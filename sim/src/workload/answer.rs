@@ -1,8 +1,8 @@
 //! Parses a server's replies and passes them to the checkers.
 
 use sierradb_protocol::reply::{
-    Appended, FoundEvents, MultiAppended, ReplyError, StreamInfo, TaggedBatch, TaggedEvent,
-    read_position,
+    Appended, Event, FoundEvents, Frame, MultiAppended, ReplyError, StreamInfo, TaggedBatch,
+    TaggedEvent, read_frame_erased, read_frame_tags, read_position,
 };
 use sierradb_protocol::{Cursor, ErrorCode, Value};
 use uuid::Uuid;
@@ -110,7 +110,25 @@ pub fn seen(event: &TaggedEvent) -> Seen {
         metadata: event.metadata.clone(),
         payload: event.payload.clone(),
         tags: event.tags.clone(),
+        is_erased: event.is_erased,
     }
+}
+
+/// The event in a frame of a subscription, if it has one.
+///
+/// # Errors
+/// If the frame is malformed.
+pub fn pushed(frame: &Value) -> Result<Option<Seen>, Violation> {
+    let fault = unreadable(frame);
+    let Frame::Event { event, .. } = Frame::read(frame).map_err(fault)? else { return Ok(None) };
+    Ok(Some(framed(*event, frame)?))
+}
+
+/// Completes the event of a frame with the entries that [`Frame`] does not have.
+pub(crate) fn framed(event: Event, frame: &Value) -> Result<Seen, Violation> {
+    let fault = unreadable(frame);
+    let event = TaggedEvent::new(event, read_frame_tags(frame).map_err(fault)?);
+    Ok(Seen { is_erased: read_frame_erased(frame).map_err(fault)?, ..seen(&event) })
 }
 
 /// Copied before use: it tells of a reply, and most replies are fine.
@@ -175,6 +193,7 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
             // How much comes at a time is the server's business; nothing at all means that nothing is there.
             let end = world.partition_scanned(&scan, &events, !events.is_empty())?;
             let next = pulled.next.first().map(|(_, next)| *next);
+            let end = world.pass_trimmed(scan.partition, end, next.unwrap_or(end))?;
             crate::violation::require(next == Some(end), "wire", "position", || {
                 format!("{}: the read ended at {end}, but its cursor is {next:?}", scan.what)
             })

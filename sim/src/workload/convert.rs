@@ -116,6 +116,7 @@ pub(super) fn seen(record: &EventRecord) -> Seen {
         name: record.event_name.clone(),
         metadata: record.metadata.clone(),
         payload: record.payload.clone(),
+        is_erased: record.is_erased(),
         tags: record.tags().map(Bytes::copy_from_slice).collect(),
     }
 }

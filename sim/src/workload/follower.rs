@@ -158,9 +158,9 @@ impl Follower {
     ///
     /// # Errors
     /// If it breaks a promise.
-    pub fn message(&mut self, seen: &Seen) -> Checked {
+    pub fn message(&mut self, world: &World, seen: &Seen) -> Checked {
         let cursor = self.subscription.last_cursor().map_or(0, |last| last + 1);
-        self.event(cursor, seen)
+        self.event(world, cursor, seen)
     }
 
     /// The request was granted.
@@ -191,7 +191,7 @@ impl Follower {
     ///
     /// # Errors
     /// If it breaks a promise.
-    pub fn event(&mut self, cursor: u64, seen: &Seen) -> Checked {
+    pub fn event(&mut self, world: &World, cursor: u64, seen: &Seen) -> Checked {
         let source = match self.plan.what {
             Followed::Stream(..) | Followed::Streams(_) => {
                 let name = String::from_utf8_lossy(&seen.stream).into_owned();
@@ -201,6 +201,16 @@ impl Follower {
                 Source::Partition(seen.partition)
             }
         };
+        if world.has_removals
+            && matches!(source, Source::Partition(_))
+            && self.subscription.next(&source) != Some(seen.sequence)
+        {
+            world.advance()?;
+            let ghost = world.ghost.borrow();
+            self.subscription.skip(&source, |start| {
+                ghost.removals.window().pass(seen.partition, start, seen.sequence)
+            });
+        }
         self.subscription.event(&source, cursor, seen)
     }
 
@@ -242,7 +252,12 @@ impl Follower {
         let ghost = world.ghost.borrow();
         let has_all = |source: &Source, next: u64| {
             let (Source::Stream((partition, _)) | Source::Partition(partition)) = source;
-            next >= end_of(source, ghost.progress()) || world.is_damaged(*partition)
+            let end = end_of(source, ghost.progress());
+            let next = match source {
+                Source::Stream(_) => next,
+                Source::Partition(_) => ghost.removals.window().pass(*partition, next, end),
+            };
+            next >= end || world.is_damaged(*partition)
         };
         self.is_over || self.subscription.positions().all(|(source, next)| has_all(source, next))
     }

@@ -15,6 +15,7 @@ use crate::oracle::damage::{self, Damage};
 use crate::oracle::ghost::Ghost;
 use crate::oracle::ledger::{Fate, Ledger, OpId};
 use crate::oracle::order::Order;
+use crate::oracle::removals::Floors;
 use crate::oracle::times::{self, Searched};
 use crate::oracle::{acked, atomic, gapless, idempotent, invention, space, version_lin};
 use crate::violation::{Checked, Violation, require};
@@ -44,6 +45,8 @@ pub struct World {
     pub damage: RefCell<Damage>,
     /// Whether the disk was filled up in this boot.
     pub is_full: RefCell<bool>,
+    /// Whether events may be erased or trimmed in this run.
+    pub has_removals: bool,
 }
 
 /// What was asked of a scan.
@@ -99,6 +102,7 @@ impl World {
             order: RefCell::default(),
             damage: RefCell::new(damage),
             is_full: RefCell::new(false),
+            has_removals: false,
         }
     }
 
@@ -116,6 +120,24 @@ impl World {
         Ok(())
     }
 
+    /// The removal notes that a read must reflect if it begins now.
+    #[must_use]
+    pub fn acknowledged_removals(&self) -> Floors {
+        self.ghost.borrow().removals.acknowledged.clone()
+    }
+
+    /// The first sequence from `start` on that cannot be trimmed, or `end` if there is none before it.
+    ///
+    /// # Errors
+    /// If the durable log is invalid.
+    pub fn pass_trimmed(&self, partition: u16, start: u64, end: u64) -> Result<u64, Violation> {
+        let pass = || self.ghost.borrow().removals.window().pass(partition, start, end);
+        if self.has_removals && pass() < end {
+            self.advance()?;
+        }
+        Ok(pass())
+    }
+
     /// Continues with the restored or recovered log on `machine`, and forgets the events that it lacks.
     ///
     /// # Errors
@@ -126,6 +148,7 @@ impl World {
         self.disks.restart_on(machine);
         *self.ghost.borrow_mut() = Ghost::new(Path::new(DIR), self.buckets);
         self.advance()?;
+        self.ghost.borrow_mut().inherit_redacted();
         let (ghost, mut ledger) = (self.ghost.borrow(), self.ledger.borrow_mut());
         ledger.keep_only(|id| ghost.events().contains_key(&id));
         ledger.places().try_for_each(|(id, place)| ghost.holds_place(id, place))?;
@@ -274,6 +297,13 @@ impl World {
             Trouble::Lying => invention::origin(&ledger, seen).map(|(op, _)| op),
             _ => {
                 let is_new = seen.sequence >= ledger.sequence_floor(seen.partition);
+                if seen.is_removable() {
+                    let mut ghost = self.ghost.borrow_mut();
+                    if ghost.removals.window().check(seen).is_err() {
+                        ghost.advance(&self.disks, &ledger)?;
+                    }
+                    ghost.removals.window().check(seen)?;
+                }
                 let op = acked::seen(&mut ledger, seen)?;
                 self.ghost.borrow_mut().holds_seen(&self.disks, &ledger, seen)?;
                 if is_new {
@@ -293,9 +323,39 @@ impl World {
             self.event(seen)?;
         }
         if self.trouble != Trouble::Lying && was_pinned {
-            acked::event_is_there(id, found.is_some())?;
+            acked::event_is_there(id, found.is_some() || self.may_be_trimmed(id)?)?;
         }
         Ok(())
+    }
+
+    /// Whether a lookup may miss a durable event.
+    ///
+    /// # Errors
+    /// If the durable log is invalid.
+    pub fn may_be_trimmed(&self, id: u128) -> Result<bool, Violation> {
+        let position = self.ghost.borrow().events().get(&id).map(Seen::position);
+        let Some((partition, sequence)) = position else { return Ok(false) };
+        Ok(self.pass_trimmed(partition, sequence, sequence + 1)? > sequence)
+    }
+
+    /// The sequences of the events of a scan, with the trimmed ones that it may have passed.
+    fn with_trimmed(
+        &self,
+        scan: &Scan,
+        events: &[Seen],
+        has_more: bool,
+    ) -> Result<Vec<u64>, Violation> {
+        let first = events.first().filter(|_| scan.is_backward && has_more);
+        let (mut next, mut sequences) = (first.map_or(scan.start, |it| it.sequence), Vec::new());
+        for event in events {
+            sequences.extend(next..self.pass_trimmed(scan.partition, next, event.sequence)?);
+            sequences.push(event.sequence);
+            next = event.sequence + 1;
+        }
+        if !has_more || first.is_some() {
+            sequences.extend(next..self.pass_trimmed(scan.partition, next, scan.floor)?);
+        }
+        Ok(sequences)
     }
 
     /// A piece of a partition was read, `events` in ascending order. One above the last sequence.
@@ -308,13 +368,14 @@ impl World {
         events: &[Seen],
         has_more: bool,
     ) -> Result<u64, Violation> {
-        let positions: Vec<u64> = events.iter().map(|seen| seen.sequence).collect();
+        let positions = self.with_trimmed(scan, events, has_more)?;
         let end = self.check_scan(scan, &positions, has_more)?;
         let mut origins = Vec::with_capacity(events.len());
         for seen in events {
             let op = self.event(seen)?;
             let nth = self.ledger.borrow().place(seen.id).map_or(0, |place| place.nth);
-            origins.push((op, nth));
+            // A trim may hide a part of a transaction.
+            origins.extend((!seen.is_removable()).then_some((op, nth)));
         }
         if self.trouble != Trouble::Lying {
             let reaches_end = scan.last.is_none() && (scan.is_backward || !has_more);

@@ -52,6 +52,7 @@ fn event(fields: &Value) -> Option<Seen> {
         timestamp_ns: number("timestamp")? * NANOS_PER_MILLI,
         stream: text("stream_id")?,
         name: text("event_name")?,
+        is_erased: fields.get("erased") == Some(&Value::Bool(true)),
         metadata: bytes("metadata", "metadata_base64")?,
         payload: bytes("payload", "payload_base64")?,
         tags: match fields.get("tags") {

@@ -6,9 +6,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use sierradb_protocol::command::{Auth, Command, EAck, EUnsub, Hello, RespVersion};
-use sierradb_protocol::reply::{
-    FoundPage, Frame, FrameEnd, StreamPage, TaggedEvent, read_frame_tags,
-};
+use sierradb_protocol::reply::{FoundPage, Frame, FrameEnd, StreamPage};
 use sierradb_protocol::{ErrorCode, Value};
 use uuid::Uuid;
 
@@ -423,7 +421,7 @@ impl Session {
                     Message::Event(seen) => {
                         self.stage.world.event(&seen)?;
                         self.stage.pushes.set(self.stage.pushes.get() + 1);
-                        follower.message(&seen)
+                        follower.message(&self.stage.world, &seen)
                     }
                     Message::Error(why) => {
                         follower.is_over = true;
@@ -485,11 +483,10 @@ impl Session {
             // A disk that lost or damaged events ends before what was seen of it; others look for that.
             Frame::Subscribed { .. } | Frame::Ahead { .. } => {}
             Frame::Event { cursor, event, .. } => {
-                let tags = read_frame_tags(value).map_err(answer::unreadable(value))?;
-                let seen = answer::seen(&TaggedEvent::new(*event, tags));
+                let seen = answer::framed(*event, value)?;
                 self.stage.world.event(&seen)?;
                 self.stage.pushes.set(self.stage.pushes.get() + 1);
-                follower.event(cursor, &seen)?;
+                follower.event(&self.stage.world, cursor, &seen)?;
                 let (partition, sequence) = (u64::from(seen.partition), seen.sequence);
                 self.stage.note(self.number, "sub.event", &[("p", partition), ("seq", sequence)]);
             }

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use super::judge::World;
 use crate::lane::everything::fleet::Fleet;
+use crate::oracle::erased::Words;
+use crate::oracle::mandates::Mandates;
 use crate::oracle::rights::Rights;
 use crate::oracle::sharing::History;
 use crate::roles::table::Form;
@@ -33,6 +35,10 @@ pub struct Stage {
     pub rights: Rights,
     /// The model of the shared users.
     pub sharing: RefCell<History>,
+    /// The requests that may erase, trim or restore events.
+    pub mandates: RefCell<Mandates>,
+    /// The words of the erasures of this era that have reported no pending node.
+    pub purged: RefCell<Words>,
     /// The user and password of the trusted clients, if the servers require a login.
     pub login: Option<(String, String)>,
     /// For each restore or recovery so far, the number of events that each partition kept.
@@ -69,6 +75,8 @@ impl Stage {
             fleet,
             rights: Rights::default(),
             sharing: RefCell::default(),
+            mandates: RefCell::default(),
+            purged: RefCell::default(),
             eras: RefCell::default(),
             sent: RefCell::default(),
             counts: RefCell::default(),
@@ -111,6 +119,7 @@ impl Stage {
     /// If that log contradicts what clients have seen.
     pub fn begin_era(&self, machine: usize) -> Checked {
         self.world.restart_on(machine)?;
+        self.purged.take();
         self.last_appends.borrow_mut().clear();
         self.eras.borrow_mut().push(self.world.ghost.borrow().progress().sequences().clone());
         Ok(())

@@ -54,6 +54,7 @@ impl EventTour {
         }
         for event in events {
             let next = self.next.entry(event.partition).or_default();
+            *next = world.pass_trimmed(event.partition, *next, event.sequence)?;
             require(event.sequence == *next, "gapless", "page", || {
                 format!("partition {}: got {}, expected {next}", event.partition, event.sequence)
             })?;
@@ -65,7 +66,8 @@ impl EventTour {
         }
         let Self { next, floors, .. } = std::mem::take(self);
         for (partition, floor) in floors {
-            let end = next.get(&partition).copied().unwrap_or(0);
+            let end =
+                world.pass_trimmed(partition, next.get(&partition).copied().unwrap_or(0), floor)?;
             require(end >= floor || world.is_damaged(partition), "acked", "lost/page", || {
                 format!("the last page ends partition {partition} at {end}, short of {floor}")
             })?;

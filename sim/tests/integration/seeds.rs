@@ -99,8 +99,15 @@ fn servers_and_clients_keep_every_promise_under_faults() {
     let lines = failures(&campaign, &summary);
     assert!(lines.is_empty(), "{}", lines.join("\n"));
     if next_seed - first_seed >= EVERYTHING_SEEDS {
-        let least =
-            [("boots", 150), ("acks", 3_000), ("pushes", 10_000), ("orders", 20), ("backups", 20)];
+        let least = [
+            ("boots", 150),
+            ("acks", 3_000),
+            ("pushes", 10_000),
+            ("orders", 20),
+            ("backups", 20),
+            ("forget: purges", 20),
+            ("forget: trims", 10),
+        ];
         for (name, count) in least {
             assert!(summary.count(name) > count, "too few {name}: {:?}", summary.counts);
         }

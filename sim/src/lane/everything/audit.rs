@@ -10,12 +10,15 @@ use turmoil::Sim;
 use uuid::Uuid;
 
 use super::cache_equal::{self, Logged};
+use super::fleet::Standing;
 use super::node::Node;
 use super::run::Course;
 use super::{leaks, replicas};
 use crate::config::Trouble;
+use crate::disks::DIR;
 use crate::net::WorldNet;
-use crate::oracle::{index_scan, notes};
+use crate::oracle::removals::REMOVABLE;
+use crate::oracle::{erased, index_scan, mandates, notes};
 use crate::trace::{AUDIT, Actor};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer::{self, Awaited};
@@ -107,6 +110,10 @@ async fn read_back(stage: &Stage) -> Checked {
         world.ghost.borrow_mut().advance(&world.disks, &world.ledger.borrow())?;
     }
     let is_exact = world.is_whole();
+    if world.has_removals {
+        let removals = &mut world.ghost.borrow_mut().removals;
+        removals.settled = removals.counts();
+    }
     if is_exact && stage.fleet.spec.seed.is_multiple_of(2) {
         replicas::compare(stage).await?; // in the other runs, the reads below meet the corruption
     }
@@ -123,7 +130,8 @@ async fn read_back(stage: &Stage) -> Checked {
             reader.is_whole().await?;
         }
     }
-    let streams: Vec<_> = world.ghost.borrow().progress().versions().keys().cloned().collect();
+    let mut streams: Vec<_> = world.ghost.borrow().progress().versions().keys().cloned().collect();
+    streams.retain(|it| !it.1.starts_with(REMOVABLE)); // the role `forget` has read them
     for stream in streams.iter().step_by(streams.len().div_ceil(STREAMS).max(1)) {
         reader.stream(stream, is_exact).await?;
     }
@@ -134,6 +142,16 @@ async fn read_back(stage: &Stage) -> Checked {
     notes::check_manifests(stage, true)?;
     if !stage.fleet.spec.seed.is_multiple_of(2) {
         replicas::compare(stage).await?;
+    }
+    mandates::check(stage)?;
+    for machine in stage.fleet.with_standing(Standing::Member) {
+        let host = &stage.fleet.machine(machine).host;
+        erased::require_gone(
+            "came-back",
+            host,
+            erased::files_in(host, DIR.as_ref()),
+            &stage.purged.borrow(),
+        )?;
     }
     cache_equal::check(stage, &reader.logged).await?;
     leaks::look(stage).await
@@ -279,6 +297,7 @@ impl<'a> Reader<'a> {
             }
         }
         let stored = world.ghost.borrow().progress().sequences().get(&partition).copied();
+        let start = world.pass_trimmed(partition, start, stored.unwrap_or(0))?;
         if is_exact { index_scan::scan_len(&what, stored.unwrap_or(0), start) } else { Ok(()) }
     }
 

@@ -20,7 +20,14 @@ const LOOKS: u32 = 50;
 /// If that is anything.
 pub(super) async fn look(stage: &Stage) -> Checked {
     let mut follower = subscribed(stage).await?;
-    let mut left = stage.world.ghost.borrow().events().len();
+    let mut left = {
+        let ghost = stage.world.ghost.borrow();
+        ghost
+            .events()
+            .values()
+            .filter(|it| !ghost.removals.window().may_hide(it.position()))
+            .count()
+    };
     while left > 0 {
         let value = follower.next().await?;
         left -= usize::from(matches!(Frame::read(&value), Ok(Frame::Event { .. })));

@@ -7,8 +7,12 @@ use sierradb_protocol::command::{Command, ECluster};
 use super::audit::Reader;
 use super::fleet::Standing;
 use crate::disks::DIR;
+use crate::history::Seen;
+use crate::oracle::mandates;
 use crate::oracle::quorum::Durable;
+use crate::reader::End;
 use crate::reader::{LogReader, noted};
+use crate::violation::Violation;
 use crate::violation::{Checked, require};
 use crate::workload::stage::{Stage, sleep_ms};
 
@@ -29,14 +33,14 @@ pub(super) async fn compare(stage: &Stage) -> Checked {
     }
     for bucket in 0..stage.world.buckets {
         for waited_s in 0.. {
-            let end = |machine: &usize| {
+            let mut ends = Vec::new();
+            for machine in &members {
                 let image = Durable::new(&fleet.machine(*machine).host, DIR, bucket);
-                noted(&image).filter(|state| state.replica != 0)?;
-                let mut reader = LogReader::new(bucket);
-                while reader.next_frame(&image).is_ok() {}
-                Some((machine + 1, (reader.position(), reader.chain())))
-            };
-            let ends: Vec<_> = members.iter().filter_map(end).collect();
+                if noted(&image).is_some_and(|state| state.replica != 0) {
+                    let reader = read_log(stage, &image, bucket)?;
+                    ends.push((machine + 1, (reader.position(), reader.chain())));
+                }
+            }
             if ends.iter().map(|(_, end)| end).collect::<BTreeSet<_>>().len() <= 1 {
                 break;
             }
@@ -49,4 +53,25 @@ pub(super) async fn compare(stage: &Stage) -> Checked {
         }
     }
     Ok(())
+}
+
+/// Reads a log to its end. Equal checksums prove equal headers. Redaction keeps the checksum of a body, so this compares the
+/// events of such frames, and requires that only erased and finally trimmed ones lack their content.
+fn read_log(stage: &Stage, image: &Durable<'_>, bucket: u16) -> Result<LogReader, Violation> {
+    let (mut reader, mut redacted) = (LogReader::new(bucket), Vec::new());
+    loop {
+        let events = match reader.next_frame(image) {
+            Ok(frame) => frame.events,
+            Err(End::Redaction(what)) => return Err(Violation::new("erased", "format", what)),
+            Err(End::Nothing | End::Wrong(_)) => break,
+        };
+        let ghost = stage.world.ghost.borrow();
+        let differs =
+            |it: &&Seen| ghost.events().get(&it.id).is_none_or(|known| !known.is_copy_of(it));
+        let changed =
+            events.iter().any(|it| it.is_erased).then(|| events.iter().find(differs)).flatten();
+        require(changed.is_none(), "segments-equal", "body", || format!("{changed:?}"))?;
+        redacted.extend(events.iter().filter(|it| it.is_erased).map(|it| it.id));
+    }
+    mandates::check_redacted(stage, redacted.into_iter()).map(|()| reader)
 }

@@ -199,6 +199,7 @@ fn world(spec: &RunSpec, hosts: &[SimHost]) -> World {
     let first = hosts.first().expect("a run has a server").clone();
     let mut world = World::new(first, Path::new(DIR), trouble, buckets, spec.places());
     world.disks = Disks::new(hosts.to_vec(), spec.settings.nodes, spec.settings.factor);
+    world.has_removals = spec.has_removals();
     world
 }
 

@@ -6,6 +6,7 @@ use turmoil::Sim;
 use super::node::Node;
 use crate::nemesis::act::{Act, Parted, Scheduled, Way};
 use crate::nemesis::machine;
+use crate::reader::compacted;
 use crate::trace::Actor;
 use crate::workload::stage::Stage;
 
@@ -249,8 +250,14 @@ fn rot(node: &Node, stage: &Stage, back: u64, (byte, bit): (u64, u8)) {
         return;
     };
     let Some(path) = ghost.segment_path(place) else { return };
+    let (mut offset, mut magic) = (place.offset + byte % place.len.max(1), [0; 8]);
+    if let Some(len) = node.host.read_current(&path, 0, &mut magic)
+        && magic == *compacted::MAGIC
+    {
+        offset %= len;
+    }
     // Among several nodes it excuses nothing: others have what this one lost.
-    let is_flipped = node.host.flip_bit(path, place.offset + byte % place.len.max(1), bit % 8);
+    let is_flipped = node.host.flip_bit(path, offset, bit % 8);
     if is_flipped {
         node.machine().has_rot.set(true);
         let unsound = stage.world.disks.node_on(node.number);

@@ -54,7 +54,8 @@ const SUBSCRIPTIONS: &str = "eack epsub esub eunsub";
 const CHANNELS: &str = "psubscribe punsubscribe subscribe unsubscribe";
 
 /// These commands are in `@admin` with all their subcommands except `HELP`.
-const ADMIN_FAMILIES: &str = "config ebackup ecluster latency memory module slowlog";
+const ADMIN_FAMILIES: &str =
+    "config ebackup ecluster eerase eretain etrim latency memory module slowlog";
 
 const ADMIN: &str = "acl|deluser acl|dryrun acl|getuser acl|list acl|load acl|log acl|save acl|setuser acl|share \
                      acl|users client|kill client|list client|no-evict";
@@ -92,7 +93,7 @@ pub fn contains(category: &str, name: &str) -> bool {
             (is_in(READS) && name != "dbsize")
                 || is_in(WRITES)
                 || is_in(SUBSCRIPTIONS)
-                || command == "egroup"
+                || is_listed("eerase egroup eretain etrim", command)
         }
         "blocking" => is_in("egroup|read egroup|wait eread"),
         _ => false,

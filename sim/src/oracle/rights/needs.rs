@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
-    AnyCommand, Command, EGroup, ESub, Entry, Memory, Pattern, ReadSources, Topic,
+    AnyCommand, Command, EErase, EGroup, ESub, Entry, EraseTarget, Memory, Pattern, ReadSources,
+    Topic,
 };
 use sierradb_protocol::{Condition, Filter, Quoted, Selector, StreamId};
 
@@ -27,6 +28,8 @@ pub enum Need {
     Check(Vec<u8>),
     /// Read access to all streams with this prefix.
     Prefix(Vec<u8>),
+    /// Append access to all streams with this prefix.
+    Rule(Vec<u8>),
 }
 
 impl Need {
@@ -36,6 +39,7 @@ impl Need {
             Self::Command(name) => format!("run the '{name}' command"),
             Self::Stream(Access::Read, id) | Self::Check(id) => format!("read the stream {}", Quoted::new(id)),
             Self::Stream(Access::Append, id) => format!("append to the stream {}", Quoted::new(id)),
+            Self::Rule(prefix) => format!("append to all streams with the prefix {}", Quoted::new(prefix)),
             Self::Prefix(_) => "read all streams that this request can return: name specific streams, or grant the user ~*".to_owned(),
         };
         // An error is one line.
@@ -79,6 +83,13 @@ fn stream_needs(command: &AnyCommand) -> Vec<Need> {
         AnyCommand::EPSubFiltered(it) => return filter_needs(&it.filter),
         AnyCommand::EGroup(EGroup::Create(it)) => return filter_needs(&it.filter),
         AnyCommand::EGroup(EGroup::Read(_)) => return vec![Need::Command("eread".to_owned())],
+        AnyCommand::EErase(EErase { target: EraseTarget::Stream(id), .. }) => {
+            return vec![append(id)];
+        }
+        AnyCommand::ETrim(it) => return vec![append(&it.stream_id)],
+        AnyCommand::ERetain(it) => {
+            return Vec::from_iter(it.prefix().map(|it| Need::Rule(it.into())));
+        }
         AnyCommand::EWrite(it) => {
             let appends = it.events.iter().map(|it| append(&it.event.stream_id));
             return appends.chain(it.conditions.iter().flat_map(condition_needs)).collect();
@@ -150,6 +161,7 @@ impl User {
             Need::Check(stream) => {
                 self.may(Access::Read, stream) || self.may(Access::Append, stream)
             }
+            Need::Rule(prefix) => self.may_append_to_all_from(prefix),
             Need::Prefix(prefix) => self.may_read_all_from(prefix),
         })
     }

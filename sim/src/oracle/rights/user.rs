@@ -67,6 +67,11 @@ impl User {
         self.patterns.iter().any(|it| it.reads && it.matches_all_from(prefix))
     }
 
+    /// Whether it may append to all streams that start with `prefix`, through one pattern.
+    pub fn may_append_to_all_from(&self, prefix: &[u8]) -> bool {
+        self.patterns.iter().any(|it| it.appends && it.matches_all_from(prefix))
+    }
+
     /// The entry `read_prefixes` of its reply to `HELLO`, which is absent if it may read all streams.
     pub fn read_prefixes(&self) -> Option<BTreeSet<Vec<u8>>> {
         let heads = self.patterns.iter().filter(|it| it.reads).filter_map(|pattern| {

@@ -14,6 +14,7 @@ use sierradb_server::tool::run_backup_on;
 use super::catalog::{Catalog, MAIN, MAX_SNAPSHOTS, SPARE, Snapshot, segments};
 use super::console::{Capture, Output, describes, split_time};
 use super::corrupt::add_foreign_entries;
+use super::erasures;
 use super::machine::{self, Conditions, Mishap, Run};
 use super::operator::{Operator, Start, Survey, has_bad_disks};
 use super::snapshot;
@@ -187,6 +188,9 @@ impl Operator<'_> {
         snapshot::check_floors(&counts, &before.floors)?;
         snapshot::check(world, reference, &counts, &before.start)?;
         reference.events(&counts).try_for_each(|seen| snapshot::pin(world, seen))?;
+        if is_synced {
+            erasures::check(&self.seat.stage, ("mirror", &mirror), reference, &catalog.logs)?;
+        }
         let has_warned = output.has_report(|it| *it == Report::DirectoriesNotSynced);
         output.require(has_warned != is_synced, "warning", || format!("synced: {is_synced}"))?;
         // A failed read, here or at the server, makes the tool fetch more than it otherwise needs.

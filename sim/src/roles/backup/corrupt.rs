@@ -134,7 +134,10 @@ fn draw_place(
     (catalog, reference): (&Catalog, &Reference),
     draw: &mut Prng,
 ) -> Option<(PathBuf, u64)> {
-    let file = *draw.pick(&segments(&catalog.ends).collect::<Vec<_>>())?;
+    // The offsets of the reference do not apply to a compacted file.
+    let file = *draw.pick(
+        &segments(&catalog.ends).filter(|it| !mirror.is_compacted(*it)).collect::<Vec<_>>(),
+    )?;
     let frames = reference.logs.get(usize::from(file.0))?.frames.iter();
     let frames: Vec<_> = frames.filter(|frame| frame.at.segment == file.1).collect();
     let frame = if draw.chance(1, 5) { frames.last()? } else { draw.pick(&frames)? };

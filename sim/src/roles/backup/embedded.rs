@@ -30,6 +30,15 @@ impl Operator<'_> {
                     .map(|it| ((bucket, it.at.segment), it.at.end - 1)),
             );
         }
+        // The embedded database may redact or compact the other segments at any time.
+        let logs = (0..).zip(&self.reference(&catalog.database).logs);
+        for (bucket, frame) in
+            logs.flat_map(|(bucket, log)| log.frames.iter().map(move |it| (bucket, it)))
+        {
+            if frame.events.iter().any(|it| it.is_removable() || it.stream == "removals") {
+                frames.retain(|it| it.0 != (bucket, frame.at.segment));
+            }
+        }
         let Some(&(file, ours)) = draw.pick(&frames) else { return Ok(()) };
         frames.retain(|it| it.0 == file);
         let theirs = draw.pick(&frames).filter(|_| draw.chance(1, 2)).map_or(ours, |it| it.1);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use sierradb_io::sim::SimHost;
 
-use crate::reader::{Image, segment_name};
+use crate::reader::{Image, compacted, segment_name};
 
 /// A directory, either as processes see it or as it would survive a power loss.
 #[derive(Clone)]
@@ -45,6 +45,16 @@ impl View {
             true => self.host.durable_image(self.dir.join(name)),
             false => self.host.current_image(self.dir.join(name)),
         }
+    }
+
+    /// The bytes of a segment of this bucket, which are expanded if it is compacted.
+    pub(super) fn segment(&self, number: u64) -> Option<Vec<u8>> {
+        let file = self.file(segment_name(number))?;
+        Some(compacted::expand(&file).unwrap_or(file))
+    }
+
+    pub(super) fn is_compacted(&self, (bucket, segment): (u16, u64)) -> bool {
+        compacted::read(&self.bucket(bucket), segment).is_some()
     }
 
     pub(super) fn has(&self, name: impl AsRef<Path>) -> bool {

@@ -1,7 +1,7 @@
 //! The reference copy of a database's logs, and the comparison of a mirror with it.
 //!
 //! After each backup run, the independent reader parses the frames that the run has added, and their bytes are kept here.
-//! Committed frames never change, so any later difference between a mirror and the reference is corruption. This predicts
+//! Only redaction changes a committed frame, so any other difference from the reference is corruption. This predicts
 //! exactly what a check, a repair or a restore must find.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::catalog::{Catalog, Position, segments};
 use super::files::{View, range};
 use crate::history::Seen;
-use crate::reader::{Image, LogReader, segment_name};
+use crate::reader::{Image, LogReader, compacted, events_at, segment_name};
 use crate::violation::{Checked, Violation, require};
 
 pub(super) const HEADER_LEN: u64 = 4_096;
@@ -86,11 +86,42 @@ impl Log {
         if number == end.segment { range(bytes, 0, end.end).unwrap_or(bytes) } else { bytes }
     }
 
+    /// A segment of a copy of this log, without the differences that compaction and redaction cause.
+    pub(super) fn comparable(&self, files: &View, number: u64) -> Option<Vec<u8>> {
+        let mut bytes = files.segment(number)?;
+        self.ignore_redactions(files, (number, 0), &mut bytes);
+        Some(bytes)
+    }
+
+    /// Gives the known bytes to each valid frame that differs only in which events are redacted. `bytes` begin at `offset`.
+    pub(super) fn ignore_redactions(
+        &self,
+        files: &View,
+        (number, offset): (u64, u64),
+        bytes: &mut [u8],
+    ) {
+        let frames =
+            self.frames.iter().filter(|it| it.at.segment == number && it.at.start >= offset);
+        for frame in frames.filter(|it| it.events.iter().any(Seen::is_removable)) {
+            let (known, start) =
+                (self.bytes_of(frame), usize::try_from(frame.at.start - offset).unwrap_or(0));
+            if let Some(found) = bytes.get_mut(start..start + known.len())
+                && found != known
+                && range(found, 0, FRAME_HEADER_LEN) == range(known, 0, FRAME_HEADER_LEN)
+                && let Some(events) = events_at(files, (number, frame.at.start), found)
+                && events.iter().zip(&frame.events).all(|(one, other)| one.is_copy_of(other))
+            {
+                found.copy_from_slice(known);
+            }
+        }
+    }
+
     /// Reads on until `end`, which must be the position after a frame.
     fn extend(&mut self, files: &View, end: &Position) -> Checked {
         if end.start == 0 {
             return Ok(());
         }
+        let mut expanded = BTreeMap::new();
         while (self.reader.segment(), self.reader.offset()) < (end.segment, end.end) {
             let frame = self.reader.next_frame(files).map_err(|cause| {
                 let (dir, at) =
@@ -104,7 +135,10 @@ impl Log {
             let known = bytes.len();
             bytes.resize(usize::try_from(end).unwrap_or(known), 0);
             let added = bytes.get_mut(known..).unwrap_or_default();
-            files.read(&segment_name(segment), known as u64, added);
+            match expanded.entry(segment).or_insert_with(|| compacted::read(files, segment)) {
+                Some(plain) => added.copy_from_slice(&plain.slice(known..known + added.len())),
+                None => drop(files.read(&segment_name(segment), known as u64, added)),
+            }
             let field = |at: u64| {
                 let field = range(bytes, start + at, 8).and_then(|it| it.try_into().ok());
                 field.map_or(0, u64::from_le_bytes)
@@ -121,7 +155,7 @@ impl Log {
 
     fn compare(&self, mirror: &View, file: (u16, u64), end: &Position) -> Option<Corrupt> {
         let (good, is_last) = (self.segment_up_to(file.1, end), file.1 == end.segment);
-        let Some(mut found) = mirror.file(mirror.segment_path(file)) else {
+        let Some(mut found) = self.comparable(&mirror.bucket(file.0), file.1) else {
             let (has_bad_header, has_wrong_length, is_cut_cleanly) = (true, true, false);
             let offset = Some(0);
             return Some(Corrupt {

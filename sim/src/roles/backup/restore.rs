@@ -12,6 +12,7 @@ use super::catalog::{Catalog, Snapshot};
 use super::check::require_no_backup;
 use super::console::{Capture, Output, describes};
 use super::corrupt::{FOREIGN, add_foreign_entries};
+use super::erasures;
 use super::files::{View, decode, numbers};
 use super::machine::{self, Conditions, Mishap, Run};
 use super::operator::{Operator, Survey};
@@ -211,6 +212,10 @@ impl Operator<'_> {
         require(!is_bad || job.args.accept_hole, "backup", "corruption-restored", || {
             format!("{:?}", survey.corrupt)
         })?;
+        // A corrupt tombstone cannot be applied.
+        if survey.corrupt.is_empty() {
+            erasures::check(&self.seat.stage, ("restored", &target), reference, &catalog.logs)?;
+        }
         let loss = if is_bad {
             self.seat.stage.count("salvages");
             salvage::check(job, (&self.mirror, &target), reference)?
@@ -345,7 +350,7 @@ fn check_logs(job: &Job<'_>, target: &View, reference: &Reference) -> Checked {
     for ((bucket, log), events) in (0..).zip(&reference.logs).zip(&job.snapshot.events) {
         let (files, end) = (target.bucket(bucket), log.up_to(*events).next_back().map(|it| it.at));
         for (number, end) in end.iter().flat_map(|end| (1..=end.segment).map(move |it| (it, end))) {
-            let found = files.file(segment_name(number)).unwrap_or_default();
+            let found = log.comparable(&files, number).unwrap_or_default();
             let rest = found.strip_prefix(log.segment_up_to(number, end));
             let is_equal = rest.is_some_and(|rest| rest == vec![0; rest.len()]);
             require(is_equal, "backup", "half-restored", || {

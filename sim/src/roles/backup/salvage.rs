@@ -14,7 +14,7 @@ use super::reference::{FRAME_HEADER_LEN, Frame, Log, Reference};
 use super::restore::Job;
 use crate::history::Seen;
 use crate::oracle::notes::{Flags, needed_flags};
-use crate::reader::{LogReader, segment_name};
+use crate::reader::LogReader;
 use crate::violation::{Violation, require};
 
 /// A flipped bit is corrected in frames whose body has at most this size.
@@ -115,7 +115,7 @@ pub(super) fn check(
             let is_next = next
                 .is_some_and(|next| std::mem::replace(next, seen.sequence + 1) == seen.sequence);
             require(
-                is_next && original.is_some_and(|it| is_placeholder || **it == seen),
+                is_next && original.is_some_and(|it| is_placeholder || it.is_copy_of(&seen)),
                 "backup",
                 "salvage/invented",
                 || format!("the event at {:?} is not in {}", place(&seen), context()),
@@ -157,7 +157,7 @@ fn readable<'a>(log: &'a Log, mirror: &View, events: u64) -> Vec<&'a Frame> {
         let number = frame.at.segment;
         let file = files
             .entry(number)
-            .or_insert_with(|| mirror.file(segment_name(number)).unwrap_or_default());
+            .or_insert_with(|| log.comparable(mirror, number).unwrap_or_default());
         let found = range(file, frame.at.start, frame.len());
         let is_intact = found == Some(log.bytes_of(frame));
         let has_one_flip = || {

@@ -14,7 +14,11 @@ use crate::workload::judge::World;
 pub(super) fn floors(world: &World) -> Vec<u64> {
     let ledger = world.ledger.borrow();
     let partitions = |bucket| (bucket..world.partitions).step_by(world.buckets.into());
-    let notes = |bucket| u64::from(bucket == 0 && world.order.borrow().is_enabled);
+    let removals = world.acknowledged_removals();
+    let notes = |bucket| {
+        u64::from(bucket == 0 && world.order.borrow().is_enabled)
+            + removals.get(&bucket).copied().unwrap_or(0)
+    };
     let floor = |bucket| {
         partitions(bucket).map(|it| ledger.sequence_floor(it)).sum::<u64>() + notes(bucket)
     };
@@ -32,6 +36,10 @@ pub(super) fn check_floors(counts: &[u64], floors: &[u64]) -> Checked {
 /// Passes an event of a backup to the model, which knows times only to the millisecond, as clients do.
 pub(super) fn pin(world: &World, seen: &Seen) -> Checked {
     let timestamp_ns = seen.timestamp_ns - seen.timestamp_ns % 1_000_000;
+    // Redacted frames may belong to trimmed events, which no client sees as erased.
+    if seen.is_erased {
+        return Ok(());
+    }
     world.event(&Seen { timestamp_ns, ..seen.clone() }).map(drop)
 }
 
@@ -42,6 +50,7 @@ pub(super) fn check(
     counts: &[u64],
     start: &Start,
 ) -> Checked {
+    world.advance()?;
     let ledger = world.ledger.borrow();
     let (mut kept, mut latest) = (vec![0; world.partitions.into()], start.tick);
     for seen in reference.events(counts) {

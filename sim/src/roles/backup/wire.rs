@@ -6,6 +6,7 @@ use sierradb_io::Prng;
 use sierradb_protocol::reply::{Fields, ReplyError};
 use sierradb_protocol::{ErrorCode, Value};
 
+use super::files::View;
 use super::operator::{Operator, Start, draw_member};
 use super::reference::{Frame, HEADER_LEN, Log};
 use super::snapshot;
@@ -148,7 +149,7 @@ impl Operator<'_> {
                     |offset, index| format!("EBACKUP READ {bucket} {segment} {offset} {index}");
                 let request = read(offset, frame.at.next_index - 1);
                 if let Some(reply) = ask(seat, &mut link, &request).await {
-                    has_frames(&reply, log, frame)
+                    has_frames(&reply, (log, &self.mirror), frame)
                         .then_some(())
                         .ok_or_else(|| wrong(&request, &reply))?;
                 }
@@ -185,8 +186,10 @@ fn may_lack_replicas(seat: &Seat) -> bool {
 }
 
 /// Whether a reply has whole frames of `log` from `first` on, as far as they are known.
-fn has_frames(reply: &Value, log: &Log, first: &Frame) -> bool {
+fn has_frames(reply: &Value, (log, mirror): (&Log, &View), first: &Frame) -> bool {
     let Ok([segment, Value::Bulk(bytes)]) = reply.items() else { return false };
+    let bytes = &mut bytes.to_vec();
+    log.ignore_redactions(mirror, (first.at.segment, first.at.start), bytes);
     let start = usize::try_from(first.at.start).unwrap_or(0);
     let known = log.segment(first.at.segment).get(start..).unwrap_or_default();
     let end = (first.at.segment, first.at.start + bytes.len() as u64);

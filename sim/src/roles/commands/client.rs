@@ -18,6 +18,7 @@ use super::session::Session;
 use super::values::Samples;
 use crate::config::Trouble;
 use crate::lane::everything::fleet::Launch;
+use crate::oracle::removals::Floors;
 use crate::oracle::rights::Ticket;
 use crate::roles::{Link, Role, Seat, table, words};
 use crate::violation::{Checked, Violation};
@@ -37,6 +38,8 @@ pub(super) struct Pending {
     pub(super) command: Result<AnyCommand, ParseError>,
     pub(super) sent_ms: u64,
     pub(super) floors: Ends,
+    /// The removal notes that its reply must reflect.
+    pub(super) removals: Floors,
     /// The events that it stores if it succeeds.
     pub(super) append: Option<Append>,
     /// Present for a limited user.
@@ -153,6 +156,7 @@ impl<'a> Client<'a> {
             command,
             sent_ms: now_ms(),
             floors: log::floors(self.world),
+            removals: self.world.acknowledged_removals(),
             append: None,
             is_muted: false,
             confirmations: Vec::new(),
@@ -184,14 +188,18 @@ impl<'a> Client<'a> {
             if self.session.is_closing {
                 return self.expect_close(None).await;
             }
-            if self.pending.is_empty() || !self.receive("reply").await? {
+            if self.pending.is_empty() || !self.receive_unless("reply", |_| false).await? {
                 return Ok(());
             }
         }
     }
 
-    /// Takes in the next value, which is due. Returns false if the connection had to be given up.
-    pub(super) async fn receive(&mut self, what: &str) -> Result<bool, Violation> {
+    /// Takes in the next value, which is due unless it `is_void`. Returns false if the connection had to be given up.
+    pub(super) async fn receive_unless(
+        &mut self,
+        what: &str,
+        is_void: impl Fn(&Self) -> bool,
+    ) -> Result<bool, Violation> {
         let patience_ms = self.patience_ms();
         let Some(link) = &mut self.link else { return Ok(false) };
         if let Some(value) = link.next(patience_ms).await {
@@ -199,7 +207,9 @@ impl<'a> Client<'a> {
             return Ok(self.link.is_some());
         }
         let is_open = link.is_open();
+        self.world.advance()?;
         let is_excused = patience_ms < PATIENCE_MS.1
+            || (is_open && self.world.has_removals && is_void(self))
             || !self.is_undisturbed()
             || (!is_open && self.may_be_killed());
         ensure(is_excused, if is_open { "silent" } else { "closed" }, || {
@@ -333,6 +343,11 @@ impl<'a> Client<'a> {
             Trouble::Crashes if self.is_single_server() => true,
             _ => self.is_calm_since(pending.sent_ms),
         };
-        Ok(Bounds { floors: pending.floors.clone(), ceilings, is_complete })
+        Ok(Bounds {
+            floors: pending.floors.clone(),
+            removals: pending.removals.clone(),
+            ceilings,
+            is_complete,
+        })
     }
 }

@@ -17,6 +17,7 @@ struct Found {
     has_more: bool,
     count: u64,
     bytes: Option<u64>,
+    trimmed: u64,
 }
 
 impl Client<'_> {
@@ -55,9 +56,17 @@ impl Client<'_> {
         let mut fields = vec![("events", field), ("next", position_map(&named))];
         fields.extend((!ahead.is_empty()).then(|| ("ahead", position_map(&ahead))));
         fields.push(("has_more", Value::Boolean(has_more)));
+        fields.extend(reply.trimmed_entry());
         reply.is("page", map(fields))?;
         self.check_ahead(&starts, &ahead, &bounds)?;
-        let found = Found { events, next, has_more, count: command.count(), bytes: command.bytes };
+        let found = Found {
+            events,
+            next,
+            has_more,
+            count: command.count(),
+            bytes: command.bytes,
+            trimmed: reply.trimmed(),
+        };
         self.check_found(&wanted, (&starts, &bounds), &found)?;
         self.check_waited(
             pending,
@@ -84,8 +93,14 @@ impl Client<'_> {
         };
         let (events, field) = reply.matches(self.world, &wanted)?;
         let (Cursor { next, .. }, has_more) = self.read_page(reply, |_, _| ("events", field))?;
-        let found =
-            Found { events, next, has_more, count: command.all.count(), bytes: command.bytes };
+        let found = Found {
+            events,
+            next,
+            has_more,
+            count: command.all.count(),
+            bytes: command.bytes,
+            trimmed: reply.trimmed(),
+        };
         let spans = self.check_found(&wanted, (&starts, &bounds), &found)?;
         if command.is_ordered {
             wanted.check_order(self.world, &spans, &found.events)?;
@@ -112,7 +127,7 @@ impl Client<'_> {
         ensure(fits && next.len() == starts.len(), "page-size", || {
             format!("got {} events with {bytes} bytes, and {next:?}", events.len())
         })?;
-        let mut spans = Vec::new();
+        let (mut spans, mut passed) = (Vec::new(), (0, 0));
         for ((source, start), next) in starts.iter().zip(next.iter().copied()) {
             let (least, most) = bounds.of(self.world, source);
             let first = events.iter().find_map(|it| source.position(it)).unwrap_or(next);
@@ -123,8 +138,22 @@ impl Client<'_> {
             ensure(is_right, "page", || {
                 format!("{span:?} with has_more {has_more}, for {least} to {most} events")
             })?;
+            let ghost = self.world.ghost.borrow();
+            let (window, partition) = (ghost.removals.since(&bounds.removals), source.partition);
+            events
+                .iter()
+                .filter(|it| it.partition == partition)
+                .try_for_each(|it| window.check(it))?;
+            passed.0 +=
+                (span.start..next).filter(|it| !window.may_show((partition, *it))).count() as u64;
+            passed.1 += (start.unwrap_or(least)..next)
+                .filter(|it| window.may_hide((partition, *it)))
+                .count() as u64;
             spans.push(span);
         }
+        ensure((passed.0..=passed.1).contains(&found.trimmed), "trimmed", || {
+            format!("the reply reports {} of {passed:?} trimmed events in {spans:?}", found.trimmed)
+        })?;
         wanted.check_page(self.world, &spans, events).map(|()| spans)
     }
 }

@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use super::size;
 use crate::history::Seen;
+use crate::oracle::removals::Floors;
 use crate::workload::judge::World;
 
 /// Nanoseconds in a millisecond.
@@ -41,6 +42,8 @@ pub(super) struct Bounds {
     pub(super) floors: Ends,
     /// The end of the durable log, up to the first later append of the same pipeline.
     pub(super) ceilings: Ends,
+    /// The removal notes that were acknowledged when the request was sent.
+    pub(super) removals: Floors,
     /// Whether no fault can have kept the server from reading a source.
     pub(super) is_complete: bool,
 }
@@ -61,6 +64,11 @@ impl Source {
         let key = key.unwrap_or_else(|| default_partition_key(id.as_bytes()));
         let partition = PartitionId::of_key(key, world.partitions).get();
         Self { partition, stream: Some(id.to_bytes()) }
+    }
+
+    /// Whether it has erased or trimmed events. This role names no stream that does.
+    pub(super) fn has_removals(&self, world: &World) -> bool {
+        self.stream.is_none() && world.ghost.borrow().removals.affects(self.partition)
     }
 
     /// Its name in `FROM MAP` and in replies.

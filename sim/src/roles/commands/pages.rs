@@ -11,11 +11,15 @@ use super::replies::{
     Reply, bulk, ensure, map, number_after, position_map, positions, shown, simple, uuid,
 };
 use crate::history::Seen;
+use crate::oracle::trimmed::Read;
 use crate::violation::{Checked, Violation};
 use crate::workload::stage::now_ms;
 
 /// The longest wait of a read whose position is ahead.
 const AHEAD_WAIT_MS: u64 = 1_000;
+
+/// What the marker of an erased event counts towards the size of a reply.
+const MARKER_BYTES: u64 = 4;
 
 impl Client<'_> {
     /// Checks the limits of a reply that ends at `next`. Returns whether a further event may not have fitted.
@@ -31,9 +35,21 @@ impl Client<'_> {
         ensure(len <= count && (len <= 1 || bytes <= max_bytes), "page-size", || {
             format!("got {len} events with {bytes} bytes; the limits are {count} and {max_bytes}")
         })?;
-        let mut following =
-            starts.iter().zip(next).filter_map(|(it, next)| it.0.at(self.world, *next));
-        Ok(len == count || (len > 0 && following.any(|it| bytes + data_bytes(&it) > max_bytes)))
+        // The marker of an erased event counts a few bytes, and the event that did not fit may follow trimmed ones.
+        let bytes = bytes + MARKER_BYTES * (events.iter().filter(|it| it.is_erased).count() as u64);
+        let ghost = self.world.ghost.borrow();
+        let window = ghost.removals.window();
+        let mut following = starts.iter().zip(next).flat_map(|((source, _), next)| {
+            let last = if source.stream.is_none() {
+                window.pass(source.partition, *next, u64::MAX)
+            } else {
+                *next
+            };
+            (*next..=last).filter_map(|it| source.at(self.world, it))
+        });
+        let size =
+            |it: &Seen| data_bytes(it) + MARKER_BYTES * u64::from(window.may_blank(it.position()));
+        Ok(len == count || (len > 0 && following.any(|it| bytes + size(&it) > max_bytes)))
     }
 
     /// Checks that `events` are those from each source's start to its position in `next`. Returns whether all sources have
@@ -42,17 +58,35 @@ impl Client<'_> {
         &self,
         starts: &Starts,
         next: &[u64],
-        events: &[Seen],
+        (events, trimmed): (&[Seen], u64),
         bounds: &Bounds,
     ) -> Result<bool, Violation> {
-        let (mut total, mut has_all) = (0, true);
+        let (mut total, mut has_all, mut passed, mut unknown) = (0, true, 0, 0);
         for ((source, start), next) in starts.iter().zip(next) {
             let (least, most) = bounds.of(self.world, source);
             let found: Vec<_> = events.iter().filter_map(|it| source.position(it)).collect();
             let first = next.saturating_sub(found.len() as u64);
-            let is_right = start.map_or((least..=most).contains(&first), |it| it == first)
-                && found.iter().copied().eq(first..*next)
-                && (found.is_empty() || *next <= most);
+            let is_right = if source.has_removals(self.world) {
+                let first = start.unwrap_or(found.first().copied().unwrap_or(*next));
+                let ghost = &self.world.ghost.borrow();
+                let read = Read {
+                    ghost,
+                    floors: &bounds.removals,
+                    partition: source.partition,
+                    stream: None,
+                };
+                passed += read.check_span(
+                    first..*next,
+                    events.iter().filter(|it| it.partition == source.partition),
+                )?;
+                unknown += start.map_or(first.saturating_sub(least), |_| 0);
+                (first..=most.max(start.unwrap_or(0))).contains(next)
+                    && (start.is_some() || first >= least)
+            } else {
+                start.map_or((least..=most).contains(&first), |it| it == first)
+                    && found.iter().copied().eq(first..*next)
+                    && (found.is_empty() || *next <= most)
+            };
             // A stream that is listed with two keys of one partition is delivered twice.
             let is_repeated = starts.iter().filter(|it| it.0 == *source).count() > 1;
             if is_repeated {
@@ -69,6 +103,9 @@ impl Client<'_> {
         }
         ensure(total == events.len() && next.len() == starts.len(), "page", || {
             format!("{total} of {} events belong to the {} sources", events.len(), starts.len())
+        })?;
+        ensure((passed..=passed + unknown).contains(&trimmed), "trimmed", || {
+            format!("the reply reports {trimmed} of {passed} trimmed events")
         })?;
         Ok(has_all)
     }
@@ -115,8 +152,8 @@ impl Client<'_> {
         let named: Vec<_> = starts.iter().map(|it| it.0.name()).zip(next.iter().copied()).collect();
         let fields = [("events", field), ("next", position_map(&named))];
         let extra = (!ahead.is_empty()).then(|| ("ahead", position_map(&ahead)));
-        reply.is("page", map(fields.into_iter().chain(extra)))?;
-        let has_all = self.check_progress(&starts, &next, &events, &bounds)?;
+        reply.is("page", map(fields.into_iter().chain(extra).chain(reply.trimmed_entry())))?;
+        let has_all = self.check_progress(&starts, &next, (&events, reply.trimmed()), &bounds)?;
         let is_full = self.is_full(
             &starts,
             &next,
@@ -205,7 +242,9 @@ impl Client<'_> {
                 ("cursor", simple(&sealed)),
                 ("has_more", Value::Boolean(has_more)),
                 items(self, &next),
-            ]),
+            ]
+            .into_iter()
+            .chain(reply.trimmed_entry())),
         )?;
         let turn = cursor.turn;
         self.samples.cursors = vec![cursor];
@@ -225,7 +264,7 @@ impl Client<'_> {
         };
         let (events, field) = reply.events(self.world)?;
         let (Cursor { next, .. }, has_more) = self.read_page(reply, |_, _| ("events", field))?;
-        let has_all = self.check_progress(&starts, &next, &events, &bounds)?;
+        let has_all = self.check_progress(&starts, &next, (&events, reply.trimmed()), &bounds)?;
         let is_full = self.is_full(&starts, &next, &events, command.count(), self.reply_limit())?;
         let has_rest =
             starts.iter().zip(&next).any(|(it, next)| *next < bounds.of(self.world, &it.0).1);

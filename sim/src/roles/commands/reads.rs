@@ -1,6 +1,7 @@
 //! Judges the reads of one stream, partition or event. Each reply must be exact for some state of the log within its bounds.
 
 use sierradb_protocol::command::{Command, EScan, EScanFields, MEMORY_SAMPLES, Memory};
+use sierradb_protocol::reply::read_position;
 use sierradb_protocol::{EventField, FieldList, PartitionSelector, Range, Value};
 
 use super::client::{Client, Pending};
@@ -8,6 +9,8 @@ use super::log::{Bounds, MS, Source, data_bytes};
 use super::replies::{Reply, bulk, check_event, ensure, event_row, map, number, shown, uuid};
 use crate::history::Seen;
 use crate::oracle::filter::Wanted;
+use crate::oracle::times::Searched;
+use crate::oracle::trimmed::{Read, Scanned};
 use crate::violation::{Checked, Violation};
 
 /// What a scan asks for.
@@ -65,6 +68,17 @@ impl Client<'_> {
             Err(error) => return reply.is_refusal(&error.into()),
         };
         let scan = match command {
+            Command::EPSeek(it) if source.has_removals(world) => {
+                let (found, floor) = (
+                    read_position(reply.value).map_err(|_| reply.malformed())?,
+                    bounds.of(world, source).0,
+                );
+                return world.sought(
+                    &Searched::Partition(source.partition),
+                    (it.timestamp_ms, floor),
+                    found,
+                );
+            }
             Command::EScan(it) => Scan::of_stream(it, None),
             Command::EPScan(it) => Scan {
                 range: it.range,
@@ -129,6 +143,7 @@ impl Client<'_> {
     fn judge_get(&self, id: u128, bounds: &Bounds, reply: Reply<'_>) -> Checked {
         if *reply.value != Value::Null {
             let seen = reply.event(self.world, &Wanted::default())?;
+            self.world.ghost.borrow().removals.since(&bounds.removals).check(&seen)?;
             let is_right = seen.id == id && self.may_read(&seen.stream) != Some(false);
             return ensure(is_right, "get", || format!("got {}", shown(&seen)));
         }
@@ -136,6 +151,13 @@ impl Client<'_> {
         let is_due = |it: &Seen| {
             bounds.floors.get(&it.partition).is_some_and(|floor| it.sequence < *floor)
                 && self.may_read(&it.stream) == Some(true)
+                && !self
+                    .world
+                    .ghost
+                    .borrow()
+                    .removals
+                    .since(&bounds.removals)
+                    .may_hide(it.position())
         };
         ensure(!stored.as_ref().is_some_and(is_due), "get", || {
             format!("got null for {}", shown(&stored))
@@ -156,14 +178,33 @@ impl Client<'_> {
         let has_more = reply.read("has_more", Value::boolean)?;
         let ahead = reply.field("ahead").and_then(|it| it.number::<u64>().ok());
         let fields = [("has_more", Value::Boolean(has_more)), ("events", field)];
-        reply.is("scan", map(fields.into_iter().chain(ahead.map(|it| ("ahead", number(it))))))?;
+        let fields = fields.into_iter().chain(reply.trimmed_entry());
+        reply.is("scan", map(fields.chain(ahead.map(|it| ("ahead", number(it))))))?;
         let found =
             (events.iter().map(|it| source.position(it).unwrap_or(u64::MAX)).collect(), has_more);
         let (least, most) = bounds.of(self.world, source);
         let is_right = |end| self.page(source, scan, end, (events.len(), has_more)) == found;
-        ensure(is_right(most) || (least..most).any(is_right), "scan", || {
-            format!("got {} of {least} to {most} events", shown(&found))
-        })?;
+        let is_right = if source.has_removals(self.world) {
+            let (range, is_reversed) =
+                (scan.range.first()..scan.range.last().saturating_add(1), scan.is_reversed);
+            let scanned = Scanned {
+                range,
+                is_reversed,
+                ends: (least, most),
+                has_more,
+                trimmed: reply.trimmed(),
+            };
+            let ascending: Vec<_> =
+                if is_reversed { events.iter().rev().cloned().collect() } else { events.clone() };
+            let ghost = &self.world.ghost.borrow();
+            Read { ghost, floors: &bounds.removals, partition: source.partition, stream: None }
+                .check_scan(&scanned, &ascending)?;
+            events.len() as u64 <= scan.count
+                && (!events.is_empty() || !has_more || scan.count == 0)
+        } else {
+            reply.trimmed() == 0 && (is_right(most) || (least..most).any(is_right))
+        };
+        ensure(is_right, "scan", || format!("got {} of {least} to {most} events", shown(&found)))?;
         let (start, is_empty) = (scan.range.first(), scan.range.is_empty());
         let is_right = match ahead {
             Some(end) => (least..=most).contains(&end) && end < start && !is_empty,

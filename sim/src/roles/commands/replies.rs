@@ -59,6 +59,16 @@ impl<'a> Reply<'a> {
         self.field(name).and_then(|it| read(it).ok()).ok_or_else(|| self.malformed())
     }
 
+    /// The number of trimmed events that it reports.
+    pub(super) fn trimmed(self) -> u64 {
+        self.field("trimmed").and_then(|it| it.number().ok()).unwrap_or(0)
+    }
+
+    /// The entry `trimmed`, which must be absent instead of 0.
+    pub(super) fn trimmed_entry(self) -> Option<(&'static str, Value)> {
+        (self.trimmed() > 0).then(|| ("trimmed", number(self.trimmed())))
+    }
+
     pub(super) fn malformed(self) -> Violation {
         Violation::new("commands", "malformed", shown(self.value))
     }
@@ -67,7 +77,8 @@ impl<'a> Reply<'a> {
     pub(super) fn event(self, world: &World, wanted: &Wanted) -> Result<Seen, Violation> {
         let seen = answer::seen(&TaggedEvent::read(self.value).map_err(|_| self.malformed())?);
         let is_shown = |(name, _): &(&str, Value)| *name != "tags" || !seen.tags.is_empty();
-        self.is("event", map(event_entries(&seen).into_iter().filter(is_shown)))?;
+        let marker = seen.is_erased.then_some(("erased", Value::Boolean(true)));
+        self.is("event", map(event_entries(&seen).into_iter().filter(is_shown).chain(marker)))?;
         let seen = wanted.complete(world, seen)?;
         check_event(world, &seen)?;
         Ok(seen)
@@ -99,7 +110,7 @@ pub(super) fn check_event(world: &World, seen: &Seen) -> Checked {
         timestamp_ns: it.timestamp_ns / MS * MS,
         ..it
     });
-    ensure(stored.as_ref() == Some(seen), "event", || {
+    ensure(stored.as_ref().is_some_and(|it| it.is_copy_of(seen)), "event", || {
         format!("got {}, but the log has {}", shown(seen), shown(&stored))
     })
 }

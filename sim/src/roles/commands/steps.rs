@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use sierradb_io::Prng;
-use sierradb_protocol::command::{AnyCommand, AppendEvent, Auth, Command, EAck, EGroup, EWrite};
+use sierradb_protocol::command::{
+    AnyCommand, AppendEvent, Auth, Command, EAck, EGroup, ERetain, EWrite,
+};
 use sierradb_protocol::{Refusal, Value};
 use uuid::Uuid;
 
@@ -168,6 +170,8 @@ impl Client<'_> {
             Ok(AnyCommand::Base(command)) if events_of(&command).is_some() => {
                 self.append(draw, request, &command)
             }
+            // The role `forget` has the model of the retention rules.
+            Ok(AnyCommand::ERetain(ERetain::Set(_))) => {}
             Ok(AnyCommand::EWrite(write)) => self.write(draw, request, &write),
             Ok(AnyCommand::EGroup(EGroup::Create(_))) if !self.seat.spec().has_groups() => {}
             // These roles have a model of the users, which this command could replace.
@@ -317,7 +321,10 @@ impl Client<'_> {
                 .for_each(|it| it.append = Some(append.retry(world)));
             return Ok(());
         }
-        let Some(seen) = self.samples.stored(draw) else { return Ok(()) };
+        // The content of an erased event is not compared.
+        let Some(seen) = self.samples.stored(draw).filter(|it| !it.is_removable()) else {
+            return Ok(());
+        };
         let is_whole = self
             .world
             .ledger
@@ -419,11 +426,22 @@ impl Client<'_> {
     async fn catch_up(&mut self, draw: &mut Prng) -> Checked {
         self.flush().await?;
         let (floors, mut acks) = (log::floors(self.world), 0);
-        while let Some(behind) =
-            self.session.subscriptions.iter().find(|it| it.is_behind(self.world, &floors))
+        while let Some((at, behind)) = self
+            .session
+            .subscriptions
+            .iter()
+            .enumerate()
+            .find(|(_, it)| it.is_behind(self.world, &floors))
         {
             let (true, Some(subscription_id)) = (behind.is_window_full(), behind.id) else {
-                self.receive("frame").await?;
+                // A frame is no longer due if its event is trimmed meanwhile.
+                self.receive_unless("frame", |it| {
+                    it.session
+                        .subscriptions
+                        .get(at)
+                        .is_some_and(|behind| !behind.is_behind(it.world, &floors))
+                })
+                .await?;
                 continue;
             };
             let ack = EAck { subscription_id, cursor: behind.received.saturating_sub(1) };

@@ -84,8 +84,10 @@ impl Form {
     /// Whether an event of `position` before `end` is still to be delivered.
     fn owes(&self, world: &World, position: &Position, end: u64) -> bool {
         let mut events = (position.most..end).map_while(|it| position.source.at(world, it));
+        let ghost = world.ghost.borrow();
         events.any(|it| match self {
-            Self::Frames(_, wanted) => wanted.passes(&it),
+            Self::Frames(_, wanted) => wanted.requires(&ghost, &it),
+            _ if ghost.removals.window().may_hide(it.position()) => false,
             _ => self.matches(&it).is_none_or(|channels| !channels.is_empty()),
         })
     }
@@ -142,6 +144,11 @@ impl Subscription {
 
     /// Takes in the next event. The client may have acknowledged the cursors below `permitted`.
     fn deliver(&mut self, world: &World, seen: &Seen, permitted: u64) -> Checked {
+        if world.has_removals
+            && !self.positions.iter().any(|it| it.source.position(seen) == Some(it.most))
+        {
+            world.advance()?;
+        }
         let form = &self.form;
         let fitting = self.positions.iter_mut().filter_map(|it| {
             let at = it.source.position(seen)?;
@@ -249,6 +256,9 @@ impl Client<'_> {
             (_, "end" | "error", _) => (kind, subscription.received),
             (Some(count), ..) => ("subscribe", count),
             (None, "ahead", _) if !subscription.has_told_ahead => (kind, subscription.received),
+            (None, "trimmed", Form::Frames(PushKind::Event, _)) if world.has_removals => {
+                (kind, subscription.received)
+            }
             (None, _, Form::Frames(PushKind::Event, _)) => ("event", subscription.received),
             (None, ..) => ("message", subscription.received),
         };
@@ -258,12 +268,21 @@ impl Client<'_> {
         })?;
         match (kind, body) {
             ("subscribe", None) => Ok(()),
+            ("trimmed", Some(body)) => positions(body)
+                .filter(|it| it.iter().all(|it| it.1 > 0))
+                .map(drop)
+                .ok_or_else(stray),
             ("ahead", Some(body)) => {
                 subscription.has_told_ahead = true;
                 world.advance()?;
                 let (starts, floors) =
                     (subscription.starts.clone(), subscription.bounds.floors.clone());
-                let bounds = Bounds { floors, ceilings: log::ceilings(world), is_complete: false };
+                let bounds = Bounds {
+                    floors,
+                    ceilings: log::ceilings(world),
+                    removals: Default::default(),
+                    is_complete: false,
+                };
                 self.check_ahead(
                     &starts,
                     &positions(body).filter(|it| !it.is_empty()).ok_or_else(stray)?,

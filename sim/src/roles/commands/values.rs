@@ -286,7 +286,10 @@ impl<'a> Samples<'a> {
     /// A value for an argument of the commands that store and read events.
     fn event_value(&mut self, draw: &mut Prng, entry: Entry, name: &str) -> Option<String> {
         let is_append = matches!(entry.command.name, "EAPPEND" | "EMAPPEND" | "EWRITE");
+        let is_removal = matches!(entry.command.name, "EERASE" | "ETRIM" | "ERETAIN");
         Some(match name {
+            "stream_id" | "prefix" if is_removal => format!("{}/none", self.stream),
+            "event_id" if is_removal => self.new_event_id(draw).to_string(),
             "name" if !matches!(entry.command.name, "EREAD" | "EWRITE") => return None,
             "stream_id" => self.next_stream(draw, entry),
             "event_name" => pick(draw, &["Created", "Changed", "Gelöscht", "Event0"]).to_owned(),

@@ -5,7 +5,7 @@ use sierradb_protocol::command::{
     AnyCommand, Command, EAll, EAllFiltered, EPSub, EPSubFiltered, EReadFiltered, FilteredSources,
     PushKind,
 };
-use sierradb_protocol::reply::{FoundEvents, FoundPage, Frame, TaggedEvent, read_frame_tags};
+use sierradb_protocol::reply::{FoundEvents, FoundPage, TrimmedFrame};
 use sierradb_protocol::{Cursor, Key, Value};
 
 use super::pick;
@@ -88,9 +88,9 @@ fn request(
 }
 
 /// Passes a received event to the model.
-fn take(words: &Vocabulary<'_>, wanted: &Wanted, event: &TaggedEvent) -> Result<Seen, Violation> {
+fn take(words: &Vocabulary<'_>, wanted: &Wanted, event: Seen) -> Result<Seen, Violation> {
     let world = &words.seat.stage.world;
-    let seen = wanted.complete(world, answer::seen(event))?;
+    let seen = wanted.complete(world, event)?;
     words.seat.stage.count("find: matches");
     world.event(&seen).map(|_| seen)
 }
@@ -126,8 +126,10 @@ pub(super) async fn read(words: &Vocabulary<'_>, machine: usize, draw: &mut Prng
             let page = FoundEvents::read(&reply).map_err(unreadable)?;
             (page.events, page.next.iter().map(|it| it.1).collect(), page.has_more)
         };
-        let events =
-            events.iter().map(|it| take(words, &wanted, it)).collect::<Result<Vec<_>, _>>()?;
+        let events = events
+            .iter()
+            .map(|it| take(words, &wanted, answer::seen(it)))
+            .collect::<Result<Vec<_>, _>>()?;
         spans
             .iter_mut()
             .zip(&next)
@@ -185,18 +187,22 @@ pub(super) async fn follow(words: &Vocabulary<'_>, machine: usize, draw: &mut Pr
         let owed = since_ms.and_then(|_| rest.find(|it| !wanted.sequences(world, *it).is_empty()));
         let wait_ms = if owed.is_some() { PATIENCE_MS } else { until_ms.saturating_sub(now_ms()) };
         let Some(frame) = link.next(wait_ms).await else {
-            let is_late = owed.is_some() && link.is_open() && words.has_stayed_calm(since_ms);
+            world.advance()?;
+            let is_late = owed.is_some_and(|it| !wanted.sequences(world, it).is_empty())
+                && link.is_open()
+                && words.has_stayed_calm(since_ms);
             return require(!is_late, "filter", "undelivered", || {
                 format!("{wanted:?} in {owed:?}")
             });
         };
-        let unreadable = answer::unreadable(&frame);
-        let Frame::Event { event, .. } = Frame::read(&frame).map_err(unreadable)? else {
+        if TrimmedFrame::read(&frame).is_ok_and(|it| it.is_some()) {
+            continue;
+        }
+        let Some(event) = answer::pushed(&frame)? else {
             // The role `commands` judges the frames that end a subscription.
             return Ok(());
         };
-        let event = TaggedEvent::new(*event, read_frame_tags(&frame).map_err(unreadable)?);
-        let seen = take(words, &wanted, &event)?;
+        let seen = take(words, &wanted, event)?;
         let Some(span) = spans.get_mut(usize::from(seen.partition)) else { break };
         (span.start, span.next) = (span.next, seen.sequence + 1);
         wanted.check_page(world, &[*span], &[seen])?;

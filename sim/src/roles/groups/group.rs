@@ -108,10 +108,14 @@ impl<'a> Group<'a> {
 
     /// A `CREATE` has succeeded, so `LATEST` lies before the current ends of the partitions.
     pub(super) fn created(&self) {
-        if self.exists.replace(true) || !self.arguments.borrow().contains("LATEST") {
+        if self.exists.replace(true) {
             return;
         }
         let ghost = self.seat.stage.world.ghost.borrow();
+        self.model.borrow_mut().held_from = Some(ghost.progress().sequences().clone());
+        if !self.arguments.borrow().contains("LATEST") {
+            return;
+        }
         for (partition, (_, highest)) in &mut self.model.borrow_mut().starts {
             *highest = (*highest).max(ghost.ids_of(*partition, None).len() as u64);
         }

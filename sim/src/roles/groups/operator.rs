@@ -105,7 +105,7 @@ impl Client<'_> {
             let of_partition = |(partition, floor): (u16, u64)| {
                 let seen =
                     ghost.events_from(partition, 0).take_while(move |it| it.sequence < floor);
-                seen.filter(|it| !model.may_be_done(it))
+                seen.filter(|it| !model.may_be_done(&ghost, it))
                     .take(3)
                     .map(|it| (it.partition, it.sequence))
             };
@@ -123,9 +123,12 @@ impl Client<'_> {
     ) -> Result<Option<bool>, Violation> {
         let reply = self.ask("WAIT", &format!("{partition} {sequence} {ms}")).await?;
         let Some(reply) = reply else { return Ok(None) };
+        self.seat.stage.world.advance()?;
         let (ghost, model) = (self.seat.stage.world.ghost.borrow(), self.group.model.borrow());
-        let may_be_done =
-            ghost.events_from(partition, sequence).next().is_some_and(|it| model.may_be_done(it));
+        let may_be_done = ghost
+            .events_from(partition, sequence)
+            .next()
+            .is_some_and(|it| model.may_be_done(&ghost, it));
         let is_right = reply == Value::Integer(0) || (reply == Value::Integer(1) && may_be_done);
         require(is_right, "group", "wait", || {
             format!("WAIT for {partition}/{sequence} got {reply:?}")

@@ -38,8 +38,8 @@ impl Memory {
         for count in PAGES {
             let reply = link.ask_line(&format!("EALL {cursor} COUNT {count}")).await;
             let Some(page) = reply.and_then(|it| FoundPage::read(&it).ok()) else { break };
-            let events = page.events.iter();
-            positions.extend(events.map(|it| (it.partition_id.get(), it.partition_sequence + 1)));
+            let next = (0..seat.stage.world.partitions).zip(page.cursor.next.iter().copied());
+            positions.extend(next.filter(|(_, next)| *next > 0));
             cursor = page.cursor.to_string();
             memory.cursors.push((cursor.clone(), positions.clone()));
         }
@@ -104,11 +104,12 @@ async fn check_old_client(
             Value::Error { .. } => return Ok(None),
             _ if !is_kept => return Err(fail("late-cursor-accepted")),
             _ => {
-                let firsts = first_sequences(seat, &reply)?;
-                let continues = firsts
-                    .iter()
-                    .all(|(it, first)| *first == positions.get(it).copied().unwrap_or(0));
-                continues.then_some(()).ok_or_else(|| fail("cursor-moved"))?;
+                for (partition, first) in first_sequences(seat, &reply)? {
+                    let start = positions.get(&partition).copied().unwrap_or(0);
+                    if seat.stage.world.pass_trimmed(partition, start, first)? != first {
+                        return Err(fail("cursor-moved"));
+                    }
+                }
             }
         }
     }
@@ -135,11 +136,16 @@ async fn check_rewound(
     let Some(reply) = reply.filter(|it| !is_unavailable(it)) else { return Ok(None) };
     for (partition, first) in first_sequences(seat, &reply)? {
         let shared = positions.get(&partition).min(kept.get(&partition)).copied().unwrap_or(0);
-        require(first <= shared, "era", "cursor-skips", || {
-            format!(
-                "partition {partition} continues at {first}, but the histories share only {shared} events"
-            )
-        })?;
+        require(
+            first <= seat.stage.world.pass_trimmed(partition, shared, first)?,
+            "era",
+            "cursor-skips",
+            || {
+                format!(
+                    "partition {partition} continues at {first}, but the histories share only {shared} events"
+                )
+            },
+        )?;
     }
     Ok(Some(()))
 }

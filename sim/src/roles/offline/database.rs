@@ -11,9 +11,10 @@ use sierradb::{
 use uuid::Uuid;
 
 use super::bench::{Bench, dir};
-use super::check::{ensure, same, same_items, succeeds};
+use super::check::{ensure, same, succeeds};
 use super::directory::{Directory, narrow, wide};
 use super::formats::{Log, Sizes};
+use super::removed;
 use crate::history::Seen;
 use crate::oracle::notes::{needed_flags, required_flags};
 use crate::violation::{Checked, Violation, require};
@@ -151,7 +152,7 @@ pub(super) async fn read_back(
             let stored: Vec<Seen> =
                 log.events().filter(|it| it.partition == partition).cloned().collect();
             let found = read_partition(&database, partition).await?;
-            same_items("read-back/events", &found, &stored)?;
+            removed::check_partition(log, sizes, &found, &stored)?;
             next_sequence = wide(stored.len());
         }
         read_streams(&database, log).await?;
@@ -168,11 +169,15 @@ pub(super) async fn read_back(
 
 /// Reads a whole partition. A batch may end early at a corrupt index page, which the next read rebuilds.
 async fn read_partition(database: &Database, partition: u16) -> Result<Vec<Seen>, Violation> {
-    let mut events = Vec::new();
+    let mut events: Vec<Seen> = Vec::new();
     loop {
-        let rest = ReadRange::from(wide(events.len()), usize::MAX);
+        let rest = ReadRange::from(events.last().map_or(0, |it| it.sequence + 1), usize::MAX);
         let batch = database.read_partition(PartitionId::new(partition), rest).await;
         let batch = succeeds("read-back/partition", batch)?;
+        let has_salt = |it: &&EventRecord| {
+            it.extensions.last_chunk::<8>().is_some_and(|last| last.starts_with(&[0x13, 0, 4, 0]))
+        };
+        same("read-back/salt", batch.events.iter().find(has_salt), None)?;
         let is_last = !batch.has_more || batch.events.is_empty();
         events.extend(batch.events.into_iter().map(seen));
         if is_last {
@@ -217,6 +222,7 @@ pub(super) fn seen(event: EventRecord) -> Seen {
         version: event.stream_version,
         partition_key: event.partition_key.as_u128(),
         transaction_id: None,
+        is_erased: event.is_erased(),
         tags: event.tags().map(bytes::Bytes::copy_from_slice).collect(),
         timestamp_ns: event.timestamp_ns,
         stream: event.stream_id,

@@ -6,7 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use sierradb_io::sim::{Fault, SimHost};
 
-use crate::reader::Image;
+use crate::reader::{Image, compacted};
 
 pub(super) const PAGE: u64 = 4_096;
 
@@ -60,6 +60,21 @@ impl Directory {
 
     pub(super) fn has(&self, name: &str) -> bool {
         self.files.contains_key(name)
+    }
+
+    pub(super) fn is_compacted(&self, name: &str) -> bool {
+        self.bytes(name).starts_with(compacted::MAGIC)
+    }
+
+    /// Returns a copy in which no segment is compacted.
+    pub(super) fn expanded(&self) -> Self {
+        let mut copy = self.clone();
+        for file in copy.files.values_mut() {
+            if let Some(plain) = compacted::expand(file) {
+                *file = plain.into();
+            }
+        }
+        copy
     }
 
     pub(super) fn size(&self) -> usize {

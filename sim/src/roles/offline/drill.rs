@@ -4,11 +4,11 @@ use super::bench::Bench;
 use super::case::Case;
 use super::corrupt::corrupt;
 use super::directory::Directory;
-use super::formats::{Log, Sizes, State};
+use super::formats::{Log, Sizes, State, has_removals};
 use super::node::{Node, Record};
 use super::{
-    database, export, foreign, forge, index_pages, manifest, mistakes, preview, refusals, repair,
-    verify,
+    database, export, foreign, forge, index_pages, manifest, mistakes, preview, refusals, removed,
+    repair, verify,
 };
 use crate::violation::{Checked, Violation};
 
@@ -38,6 +38,9 @@ pub(super) async fn run(
         } else if !first.directory.has("cluster") && (0..sizes.buckets).all(is_alone) {
             single = Some(first.directory.clone());
         }
+    }
+    if let Some(directory) = single.take_if(|it| has_removals(it)) {
+        removed::drill(bench, &directory).await?;
     }
     if rounds == 0 {
         return Ok(());

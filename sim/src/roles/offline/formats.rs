@@ -51,6 +51,7 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn read(directory: &Directory, bucket: u16) -> Self {
+        let directory = &directory.expanded();
         let (image, mut reader) = (directory.image(bucket), LogReader::new(bucket));
         let mut frames = Vec::new();
         while let Ok(stored) = reader.next_frame(&image) {
@@ -85,6 +86,15 @@ impl Log {
         let start = self.frames.partition_point(|frame| frame.segment < segment);
         let end = self.frames.partition_point(|frame| frame.segment <= segment);
         self.frames.get(start..end).unwrap_or_default()
+    }
+
+    /// Whether both have the same frames, except that events may be redacted in one of them.
+    pub(super) fn is_copy_of(&self, other: &Self) -> bool {
+        let headers = |log: &Self| -> Vec<_> {
+            log.frames.iter().map(|it| (it.segment, it.offset, it.header_crc)).collect()
+        };
+        headers(self) == headers(other)
+            && self.events().zip(other.events()).all(|(one, other)| one.is_copy_of(other))
     }
 
     pub(super) fn last_segment(&self) -> u64 {
@@ -275,4 +285,10 @@ pub(super) fn forge_header(directory: &mut Directory, (bucket, segment): (u16, u
 pub(super) fn flip(bytes: &mut [u8], at: u64, bit: u64) {
     let flipped = (number(bytes, at, 1) ^ (1 << bit)).to_le_bytes();
     put(bytes, at, span(&flipped, 0, 1));
+}
+
+/// Whether the manifest allows erased or trimmed events.
+pub(super) fn has_removals(directory: &Directory) -> bool {
+    manifest_value::<String>(directory, "requires")
+        .is_some_and(|it| it.contains("redaction") || it.contains("trim"))
 }

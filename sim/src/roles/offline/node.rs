@@ -68,7 +68,7 @@ impl Replica {
         let indexed = (1..=log.last_segment()).filter_map(|segment| {
             let successor = directory.bytes(&segment_file(bucket, segment + 1, "seg"));
             if directory.has(&segment_file(bucket, segment, "idx"))
-                && successor.starts_with(b"SIERRSEG")
+                && successor.starts_with(b"SIERR")
             {
                 return Some(log.segment(segment).last()?.index);
             }

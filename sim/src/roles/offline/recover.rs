@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::bench::{Bench, DIR, dir};
 use super::check::{ensure, same, succeeds};
-use super::directory::{Directory, segment_file};
+use super::directory::{Directory, bucket_file, segment_file};
 use super::formats::{Log, Sizes, flip, manifest_value};
 use super::node::{Node, Record, Replica};
 use super::repair::{self, Operator};
@@ -123,7 +123,7 @@ pub(super) async fn drill(
     for (nth, directory) in directories.iter().enumerate().skip(1) {
         let after = Directory::read(&bench.host, &path(nth));
         let mut held = (0..Sizes::of(first).buckets).filter_map(|it| Replica::read(directory, it));
-        let is_same = held.all(|it| it.log == Log::read(&after, it.log.bucket));
+        let is_same = held.all(|it| it.log.is_copy_of(&Log::read(&after, it.log.bucket)));
         ensure!(is_same && after.has("cluster"), "recover/input-changed", "{}", path(nth));
     }
     let directory = check_result(bench, (&model, first), &report).await?;
@@ -141,6 +141,12 @@ fn corrupt(bench: &mut Bench, model: &Model, directories: &mut [Directory]) -> O
     let chosen = bench.draw.pick(committed)?;
     let (bucket, at, is_everywhere) =
         (replica.log.bucket, bench.draw.below(chosen.len), bench.draw.chance(1, 4));
+    // A compacted file has other offsets, and an unfinished redaction could overwrite the corrupt byte.
+    let (name, journal) =
+        (segment_file(bucket, chosen.segment, "seg"), bucket_file(bucket, "redaction"));
+    if directories.iter().any(|it| it.is_compacted(&name) || it.has(&journal)) {
+        return None;
+    }
     let mut places = Vec::new();
     for (holder, replica) in model.holders(bucket).filter(|(it, _)| is_everywhere || *it == nth) {
         let Some(frame) = frame(replica, chosen.index).filter(|it| it.term == chosen.term) else {

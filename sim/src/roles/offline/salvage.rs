@@ -157,7 +157,7 @@ impl Model {
             }
             let entries = |log: &Log, last: u64| -> Vec<_> {
                 let frames = log.frames.iter().take_while(|it| it.index <= last);
-                frames.map(|it| (it.index, it.term, it.kind, it.events.clone())).collect()
+                frames.map(|it| (it.index, it.term, it.kind, it.events.len())).collect()
             };
             let log = Log::read(result, bucket);
             same("recover/last-entry", (bucket, log.last_index()), (bucket, salvage.last))?;
@@ -165,6 +165,13 @@ impl Model {
                 let is_source = salvage.source == Some(path(nth).into());
                 let last = if is_source { salvage.last } else { replica.committed };
                 same_items("recover/entries", &entries(&log, last), &entries(&replica.log, last))?;
+                let kept =
+                    log.frames.iter().take_while(|it| it.index <= last).flat_map(|it| &it.events);
+                same(
+                    "recover/entries",
+                    kept.zip(replica.log.events()).find(|(one, other)| !one.is_copy_of(other)),
+                    None,
+                )?;
             }
         }
         Ok(())

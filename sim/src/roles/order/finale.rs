@@ -73,9 +73,14 @@ pub(super) async fn poll_idle(reader: &mut Reader<'_>, draw: &mut Prng) -> Check
         }
         world.advance()?;
         // A new leader, or a replica that is reopened for a repair, may need one tick. Groups save their progress late.
-        let of_groups =
-            world.ghost.borrow().notes().iter().filter(|it| notes::is_of_groups(it)).count();
-        let causes = (world.ghost.borrow().terms(), world.ghost.borrow().events().len(), of_groups);
+        let unrelated = world
+            .ghost
+            .borrow()
+            .notes()
+            .iter()
+            .filter(|it| notes::is_of_groups(it) || notes::is_of_removals(it))
+            .count();
+        let causes = (world.ghost.borrow().terms(), world.ghost.borrow().events().len(), unrelated);
         counts
             .push(((causes, reader.calm_since_ms()), world.ghost.borrow().notes().iter().count()));
         sleep_ms(POLL_MS).await;

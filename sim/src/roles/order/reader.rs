@@ -185,9 +185,15 @@ impl<'a> Reader<'a> {
             world.event(event)?;
             let position = next.get_mut(usize::from(event.partition));
             let expected = position.map(|it| std::mem::replace(it, event.sequence + 1));
+            let expected = expected
+                .map(|it| world.pass_trimmed(event.partition, it, event.sequence))
+                .transpose()?;
             require(expected == Some(event.sequence), "order", "gap", || {
                 format!("partition {} has {}, not {expected:?}", event.partition, event.sequence)
             })?;
+        }
+        for ((partition, next), told) in (0..).zip(&mut next).zip(&page.cursor.next) {
+            *next = world.pass_trimmed(partition, *next, *told)?;
         }
         let is_valid = events.len() <= count && page.cursor.next.starts_with(&next);
         require(is_valid, "order", "page", || {

@@ -131,6 +131,7 @@ async fn get_events(
     for (event, reply) in events.iter().zip(ask_judged(admin, connection, &requests).await?) {
         let is_right = match (&reply, user.may(Access::Read, event.stream.as_bytes())) {
             (Value::Error { .. }, _) => true,
+            (Value::Null, true) => admin.seat.stage.world.may_be_trimmed(event.id.as_u128())?,
             (found, true) => text(field(found, "event_id")) == event.id.to_string(),
             (found, false) => *found == Value::Null,
         };

@@ -22,7 +22,7 @@ pub(super) const PREFIXES: [&str; 7] = ["k", "k0", "k0-", "k0-s0", "k1-s", "rare
 
 /// The commands whose permissions depend on their streams. Those with several streams or two forms come twice.
 const STREAM_COMMANDS: &str = "EALL EALL EAPPEND EBACKUP EMAPPEND EMAPPEND EPSCAN EPSUB EREAD EREAD ESCAN ESCAN ESEEK ESINFO ESTREAMS \
-                               ESUB ESUB ESVER EWRITE MEMORY PSUBSCRIBE PSUBSCRIBE PUBSUB SUBSCRIBE SUBSCRIBE";
+                               ESUB ESUB ESVER EWRITE MEMORY PSUBSCRIBE PSUBSCRIBE PUBSUB SUBSCRIBE SUBSCRIBE EERASE ERETAIN ETRIM";
 
 /// Commands besides reads that change neither a server nor the connection.
 const HARMLESS: &str = "acl|cat acl|users acl|whoami client|id client|info command|count config|get echo ecluster|status \
@@ -53,7 +53,7 @@ impl Values for Arguments {
             ("cursor" | "partition" | "partitions" | "index" | "bucket", _) => "0",
             ("start_version" | "start_sequence", _) => "-",
             ("end_version" | "end_sequence", _) => "+",
-            ("version", _) => "exists",
+            ("version", ArgumentKind::String) => "exists",
             ("protover", _) => "3",
             ("node" | "client_id", _) => "60000",
             (_, ArgumentKind::UnixTime) => "1729247400000",
@@ -86,7 +86,7 @@ pub(super) fn draw(draw: &mut Prng) -> Vec<Bytes> {
     request
 }
 
-/// A request whose filter or condition decides whether it is allowed. Most of its prefixes are readable for `user`.
+/// A request whose filter, condition or stream decides whether it is allowed. Most of its prefixes are readable for `user`.
 pub(super) fn draw_filtered(draw: &mut Prng, user: &User) -> Vec<Bytes> {
     let readable: Vec<&str> =
         PREFIXES.into_iter().filter(|it| user.may_read_all_from(it.as_bytes())).collect();
@@ -103,6 +103,7 @@ pub(super) fn draw_filtered(draw: &mut Prng, user: &User) -> Vec<Bytes> {
         format!("EREAD KEY {other} PREFIX {first} OR PREFIX {second} COUNT 2"),
         format!("EREAD PARTITIONS * FROM 0 PREFIX {first} PREFIX {second} COUNT 2"),
         format!("EPSUB * PREFIX {first} PREFIX {second}"),
+        format!("EERASE STREAM {own}"),
         // The log is never this long, so these writes store nothing if they are allowed.
         format!(
             "EWRITE * KEY {own} CHECK PREFIX {first} PREFIX {second} FROM {FAR} EVENT {own} Denied"

@@ -1,0 +1,133 @@
+//! P37: no file holds erased content, and the event `sierradb.erased` lists only erased events.
+//!
+//! The payload, the metadata and a tag of a removable event repeat a word of eight bytes. Frame masks have a period of eight
+//! bytes too. So wherever 23 bytes of that content remain, two adjacent aligned numbers are equal, and one pass over a file
+//! finds all words under all masks.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+use sierradb_io::sim::SimHost;
+use uuid::Uuid;
+
+use super::ghost::Ghost;
+use crate::history::Seen;
+use crate::reader::{compacted, unmask};
+use crate::violation::{Checked, require};
+
+/// The name of the event that announces an erasure.
+pub const NOTICE: &str = "sierradb.erased";
+
+/// The words of some events.
+pub type Words = BTreeSet<String>;
+
+/// The word of an event: a marker and the last digits of its id.
+#[must_use]
+pub fn word_of(id: u128) -> String {
+    format!("#{:07x}", id & 0xfff_ffff)
+}
+
+/// The first of `words` that a file holds, also inside compressed blocks.
+#[must_use]
+pub fn find<'a>(file: &[u8], words: &'a Words) -> Option<&'a String> {
+    let search = |bytes: &[u8]| {
+        let (mut previous, mut tried) = (0, 0);
+        for chunk in bytes.as_chunks::<8>().0 {
+            let number = u64::from_le_bytes(*chunk);
+            if number == previous && number != tried {
+                tried = number;
+                if let Some(word) = (0..8).find_map(|mask| recognise(*chunk, mask, words)) {
+                    return Some(word);
+                }
+            }
+            previous = number;
+        }
+        None
+    };
+    search(file).or_else(|| search(&compacted::expand(file)?))
+}
+
+fn recognise(mut chunk: [u8; 8], mask: u8, words: &Words) -> Option<&String> {
+    unmask(&mut chunk, mask);
+    let start = chunk.iter().position(|byte| *byte == b'#')?;
+    chunk.rotate_left(start);
+    words.get(str::from_utf8(&chunk).ok()?)
+}
+
+/// The files below `dir` that processes see.
+pub fn files_in(host: &SimHost, dir: &Path) -> impl Iterator<Item = PathBuf> {
+    host.files().into_iter().map(|it| it.0).filter(move |path| path.starts_with(dir))
+}
+
+/// Searches files in the page cache and on the device.
+///
+/// # Errors
+/// With this `code`, if any of them holds one of `words`.
+pub fn require_gone(
+    code: &str,
+    host: &SimHost,
+    paths: impl Iterator<Item = PathBuf>,
+    words: &Words,
+) -> Checked {
+    for path in paths.take_while(|_| !words.is_empty()) {
+        let current = host.current_image(&path);
+        let durable = host.durable_image(&path).filter(|it| Some(it) != current.as_ref());
+        for (bytes, view) in [(current, "cached"), (durable, "durable")] {
+            let word = bytes.and_then(|it| find(&it, words));
+            require(word.is_none(), "erased", code, || {
+                format!(
+                    "the {view} bytes of {} on machine {} hold {word:?}",
+                    path.display(),
+                    host.config().host
+                )
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// The event ids that a notice lists.
+#[must_use]
+pub fn listed(notice: &Seen) -> Vec<u128> {
+    #[derive(Deserialize)]
+    struct Payload {
+        event_ids: Vec<String>,
+    }
+    let ids =
+        serde_json::from_slice::<Payload>(&notice.payload).into_iter().flat_map(|it| it.event_ids);
+    ids.map(|id| id.parse::<Uuid>().unwrap_or_default().as_u128()).collect()
+}
+
+/// Checks a notice at its place in the log.
+///
+/// # Errors
+/// If it lists anything but erased events of its key.
+pub fn check_notice(ghost: &Ghost, notice: &Seen) -> Checked {
+    let is_erased = |id: &u128| {
+        ghost.events().get(id).is_some_and(|it| {
+            it.partition_key == notice.partition_key
+                && ghost.removals.state(it.position(), u64::MAX).is_erased
+        })
+    };
+    let (ids, key) = (listed(notice), Uuid::from_u128(notice.partition_key));
+    let is_right =
+        !ids.is_empty() && ids.iter().all(is_erased) && notice.stream == format!("{NOTICE}.{key}");
+    require(is_right, "erased", "notice", || format!("{notice:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_word_is_found_at_any_offset_and_under_any_mask() {
+        let (word, other) = (word_of(0x123_4567), word_of(0x123_4568));
+        for (offset, mask) in (0..8).flat_map(|offset| (0..8).map(move |mask| (offset, mask))) {
+            let mut file = [vec![0; offset], word.repeat(3).into_bytes(), vec![0; 8]].concat();
+            unmask(&mut file, mask);
+            assert_eq!(find(&file, &Words::from([word.clone()])), Some(&word));
+            assert_eq!(find(&file, &Words::from([other.clone()])), None);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Checks that a request explains every target of every removal note, and that no trim is final too early.
+//!
+//! A request gives the servers a *mandate* when it is sent. Its reply ends the mandate. Without a reply, or after an error
+//! that leaves the outcome open, it may take effect at any later time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use sierradb_protocol::command::RetentionRule;
+
+use super::ghost::Ghost;
+use super::removals::{Effect, Note, RETAINED};
+use super::retention;
+use crate::history::Seen;
+use crate::violation::{Checked, Violation, require};
+use crate::workload::stage::{Stage, now_ms};
+
+/// What a request allows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Mandate {
+    /// Erasing these events.
+    Erase(Vec<u128>),
+    /// Erasing a stream.
+    EraseStream(Bytes),
+    /// Trimming a stream before a version.
+    Trim(Bytes, u64),
+    /// Restoring the streams with this prefix.
+    Undo(Bytes),
+    /// Trimming by a rule.
+    Retain(RetentionRule),
+}
+
+/// The mandates of a run, and the notes that have been compared with them.
+#[derive(Debug, Default)]
+pub struct Mandates {
+    open: Vec<Mandate>,
+    ended: Vec<Mandate>,
+    checked: BTreeSet<u128>,
+    /// The era and the time of the last check.
+    last: (usize, u64),
+    /// For each event, a time before its last trim was committed.
+    trimmed_ms: BTreeMap<u128, u64>,
+    /// The events that were erased or finally trimmed in any era.
+    expendable: BTreeSet<u128>,
+}
+
+impl Mandates {
+    /// Records a request before it is sent.
+    pub fn give(&mut self, mandate: Mandate) {
+        self.open.push(mandate);
+    }
+
+    /// Ends one mandate. Its notes must have been checked.
+    pub fn end(&mut self, mandate: &Mandate) {
+        if let Some(at) = self.open.iter().position(|it| it == mandate) {
+            self.ended.push(self.open.remove(at));
+        }
+    }
+
+    fn check_target(
+        &mut self,
+        stage: &Stage,
+        ghost: &Ghost,
+        (note, event): (&Note, &Seen),
+    ) -> Checked {
+        let explains = |mandate: &Mandate| match (mandate, note.effect) {
+            (Mandate::Erase(ids), Effect::Erase) => ids.contains(&event.id),
+            (Mandate::EraseStream(stream), Effect::Erase) => *stream == event.stream,
+            (Mandate::Trim(stream, before), Effect::Trim) => {
+                *stream == event.stream && event.version < *before
+            }
+            (Mandate::Undo(prefix), Effect::Restore) => event.stream.starts_with(prefix),
+            (Mandate::Retain(rule), Effect::Trim) => {
+                retention::may_trim(stage, ghost, rule, (note, event))
+            }
+            _ => false,
+        };
+        // A recovery may keep a note that was never committed, and a restore may bring back a deleted rule.
+        let is_new_era = self.last.0 != stage.era();
+        let is_revived =
+            |it: &&Mandate| is_new_era || (stage.era() > 0 && matches!(it, Mandate::Retain(_)));
+        let is_explained =
+            self.open.iter().chain(self.ended.iter().filter(is_revived)).any(explains);
+        let trimmed_ms =
+            self.trimmed_ms.get(&event.id).copied().filter(|_| stage.era() == 0).unwrap_or(0);
+        let (is_right, checker, code) = match note.effect {
+            Effect::Erase => (is_explained, "erased", "unrequested"),
+            Effect::Trim if event.stream.starts_with(RETAINED.as_bytes()) => {
+                (is_explained, "retention", "early")
+            }
+            Effect::Trim | Effect::Restore => (is_explained, "trimmed", "unrequested"),
+            Effect::Elapse { grace_ms, .. } => {
+                let is_over = trimmed_ms + grace_ms <= now_ms() + retention::slack_ms(stage);
+                (is_over && grace_ms == stage.fleet.spec.grace_ms(), "trimmed", "final-early")
+            }
+        };
+        require(is_right, checker, code, || {
+            format!(
+                "{note:?} has version {} of {:?} at {} ms; the open requests are {:?}",
+                event.version,
+                event.stream,
+                now_ms(),
+                self.open
+            )
+        })?;
+        match note.effect {
+            Effect::Erase | Effect::Elapse { .. } => drop(self.expendable.insert(event.id)),
+            Effect::Trim => drop(self.trimmed_ms.insert(event.id, self.last.1)),
+            Effect::Restore => {}
+        }
+        Ok(())
+    }
+}
+
+/// Reads the new notes, and checks them.
+///
+/// # Errors
+/// If no request explains a note, or a log lacks content without such a note.
+pub fn check(stage: &Stage) -> Checked {
+    stage.world.advance()?;
+    let (ghost, mut mandates) = (stage.world.ghost.borrow(), stage.mandates.borrow_mut());
+    for note in ghost.removals.notes() {
+        if !mandates.checked.insert(note.id) {
+            continue;
+        }
+        for (partition, sequence) in &note.targets {
+            let event = ghost.events_from(*partition, *sequence).next();
+            let event =
+                event.ok_or_else(|| Violation::new("notes", "invalid", format!("{note:?}")))?;
+            mandates.check_target(stage, &ghost, (note, event))?;
+        }
+    }
+    mandates.last = (stage.era(), now_ms());
+    require_expendable(&mandates, ghost.redacted().iter().copied())
+}
+
+/// Checks the events that a file holds without their content.
+///
+/// # Errors
+/// If one of them was neither erased nor finally trimmed.
+pub fn check_redacted(stage: &Stage, ids: impl Iterator<Item = u128>) -> Checked {
+    check(stage)?;
+    require_expendable(&stage.mandates.borrow(), ids)
+}
+
+fn require_expendable(mandates: &Mandates, mut ids: impl Iterator<Item = u128>) -> Checked {
+    let lost = ids.find(|id| !mandates.expendable.contains(id));
+    require(lost.is_none(), "trimmed", "content-lost", || {
+        format!("event {lost:032x?} is redacted, but was neither erased nor finally trimmed")
+    })
+}

@@ -1,0 +1,278 @@
+//! The history of erasures and trims, from the notes that the independent reader finds.
+//!
+//! The state of an event depends only on how many removal notes of its bucket are applied. A read may show any state from
+//! the [`Floors`] of its start up to the end of the durable log. [`super::mandates`] checks that a request explains every
+//! target of every note, so other checkers can accept exactly the gaps and the erased events that this history allows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::history::Seen;
+use crate::reader::varint;
+use crate::violation::{Checked, Violation, require};
+
+/// Only streams with this prefix are ever erased or trimmed. They share no transaction with other streams.
+pub const REMOVABLE: &str = "gone/";
+
+/// Streams with this prefix are trimmed only by retention rules.
+pub const RETAINED: &str = "gone/aged/";
+
+/// A partition and a sequence.
+pub type Position = (u16, u64);
+
+/// For each bucket, the number of removal notes that a read must have applied.
+pub type Floors = BTreeMap<u16, u64>;
+
+/// What a note does to its targets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    /// It erases their content.
+    Erase,
+    /// It hides them.
+    Trim,
+    /// It shows them again.
+    Restore,
+    /// Time has passed. Its targets are the trims that have become final.
+    Elapse {
+        /// The time that has passed.
+        ms: u64,
+        /// The grace period.
+        grace_ms: u64,
+    },
+}
+
+/// A note of the stream `removals`.
+#[derive(Debug, Clone)]
+pub struct Note {
+    /// Its event id.
+    pub id: u128,
+    /// What it does.
+    pub effect: Effect,
+    /// The events that it changes.
+    pub targets: Vec<Position>,
+}
+
+/// The state of an event after some number of notes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct State {
+    /// Whether its content is erased.
+    pub is_erased: bool,
+    /// The version of the note that hides it.
+    pub trimmed_by: Option<u64>,
+    /// Whether its trim can no longer be undone.
+    pub is_final: bool,
+}
+
+/// The removal notes of one era.
+#[derive(Debug, Default)]
+pub struct Removals {
+    buckets: u16,
+    notes: BTreeMap<u16, Vec<Note>>,
+    /// The states of each event, with the number of notes after which each begins.
+    histories: BTreeMap<Position, Vec<(u64, State)>>,
+    /// The events that had no content on the disk when this era began. A restore or a recovery may have lost their notes.
+    pub inherited: BTreeSet<Position>,
+    /// The notes whose requests have been acknowledged.
+    pub acknowledged: Floors,
+    /// The floors of the readers that do not record their own. They rise once, before the audit.
+    pub settled: Floors,
+}
+
+/// The states that a read may show.
+#[derive(Debug, Clone, Copy)]
+pub struct Window<'a> {
+    removals: &'a Removals,
+    floors: &'a Floors,
+}
+
+impl Removals {
+    /// An empty history.
+    #[must_use]
+    pub fn new(buckets: u16) -> Self {
+        Self { buckets, ..Self::default() }
+    }
+
+    /// Adds the next note of a bucket.
+    ///
+    /// # Errors
+    /// If it is malformed, or restores an event whose trim is final.
+    pub fn add(&mut self, bucket: u16, stored: &Seen) -> Checked {
+        let invalid =
+            || Violation::new("notes", "invalid", format!("bucket {bucket} has {stored:?}"));
+        let mut note = parse(stored).ok_or_else(invalid)?;
+        if let Effect::Elapse { ms, grace_ms } = note.effect {
+            note.targets = self.expiring(bucket, ms, grace_ms);
+        }
+        for position in &note.targets {
+            let mut state = self.state(*position, u64::MAX);
+            match note.effect {
+                _ if position.0 % self.buckets != bucket => return Err(invalid()),
+                Effect::Erase => state.is_erased = true,
+                Effect::Trim => state.trimmed_by = state.trimmed_by.or(Some(stored.version)),
+                Effect::Restore => state.trimmed_by = None,
+                Effect::Elapse { .. } => state.is_final = true,
+            }
+            require(state.is_trimmed() || !state.is_final, "trimmed", "final-restored", || {
+                format!("note {} restores {position:?}, whose trim is final", stored.version)
+            })?;
+            self.histories.entry(*position).or_default().push((stored.version + 1, state));
+        }
+        self.notes.entry(bucket).or_default().push(note);
+        Ok(())
+    }
+
+    /// The events whose trims become final with the next note `elapsed`. The first such note after a trim starts its period.
+    fn expiring(&self, bucket: u16, mut elapsed_ms: u64, grace_ms: u64) -> Vec<Position> {
+        let (mut age_ms, mut found) = (0, Vec::new());
+        for (version, note) in
+            self.notes.get(&bucket).map_or(&[][..], Vec::as_slice).iter().enumerate().rev()
+        {
+            if let Effect::Elapse { ms, .. } = note.effect {
+                age_ms += std::mem::replace(&mut elapsed_ms, ms);
+            }
+            found.extend(note.targets.iter().filter(|position| {
+                let state = self.state(**position, u64::MAX);
+                age_ms >= grace_ms && state.trimmed_by == Some(version as u64) && !state.is_final
+            }));
+        }
+        found
+    }
+
+    /// Forgets the last event of a log, if it is a removal note.
+    pub fn take_back(&mut self, bucket: u16, id: u128) {
+        let note = self.notes.entry(bucket).or_default().pop_if(|it| it.id == id);
+        for position in note.into_iter().flat_map(|it| it.targets) {
+            self.histories.entry(position).or_default().pop();
+        }
+    }
+
+    /// All notes, in order within each bucket.
+    pub fn notes(&self) -> impl Iterator<Item = &Note> {
+        self.notes.values().flatten()
+    }
+
+    /// The number of durable notes in each bucket.
+    #[must_use]
+    pub fn counts(&self) -> Floors {
+        self.notes.iter().map(|(bucket, notes)| (*bucket, notes.len() as u64)).collect()
+    }
+
+    /// Whether any event of a partition was ever erased or trimmed.
+    #[must_use]
+    pub fn affects(&self, partition: u16) -> bool {
+        let all = (partition, 0)..(partition, u64::MAX);
+        self.histories.range(all.clone()).next().is_some()
+            || self.inherited.range(all).next().is_some()
+    }
+
+    /// The state of an event after the first `notes` notes of its bucket.
+    #[must_use]
+    pub fn state(&self, position: Position, notes: u64) -> State {
+        let mut history = self.histories.get(&position).into_iter().flatten();
+        history.rfind(|it| it.0 <= notes).map(|it| it.1).unwrap_or_default()
+    }
+
+    /// The states that a read with these floors may show.
+    #[must_use]
+    pub fn since<'a>(&'a self, floors: &'a Floors) -> Window<'a> {
+        Window { removals: self, floors }
+    }
+
+    /// The states that a read may show if its start is unknown.
+    #[must_use]
+    pub fn window(&self) -> Window<'_> {
+        self.since(&self.settled)
+    }
+}
+
+impl State {
+    /// Whether reads skip the event.
+    #[must_use]
+    pub fn is_trimmed(self) -> bool {
+        self.trimmed_by.is_some()
+    }
+}
+
+impl Window<'_> {
+    /// Whether any possible state of an event has this property.
+    pub fn allows(self, position: Position, holds: impl Fn(State) -> bool) -> bool {
+        let floor = self.floors.get(&(position.0 % self.removals.buckets)).copied().unwrap_or(0);
+        let mut history = self.removals.histories.get(&position).into_iter().flatten();
+        holds(self.removals.state(position, floor)) || history.any(|it| it.0 > floor && holds(it.1))
+    }
+
+    /// Whether a read may skip an event.
+    #[must_use]
+    pub fn may_hide(self, position: Position) -> bool {
+        self.allows(position, State::is_trimmed)
+    }
+
+    /// Whether a read may return an event.
+    #[must_use]
+    pub fn may_show(self, position: Position) -> bool {
+        self.allows(position, |it| !it.is_trimmed())
+    }
+
+    /// Whether an event may be without its content.
+    #[must_use]
+    pub fn may_blank(self, position: Position) -> bool {
+        self.allows(position, |it| it.is_erased) || self.removals.inherited.contains(&position)
+    }
+
+    /// The first sequence from `start` on that a read cannot skip, or `end` if there is none before it.
+    #[must_use]
+    pub fn pass(self, partition: u16, start: u64, end: u64) -> u64 {
+        (start..end).find(|it| !self.may_hide((partition, *it))).unwrap_or(end.max(start))
+    }
+
+    /// Checks an event that a read has returned.
+    ///
+    /// # Errors
+    /// If it must be hidden, if its content must be gone, or if it lacks content that nobody has erased.
+    pub fn check(self, event: &Seen) -> Checked {
+        let position = event.position();
+        let detail = || {
+            let history = self.removals.histories.get(&position);
+            format!(
+                "{position:?} of {:?} has the states {history:?}, and {:?} notes must be applied",
+                event.stream, self.floors
+            )
+        };
+        require(self.may_show(position), "trimmed", "returned", detail)?;
+        match event.is_erased {
+            true => require(self.may_blank(position), "erased", "unrequested", detail),
+            false => {
+                require(self.allows(position, |it| !it.is_erased), "erased", "returned", detail)
+            }
+        }
+    }
+}
+
+/// Parses a note. Returns `None` if it belongs to another stream or is malformed.
+#[must_use]
+pub fn parse(note: &Seen) -> Option<Note> {
+    let mut rest = &*note.payload;
+    let numbers: Vec<u64> = std::iter::from_fn(|| varint(&mut rest)).collect();
+    let effect = match (&*note.name, numbers.as_slice()) {
+        _ if note.stream != "removals" || !rest.is_empty() => return None,
+        (b"elapsed", &[ms, grace_ms]) => {
+            return Some(Note {
+                id: note.id,
+                effect: Effect::Elapse { ms, grace_ms },
+                targets: Vec::new(),
+            });
+        }
+        (b"erased", _) => Effect::Erase,
+        (b"trimmed", _) => Effect::Trim,
+        (b"restored", _) => Effect::Restore,
+        _ => return None,
+    };
+    let (partition, differences) = numbers.split_first()?;
+    let (partition, mut sequence, mut targets) =
+        (u16::try_from(*partition).ok()?, 0_u64, Vec::new());
+    for difference in differences {
+        sequence = sequence.checked_add(*difference)?;
+        targets.push((partition, sequence));
+    }
+    let is_valid = !targets.is_empty() && targets.is_sorted_by(|one, other| one < other);
+    is_valid.then_some(Note { id: note.id, effect, targets })
+}

@@ -1,0 +1,60 @@
+//! P39: a retention rule trims only events that exceed one of its limits. [`super::group`] checks that it waits for groups.
+
+use sierradb_protocol::command::RetentionRule;
+
+use super::ghost::Ghost;
+use super::removals::Note;
+use crate::history::Seen;
+use crate::nemesis::act::Act;
+use crate::workload::stage::{Stage, now_ms};
+
+/// The error of a measured time, because clocks drift and move in ticks.
+pub(super) fn slack_ms(stage: &Stage) -> u64 {
+    now_ms() / 1_000 + 2 * stage.fleet.spec.settings.tick_ms + 2
+}
+
+/// Whether `rule` allows a note to trim an event.
+pub(super) fn may_trim(
+    stage: &Stage,
+    ghost: &Ghost,
+    rule: &RetentionRule,
+    (note, event): (&Note, &Seen),
+) -> bool {
+    let time_of = |id| ghost.timeline().time_of(id).unwrap_or(0);
+    let has_prefix = |it: &&Seen| it.stream.starts_with(rule.prefix.as_bytes());
+    let newer = || {
+        let events = ghost.events_from(event.partition, event.sequence).filter(has_prefix);
+        events.take_while(|it| time_of(it.id) < time_of(note.id))
+    };
+    let is_older = |age_ms| time_of(event.id) / 1_000_000 + age_ms <= latest_time_ms(stage);
+    has_prefix(&event)
+        && (rule.age_ms.is_some_and(is_older)
+            || rule.count.is_some_and(|most| {
+                newer().filter(|it| it.stream == event.stream).count() as u64 > most
+            })
+            || rule.bytes.is_some_and(|most| newer().map(content_bytes).sum::<u64>() > most))
+}
+
+/// What an event counts towards `BYTES`.
+#[must_use]
+pub fn content_bytes(event: &Seen) -> u64 {
+    (event.payload.len() + event.metadata.len()) as u64
+}
+
+/// The latest wall-clock time that a majority of any bucket's voters can have reached.
+fn latest_time_ms(stage: &Stage) -> u64 {
+    let (fleet, now_ms) = (&stage.fleet, now_ms());
+    let mut jumps = vec![0; fleet.machines.len()];
+    for scheduled in fleet.spec.nemesis.iter().filter(|it| it.at_ms <= now_ms) {
+        if let Act::ClockJump { node, by_ms } = scheduled.act
+            && let Some(sum) = jumps.get_mut(usize::from(node) % fleet.machines.len())
+        {
+            *sum += by_ms.max(0).unsigned_abs();
+        }
+    }
+    jumps.sort_unstable();
+    let majority = if fleet.has_changed() { 1 } else { usize::from(fleet.factor.get()) / 2 + 1 };
+    let clock = &fleet.machine(0).host.config().clock;
+    let jumped_ms = jumps.iter().nth_back(majority - 1).copied().unwrap_or(0);
+    clock.epoch_ms.saturating_add_signed(clock.offset_ms) + now_ms + jumped_ms + slack_ms(stage)
+}

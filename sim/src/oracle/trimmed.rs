@@ -1,0 +1,115 @@
+//! P38: a read skips only trimmed events, counts them, and says correctly whether more visible events follow.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::ghost::Ghost;
+use super::removals::{Floors, Position, Window};
+use crate::history::Seen;
+use crate::violation::{Checked, Violation, require};
+
+/// A read of one partition, or of one stream in it. Its positions are sequences or versions.
+#[derive(Debug, Clone, Copy)]
+pub struct Read<'a> {
+    /// The durable log.
+    pub ghost: &'a Ghost,
+    /// The notes that were acknowledged before the read began.
+    pub floors: &'a Floors,
+    /// The partition.
+    pub partition: u16,
+    /// The stream.
+    pub stream: Option<&'a Bytes>,
+}
+
+/// A scan and its reply, without the events.
+#[derive(Debug)]
+pub struct Scanned {
+    /// The positions that it asked for.
+    pub range: Range<u64>,
+    /// Whether it began at the end.
+    pub is_reversed: bool,
+    /// The least and the greatest number of events that its source may have had.
+    pub ends: (u64, u64),
+    /// The entry `has_more`.
+    pub has_more: bool,
+    /// The entry `trimmed`.
+    pub trimmed: u64,
+}
+
+impl Read<'_> {
+    fn window(&self) -> Window<'_> {
+        self.ghost.removals.since(self.floors)
+    }
+
+    fn position_of(&self, event: &Seen) -> u64 {
+        if self.stream.is_some() { event.version } else { event.sequence }
+    }
+
+    fn stored_at(&self, position: u64) -> Option<Position> {
+        let id =
+            self.ghost.ids_of(self.partition, self.stream).get(usize::try_from(position).ok()?)?;
+        self.ghost.events().get(id).map(Seen::position)
+    }
+
+    /// Checks that the ascending `events` are the visible ones of `range`. Returns the number of the others.
+    ///
+    /// # Errors
+    /// If an event is missing, extra or in the wrong state.
+    pub fn check_span<'e>(
+        &self,
+        range: Range<u64>,
+        events: impl Iterator<Item = &'e Seen>,
+    ) -> Result<u64, Violation> {
+        let (mut events, mut passed) = (events.peekable(), 0);
+        let detail = |at| {
+            format!(
+                "{at:?} in {range:?} of {:?} in partition {}, with the floors {:?}",
+                self.stream, self.partition, self.floors
+            )
+        };
+        for position in range.clone() {
+            let stored = self.stored_at(position);
+            if let Some(event) = events.next_if(|it| Some(it.position()) == stored) {
+                self.window().check(event)?;
+                continue;
+            }
+            require(
+                stored.is_some_and(|it| self.window().may_hide(it)),
+                "trimmed",
+                "missing",
+                || detail(Some(position)),
+            )?;
+            passed += 1;
+        }
+        let extra = events.next().map(|it| self.position_of(it));
+        require(extra.is_none(), "trimmed", "position", || detail(extra)).map(|()| passed)
+    }
+
+    /// Checks a scan that has returned the ascending `events`.
+    ///
+    /// # Errors
+    /// If its events, `trimmed` or `has_more` are wrong.
+    pub fn check_scan(&self, scan: &Scanned, events: &[Seen]) -> Checked {
+        let found: Vec<u64> = events.iter().map(|it| self.position_of(it)).collect();
+        let detail = || {
+            format!("{scan:?} of {:?} in partition {} got {found:?}", self.stream, self.partition)
+        };
+        let (start, len) = (scan.range.start, found.len() as u64 + scan.trimmed);
+        let [least, most] = [scan.ends.0, scan.ends.1].map(|it| it.min(scan.range.end).max(start));
+        let after_last = found.last().map_or(start, |last| last + 1);
+        let (first, ends, mut rest) = match found.first() {
+            _ if !scan.has_more => (start, least.max(after_last)..=most, 0..0),
+            Some(first) if scan.is_reversed => {
+                (*first, least.max(after_last)..=most, start..*first)
+            }
+            _ => (start, after_last..=after_last.min(most), after_last..most),
+        };
+        let end = first.saturating_add(len);
+        require(ends.contains(&end) && first >= start, "trimmed", "count", detail)?;
+        self.check_span(first..end, events.iter())?;
+        let may_have_more =
+            rest.any(|it| self.stored_at(it).is_some_and(|it| self.window().may_show(it)));
+        require(may_have_more || !scan.has_more, "trimmed", "has-more", detail)
+    }
+}

@@ -1,0 +1,53 @@
+//! Expands a compacted segment to the bytes of a plain one.
+
+use bytes::Bytes;
+
+use super::{
+    FRAME_HEADER_LEN, HEADER_LEN, Image, crc, le, le32, segment_name, size, unwrap_file, whole_file,
+};
+
+/// The first bytes of a compacted segment.
+pub const MAGIC: &[u8; 8] = b"SIERRCMP";
+
+/// The length of the head with its checksum.
+const HEAD_LEN: usize = 100;
+
+/// Returns the plain bytes of a segment, if it is compacted.
+pub fn read(image: &impl Image, segment: u64) -> Option<Bytes> {
+    let (name, mut magic) = (segment_name(segment), [0; 8]);
+    image.read(&name, 0, &mut magic).filter(|_| magic == *MAGIC)?;
+    expand(&whole_file(image, &name)?).map(Bytes::from)
+}
+
+/// Returns the plain bytes of a file, if it has a valid head and a valid table. A corrupt block becomes zeros.
+#[must_use]
+pub fn expand(file: &[u8]) -> Option<Vec<u8>> {
+    unwrap_file(MAGIC, file.get(..HEAD_LEN)?).filter(|_| le32(file, 8) == 1)?;
+    let (first, len, page) =
+        (size(le::<8>(file, 16)), size(12 + 8 * le::<4>(file, 12)), size(HEADER_LEN));
+    let mut starts = [first, (first + len).next_multiple_of(page)].into_iter();
+    let table = starts.find_map(|start| unwrap_file(b"SIERRBLK", file.get(start..start + len)?))?;
+    let (mut plain, mut blocks) = (file.get(32..96)?.to_vec(), file.get(page..)?);
+    plain.resize(page, 0);
+    for row in table.chunks(8) {
+        let (len, stored) = (size(le::<4>(row, 0)), blocks.split_off(..size(le::<4>(row, 4)))?);
+        plain.extend(block(stored, plain.len() as u64, len).unwrap_or_else(|| vec![0; len]));
+    }
+    Some(plain)
+}
+
+/// Decompresses the frames at `offset`, and computes their links and header checksums.
+fn block(stored: &[u8], offset: u64, len: usize) -> Option<Vec<u8>> {
+    let data = stored.get(4..)?;
+    (crc32c::crc32c_append(crc32c::crc32c(&offset.to_le_bytes()), data) == le32(stored, 0))
+        .then_some(())?;
+    let mut frames = zstd::bulk::decompress(data, len).ok().filter(|it| it.len() == len)?;
+    let (mut at, mut chain) = (0, le32(&frames, 16));
+    while let Some(header) = frames.get_mut(at..at + FRAME_HEADER_LEN) {
+        header.get_mut(16..20)?.copy_from_slice(&chain.to_le_bytes());
+        chain = crc(header, 8, FRAME_HEADER_LEN);
+        header.get_mut(4..8)?.copy_from_slice(&chain.to_le_bytes());
+        at += FRAME_HEADER_LEN + size(le::<4>(header, 12) + 1).next_multiple_of(8);
+    }
+    Some(frames)
+}

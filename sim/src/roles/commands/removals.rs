@@ -1,0 +1,36 @@
+//! Judges drawn requests of `EERASE`, `ETRIM` and `ERETAIN`. They name nothing that exists, so they must remove nothing and
+//! enable no feature. The role `forget` sends those that take effect.
+
+use sierradb_protocol::command::{AnyCommand, ERetain};
+use sierradb_protocol::reply::ListedRule;
+use sierradb_protocol::{ErrorCode, Value};
+
+use super::client::{Client, Pending};
+use super::replies::{Reply, ensure, map, number, shown};
+use crate::violation::Checked;
+
+impl Client<'_> {
+    pub(super) fn judge_removal(
+        &self,
+        pending: &Pending,
+        command: &AnyCommand,
+        reply: Reply<'_>,
+    ) -> Checked {
+        let is_right = match (command, reply.value) {
+            (AnyCommand::ERetain(ERetain::Help), _) => {
+                return self.judge_unmodelled(pending, reply);
+            }
+            _ if self.is_excused(pending, reply)? => true,
+            (_, Value::Error { code: ErrorCode::Timeout, .. }) => {
+                !self.is_calm_since(pending.sent_ms)
+            }
+            (AnyCommand::ERetain(ERetain::DryRun(_)), _) => {
+                return reply.is("removal", map([("events", number(0)), ("bytes", number(0))]));
+            }
+            (AnyCommand::ERetain(ERetain::List), value) => ListedRule::read_all(value)
+                .is_ok_and(|it| it.is_empty() || self.seat.spec().has_removals()),
+            (_, value) => matches!(value, Value::Error { code: ErrorCode::NotFound, .. }),
+        };
+        ensure(is_right, "removal", || shown(reply.value))
+    }
+}

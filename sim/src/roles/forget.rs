@@ -1,0 +1,191 @@
+//! An application whose events are erased, trimmed and retained, and the operator who does that.
+//!
+//! Its streams share partitions, segments and tags with those of all other clients. The [`writer`], the [`operator`] and the
+//! [`reader`] run side by side, each as a [`client`] that picks its own nodes. The operator also sets retention [`rules`], and
+//! searches the [`files`] of all members for erased content. The [`finale`] requires that all background work ends.
+
+mod client;
+mod files;
+mod finale;
+mod operator;
+mod reader;
+mod rules;
+mod writer;
+
+use serde::{Deserialize, Serialize};
+use sierradb_io::Prng;
+
+use self::client::{Application, Client};
+use super::{RoleKind, Script, Seat, Timed};
+use crate::config::Trouble;
+use crate::mutants::{Mutant, server, servers};
+use crate::nemesis::act::{Act, Failing, Moment, REMOVAL_MARKS, Scheduled};
+use crate::spec::{GRACE, RunSpec};
+use crate::violation::{Checked, Violation};
+
+#[rustfmt::skip]
+pub(super) const BUGS: &[Mutant] = &[
+    servers(1, "salt_compared", "a retry is compared with the salt of the stored event", 20),
+    servers(1, "salt_kept", "a redacted frame keeps its salt", 20),
+    servers(1, "overwrite_before_journal", "a frame is overwritten before the redaction journal is durable", 200),
+    servers(1, "redacted_before_sync", "an erasure counts as done before its segment is synced", 40),
+    servers(1, "cached_content_served", "a read returns erased content from a cache", 40),
+    servers(3, "mend_restores_content", "a repair from another replica writes erased content back", 400),
+    servers(3, "mask_chosen_again", "a redacted frame gets another mask when it is replicated", 200),
+    servers(3, "stale_replica_serves_erased", "a replica serves an event before it has applied its erasure", 100),
+    Mutant { beside: Some(RoleKind::Members), ..server("raft_keeps_erased", "a leader sends erased content from its memory to a new replica", 400) },
+    Mutant { beside: Some(RoleKind::Members), ..server("pending_counts_voters", "`pending` ignores learners and removed replicas", 400) },
+    Mutant { beside: Some(RoleKind::Backup), ..servers(1, "mirror_skips_old_segments", "a backup does not redact the older segments of its mirror", 60) },
+    Mutant { beside: Some(RoleKind::Backup), ..servers(1, "restore_ignores_tombstones", "a restore ignores the erasures that its mirror has not applied", 200) },
+    servers(1, "has_more_ignores_trims", "`has_more` counts trimmed events", 40),
+    servers(1, "trimmed_not_reported", "a scan does not report the trimmed events that it has passed", 20),
+    servers(1, "undo_restores_final", "an undo restores events whose trim is final", 40),
+    servers(1, "stale_bitmap_used", "reads keep the bitmap from before an undo", 40),
+    servers(1, "trimmed_stream_restarts", "the versions of a fully trimmed stream begin again", 40),
+    servers(1, "undoable_compacted", "compaction drops events whose trim can still be undone", 100),
+    servers(1, "rename_before_sync", "a compacted segment replaces the original before it is synced", 100),
+    servers(1, "redaction_lost_in_compaction", "compaction brings back content that was erased meanwhile", 200),
+    servers(3, "retention_trusts_own_clock", "a leader measures the age of events by its own clock alone", 200),
+    servers(1, "retention_uses_timestamps", "a retention rule measures age by the clients' timestamps", 40),
+    Mutant { beside: Some(RoleKind::Groups), ..servers(1, "retention_passes_group", "a retention rule trims events that a group has not processed", 100) },
+];
+
+/// The number of steps of each client while faults strike.
+const STEPS: u64 = 14;
+
+const DAY_MS: u64 = 86_400_000;
+
+/// One step of this role.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Step {
+    action: Action,
+    /// The source of all its details.
+    seed: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Action {
+    /// Appends small transactions, repeats earlier ones, or claims a tag.
+    Write,
+    /// Appends so much to one stream that a segment fills up.
+    Fill,
+    /// Sends a pipeline of reads.
+    Read,
+    /// Erases some events or a stream.
+    Erase,
+    /// Trims a stream.
+    Trim,
+    /// Undoes the trims of a stream.
+    Undo,
+    /// Sets or deletes a retention rule.
+    Retain,
+    /// Sends a wrong command, which must remove nothing.
+    Mistake,
+}
+
+pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+    let faults_ms = spec.settings.faults_ms;
+    let grace_ms = pick(draw, &[0, 300, 300, 1_000, 1_000, 3_000, DAY_MS]);
+    spec.settings.extra.insert(GRACE.to_owned(), grace_ms.to_string());
+    let mut removals = vec![Action::Mistake];
+    let kinds = [
+        &[Action::Erase; 5][..],
+        &[Action::Trim, Action::Trim, Action::Trim, Action::Undo],
+        &[Action::Retain; 3],
+    ];
+    let chosen = pick(draw, &[1, 2, 3, 3, 3, 5, 6, 7, 7]);
+    removals.extend((0..).zip(kinds).filter(|(bit, _)| chosen >> bit & 1 == 1).flat_map(|it| it.1));
+    let mut timed = vec![(0, Action::Write)];
+    for _ in 0..STEPS {
+        timed.push((draw.below(faults_ms), Action::Write));
+        timed.push((draw.between(faults_ms / 6, faults_ms), Action::Read));
+        timed.push((draw.between(faults_ms / 8, faults_ms), pick(draw, &removals)));
+    }
+    // Large payloads take long to read in small pieces.
+    if spec.settings.segment_size_bytes <= 128 << 10 && spec.machine.chunk_bytes != 7 {
+        timed.extend((0..2).map(|_| (draw.below(faults_ms / 3 + 1), Action::Fill)));
+    }
+    timed.sort_by_key(|(at_ms, _)| *at_ms);
+    timed.extend((0..3).map(|_| (faults_ms, pick(draw, &removals))));
+    add_faults(draw, spec, removals.contains(&Action::Retain));
+    let step = |(at_ms, action)| Timed { at_ms, step: Step { action, seed: draw.next_u64() } };
+    vec![timed.into_iter().map(step).collect()]
+}
+
+fn add_faults(draw: &mut Prng, spec: &mut RunSpec, has_rules: bool) {
+    let (faults_ms, nodes) = (spec.settings.faults_ms, spec.settings.nodes);
+    let node = u8::try_from(draw.below(nodes.into())).unwrap_or(0);
+    let mut acts = Vec::new();
+    for _ in 0..pick(draw, &[0, 0, 2, 4]) {
+        let group = pick(draw, &REMOVAL_MARKS).bytes().fold(0, u8::wrapping_sub);
+        let point = match draw.below(3) {
+            0 => Moment::AfterMark { group, nth: 1, operation: draw.between(1, 16) },
+            _ => Moment::Mark(pick(draw, &REMOVAL_MARKS).to_owned(), pick(draw, &[1, 1, 2, 3])),
+        };
+        acts.push(Act::Crash { node, point, power: draw.chance(3, 4), down_ms: 50 });
+    }
+    if has_rules && draw.chance(1, 2) {
+        acts.push(Act::ClockJump { node, by_ms: (30 * DAY_MS).cast_signed() });
+    }
+    // In a cluster, only one node may have disk errors, and the recipes choose it.
+    if nodes == 1 && spec.settings.spares == 0 && spec.settings.trouble == Trouble::Errors {
+        let how = pick(draw, &[Failing::Open, Failing::Write, Failing::Sync]);
+        acts.push(Act::Fail { node, how, suffix: ".tmp".to_owned(), after: draw.below(4) });
+    }
+    spec.nemesis.extend(
+        acts.into_iter()
+            .map(|act| Scheduled { at_ms: draw.between(faults_ms / 6, faults_ms), act }),
+    );
+}
+
+pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
+    let (app, faults_ms) = (Application::new(seat), seat.spec().settings.faults_ms);
+    let during_faults = async |actions: &[Action]| {
+        let mut client = Client::new(&app);
+        for Timed { at_ms, step } in script.iter().filter(|it| actions.contains(&it.step.action)) {
+            seat.at(*at_ms).await;
+            if *at_ms < faults_ms && !seat.stage.is_quiet() {
+                client.perform(step).await?;
+            }
+        }
+        Ok::<_, Violation>(())
+    };
+    let work = async {
+        let removals = [Action::Erase, Action::Trim, Action::Undo, Action::Retain, Action::Mistake];
+        let clients = [&[Action::Write, Action::Fill][..], &[Action::Read], &removals];
+        futures_util::future::try_join_all(clients.map(&during_faults)).await?;
+        let last = script.iter().filter(|it| it.at_ms >= faults_ms).map(|it| &it.step);
+        Box::pin(Client::new(&app).finish(last)).await
+    };
+    tokio::select! {
+        biased; // the watch ends only with a violation
+        result = app.watch() => result,
+        result = work => result,
+    }
+}
+
+impl Client<'_> {
+    async fn perform(&mut self, step: &Step) -> Checked {
+        let draw = &mut Prng::new(step.seed);
+        self.seat.does(format_args!("{:?}", step.action));
+        if !self.connect(draw).await {
+            return Ok(());
+        }
+        let stream = self.app.stream(draw);
+        match step.action {
+            Action::Write => self.write(draw).await,
+            Action::Fill => self.fill(draw).await,
+            Action::Read => self.read(stream, draw).await,
+            Action::Retain => self.change_rule(draw).await,
+            Action::Mistake => self.make_mistake(stream, draw).await,
+            action => Box::pin(self.remove_and_read(action, draw)).await,
+        }
+    }
+}
+
+/// One of `items`, which must not be empty.
+fn pick<T: Clone>(draw: &mut Prng, items: &[T]) -> T {
+    draw.pick(items).cloned().expect("a choice has items")
+}

@@ -1,0 +1,184 @@
+//! The state that the clients of this role share, and the connection of each.
+
+use std::cell::{Cell, RefCell};
+
+use bytes::Bytes;
+use sierradb_io::Prng;
+use sierradb_protocol::{ErrorCode, Value};
+use uuid::Uuid;
+
+use super::files::Files;
+use super::rules::{self, Rules};
+use super::writer::Write;
+use crate::history::Seen;
+use crate::oracle::mandates;
+use crate::oracle::removals::REMOVABLE;
+use crate::roles::{Link, Seat, words};
+use crate::violation::{Checked, Violation, require};
+use crate::workload::judge::World;
+use crate::workload::stage::sleep_ms;
+
+/// How long a reply may take while faults strike, and afterwards. An erasure needs many round trips.
+const PATIENCE_MS: (u64, u64) = (3_000, 15_000);
+
+/// How often the logs are read while faults strike, and afterwards.
+const WATCH_MS: (u64, u64) = (100, 500);
+
+/// A stream of this role. No id is the prefix of another.
+#[derive(Debug)]
+pub(super) struct Stream {
+    pub(super) name: String,
+    pub(super) id: Bytes,
+    pub(super) key: Uuid,
+    pub(super) partition: u16,
+}
+
+pub(super) struct Application<'a> {
+    pub(super) seat: &'a Seat,
+    /// The first one gets the large events.
+    pub(super) streams: Vec<Stream>,
+    pub(super) writes: RefCell<Vec<Write>>,
+    pub(super) serial: Cell<u32>,
+    pub(super) rules: RefCell<Rules>,
+    pub(super) files: RefCell<Files>,
+    era: Cell<usize>,
+}
+
+pub(super) struct Client<'a> {
+    pub(super) app: &'a Application<'a>,
+    pub(super) seat: &'a Seat,
+    pub(super) world: &'a World,
+    pub(super) link: Option<Link>,
+    /// The last error that was put down to a fault.
+    pub(super) last_error: String,
+}
+
+impl<'a> Application<'a> {
+    /// Uses two keys of its own, in the partitions of the other clients.
+    pub(super) fn new(seat: &'a Seat) -> Self {
+        let stems = ["a", "b"].map(|it| format!("{REMOVABLE}{it}")).into_iter();
+        let mut streams = Vec::new();
+        for stem in stems.chain(rules::all().map(|rule| rule.prefix)) {
+            streams.extend((0..2).map(|number| {
+                let (home, name) =
+                    (seat.stage.world.places.home_at(number), format!("{stem}{number}"));
+                let key = Uuid::from_u128(home.key.as_u128() ^ (0x100 << number));
+                Stream { id: name.clone().into(), name, key, partition: home.partition }
+            }));
+        }
+        let (writes, serial, rules, files, era) = Default::default();
+        Self { seat, streams, writes, serial, rules, files, era }
+    }
+
+    /// Draws a stream. Those that no rule covers are more likely.
+    pub(super) fn stream(&self, draw: &mut Prng) -> &Stream {
+        draw.pick(&self.streams)
+            .filter(|_| draw.chance(1, 2))
+            .unwrap_or_else(|| self.plain_stream(draw))
+    }
+
+    /// Draws a stream that no rule covers.
+    pub(super) fn plain_stream(&self, draw: &mut Prng) -> &Stream {
+        self.streams
+            .get(super::pick(draw, &[0_usize, 0, 0, 1, 2, 3]))
+            .expect("there are four such streams")
+    }
+
+    /// Forgets what a restore or a recovery may have undone.
+    pub(super) fn follow_era(&self) {
+        if self.era.replace(self.seat.stage.era()) != self.seat.stage.era() {
+            self.writes.take();
+            self.files.take();
+            self.rules.borrow_mut().begin_era();
+        }
+    }
+
+    /// Checks notes and files soon after they are written. It returns only with a violation.
+    pub(super) async fn watch(&self) -> Checked {
+        loop {
+            sleep_ms(if self.seat.stage.is_quiet() { WATCH_MS.1 } else { WATCH_MS.0 }).await;
+            self.follow_era();
+            mandates::check(&self.seat.stage)?;
+            self.files.borrow_mut().search_if_due(self.seat)?;
+        }
+    }
+}
+
+impl Stream {
+    /// Its durable events, with their original content.
+    pub(super) fn stored(&self, world: &World) -> Vec<Seen> {
+        let ghost = world.ghost.borrow();
+        let ids = ghost.ids_of(self.partition, Some(&self.id)).iter();
+        ids.filter_map(|id| ghost.events().get(id).cloned()).collect()
+    }
+
+    /// Those that are known to be committed.
+    pub(super) fn committed(&self, world: &World) -> Vec<Seen> {
+        let floor = world.ledger.borrow().sequence_floor(self.partition);
+        self.stored(world).into_iter().filter(|it| it.sequence < floor).collect()
+    }
+}
+
+impl<'a> Client<'a> {
+    pub(super) fn new(app: &'a Application<'a>) -> Self {
+        Self {
+            app,
+            seat: app.seat,
+            world: &app.seat.stage.world,
+            link: None,
+            last_error: String::new(),
+        }
+    }
+
+    /// Keeps its connection or makes one to any member. Returns whether it has one.
+    pub(super) async fn connect(&mut self, draw: &mut Prng) -> bool {
+        if !self.is_connected() || draw.chance(1, 3) {
+            self.link = self.seat.connect(self.seat.fleet().member(draw.next_u64())).await;
+        }
+        self.app.follow_era();
+        self.is_connected()
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.link.as_ref().is_some_and(Link::is_open)
+    }
+
+    pub(super) async fn send(&mut self, requests: &[Vec<Bytes>]) {
+        if let Some(link) = self.link.as_mut().filter(|it| it.is_open()) {
+            link.send(requests).await;
+        }
+    }
+
+    /// The next reply. If none arrives in time, the connection is closed.
+    pub(super) async fn next(&mut self) -> Option<Value> {
+        let patience_ms = if self.seat.stage.is_quiet() { PATIENCE_MS.1 } else { PATIENCE_MS.0 };
+        let reply = self.link.as_mut()?.next(patience_ms).await;
+        self.link.take_if(|_| reply.is_none());
+        reply
+    }
+
+    /// The next reply, unless it is an error that a fault can cause. The finale requires that such errors end.
+    pub(super) async fn outcome(&mut self) -> Result<Option<Value>, Violation> {
+        let reply = self.next().await;
+        mandates::check(&self.seat.stage)?;
+        let Some(Value::Error { code, text }) = &reply else { return Ok(reply) };
+        match code {
+            ErrorCode::ReadErr => self.world.read_failed(None, text)?,
+            ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout => {}
+            ErrorCode::MisConf | ErrorCode::WriteErr if self.world.is_troubled(0) => {}
+            _ => return Ok(reply),
+        }
+        self.last_error = format!("{code} {text}");
+        Ok(None)
+    }
+
+    pub(super) async fn ask(&mut self, line: &str) -> Result<Option<Value>, Violation> {
+        self.send(&[words(line)]).await;
+        self.outcome().await
+    }
+}
+
+/// Requires that `reply` is right for the request `line`.
+pub(super) fn require_reply(is_right: bool, checker: &str, line: &str, reply: &Value) -> Checked {
+    require(is_right, checker, "reply", || format!("{line} got {:.400}", format!("{reply:?}")))
+}

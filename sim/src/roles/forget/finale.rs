@@ -1,0 +1,189 @@
+//! After the faults, rules must trim, trims must become final, segments must be compacted, and no node may stay pending.
+
+use std::collections::BTreeMap;
+
+use sierradb_io::Prng;
+use sierradb_protocol::Value;
+use sierradb_protocol::command::RetentionRule;
+use sierradb_protocol::reply::Fields;
+
+use super::client::Client;
+use super::{DAY_MS, Step, rules};
+use crate::disks::DIR;
+use crate::history::Seen;
+use crate::lane::everything::fleet::Standing;
+use crate::nemesis::act::Act;
+use crate::oracle::quorum::Durable;
+use crate::oracle::removals::State;
+use crate::oracle::retention::content_bytes;
+use crate::reader::{LogReader, compacted};
+use crate::violation::{Checked, Violation, require};
+use crate::workload::stage::{now_ms, sleep_ms};
+
+/// How long a healthy cluster may take to reach a goal.
+const PATIENCE_MS: u64 = 30_000;
+
+const POLL_MS: u64 = 500;
+
+#[derive(Debug, Clone, Copy)]
+enum Goal {
+    Retained,
+    NoRules,
+    Final,
+    Compacted,
+    Purged,
+}
+
+impl Client<'_> {
+    pub(super) async fn finish(&mut self, steps: impl Iterator<Item = &Step>) -> Checked {
+        let draw = &mut Prng::new(self.seat.spec().seed);
+        // Replicas may still be moving during the first steps, and segments are compacted before the others.
+        for (nth, step) in steps.enumerate() {
+            self.perform(step).await?;
+            if nth == 0 && self.seat.spec().grace_ms() < DAY_MS {
+                for goal in [Goal::Retained, Goal::Final, Goal::Compacted] {
+                    self.reach(goal, draw).await?;
+                }
+            }
+        }
+        self.reach(Goal::NoRules, draw).await?;
+        self.reach(Goal::Purged, draw).await?;
+        if self.seat.spec().grace_ms() < DAY_MS {
+            self.reach(Goal::Final, draw).await?;
+        }
+        for stream in &self.app.streams {
+            self.connect(draw).await;
+            self.read_whole(stream).await?;
+        }
+        Ok(())
+    }
+
+    async fn reach(&mut self, goal: Goal, draw: &mut Prng) -> Checked {
+        let mut deadline = None;
+        self.seat.does(format_args!("{goal:?}"));
+        self.seat.until_calm().await;
+        loop {
+            self.connect(draw).await;
+            let (is_reached, checker, code) = match goal {
+                Goal::Retained => (self.is_retained().await?, "retention", "stuck"),
+                Goal::NoRules => (self.delete_rules().await?, "retention", "not-deleted"),
+                Goal::Final => (
+                    self.events(|it| it.is_trimmed() && !it.is_final).is_empty(),
+                    "trimmed",
+                    "never-final",
+                ),
+                Goal::Compacted => (self.is_compacted(), "trimmed", "not-compacted"),
+                Goal::Purged => (self.purge(draw).await?, "erased", "pending"),
+            };
+            if is_reached {
+                return Ok(());
+            }
+            sleep_ms(POLL_MS).await;
+            self.seat.until_calm().await;
+            // Bit rot may have left a bucket without a majority.
+            let Some(since_ms) = self.seat.healthy_since_ms() else { return Ok(()) };
+            deadline.take_if(|(since, _)| *since != since_ms);
+            let (_, deadline_ms) = *deadline.get_or_insert((since_ms, now_ms() + PATIENCE_MS));
+            require(now_ms() < deadline_ms, checker, code, || {
+                format!("the last obstacle was {:?}", self.last_error)
+            })?;
+        }
+    }
+
+    /// The durable events of this role whose latest state has this property.
+    fn events(&self, holds: impl Fn(State) -> bool) -> Vec<Seen> {
+        let ghost = self.world.ghost.borrow();
+        let events = self.app.streams.iter().flat_map(|it| it.stored(self.world));
+        events.filter(|it| holds(ghost.removals.state(it.position(), u64::MAX))).collect()
+    }
+
+    async fn is_retained(&mut self) -> Result<bool, Violation> {
+        let Some(listed) = self.list_rules().await? else { return Ok(false) };
+        let late = listed.iter().find(|it| it.held_by.is_empty() && self.is_exceeded(&it.rule));
+        self.last_error = format!("{late:?}");
+        Ok(late.is_none())
+    }
+
+    fn is_exceeded(&self, rule: &RetentionRule) -> bool {
+        let mut acts = self.seat.spec().nemesis.iter();
+        let are_clocks_right =
+            !acts.any(|it| matches!(it.act, Act::ClockJump { .. } | Act::ClockFreeze { .. }));
+        let (ghost, mut visible) = (self.world.ghost.borrow(), self.events(|it| !it.is_trimmed()));
+        visible.retain(|it| it.stream.starts_with(rule.prefix.as_bytes()));
+        self.streams_of(rule).iter().any(|stream| {
+            let count = visible.iter().filter(|it| it.stream == stream.id).count() as u64;
+            let has_content = |it: &&Seen| {
+                it.partition == stream.partition
+                    && !ghost.removals.window().may_blank(it.position())
+            };
+            let bytes: u64 = visible.iter().filter(has_content).map(content_bytes).sum();
+            rule.count.is_some_and(|most| count > most)
+                || rule.bytes.is_some_and(|most| bytes > most)
+                || rule.age_ms.is_some_and(|ms| ms < PATIENCE_MS && are_clocks_right && count > 0)
+        })
+    }
+
+    /// The audit needs data that no longer changes.
+    async fn delete_rules(&mut self) -> Result<bool, Violation> {
+        for rule in rules::all() {
+            let may_exist = self.app.rules.borrow().exists(&rule) != Some(false);
+            if may_exist && !self.delete_rule(&rule, false).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Whether every replica has compacted the full segments of which a third is finally trimmed.
+    fn is_compacted(&mut self) -> bool {
+        let (fleet, least) = (self.seat.fleet(), self.seat.spec().settings.segment_size_bytes / 3);
+        let sizes: BTreeMap<_, _> =
+            self.events(|it| it.is_final).iter().map(|it| (it.id, content_bytes(it))).collect();
+        let Some(stream) =
+            self.app.streams.first().filter(|_| sizes.values().sum::<u64>() >= least)
+        else {
+            return true;
+        };
+        let bucket = stream.partition % self.world.buckets;
+        for machine in fleet.with_standing(Standing::Member).into_iter().map(|it| fleet.machine(it))
+        {
+            let (image, mut reader) =
+                (Durable::new(&machine.host, DIR, bucket), LogReader::new(bucket));
+            let mut trimmed = BTreeMap::<u64, u64>::new();
+            while let Ok(frame) = reader.next_frame(&image) {
+                *trimmed.entry(frame.segment).or_default() +=
+                    frame.events.iter().filter_map(|it| sizes.get(&it.id)).sum::<u64>();
+            }
+            trimmed.pop_last();
+            trimmed.retain(|segment, bytes| {
+                *bytes >= least && compacted::read(&image, *segment).is_none()
+            });
+            if !trimmed.is_empty() {
+                self.last_error = format!(
+                    "{} has the trimmed bytes {trimmed:?} in bucket {bucket}",
+                    machine.name
+                );
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Repeats all erasures. Only nodes that are down for good may stay pending.
+    async fn purge(&mut self, draw: &mut Prng) -> Result<bool, Violation> {
+        let erased = self.events(|it| it.is_erased);
+        if erased.is_empty() {
+            return Ok(true);
+        }
+        let Some(pending) = self.erase(&erased, None, draw).await? else { return Ok(false) };
+        self.last_error = format!("{pending} nodes are pending");
+        if pending == 0 || !self.seat.fleet().has_changed() {
+            return Ok(pending == 0);
+        }
+        let Some(nodes) = self.ask("ECLUSTER NODES").await? else { return Ok(false) };
+        let is_down = |row: &&Value| {
+            Fields::of(row).and_then(|it| it.get("status")?.text()).is_ok_and(|it| it != "up")
+        };
+        Ok(pending <= nodes.items().unwrap_or_default().iter().filter(is_down).count() as u64)
+    }
+}

@@ -1,0 +1,77 @@
+//! Directories with erased or trimmed events. The store changes their segments by itself, so their bytes cannot be predicted.
+
+use std::collections::BTreeMap;
+
+use sierradb::repair::LOST_EVENT_NAME;
+
+use super::bench::Bench;
+use super::check::{ensure, same_items};
+use super::directory::{Directory, PAGE, number, segment_file};
+use super::formats::{Log, Sizes, flip};
+use super::repair::{self, Operator};
+use super::{database, verify};
+use crate::history::Seen;
+use crate::oracle::removals::Removals;
+use crate::violation::Checked;
+
+/// Requires that a partition reads as its log and the notes in it say.
+pub(super) fn check_partition(log: &Log, sizes: Sizes, found: &[Seen], stored: &[Seen]) -> Checked {
+    // A lost note may have said anything.
+    let is_exact = log.notes().all(|it| it.name != LOST_EVENT_NAME);
+    let mut removals = Removals::new(sizes.buckets);
+    for note in log.notes().filter(|it| is_exact && it.stream == "removals") {
+        removals.add(log.bucket, note)?;
+    }
+    let shown = |event: &Seen| {
+        let state = removals.state(event.position(), u64::MAX);
+        if !is_exact && (event.is_removable() || event.name == LOST_EVENT_NAME) {
+            return found
+                .iter()
+                .find(|it| **it == *event || **it == event.clone().erased())
+                .cloned();
+        }
+        let event = if state.is_erased { event.clone().erased() } else { event.clone() };
+        (!state.is_trimmed()).then_some(event)
+    };
+    same_items("read-back/events", found, &stored.iter().filter_map(shown).collect::<Vec<_>>())
+}
+
+/// Corrupts a frame or a compressed block, and repairs it. All other events must stay as they are, and erased ones erased.
+pub(super) async fn drill(bench: &mut Bench, original: &Directory) -> Checked {
+    let (logs, sizes) = (Log::read_all(original), Sizes::of(original));
+    let Some(log) = logs.iter().find(|it| it.notes().any(|note| note.stream == "removals")) else {
+        return Ok(());
+    };
+    // Only a later frame that counts it as committed proves that a frame was not torn.
+    let committed = log.frames.iter().map(|it| it.commit_hint).max().unwrap_or(0);
+    let Some(victim) = bench.draw.pick(&log.frames).filter(|it| it.index <= committed) else {
+        return Ok(());
+    };
+    let (name, mut copy) = (segment_file(log.bucket, victim.segment, "seg"), original.clone());
+    let is_compacted = original.is_compacted(&name);
+    let (start, end) = if is_compacted {
+        (PAGE, number(original.bytes(&name), 16, 8))
+    } else {
+        (victim.offset, victim.end())
+    };
+    let at = bench.draw.between(start, end - 1);
+    bench.actions.push(format!("invert byte {at} of {name}, compacted: {is_compacted}"));
+    copy.edit(&name, |file| (0..8).for_each(|bit| flip(file, at, bit)));
+    bench.load(&copy);
+    repair::finish(bench, &mut Operator::new(log.bucket, sizes, false)).await?;
+    let repaired = Log::read_all(&bench.snapshot());
+    let kept: BTreeMap<_, _> =
+        repaired.iter().flat_map(Log::events).map(|it| (it.position(), it)).collect();
+    let intact = log.frames.iter().filter(|it| {
+        if is_compacted { it.segment != victim.segment } else { it.index != victim.index }
+    });
+    for event in intact.flat_map(|it| &it.events) {
+        let found = kept.get(&event.position());
+        let is_kept =
+            found.is_some_and(|it| it.is_copy_of(event) && (it.is_erased || !event.is_erased));
+        ensure!(is_kept, "repair/removals", "{:?} became {found:?}", event.position());
+    }
+    verify::check_result(bench, "repair/removals", &repaired).await?;
+    bench.count("offline-repairs-with-removals");
+    database::read_back(bench, sizes, &repaired).await.map(drop)
+}
