@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
-use sierradb::{PartitionId, ReadError};
+use sierradb::{Feature, PartitionId, ReadError};
 use sierradb_io::{Class, NodeId, mutant, site};
 
 use crate::limits::{CALL_TIMEOUT, HOLD_TIMEOUT, HOLDS};
@@ -120,12 +120,21 @@ impl Shared {
 
     async fn frames_here(&self, place: LogPlace) -> Result<Frames, BackupError> {
         let bucket_id = place.bucket_id;
-        self.replicas.active(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
-        if let Ok(frames) = self.database.frames_at(place).await {
+        let handle = self.replicas.active(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
+        // A replica that lags may have the frames but not yet their tombstones.
+        if !self.database.features().contains(Feature::Redaction)
+            && let Ok(frames) = self.database.frames_at(place).await
+        {
             return Ok(frames);
         }
         self.caught_up(PartitionId::new(bucket_id), true).await?;
-        self.database.frames_at(place).await
+        let frames = self.database.frames_at(place).await;
+        // A replica that has replaced this one meanwhile has not caught up.
+        if handle.retired.is_cancelled() {
+            Err(ReadError::NoLeader { bucket_id }.into())
+        } else {
+            frames
+        }
     }
 
     /// The first answer of use from the other nodes that hold a bucket.

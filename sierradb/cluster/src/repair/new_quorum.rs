@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use sierradb::backup::Fork;
 use sierradb::repair::{RepairError, renew_identity};
 use sierradb::replica::{LogStart, Membership, Order, ReplicaEntry, ReplicaLog, Standing};
-use sierradb::{OpenError, PartitionId, ReadError, VerifyError};
+use sierradb::{Feature, OpenError, PartitionId, ReadError, VerifyError};
 use sierradb_io::{DiskError, Io, mutant};
 use uuid::Uuid;
 
@@ -295,6 +295,12 @@ impl Recovery {
         let mut meter =
             Meter { progress: RecoveryProgress { done_bytes: 0, total_bytes }, on_progress };
         let Some((own, others)) = self.remains.split_first_mut() else { return Ok(()) };
+        // Entries of the others may be redacted, and the notes that enabled this may be lost with bucket 0.
+        for feature in [Feature::Redaction, Feature::Trim] {
+            if others.iter().any(|other| other.database.features().contains(feature)) {
+                own.database.require_features(feature.into()).await?;
+            }
+        }
         repair(own, others, integrity).await?;
         own.record.begin_recovery();
         own.record.store(&self.io, &own.dir).await?;

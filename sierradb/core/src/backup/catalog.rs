@@ -3,13 +3,15 @@
 //!
 //! | Key | Value |
 //! |---|---|
-//! | `format` | 1, or 2 if the mirror has [notes](crate::base::note), which release 0.5.0 cannot restore |
+//! | `format` | 1, or 2 if the mirror has [notes](crate::base::note) or redacted events, which release 0.5.0 cannot restore |
 //! | `database`, `partition_count`, `bucket_count`, `segment_size_bytes`, `max_transaction_bytes` | of the origin |
 //! | `bucket.<n>` | at the newest snapshot: segment, offset of the last frame, end offset, next log index, last term, chain, events |
 //! | `moment.<n>` | a snapshot: ms since 1970, then the events of each bucket; oldest first |
 //! | `resume.<n>` | optional; as `bucket.<n>`, how far an unfinished run has come |
 //! | `lengths.<n>` | optional; the length of each full segment of the bucket from the first on, or 0 if it is unknown |
 //! | `reread` | optional; the bucket and the segment that were re-read last |
+//! | `removals` | optional; the features that erasures and trims need. Without this key, any log may have unapplied tombstones |
+//! | `unapplied.<n>` | optional; the segment and the log index from which the bucket may have unapplied tombstones |
 //!
 //! Earlier releases ignore the optional keys, and drop them before they change a mirror.
 
@@ -19,11 +21,12 @@ use std::str::FromStr;
 
 use sierradb_io::{DiskError, Io};
 
-use super::copy::Copied;
+use super::copy::{Copied, Needs};
 use super::error::BackupError;
 use super::files::MISSING;
 use super::origin::{LogPlace, Moment};
 use super::report::Corruption;
+use crate::base::features::Features;
 use crate::base::limits::{BACKUP_MOMENTS, MAX_CATALOG_BYTES, MAX_SEGMENT_NUMBER};
 use crate::base::lines;
 use crate::directory::data_dir::CATALOG_NAME;
@@ -32,6 +35,7 @@ use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
 const FORMAT: &str = "1";
 const FORMAT_WITH_NOTES: &str = "2";
 const SPARE_NAME: &str = "backup.spare";
+const WHOLE_LOG: Unapplied = Unapplied { segment: 1, index: 0 };
 
 /// What a mirror holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +54,16 @@ pub(super) struct Catalog {
     pub(super) last_reread: (u16, u64),
     /// What is wrong with the file `backup`, if this was read from the spare copy.
     pub(super) fault: Option<Corruption>,
-    pub(super) has_notes: bool,
+    pub(super) needs: Needs,
+    /// By bucket. It is `None` if an earlier release wrote the catalog, which copies tombstones without applying them.
+    unapplied: Option<BTreeMap<u16, Unapplied>>,
+}
+
+/// The first frame of a log that may be an unapplied tombstone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Unapplied {
+    pub(super) segment: u64,
+    pub(super) index: u64,
 }
 
 impl Catalog {
@@ -67,7 +80,8 @@ impl Catalog {
             lengths: BTreeMap::new(),
             last_reread: (0, 0),
             fault: None,
-            has_notes: false,
+            needs: Needs::default(),
+            unapplied: Some(BTreeMap::new()),
         }
     }
 
@@ -89,11 +103,46 @@ impl Catalog {
     /// Forgets everything about a log after the newest snapshot.
     pub(super) fn drop_resume_point(&mut self, bucket_id: u16) {
         self.resume_points.remove(&bucket_id);
+        let end = self.logs.get(usize::from(bucket_id)).map_or(0, |log| log.place().index);
+        if self.unapplied(bucket_id).is_some_and(|first| first.index >= end) {
+            self.set_applied(bucket_id);
+        }
         let last = self.logs.get(usize::from(bucket_id)).map_or(0, Copied::last_segment);
         if let Some(lengths) = self.lengths.get_mut(&bucket_id) {
             lengths.truncate(slot(last));
         }
         self.lengths.retain(|_, lengths| !lengths.is_empty());
+    }
+
+    /// Where the unapplied tombstones of a log begin, if it may have any.
+    pub(super) fn unapplied(&self, bucket_id: u16) -> Option<Unapplied> {
+        match &self.unapplied {
+            Some(known) => known.get(&bucket_id).copied(),
+            None => Some(WHOLE_LOG),
+        }
+    }
+
+    /// Records a tombstone that was copied.
+    pub(super) fn add_unapplied(&mut self, bucket_id: u16, tombstone: Unapplied) {
+        self.unapplied_mut().entry(bucket_id).or_insert(tombstone);
+    }
+
+    /// Records that all tombstones of a log are applied.
+    pub(super) fn set_applied(&mut self, bucket_id: u16) {
+        self.unapplied_mut().remove(&bucket_id);
+    }
+
+    /// Records what the frames of the mirror need. Returns whether any of it is new.
+    pub(super) fn require(&mut self, needs: Needs) -> bool {
+        let before = self.needs;
+        self.needs.unite(needs);
+        self.unapplied_mut(); // the features are stored only beside this list
+        self.needs != before
+    }
+
+    fn unapplied_mut(&mut self) -> &mut BTreeMap<u16, Unapplied> {
+        let whole = |log: &Copied| (log.place().bucket_id, WHOLE_LOG);
+        self.unapplied.get_or_insert_with(|| self.logs.iter().map(whole).collect())
     }
 
     /// The length of a full segment, if it is known.
@@ -216,7 +265,7 @@ impl Catalog {
     fn text(&self) -> String {
         let Moment { database, partition_count, segment_size_bytes, max_transaction_bytes, .. } =
             &self.beginning;
-        let format = if self.has_notes { FORMAT_WITH_NOTES } else { FORMAT };
+        let format = if self.needs.is_format_2 { FORMAT_WITH_NOTES } else { FORMAT };
         let mut text = format!(
             "format = {format}\ndatabase = {database}\npartition_count = {partition_count}\nbucket_count = {}\n\
              segment_size_bytes = {segment_size_bytes}\nmax_transaction_bytes = {max_transaction_bytes}\n",
@@ -237,6 +286,12 @@ impl Catalog {
         if let (bucket_id, number @ 1..) = self.last_reread {
             text += &format!("reread = {bucket_id} {number}\n");
         }
+        if let Some(unapplied) = &self.unapplied {
+            text += &format!("removals = {}\n", self.needs.removals);
+            for (id, Unapplied { segment, index }) in unapplied {
+                text += &format!("unapplied.{id} = {segment} {index}\n");
+            }
+        }
         text
     }
 
@@ -252,7 +307,13 @@ impl Catalog {
         };
         beginning.sizes().validate().ok()?;
         let mut catalog = Self::new(&beginning);
-        catalog.has_notes = fields.get("format") == Some(&FORMAT_WITH_NOTES);
+        catalog.needs.is_format_2 = fields.get("format") == Some(&FORMAT_WITH_NOTES);
+        match fields.get("removals") {
+            Some(names) => {
+                catalog.needs.removals = Features::named(names.split_whitespace()).ok()?
+            }
+            None => catalog.unapplied = None,
+        }
         for (id, log) in (0..).zip(&mut catalog.logs) {
             *log = read_end(numbers(fields, &format!("bucket.{id}"))?, log)?;
             if let Some(point) = numbers(fields, &format!("resume.{id}")) {
@@ -260,6 +321,12 @@ impl Catalog {
             }
             if let Some(lengths) = numbers(fields, &format!("lengths.{id}")) {
                 catalog.lengths.insert(id, lengths);
+            }
+            if let Some((known, first)) =
+                catalog.unapplied.as_mut().zip(numbers(fields, &format!("unapplied.{id}")))
+            {
+                let [segment @ 1..MAX_SEGMENT_NUMBER, index] = *first else { return None };
+                known.insert(id, Unapplied { segment, index });
             }
         }
         if let Some(&[bucket_id, number @ 1..=u64::MAX]) = numbers(fields, "reread").as_deref() {

@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
+use bytes::Bytes;
 use sierradb_io::{DiskError, DiskErrorKind, Io};
 
 use super::catalog::Catalog;
+use super::copy::wide;
 use super::error::BackupError;
 use super::files::{LogFiles, MISSING};
 use super::mirror::Mirror;
@@ -73,12 +75,13 @@ async fn read_all(
     let (logs, mut progress, mut total_bytes) = (mirror.logs(), Progress::default(), 0);
     for log in &logs {
         let lengths = log.list().await?.lengths;
-        let used = lengths.range(..=log.end.last_segment());
-        total_bytes += used.map(|(number, len)| log.used_len(*number, *len)).sum::<u64>();
+        for (number, len) in lengths.range(..=log.end.last_segment()) {
+            total_bytes += log.used_len(*number, log.original_len(*number, *len).await?);
+        }
         progress.total_events += log.end.events;
     }
-    let on_read = &mut |bytes, events| {
-        progress.bytes += bytes;
+    let on_read = &mut |bytes: &Bytes, events| {
+        progress.bytes += wide(bytes.len());
         progress.events += events;
         on_read(progress, total_bytes);
     };
@@ -95,7 +98,7 @@ async fn read_all(
 async fn read_log(
     log: &LogFiles<'_>,
     inspection: &mut Inspection,
-    on_read: &mut (dyn FnMut(u64, u64) + Send),
+    on_read: &mut (dyn FnMut(&Bytes, u64) + Send),
 ) -> Result<u64, BackupError> {
     let (mut good_events, mut is_whole) = (0, true);
     // Where the next segment must begin, if the one before it was good.

@@ -1,4 +1,4 @@
-//! Copies logs from an origin into files. Every frame and every link is checked, and the files equal those of the origin.
+//! Copies logs from an origin into files. Every frame and every link is checked, and frames keep their offsets.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,13 +7,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use sierradb_io::{DiskError, File, Io, Mono, OpenOptions, mutant};
 
+use super::catalog::Unapplied;
 use super::error::BackupError;
 use super::origin::{Frames, LogPlace, Moment, Origin};
 use super::report::Progress;
-use super::source::{len_of, sound};
+use super::rewrite::{compact_segment, is_worth_compacting};
+use super::source::len_of;
+use crate::base::features::Features;
 use crate::base::limits::BACKUP_SYNC_BYTES;
 use crate::directory::data_dir::bucket_dir;
+use crate::directory::offline::open_expanded;
+use crate::index::removed::frames::{has_notes, needed_features, tombstones};
 use crate::segment::file::{ActiveSegment, SegmentFile, SegmentHeader};
+use crate::segment::frame::{self, Frame};
+use crate::segment::redact::filler_len;
 use crate::store::folders::create_dirs;
 
 /// How fast logs are copied.
@@ -55,6 +62,30 @@ impl Copied {
     }
 }
 
+/// What a release must support to read some frames.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Needs {
+    /// Whether there are notes or redacted events.
+    pub(super) is_format_2: bool,
+    /// The features of erasures and trims. A redacted event can arrive before the notes that explain it.
+    pub(super) removals: Features,
+}
+
+impl Needs {
+    pub(super) fn add(&mut self, frame: &Frame, partition_count: u32) {
+        let removals = needed_features(frame, partition_count);
+        self.unite(Self {
+            is_format_2: removals.allow_removals() || has_notes(frame, partition_count),
+            removals,
+        });
+    }
+
+    pub(super) fn unite(&mut self, other: Self) {
+        self.is_format_2 |= other.is_format_2;
+        self.removals = self.removals.union(other.removals);
+    }
+}
+
 /// An origin that is read no faster than a [`Pace`].
 pub(super) struct Paced<'a, O> {
     io: &'a Io,
@@ -87,8 +118,14 @@ pub(super) struct LogWriter<'a> {
     file: Option<FileWriter<'a>>,
     /// Where the log ends. After an error the files may lack the last frames.
     pub(super) log: Copied,
-    /// Whether it has copied a note.
-    pub(super) has_notes: bool,
+    /// What the copied frames need.
+    pub(super) needs: Needs,
+    /// The first tombstone among them.
+    pub(super) first_tombstone: Option<Unapplied>,
+    /// The filler that it has copied into the last segment.
+    filler_bytes: u64,
+    /// A full segment that waits for [`Self::compact`].
+    to_compact: Option<u64>,
 }
 
 impl<'a> LogWriter<'a> {
@@ -102,10 +139,19 @@ impl<'a> LogWriter<'a> {
                 disk.remove(&dir.join(&entry.name)).await?;
             }
         }
-        let mut writer = Self { io, dir, file: None, log, has_notes: false };
+        let mut writer = Self {
+            io,
+            dir,
+            file: None,
+            log,
+            needs: Needs::default(),
+            first_tombstone: None,
+            filler_bytes: 0,
+            to_compact: None,
+        };
         if log.has_frames() {
-            let path = writer.dir.join(SegmentFile::Log.name(last));
-            let file = disk.open(&path, OpenOptions::WRITE).await?;
+            // An interrupted run may have filled and compacted this segment.
+            let file = open_expanded(io, (&writer.dir, last)).await?;
             file.set_len(log.place().offset).await?;
             writer.file = Some(FileWriter { io, file, unsynced_bytes: 0 });
         }
@@ -126,6 +172,9 @@ impl<'a> LogWriter<'a> {
                 return Err(place.lacks(format!("unexpected data from segment {segment}")));
             }
             self.log.segment = ActiveSegment::new(self.log.segment.roll().next_header());
+            let filler_bytes = std::mem::take(&mut self.filler_bytes);
+            self.to_compact =
+                is_worth_compacting(filler_bytes, place.offset).then_some(place.segment);
         }
         if is_rolled || !self.log.has_frames() {
             self.sync_file().await?;
@@ -137,14 +186,21 @@ impl<'a> LogWriter<'a> {
         let (start, mut len) = (log.place().offset, 0);
         while log.events < events && (len == 0 || len < bytes.len()) {
             let place = log.place();
-            let header = sound(&bytes, len).map_err(|cause| place.lacks(cause))?;
+            let frame = frame::decode(bytes.slice(len..), place.offset)
+                .map_err(|cause| place.lacks(cause))?;
+            let (header, partition_count) = (frame.header, log.segment.header().partition_count);
             if log.events + u64::from(header.event_count) > events {
                 return Err(place.lacks("the snapshot ends inside this transaction"));
             }
             log.segment.follow(&header, place.offset).map_err(|cause| place.lacks(cause))?;
             log.last_frame_offset = place.offset;
-            self.has_notes |= header.kind.has_events()
-                && u32::from(header.partition) >= log.segment.header().partition_count;
+            self.needs.add(&frame, partition_count);
+            if self.needs.removals.allow_removals() {
+                self.filler_bytes += filler_len(&frame);
+                if tombstones(&frame, partition_count).next().is_some() {
+                    self.first_tombstone.get_or_insert(Unapplied { segment, index: header.index });
+                }
+            }
             log.events += u64::from(header.event_count);
             progress.events += u64::from(header.event_count);
             len += len_of(&header);
@@ -152,6 +208,14 @@ impl<'a> LogWriter<'a> {
         progress.bytes += wide(len);
         let file = self.file.as_mut().expect("a log with frames has a file, and one was begun");
         Ok(file.write(bytes.slice(..len), start).await?)
+    }
+
+    /// Compacts the segment that the last append has completed, if enough of it is filler.
+    pub(super) async fn compact(&mut self) -> Result<(), BackupError> {
+        match self.to_compact.take() {
+            Some(number) => compact_segment(self.io, &self.dir, number).await,
+            None => Ok(()),
+        }
     }
 
     /// Makes everything that was appended durable, including the names of the files.

@@ -48,4 +48,6 @@ pub enum BackupError {
     TooEarly { first_ms: u64 },
     #[error("failed to restore into {dir}: {cause}", dir = dir.display())]
     Unrestored { dir: PathBuf, cause: String },
+    #[error("failed to write the compacted segment {path}: {cause}; check the disk, then retry", path = path.display())]
+    Compaction { path: PathBuf, cause: String },
 }

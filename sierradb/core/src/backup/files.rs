@@ -13,16 +13,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions};
 
-use super::copy::Copied;
+use super::copy::{Copied, wide};
 use super::error::BackupError;
 use super::origin::{Frames, LogPlace};
 use super::report::Corruption;
 use super::source::{len_of, read_frames};
+use crate::base::limits::BACKUP_READ_ATTEMPTS;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::log_ends::files_of;
+use crate::directory::offline::{finish_overwrite, open_segment};
 use crate::segment::file::{ActiveSegment, SegmentFile, SegmentHeader};
-use crate::segment::frame;
+use crate::segment::frame::{self, Frame};
 use crate::segment::reader::{ReadHeaderError, read_segment_header};
+use crate::segment::view::SegmentView;
 
 const MARK_SUFFIX: &str = ".corrupt";
 
@@ -49,9 +52,9 @@ pub(super) struct Listing {
 
 /// Where a log must stand at the end of a segment. The checksum of the last frame covers all frames before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Goal {
+pub(crate) struct Goal {
     pub(super) next_index: u64,
-    chain: u32,
+    pub(super) chain: u32,
 }
 
 /// The result of reading a segment file.
@@ -110,9 +113,9 @@ impl<'a> LogFiles<'a> {
     }
 
     /// Opens a segment so that reads see the device rather than the page cache; `None` if the file is missing.
-    pub(super) async fn open(&self, number: u64) -> Result<Option<Arc<dyn File>>, DiskError> {
+    pub(super) async fn open(&self, number: u64) -> Result<Option<Arc<SegmentView>>, DiskError> {
         let device = OpenOptions { direct: true, ..OpenOptions::READ };
-        match self.io.disk().open(&self.path(number), device).await {
+        match open_segment(self.io, &self.path(number), device).await {
             Err(error) if error.kind == DiskErrorKind::NotFound => Ok(None),
             file => file.map(Some),
         }
@@ -140,19 +143,75 @@ impl<'a> LogFiles<'a> {
         if number >= end.segment { len.min(end.offset) } else { len }
     }
 
-    /// Good frames at `place`; `None` if the file ends there.
+    /// The length of the segment whose file has `stored_len` bytes. It is larger if the file is compacted and complete.
+    pub(super) async fn original_len(
+        &self,
+        number: u64,
+        stored_len: u64,
+    ) -> Result<u64, DiskError> {
+        let compacted = self.open(number).await?.and_then(|view| view.compacted());
+        Ok(compacted
+            .filter(|it| it.stored_len() == stored_len)
+            .map_or(stored_len, |it| it.original_len()))
+    }
+
+    /// Where a segment must end, unless the header of the next one is corrupt.
+    pub(super) async fn goal_of(&self, number: u64) -> Result<Option<Goal>, DiskError> {
+        if number >= self.end.last_segment() {
+            return Ok(Some(Goal::of(&self.end.segment)));
+        }
+        Ok(self.start_of(number + 1).await?.as_ref().map(Goal::of))
+    }
+
+    /// Finishes the overwrite of an interrupted run, and removes its temporary files, which no erasure would reach.
+    pub(super) async fn clean_up(&self) -> Result<(), DiskError> {
+        finish_overwrite(self.io, &self.dir).await?;
+        for entry in files_of(self.io, &self.dir).await? {
+            if entry.name.strip_suffix(".tmp").is_some_and(|stem| stem.parse::<u64>().is_ok()) {
+                self.io.remove_if_present(&self.dir.join(entry.name)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn reader(&self) -> LogReader<'_> {
+        LogReader { log: self, open: None }
+    }
+
+    /// Visits all frames of a segment, and returns its end.
     ///
     /// # Errors
-    /// [`BackupError::NoFrame`] if the file is missing or corrupt there, or the disk's.
-    pub(super) async fn frames(&self, place: LogPlace) -> Result<Option<Frames>, BackupError> {
-        let file = self.open(place.segment).await?.ok_or_else(|| place.lacks(MISSING))?;
-        let end = self.used_len(place.segment, file.len().await?);
-        if place.offset >= end {
-            return Ok(None);
+    /// [`BackupError::NoFrame`] unless the segment is known to be intact and complete, or the disk's.
+    pub(super) async fn scan(
+        &self,
+        number: u64,
+        mut visit: impl FnMut(&Frame) + Send,
+    ) -> Result<ActiveSegment, BackupError> {
+        let place = |offset| LogPlace { segment: number, offset, ..self.end.place() };
+        let start = self
+            .start_of(number)
+            .await?
+            .ok_or_else(|| place(0).lacks("the segment header is corrupt"))?;
+        let mut offset = start.end().end_offset;
+        let on_read = &mut |bytes: &Bytes, _| {
+            frame::all(bytes)
+                .for_each(|frame| visit(&Frame { offset: offset + frame.offset, ..frame }));
+            offset += wide(bytes.len());
+        };
+        let verified = self.verify(start, on_read).await?;
+        match (verified.frame_fault.or(verified.header_fault), verified.goal) {
+            (Some(fault), _) => Err(place(fault.offset).lacks(fault.cause)),
+            (None, None) => Err(place(0).lacks("the header of the next segment is corrupt")),
+            (None, Some(_)) => Ok(verified.end),
         }
-        match read_frames(file.as_ref(), place, end).await {
-            Err(BackupError::Disk(error)) if error.is_unreadable() => Err(place.lacks(error.kind)),
-            frames => frames.map(Some),
+    }
+
+    /// Reports a bad frame in this log as corruption of the `mirror`, and not of its origin.
+    pub(super) fn blame(&self, mirror: &Path, error: BackupError) -> BackupError {
+        let BackupError::NoFrame { place, cause } = error else { return error };
+        BackupError::Damaged {
+            dir: mirror.to_owned(),
+            cause: self.fault(place.segment, place.offset, &cause).to_string(),
         }
     }
 
@@ -160,13 +219,10 @@ impl<'a> LogFiles<'a> {
     pub(super) async fn verify(
         &self,
         start: ActiveSegment,
-        on_read: &mut (dyn FnMut(u64, u64) + Send),
+        on_read: &mut (dyn FnMut(&Bytes, u64) + Send),
     ) -> Result<Verified, BackupError> {
         let number = start.header().number;
-        let goal = match number >= self.end.last_segment() {
-            true => Some(Goal::of(&self.end.segment)),
-            false => self.start_of(number + 1).await?.as_ref().map(Goal::of),
-        };
+        let goal = self.goal_of(number).await?;
         let mut verified =
             Verified { end: start, events: 0, goal, frame_fault: None, header_fault: None };
         let Some(file) = self.open(number).await? else {
@@ -175,9 +231,16 @@ impl<'a> LogFiles<'a> {
         if header_of(file.as_ref()).await? != Some(*start.header()) {
             verified.header_fault = Some(self.fault(number, 0, "the segment header is corrupt"));
         }
+        if let Some(compacted) = file.compacted()
+            && !compacted.has_both_tables().await?
+        {
+            verified.header_fault =
+                Some(self.fault(number, 0, "one copy of the block table is corrupt"));
+        }
+        let mut reader = LogReader { log: self, open: Some((number, file)) };
         let cause = loop {
             let place = LogPlace::end_of(&verified.end);
-            let bytes = match self.frames(place).await {
+            let bytes = match reader.frames(place).await {
                 Ok(Some(frames)) => frames.bytes,
                 Ok(None) => break shortfall(&verified.end, goal),
                 Err(BackupError::NoFrame { cause, .. }) => break Some(cause),
@@ -186,7 +249,8 @@ impl<'a> LogFiles<'a> {
             match follow(&mut verified.end, &bytes, None) {
                 Ok(events) => {
                     verified.events += events;
-                    on_read(verified.end.end().end_offset - place.offset, events);
+                    let len = usize::try_from(verified.end.end().end_offset - place.offset);
+                    on_read(&bytes.slice(..len.unwrap_or(bytes.len())), events);
                 }
                 Err(cause) => break Some(cause),
             }
@@ -198,6 +262,46 @@ impl<'a> LogFiles<'a> {
 
     pub(super) fn fault(&self, number: u64, offset: u64, cause: &str) -> Corruption {
         Corruption { path: self.path(number), offset, cause: cause.to_owned() }
+    }
+}
+
+/// Reads the frames of a log, and keeps its current segment open.
+pub(super) struct LogReader<'a> {
+    pub(super) log: &'a LogFiles<'a>,
+    open: Option<(u64, Arc<SegmentView>)>,
+}
+
+impl LogReader<'_> {
+    /// Good frames at `place`; `None` if the file ends there.
+    ///
+    /// # Errors
+    /// [`BackupError::NoFrame`] if the file is missing or corrupt there, or the disk's.
+    pub(super) async fn frames(&mut self, place: LogPlace) -> Result<Option<Frames>, BackupError> {
+        let mut attempts = 1;
+        loop {
+            match self.read(place).await {
+                // If a run is overwriting the frame, the reopened segment has either its journal or its result.
+                Err(BackupError::NoFrame { .. }) if attempts < BACKUP_READ_ATTEMPTS => {
+                    (self.open, attempts) = (None, attempts + 1)
+                }
+                Err(BackupError::Disk(error)) if error.is_unreadable() => {
+                    return Err(place.lacks(error.kind));
+                }
+                frames => return frames,
+            }
+        }
+    }
+
+    async fn read(&mut self, place: LogPlace) -> Result<Option<Frames>, BackupError> {
+        if self.open.as_ref().is_none_or(|(number, _)| *number != place.segment) {
+            self.open = self.log.open(place.segment).await?.map(|file| (place.segment, file));
+        }
+        let (_, file) = self.open.as_ref().ok_or_else(|| place.lacks(MISSING))?;
+        let end = self.log.used_len(place.segment, file.len().await?);
+        if place.offset >= end {
+            return Ok(None);
+        }
+        read_frames(file.as_ref(), place, end).await.map(Some)
     }
 }
 

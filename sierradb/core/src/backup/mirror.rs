@@ -2,14 +2,16 @@
 
 use std::path::Path;
 
-use sierradb_io::Io;
+use sierradb_io::{Io, mutant};
 
 use super::catalog::Catalog;
+use super::copy::Copied;
+use super::erasure::Tombstones;
 use super::error::BackupError;
-use super::files::{LogFiles, TOO_SHORT};
+use super::files::{LogFiles, LogReader, TOO_SHORT};
 use super::origin::{Frames, LogPlace};
 
-/// A mirror with at least one snapshot. Its readers take no lock, because the bytes of a listed snapshot never change.
+/// A mirror with at least one snapshot. Its readers take no lock.
 pub(super) struct Mirror<'a> {
     io: &'a Io,
     pub(super) dir: &'a Path,
@@ -23,29 +25,42 @@ impl<'a> Mirror<'a> {
         Ok(Self { io, dir, catalog })
     }
 
+    /// The unapplied tombstones of `log`, including those that an unfinished run has copied.
+    pub(super) async fn unapplied(&self, log: Copied) -> Result<Tombstones, BackupError> {
+        let bucket_id = log.place().bucket_id;
+        let log =
+            LogFiles::new(self.io, self.dir, self.catalog.resume_point(bucket_id).unwrap_or(log));
+        match self.catalog.unapplied(bucket_id) {
+            Some(first) if !mutant!(self.io, restore_ignores_tombstones) => {
+                Tombstones::readable(&log, first).await
+            }
+            Some(_) | None => Ok(Tombstones::default()),
+        }
+    }
+
     /// The logs up to the newest snapshot, by bucket.
     pub(super) fn logs(&self) -> Vec<LogFiles<'a>> {
         self.catalog.logs.iter().map(|end| LogFiles::new(self.io, self.dir, *end)).collect()
     }
 }
 
-/// Good frames of `log` after `place`, at least one.
+/// Good frames after `place`, at least one.
 ///
 /// # Errors
 /// [`BackupError::NoFrame`] with a place in the file that is at fault, or the disk's.
 pub(super) async fn frames_after(
-    log: &LogFiles<'_>,
+    reader: &mut LogReader<'_>,
     place: LogPlace,
 ) -> Result<Frames, BackupError> {
-    if let Some(frames) = log.frames(place).await? {
+    if let Some(frames) = reader.frames(place).await? {
         return Ok(frames);
     }
-    let next = place.of_next_segment();
+    let (log, next) = (reader.log, place.of_next_segment());
     if next.segment > log.end.last_segment() {
         return Err(place.lacks(TOO_SHORT));
     }
     if log.start_of(next.segment).await?.is_some_and(|it| it.end().next_index != place.index) {
         return Err(place.lacks(TOO_SHORT));
     }
-    log.frames(next).await?.ok_or_else(|| next.lacks(TOO_SHORT))
+    reader.frames(next).await?.ok_or_else(|| next.lacks(TOO_SHORT))
 }

@@ -13,7 +13,9 @@
 //! # Invariants
 //!
 //! - The catalog refers only to durable data, so an interrupted run leaves all earlier snapshots restorable.
-//! - The frames of a listed snapshot never change, and a repair replaces a segment atomically. Readers need no lock.
+//! - The frames of a listed snapshot change only by an erasure, which keeps their headers and has a journal. A repair or a
+//!   compaction replaces a segment atomically. Readers need no lock.
+//! - After a successful run, no file of the mirror holds content that was erased before the run. Trims are not applied.
 //! - A mirror holds one history. A run fails if the origin is another database, or no longer continues the mirror's logs.
 //! - A partial restore never opens as a database, and a restore never includes an event from after its snapshot.
 //!
@@ -31,14 +33,17 @@
 mod catalog;
 mod check;
 mod copy;
+mod erasure;
 mod error;
 mod files;
 mod fork;
 pub(crate) mod fuzz;
 mod mirror;
 mod origin;
+pub(crate) mod ranges;
 mod report;
 mod restore;
+mod rewrite;
 mod run;
 mod salvage;
 mod scrub;

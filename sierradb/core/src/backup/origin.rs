@@ -12,7 +12,7 @@ pub trait Origin {
     /// was sent.
     fn moment(&mut self) -> impl Future<Output = Result<Moment, BackupError>> + Send;
 
-    /// Committed frames behind `place`, at least one.
+    /// Committed frames behind `place`, at least one. They lack all content that was erased before this call.
     fn frames(
         &mut self,
         place: LogPlace,

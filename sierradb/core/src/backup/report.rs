@@ -48,6 +48,13 @@ pub enum Report {
     SpareCatalogUsed(Corruption),
     /// The file system of the target cannot sync directories, so a power loss may lose the newest files.
     DirectoriesNotSynced,
+    /// The files of one bucket are being searched for erased events.
+    Erasing {
+        /// Bytes that were searched.
+        bytes: u64,
+        /// The most bytes that are to be searched, including those.
+        total_bytes: u64,
+    },
 }
 
 /// Receives reports.

@@ -16,7 +16,7 @@ use super::salvage;
 use super::staging::{self, Staging};
 use super::target::TargetDisk;
 use crate::base::error::OpenError;
-use crate::base::features::Feature;
+use crate::base::features::{Feature, Features};
 use crate::base::limits::{RESTORE_REPORT_INTERVAL, RESTORE_SEALS};
 use crate::base::options::{DatabaseOptions, Preallocate};
 use crate::base::stats::BucketStats;
@@ -24,9 +24,11 @@ use crate::directory::data_dir::bucket_dir;
 use crate::directory::log_ends::files_of;
 use crate::directory::manifest::{MANIFEST_NAME, Manifest};
 use crate::directory::state_file::{STATE_NAME, Slots, State};
+use crate::index::removed::EventSet;
 use crate::repair::HoleLoss;
 use crate::replica::Membership;
 use crate::segment::file::{ActiveSegment, SegmentFile};
+use crate::segment::frame;
 use crate::store::database::Database;
 
 /// Which snapshot is restored, and what happens at corruption.
@@ -53,6 +55,33 @@ pub struct Restored {
     pub key_rule: KeyRule,
     /// Whether the database stores its users in its log, so that they were restored too.
     pub has_users: bool,
+    /// The time of the backup's newest snapshot, in ms since 1970. Erasures after that time must be repeated.
+    pub erasures_until_ms: u64,
+    /// Whether the database uses trims. A server continues their grace periods and applies its retention rules.
+    pub has_trims: bool,
+}
+
+impl Restored {
+    fn complete(
+        mirror: &Mirror<'_>,
+        moment: Moment,
+        key_rule: KeyRule,
+        features: Features,
+    ) -> Self {
+        Self {
+            moment,
+            holes: Vec::new(),
+            missing_events: 0,
+            key_rule,
+            has_users: features.contains(Feature::Users),
+            erasures_until_ms: mirror
+                .catalog
+                .moments()
+                .next_back()
+                .map_or(0, |newest| newest.time_ms),
+            has_trims: features.contains(Feature::Trim),
+        }
+    }
 }
 
 /// Makes `dir`, which is empty or missing, the data directory of one server with the newest snapshot of the mirror in `from`
@@ -92,7 +121,7 @@ pub async fn restore_with(
     let moment = mirror.catalog.moments().rfind(is_early_enough);
     let moment = moment.ok_or(BackupError::TooEarly { first_ms })?;
     let restored = match staging::is_committed(&io, dir).await? {
-        true => finish_committed(&io, dir, moment).await?,
+        true => finish_committed(&io, dir, (&mirror, moment)).await?,
         false => build(&io, (&mirror, moment), dir, options, on_report).await?,
     };
     disk.report(on_report);
@@ -114,24 +143,33 @@ async fn build(
     let dir = staging.dir.as_path();
     let mut progress = Progress { total_events: moment.event_count(), ..Progress::default() };
     on_report(Report::Copying(progress));
-    let mut corrupt_buckets = Vec::new();
+    let (mut corrupt_buckets, mut needs) = (Vec::new(), mirror.catalog.needs);
     for (source, events) in mirror.logs().into_iter().zip(moment.events.clone()) {
         let bucket_id = source.end.place().bucket_id;
         let mut writer = LogWriter::open(io, dir, Copied::nothing(&moment, bucket_id)).await?;
-        let end = match copy(&source, &mut writer, events, &mut progress, on_report).await {
+        let unapplied = mirror.unapplied(source.end).await?;
+        let copied =
+            copy((&source, &unapplied.targets), &mut writer, events, &mut progress, on_report)
+                .await;
+        needs.unite(unapplied.needs);
+        needs.unite(writer.needs);
+        let end = match copied {
             Ok(()) => writer.log.segment,
             Err(BackupError::NoFrame { .. }) if options.accept_holes => {
-                corrupt_buckets.push(bucket_id);
                 let good = writer.log;
                 drop(writer);
-                salvage::copy_rest((mirror, &source), dir, (good, events), &mut progress, on_report)
-                    .await?
+                let end = salvage::copy_rest(
+                    (mirror, &source),
+                    dir,
+                    (good, events),
+                    &mut progress,
+                    on_report,
+                )
+                .await?;
+                corrupt_buckets.push((bucket_id, end, unapplied.targets));
+                end
             }
-            Err(BackupError::NoFrame { place, cause }) => {
-                let cause = source.fault(place.segment, place.offset, &cause).to_string();
-                return Err(BackupError::Damaged { dir: mirror.dir.to_owned(), cause });
-            }
-            Err(error) => return Err(error),
+            Err(error) => return Err(source.blame(mirror.dir, error)),
         };
         store_state(io, dir, (&end, &manifest)).await?;
     }
@@ -139,18 +177,21 @@ async fn build(
     let mut holes = Vec::new();
     if !corrupt_buckets.is_empty() {
         database.close().await;
-        for bucket_id in corrupt_buckets {
-            if let Some((loss, end)) = salvage::fill_holes(io, dir, bucket_id).await? {
+        for (bucket_id, mut end, erased) in corrupt_buckets {
+            if let Some((loss, repaired)) = salvage::fill_holes(io, dir, bucket_id).await? {
+                end = repaired;
                 store_state(io, dir, (&end, &manifest)).await?;
                 holes.push(loss);
             }
+            salvage::redact(io, dir, end, &erased).await?;
         }
         database = open_indexed(io, dir, &moment, on_report).await?;
     }
     let (events, fork) = (count_events(&database), fork_of(&database, &moment));
     let (features, key_rule) = (database.needed_features().await, database.key_rule());
     database.close().await;
-    let features = features?;
+    // An earlier snapshot can have redacted events without the notes that enabled their features.
+    let features = features?.union(needs.removals);
     if !mutant!(io, restore_loses_flag) {
         manifest.requires = features;
     }
@@ -160,46 +201,53 @@ async fn build(
         return Err(BackupError::Unrestored { dir: target.to_owned(), cause });
     }
     staging.commit(&manifest, &fork).await?;
-    Ok(Restored {
-        moment,
-        holes,
-        missing_events,
-        key_rule,
-        has_users: features.contains(Feature::Users),
-    })
+    Ok(Restored { holes, missing_events, ..Restored::complete(mirror, moment, key_rule, features) })
 }
 
-/// Copies one log until it has `events`. Durable on return.
+/// Copies one log until it has `events`, without the content of the `erased` ones. Durable on return.
 async fn copy(
-    source: &LogFiles<'_>,
+    (source, erased): (&LogFiles<'_>, &EventSet),
     writer: &mut LogWriter<'_>,
     events: u64,
     progress: &mut Progress,
     on_report: OnReport<'_>,
 ) -> Result<(), BackupError> {
+    let mut reader = source.reader();
     while writer.log.events < events {
-        let frames = frames_after(source, writer.log.place()).await?;
+        let mut frames = frames_after(&mut reader, writer.log.place()).await?;
+        if !erased.is_empty() {
+            let mut bytes = Vec::with_capacity(frames.bytes.len());
+            for frame in frame::all(&frames.bytes) {
+                erased.redact(&frame).map_or(frame, |it| it.frame).put_stored(&mut bytes);
+            }
+            frames.bytes = bytes.into();
+        }
         writer.append(frames, events, progress).await?;
+        writer.compact().await?;
         on_report(Report::Copying(*progress));
     }
     Ok(writer.sync().await?)
 }
 
 /// Finishes a restore that was interrupted after its last lasting step, provided that `dir` holds exactly `moment`.
-async fn finish_committed(io: &Io, dir: &Path, moment: Moment) -> Result<Restored, BackupError> {
+async fn finish_committed(
+    io: &Io,
+    dir: &Path,
+    (mirror, moment): (&Mirror<'_>, Moment),
+) -> Result<Restored, BackupError> {
     let not_empty = || BackupError::NotEmpty { dir: dir.to_owned(), name: MANIFEST_NAME.into() };
     let fork = Fork::load(io, dir).await.filter(|fork| fork.parent == moment.database);
     let fork = fork.ok_or_else(not_empty)?;
     let database = open(io, dir, &moment).await?;
     let is_same = fork_of(&database, &moment) == fork
         && count_events(&database).is_ok_and(|events| events == moment.events);
-    let (key_rule, has_users) = (database.key_rule(), database.features().contains(Feature::Users));
+    let restored = Restored::complete(mirror, moment, database.key_rule(), database.features());
     database.close().await;
     if !is_same {
         return Err(not_empty());
     }
     staging::finish(io, dir).await;
-    Ok(Restored { moment, holes: Vec::new(), missing_events: 0, key_rule, has_users })
+    Ok(restored)
 }
 
 async fn open(io: &Io, dir: &Path, moment: &Moment) -> Result<Database, OpenError> {

@@ -4,14 +4,15 @@
 //! 2. It repairs the segments that are missing, have the wrong length, or are marked as corrupt.
 //! 3. It copies the new frames, and saves a resume point every [`BACKUP_SAVE_INTERVAL`].
 //! 4. It lists the snapshot in the catalog.
-//! 5. It re-reads a share of the old data. This comes last so that it never delays the protection of new events.
+//! 5. It applies new tombstones to the frames of earlier runs.
+//! 6. It re-reads a share of the old data. This comes last so that it never delays the protection of new events.
 
 use std::path::Path;
 
 use sierradb_io::{Io, Mono, mutant};
 
 use super::catalog::Catalog;
-use super::copy::{Copied, LogWriter, Pace, Paced};
+use super::copy::{Copied, LogWriter, Needs, Pace, Paced};
 use super::error::BackupError;
 use super::origin::{LogPlace, Moment, Origin};
 use super::report::{OnProgress, OnReport, Progress, Report, only_copying};
@@ -108,6 +109,7 @@ impl<O: Origin> Run<'_, O> {
         self.catalog.add(moment);
         self.save().await?;
         self.catalog.store_spare(self.io, self.dir).await?;
+        self.erase().await?;
         let elapsed_ms = previous_ms.map_or(0, |it| moment.time_ms.saturating_sub(it));
         self.reread(&old_ends, elapsed_ms).await?;
         Ok(added)
@@ -163,23 +165,41 @@ impl<O: Origin> Run<'_, O> {
                 let place = writer.log.place();
                 let frames = self.origin.frames(place).await?;
                 writer.append(frames, events, &mut progress).await?;
-                self.catalog.has_notes |= writer.has_notes;
+                self.require(writer.needs).await?;
+                writer.compact().await?;
                 if writer.log.place().segment != place.segment {
                     self.catalog.set_length(place);
                 }
                 (self.on_report)(Report::Copying(progress));
                 if self.is_save_due() && !mutant!(self.io, resume_point_not_saved) {
                     writer.sync().await?;
-                    self.catalog.set_resume_point(writer.log);
+                    self.record(&writer, &log);
                     self.save().await?;
                 }
             }
             writer.sync().await?;
             if writer.log != log {
-                self.catalog.set_resume_point(writer.log);
+                self.record(&writer, &log);
             }
         }
         Ok(progress)
+    }
+
+    /// Adds to the catalog what `writer` has durably copied after `start`.
+    fn record(&mut self, writer: &LogWriter<'_>, start: &Copied) {
+        self.catalog.set_resume_point(writer.log);
+        // The frames of this run have arrived redacted, so a log without older frames needs no erasure.
+        if let Some(tombstone) = writer.first_tombstone.filter(|_| start.has_frames()) {
+            self.catalog.add_unapplied(start.place().bucket_id, tombstone);
+        }
+    }
+
+    /// Adds `needs` to the catalog. Earlier releases must refuse the mirror before its files are redacted or compacted.
+    pub(super) async fn require(&mut self, needs: Needs) -> Result<(), BackupError> {
+        if self.catalog.require(needs) && needs.removals.allow_removals() {
+            self.save().await?;
+        }
+        Ok(())
     }
 
     pub(super) fn is_save_due(&self) -> bool {

@@ -16,12 +16,16 @@ use super::error::BackupError;
 use super::files::{Goal, LogFiles};
 use super::mirror::Mirror;
 use super::report::{OnReport, Progress, Report};
+use super::rewrite::redact_segment;
 use super::source::{len_of, sound};
 use super::target;
 use crate::base::limits::BACKUP_READ_BYTES;
-use crate::directory::damaged::DAMAGED_NAME;
+use crate::directory::damaged::{DAMAGED_NAME, delete_copies};
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::log_ends::files_of;
+use crate::directory::offline::{finish_overwrite, open_segment};
+use crate::index::removed::EventSet;
+use crate::index::secondary::purge;
 use crate::repair::{HoleLoss, RepairError, accept_hole, find_hole_loss};
 use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentFile, SegmentHeader};
@@ -106,11 +110,34 @@ pub(super) async fn fill_holes(
     let is_log = |name: &String| matches!(SegmentFile::parse(name), Some((SegmentFile::Log, _)));
     let last = files_of(io, &bucket).await?.into_iter().map(|entry| entry.name).rfind(is_log);
     let last = last.ok_or_else(|| failed(&"it has no segment files"))?;
-    let file = io.disk().open(&bucket.join(last), OpenOptions::READ).await?;
+    let file = open_segment(io, &bucket.join(last), OpenOptions::READ).await?;
     let header = read_segment_header(file.as_ref()).await.map_err(|error| failed(&error))?;
     let mut reader = FrameReader::open(file, ActiveSegment::new(header)).await?;
     while reader.next_header().await.map_err(|error| failed(&error))?.is_some() {}
     Ok(Some((loss, *reader.segment())))
+}
+
+/// Redacts the `erased` events in a log that [`fill_holes`] has repaired, which ends with `end`. Durable on return.
+pub(super) async fn redact(
+    io: &Io,
+    dir: &Path,
+    end: ActiveSegment,
+    erased: &EventSet,
+) -> Result<(), BackupError> {
+    if erased.is_empty() {
+        return Ok(());
+    }
+    let log = LogFiles::new(
+        io,
+        dir,
+        Copied { segment: end, last_frame_offset: FIRST_FRAME_OFFSET, events: 0 },
+    );
+    finish_overwrite(io, &log.dir).await?;
+    purge::delete_files(io, &log.dir, |_| true).await?;
+    for number in 1..=log.end.last_segment() {
+        redact_segment(&log, number, erased).await?;
+    }
+    Ok(delete_copies(io, &log.dir).await?)
 }
 
 /// Where the log has `events`, or the last position before that if the snapshot ends inside a hole. `None` if it is unknown.

@@ -9,17 +9,21 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use sierradb_io::{mutant, site};
 
-use super::copy::{Copied, FileWriter};
+use super::copy::{Copied, FileWriter, Needs, wide};
 use super::error::BackupError;
 use super::files::{Goal, LogFiles, TOO_SHORT, follow, shortfall};
 use super::origin::{Frames, LogPlace, Origin};
 use super::report::{Corruption, Report};
+use super::rewrite::{compact_segment, is_worth_compacting};
 use super::run::Run;
-use super::source::{len_of, sound};
+use super::source::len_of;
 use crate::base::limits::{BACKUP_REREAD_MIN_BYTES, BACKUP_REREAD_PERIOD};
 use crate::segment::file::ActiveSegment;
+use crate::segment::frame;
+use crate::segment::redact::filler_len;
 use crate::store::folders::create_dirs;
 
 /// A segment that is to be verified.
@@ -39,14 +43,22 @@ impl<O: Origin> Run<'_, O> {
         let mut jobs = Vec::new();
         for log in self.catalog.ends() {
             let end = log.place();
-            let listing = LogFiles::new(self.io, self.dir, log).list().await?;
+            let files = LogFiles::new(self.io, self.dir, log);
+            files.clean_up().await?;
+            let listing = files.list().await?;
             for number in 1..=log.last_segment() {
                 let (len, expected) =
                     (listing.lengths.get(&number), self.catalog.length(end.bucket_id, number));
-                let has_right_length = len.is_some_and(|len| match number == end.segment {
-                    true => *len >= end.offset,
-                    false => expected.is_none_or(|expected| *len == expected),
-                });
+                let is_right = |len| match number == end.segment {
+                    true => len >= end.offset,
+                    false => expected.is_none_or(|expected| len == expected),
+                };
+                let has_right_length = match len {
+                    Some(len) => {
+                        is_right(*len) || is_right(files.original_len(number, *len).await?)
+                    }
+                    None => false,
+                };
                 let has_right_length = has_right_length
                     || (len.is_some() && mutant!(self.io, mirror_lengths_not_compared));
                 if !has_right_length || listing.marked.contains(&number) {
@@ -93,6 +105,16 @@ impl<O: Origin> Run<'_, O> {
         self.verify_all(jobs).await
     }
 
+    /// Verifies one segment of `log`, and repairs it if it is corrupt.
+    pub(super) async fn verify_segment(
+        &mut self,
+        log: Copied,
+        number: u64,
+    ) -> Result<(), BackupError> {
+        let len = log.segment.header().segment_size_bytes;
+        self.verify_all(vec![Job { log, number, len, is_in_turn: false }]).await
+    }
+
     async fn verify_all(&mut self, jobs: Vec<Job>) -> Result<(), BackupError> {
         if jobs.is_empty() {
             return Ok(());
@@ -129,8 +151,8 @@ impl<O: Origin> Run<'_, O> {
         let mut read_bytes = 0;
         loop {
             let on_report = &mut *self.on_report;
-            let on_read = &mut |bytes, _| {
-                read_bytes += bytes;
+            let on_read = &mut |bytes: &Bytes, _| {
+                read_bytes += wide(bytes.len());
                 let bytes = done_bytes + job.len.min(read_bytes);
                 on_report(Report::Verifying { bytes, total_bytes });
             };
@@ -179,8 +201,8 @@ impl<O: Origin> Run<'_, O> {
         let temporary = files.path(number).with_extension("tmp");
         io.remove_if_present(&temporary).await?;
         let mut file = FileWriter::create(io, &temporary).await?;
-        let end = match self.fetch_segment(files, (start, goal), &mut file).await {
-            Ok(end) => end,
+        let (end, filler_bytes) = match self.fetch_segment(files, (start, goal), &mut file).await {
+            Ok(fetched) => fetched,
             Err(error) => {
                 io.remove_if_present(&temporary).await?;
                 let BackupError::NoFrame { cause, .. } = error else { return Err(error) };
@@ -195,22 +217,29 @@ impl<O: Origin> Run<'_, O> {
         }
         io.disk().rename(&temporary, &files.path(number)).await?;
         io.disk().sync_dir(&files.dir).await?;
+        if number < files.end.last_segment()
+            && is_worth_compacting(filler_bytes, end.end().end_offset)
+        {
+            compact_segment(io, &files.dir, number).await?;
+        }
         Ok(end)
     }
 
-    /// Writes a whole segment to `file`. Frames that are corrupt at the origin are taken from the old file.
+    /// Writes a whole segment to `file`, and returns its end and its bytes of filler. Frames that are corrupt at the origin
+    /// are taken from the old file.
     async fn fetch_segment(
         &mut self,
         files: &LogFiles<'_>,
         (mut segment, goal): (ActiveSegment, Option<Goal>),
         file: &mut FileWriter<'_>,
-    ) -> Result<ActiveSegment, BackupError> {
+    ) -> Result<(ActiveSegment, u64), BackupError> {
+        let (mut needs, mut filler_bytes) = (Needs::default(), 0);
         file.write(segment.header().encode(), 0).await?;
         while goal.is_none_or(|goal| segment.end().next_index < goal.next_index) {
             let place = LogPlace::end_of(&segment);
             let Frames { segment: number, bytes } = match self.origin.frames(place).await {
                 Err(error @ BackupError::NoFrame { .. }) => {
-                    files.frames(place).await.ok().flatten().ok_or(error)?
+                    files.reader().frames(place).await.ok().flatten().ok_or(error)?
                 }
                 frames => frames?,
             };
@@ -218,8 +247,10 @@ impl<O: Origin> Run<'_, O> {
                 break;
             }
             let mut len = 0;
-            while let Ok(header) = sound(&bytes, len) {
-                len += len_of(&header);
+            for frame in frame::all(&bytes) {
+                len += len_of(&frame.header);
+                filler_bytes += filler_len(&frame);
+                needs.add(&frame, segment.header().partition_count);
             }
             follow(&mut segment, &bytes.slice(..len), goal).map_err(|cause| place.lacks(cause))?;
             let len = usize::try_from(segment.end().end_offset - place.offset).unwrap_or(len);
@@ -229,7 +260,7 @@ impl<O: Origin> Run<'_, O> {
             Some(_) => {
                 Err(LogPlace::end_of(&segment).lacks("its copy of the segment is different"))
             }
-            None => Ok(segment),
+            None => self.require(needs).await.map(|()| (segment, filler_bytes)),
         }
     }
 }

@@ -476,6 +476,12 @@ pub(crate) const BACKUP_REREAD_PERIOD: Duration = Duration::from_secs(7 * 24 * 3
 /// Each run of a backup re-reads at least this much old data, in whole segments.
 pub(crate) const BACKUP_REREAD_MIN_BYTES: u64 = 64 << 20;
 
+/// The sequence ranges of a segment take less than this for any partition count. A longer file counts as corrupt.
+pub(crate) const MAX_RANGES_BYTES: usize = 2 << 20;
+
+/// How often a bad frame of a backup is read before it counts as corrupt. A run may be overwriting it.
+pub(crate) const BACKUP_READ_ATTEMPTS: u32 = 3;
+
 /// Moments that a backup remembers; beyond that, older ones are thinned out.
 pub const BACKUP_MOMENTS: usize = 256;
 

@@ -6,6 +6,7 @@
 //! - `state_file` stores a bucket's term, vote, members and durable log index, in two alternating slots.
 //! - `log_ends` records the end of each log in the file `ends`, so that startup can detect missing files.
 //! - `log_space` shares a log's preallocated space between the writer and the background task that extends it.
+//! - `offline` opens segments for tools that work without a running store.
 //! - `damaged` saves copies of data that is removed from a log.
 //!
 //! # Invariants
@@ -23,5 +24,6 @@ pub(crate) mod journal;
 pub(crate) mod log_ends;
 pub(crate) mod log_space;
 pub(crate) mod manifest;
+pub(crate) mod offline;
 pub(crate) mod overwrite;
 pub(crate) mod state_file;

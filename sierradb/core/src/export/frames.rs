@@ -16,15 +16,20 @@ use super::filler::{Filler, blacken, letters_for_secret};
 use super::users;
 use crate::base::extension;
 use crate::base::limits::{EXPORT_PIECE_BYTES, MIN_READ_AHEAD_BYTES};
+use crate::base::note::NoteStream;
+use crate::index::removed::EventSet;
+use crate::index::removed::frames::has_notes;
 use crate::recovery::tail_scan::leading_zero_steps;
 use crate::segment::event_codec::{
-    EventKeys, NewEventRef, TRANSACTION_HEADER_LEN, append_time_ns, event_keys, put_transaction,
+    EventFlags, EventKeys, NewEventRef, TRANSACTION_HEADER_LEN, append_time_ns, event_keys,
+    put_transaction,
 };
 use crate::segment::file::{SEGMENT_HEADER_LEN, SegmentHeader};
 use crate::segment::frame::{
     self, FRAME_ALIGN, FRAME_HEADER_LEN, FRAME_MAGIC, Frame, FrameError, FrameHeader, FrameKind,
     FramePlace, LogEntry,
 };
+use crate::segment::redact::FILLER;
 use crate::segment::window::Window;
 
 /// Header checksums by which frames are chained: the original one and the one that replaced it.
@@ -40,8 +45,11 @@ pub(super) type Links = BTreeMap<u64, Option<Link>>;
 /// Writes the frames of one file anew, from its start to its end.
 pub(super) struct Rewriter {
     window: Window,
-    /// Without it, only the notes of shared users are redacted among the intact frames.
+    /// Without it, only erased events and the notes of shared users are redacted among the intact frames.
     filler: Option<Filler>,
+    erased: Arc<EventSet>,
+    /// From the segment header. Without one, no event counts as a removal note.
+    partition_count: u32,
     /// Where the file's first byte lies in its segment: 0 but for copies of a part.
     base: u64,
     offset: u64,
@@ -64,7 +72,7 @@ impl Rewriter {
     pub(super) async fn open(
         file: Arc<dyn File>,
         (base, end): (u64, u64),
-        filler: Option<Filler>,
+        (filler, erased): (Option<Filler>, Arc<EventSet>),
         last: Option<Link>,
         wanted: Links,
     ) -> Result<Self, DiskError> {
@@ -73,6 +81,8 @@ impl Rewriter {
         Ok(Self {
             window,
             filler,
+            erased,
+            partition_count: u32::MAX,
             base,
             offset: 0,
             end,
@@ -144,6 +154,7 @@ impl Rewriter {
             return self.blacken(bytes, SEGMENT_HEADER_LEN);
         };
         let header = SegmentHeader { chain: self.relinked(header.chain), ..header };
+        self.partition_count = header.partition_count;
         self.out.extend_from_slice(&header.encode());
         self.advance(SEGMENT_HEADER_LEN);
     }
@@ -248,11 +259,15 @@ impl Rewriter {
     }
 
     fn transaction(&self, frame: &Frame) -> Option<Bytes> {
+        let redacted = self.erased.redact(frame);
+        let frame = redacted.as_ref().map_or(frame, |it| &it.frame);
         let (partition_key, events) = event_keys(frame).ok()?;
         let append_time_ns = append_time_ns(frame)?;
         let events = events.collect::<Result<Vec<_>, _>>().ok()?;
         let mut body = Vec::with_capacity(frame.body.len());
         let parts = events.iter().map(|event| match &self.filler {
+            _ if event.flags.contains(EventFlags::REDACTED) => Some(Parts::of_redacted(event)),
+            Some(filler) if has_notes(frame, self.partition_count) => Parts::of_note(event, filler),
             Some(filler) => Parts::of(event, filler),
             None => Some(Parts::without_secrets(partition_key, event)),
         });
@@ -279,6 +294,27 @@ impl Parts {
             metadata: filler.replace(event.metadata),
             payload: filler.replace(event.payload),
         })
+    }
+
+    /// Removal notes and retention rules decide which events are visible, so they keep their payloads.
+    fn of_note(note: &EventKeys<'_>, filler: &Filler) -> Option<Self> {
+        let mut parts = Self::of(note, filler)?;
+        if [NoteStream::Removals, NoteStream::Retention]
+            .iter()
+            .any(|it| it.id().as_bytes() == note.stream_id)
+        {
+            parts.payload = note.payload.to_vec();
+        }
+        Some(parts)
+    }
+
+    /// The fix bytes are dropped, because they derive from the checksum of the erased content.
+    fn of_redacted(event: &EventKeys<'_>) -> Self {
+        Self {
+            extensions: Bytes::copy_from_slice(event.extensions),
+            metadata: vec![FILLER; event.metadata.len()],
+            payload: vec![FILLER; event.payload.len()],
+        }
     }
 
     /// The parts as they are, except for the payload of a note of shared users.

@@ -30,6 +30,11 @@ pub(super) fn footer_for(page: Bytes, pages: u32, segment: Rewritten) -> Bytes {
     }
     let is_same = footer.segment_digest == old_digest;
     footer.segment_digest = if is_same { new_digest } else { !new_digest };
+    with_footer(&page, pages, &footer)
+}
+
+/// Returns `page`, the last of `pages`, with the fields of `footer`.
+pub(crate) fn with_footer(page: &[u8], pages: u32, footer: &Footer) -> Bytes {
     let mut bytes = page.to_vec();
     let fields = bytes.get_mut(HEADER_LEN..).unwrap_or_default();
     fields.iter_mut().zip(footer.encode()).for_each(|(byte, new)| *byte = new);

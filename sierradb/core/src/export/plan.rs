@@ -16,6 +16,7 @@ use crate::directory::log_ends::ENDS_NAME;
 use crate::directory::manifest::MANIFEST_NAME;
 use crate::directory::state_file::STATE_NAME;
 use crate::index::lookup::damage_notes::DAMAGE_LIST_NAME;
+use crate::index::removed::file::REMOVALS_NAME;
 use crate::segment::file::SegmentFile;
 
 /// A file to be taken, or a part of it.
@@ -96,7 +97,9 @@ fn files(entries: &[Entry]) -> impl Iterator<Item = &str> {
 
 fn of_bucket(path: &str, inside: &[Entry], depth: ExportDepth, jobs: &mut VecDeque<Job>) {
     let mut push = |name: &str, take| jobs.push_back(Job { file: format!("{path}/{name}"), take });
-    for name in files(inside).filter(|name| [STATE_NAME, DAMAGE_LIST_NAME].contains(name)) {
+    for name in
+        files(inside).filter(|name| [STATE_NAME, DAMAGE_LIST_NAME, REMOVALS_NAME].contains(name))
+    {
         push(name, Take::Whole);
     }
     let has = |kind: SegmentFile, number| files(inside).any(|name| name == kind.name(number));

@@ -8,6 +8,7 @@ use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, DiskErrorKind, DiskOp, File, Io, OpenOptions, mutant};
 
 use super::checkpoint::Checkpoint;
+use super::erased;
 use super::filler::Filler;
 use super::frames::{Link, Links, Rewriter};
 use super::index::{Rewritten, digest, footer_for};
@@ -15,6 +16,8 @@ use super::plan::{self, Job, Take};
 use super::users::SharedUsers;
 use crate::base::limits::EXPORT_PIECE_BYTES;
 use crate::checkpoint::PAGE_LEN;
+use crate::directory::offline::open_segment;
+use crate::index::removed::EventSet;
 
 /// How much of a directory is taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +72,7 @@ pub struct Export {
     dir: PathBuf,
     filler: Option<Filler>,
     users: SharedUsers,
+    erased: Arc<EventSet>,
     /// The file of the current part, if its frames are copied unchanged.
     plain_frames: Option<PathBuf>,
     jobs: VecDeque<Job>,
@@ -111,6 +115,7 @@ impl Export {
             dir: dir.to_owned(),
             filler: options.filler,
             users,
+            erased: Arc::new(erased::find(io, dir, jobs.make_contiguous()).await),
             plain_frames: None,
             jobs,
             body: Body::Nothing,
@@ -128,7 +133,7 @@ impl Export {
     }
 
     fn rewrites_frames(&self) -> bool {
-        self.filler.is_some() || self.users != SharedUsers::Absent
+        self.filler.is_some() || !self.erased.is_empty() || self.users != SharedUsers::Absent
     }
 
     /// The next part, whose bytes [`Self::read`] returns; `None` behind the last.
@@ -192,7 +197,11 @@ impl Export {
     }
 
     async fn file(&self, name: &str) -> Result<Arc<dyn File>, DiskError> {
-        self.io.disk().open(&self.dir.join(name), OpenOptions::READ).await
+        let path = self.dir.join(name);
+        if name.split('.').any(|part| part == "seg") {
+            return Ok(open_segment(&self.io, &path, OpenOptions::READ).await?);
+        }
+        self.io.disk().open(&path, OpenOptions::READ).await
     }
 
     /// Reads a checkpoint now and hands it out behind its segment, whose new links it needs.
@@ -219,15 +228,15 @@ impl Export {
         let (name, len) = (job.file.clone(), end - offset);
         let mut part = ExportedPart { file: name, offset, len, file_len, is_complete };
         let links = std::mem::take(&mut self.links);
-        let (rewrites, filler) = (self.rewrites_frames(), self.filler);
+        let (rewrites, hidden) = (self.rewrites_frames(), (self.filler, Arc::clone(&self.erased)));
         let has_frames = matches!(job.take, Take::Frames | Take::Damaged { .. });
         self.plain_frames = (has_frames && !rewrites).then(|| self.dir.join(&job.file));
         self.body = match (rewrites, job.take) {
             (true, Take::Frames) => {
-                Body::frames(Rewriter::open(file, (0, end), filler, self.last, links).await?)
+                Body::frames(Rewriter::open(file, (0, end), hidden, self.last, links).await?)
             }
             (true, Take::Damaged { offset }) if !mutant!(self.io, export_leaks_copies) => {
-                Body::frames(Rewriter::open(file, (offset, end), filler, None, links).await?)
+                Body::frames(Rewriter::open(file, (offset, end), hidden, None, links).await?)
             }
             (true, Take::Index) if len >= page => {
                 let rest = self.footer(&job.file, file.as_ref(), file_len).await?;

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use bytes::BytesMut;
-use sierradb_io::{DiskError, Io, OpenOptions, mutant};
+use sierradb_io::{DiskError, File, Io, OpenOptions, mutant};
 use uuid::Uuid;
 
 use super::plan::{Job, Take};
@@ -15,6 +15,7 @@ use crate::base::limits::EXPORT_PIECE_BYTES;
 use crate::base::note::{self, NoteStream};
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::manifest::Manifest;
+use crate::directory::offline::open_segment;
 use crate::segment::event_codec::{EVENT_HEADER_LEN, TRANSACTION_HEADER_LEN};
 
 /// The bucket that stores the notes of shared users.
@@ -69,7 +70,7 @@ pub(super) fn is_note(partition_key: Uuid, stream_id: &[u8]) -> bool {
 
 /// Whether a file contains the beginning of a note of shared users, in an intact frame or in a corrupt one.
 async fn has_note(io: &Io, path: &Path) -> Result<bool, DiskError> {
-    let file = io.disk().open(path, OpenOptions::READ).await?;
+    let file = open_segment(io, path, OpenOptions::READ).await?;
     let (key, stream_id) = (note::key_of(BUCKET_ID), NoteStream::Users.id());
     let len = STREAM_ID_AT + stream_id.as_bytes().len();
     let is_start = |it: &[u8]| it.starts_with(key.as_bytes()) && it.ends_with(stream_id.as_bytes());

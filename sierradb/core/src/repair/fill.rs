@@ -17,7 +17,9 @@ use super::replace::{self, Replacement};
 use super::tail::{self, LostPartition};
 use crate::base::limits::{START_READ_ATTEMPTS, START_READ_PAUSE};
 use crate::directory::data_dir::bucket_dir;
+use crate::directory::offline::{finish_overwrite, open_segment};
 use crate::index::lookup::Damage;
+use crate::index::removed::RemovalState;
 use crate::recovery::diagnosis::{self, Before};
 use crate::segment::event_codec::EVENT_HEADER_LEN;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
@@ -100,6 +102,7 @@ pub async fn accept_hole(io: &Io, dir: &Path, accepted: &HoleLoss) -> Result<(),
     if case.segments.is_empty() {
         create_dirs(io, &case.dir).await?; // the bucket's directory may be missing too
     }
+    finish_overwrite(io, &case.dir).await?;
     replace::clear_new(io, &case.dir).await?;
     let last = match case.write(io).await {
         Ok(last) => last,
@@ -195,6 +198,9 @@ impl<'a> Case<'a> {
         }
         case.ledger.believe_sealed(&before.sealed).await;
         case.ledger.believe_hints().await?;
+        if let Some(saved) = RemovalState::load(io, &case.dir).await? {
+            case.ledger.believe_removals(&saved).await?;
+        }
         case.ledger.place_lost_notes().await?;
         case.ledger.forget_streams();
         Ok(case)
@@ -325,7 +331,7 @@ impl LogRemains {
 
     async fn open(&mut self, io: &Io, number: u64) -> Result<Remains, RepairError> {
         let path = self.dir.join(SegmentFile::Log.name(number));
-        let file = io.disk().open(&path, OpenOptions::READ).await?;
+        let file = open_segment(io, &path, OpenOptions::READ).await?;
         let header = read_segment_header(file.as_ref()).await.ok();
         let is_next = header.is_some_and(|header| {
             (header.first_index, header.chain) == (self.log.end.next_index, self.log.end.chain)

@@ -13,8 +13,11 @@ use uuid::Uuid;
 
 use super::error::RepairError;
 use crate::base::note::{self, NoteStream};
+use crate::base::removal::Removal;
 use crate::index::lookup::SegmentSet;
 use crate::index::memory::live::LiveIndex;
+use crate::index::removed::RemovalState;
+use crate::index::removed::frames::removals;
 use crate::segment::event_codec::{append_time_ns, timed_event_keys};
 use crate::segment::frame::{Frame, FrameHeader, FrameKind};
 
@@ -187,21 +190,60 @@ impl<'a> Ledger<'a> {
     /// # Errors
     /// If a stream cannot be looked up.
     pub(super) async fn place_lost_notes(&mut self) -> Result<(), RepairError> {
-        let bucket_id = self.segment_set.bucket_id();
-        let hidden = note::partition_of(bucket_id, self.partition_count);
-        let Some(partition) = hidden.map(PartitionId::get) else { return Ok(()) };
+        // A lost note may have undone a trim. One placeholder keeps that trim from becoming final.
+        if self.place_notes(NoteStream::Removals, |_| 0).await? > 0 {
+            for stream in [NoteStream::Users, NoteStream::Removals] {
+                self.place_notes(stream, |known| known.min(1)).await?;
+            }
+        }
         // The users come first, because a lost note may have revoked access. Then come ticks, which nearly all notes are.
         for stream in NoteStream::ALL.into_iter().rev() {
-            if self.room(partition, 0) == 0 {
-                break;
-            }
-            let stream_id = stream.id().to_bytes();
-            let seen = self.seen(partition, &stream_id).await?;
-            let next_version = seen.next_version.saturating_add(self.room(partition, seen.gaps));
-            let run = Run { stream_id, first_version: seen.next_version, next_version };
-            self.add_to_end(Hint { partition, partition_key: note::key_of(bucket_id), run }, seen);
+            self.place_notes(stream, |_| u64::MAX).await?;
         }
         Ok(())
+    }
+
+    /// All frames have been passed, and the file `removals` knows how many removal notes there were.
+    ///
+    /// # Errors
+    /// If the stream cannot be looked up.
+    pub(super) async fn believe_removals(
+        &mut self,
+        saved: &RemovalState,
+    ) -> Result<(), RepairError> {
+        if let Some(hidden) = self.hidden() {
+            self.pass(AT_END, hidden, saved.next_sequence);
+        }
+        self.place_notes(NoteStream::Removals, |known| saved.notes.saturating_sub(known))
+            .await
+            .map(drop)
+    }
+
+    fn hidden(&self) -> Option<u16> {
+        note::partition_of(self.segment_set.bucket_id(), self.partition_count).map(PartitionId::get)
+    }
+
+    /// Adds lost notes to the end of `stream`, at most as many as `most` returns for its number of known notes. Returns that
+    /// number, or 0 if no lost note is left to assign.
+    async fn place_notes(
+        &mut self,
+        stream: NoteStream,
+        most: impl Fn(u64) -> u64,
+    ) -> Result<u64, RepairError> {
+        let Some(partition) = self.hidden().filter(|it| self.room(*it, 0) > 0) else {
+            return Ok(0);
+        };
+        let (stream_id, partition_key) =
+            (stream.id().to_bytes(), note::key_of(self.segment_set.bucket_id()));
+        let seen = self.seen(partition, &stream_id).await?;
+        let (known, room) = (seen.next_version, self.room(partition, seen.gaps));
+        let run = Run {
+            stream_id,
+            first_version: known,
+            next_version: known.saturating_add(most(known).min(room)),
+        };
+        self.add_to_end(Hint { partition, partition_key, run }, seen);
+        Ok(known)
     }
 
     /// Only the gaps are wanted from now on.
@@ -249,6 +291,9 @@ impl<'a> Ledger<'a> {
         if versions.any(|(run, seen)| run.first_version < seen.next_version) {
             return Ok(false);
         }
+        if !self.pass_targets(frame, max_lost) {
+            return Ok(false);
+        }
         self.pass(header.index, header.partition, header.first_sequence);
         for (run, seen) in runs.into_iter().zip(seen) {
             let lost = LostRun {
@@ -275,6 +320,27 @@ impl<'a> Ledger<'a> {
         self.kept_events += u64::from(header.event_count);
         self.first_time_ns = self.first_time_ns.or_else(|| append_time_ns(frame));
         Ok(true)
+    }
+
+    /// Counts the targets of the removal notes in `frame` as lost, unless earlier frames had them. Returns `false` if the
+    /// log cannot have had them.
+    fn pass_targets(&mut self, frame: &Frame, max_lost: u64) -> bool {
+        for removal in removals(frame, self.partition_count.into()) {
+            let (Removal::Erase(targets) | Removal::Trim(targets) | Removal::Restore(targets)) =
+                removal
+            else {
+                continue;
+            };
+            let (partition, upto) =
+                (targets.partition.get(), targets.sequences.last().map_or(0, |last| last + 1));
+            let missing =
+                self.next_sequences.get(&partition).map(|next| upto.saturating_sub(*next));
+            if missing.is_none_or(|missing| missing > max_lost.saturating_sub(self.lost_events)) {
+                return false;
+            }
+            self.pass(frame.header.index, partition, upto);
+        }
+        true
     }
 
     async fn seen(&self, partition: u16, stream_id: &Bytes) -> Result<Seen, RepairError> {

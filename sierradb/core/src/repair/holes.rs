@@ -13,6 +13,7 @@ use super::error::{RepairError, lock};
 use super::tail::{self, LostPartition};
 use crate::base::limits::{MAX_LOST_FRAMES_LISTED, MIN_READ_AHEAD_BYTES};
 use crate::directory::data_dir::bucket_dir;
+use crate::directory::offline::open_segment;
 use crate::recovery::tail_scan::leading_zero_steps;
 use crate::segment::around::Unreadable;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
@@ -70,7 +71,7 @@ pub(super) async fn find(io: &Io, dir: &Path, bucket_id: u16) -> Result<Holes, R
     for number in tail::segments_from(io, &dir, 0).await? {
         let path = dir.join(SegmentFile::Log.name(number));
         let options = OpenOptions { direct: true, ..OpenOptions::READ };
-        let file = io.disk().open(&path, options).await?;
+        let file = open_segment(io, &path, options).await?;
         let Ok(header) = read_segment_header(file.as_ref()).await else { break };
         segments.push((number, file, header.first_index));
     }

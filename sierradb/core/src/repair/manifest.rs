@@ -8,7 +8,7 @@ use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 use uuid::Uuid;
 
 use super::error::{RepairError, lock};
-use super::notes::has_notes;
+use super::notes::{has_notes, removal_features};
 use crate::base::error::OpenError;
 use crate::base::features::Feature;
 use crate::base::options::DatabaseOptions;
@@ -17,6 +17,7 @@ use crate::checkpoint::PAGE_LEN;
 use crate::checkpoint::header::CheckpointHeader;
 use crate::directory::data_dir::{BUCKETS_NAME, bucket_dir};
 use crate::directory::manifest::{MANIFEST_NAME, Manifest};
+use crate::directory::offline::open_segment;
 use crate::directory::state_file::{Found, Slots};
 use crate::index::file::sealed::SealedIndex;
 use crate::segment::around::Unreadable;
@@ -83,6 +84,7 @@ pub async fn rebuild_manifest(
     if has_notes(io, dir, &manifest).await? {
         manifest.requires = Feature::Notes.into();
     }
+    manifest.requires = manifest.requires.union(removal_features(io, dir, &manifest).await?);
     let kept = dir.join(DAMAGED_MANIFEST_NAME);
     match io.disk().rename(&dir.join(MANIFEST_NAME), &kept).await {
         // Without the sync, a power loss could keep the new manifest and undo the rename.
@@ -153,7 +155,7 @@ async fn take_header(
     bucket_id: u16,
     sizes: &mut Option<(u64, u32)>,
 ) -> Result<bool, RepairError> {
-    let file = io.disk().open(path, OpenOptions::READ).await?;
+    let file = open_segment(io, path, OpenOptions::READ).await?;
     let Ok(header) = read_segment_header(file.as_ref()).await else { return Ok(false) };
     if header.group != bucket_id + 1 {
         let (first, second) = (u64::from(bucket_id), u64::from(header.group).saturating_sub(1));

@@ -18,6 +18,7 @@
 //! - The second step fails with [`RepairError::Changed`] unless it finds exactly what the caller accepted.
 //! - Data that is removed from a log is first saved in the bucket's `damaged/` directory.
 //! - Events that are kept retain their sequences, versions, ids and timestamps.
+//! - A sequence that a kept removal note lists is never given out again, because the note would remove the new event.
 //! - An interrupted repair can be repeated. While segments are half replaced, the bucket does not open until
 //!   [`finish_repair`] has run.
 
@@ -41,6 +42,7 @@ pub use holes::{Hole, Holes, find_holes};
 pub use identity::renew_identity;
 pub use manifest::{ManifestPlan, find_manifest, rebuild_manifest};
 pub use new_log::{LOST_EVENT_NAME, LOST_STREAM_PREFIX};
+pub(crate) use remains::visit_readable_frames;
 pub use tail::{
     LostFrame, LostPartition, TailLoss, accept_tail_loss, find_tail_loss, is_sole_voter,
 };

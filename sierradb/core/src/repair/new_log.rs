@@ -62,7 +62,10 @@ impl<'a> NewLog<'a> {
         let FrameHeader { index, term, prev_crc, kind, .. } = frame.header;
         let end = self.active.end();
         if (end.next_index, end.chain) == (index, prev_crc) {
-            return self.write(frame.entry(), term).await;
+            // A redacted body could get another mask, so the frame is not built again.
+            self.make_room(frame.header.frame_len()).await?;
+            frame.put_stored(&mut self.pending);
+            return self.advance(&frame.header).await;
         }
         match kind {
             FrameKind::Transaction | FrameKind::Control => self.push(frame.entry(), term).await,
@@ -153,7 +156,13 @@ impl<'a> NewLog<'a> {
     }
 
     async fn write(&mut self, entry: LogEntry, term: u64) -> Result<(), DiskError> {
-        let len = entry.frame_len();
+        self.make_room(entry.frame_len()).await?;
+        let place = self.active.place(term.max(self.active.end().last_term));
+        let header = frame::append(&entry, place, &mut self.pending);
+        self.advance(&header).await
+    }
+
+    async fn make_room(&mut self, len: u64) -> Result<(), DiskError> {
         if !self.active.fits(len) {
             self.flush().await?;
             self.file.sync_data().await?;
@@ -161,9 +170,11 @@ impl<'a> NewLog<'a> {
             self.file = create(self.io, self.dir, &self.active).await?;
             self.pending = self.active.header().encode().to_vec();
         }
-        let place = self.active.place(term.max(self.active.end().last_term));
-        let header = frame::append(&entry, place, &mut self.pending);
-        self.active.push(header.header_crc, len, place.term);
+        Ok(())
+    }
+
+    async fn advance(&mut self, header: &FrameHeader) -> Result<(), DiskError> {
+        self.active.push(header.header_crc, header.frame_len(), header.term);
         if wide(self.pending.len()) >= REPAIR_COPY_BYTES { self.flush().await } else { Ok(()) }
     }
 

@@ -1,4 +1,4 @@
-//! Finds out whether the logs of a directory contain [notes](crate::base::note), without its manifest.
+//! Finds out whether the logs of a directory contain [notes](crate::base::note) or removed events, without its manifest.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,12 +6,16 @@ use std::sync::Arc;
 use sierradb_io::{Io, OpenOptions};
 
 use super::error::RepairError;
+use super::remains::visit_readable_frames;
 use super::tail::segments_from;
+use crate::base::features::Features;
 use crate::base::note;
 use crate::cache::block_cache::{BlockCache, CacheOptions};
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::manifest::Manifest;
+use crate::directory::offline::open_segment;
 use crate::index::file::sealed::SealedIndex;
+use crate::index::removed::frames::needed_features;
 use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame::FrameKind;
 use crate::segment::reader::{FrameReader, read_segment_header};
@@ -46,7 +50,7 @@ pub(super) async fn has_notes(
 
 /// Whether a segment has an event of `partition` before its first corrupt frame header.
 async fn has_partition(io: &Io, path: &Path, partition: u16) -> Result<bool, RepairError> {
-    let file = io.disk().open(path, OpenOptions::READ).await?;
+    let file = open_segment(io, path, OpenOptions::READ).await?;
     let Ok(header) = read_segment_header(file.as_ref()).await else { return Ok(false) };
     let mut reader = FrameReader::open(file, ActiveSegment::new(header)).await?;
     while let Ok(Some(frame)) = reader.next_header().await {
@@ -55,4 +59,31 @@ async fn has_partition(io: &Io, path: &Path, partition: u16) -> Result<bool, Rep
         }
     }
     Ok(false)
+}
+
+/// Returns the features that the erasures and trims in `dir` need. Without them, a server would show removed events.
+///
+/// This reads all logs, because the notes that enabled these features may be lost, or stored on other nodes.
+///
+/// # Errors
+/// The disk fails.
+pub(super) async fn removal_features(
+    io: &Io,
+    dir: &Path,
+    manifest: &Manifest,
+) -> Result<Features, RepairError> {
+    let mut features = Features::default();
+    for bucket_id in 0..manifest.bucket_count {
+        let bucket = bucket_dir(dir, bucket_id);
+        for number in segments_from(io, &bucket, 0).await? {
+            let file =
+                open_segment(io, &bucket.join(SegmentFile::Log.name(number)), OpenOptions::READ)
+                    .await?;
+            let visited = visit_readable_frames(file, u64::MAX, |frame| {
+                features = features.union(needed_features(frame, manifest.partition_count.into()));
+            });
+            visited.await?;
+        }
+    }
+    Ok(features)
 }

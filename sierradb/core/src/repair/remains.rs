@@ -8,10 +8,11 @@ use sierradb_io::{DiskError, File};
 use crate::base::limits::MIN_READ_AHEAD_BYTES;
 use crate::recovery::tail_scan::leading_zero_steps;
 use crate::segment::around::Unreadable;
-use crate::segment::file::LogEnd;
+use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd};
 use crate::segment::flipped;
 use crate::segment::frame::{self, FRAME_ALIGN, Frame, FrameHeader};
 use crate::segment::mask;
+use crate::segment::reader::read_segment_header;
 use crate::segment::window::Window;
 
 /// The shortest frame: a header and one pad.
@@ -179,4 +180,28 @@ impl Remains {
         let header = is_expected.then(|| flipped::header(bytes)).flatten();
         header.filter(|header| self.is_next(header))
     }
+}
+
+/// Visits the frames of a segment that begin before `end` and are intact or can be corrected.
+///
+/// # Errors
+/// The disk fails.
+pub(crate) async fn visit_readable_frames(
+    file: Arc<dyn File>,
+    end: u64,
+    mut visit: impl FnMut(&Frame),
+) -> Result<(), DiskError> {
+    let start =
+        read_segment_header(file.as_ref()).await.ok().map(|it| ActiveSegment::new(it).end());
+    let unknown = LogEnd { next_index: 0, last_term: 0, chain: 0, end_offset: FIRST_FRAME_OFFSET };
+    let log = Known { end: start.unwrap_or(unknown), lost_bytes: 0, is_credulous: start.is_none() };
+    let mut remains = Remains::open(file, FIRST_FRAME_OFFSET, log).await?;
+    while remains.offset() < end
+        && let Some(found) = remains.next().await?
+    {
+        if let Remain::Frame { frame, .. } = found {
+            visit(&frame);
+        }
+    }
+    Ok(())
 }

@@ -15,8 +15,11 @@ use super::new_log::{NEW_SUFFIX, new_name};
 use crate::cache::fetch::read;
 use crate::directory::data_dir::{REPLACING_NAME, bucket_dir};
 use crate::directory::log_ends::{self, files_of};
+use crate::directory::manifest::Manifest;
 use crate::directory::state_file::{Found, Slots, State};
 use crate::index::lookup::damage_notes;
+use crate::index::removed::file::REMOVALS_NAME;
+use crate::index::secondary::purge;
 use crate::recovery::tail_scan::holds_bytes;
 use crate::segment::around::Unreadable;
 use crate::segment::file::SegmentFile;
@@ -107,6 +110,9 @@ impl Replacement {
             }
         }
         damage_notes::forget_from(io, dir, (self.first, 0)).await?;
+        delete_tag_indexes(io, (root, bucket_id), self.first).await?;
+        // Startup applies all notes again, so it also redacts the frames that the repair has corrected.
+        io.remove_if_present(&dir.join(REMOVALS_NAME)).await?;
         let mut old = Vec::new();
         for entry in files_of(io, dir).await? {
             match SegmentFile::parse(&entry.name) {
@@ -170,6 +176,21 @@ pub(super) async fn clear_new(io: &Io, dir: &Path) -> Result<(), DiskError> {
         if entry.name.ends_with(NEW_SUFFIX) {
             io.remove_if_present(&dir.join(&entry.name)).await?;
         }
+    }
+    Ok(())
+}
+
+/// Deletes the secondary indexes from segment `first` on, which could keep the tags of erased events whose frames are lost.
+///
+/// # Errors
+/// The disk fails.
+pub(super) async fn delete_tag_indexes(
+    io: &Io,
+    (root, bucket_id): (&Path, u16),
+    first: u64,
+) -> Result<(), RepairError> {
+    if Manifest::load(io, root).await?.is_some_and(|it| it.requires.allow_removals()) {
+        purge::delete_files(io, &bucket_dir(root, bucket_id), |span| span.last >= first).await?;
     }
     Ok(())
 }

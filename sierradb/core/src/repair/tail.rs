@@ -1,18 +1,23 @@
 //! Truncates a log at the position where it becomes unreadable.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use sierradb_io::{DiskErrorKind, Io, OpenOptions, mutant};
+use sierradb_io::{DiskErrorKind, File, Io, OpenOptions, mutant};
 
 use super::error::{RepairError, lock};
 use super::keep;
+use super::replace::delete_tag_indexes;
 use super::survey::Survey;
 use crate::base::error::OpenError;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::log_ends::{self, Ends, files_of};
 use crate::directory::manifest::Manifest;
+use crate::directory::offline::{finish_overwrite, open_expanded, open_segment};
 use crate::directory::state_file::{Found, Slots};
 use crate::index::lookup::damage_notes;
+use crate::index::removed::RemovalState;
+use crate::index::removed::file::REMOVALS_NAME;
 use crate::recovery::diagnosis::{self, Diagnosis};
 use crate::recovery::open::RecoverySettings;
 use crate::segment::around::Unreadable;
@@ -140,7 +145,7 @@ pub async fn accept_tail_loss(io: &Io, dir: &Path, accepted: &TailLoss) -> Resul
         let (dir, voters) = (dir.to_owned(), state.members.voters.len());
         return Err(OpenError::Clustered { dir, bucket_id, voters }.into());
     }
-    cut(io, &case).await?;
+    cut(io, dir, &case).await?;
     Ok(log_ends::forget(io, dir, accepted.bucket_id).await?)
 }
 
@@ -224,7 +229,7 @@ async fn look(
     survey: &mut Survey,
 ) -> Result<Option<u64>, RepairError> {
     let path = dir.join(SegmentFile::Log.name(segment));
-    match io.disk().open(&path, OpenOptions::READ).await {
+    match open_segment(io, &path, OpenOptions::READ).await {
         Ok(file) => Ok(Some(survey.look(segment, file, start).await?)),
         Err(error) if error.kind == DiskErrorKind::NotFound => Ok(None),
         Err(error) => Err(error.into()),
@@ -248,15 +253,16 @@ pub(super) async fn segments_from(
 }
 
 /// A crash in between leaves a bucket with the same damage, or less behind it: it stays read-only, or this is done.
-async fn cut(io: &Io, case: &Case) -> Result<(), RepairError> {
+async fn cut(io: &Io, root: &Path, case: &Case) -> Result<(), RepairError> {
     let Case { loss, dir, diagnosis, nonzero_end } = case;
     if nonzero_end.is_none() {
         create_dirs(io, dir).await?; // the bucket's directory may be missing too
     }
+    finish_overwrite(io, dir).await?;
+    delete_tag_indexes(io, (root, loss.bucket_id), loss.segment).await?;
     damage_notes::forget_from(io, dir, (loss.segment, loss.offset)).await?;
-    let path = dir.join(SegmentFile::Log.name(loss.segment));
-    let file = match nonzero_end {
-        Some(_) => Some(io.disk().open(&path, OpenOptions::WRITE).await?),
+    let file: Option<Arc<dyn File>> = match nonzero_end {
+        Some(_) => Some(open_expanded(io, (dir, loss.segment)).await?),
         None => None,
     };
     if let (Some(file), Some(end)) = (&file, nonzero_end)
@@ -286,6 +292,18 @@ async fn cut(io: &Io, case: &Case) -> Result<(), RepairError> {
         file.set_len(loss.offset).await?;
         file.sync_data().await?;
     }
+    // This comes last, because a bucket that is still corrupt needs the file to hide its removed events.
+    if has_lost_removals(io, case).await? {
+        io.remove_if_present(&dir.join(REMOVALS_NAME)).await?;
+    }
     io.disk().sync_dir(dir).await?;
     Ok(())
+}
+
+/// Whether the file `removals` reflects notes that the cut removes. Otherwise it stays: without it, startup would apply all
+/// tombstones again and delete the copy in `damaged/`.
+async fn has_lost_removals(io: &Io, case: &Case) -> Result<bool, RepairError> {
+    // The hidden partition comes last.
+    let end = case.diagnosis.next_sequences.last().map_or(0, |(_, next)| *next);
+    Ok(RemovalState::load(io, &case.dir).await?.is_some_and(|saved| saved.next_sequence > end))
 }

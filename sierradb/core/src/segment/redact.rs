@@ -21,7 +21,7 @@ use super::mask;
 use super::patch::{FramePatch, Patch};
 use crate::base::extension::{self, SALT_HEADER, SALT_LEN};
 
-const FILLER: u8 = b'X';
+pub(crate) const FILLER: u8 = b'X';
 
 /// The number of fix bytes. In a frame without salt, an event with less content cannot be redacted.
 pub(crate) const FIX_LEN: usize = 4;

@@ -11,13 +11,14 @@ use super::report::{
     BucketReport, Findings, LogEnding, PartitionReport, Place, Problem, VerifyDepth, VerifyProgress,
 };
 use super::run::OnProgress;
-use super::{runs, slots};
+use super::{removals, runs, slots};
 use crate::base::limits::{MAX_FINDINGS, MAX_ROLLED_SEGMENTS};
 use crate::checkpoint;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::log_ends::{End, files_of};
 use crate::directory::manifest::Manifest;
 use crate::directory::state_file::STATE_NAME;
+use crate::index::removed::frames::has_redacted;
 use crate::recovery::found_segments::{
     Evidence, FoundSegment, Purpose, find_segments, recall_without_header,
 };
@@ -63,6 +64,8 @@ pub(super) struct BucketCheck<'a> {
     is_replica: bool,
     /// Up to where the checkpoint of the segment being read covers it.
     checkpointed: u64,
+    /// Whether the segment being read has a redacted event.
+    is_redacted: bool,
     runs: Vec<Run>,
     /// How far the log went when that was noted.
     noted: Option<End>,
@@ -98,6 +101,7 @@ impl<'a> BucketCheck<'a> {
             durable_index: 0,
             is_replica: false,
             checkpointed: 0,
+            is_redacted: false,
             runs: Vec::new(),
             noted: None,
             reached: (0, 0),
@@ -150,6 +154,7 @@ impl<'a> BucketCheck<'a> {
         if !list.is_empty() && entries.iter().all(|entry| entry.name != STATE_NAME) {
             self.findings.repairable(Place::BUCKET, Problem::MissingState);
         }
+        removals::check(self.io, place, &list, self.findings).await?;
         Ok(list)
     }
 
@@ -291,6 +296,7 @@ impl<'a> BucketCheck<'a> {
     ) -> Result<Step, DiskError> {
         self.report.segments += 1;
         self.checkpointed = 0;
+        self.is_redacted = false;
         let next = later.first().and_then(|next| next.header.as_ref().ok());
         if self.depth == VerifyDepth::Quick
             && segment.has_index
@@ -374,7 +380,7 @@ impl<'a> BucketCheck<'a> {
         }
         let request = (self.io, self.dir.as_path(), self.manifest.hash_seed);
         let file = segment.file.clone();
-        match indexes::compare(request, file, header, end).await {
+        match indexes::compare(request, file, (header, end), self.is_redacted).await {
             Ok(None) => {}
             Ok(Some(page)) => self.findings.repairable(place, Problem::IndexContent { page }),
             Err(cause) => self.findings.repairable(place, Problem::Index { cause }),
@@ -460,6 +466,7 @@ impl<'a> BucketCheck<'a> {
             }
             let place = Place::at(segment.number, frame.offset);
             self.report.events += self.continuity.take(&frame, place, self.findings);
+            self.is_redacted = self.is_redacted || has_redacted(&frame);
             self.report.frames += 1;
             self.report.frame_bytes += frame.header.frame_len();
             self.report.last_index = frame.header.index;

@@ -3,12 +3,13 @@
 use std::fmt;
 use std::path::Path;
 
-use sierradb_io::{DiskError, Io, OpenOptions};
+use sierradb_io::{DiskError, File, Io, OpenOptions};
 use uuid::Uuid;
 
+use crate::directory::offline::open_segment;
 use crate::recovery::tail_scan::{Nature, inspect};
 use crate::segment::around::Unreadable;
-use crate::segment::event_codec::decode_transaction;
+use crate::segment::event_codec::{EventFlags, decode_transaction};
 use crate::segment::file::{ActiveSegment, SegmentHeader};
 use crate::segment::frame::{Frame, FrameKind};
 use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_segment_header};
@@ -84,6 +85,16 @@ pub enum DumpItem {
         /// Length of the file; zeros in between.
         file_len: u64,
     },
+    /// The file is compacted. All other items have the offsets and lengths from before the compaction.
+    Compacted {
+        /// The length of the file on disk.
+        stored_len: u64,
+    },
+    /// The payload of the previous event is filler.
+    Redacted {
+        /// Whether a final trim has removed the content. Otherwise an erasure has.
+        is_trimmed: bool,
+    },
 }
 
 impl fmt::Display for DumpItem {
@@ -124,6 +135,11 @@ impl fmt::Display for DumpItem {
                 "           sequence {sequence} {event_id} {stream_id:?} version {stream_version} {name:?} at \
                  {timestamp_ns} payload {payload_len} metadata {metadata_len}"
             ),
+            Self::Compacted { stored_len } => write!(f, "compacted to {stored_len} bytes"),
+            Self::Redacted { is_trimmed } => {
+                let cause = if *is_trimmed { "trimmed" } else { "erased" };
+                write!(f, "             {cause}: the payload is filler")
+            }
             Self::Bad { offset, cause } => write!(f, "{offset:>10} BAD {cause}"),
             Self::End { offset, file_len } => {
                 write!(f, "{offset:>10} end of log, file size {file_len}")
@@ -141,7 +157,7 @@ pub type OnItem<'a> = &'a mut (dyn FnMut(DumpItem) + Send);
 /// # Errors
 /// The disk's.
 pub async fn dump_segment(io: &Io, path: &Path, on_item: OnItem<'_>) -> Result<(), DiskError> {
-    let file = io.disk().open(path, OpenOptions::READ).await?;
+    let file = open_segment(io, path, OpenOptions::READ).await?;
     let header = match read_segment_header(file.as_ref()).await {
         Ok(header) => header,
         Err(ReadHeaderError::Disk(error)) => return Err(error),
@@ -151,6 +167,9 @@ pub async fn dump_segment(io: &Io, path: &Path, on_item: OnItem<'_>) -> Result<(
         }
     };
     on_item(header_item(&header));
+    if let Some(compacted) = file.compacted() {
+        on_item(DumpItem::Compacted { stored_len: compacted.stored_len() });
+    }
     let mut from = ActiveSegment::new(header);
     loop {
         let mut reader =
@@ -210,6 +229,7 @@ fn tell_frame(frame: &Frame, on_item: OnItem<'_>) {
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     for event in transaction.events() {
+        let flags = event.as_ref().map_or(EventFlags::NONE, |event| event.flags);
         on_item(match event {
             Ok(event) => DumpItem::Event {
                 sequence: header.first_sequence.saturating_add(u64::from(event.position)),
@@ -223,5 +243,8 @@ fn tell_frame(frame: &Frame, on_item: OnItem<'_>) {
             },
             Err(error) => bad(error.to_string()),
         });
+        if flags.contains(EventFlags::REDACTED) {
+            on_item(DumpItem::Redacted { is_trimmed: flags.contains(EventFlags::COMPACTED) });
+        }
     }
 }

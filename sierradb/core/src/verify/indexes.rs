@@ -9,6 +9,8 @@ use sierradb_io::{File, Io, OpenOptions};
 use super::report::PartitionReport;
 use crate::bucket::seal;
 use crate::cache::block_cache::{BlockCache, CacheOptions};
+use crate::export::with_footer;
+use crate::index::file::footer::Footer;
 use crate::index::file::page::PAGE_LEN;
 use crate::index::file::sealed::{Expect, SealedIndex};
 use crate::segment::file::{FIRST_FRAME_OFFSET, LogEnd, SegmentFile, SegmentHeader};
@@ -53,13 +55,15 @@ pub(super) fn partition(index: &SealedIndex, partition_id: u16) -> Option<Partit
 /// Builds the index of a segment again and compares it with its file: equal facts give equal bytes, so each entry
 /// has its frame and each frame its entries. Returns the first page that differs.
 ///
+/// A redaction changes the segment but not its index file, so the digest of a redacted segment is not compared.
+///
 /// # Errors
 /// What makes the file unusable, as a text.
 pub(super) async fn compare(
     (io, dir, hash_seed): (&Io, &Path, u64),
     file: Arc<dyn File>,
-    header: SegmentHeader,
-    end: LogEnd,
+    (header, end): (SegmentHeader, LogEnd),
+    is_redacted: bool,
 ) -> Result<Option<u64>, String> {
     let number = header.number;
     let index = open(io, dir, (number, hash_seed), end).await?;
@@ -67,10 +71,25 @@ pub(super) async fn compare(
     let used_len = Some(end.end_offset);
     let request =
         seal::Request { dir, file, header, hash_seed, used_len, next: None, memory: None };
-    let expected = seal::pages(&request, index.footer().format).await.map_err(with_causes)?.pages;
+    let mut expected =
+        seal::pages(&request, index.footer().format).await.map_err(with_causes)?.pages;
+    if is_redacted {
+        set_digest(&mut expected, index.footer().segment_digest)
+            .ok_or("the rebuilt index has no footer")?;
+    }
     let path = dir.join(SegmentFile::Index.name(number));
     let stored = io.disk().open(&path, OpenOptions::READ).await.map_err(with_causes)?;
     compare_pages(stored.as_ref(), &expected).await
+}
+
+/// Replaces the digest in the footer of an index file.
+fn set_digest(chunks: &mut Vec<Bytes>, segment_digest: u128) -> Option<()> {
+    let pages = u32::try_from(chunks.iter().map(Bytes::len).sum::<usize>() / PAGE_LEN).ok()?;
+    let last = chunks.last_mut()?;
+    let page = last.split_off(last.len().checked_sub(PAGE_LEN)?);
+    let footer = Footer { segment_digest, ..Footer::decode(&page, pages).ok()? };
+    chunks.push(with_footer(&page, pages, &footer));
+    Some(())
 }
 
 async fn compare_pages(stored: &dyn File, expected: &[Bytes]) -> Result<Option<u64>, String> {

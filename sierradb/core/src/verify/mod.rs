@@ -21,6 +21,7 @@ mod bucket;
 mod continuity;
 pub(crate) mod dump;
 mod indexes;
+mod removals;
 pub(crate) mod report;
 pub(crate) mod run;
 mod runs;

@@ -194,6 +194,16 @@ pub enum Problem {
     MergedIndex { file: String, cause: String },
     #[error("the secondary index {file} is unusable: {cause}; delete that file to rebuild it")]
     SecondaryIndex { file: String, cause: String },
+    #[error("an erasure was interrupted while it overwrote this segment; startup finishes it")]
+    UnfinishedRedaction,
+    #[error(
+        "the file `{file}` is corrupt; startup discards it and reads the erasures and trims from the log"
+    )]
+    RemovalFile { file: &'static str },
+    #[error(
+        "one copy of the block table of the compacted segment is corrupt, so the other copy is used"
+    )]
+    BlockTable,
 }
 
 /// How far a check is.

@@ -7,21 +7,34 @@
 //! 2. the sets of the erased, the trimmed and the unredacted events, and of the trims whose grace period has not begun;
 //! 3. up to the end, the age in milliseconds and the set of each batch of undoable trims.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use roaring::RoaringTreemap;
+use sierradb_io::{DiskError, Io};
 
 use super::sets::EventSet;
 use super::state::RemovalState;
 use crate::base::limits::MAX_REMOVABLE_SEQUENCE;
-use crate::base::{envelope, varint};
+use crate::base::{envelope, lines, varint};
 
 pub(crate) const REMOVALS_NAME: &str = "removals";
 
 pub(crate) const MAGIC: [u8; 8] = *b"SIERRRM1";
 
 impl RemovalState {
+    /// Reads the file of the bucket in `dir`. Returns `None` if it is absent or corrupt.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub(crate) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, DiskError> {
+        match lines::read(io, (dir, REMOVALS_NAME), usize::MAX).await {
+            Err(error) if error.is_unreadable() => Ok(None),
+            bytes => Ok(bytes?.and_then(|bytes| Self::decode(&bytes))),
+        }
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         envelope::wrap(MAGIC, |out| {
             varint::put(out, self.notes);

@@ -9,6 +9,7 @@
 //! - An erased event stays erased, and a final trim stays final.
 
 pub(crate) mod file;
+pub(crate) mod frames;
 mod sets;
 mod shared;
 mod state;

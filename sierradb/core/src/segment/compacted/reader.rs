@@ -44,6 +44,21 @@ impl CompactedFile {
         outcome
     }
 
+    /// Whether both copies of the table are intact.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub(crate) async fn has_both_tables(&self) -> Result<bool, DiskError> {
+        for table in self.head.tables() {
+            match read(self.file.as_ref(), &table).await {
+                Err(error) if !error.is_unreadable() => return Err(error),
+                Ok(bytes) if self.head.decode_table(&bytes).is_some() => {}
+                Ok(_) | Err(_) => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
     /// The length of the segment.
     pub(crate) fn original_len(&self) -> u64 {
         self.blocks.last().map_or(FIRST_FRAME_OFFSET, |last| last.original.end)

@@ -252,6 +252,17 @@ fn print_restored(
     if *key_rule != KeyRule::default() {
         writeln!(out, "Start the server with partition.key_rule = \"{}\".", key_rule.name())?;
     }
+    let known = format_time(restored.erasures_until_ms);
+    writeln!(
+        out,
+        "The backup knows the erasures up to {known}. If you have used EERASE since then, repeat it."
+    )?;
+    if restored.has_trims {
+        writeln!(
+            out,
+            "Trims and retention rules continue when the server starts. To undo one, start it with a long trim.grace_ms."
+        )?;
+    }
     let users = match has_users {
         true => {
             "The stored users and their password hashes are those of this snapshot, so repeat any later changes of users. Backups do not include auth.password and auth.users."

@@ -1,0 +1,141 @@
+//! Applies the tombstones that a mirror has copied to its older frames.
+//!
+//! An origin sends frames with all committed tombstones applied, so only the frames of earlier runs need work. The catalog
+//! records the first unapplied tombstone of each log together with the frames that contain it. A run collects the targets
+//! from there on, and searches the segments from the newest to the oldest until it has found them all.
+//!
+//! # Invariants
+//! - A tombstone is applied only once a listed snapshot contains it, so it always belongs to the history of the mirror.
+//! - It counts as unapplied until all its targets are durably redacted. Until then, a restore applies it.
+//! - A corrupt segment can still hold readable content. It is fetched again, or the run fails.
+
+use sierradb_io::{File, mutant};
+
+use super::catalog::Unapplied;
+use super::copy::Needs;
+use super::error::BackupError;
+use super::files::{Goal, LogFiles};
+use super::origin::{LogPlace, Origin};
+use super::ranges::Ranges;
+use super::report::Report;
+use super::rewrite::redact_segment;
+use super::run::Run;
+use crate::index::removed::EventSet;
+use crate::index::removed::frames::tombstones;
+use crate::repair::visit_readable_frames;
+use crate::segment::frame::Frame;
+
+/// The unapplied tombstones of one log.
+#[derive(Default)]
+pub(super) struct Tombstones {
+    pub(super) targets: EventSet,
+    /// What the searched frames need. An earlier release may have copied them without recording that.
+    pub(super) needs: Needs,
+}
+
+impl Tombstones {
+    /// Collects those that are readable, because a corrupt mirror may still have a good snapshot to restore.
+    pub(super) async fn readable(
+        log: &LogFiles<'_>,
+        first: Unapplied,
+    ) -> Result<Self, BackupError> {
+        let mut found = Self::default();
+        for number in first.segment..=log.end.last_segment() {
+            let Some(file) = log.open(number).await? else { continue };
+            let end = log.used_len(number, file.len().await?);
+            visit_readable_frames(file, end, |frame| found.add(log, first, frame)).await?;
+        }
+        Ok(found)
+    }
+
+    fn add(&mut self, log: &LogFiles<'_>, first: Unapplied, frame: &Frame) {
+        if frame.header.index >= first.index {
+            let partition_count = log.end.segment.header().partition_count;
+            self.needs.add(frame, partition_count);
+            tombstones(frame, partition_count).for_each(|targets| self.targets.add(&targets));
+        }
+    }
+}
+
+impl<O: Origin> Run<'_, O> {
+    /// Applies all unapplied tombstones. This is durable on return.
+    pub(super) async fn erase(&mut self) -> Result<(), BackupError> {
+        for end in self.catalog.logs.clone() {
+            let (log, bucket_id) = (LogFiles::new(self.io, self.dir, end), end.place().bucket_id);
+            let Some(first) = self.catalog.unapplied(bucket_id) else { continue };
+            let found = self.collect(&log, first).await?;
+            self.require(found.needs).await?;
+            self.redact(&log, &found.targets).await?;
+            self.catalog.set_applied(bucket_id);
+            self.save().await?;
+            self.catalog.store_spare(self.io, self.dir).await?;
+        }
+        Ok(())
+    }
+
+    async fn collect(
+        &mut self,
+        log: &LogFiles<'_>,
+        first: Unapplied,
+    ) -> Result<Tombstones, BackupError> {
+        let (mut found, last) = (Tombstones::default(), log.end.last_segment());
+        for number in first.segment..=last {
+            self.report_erasing(log, number - first.segment, last + 1 - first.segment);
+            // A segment of another log is recognised only at its end, and its tombstones must not count.
+            let scan = || async {
+                let mut own = Tombstones::default();
+                Ok((log.scan(number, |frame| own.add(log, first, frame)).await?, own))
+            };
+            let (end, own) = self.with_repair(log, number, scan).await?;
+            found.targets.unite(own.targets);
+            found.needs.unite(own.needs);
+            if number < last {
+                self.catalog.set_length(LogPlace::end_of(&end));
+            }
+        }
+        Ok(found)
+    }
+
+    async fn redact(&mut self, log: &LogFiles<'_>, targets: &EventSet) -> Result<(), BackupError> {
+        let (mut left, last) = (targets.len(), log.end.last_segment());
+        for number in (1..=last).rev() {
+            if left == 0 || (number < last && mutant!(self.io, mirror_skips_old_segments)) {
+                break;
+            }
+            let known = Ranges::load(log, number).await;
+            if known.as_ref().is_some_and(|ranges| ranges.count(targets) == 0) {
+                continue;
+            }
+            self.report_erasing(log, last - number, last);
+            let (ranges, end) =
+                self.with_repair(log, number, || redact_segment(log, number, targets)).await?;
+            left = left.saturating_sub(ranges.count(targets));
+            if known.is_none() && number < last {
+                ranges.store(log, number, Goal::of(&end)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `work` on a segment. If the segment is corrupt, this repairs it and runs `work` once more.
+    async fn with_repair<T, F: Future<Output = Result<T, BackupError>>>(
+        &mut self,
+        log: &LogFiles<'_>,
+        number: u64,
+        work: impl Fn() -> F,
+    ) -> Result<T, BackupError> {
+        match work().await {
+            Err(BackupError::NoFrame { .. }) => {}
+            outcome => return outcome,
+        }
+        self.verify_segment(log.end, number).await?;
+        work().await.map_err(|error| log.blame(self.dir, error))
+    }
+
+    fn report_erasing(&mut self, log: &LogFiles<'_>, segments: u64, total_segments: u64) {
+        let size = log.end.segment.header().segment_size_bytes;
+        let [bytes, total_bytes] =
+            [segments, total_segments].map(|count| count.saturating_mul(size));
+        (self.on_report)(Report::Erasing { bytes, total_bytes });
+    }
+}

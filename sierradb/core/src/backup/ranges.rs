@@ -1,0 +1,85 @@
+//! The file `<segment>.seq` of a mirror, which lists the sequences in a full segment.
+//!
+//! A mirror has no index. An erasure writes this file for each segment that it had to read, so that later erasures can skip
+//! that segment. A missing, corrupt or stale file is ignored.
+//!
+//! The file has the magic `SIERRSQ1`, varints, and a CRC-32C of both. The varints are the next log index and the chain at
+//! the end of the segment, and for each partition its number, its first sequence and its number of events.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use sierradb_io::DiskError;
+
+use super::files::{Goal, LogFiles};
+use crate::base::limits::MAX_RANGES_BYTES;
+use crate::base::{envelope, lines, varint};
+use crate::index::removed::EventSet;
+use crate::segment::frame::FrameHeader;
+
+pub(crate) const MAGIC: [u8; 8] = *b"SIERRSQ1";
+
+/// The sequences of each partition in one segment.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Ranges(BTreeMap<u16, Range<u64>>);
+
+impl Ranges {
+    /// Adds the next frame of the segment.
+    pub(super) fn add(&mut self, header: &FrameHeader) {
+        if header.kind.has_events() {
+            let range = self
+                .0
+                .entry(header.partition)
+                .or_insert(header.first_sequence..header.first_sequence);
+            range.end = range.end.max(header.next_sequence());
+        }
+    }
+
+    /// The number of `events` that are in the segment.
+    pub(crate) fn count(&self, events: &EventSet) -> u64 {
+        self.0.iter().map(|(partition, range)| events.count_in(*partition, range.clone())).sum()
+    }
+
+    pub(crate) fn encode(&self, end: Goal) -> Bytes {
+        let ranges = self
+            .0
+            .iter()
+            .flat_map(|(partition, it)| [u64::from(*partition), it.start, it.end - it.start]);
+        let numbers = [end.next_index, end.chain.into()].into_iter().chain(ranges);
+        envelope::wrap(MAGIC, |out| numbers.for_each(|number| varint::put(out, number)))
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<(Self, Goal)> {
+        let rest = &mut envelope::open(MAGIC, bytes)?;
+        let end =
+            Goal { next_index: varint::take(rest)?, chain: varint::take(rest)?.try_into().ok()? };
+        let mut ranges = Self::default();
+        while !rest.is_empty() {
+            let (partition, first) = (varint::take(rest)?.try_into().ok()?, varint::take(rest)?);
+            ranges.0.insert(partition, first..first.checked_add(varint::take(rest)?)?);
+        }
+        Some((ranges, end))
+    }
+
+    /// Reads the file of a segment, if it has a valid one.
+    pub(super) async fn load(log: &LogFiles<'_>, number: u64) -> Option<Self> {
+        let bytes =
+            lines::read(log.io, (&log.dir, &name(number)), MAX_RANGES_BYTES).await.ok()??;
+        let (ranges, end) = Self::decode(&bytes)?;
+        (log.goal_of(number).await.ok()?? == end).then_some(ranges)
+    }
+
+    pub(super) async fn store(
+        &self,
+        log: &LogFiles<'_>,
+        number: u64,
+        end: Goal,
+    ) -> Result<(), DiskError> {
+        log.io.replace_file(&log.dir, &name(number), self.encode(end)).await
+    }
+}
+
+fn name(number: u64) -> String {
+    format!("{number:010}.seq")
+}

@@ -1,0 +1,80 @@
+//! Opens segment files for tools that work without a running store. The files may be compacted or half overwritten.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use sierradb_io::{DiskError, Io, OpenOptions};
+
+use super::log_ends::files_of;
+use super::overwrite::{finish, view_of};
+use crate::base::limits::{START_READ_ATTEMPTS, START_READ_PAUSE};
+use crate::segment::around::Unreadable;
+use crate::segment::compacted::expand;
+use crate::segment::file::SegmentFile;
+use crate::segment::view::SegmentView;
+
+/// Opens a segment, or a copy of one under another name, with its original offsets.
+///
+/// # Errors
+/// The file is missing, or the disk fails.
+pub(crate) async fn open_segment(
+    io: &Io,
+    path: &Path,
+    options: OpenOptions,
+) -> Result<Arc<SegmentView>, DiskError> {
+    open_with(io, path, options, Unreadable::IsDamage).await
+}
+
+/// Opens a segment as a plain file that can be truncated or extended.
+///
+/// # Errors
+/// The file is missing, or the disk fails.
+pub(crate) async fn open_expanded(
+    io: &Io,
+    (dir, number): (&Path, u64),
+) -> Result<Arc<SegmentView>, DiskError> {
+    let path = dir.join(SegmentFile::Log.name(number));
+    let view =
+        with_retries(io, |unreadable| open_with(io, &path, OpenOptions::WRITE, unreadable)).await?;
+    expand(io, (dir, number), &view).await?;
+    Ok(view)
+}
+
+/// Finishes an interrupted overwrite in the bucket in `dir`. A tool must do this before it changes a segment.
+///
+/// # Errors
+/// The disk fails.
+pub(crate) async fn finish_overwrite(io: &Io, dir: &Path) -> Result<(), DiskError> {
+    let entries = files_of(io, dir).await?;
+    with_retries(io, |unreadable| finish(io, (dir, &entries), unreadable)).await
+}
+
+async fn open_with(
+    io: &Io,
+    path: &Path,
+    options: OpenOptions,
+    unreadable: Unreadable,
+) -> Result<Arc<SegmentView>, DiskError> {
+    let file = io.disk().open(path, options).await?;
+    // A journal only changes frames that it fits, so a wrong number for a renamed file does no harm.
+    let number = path
+        .file_name()
+        .and_then(|name| SegmentFile::parse(name.to_str()?))
+        .map_or(1, |(_, number)| number);
+    view_of(io, (path.parent().unwrap_or(path), number), file, unreadable).await
+}
+
+/// Treats unreadable data as corrupt only if it stays unreadable.
+async fn with_retries<T, F: Future<Output = Result<T, DiskError>>>(
+    io: &Io,
+    attempt: impl Fn(Unreadable) -> F,
+) -> Result<T, DiskError> {
+    for _ in 0..START_READ_ATTEMPTS {
+        match attempt(Unreadable::Fails).await {
+            Err(error) if error.is_unreadable() => {}
+            outcome => return outcome,
+        }
+        io.sleep(START_READ_PAUSE).await;
+    }
+    attempt(Unreadable::IsDamage).await
+}

@@ -1,0 +1,41 @@
+//! Checks the files that erasure, trimming and compaction add to a bucket.
+
+use std::path::Path;
+
+use sierradb_io::{DiskError, Entry, Io};
+
+use super::report::{Findings, Place, Problem};
+use crate::directory::journal::{JOURNAL_NAME, Journal};
+use crate::index::removed::RemovalState;
+use crate::index::removed::file::REMOVALS_NAME;
+use crate::recovery::found_segments::FoundSegment;
+use crate::segment::around::Unreadable;
+
+/// Reports an interrupted overwrite, and corruption that loses no events.
+pub(super) async fn check(
+    io: &Io,
+    (dir, entries): (&Path, &[Entry]),
+    found: &[FoundSegment],
+    findings: &mut Findings,
+) -> Result<(), DiskError> {
+    let has = |name| entries.iter().any(|entry| entry.name == name);
+    if has(JOURNAL_NAME) {
+        match Journal::load(io, dir, Unreadable::IsDamage).await? {
+            Some(journal) => {
+                findings.repairable(Place::segment(journal.segment), Problem::UnfinishedRedaction)
+            }
+            None => findings.repairable(Place::BUCKET, Problem::RemovalFile { file: JOURNAL_NAME }),
+        }
+    }
+    if has(REMOVALS_NAME) && RemovalState::load(io, dir).await?.is_none() {
+        findings.repairable(Place::BUCKET, Problem::RemovalFile { file: REMOVALS_NAME });
+    }
+    for segment in found {
+        if let Some(compacted) = segment.view.as_ref().and_then(|view| view.compacted())
+            && !compacted.has_both_tables().await?
+        {
+            findings.repairable(Place::segment(segment.number), Problem::BlockTable);
+        }
+    }
+    Ok(())
+}
