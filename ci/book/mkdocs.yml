@@ -75,6 +75,7 @@ nav:
       - Replication: internals/replication.md
       - Consumer groups: internals/groups.md
       - Shared users: internals/users.md
+      - Erasure and compaction: internals/removal.md
       - Placement: internals/placement.md
       - Simulation: internals/simulation.md
       - Style: internals/style.md
