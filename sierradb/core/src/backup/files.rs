@@ -232,7 +232,7 @@ impl<'a> LogFiles<'a> {
             verified.header_fault = Some(self.fault(number, 0, "the segment header is corrupt"));
         }
         if let Some(compacted) = file.compacted()
-            && !compacted.has_both_tables().await?
+            && !compacted.has_intact_copies().await?
         {
             verified.header_fault =
                 Some(self.fault(number, 0, "one copy of the block table is corrupt"));

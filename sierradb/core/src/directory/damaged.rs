@@ -62,9 +62,10 @@ async fn store(io: &Io, dir: &Path, name: &str, bytes: BytesMut) -> Result<(), D
     io.disk().sync_dir(&kept).await
 }
 
-/// Whether a file in `damaged/` is a copy of some bytes, and not a whole file that a repair has set aside.
+/// Whether a file in `damaged/` is only a diagnostic copy. The other files are from `sierradb repair`, and can hold the
+/// only copy of acknowledged events.
 pub(crate) fn is_copy(name: &str) -> bool {
-    name.split('.').any(|part| part == "bin")
+    name.split('.').nth(1) == Some("bin")
 }
 
 /// Durably deletes those copies, because they may hold erased content.

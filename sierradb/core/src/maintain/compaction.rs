@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -85,7 +86,8 @@ impl Survey {
                 (Job { open, segment, removed: &removed, min_free_bytes }, segment.file.number);
             let (state, span) =
                 ((job.final_count(), segment.file.view.generation()), Span::single(number));
-            if self.examined.get(&number) == Some(&state)
+            let lacks_copy = segment.file.lacks_copy.load(Ordering::Acquire);
+            if (self.examined.get(&number) == Some(&state) && !lacks_copy)
                 || !self.retries.may_try(bucket.id, span, bucket.io.clock().now())
             {
                 continue;
@@ -130,7 +132,7 @@ impl Job<'_> {
         let Some(pays) = stop.run_until_cancelled(self.pays()).await.transpose()? else {
             return Ok(None);
         };
-        if !pays {
+        if !pays && !file.lacks_copy.load(Ordering::Acquire) {
             return Ok(Some(generation));
         }
         let _turn = file.rewrite_turn().await;
@@ -246,6 +248,7 @@ impl Job<'_> {
         };
         compactor.finish().install(&file.view).await?;
         file.data.invalidate();
+        file.lacks_copy.store(false, Ordering::Release);
         io.mark(site!("compaction.done"));
         let bytes = file.view.compacted().map(|it| it.stored_len());
         tracing::info!(bucket = bucket.id, segment = file.number, bytes, "compacted a segment");

@@ -12,6 +12,7 @@
 //! - Its position is saved in the file `scrub`, so a pass continues across restarts and needs no wall clock.
 
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -259,6 +260,16 @@ impl Scrub {
                 self.read_pages(sealed.index.footer().pages, |it| sealed.index.check_page(it)).await
         {
             report(bucket, &Index::Segment(Arc::clone(sealed)), &error);
+        }
+        if let Some(compacted) = file.view.compacted()
+            && compacted.has_intact_copies().await == Ok(false)
+        {
+            tracing::warn!(
+                bucket = bucket.id,
+                segment = file.number,
+                "one copy of the head or block table of a compacted segment is corrupt; rewriting the file. No events are affected, but this disk may be failing"
+            );
+            file.lacks_copy.store(true, Ordering::Release);
         }
         if sealed.is_some() {
             self.read_secondary(bucket, file.number).await;

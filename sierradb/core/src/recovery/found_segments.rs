@@ -92,7 +92,8 @@ pub(crate) async fn find_segments(
             header == Err(SegmentHeaderError::Magic { found: compacted::format::MAGIC }.into());
         let mut segment =
             FoundSegment { number, file, scanned, view: None, len: entry.len, header, has_index };
-        if is_compacted || has_journal {
+        // A compacted file with a corrupt head has a copy of it.
+        if is_compacted || has_journal || (segment.header.is_err() && has_successor) {
             let view = view_of(io, (dir, number), segment.file, unreadable).await?;
             segment.file = view.clone();
             (segment.scanned, segment.len) = (segment.file.clone(), view.len().await?);

@@ -32,7 +32,7 @@ pub(crate) const FIRST_FRAME_OFFSET: u64 = 4096;
 pub(crate) const SEGMENT_FIELDS_LEN: usize = 64;
 
 /// First bytes of every segment file.
-const SEGMENT_MAGIC: [u8; 8] = *b"SIERRSEG";
+pub(super) const SEGMENT_MAGIC: [u8; 8] = *b"SIERRSEG";
 
 const MAJOR: u16 = 1;
 const MINOR: u16 = 0;

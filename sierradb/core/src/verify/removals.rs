@@ -32,7 +32,7 @@ pub(super) async fn check(
     }
     for segment in found {
         if let Some(compacted) = segment.view.as_ref().and_then(|view| view.compacted())
-            && !compacted.has_both_tables().await?
+            && !compacted.has_intact_copies().await?
         {
             findings.repairable(Place::segment(segment.number), Problem::BlockTable);
         }

@@ -201,7 +201,7 @@ pub enum Problem {
     )]
     RemovalFile { file: &'static str },
     #[error(
-        "one copy of the block table of the compacted segment is corrupt, so the other copy is used"
+        "one copy of the head or block table of the compacted segment is corrupt; the other copy is used until the scrub has the file rewritten"
     )]
     BlockTable,
 }

@@ -131,7 +131,7 @@ fn only_final_trims_are_compacted_and_a_jump_of_the_clock_makes_none_final() {
 }
 
 #[test]
-fn a_compacted_segment_can_be_erased_from_and_survives_the_loss_of_its_index_and_of_one_table() {
+fn a_compacted_segment_can_be_erased_from_and_survives_the_loss_of_its_index_head_and_table() {
     simulated(1, async |mut world| {
         trim_most(&mut world).await;
         world.idle().await;
@@ -152,9 +152,12 @@ fn a_compacted_segment_can_be_erased_from_and_survives_the_loss_of_its_index_and
             world.host.remove_file(file("0000000001.idx"))
                 && world.host.remove_file(file("0000000002.idx"))
         );
+        assert!(world.host.flip_bit(file("0000000001.seg"), 0, 1));
         world.restart().await;
         world.fill(5).await;
         world.check_all().await;
+        world.db.scrub_now();
+        world.close_and_verify().await;
     });
 }
 

@@ -20,6 +20,8 @@ pub(crate) struct DataFile {
     pub(crate) raw: Arc<dyn File>,
     /// The same file, for those who redact or compact it.
     pub(crate) view: Arc<SegmentView>,
+    /// Whether the file is compacted, and has lost a copy of its head or table.
+    pub(crate) lacks_copy: AtomicBool,
     turn: Mutex<()>,
     is_turn_wanted: AtomicBool,
 }
@@ -39,6 +41,7 @@ impl DataFile {
             data,
             raw,
             view,
+            lacks_copy: AtomicBool::new(false),
             turn: Mutex::new(()),
             is_turn_wanted: AtomicBool::new(false),
         })

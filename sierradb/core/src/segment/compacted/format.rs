@@ -5,7 +5,7 @@
 //! | head, at 0 | `SIERRCMP`, version u32 (1), block count u32, offset of the table u64, bytes of filler u64, the first 64 bytes of the segment header, CRC-32C of all that |
 //! | blocks, from 4096 | each: CRC-32C of its original offset (u64) and its data, then the data |
 //! | table | `SIERRBLK`, the original and the stored length (u32 each) of every block, CRC-32C of all that |
-//! | second table | a copy, at the next multiple of 4096 |
+//! | copies | of the table and then of the head, at the next multiple of 4096 |
 //!
 //! The data of a block is whole frames, compressed with zstd. Their header checksums are replaced by zeros, and so are the
 //! links of all frames but the first. Both would not compress, and a reader computes them again.
@@ -81,7 +81,19 @@ impl Head {
         is_valid.then_some(Self { block_count, table_offset, filler_bytes, segment })
     }
 
-    /// The positions of the two tables. The file ends with the second one.
+    pub(super) fn file_len(&self) -> u64 {
+        let [_, last] = self.tables();
+        last.end + HEAD_LEN as u64
+    }
+
+    /// The position and the bytes of both tables and both heads.
+    pub(super) fn copies(&self, blocks: &[Block]) -> [(Range<u64>, Bytes); 4] {
+        let ([first, second], table, head) = (self.tables(), encode_table(blocks), self.encode());
+        let last = second.end..self.file_len();
+        [(first, table.clone()), (second, table), (last, head.clone()), (0..HEAD_LEN as u64, head)]
+    }
+
+    /// The positions of the two tables.
     pub(crate) fn tables(&self) -> [Range<u64>; 2] {
         let len = 12 + 8 * u64::from(self.block_count);
         [self.table_offset, (self.table_offset + len).next_multiple_of(PAGE_BYTES)]

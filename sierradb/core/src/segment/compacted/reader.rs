@@ -9,7 +9,7 @@ use sierradb_io::{DiskError, DiskErrorKind, DiskFut, DiskOp, File, Fut};
 
 use super::format::{Block, HEAD_LEN, Head, len_of};
 use crate::segment::around::UNREADABLE;
-use crate::segment::file::FIRST_FRAME_OFFSET;
+use crate::segment::file::{FIRST_FRAME_OFFSET, SEGMENT_MAGIC};
 
 /// A read-only segment. A corrupt block reads as bytes that are no frames, like any other corruption.
 pub(crate) struct CompactedFile {
@@ -20,7 +20,7 @@ pub(crate) struct CompactedFile {
 }
 
 impl CompactedFile {
-    /// Opens `file`, which is at `path`. Returns `None` if it is not compacted, or its head or both tables are corrupt.
+    /// Opens `file`, which is at `path`. Returns `None` if it is not compacted, or both heads or both tables are corrupt.
     ///
     /// # Errors
     /// The disk fails.
@@ -28,7 +28,7 @@ impl CompactedFile {
         file: Arc<dyn File>,
         path: &Path,
     ) -> Result<Option<Arc<Self>>, DiskError> {
-        let Some(head) = Head::decode(&read(file.as_ref(), &(0..HEAD_LEN as u64)).await?) else {
+        let Some(head) = read_head(file.as_ref()).await? else {
             return Ok(None);
         };
         let (len, mut outcome) = (file.len().await?, Ok(None));
@@ -44,15 +44,15 @@ impl CompactedFile {
         outcome
     }
 
-    /// Whether both copies of the table are intact.
+    /// Whether both copies of the head and of the table are intact.
     ///
     /// # Errors
     /// The disk fails.
-    pub(crate) async fn has_both_tables(&self) -> Result<bool, DiskError> {
-        for table in self.head.tables() {
-            match read(self.file.as_ref(), &table).await {
+    pub(crate) async fn has_intact_copies(&self) -> Result<bool, DiskError> {
+        for (place, expected) in self.head.copies(&self.blocks) {
+            match read(self.file.as_ref(), &place).await {
                 Err(error) if !error.is_unreadable() => return Err(error),
-                Ok(bytes) if self.head.decode_table(&bytes).is_some() => {}
+                Ok(bytes) if bytes == expected => {}
                 Ok(_) | Err(_) => return Ok(false),
             }
         }
@@ -66,8 +66,7 @@ impl CompactedFile {
 
     /// The length of the file on disk.
     pub(crate) fn stored_len(&self) -> u64 {
-        let [_, last] = self.head.tables();
-        last.end
+        self.head.file_len()
     }
 
     /// The filler that the segment had when it was compacted.
@@ -108,6 +107,19 @@ impl CompactedFile {
         let (path, kind) = (self.path.clone(), DiskErrorKind::ReadOnly);
         Box::pin(std::future::ready(Err(DiskError { op, path, offset: None, kind, errno: None })))
     }
+}
+
+/// Returns the head of a compacted file, from its copy if necessary.
+async fn read_head(file: &dyn File) -> Result<Option<Head>, DiskError> {
+    let first = read(file, &(0..HEAD_LEN as u64)).await;
+    let is_plain = first.as_ref().is_ok_and(|bytes| bytes.starts_with(&SEGMENT_MAGIC));
+    let first = first.map(|bytes| Head::decode(&bytes));
+    if is_plain || matches!(first, Ok(Some(_))) {
+        return first;
+    }
+    let len = file.len().await?;
+    let copy = Head::decode(&read(file, &(len.saturating_sub(HEAD_LEN as u64)..len)).await?);
+    copy.filter(|head| head.file_len() == len).map_or(first, |head| Ok(Some(head)))
 }
 
 async fn read(file: &dyn File, range: &Range<u64>) -> Result<BytesMut, DiskError> {

@@ -9,7 +9,7 @@ use sierradb_io::{DiskError, File, Io, OpenOptions, mutant, site};
 use zstd::bulk::Compressor;
 
 use super::CompactedFile;
-use super::format::{Block, Head, ZSTD_LEVEL, encode_block, encode_table, len_of};
+use super::format::{Block, Head, ZSTD_LEVEL, encode_block, len_of};
 use crate::base::limits::{
     COMPACTED_BLOCK_BYTES, COMPACTION_STEP_BYTES, MERGE_SYNC_BYTES, START_READ_ATTEMPTS,
     START_READ_PAUSE,
@@ -107,10 +107,9 @@ impl<'a> Replacement<'a> {
         let block_count =
             u32::try_from(self.blocks.len()).expect("a segment has fewer than 2^32 frames");
         let head = Head { block_count, table_offset: self.written, filler_bytes, segment };
-        for table in head.tables() {
-            self.file.write_all_at(vec![encode_table(&self.blocks)], table.start).await?;
+        for (place, bytes) in head.copies(&self.blocks) {
+            self.file.write_all_at(vec![bytes], place.start).await?;
         }
-        self.file.write_all_at(vec![head.encode()], 0).await?;
         if !mutant!(self.io, rename_before_sync) {
             self.file.sync_data().await?;
         }
