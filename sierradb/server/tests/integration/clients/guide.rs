@@ -1,4 +1,4 @@
-//! Runs the examples of the guide's pages on filters, conditions, keys and snapshots against a server.
+//! Runs the examples of the guide's pages on filters, conditions, keys, snapshots and retention against a server.
 //!
 //! Each Rust block of these pages is a function of this file, and a test checks that the two texts are equal.
 
@@ -20,6 +20,7 @@ use crate::clients::server::Server;
 const FINDING: &str = include_str!("../../../../docs/guide/finding-events.md");
 const CONDITIONS: &str = include_str!("../../../../docs/guide/conditions.md");
 const KEYS: &str = include_str!("../../../../docs/guide/keys.md");
+const RETENTION: &str = include_str!("../../../../docs/guide/retention.md");
 const SNAPSHOTS: &str = include_str!("../../../../docs/guide/snapshots.md");
 
 /// The number of threads that compete in the tests of conditions.
@@ -137,7 +138,9 @@ fn the_pages_show_the_functions_that_are_tested() {
 fn the_commands_print_what_the_pages_show() {
     let Some(_) = program("redis-cli", &["--version"]) else { return };
     let default = KeyRule::WholeName;
-    for (page, rule) in [(FINDING, default), (CONDITIONS, default), (KEYS, KeyRule::Braces)] {
+    for (page, rule) in
+        [(FINDING, default), (CONDITIONS, default), (KEYS, KeyRule::Braces), (RETENTION, default)]
+    {
         let examples = examples(page);
         assert!(examples.len() >= 3, "a page has lost its examples");
         with_server(rule, |port| {
