@@ -147,7 +147,8 @@ fn events_of_both_releases_can_be_erased() {
         let before = dump(process.addr);
         // A sample from all segments, and every event that has one particular text.
         let payloads = || before.iter().filter_map(|(id, it)| Some((id, it["payload"].as_str()?)));
-        let (_, text) = payloads().find(|(_, it)| it.len() > 40 && holds(&data, it)).unwrap();
+        let (_, text) = payloads().max_by_key(|(_, it)| it.len()).unwrap();
+        assert!(holds(&data, text));
         let mut ids: BTreeSet<_> = before.keys().step_by(before.len() / 100).collect();
         ids.extend(payloads().filter(|(_, it)| it.contains(text)).map(|(id, _)| id));
         let request: Vec<_> =
