@@ -206,7 +206,7 @@ fn readers_reach_the_end_of_a_partition_whose_last_events_are_trimmed() {
     subscriber.call(&format!("EPSUB {KEY} FROM 10 PUSH event"));
     assert_eq!(TrimmedFrame::read(&subscriber.reply()).unwrap().unwrap().counts[0].1, 2);
     call(&mut client, "EAPPEND x E");
-    assert_eq!(integer(&get(&subscriber.frame().event, "stream_version")), 6);
+    assert_eq!(integer(&get(&items(&subscriber.reply())[3], "stream_version")), 6);
 }
 
 #[test]
