@@ -25,7 +25,7 @@ test("erased content leaves an open live view, the page of its event and the dow
 
 test("paging passes trimmed events in both directions", async (t) => {
   const server = await startServer(t);
-  await appendMany(server, 400, (it) => [it % 4 ? "gone" : "kept", `E${it}`]);
+  await server.send("EWRITE * KEY kept", ...Array.from({ length: 400 }, (_, it) => ["EVENT", it % 4 ? "gone" : "kept", `E${it}`]).flat());
   const { partition_key } = await server.send("ESINFO kept");
   await server.send("ETRIM gone BEFORE 300 PARTITION_KEY", partition_key);
   await server.send("ETRIM kept BEFORE 40");

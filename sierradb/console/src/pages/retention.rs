@@ -29,7 +29,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
                 (command(&visit.console.options, &["ERETAIN", "SET", "telemetry-", "AGE", "2592000000", "DRYRUN"]))
             }
         } @else {
-            (table("Retention rules", "", &html! {
+            (table("Retention rules", "rules", &html! {
                 thead { tr {
                     th { "Prefix" } th { "Held back by" }
                     th.number { "Age" } th.number { "Events per stream" } th.number { "Size per partition" }

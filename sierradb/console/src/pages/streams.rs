@@ -18,6 +18,9 @@ use crate::view::format::{count, name, time};
 use crate::view::parts::{button, empty_database, input, table};
 use crate::visit::{Content, Progress, Visit};
 
+/// The prefix of the streams in which the server announces erasures.
+const ERASURES: &str = "sierradb.erased.";
+
 pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     let server = visit.server().await?;
     let source = Source::partitions(server.clone(), &Link::default())?;
@@ -123,5 +126,9 @@ async fn list(
 
 /// A stream id up to and including its first separator. The server has an index for such prefixes.
 fn category(stream: &str) -> Option<String> {
+    // These ids end with a UUID, so each would be a category of its own.
+    if stream.starts_with(ERASURES) {
+        return Some(ERASURES.to_owned());
+    }
     stream.get(..=stream.find(['-', ':', '/', '{'])?).map(str::to_owned)
 }
