@@ -24,7 +24,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
         (pages)
         @if rules.is_empty() {
             div.empty {
-                h2 { "There are no retention rules" @if server.prefixes.is_some() { " that your user may see" } }
+                h2 { "There are no retention rules" }
                 p { "A rule trims old events. This command shows what a rule of 30 days would trim, and changes nothing." }
                 (command(&visit.console.options, &["ERETAIN", "SET", "telemetry-", "AGE", "2592000000", "DRYRUN"]))
             }
