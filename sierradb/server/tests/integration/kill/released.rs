@@ -147,7 +147,9 @@ fn events_of_both_releases_can_be_erased() {
         let before = dump(process.addr);
         // A sample from all segments, and every event that has one particular text.
         let payloads = || before.iter().filter_map(|(id, it)| Some((id, it["payload"].as_str()?)));
-        let (_, text) = payloads().max_by_key(|(_, it)| it.len()).unwrap();
+        // A payload of zeros would also match the unused space of a file.
+        let texts = payloads().filter(|(_, it)| !it.contains('\0'));
+        let (_, text) = texts.max_by_key(|(_, it)| it.len()).unwrap();
         assert!(holds(&data, text));
         let mut ids: BTreeSet<_> = before.keys().step_by(before.len() / 100).collect();
         ids.extend(payloads().filter(|(_, it)| it.contains(text)).map(|(id, _)| id));
