@@ -121,7 +121,8 @@ impl Database {
         self.begin_append(transaction).await
     }
 
-    /// Reads a whole stream into memory, oldest event first. A stream that does not exist has no events.
+    /// Reads a whole stream into memory, oldest event first. A stream that does not exist has no events. Like all reads, this
+    /// skips events that a server has trimmed, so the first version can be above 0.
     ///
     /// This looks in the partition of the stream's default partition key, where [`Database::append`] writes. Use
     /// [`Database::read_stream`] for a stream with a custom key, or to read a long stream in pages.
