@@ -9,6 +9,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use sierradb::codecs::{sample_compacted, sample_redactions, sample_removal_formats};
 use sierradb::{Database, DatabaseOptions, ExpectedVersion, NewEvent, StreamId, Transaction};
 use sierradb_cluster::codecs::sample_messages;
 use sierradb_fuzz::pack_index;
@@ -43,6 +44,16 @@ fn main() {
     let [replica, request] = sample_messages();
     std::fs::write(corpus.join("message_decode/replica"), replica).unwrap();
     std::fs::write(corpus.join("message_decode/request"), request).unwrap();
+    let samples = [
+        ("compacted_decode", sample_compacted()),
+        ("frame_redact", sample_redactions()),
+        ("removal_decode", sample_removal_formats()),
+    ];
+    for (target, inputs) in samples {
+        for (name, bytes) in inputs {
+            std::fs::write(corpus.join(target).join(name), bytes).unwrap();
+        }
+    }
 }
 
 /// Appends events 1, 2, … to three streams, most of them to the first; every tenth with a neighbour.

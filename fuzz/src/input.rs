@@ -2,28 +2,32 @@
 
 use crate::{
     acl_rules, bundle_load, catalog_decode, certificate_parse, checkpoint_decode, command_parse,
-    config_load, disk_ops, frame_decode, manifest_decode, message_decode, payload_show,
-    record_decode, repro_load, resp_decode, sealed_index_decode, user_notes, users_load,
+    compacted_decode, config_load, disk_ops, frame_decode, frame_redact, manifest_decode,
+    message_decode, payload_show, record_decode, removal_decode, repro_load, resp_decode,
+    sealed_index_decode, user_notes, users_load,
 };
 
 /// A body with the name of its corpus.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All bodies.
-pub const TARGETS: [Target; 18] = [
+pub const TARGETS: [Target; 21] = [
     ("acl_rules", acl_rules),
     ("bundle_load", bundle_load),
     ("catalog_decode", catalog_decode),
     ("certificate_parse", certificate_parse),
     ("checkpoint_decode", checkpoint_decode),
     ("command_parse", command_parse),
+    ("compacted_decode", compacted_decode),
     ("config_load", config_load),
     ("disk_ops", disk_ops),
     ("frame_decode", frame_decode),
+    ("frame_redact", frame_redact),
     ("manifest_decode", manifest_decode),
     ("message_decode", message_decode),
     ("payload_show", payload_show),
     ("record_decode", record_decode),
+    ("removal_decode", removal_decode),
     ("repro_load", repro_load),
     ("resp_decode", resp_decode),
     ("sealed_index_decode", sealed_index_decode),

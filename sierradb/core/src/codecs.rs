@@ -4,8 +4,11 @@
 //! tried too.
 
 mod checkpoint;
+mod compacted;
 mod index_file;
 mod manifest;
+mod redaction;
+mod removal;
 mod run;
 mod secondary;
 
@@ -14,8 +17,11 @@ use uuid::Uuid;
 
 pub use crate::backup::fuzz::check_catalog;
 pub use checkpoint::{RecalledEvents, recall_checkpoint};
+pub use compacted::{check_compacted, sample_compacted};
 pub use index_file::{IndexAnswers, IndexQuestions, ask_index, seal_index};
 pub use manifest::decode_manifest;
+pub use redaction::{check_redaction, sample_redactions};
+pub use removal::{check_removal_formats, sample_removal_formats};
 pub use run::ask_run;
 pub use secondary::ask_secondary;
 

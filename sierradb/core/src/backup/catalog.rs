@@ -396,6 +396,8 @@ mod tests {
     #[test]
     fn format_1_is_read_and_written_as_it_is() {
         assert_eq!(read(TEXT).unwrap().text(), TEXT);
+        let erasing = format!("{TEXT}removals = notes redaction\nunapplied.0 = 3 8\n");
+        assert_eq!(read(&erasing).unwrap().text(), erasing);
         let (released, _) = TEXT.split_once("resume").unwrap();
         assert_eq!(read(released).unwrap().text(), released);
     }

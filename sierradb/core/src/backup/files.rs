@@ -235,7 +235,7 @@ impl<'a> LogFiles<'a> {
             && !compacted.has_intact_copies().await?
         {
             verified.header_fault =
-                Some(self.fault(number, 0, "one copy of the block table is corrupt"));
+                Some(self.fault(number, 0, "one copy of the head or block table is corrupt"));
         }
         let mut reader = LogReader { log: self, open: Some((number, file)) };
         let cause = loop {

@@ -16,7 +16,6 @@ use crate::directory::manifest::Manifest;
 use crate::directory::offline::{finish_overwrite, open_expanded, open_segment};
 use crate::directory::state_file::{Found, Slots};
 use crate::index::lookup::damage_notes;
-use crate::index::removed::RemovalState;
 use crate::index::removed::file::REMOVALS_NAME;
 use crate::recovery::diagnosis::{self, Diagnosis};
 use crate::recovery::open::RecoverySettings;
@@ -293,17 +292,7 @@ async fn cut(io: &Io, root: &Path, case: &Case) -> Result<(), RepairError> {
         file.sync_data().await?;
     }
     // This comes last, because a bucket that is still corrupt needs the file to hide its removed events.
-    if has_lost_removals(io, case).await? {
-        io.remove_if_present(&dir.join(REMOVALS_NAME)).await?;
-    }
+    io.remove_if_present(&dir.join(REMOVALS_NAME)).await?;
     io.disk().sync_dir(dir).await?;
     Ok(())
-}
-
-/// Whether the file `removals` reflects notes that the cut removes. Otherwise it stays: without it, startup would apply all
-/// tombstones again and delete the copy in `damaged/`.
-async fn has_lost_removals(io: &Io, case: &Case) -> Result<bool, RepairError> {
-    // The hidden partition comes last.
-    let end = case.diagnosis.next_sequences.last().map_or(0, |(_, next)| *next);
-    Ok(RemovalState::load(io, &case.dir).await?.is_some_and(|saved| saved.next_sequence > end))
 }

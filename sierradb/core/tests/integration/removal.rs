@@ -1,6 +1,8 @@
 //! Erasure, trimming and compaction in the store of a single node.
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test fails by panicking")]
 
+mod mirrors;
+mod offline;
 mod world;
 
 use sierradb::removal::Removal;

@@ -24,7 +24,7 @@ use crate::segment::frame::{FRAME_HEADER_LEN, unverified_frame_len};
 
 pub(crate) const MAGIC: [u8; 8] = *b"SIERRCMP";
 
-const TABLE_MAGIC: [u8; 8] = *b"SIERRBLK";
+pub(crate) const TABLE_MAGIC: [u8; 8] = *b"SIERRBLK";
 
 const VERSION: u32 = 1;
 

@@ -57,8 +57,11 @@ impl<'a> Meter<'a> {
             Report::Indexing { bytes, total_bytes: total } => {
                 return self.update(&Reading { stage: "indexing", bytes, done: bytes, total });
             }
-            Report::Erasing { bytes, total_bytes: total } => { return self.update(&Reading { stage: "applying erasures", bytes, done: bytes, total }); }
-Report::Resumed { events } => {
+            Report::Erasing { bytes, total_bytes: total } => {
+                let stage = "applying erasures";
+                return self.update(&Reading { stage, bytes, done: bytes, total });
+            }
+            Report::Resumed { events } => {
                 format!("resuming an interrupted run, which has copied {} events", HumanCount(events))
             }
             Report::Repaired(fault) => format!(

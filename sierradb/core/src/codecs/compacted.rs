@@ -1,0 +1,107 @@
+//! The entry point for fuzzers to the head, the table and the blocks of a compacted segment.
+
+use super::FrameRow;
+use super::removal::{content_of, sealed};
+use crate::segment::compacted::format::{
+    Block, Head, MAGIC, TABLE_MAGIC, checksum, encode_block, encode_table,
+};
+use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentHeader};
+
+/// Reads the bytes as a head, a table, a compressed block and the frames of a block, each with a valid checksum. Returns
+/// which of these are accepted.
+///
+/// # Panics
+/// If an accepted part is out of bounds, changes in a round trip, or is also accepted at another offset.
+pub fn check_compacted(bytes: &[u8]) -> [bool; 4] {
+    let compressed = zstd::bulk::compress(bytes, 1).expect("there is enough memory");
+    let parts = [
+        check_head(bytes),
+        check_table(bytes),
+        check_block(bytes, sample_frames().len()),
+        check_block(&compressed, bytes.len()),
+    ];
+    parts.map(|part| part.is_some())
+}
+
+fn check_head(content: &[u8]) -> Option<()> {
+    let head = Head::decode(&sealed(MAGIC, content))?;
+    assert_eq!(Head::decode(&head.encode()), Some(head));
+    let [first, second] = head.tables();
+    assert!(first.end <= second.start);
+    Some(())
+}
+
+fn check_table(content: &[u8]) -> Option<()> {
+    let stored_lens = content
+        .as_chunks()
+        .0
+        .iter()
+        .skip(1)
+        .step_by(2)
+        .map(|it| u64::from(u32::from_le_bytes(*it)));
+    let (head, table) = (head_before(stored_lens.sum()), sealed(TABLE_MAGIC, content));
+    let blocks = head.decode_table(&table)?;
+    assert_eq!(encode_table(&blocks), table);
+    assert!(blocks.iter().all(|it| !it.original.is_empty() && it.original.end <= head.segment.segment_size_bytes));
+    Some(())
+}
+
+fn check_block(data: &[u8], original_len: usize) -> Option<()> {
+    let stored = [&checksum(FIRST_FRAME_OFFSET, data).to_le_bytes(), data].concat();
+    let block = Block::after(None, original_len.max(1) as u64, stored.len() as u64);
+    let frames = block.decode(&stored)?;
+    assert_eq!(frames.len(), original_len);
+    assert_eq!(block.decode(&encoded(frames.clone())), Some(frames));
+    assert_eq!(
+        Block::after(Some(&block), original_len as u64, stored.len() as u64).decode(&stored),
+        None
+    );
+    Some(())
+}
+
+/// The head of a file whose blocks take `stored_len` bytes.
+fn head_before(stored_len: u64) -> Head {
+    Head {
+        block_count: 2,
+        table_offset: FIRST_FRAME_OFFSET + stored_len,
+        filler_bytes: 80,
+        segment: SegmentHeader::first(1, 1 << 20, 32),
+    }
+}
+
+fn encoded(mut frames: Vec<u8>) -> Vec<u8> {
+    let block = zstd::bulk::Compressor::new(1)
+        .and_then(|mut zstd| encode_block(&mut zstd, &mut frames, FIRST_FRAME_OFFSET));
+    block.expect("there is enough memory")
+}
+
+fn sample_frames() -> Vec<u8> {
+    let mut row = FrameRow::new(1 << 20);
+    row.push(&[b'X'; 80]);
+    row.push(b"kept");
+    row.into_bytes().into()
+}
+
+/// Valid inputs for [`check_compacted`], with their names.
+pub fn sample_compacted() -> Vec<(&'static str, Vec<u8>)> {
+    let first = Block::after(None, 4000, 300);
+    let blocks = [first.clone(), Block::after(Some(&first), 800, 200)];
+    vec![
+        ("head", content_of(&head_before(500).encode())),
+        ("table", content_of(&encode_table(&blocks))),
+        ("block", encoded(sample_frames()).split_off(size_of::<u32>())),
+        ("frames", sample_frames()),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_sample_reaches_its_parser() {
+        for (part, (name, bytes)) in sample_compacted().iter().enumerate() {
+            assert!(check_compacted(bytes)[part], "{name}");
+        }
+    }
+}

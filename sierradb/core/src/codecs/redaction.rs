@@ -1,0 +1,131 @@
+//! The entry point for fuzzers to the redaction of frames.
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use crate::base::extension::{self, Extension, Salt};
+use crate::index::removed::frames::has_redacted;
+use crate::segment::event_codec::{
+    EventFlags, EventKeys, NewEventRef, check_events, event_keys, put_transaction,
+};
+use crate::segment::file::{ActiveSegment, SegmentHeader};
+use crate::segment::frame::{self, Frame, LogEntry};
+use crate::segment::redact::{FILLER, FIX_LEN, redact};
+
+/// Reads the bytes as an event count, a bit set of erased events, one of trimmed events, and the body of a transaction.
+/// Redacts both sets in both orders, and returns whether the frame has changed.
+///
+/// # Panics
+/// If a checksum breaks, the order matters, content stays, or anything else changes.
+pub fn check_redaction(bytes: &[u8]) -> bool {
+    let Some((&[count, erased, trimmed], body)) = bytes.split_first_chunk() else { return false };
+    let frame = frame_of(count.max(1).into(), Bytes::copy_from_slice(body));
+    if check_events(&frame.header, &frame.body).is_err() {
+        assert!(redact(&frame, |_| EventFlags::REDACTED).is_err());
+        return false;
+    }
+    let together = redacted(&frame, erased, trimmed);
+    // Only a redaction sets this flag, so an input that has it need not have the form of a redacted event.
+    if has_redacted(&frame) {
+        return together != frame;
+    }
+    assert_eq!(redacted(&redacted(&frame, erased, 0), 0, trimmed), together);
+    assert_eq!(redacted(&redacted(&frame, 0, trimmed), erased, 0), together);
+    assert_eq!(redacted(&together, erased, trimmed), together);
+    let events = |frame| event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten());
+    for (old, new) in events(&frame).zip(events(&together)) {
+        let EventKeys { flags, extensions, metadata, payload, salt, .. } = new;
+        if has(erased | trimmed, old.position.into()) {
+            assert_eq!(new, EventKeys { flags, extensions, metadata, payload, salt, ..old });
+            assert!(
+                metadata.iter().chain(payload).filter(|byte| **byte != FILLER).count() <= FIX_LEN
+            );
+            assert_eq!(extension::tags(extensions).count(), 0);
+        } else {
+            assert_eq!(new, EventKeys { salt, ..old });
+        }
+    }
+    together != frame
+}
+
+fn has(set: u8, sequence: u64) -> bool {
+    set >> (sequence % 8) & 1 == 1
+}
+
+/// Redacts a frame, and checks that its patches make the same valid frame of the stored bytes.
+fn redacted(frame: &Frame, erased: u8, trimmed: u8) -> Frame {
+    let flags_of = |sequence| match (has(erased, sequence), has(trimmed, sequence)) {
+        (_, true) => EventFlags::COMPACTED,
+        (true, false) => EventFlags::REDACTED,
+        (false, false) => EventFlags::NONE,
+    };
+    let Some(redacted) = redact(frame, flags_of).expect("the events were checked") else {
+        return frame.clone();
+    };
+    let (new, mut stored) = (redacted.frame.clone(), Vec::new());
+    frame.put_stored(&mut stored);
+    redacted.into_patch().apply(&mut stored, frame.offset);
+    assert_eq!(frame::decode(stored.into(), frame.offset).as_ref(), Ok(&new));
+    assert_eq!(check_events(&new.header, &new.body), Ok(()));
+    new
+}
+
+fn frame_of(event_count: u16, body: Bytes) -> Frame {
+    let place = ActiveSegment::new(SegmentHeader::first(1, 1 << 20, 2)).place(1);
+    let header = frame::append(
+        &LogEntry::transaction(1, event_count, 0, 0, body.clone()),
+        place,
+        &mut Vec::new(),
+    );
+    Frame { header, offset: place.offset, body }
+}
+
+/// A transaction of partition 1 with an event that has extensions, a very short one, and one that needs a mask.
+pub(super) fn sample_frame(salt: Option<Salt>) -> Frame {
+    let extensions = [Extension::Tag("vip".to_owned()), Extension::TransactionId(Uuid::max())];
+    let extensions =
+        extensions.iter().try_fold(Bytes::new(), |all, it| extension::insert(&all, it));
+    let short = NewEventRef {
+        event_id: Uuid::max(),
+        stream_version: 0,
+        timestamp_ns: 1,
+        flags: EventFlags::NONE,
+        stream_id: b"customer-1",
+        name: b"Moved",
+        extensions: b"",
+        metadata: b"",
+        payload: b"{}",
+    };
+    let full = NewEventRef {
+        extensions: &extensions.expect("the extensions are valid"),
+        metadata: b"from the shop",
+        payload: b"12 Main Street",
+        ..short
+    };
+    let mut body = Vec::new();
+    put_transaction(
+        &mut body,
+        Uuid::max(),
+        1,
+        salt,
+        [full, short, NewEventRef { payload: &[0; 720], ..short }],
+    );
+    frame_of(3, body.into())
+}
+
+/// Valid inputs for [`check_redaction`], with their names.
+pub fn sample_redactions() -> Vec<(&'static str, Vec<u8>)> {
+    let input = |salt| [&[3, 0b110, 0b011], &*sample_frame(salt).body].concat();
+    vec![("salted", input(Some(*b"salt"))), ("unsalted", input(None))]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_samples_are_masked_and_get_redacted() {
+        assert_ne!(sample_frame(None).header.mask, 0);
+        assert!(sample_redactions().iter().all(|(_, bytes)| check_redaction(bytes)));
+    }
+}

@@ -1,0 +1,137 @@
+//! Entry points for fuzzers to removal notes, and to the small files that erasures and trims add.
+
+use bytes::Bytes;
+use sierradb_protocol::PartitionId;
+
+use super::redaction::sample_frame;
+use crate::backup::ranges::{self, Ranges};
+use crate::base::removal::{Removal, Targets};
+use crate::base::{envelope, varint};
+use crate::directory::journal::{self, Journal};
+use crate::index::removed::{EventSet, RemovalState, file};
+
+const NOTE_NAMES: [&str; 4] = ["erased", "trimmed", "restored", "elapsed"];
+
+/// Reads the bytes as the payload of each kind of note, and as the content of each file with a valid checksum. Returns
+/// how many parsers accept them.
+///
+/// # Panics
+/// If an accepted value changes in a round trip, or cannot be used.
+pub fn check_removal_formats(bytes: &[u8]) -> usize {
+    let notes = NOTE_NAMES.map(|name| check_note(name, bytes));
+    notes
+        .into_iter()
+        .chain([check_journal(bytes), check_state(bytes), check_ranges(bytes)])
+        .flatten()
+        .count()
+}
+
+fn check_note(name: &str, payload: &[u8]) -> Option<()> {
+    let note = Removal::decode(name.as_bytes(), payload)?;
+    let (encoded_name, encoded) = note.encode();
+    assert_eq!(Removal::decode(encoded_name.as_bytes(), &encoded).as_ref(), Some(&note));
+    let state = with_notes(with_notes(RemovalState::default(), &sample_notes()), &[note]);
+    assert_eq!(RemovalState::decode(&state.encode()).map(|it| it.status()), Some(state.status()));
+    Some(())
+}
+
+fn check_journal(content: &[u8]) -> Option<()> {
+    let journal = Journal::decode(&sealed(journal::MAGIC, content))?;
+    assert_eq!(Journal::decode(&journal.encode()).as_ref(), Some(&journal));
+    for frame in &journal.frames {
+        // A reader gets the same bytes however it splits its reads.
+        let (mut whole, mut parts) = ([0; 512], [0; 512]);
+        frame.apply(&mut whole, frame.place.start);
+        parts
+            .chunks_mut(37)
+            .zip((frame.place.start..).step_by(37))
+            .for_each(|(part, offset)| frame.apply(part, offset));
+        assert_eq!(whole, parts);
+    }
+    Some(())
+}
+
+fn check_state(content: &[u8]) -> Option<()> {
+    let state = RemovalState::decode(&sealed(file::MAGIC, content))?;
+    assert_eq!(RemovalState::decode(&state.encode()).map(|it| it.status()), Some(state.status()));
+    for removed in with_notes(state, &sample_notes()).partitions.values() {
+        let visible = removed.skip_forward(0..1000);
+        assert!(visible == 1000 || !removed.trimmed.contains(visible));
+        assert!(removed.count_final(0..1000) <= 1000);
+    }
+    Some(())
+}
+
+fn check_ranges(content: &[u8]) -> Option<()> {
+    let (ranges, end) = Ranges::decode(&sealed(ranges::MAGIC, content))?;
+    assert!(ranges.count(&sample_events()) <= sample_events().len());
+    assert_eq!(Ranges::decode(&ranges.encode(end)), Some((ranges, end)));
+    Some(())
+}
+
+fn with_notes(mut state: RemovalState, notes: &[Removal]) -> RemovalState {
+    notes.iter().for_each(|note| state.apply(Some(note), state.next_sequence, Default::default()));
+    state
+}
+
+fn targets(sequences: impl IntoIterator<Item = u64>) -> Targets {
+    Targets { partition: PartitionId::new(1), sequences: sequences.into_iter().collect() }
+}
+
+fn sample_events() -> EventSet {
+    let mut events = EventSet::default();
+    events.add(&targets([0, 2]));
+    events
+}
+
+fn sample_notes() -> [Removal; 5] {
+    [
+        Removal::Erase(targets([0, 2, 1 << 33])),
+        Removal::Trim(targets(0..40)),
+        Removal::Elapsed { elapsed_ms: 500, grace_ms: 1000 },
+        Removal::Restore(targets(30..40)),
+        Removal::Trim(targets([30, 70_000])),
+    ]
+}
+
+/// Valid inputs for [`check_removal_formats`], with their names.
+pub fn sample_removal_formats() -> Vec<(&'static str, Vec<u8>)> {
+    let frames =
+        sample_events().redact(&sample_frame(None)).map(|it| it.into_patch()).into_iter().collect();
+    let mut ranges = Vec::new();
+    [9, 77, 0, 100, 20, 1, 0, 3].into_iter().for_each(|number| varint::put(&mut ranges, number));
+    let files = [
+        ("journal", content_of(&Journal { segment: 1, frames }.encode())),
+        ("removals", content_of(&with_notes(RemovalState::default(), &sample_notes()).encode())),
+        ("ranges", ranges),
+    ];
+    let notes =
+        sample_notes().map(|note| note.encode()).map(|(name, payload)| (name, payload.to_vec()));
+    notes.into_iter().take(NOTE_NAMES.len()).chain(files).collect()
+}
+
+pub(super) fn sealed(magic: [u8; 8], content: &[u8]) -> Bytes {
+    envelope::wrap(magic, |out| out.extend_from_slice(content))
+}
+
+pub(super) fn content_of(file: &[u8]) -> Vec<u8> {
+    file.first_chunk().and_then(|magic| envelope::open(*magic, file)).unwrap_or_default().to_vec()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_sample_reaches_its_parser() {
+        for (name, bytes) in sample_removal_formats() {
+            let accepted = match name {
+                "journal" => check_journal(&bytes),
+                "removals" => check_state(&bytes),
+                "ranges" => check_ranges(&bytes),
+                note => check_note(note, &bytes),
+            };
+            assert!(accepted.is_some(), "{name}");
+        }
+    }
+}

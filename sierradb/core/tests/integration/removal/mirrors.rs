@@ -1,0 +1,271 @@
+//! Erasure and compaction in backups and restores.
+
+use std::path::Path;
+use std::time::Duration;
+
+use sierradb::Feature;
+use sierradb::backup::{Pace, Report, RestoreOptions, Restored, back_up_with, check, restore_with};
+use sierradb::removal::Removal;
+use sierradb_io::sim::{CrashKind, CrashPoint, search_size};
+
+use super::world::{DIR, World, stream};
+use super::{simulated, trim_most};
+
+const MIRROR: &str = "/mirror";
+const CATALOG: &str = "/mirror/backup";
+const FIRST: &str = "/mirror/buckets/00000/0000000001.seg";
+
+#[derive(Clone, Copy)]
+struct Snapshot {
+    time_ms: u64,
+    events: usize,
+    /// The segments that the run has read for erasures.
+    searched: usize,
+}
+
+async fn back_up(world: &World) -> Snapshot {
+    let (mut origin, mut searched) = (world.db.clone(), 0);
+    let on_report = &mut |it| searched += usize::from(matches!(it, Report::Erasing { .. }));
+    let done =
+        back_up_with(&world.io, &mut origin, Path::new(MIRROR), Pace::default(), on_report).await;
+    world.io.sleep(Duration::from_millis(2)).await;
+    Snapshot { time_ms: done.unwrap().moment.time_ms, events: world.events.len(), searched }
+}
+
+/// Backs up three segments, and then erases a stream in the database.
+async fn erase_after_backup(world: &mut World) -> Snapshot {
+    world.fill(60).await;
+    let before = back_up(world).await;
+    world.remove(Removal::Erase, |it| it.stream_id == stream(1).as_bytes()).await;
+    assert!(world.is_redacted().await);
+    before
+}
+
+async fn interrupt_backup(world: &mut World, point: CrashPoint, kind: CrashKind) {
+    world.host.crash_at(point, kind);
+    assert!(world.host.until_crash(back_up(world)).await.is_none());
+    world.restart().await;
+}
+
+async fn check_mirror(world: &World) {
+    check(&world.io, Path::new(MIRROR), &mut |_| {}).await.unwrap();
+}
+
+/// Replaces the database with a snapshot, deletes all other files, and compares it with the model.
+async fn restore(world: &mut World, snapshot: Snapshot, accept_holes: bool) -> Restored {
+    world.db.close().await;
+    world.io.disk().rename(Path::new(DIR), Path::new("/old")).await.unwrap();
+    let mut options = RestoreOptions::default();
+    (options.until_ms, options.accept_holes) = (Some(snapshot.time_ms), accept_holes);
+    let restored = restore_with(&world.io, Path::new(MIRROR), Path::new(DIR), options, &mut |_| {})
+        .await
+        .unwrap();
+    world.host.power_loss();
+    for (path, _) in world.host.files().into_iter().filter(|(path, _)| !path.starts_with(DIR)) {
+        world.host.remove_file(path);
+    }
+    world.events.truncate(snapshot.events);
+    world.restart().await;
+    world.check_all().await;
+    world.close_and_verify().await;
+    restored
+}
+
+fn catalog(world: &World) -> String {
+    String::from_utf8(world.host.current_image(CATALOG).unwrap()).unwrap()
+}
+
+fn is_compacted(world: &World) -> bool {
+    world.host.current_image(FIRST).unwrap().starts_with(b"SIERRCMP")
+}
+
+#[test]
+fn an_erasure_reaches_every_snapshot_with_the_next_run() {
+    for seed in 0..2 {
+        simulated(seed, async |mut world| {
+            world.db.set_salting(seed == 0);
+            let before = erase_after_backup(&mut world).await;
+            assert!(catalog(&world).starts_with("format = 1\n"));
+            // An interrupted repair leaves such a file.
+            world
+                .host
+                .put_file(FIRST.replace(".seg", ".tmp"), &world.host.current_image(FIRST).unwrap());
+            let after = back_up(&world).await;
+            assert!(catalog(&world).starts_with("format = 2\n"));
+            world.check_all().await;
+            check_mirror(&world).await;
+            assert_eq!(restore(&mut world, before, false).await.erasures_until_ms, after.time_ms);
+            assert!(world.db.features().contains(Feature::Redaction));
+        });
+    }
+}
+
+#[test]
+fn later_erasures_skip_the_segments_without_targets() {
+    simulated(1, async |mut world| {
+        world.fill(150).await;
+        back_up(&world).await;
+        let mut searched = Vec::new();
+        for sequence in 0..3 {
+            if sequence == 2 {
+                assert!(world.host.flip_bit(FIRST.replace("1.seg", "2.seq"), 10, 0));
+            }
+            world.remove(Removal::Erase, |it| it.partition_sequence == sequence).await;
+            searched.push(back_up(&world).await.searched);
+            world.check_all().await;
+        }
+        // The last segment is read for tombstones and for targets, and the first one has the target.
+        assert!(matches!(searched[..], [7..=12, 3, 4]), "{searched:?}");
+        world.fill(1).await;
+        assert_eq!(back_up(&world).await.searched, 0);
+    });
+}
+
+#[test]
+fn a_restore_or_the_next_run_finishes_an_interrupted_erasure() {
+    for seed in 0..search_size(8, 64) as u64 {
+        simulated(seed, async |mut world| {
+            let before = erase_after_backup(&mut world).await;
+            let point = CrashPoint::Mark("redaction.patched", world.prng.between(1, 80));
+            let kind = if seed % 2 == 0 { CrashKind::Kill } else { CrashKind::Power };
+            interrupt_backup(&mut world, point, kind).await;
+            check_mirror(&world).await;
+            if seed % 4 < 2 {
+                back_up(&world).await;
+                world.check_all().await;
+            }
+            restore(&mut world, before, false).await;
+        });
+    }
+}
+
+#[test]
+fn checks_beside_an_erasing_run_find_no_corruption() {
+    for seed in 0..4 {
+        simulated(seed, async |mut world| {
+            erase_after_backup(&mut world).await;
+            let checks = async {
+                for _ in 0..12 {
+                    check_mirror(&world).await;
+                }
+            };
+            futures_util::future::join(back_up(&world), checks).await;
+            world.check_all().await;
+        });
+    }
+}
+
+#[test]
+fn tombstones_that_an_earlier_release_has_copied_are_applied() {
+    for has_next_run in [false, true] {
+        simulated(2, async |mut world| {
+            let before = erase_after_backup(&mut world).await;
+            interrupt_backup(
+                &mut world,
+                CrashPoint::Mark("backup.segment_redacted", 1),
+                CrashKind::Kill,
+            )
+            .await;
+            let text = catalog(&world).replace("format = 2", "format = 1");
+            let (old, _) = text.split_once("lengths.0").unwrap();
+            world.host.put_file(
+                CATALOG,
+                format!("{old}crc32c = {:08x}\n", crc32c::crc32c(old.as_bytes())).as_bytes(),
+            );
+            if has_next_run {
+                back_up(&world).await;
+                assert!(catalog(&world).starts_with("format = 2\n"));
+                world.check_all().await;
+            }
+            restore(&mut world, before, false).await;
+        });
+    }
+}
+
+#[test]
+fn a_corrupt_segment_with_erased_content_is_fetched_again() {
+    simulated(3, async |mut world| {
+        erase_after_backup(&mut world).await;
+        world.host.flip_bit(FIRST, 4100, 0);
+        back_up(&world).await;
+        assert_eq!(world.host.mark_hits("backup.segment_repaired"), 1);
+        world.check_all().await;
+        check_mirror(&world).await;
+    });
+}
+
+#[test]
+fn a_restore_past_corruption_applies_unapplied_tombstones() {
+    simulated(4, async |mut world| {
+        let before = erase_after_backup(&mut world).await;
+        interrupt_backup(
+            &mut world,
+            CrashPoint::Mark("backup.segment_redacted", 1),
+            CrashKind::Kill,
+        )
+        .await;
+        world.host.flip_bit(FIRST, 4120, 0);
+        assert_eq!(restore(&mut world, before, true).await.holes.len(), 1);
+    });
+}
+
+#[test]
+fn a_snapshot_from_before_a_final_trim_has_the_trimmed_events() {
+    simulated(5, async |mut world| {
+        world.fill(40).await;
+        let before = back_up(&world).await;
+        trim_most(&mut world).await;
+        world.idle().await;
+        back_up(&world).await;
+        world.events.iter_mut().for_each(|it| it.is_trimmed = false);
+        restore(&mut world, before, false).await;
+    });
+}
+
+#[test]
+fn filler_is_compacted_in_the_mirror_and_in_the_restore() {
+    simulated(6, async |mut world| {
+        world.fill(60).await;
+        trim_most(&mut world).await;
+        world.idle().await;
+        back_up(&world).await;
+        assert!(is_compacted(&world));
+        let len = world.host.current_image(FIRST).unwrap().len() as u64;
+        // These are in the head, in a block and in the copy of the head.
+        for offset in [20, 5000, len - 1] {
+            world.host.flip_bit(FIRST, offset, 0);
+            back_up(&world).await;
+        }
+        assert_eq!(world.host.mark_hits("backup.segment_repaired"), 3);
+        let before = back_up(&world).await;
+        world.remove(Removal::Erase, |it| it.partition_sequence % 2 == 0).await;
+        back_up(&world).await;
+        assert!(is_compacted(&world));
+        check_mirror(&world).await;
+        world.check_all().await;
+        assert!(restore(&mut world, before, false).await.has_trims);
+        assert!(world.db.removal_stats().compacted_segments >= 4);
+        // Startup expands only the two newest full segments, which it leaves to the background seal.
+        assert_eq!(world.host.mark_hits("compaction.expanded"), 2);
+    });
+}
+
+#[test]
+fn a_run_continues_a_segment_that_an_interrupted_one_has_compacted() {
+    simulated(7, async |mut world| {
+        world.fill(2).await;
+        back_up(&world).await;
+        trim_most(&mut world).await;
+        world.idle().await;
+        interrupt_backup(
+            &mut world,
+            CrashPoint::Mark("backup.segment_compacted", 1),
+            CrashKind::Power,
+        )
+        .await;
+        assert!(is_compacted(&world) && catalog(&world).starts_with("format = 2\n"));
+        check_mirror(&world).await;
+        let newest = back_up(&world).await;
+        restore(&mut world, newest, false).await;
+    });
+}

@@ -1,0 +1,282 @@
+//! Verification, dumps, exports and repairs of directories with removed events.
+
+use std::ops::Range;
+use std::path::Path;
+
+use bytes::Bytes;
+use sierradb::export::{Export, ExportDepth, ExportOptions, Filler};
+use sierradb::removal::{Removal, Targets};
+use sierradb::repair::{
+    accept_hole, accept_tail_loss, find_hole_loss, find_manifest, find_tail_loss, rebuild_manifest,
+};
+use sierradb::{
+    DumpItem, ExpectedVersion, Feature, Problem, ReadRange, Soundness, VerifyOptions, dump_segment,
+    verify,
+};
+use sierradb_io::sim::{CrashKind, CrashPoint};
+
+use super::world::{DIR, PARTITION, World, file, stream};
+use super::{simulated, single, trim_most};
+
+fn segment(number: u64) -> String {
+    file(&format!("{number:010}.seg"))
+}
+
+async fn repairable(world: &World) -> Vec<Problem> {
+    let report =
+        verify(&world.io, Path::new(DIR), VerifyOptions::default(), &mut |_| {}).await.unwrap();
+    assert_eq!(report.soundness, Soundness::Repairable, "{:?}", report.findings);
+    report.findings.into_iter().map(|it| it.problem).collect()
+}
+
+async fn dump(world: &World, number: u64) -> Vec<DumpItem> {
+    let mut items = Vec::new();
+    dump_segment(&world.io, Path::new(&segment(number)), &mut |it| items.push(it)).await.unwrap();
+    items
+}
+
+/// The positions of the frames of a partition in the first segment.
+async fn frames(world: &World, partition: u16) -> Vec<Range<u64>> {
+    let place = |item| match item {
+        DumpItem::Frame { offset, len, partition_id, .. } if partition_id == partition => {
+            Some(offset..offset + len)
+        }
+        _ => None,
+    };
+    dump(world, 1).await.into_iter().filter_map(place).collect()
+}
+
+/// Destroys the last frame of a partition in the only segment, and the checkpoint that knows of it.
+async fn lose_last_frame(world: &World, partition: u16) {
+    world.db.close().await;
+    let last = frames(world, partition).await.pop().unwrap();
+    world.host.overwrite(segment(1), last.start, &vec![0xee; last.count()]);
+    world.host.remove_file(file("0000000001.ckp"));
+}
+
+async fn fill_holes(world: &World) {
+    let loss = find_hole_loss(&world.io, Path::new(DIR), 0).await.unwrap();
+    accept_hole(&world.io, Path::new(DIR), &loss).await.unwrap();
+}
+
+async fn reopen(world: &mut World) {
+    world.host.power_loss();
+    world.restart().await;
+}
+
+/// Erases a stream, and kills the database while it overwrites a frame.
+async fn interrupt_erasure(world: &mut World) {
+    world.remove(Removal::Erase, |it| it.stream_id == stream(1).as_bytes()).await;
+    world.host.crash_at(CrashPoint::Mark("redaction.patched", 1), CrashKind::Kill);
+    world.host.crashed().await;
+    world.io = world.host.boot();
+}
+
+/// Replaces the files of the closed database with their export, and returns all its bytes as text.
+async fn export(world: &World, filler: Option<Filler>) -> String {
+    let options = ExportOptions { depth: ExportDepth::Full, filler };
+    let (mut export, _) = Export::open(&world.io, Path::new(DIR), options).await.unwrap();
+    let mut files = Vec::new();
+    while let Some(part) = export.next().await.unwrap() {
+        let mut bytes = Vec::new();
+        while let Some(piece) = export.read().await.unwrap() {
+            bytes.extend(piece);
+        }
+        files.push((part.file, bytes));
+    }
+    for (path, _) in world.host.files() {
+        world.host.remove_file(path);
+    }
+    files.iter().for_each(|(name, bytes)| world.host.put_file(format!("{DIR}/{name}"), bytes));
+    files.iter().map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect()
+}
+
+#[test]
+fn an_interrupted_erasure_is_repairable_and_its_content_is_not_exported() {
+    simulated(1, async |mut world| {
+        world.fill(60).await;
+        world.idle().await;
+        interrupt_erasure(&mut world).await;
+        assert_eq!(repairable(&world).await, [Problem::UnfinishedRedaction]);
+        assert!(dump(&world, 1).await.contains(&DumpItem::Redacted { is_trimmed: false }));
+        let has_erased = |world: &World| {
+            world
+                .words_on_disk()
+                .into_iter()
+                .any(|it| world.events[usize::try_from(it).unwrap()].is_erased)
+        };
+        assert!(has_erased(&world));
+        export(&world, None).await;
+        assert!(!has_erased(&world));
+        reopen(&mut world).await;
+        world.check_all().await;
+        world.close_and_verify().await;
+    });
+}
+
+#[test]
+fn a_redacted_export_keeps_the_trims_but_not_their_reasons() {
+    simulated(2, async |mut world| {
+        trim_most(&mut world).await;
+        let nothing = Removal::Trim(Targets { partition: PARTITION, sequences: Vec::new() });
+        let note = world.db.removal_note(
+            0,
+            &nothing,
+            Bytes::from("<secret reason>"),
+            ExpectedVersion::Any,
+        );
+        world.db.append_events(note).await.unwrap();
+        let status = world.db.removal_status(0).await.unwrap();
+        world.close_and_verify().await;
+        assert!(!export(&world, Some(Filler::new(1))).await.contains("<secret"));
+        assert!(world.host.remove_file(file("removals")));
+        reopen(&mut world).await;
+        assert_eq!(world.db.removal_status(0).await.unwrap(), status);
+        world.close_and_verify().await;
+    });
+}
+
+#[test]
+fn corruption_of_derived_data_is_repairable() {
+    simulated(3, async |mut world| {
+        trim_most(&mut world).await;
+        world.close_and_verify().await;
+        let stored_len = world.host.current_image(segment(1)).unwrap().len() as u64;
+        world.host.flip_bit(segment(1), stored_len - 1, 0);
+        world.host.flip_bit(file("removals"), 9, 0);
+        assert_eq!(
+            repairable(&world).await,
+            [Problem::RemovalFile { file: "removals" }, Problem::BlockTable]
+        );
+        let items = dump(&world, 1).await;
+        assert_eq!(items[1], DumpItem::Compacted { stored_len });
+        assert!(items.contains(&DumpItem::Redacted { is_trimmed: true }));
+    });
+}
+
+#[test]
+fn a_repair_finishes_an_erasure_and_keeps_the_headers_of_redacted_frames() {
+    simulated(4, async |mut world| {
+        world.fill(60).await;
+        world.idle().await;
+        interrupt_erasure(&mut world).await;
+        let before = dump(&world, 1).await;
+        assert!(before.iter().any(|it| matches!(it, DumpItem::Frame { mask: 1.., .. })));
+        // The journal must stay usable, so the bit is in a frame that it does not change.
+        let mut frames = before.chunk_by(|_, next| !matches!(next, DumpItem::Frame { .. })).skip(1);
+        let untouched =
+            frames.find(|it| !it.contains(&DumpItem::Redacted { is_trimmed: false })).unwrap();
+        let DumpItem::Frame { offset, .. } = untouched[0] else { panic!("{untouched:?}") };
+        world.host.flip_bit(segment(1), offset + 24, 0);
+        fill_holes(&world).await;
+        assert_eq!(dump(&world, 1).await, before);
+        reopen(&mut world).await;
+        assert!(!world.is_redacted().await, "the old segments are still there");
+        for (path, _) in
+            world.host.files().iter().filter(|(path, _)| path.starts_with(file("damaged")))
+        {
+            world.host.remove_file(path);
+        }
+        world.check_all().await;
+        world.close_and_verify().await;
+    });
+}
+
+#[test]
+fn a_corrupt_block_becomes_placeholders_or_the_end_of_the_log() {
+    for is_cut in [false, true] {
+        simulated(5, async |mut world| {
+            world.fill(30).await;
+            trim_most(&mut world).await;
+            world.close_and_verify().await;
+            assert!(matches!(dump(&world, 2).await[1], DumpItem::Compacted { .. }));
+            world.host.flip_bit(segment(2), 4200, 0);
+            let mut next = world.events.len() as u64;
+            if is_cut {
+                world.host.remove_file(file("0000000002.idx"));
+                let loss = find_tail_loss(&world.io, Path::new(DIR), 0).await.unwrap();
+                accept_tail_loss(&world.io, Path::new(DIR), &loss).await.unwrap();
+                next = dump(&world, 1)
+                    .await
+                    .iter()
+                    .filter(|it| matches!(it, DumpItem::Event { .. }))
+                    .count() as u64;
+            } else {
+                fill_holes(&world).await;
+            }
+            assert_eq!(world.host.current_image(file("removals")), None);
+            reopen(&mut world).await;
+            assert_next_event_is_visible(&world, next).await;
+            world.close_and_verify().await;
+        });
+    }
+}
+
+async fn assert_next_event_is_visible(world: &World, sequence: u64) {
+    let appended = world.db.append_events(single(9999, b"new event")).await.unwrap();
+    assert_eq!(appended.first_partition_sequence, sequence);
+    let events =
+        world.db.read_partition(PARTITION, ReadRange::from(0, usize::MAX)).await.unwrap().events;
+    assert_eq!(events.last().unwrap().payload, "new event");
+}
+
+#[test]
+fn a_lost_sequence_that_a_note_lists_is_not_given_out_again() {
+    for kind in [Removal::Erase, Removal::Trim] {
+        simulated(6, async |mut world| {
+            world.fill(5).await;
+            world.remove(kind, |_| true).await;
+            lose_last_frame(&world, 0).await;
+            fill_holes(&world).await;
+            reopen(&mut world).await;
+            assert_next_event_is_visible(&world, world.events.len() as u64).await;
+        });
+    }
+}
+
+#[test]
+fn a_lost_undo_does_not_let_its_trim_become_final() {
+    for has_saved_state in [false, true] {
+        simulated(7, async |mut world| {
+            world.fill(5).await;
+            world.remove(Removal::Trim, |_| true).await;
+            world.remove(Removal::Restore, |_| true).await;
+            world.fill(2).await;
+            world.idle().await;
+            if has_saved_state {
+                lose_last_frame(&world, 1).await;
+            } else {
+                world.db.close().await;
+                let body = frames(&world, 1).await.pop().unwrap().start + 64;
+                world.host.overwrite(segment(1), body, &[0xee; 64]);
+                world.host.remove_file(file("0000000001.ckp"));
+                world.host.remove_file(file("removals"));
+            }
+            fill_holes(&world).await;
+            reopen(&mut world).await;
+            world.check_reads().await;
+        });
+    }
+}
+
+#[test]
+fn a_rebuilt_manifest_has_the_flags_whose_notes_are_lost() {
+    simulated(8, async |mut world| {
+        world.fill(5).await;
+        world.remove(Removal::Trim, |it| it.stream_version == 0).await;
+        world.remove(Removal::Erase, |it| it.stream_version == 1).await;
+        world.close_and_verify().await;
+        for feature_note in frames(&world, 1).await.iter().step_by(2) {
+            world.host.overwrite(segment(1), feature_note.start + 64, &[0xee; 64]);
+        }
+        world.host.remove_file(format!("{DIR}/manifest"));
+        let plan = find_manifest(&world.io, Path::new(DIR)).await.unwrap();
+        rebuild_manifest(&world.io, Path::new(DIR), &plan).await.unwrap();
+        fill_holes(&world).await;
+        reopen(&mut world).await;
+        assert!(
+            [Feature::Redaction, Feature::Trim].iter().all(|it| world.db.features().contains(*it))
+        );
+        world.check_reads().await;
+    });
+}
