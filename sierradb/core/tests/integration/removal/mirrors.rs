@@ -123,7 +123,7 @@ fn later_erasures_skip_the_segments_without_targets() {
 
 #[test]
 fn a_restore_or_the_next_run_finishes_an_interrupted_erasure() {
-    for seed in 0..search_size(8, 64) as u64 {
+    for seed in 0..search_size(8, 64) {
         simulated(seed, async |mut world| {
             let before = erase_after_backup(&mut world).await;
             let point = CrashPoint::Mark("redaction.patched", world.prng.between(1, 80));
