@@ -3,8 +3,8 @@
 use std::fs;
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::{Bytes, BytesMut};
 #[cfg(target_os = "linux")]
@@ -54,6 +54,8 @@ struct Inner {
     is_direct: bool,
     /// The file system knows no reads that refuse to wait.
     always_waits: AtomicBool,
+    /// Shared by the syncs in progress, each until its failure is recorded.
+    syncs: RwLock<()>,
     poison: Arc<PoisonSet>,
 }
 
@@ -70,10 +72,9 @@ impl OsFile {
     pub(super) fn new(opened: Opened, poison: Arc<PoisonSet>, helpers: Arc<Helpers>) -> Self {
         let Opened { file, path, id, can_write, is_direct } = opened;
         let always_waits = AtomicBool::new(!cfg!(target_os = "linux"));
-        Self {
-            inner: Arc::new(Inner { file, path, id, can_write, is_direct, always_waits, poison }),
-            helpers,
-        }
+        let syncs = RwLock::default();
+        let inner = Inner { file, path, id, can_write, is_direct, always_waits, syncs, poison };
+        Self { inner: Arc::new(inner), helpers }
     }
 }
 
@@ -274,11 +275,21 @@ impl Inner {
 
     /// One attempt. Whatever goes wrong, an interruption too, leaves open what the device holds.
     fn sync(&self) -> Result<(), DiskError> {
+        self.sync_by(sync_file)
+    }
+
+    /// Linux reports a lost write to only one of the syncs on a descriptor. A sync therefore succeeds only if the syncs that
+    /// overlap it succeed too.
+    fn sync_by(&self, sync: impl FnOnce(&fs::File) -> Result<(), Errno>) -> Result<(), DiskError> {
         self.refuse_unless_writable(DiskOp::Sync)?;
-        sync_file(&self.file).map_err(|errno| {
+        let in_progress = self.syncs.read().unwrap_or_else(PoisonError::into_inner);
+        sync(&self.file).map_err(|errno| {
             self.poison.insert(self.id);
             self.error(DiskOp::Sync, None, &errno.into())
-        })
+        })?;
+        drop(in_progress);
+        drop(self.syncs.write().unwrap_or_else(PoisonError::into_inner));
+        self.refuse_unless_writable(DiskOp::Sync)
     }
 
     fn refuse_unless_writable(&self, op: DiskOp) -> Result<(), DiskError> {

@@ -292,6 +292,26 @@ fn a_write_whose_sync_fails_is_not_told_that_it_is_durable() {
     }
 }
 
+#[test]
+fn a_sync_fails_if_an_overlapping_sync_gets_the_error() {
+    let file = tempfile::tempfile().unwrap();
+    let opened = Opened { file, path: "f".into(), id: (1, 1), can_write: true, is_direct: false };
+    let file = OsFile::new(opened, Arc::default(), Arc::new(Helpers::new(1)));
+    let both_begun = std::sync::Barrier::new(2);
+    let sync = |millis, outcome| {
+        let call = |_: &fs::File| {
+            both_begun.wait();
+            std::thread::sleep(std::time::Duration::from_millis(millis));
+            outcome
+        };
+        wait(async { file.inner.sync_by(call) }).map_err(|error| error.kind)
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| assert_eq!(sync(50, Err(Errno::IO)), Err(DiskErrorKind::Io)));
+        assert_eq!(sync(0, Ok(())), Err(DiskErrorKind::Poisoned));
+    });
+}
+
 /// Fills the sync threads and their queue with work that waits for the lock.
 fn jam(helpers: &Helpers, lock: &Arc<std::sync::Mutex<()>>) -> Vec<impl Sized + use<>> {
     let mut waiting = Vec::new(); // without them the jobs would be skipped
