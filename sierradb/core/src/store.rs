@@ -178,10 +178,11 @@ impl Store {
         helpers.push(dedicated("space", locked(&lock, space.run(stop.clone()))));
         helpers.push(dedicated("index", locked(&lock, indexes.clone().run(stop.clone()))));
         helpers.push(dedicated("scrub", locked(&lock, scrub.clone().run(stop.clone()))));
-        let redaction = keep_redacting(io.clone(), feed.clone(), buckets.clone(), stop.clone());
+        let rewritten = (buckets.clone(), options.min_free_bytes);
+        let redaction = keep_redacting(io.clone(), feed.clone(), rewritten.clone(), stop.clone());
         helpers.push(dedicated("redact", locked(&lock, redaction)));
-        let compacted = (buckets.clone(), options.min_free_bytes);
-        let compaction = keep_compacting(io.clone(), feed.clone(), compacted, stop.clone());
+
+        let compaction = keep_compacting(io.clone(), feed.clone(), rewritten, stop.clone());
         helpers.push(dedicated("compact", locked(&lock, compaction)));
         let threads = options.write_threads.unwrap_or(buckets.len());
         let writers = start_writers(&io, writers, threads, &lock);

@@ -518,7 +518,10 @@ pub(crate) const REDACTION_BYTES_PER_SECOND: u64 = 64 << 20;
 /// No round of redaction needs a longer journal. A longer file counts as corrupt.
 pub(crate) const MAX_JOURNAL_BYTES: usize = 512 * REDACTION_BATCH_EVENTS;
 
-/// How often failed redactions are retried, and segments are checked for compaction.
+/// The pause after a failed redaction doubles up to this.
+pub(crate) const REDACTION_RETRY_MAX: Duration = Duration::from_secs(4);
+
+/// How often buckets are checked for redactions and compactions that are due.
 pub(crate) const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The bitmaps of a bucket are saved less often the larger they are, to write no more than this on average.

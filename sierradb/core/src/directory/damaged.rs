@@ -13,8 +13,10 @@ use crate::segment::around::Around;
 /// Name of the directory inside a bucket's directory.
 pub(crate) const DAMAGED_NAME: &str = "damaged";
 
+const COPY_SUFFIX: &str = ".copy.bin";
+
 /// Copies what `file` holds in `range`, whose last byte that is not zero is about its end, to
-/// `damaged/<segment>-<offset>.bin`, without what the disk cannot read. Best effort: without room for it the copy is left
+/// `damaged/<segment>-<offset>.copy.bin`, without what the disk cannot read. Best effort: without room for it the copy is left
 /// out and that is logged.
 ///
 /// # Errors
@@ -36,7 +38,8 @@ pub(crate) async fn keep_copy(
     if used == 0 {
         return Ok(());
     }
-    if let Err(error) = store(io, dir, &format!("{segment:010}-{offset}.bin"), bytes).await {
+    if let Err(error) = store(io, dir, &format!("{segment:010}-{offset}{COPY_SUFFIX}"), bytes).await
+    {
         io.mark(site!("recovery.copy_left_out"));
         tracing::warn!(segment, offset, %error, "failed to save a diagnostic copy of discarded log bytes in damaged/; continuing without it. Check the disk");
     }
@@ -62,10 +65,10 @@ async fn store(io: &Io, dir: &Path, name: &str, bytes: BytesMut) -> Result<(), D
     io.disk().sync_dir(&kept).await
 }
 
-/// Whether a file in `damaged/` is only a diagnostic copy. The other files are from `sierradb repair`, and can hold the
+/// Whether a file in `damaged/` is only a diagnostic copy. The other files may be from `sierradb repair`, and can hold the
 /// only copy of acknowledged events.
 pub(crate) fn is_copy(name: &str) -> bool {
-    name.split('.').nth(1) == Some("bin")
+    name.ends_with(COPY_SUFFIX)
 }
 
 /// Durably deletes those copies, because they may hold erased content.

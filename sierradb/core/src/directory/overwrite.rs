@@ -46,8 +46,12 @@ pub(crate) async fn overwrite(
         remove_draft(io, dir, journal.segment).await?;
         return outcome;
     }
-    if !mutant!(io, overwrite_before_journal) {
-        io.replace_file(dir, JOURNAL_NAME, journal.encode()).await?;
+    if !mutant!(io, overwrite_before_journal)
+        && let Err(error) = io.replace_file(dir, JOURNAL_NAME, journal.encode()).await
+    {
+        // Startup must not apply it, because the tags of these frames may be indexed again by then.
+        io.remove_if_present(&dir.join(JOURNAL_NAME)).await?;
+        return Err(error.into());
     }
     io.mark(site!("redaction.journal_written"));
     let frames: Arc<[FramePatch]> = journal.frames.into();

@@ -140,7 +140,7 @@ fn of_copies(path: &str, copies: &[Entry], jobs: &mut VecDeque<Job>) {
 fn offset_of_copy(name: &str) -> Option<u64> {
     let (stem, ending) = name.split_once('.')?;
     match (stem.split_once('-'), ending.split('.').next()) {
-        (Some((_, offset)), Some("bin" | "cut")) => offset.parse().ok(),
+        (Some((_, offset)), Some("bin" | "copy")) => offset.parse().ok(),
         (None, Some("seg")) => Some(0),
         _ => None,
     }

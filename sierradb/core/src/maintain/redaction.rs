@@ -18,8 +18,8 @@ use sierradb_io::{Io, Mono, Shutdown, mutant, site};
 use crate::base::feed::Feed;
 use crate::base::hash::stream_hash;
 use crate::base::limits::{
-    REDACTION_BATCH_EVENTS, REDACTION_BYTES_PER_SECOND, REMOVAL_CHECK_INTERVAL,
-    REMOVALS_SAVE_BYTES_PER_SECOND,
+    REDACTION_BATCH_EVENTS, REDACTION_BYTES_PER_SECOND, REDACTION_RETRY_MAX,
+    REMOVAL_CHECK_INTERVAL, REMOVALS_SAVE_BYTES_PER_SECOND,
 };
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::running::Bucket;
@@ -31,7 +31,7 @@ use crate::index::lookup::DataFile;
 use crate::index::removed::EventSet;
 use crate::index::removed::file::REMOVALS_NAME;
 use crate::read::locate::frame_of;
-use crate::segment::compacted::remove_draft;
+use crate::segment::compacted::{CompactError, remove_draft};
 use crate::segment::event_codec::{EventFlags, event_keys};
 use crate::segment::frame::Frame;
 use crate::segment::reader::read_frame;
@@ -43,7 +43,7 @@ type Failure = Box<dyn Error + Send + Sync>;
 pub(crate) async fn keep_redacting(
     io: Io,
     feed: Arc<Feed>,
-    buckets: Arc<OpenBuckets>,
+    (buckets, min_free_bytes): (Arc<OpenBuckets>, u64),
     stop: Shutdown,
 ) {
     if stop.run_until_cancelled(feed.removals_enabled()).await.is_none() {
@@ -59,7 +59,7 @@ pub(crate) async fn keep_redacting(
                 *schedule =
                     Schedule { bucket: Arc::downgrade(&open.bucket), ..Schedule::default() };
             }
-            has_worked |= !is_closing && schedule.redact(&open).await;
+            has_worked |= !is_closing && schedule.redact(&open, min_free_bytes).await;
             schedule.save(&open, is_closing).await;
         }
         if is_closing {
@@ -75,8 +75,10 @@ pub(crate) async fn keep_redacting(
 #[derive(Default)]
 struct Schedule {
     bucket: Weak<Bucket>,
-    /// The time of the next attempt, if the last one has failed.
-    retry_at: Option<Mono>,
+    /// If the last round has failed: the time of the next one, and the pause before it.
+    retry: Option<(Mono, Duration)>,
+    /// The unredacted events that the next batch leaves out, because full batches have failed for them.
+    skipped: usize,
     /// The numbers of notes and of rounds that the file `removals` reflects.
     saved: (u64, u64),
     next_save: Option<Mono>,
@@ -84,28 +86,32 @@ struct Schedule {
 
 impl Schedule {
     /// Runs a round if one is due, and returns whether it has succeeded.
-    async fn redact(&mut self, open: &OpenBucket) -> bool {
-        let bucket = &open.bucket;
-        if Some(bucket.io.clock().now()) < self.retry_at {
+    async fn redact(&mut self, open: &OpenBucket, min_free_bytes: u64) -> bool {
+        let (bucket, clock) = (&open.bucket, open.bucket.io.clock());
+        if self.retry.is_some_and(|(at, _)| clock.now() < at) {
             return false;
         }
-        let mut round = Round {
-            open,
-            batch: EventSet::default(),
-            done: EventSet::default(),
-            failure: None,
-            bytes: 0,
+        let (batch, done) = Default::default();
+        let mut round = Round { open, min_free_bytes, batch, done, failure: None, bytes: 0 };
+        let outcome = round.run(self.skipped).await;
+        let failed = usize::try_from(round.batch.len() - round.done.len()).unwrap_or(0);
+        self.skipped = if round.batch.len() == REDACTION_BATCH_EVENTS as u64 {
+            self.skipped + failed
+        } else {
+            0
         };
-        if let Err(error) = round.run().await {
+        if let Err(error) = outcome {
             bucket.io.mark(site!("redaction.failed"));
-            let is_first =
-                self.retry_at.replace(bucket.io.clock().now() + REMOVAL_CHECK_INTERVAL).is_none();
+            let pause = self
+                .retry
+                .map_or(REMOVAL_CHECK_INTERVAL, |(_, last)| REDACTION_RETRY_MAX.min(2 * last));
+            let is_first = self.retry.replace((clock.now() + pause, pause)).is_none();
             if is_first && !open.stop.is_cancelled() {
                 tracing::warn!(bucket = bucket.id, %error, "failed to remove erased content from the disk; retrying, and this node stays pending until then. Check the disk. If a single node reports corruption, run `sierradb repair`");
             }
             return false;
         }
-        self.retry_at = None;
+        self.retry = None;
         !round.done.is_empty()
     }
 
@@ -132,6 +138,7 @@ impl Schedule {
 /// The redaction of one batch of events.
 struct Round<'a> {
     open: &'a OpenBucket,
+    min_free_bytes: u64,
     batch: EventSet,
     done: EventSet,
     /// The first reason why an event of the batch is not done.
@@ -144,20 +151,17 @@ struct Round<'a> {
 type Frames = (Arc<DataFile>, BTreeSet<u64>);
 
 impl Round<'_> {
-    async fn run(&mut self) -> Result<(), Failure> {
+    async fn run(&mut self, skipped: usize) -> Result<(), Failure> {
         let OpenBucket { bucket, dir, stop, .. } = self.open;
         let loaded = stop.run_until_cancelled(bucket.load_removals()).await;
         self.failure = loaded.and_then(Result::err).map(Into::into);
-        let (notes, count) = self.take_batch();
+        let (notes, count) = self.take_batch(skipped);
         let segments = stop.run_until_cancelled(self.locate()).await.unwrap_or_default();
         for frames in segments.into_values() {
+            // The pause for the previous segment comes here, so that it does not delay the end of a small erasure.
+            self.pause().await;
             if let Err(error) = self.redact_segment(frames).await {
                 self.failure.get_or_insert(error);
-            }
-            let pause = Duration::from_millis(self.bytes * 1000 / REDACTION_BYTES_PER_SECOND);
-            if !pause.is_zero() {
-                self.bytes = 0;
-                stop.run_until_cancelled(bucket.io.sleep(pause)).await;
             }
         }
         if !self.done.is_empty() {
@@ -169,11 +173,20 @@ impl Round<'_> {
                 .record_redacted(&self.done, if self.done.len() == count { notes } else { 0 });
             bucket.io.mark(site!("redaction.done"));
         }
+        self.pause().await;
         self.failure.take().map_or(Ok(()), Err)
     }
 
+    async fn pause(&mut self) {
+        let pause = Duration::from_millis(self.bytes * 1000 / REDACTION_BYTES_PER_SECOND);
+        if !pause.is_zero() {
+            self.bytes = 0;
+            self.open.stop.run_until_cancelled(self.open.bucket.io.sleep(pause)).await;
+        }
+    }
+
     /// Chooses the batch. Returns the number of notes so far, and of all events that they leave unredacted.
-    fn take_batch(&mut self) -> (u64, u64) {
+    fn take_batch(&mut self, skipped: usize) -> (u64, u64) {
         let bucket = &self.open.bucket;
         let state = bucket.removals.state();
         // After a restart, a replica can know of tombstones before it learns again that they are committed.
@@ -182,7 +195,7 @@ impl Round<'_> {
             .hidden
             .is_some_and(|hidden| bucket.feed.watermark(hidden) >= state.next_sequence)
         {
-            let events = state.unredacted.iter().take(REDACTION_BATCH_EVENTS);
+            let events = state.unredacted.iter().skip(skipped).take(REDACTION_BATCH_EVENTS);
             events.for_each(|(partition, sequence)| self.batch.insert(partition, sequence));
         }
         (state.notes, state.unredacted.len())
@@ -246,6 +259,17 @@ impl Round<'_> {
             self.list_targets(&frame, &mut events, &mut cached)?;
         }
         if !journal.frames.is_empty() {
+            if let Some(len) = file.view.compacted().map(|it| it.stored_len()) {
+                // The whole file is written again. Like a compaction, that may use half of the reserve.
+                if io.disk().space(dir).await?.free_bytes < self.min_free_bytes / 2 + len {
+                    return Err(format!(
+                        "not enough free disk space to rewrite segment {}",
+                        file.number
+                    )
+                    .into());
+                }
+                self.bytes += len;
+            }
             let _pause = if had_tags { segment_set.purge_tags(file.number).await? } else { None };
             self.write(&file, journal).await?;
         }
@@ -284,6 +308,9 @@ impl Round<'_> {
         if let Err(OverwriteError::Segment(error)) = &outcome {
             bucket.poison(&error.to_string());
             space.stop();
+        }
+        if let Err(OverwriteError::Compacted(CompactError::Block { offset, source })) = &outcome {
+            bucket.segment_set.note_damage(file.number, *offset, &source.to_string());
         }
         Ok(outcome?)
     }

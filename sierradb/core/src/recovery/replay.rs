@@ -141,18 +141,14 @@ impl<'a> Replay<'a> {
             }
             let header = match self.header(candidate, expected, later).await? {
                 Some(header) => header,
+                None if self.tail.is_some() => return self.make_writable(candidate).await,
                 None => break,
             };
             self.unproven = None; // all before a segment is synced before it begins
             let end = match self.sealed(candidate, header, later).await? {
                 Some(end) => Some(end),
                 None => {
-                    // The log may continue in this segment.
-                    if let Some(view) =
-                        candidate.view.as_ref().filter(|_| self.mode == Mode::Repair)
-                    {
-                        expand(self.io, (&self.dir, candidate.number), view).await?;
-                    }
+                    self.make_writable(candidate).await?;
                     self.unsealed(candidate, header, later).await?
                 }
             };
@@ -457,6 +453,14 @@ impl<'a> Replay<'a> {
             self.renew(candidate, &tail_scan).await?;
         }
         Ok((verdict, tail_scan.nonzero_end))
+    }
+
+    /// Expands a segment if it is compacted, because the log may continue in it.
+    async fn make_writable(&self, segment: &FoundSegment) -> Result<(), OpenError> {
+        if let Some(view) = segment.view.as_ref().filter(|_| self.mode == Mode::Repair) {
+            expand(self.io, (&self.dir, segment.number), view).await?;
+        }
+        Ok(())
     }
 
     pub(super) fn data_file(&self, number: u64, file: &Arc<dyn File>) -> Arc<DataFile> {

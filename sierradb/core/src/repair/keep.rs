@@ -48,7 +48,7 @@ pub(super) async fn copy(
     (segment, file): (u64, &Arc<dyn File>),
     (from, to): (u64, u64),
 ) -> Result<(), DiskError> {
-    let place = free_place(io, dir, &format!("{segment:010}-{from}.cut.bin")).await?;
+    let place = free_place(io, dir, &format!("{segment:010}-{from}.bin")).await?;
     let copy = io.disk().open(&place, OpenOptions::CREATE_NEW).await?;
     let mut at = from;
     while at < to {

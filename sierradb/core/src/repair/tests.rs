@@ -133,7 +133,7 @@ fn a_damaged_last_frame_is_given_up_by_name() {
     assert_eq!((loss.frames[0].first_sequence, loss.frames[0].is_readable), (49, false));
     let partition = loss.partitions[0];
     assert_eq!((partition.first_sequence, partition.last_sequence, partition.events), (49, 49, 1));
-    let copy = file(dir.path(), "damaged").join(format!("0000000003-{}.cut.bin", loss.offset));
+    let copy = file(dir.path(), "damaged").join(format!("0000000003-{}.bin", loss.offset));
     let offset = usize::try_from(loss.offset).unwrap();
     let mut damaged = bytes[offset..=used].to_vec();
     damaged[used - 100 - offset] ^= 1;

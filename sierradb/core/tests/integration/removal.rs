@@ -207,15 +207,19 @@ fn a_corrupt_frame_or_a_segment_that_was_set_aside_keeps_the_node_pending() {
         world.append(single(0, b"<secret 0> and more")).await;
         world.fill(40).await;
         world.host.make_dir(file("damaged"));
-        world.host.put_file(file("damaged/0000000001-4096.bin"), b"<secret 1>");
+        world.host.put_file(file("damaged/0000000001-4096.copy.bin"), b"<secret 1>");
         assert!(world.host.flip_bit(file("0000000001.seg"), 4096 + 70, 1));
         world.remove(Removal::Erase, |_| true).await;
         assert!(!world.is_redacted().await);
         assert_eq!(world.words_on_disk(), [0], "the other events are redacted");
         assert!(world.host.flip_bit(file("0000000001.seg"), 4096 + 70, 1));
         assert!(world.is_redacted().await);
-        world.host.put_file(file("damaged/0000000001.seg"), b"<secret 1>");
-        assert!(!world.is_redacted().await);
+        for name in ["damaged/0000000001.seg", "damaged/0000000001-4096.bin"] {
+            world.host.put_file(file(name), b"<secret 1>");
+            world.remove(Removal::Erase, |_| true).await;
+            assert!(!world.is_redacted().await);
+            assert!(world.host.remove_file(file(name)), "only the operator deletes {name}");
+        }
     });
 }
 
@@ -248,5 +252,21 @@ fn reads_fail_if_a_note_is_corrupt_and_its_effect_was_not_saved() {
         assert!(world.host.remove_file(file("removals")));
         world.restart().await;
         assert!(matches!(world.db.load_stream(&stream(0)).await, Err(ReadError::Damaged { .. })));
+    });
+}
+
+#[test]
+fn an_erasure_in_a_compacted_segment_waits_for_space_instead_of_filling_the_disk() {
+    simulated(1, async |mut world| {
+        trim_most(&mut world).await;
+        world.idle().await;
+        world.remove(Removal::Erase, |it| it.stream_version == 0).await;
+        world.host.inject(Fault::Fill { free_bytes: 8192 });
+        world.host.crash_at(CrashPoint::Mark("redaction.in_compacted", 1), CrashKind::Kill);
+        assert_eq!(world.host.until_crash(world.is_redacted()).await, Some(false));
+        world.host.inject(Fault::Free);
+        assert_eq!(world.host.until_crash(world.is_redacted()).await, None);
+        world.restart().await;
+        world.check_all().await;
     });
 }

@@ -34,6 +34,8 @@ pub(crate) enum CompactError {
     Frames(#[from] ScanError),
     #[error(transparent)]
     Events(#[from] EventError),
+    #[error("failed to read the block with the frame at offset {offset}: {source}")]
+    Block { offset: u64, source: DiskError },
     #[error("failed to compress a block: {0}")]
     Zstd(#[from] std::io::Error),
     #[error("the compacted file does not read back as it was written")]
@@ -261,7 +263,11 @@ pub(crate) async fn rewrite<'a>(
         (Replacement::create(io, dir, number).await?, Compressor::new(ZSTD_LEVEL)?);
     let mut checksums = Vec::with_capacity(old.blocks.len());
     for block in &old.blocks {
-        let mut stored = Vec::from(old.stored(block).await?);
+        let mut stored = Vec::from(
+            old.stored(block)
+                .await
+                .map_err(|source| CompactError::Block { offset: block.original.start, source })?,
+        );
         if let patches @ [_, ..] = overlapping(patches, block.original.clone()) {
             let mut frames = block.decode(&stored).ok_or(CompactError::Unverified)?;
             patches.iter().for_each(|patch| patch.apply(&mut frames, block.original.start));
