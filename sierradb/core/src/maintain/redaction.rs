@@ -15,8 +15,9 @@ use std::time::Duration;
 
 use sierradb_io::{Io, Mono, Shutdown, mutant, site};
 
+use crate::base::extension;
 use crate::base::feed::Feed;
-use crate::base::hash::stream_hash;
+use crate::base::hash::{Term, stream_hash, term_hash};
 use crate::base::limits::{
     REDACTION_BATCH_EVENTS, REDACTION_BYTES_PER_SECOND, REDACTION_RETRY_MAX,
     REMOVAL_CHECK_INTERVAL, REMOVALS_SAVE_BYTES_PER_SECOND,
@@ -30,6 +31,7 @@ use crate::directory::overwrite::{OverwriteError, overwrite};
 use crate::index::lookup::DataFile;
 use crate::index::removed::EventSet;
 use crate::index::removed::file::REMOVALS_NAME;
+use crate::index::secondary::purge::RemovedTags;
 use crate::read::locate::frame_of;
 use crate::segment::compacted::{CompactError, remove_draft};
 use crate::segment::event_codec::{EventFlags, event_keys};
@@ -147,6 +149,15 @@ struct Round<'a> {
     bytes: u64,
 }
 
+/// The events of the batch in one segment.
+#[derive(Default)]
+struct Targets {
+    events: EventSet,
+    tags: RemovedTags,
+    /// Their keys in the stream cache.
+    cached: Vec<(u64, u64)>,
+}
+
 /// The frames of one segment that hold events of the batch.
 type Frames = (Arc<DataFile>, BTreeSet<u64>);
 
@@ -233,7 +244,7 @@ impl Round<'_> {
             remove_draft(io, dir, file.number).await?;
         }
         let mut journal = Journal { segment: file.number, frames: Vec::new() };
-        let (mut events, mut had_tags, mut cached) = (EventSet::default(), false, Vec::new());
+        let mut targets = Targets::default();
         for offset in offsets {
             let Some(frame) = stop.run_until_cancelled(read_frame(file.raw.as_ref(), offset)).await
             else {
@@ -252,11 +263,10 @@ impl Round<'_> {
                 if is_target(sequence) { EventFlags::REDACTED } else { EventFlags::NONE }
             };
             if let Some(redacted) = redact_with(&frame, flags_of, mutant!(io, salt_kept))? {
-                had_tags |= redacted.had_tags;
                 self.bytes += frame.header.frame_len();
                 journal.frames.push(redacted.into_patch());
             }
-            self.list_targets(&frame, &mut events, &mut cached)?;
+            self.list_targets(&frame, &mut targets)?;
         }
         if !journal.frames.is_empty() {
             if let Some(len) = file.view.compacted().map(|it| it.stored_len()) {
@@ -270,29 +280,35 @@ impl Round<'_> {
                 }
                 self.bytes += len;
             }
-            let _pause = if had_tags { segment_set.purge_tags(file.number).await? } else { None };
+            let purge = if targets.tags.is_empty() {
+                None
+            } else {
+                segment_set.purge_tags(file.number).await?
+            };
             self.write(&file, journal).await?;
+            if let Some(mut purge) = purge {
+                purge.removed = Some(targets.tags);
+            }
         }
         segment_set.drop_cached_frames(&file);
-        segment_set.streams.remove(cached);
-        self.done.unite(events);
+        segment_set.streams.remove(targets.cached);
+        self.done.unite(targets.events);
         Ok(())
     }
 
-    /// Adds the events of the batch that `frame` has to `events`, and their keys in the stream cache to `cached`.
-    fn list_targets(
-        &self,
-        frame: &Frame,
-        events: &mut EventSet,
-        cached: &mut Vec<(u64, u64)>,
-    ) -> Result<(), Failure> {
+    /// Adds the events of the batch that `frame` has to `targets`.
+    fn list_targets(&self, frame: &Frame, targets: &mut Targets) -> Result<(), Failure> {
         let (segment_set, partition) = (&self.open.bucket.segment_set, frame.header.partition);
         for (event, sequence) in event_keys(frame)?.1.flatten().zip(frame.header.first_sequence..) {
             if self.batch.contains(partition, sequence) {
                 let hash = stream_hash(segment_set.hash_seed(), partition, event.stream_id);
                 let name = StreamName { partition, stream_id: event.stream_id, hash };
-                cached.push(segment_set.streams.key(name, event.stream_version));
-                events.insert(partition, sequence);
+                targets.cached.push(segment_set.streams.key(name, event.stream_version));
+                targets.events.insert(partition, sequence);
+                let hash_of = |tag| term_hash(segment_set.hash_seed(), Term::Tag, partition, tag);
+                targets
+                    .tags
+                    .extend(extension::tags(event.extensions).map(|tag| (hash_of(tag), sequence)));
             }
         }
         Ok(())

@@ -124,6 +124,12 @@ impl Builder<'_> {
         };
         let footer = segment.index.footer();
         self.merger.check_space(u64::from(footer.pages) * PAGE_LEN as u64, 0).await?;
+        if let Some(outdated) = self.files.take_outdated(span.first)
+            && let Some(index) = outdated.update().await
+        {
+            bucket.io.mark(site!("secondary.updated"));
+            return Ok(self.files.store(segment, &index).await?);
+        }
         let pause = Duration::from_micros(footer.used_len * 1_000_000 / MERGE_BYTES_PER_SECOND);
         let due = bucket.io.clock().now() + pause;
         // Only the scan may be cancelled: a file operation would go on after the bucket is closed.

@@ -15,6 +15,7 @@ use super::builds::Builds;
 use super::directory::Identity;
 use super::file::{SecondaryFile, file_name};
 use super::memory::MemoryIndex;
+use super::purge::Outdated;
 use super::write::pages_of;
 use crate::base::limits::{MAX_RUN_SEGMENTS, OPEN_SECONDARY_FILES, RUN_INPUTS};
 use crate::cache::block_cache::BlockCache;
@@ -45,6 +46,8 @@ struct State {
     open: BTreeMap<Span, (Arc<SecondaryFile>, u64)>,
     uses: u64,
     missing: BTreeSet<Span>,
+    /// By segment.
+    outdated: BTreeMap<u64, Outdated>,
     /// The files that were listed or written, whether or not they are usable.
     stored: BTreeSet<Span>,
     /// Whether the directory was listed.
@@ -126,9 +129,12 @@ impl SecondaryFiles {
                 return None;
             }
         }
-        let named = (span, Identity::of(sealed.segments_of(span)?));
-        let open = SecondaryFile::open(self.io.disk(), &self.dir, named, Arc::clone(&self.cache));
-        let file = Arc::new(Box::pin(open).await.inspect_err(|it| self.failed(span, it)).ok()?);
+        let file = Arc::new(
+            Box::pin(self.open(sealed, span))
+                .await?
+                .inspect_err(|it| self.failed(span, it))
+                .ok()?,
+        );
         let mut state = self.state();
         let oldest = state.open.iter().min_by_key(|(_, (_, used))| *used).map(|(span, _)| *span);
         let is_full = state.open.len() as u64 >= self.max_open;
@@ -138,6 +144,28 @@ impl SecondaryFiles {
         drop(state);
         drop((closed, replaced)); // outside the lock, because closing a file searches the block cache
         Some(file)
+    }
+
+    /// Opens the file that is on disk now. Returns `None` if a segment of `span` is not sealed.
+    pub(super) async fn open(
+        &self,
+        sealed: &Sealed,
+        span: Span,
+    ) -> Option<Result<SecondaryFile, IndexError>> {
+        let named = (span, Identity::of(sealed.segments_of(span)?));
+        Some(SecondaryFile::open(self.io.disk(), &self.dir, named, Arc::clone(&self.cache)).await)
+    }
+
+    /// Keeps an old index for the rebuild of its segment's file, unless too many files are open for that.
+    pub(super) fn keep_outdated(&self, segment: u64, outdated: Outdated) {
+        let mut state = self.state();
+        if (state.outdated.len() as u64) < self.max_open {
+            state.outdated.insert(segment, outdated);
+        }
+    }
+
+    pub(crate) fn take_outdated(&self, segment: u64) -> Option<Outdated> {
+        self.state().outdated.remove(&segment)
     }
 
     /// Records that the file for `span` cannot be used, and has it rebuilt.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::memory::MemoryIndex;
+use super::purge::RemovedTags;
 use super::terms::Terms;
 use crate::base::limits::SECONDARY_SAVE_GROWTH;
 
@@ -40,6 +41,16 @@ impl LiveSecondary {
         } else if let Some(index) = &mut self.index {
             Arc::make_mut(index).push(partition, first_sequence, terms);
         }
+    }
+
+    /// Removes tags from the index, whose saved copy is deleted. Returns `false` if it does not have all commits.
+    pub(super) fn try_remove(&mut self, tags: RemovedTags) -> bool {
+        let Some(index) = self.index.as_mut().filter(|_| self.deferred.is_none()) else {
+            return false;
+        };
+        Arc::make_mut(index).remove(tags);
+        self.saved_len = 0;
+        true
     }
 
     /// Sets commits aside until [`Self::resume`], so that the index can be built or read without the lock.

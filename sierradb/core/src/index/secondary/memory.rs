@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::postings::{self, PostingKey};
+use super::purge::RemovedTags;
 use super::rows::{CHUNK_LEN, CHUNK_ROWS, Chunk, Codes, RowQuery, chunk_of, set_row};
 use super::terms::Terms;
 use crate::index::file::page::Section;
@@ -62,6 +63,30 @@ impl MemoryIndex {
         self.postings.entry(PostingKey::new(hash, sequence)).or_insert(count);
     }
 
+    /// Removes tags. The postings end up as if those events had never had them.
+    pub(super) fn remove(&mut self, mut tags: RemovedTags) {
+        tags.sort_unstable();
+        for &(hash, sequence) in &tags {
+            let Some(Range { start, mut end }) = self.take_posting(hash, sequence) else {
+                continue;
+            };
+            while let Some(next) = self.take_posting(hash, end) {
+                end = next.end;
+            }
+            (start..end)
+                .filter(|it| tags.binary_search(&(hash, *it)).is_err())
+                .for_each(|it| self.post(hash, it));
+        }
+    }
+
+    /// Removes the posting that has `sequence`, and returns its sequences.
+    fn take_posting(&mut self, hash: u64, sequence: u64) -> Option<Range<u64>> {
+        let (&key, &count) = self.postings.range(PostingKey::new(hash, sequence)..).next()?;
+        let sequences = key.sequences(hash, count).filter(|it| it.contains(&sequence))?;
+        self.postings.remove(&key);
+        Some(sequences)
+    }
+
     /// The sequences of a partition that it covers.
     pub(crate) fn sequences(&self, partition: u16) -> Range<u64> {
         self.partitions.get(&partition).map_or(0..0, |rows| rows.sequences.clone())
@@ -89,5 +114,29 @@ impl MemoryIndex {
     pub(super) fn memory_bytes(&self) -> usize {
         let chunks: usize = self.partitions.values().map(|rows| rows.chunks.capacity()).sum();
         chunks * CHUNK_LEN + self.postings.len() * POSTING_MEMORY_BYTES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removing_tags_gives_the_postings_of_a_rebuild() {
+        let all = || {
+            (0..900)
+                .flat_map(|sequence| [(1 << 20, sequence), (2 << 20, sequence)])
+                .filter(|it| it.1 != 700)
+        };
+        for sequences in [vec![0], vec![254, 255], vec![899, 3, 700], (0..900).collect()] {
+            let removed: RemovedTags = sequences.into_iter().map(|it| (1 << 20, it)).collect();
+            let (mut edited, mut rebuilt) = (MemoryIndex::default(), MemoryIndex::default());
+            all().for_each(|(hash, sequence)| edited.post(hash, sequence));
+            all()
+                .filter(|it| !removed.contains(it))
+                .for_each(|(hash, sequence)| rebuilt.post(hash, sequence));
+            edited.remove(removed);
+            assert_eq!(edited.postings, rebuilt.postings);
+        }
     }
 }

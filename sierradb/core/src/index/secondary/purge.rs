@@ -1,35 +1,99 @@
 //! Deletes the secondary indexes of a segment before tags are removed from it, because they hold hashes of those tags.
+//!
+//! Searches and conditions read a whole segment while it has no index. An erasure therefore lists the tags that it has
+//! removed, and the new index is made from the old one instead of by a scan.
 
 use std::path::Path;
 
 use sierradb_io::{DiskError, Io, site};
 
 use super::builds::{Claim, covers};
-use super::file::span_of;
+use super::file::{SecondaryFile, span_of};
+use super::files::SecondaryFiles;
 use super::live::LiveSecondary;
+use super::memory::MemoryIndex;
 use super::unsealed;
 use crate::index::file::index_file::Draft;
 use crate::index::file::run::Span;
 use crate::index::lookup::SegmentSet;
 
+/// The hash of each removed tag, with the sequence of its event.
+pub(crate) type RemovedTags = Vec<(u64, u64)>;
+
+/// A deleted index file that is still open, and the tags that its segment has lost since.
+#[derive(Debug)]
+pub(crate) struct Outdated {
+    file: SecondaryFile,
+    removed: RemovedTags,
+}
+
+impl Outdated {
+    /// Returns the current index of the segment, unless the file cannot be read.
+    pub(crate) async fn update(self) -> Option<MemoryIndex> {
+        let mut index = unsealed::read_all(self.file).await?;
+        index.remove(self.removed);
+        Some(index)
+    }
+}
+
+/// No index of the segment is built until this is dropped.
+pub(crate) struct Purge<'a> {
+    segment_set: &'a SegmentSet,
+    files: &'a SecondaryFiles,
+    segment: u64,
+    outdated: Option<Outdated>,
+    /// All tags that were removed, if they are known.
+    pub(crate) removed: Option<RemovedTags>,
+    _pause: Claim<'a>,
+}
+
 impl SegmentSet {
-    /// Durably deletes the indexes that cover a segment. They are built again once the returned pause is dropped.
+    /// Durably deletes the index files that cover a segment.
     ///
     /// # Errors
     /// The disk fails.
-    pub(crate) async fn purge_tags(&self, segment: u64) -> Result<Option<Claim<'_>>, DiskError> {
+    pub(crate) async fn purge_tags(&self, segment: u64) -> Result<Option<Purge<'_>>, DiskError> {
         let Some(files) = &self.secondary else { return Ok(None) };
         let pause = files.builds.pause(segment, &files.wake).await;
         files.io.mark(site!("secondary.purged"));
-        let in_memory = {
-            let mut segments = self.write();
-            let live = segments.live.iter_mut().find(|live| live.file.number == segment);
-            live.map(|live| std::mem::replace(&mut live.secondary, LiveSecondary::missing()))
-        };
-        drop(in_memory); // outside the lock, because it can be large
+        let sealed = self.read().sealed.clone();
+        let file = files.open(&sealed, Span::single(segment)).await.and_then(Result::ok);
+        let outdated = files
+            .take_outdated(segment)
+            .or(file.map(|file| Outdated { file, removed: Vec::new() }));
         let outcome = delete_files(&files.io, &files.dir, |span| covers(span, segment)).await;
         files.spans_around(segment, u64::MAX).for_each(|span| files.changed(span, false));
-        outcome.map(|()| Some(pause))
+        outcome.map(|()| {
+            Some(Purge {
+                segment_set: self,
+                files,
+                segment,
+                outdated,
+                removed: None,
+                _pause: pause,
+            })
+        })
+    }
+}
+
+impl Drop for Purge<'_> {
+    fn drop(&mut self) {
+        if let Some(mut outdated) = self.outdated.take()
+            && let Some(removed) = self.removed.take()
+        {
+            outdated.removed.extend(removed);
+            return self.files.keep_outdated(self.segment, outdated);
+        }
+        let mut segments = self.segment_set.write();
+        let Some(live) = segments.live.iter_mut().find(|it| it.file.number == self.segment) else {
+            return;
+        };
+        if self.removed.take().is_some_and(|removed| live.secondary.try_remove(removed)) {
+            return;
+        }
+        let index = std::mem::replace(&mut live.secondary, LiveSecondary::missing());
+        drop(segments);
+        drop(index); // outside the lock, because it can be large
     }
 }
 

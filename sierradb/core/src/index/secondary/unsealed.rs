@@ -77,7 +77,7 @@ pub(crate) async fn load(
     Some((index, LogEnd { next_index, last_term, chain, end_offset }))
 }
 
-async fn read_all(file: SecondaryFile) -> Option<MemoryIndex> {
+pub(super) async fn read_all(file: SecondaryFile) -> Option<MemoryIndex> {
     let postings = file.pages.section(Section::Postings, file.footer.postings).await.ok()?;
     let postings = postings.as_chunks::<POSTING_LEN>().0.iter();
     let postings = postings.map(|it @ [.., count]| (PostingKey::decode(it), *count)).collect();
