@@ -527,8 +527,17 @@ pub(crate) const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The bitmaps of a bucket are saved less often the larger they are, to write no more than this on average.
 pub(crate) const REMOVALS_SAVE_BYTES_PER_SECOND: u64 = 64 << 10;
 
+/// During a long removal, the pause after a save grows by this much for each note that it has covered.
+pub(crate) const REMOVALS_SAVE_PAUSE_PER_NOTE: Duration = Duration::from_millis(250);
+
+/// The notes lengthen that pause to at most this.
+pub(crate) const REMOVALS_SAVE_PAUSE_MAX: Duration = Duration::from_secs(60);
+
 /// A segment is compacted once that would free this share of its data.
 pub(crate) const COMPACTION_SHARE_PERCENT: u64 = 25;
+
+/// A compaction waits while more than this share of the remaining events of its segment are in their grace period.
+pub(crate) const COMPACTION_WAIT_PERCENT: u64 = 20;
 
 /// The trimmed events, and the others, that are read to estimate that share.
 pub(crate) const COMPACTION_SAMPLES: u64 = 32;

@@ -21,7 +21,7 @@ use super::retries::Retries;
 use crate::base::feed::Feed;
 use crate::base::limits::{
     COMPACTION_BYTES_PER_SECOND, COMPACTION_SAMPLES, COMPACTION_SHARE_PERCENT,
-    COMPACTION_STEP_BYTES, REMOVAL_CHECK_INTERVAL,
+    COMPACTION_STEP_BYTES, COMPACTION_WAIT_PERCENT, REMOVAL_CHECK_INTERVAL,
 };
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::running::Bucket;
@@ -88,6 +88,7 @@ impl Survey {
                 ((job.final_count(), segment.file.view.generation()), Span::single(number));
             let lacks_copy = segment.file.lacks_copy.load(Ordering::Acquire);
             if (self.examined.get(&number) == Some(&state) && !lacks_copy)
+                || job.is_early()
                 || !self.retries.may_try(bucket.id, span, bucket.io.clock().now())
             {
                 continue;
@@ -124,6 +125,17 @@ impl Job<'_> {
 
     fn final_count(&self) -> u64 {
         self.removed.iter().map(|(partition, it)| it.count_final(self.sequences(*partition))).sum()
+    }
+
+    /// Whether so many trims are about to become final that the segment would soon be compacted again.
+    fn is_early(&self) -> bool {
+        let (mut undoable, mut all) = (0, 0);
+        for (partition, removed) in self.removed {
+            let sequences = self.sequences(*partition);
+            all += sequences.end - sequences.start;
+            undoable += removed.undoable.range_cardinality(sequences);
+        }
+        100 * undoable > COMPACTION_WAIT_PERCENT * (all - self.final_count())
     }
 
     /// Returns the generation in which the segment needs no compaction, or `None` if the work had to give way.

@@ -20,7 +20,8 @@ use crate::base::feed::Feed;
 use crate::base::hash::{Term, stream_hash, term_hash};
 use crate::base::limits::{
     REDACTION_BATCH_EVENTS, REDACTION_BYTES_PER_SECOND, REDACTION_RETRY_MAX,
-    REMOVAL_CHECK_INTERVAL, REMOVALS_SAVE_BYTES_PER_SECOND,
+    REMOVAL_CHECK_INTERVAL, REMOVALS_SAVE_BYTES_PER_SECOND, REMOVALS_SAVE_PAUSE_MAX,
+    REMOVALS_SAVE_PAUSE_PER_NOTE,
 };
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::running::Bucket;
@@ -127,7 +128,10 @@ impl Schedule {
         let bytes = state.encode();
         drop(state);
         let pause = Duration::from_secs(bytes.len() as u64 / REMOVALS_SAVE_BYTES_PER_SECOND);
-        self.next_save = Some(now + pause.max(REMOVAL_CHECK_INTERVAL));
+        let notes = u32::try_from(current.0 - self.saved.0).unwrap_or(u32::MAX);
+        let busy = (REMOVALS_SAVE_PAUSE_PER_NOTE * notes)
+            .clamp(REMOVAL_CHECK_INTERVAL, REMOVALS_SAVE_PAUSE_MAX);
+        self.next_save = Some(now + pause.max(busy));
         match bucket.io.replace_file(dir, REMOVALS_NAME, bytes).await {
             Ok(()) => self.saved = current,
             Err(error) => {

@@ -13,6 +13,7 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
+use zstd::bulk::{Compressor, Decompressor};
 
 use crate::base::envelope;
 use crate::base::limits::{COMPACTED_BLOCK_BYTES, MAX_SEGMENT_SIZE_BYTES};
@@ -136,11 +137,20 @@ impl Block {
 
     /// Returns the frames of the block, or `None` if `stored` is corrupt.
     pub(crate) fn decode(&self, stored: &[u8]) -> Option<Vec<u8>> {
+        self.decode_with(&mut Decompressor::default(), stored)
+    }
+
+    /// The same for one of several blocks. In a virtual machine, creating `zstd` takes longer than using it.
+    pub(super) fn decode_with(
+        &self,
+        zstd: &mut Decompressor<'_>,
+        stored: &[u8],
+    ) -> Option<Vec<u8>> {
         let (crc, data) = stored.split_first_chunk()?;
         if u32::from_le_bytes(*crc) != checksum(self.original.start, data) {
             return None;
         }
-        let mut frames = zstd::bulk::decompress(data, len_of(&self.original)).ok()?;
+        let mut frames = zstd.decompress(data, len_of(&self.original)).ok()?;
         let mut chain = None;
         for_each_header(&mut frames, |[_, header_crc, checked @ ..]| {
             let [_, _, link, ..] = checked;
@@ -157,7 +167,7 @@ impl Block {
 /// # Errors
 /// zstd cannot allocate memory.
 pub(crate) fn encode_block(
-    zstd: &mut zstd::bulk::Compressor<'_>,
+    zstd: &mut Compressor<'_>,
     frames: &mut [u8],
     offset: u64,
 ) -> std::io::Result<Vec<u8>> {

@@ -92,9 +92,12 @@ impl CompactedFile {
         }
         let first = self.blocks.partition_point(|block| block.original.end <= range.start);
         let end = self.blocks.partition_point(|block| block.original.start < range.end);
+        let mut zstd = zstd::bulk::Decompressor::default();
         for block in self.blocks.get(first..end).unwrap_or_default() {
-            let (frames, part) =
-                (block.decode(&self.stored(block).await?), part_of(&block.original));
+            let (frames, part) = (
+                block.decode_with(&mut zstd, &self.stored(block).await?),
+                part_of(&block.original),
+            );
             match frames.as_ref().and_then(|frames| frames.get(part.clone())) {
                 Some(bytes) => out.extend_from_slice(bytes),
                 None => out.resize(out.len() + part.len(), UNREADABLE),
