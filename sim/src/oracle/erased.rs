@@ -12,6 +12,7 @@ use sierradb_io::sim::SimHost;
 use uuid::Uuid;
 
 use super::ghost::Ghost;
+use super::removals::{self, Effect};
 use crate::history::Seen;
 use crate::reader::{compacted, unmask};
 use crate::violation::{Checked, require};
@@ -26,6 +27,19 @@ pub type Words = BTreeSet<String>;
 #[must_use]
 pub fn word_of(id: u128) -> String {
     format!("#{:07x}", id & 0xfff_ffff)
+}
+
+/// The words of those `events` that a tombstone among them lists.
+pub fn words_in<'a>(events: impl Iterator<Item = &'a Seen>) -> Words {
+    let (notes, events): (Vec<_>, Vec<_>) = events.partition(|it| it.stream == "removals");
+    let tombstones =
+        notes.into_iter().filter_map(removals::parse).filter(|it| it.effect == Effect::Erase);
+    let targets: BTreeSet<_> = tombstones.flat_map(|it| it.targets).collect();
+    events
+        .into_iter()
+        .filter(|it| targets.contains(&it.position()))
+        .map(|it| word_of(it.id))
+        .collect()
 }
 
 /// The first of `words` that a file holds, also inside compressed blocks.

@@ -16,7 +16,7 @@ use super::removals::Removals;
 use super::times::{self, Timeline};
 use crate::disks::Device;
 use crate::history::{Acked, Seen};
-use crate::reader::{End, Image, LogReader, StoredFrame, frame_at, segment_name};
+use crate::reader::{End, Image, LogReader, StoredFrame, compacted, frame_at, segment_name};
 use crate::violation::{Checked, Violation, require};
 
 /// Where a durable frame lies.
@@ -442,7 +442,9 @@ impl Ghost {
                 self.reopened.insert(*place);
                 continue;
             }
-            let len = host.read_durable(&path, 0, &mut []);
+            let expanded = compacted::read(&Durable { device: host, dir }, place.1);
+            let len =
+                expanded.map(|it| it.len() as u64).or_else(|| host.read_durable(&path, 0, &mut []));
             require(len == Some(*end), "ghost-local", "sealed-not-final", || {
                 format!(
                     "{} is sealed, but its durable length is {len:?} and its frames end at {end}",

@@ -19,7 +19,7 @@ pub fn read(image: &impl Image, segment: u64) -> Option<Bytes> {
     expand(&whole_file(image, &name)?).map(Bytes::from)
 }
 
-/// Returns the plain bytes of a file, if it has a valid head and a valid table. A corrupt block becomes zeros.
+/// Returns the plain bytes of a file, if its first head and one table are valid. A corrupt block becomes zeros.
 #[must_use]
 pub fn expand(file: &[u8]) -> Option<Vec<u8>> {
     unwrap_file(MAGIC, file.get(..HEAD_LEN)?).filter(|_| le32(file, 8) == 1)?;

@@ -165,6 +165,14 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
 
 async fn perform(operator: &mut Operator<'_>, action: Action, draw: &mut Prng) -> Checked {
     match action {
+        Action::BackUp(Mishap::None)
+            if operator.seat.spec().has_removals() && draw.chance(1, 3) =>
+        {
+            if Box::pin(operator.back_up(Mishap::CrashWhileErasing, draw)).await? {
+                return Ok(());
+            }
+            Box::pin(operator.restore(Mishap::None, draw)).await
+        }
         Action::BackUp(mishap) => Box::pin(operator.back_up(mishap, draw)).await.map(drop),
         Action::Check(mishap) => Box::pin(operator.check(mishap, draw)).await,
         Action::Restore(mishap) => Box::pin(operator.restore(mishap, draw)).await,

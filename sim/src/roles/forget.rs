@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
 use self::client::{Application, Client};
-use super::{RoleKind, Script, Seat, Timed};
+use super::{Role, RoleKind, Script, Seat, Timed};
 use crate::config::Trouble;
 use crate::mutants::{Mutant, server, servers};
 use crate::nemesis::act::{Act, Failing, Moment, REMOVAL_MARKS, Scheduled};
@@ -30,14 +30,14 @@ pub(super) const BUGS: &[Mutant] = &[
     servers(1, "overwrite_before_journal", "a frame is overwritten before the redaction journal is durable", 200),
     servers(1, "redacted_before_sync", "an erasure counts as done before its segment is synced", 40),
     servers(1, "cached_content_served", "a read returns erased content from a cache", 40),
-    servers(3, "mend_restores_content", "a repair from another replica writes erased content back", 400),
-    servers(3, "mask_chosen_again", "a redacted frame gets another mask when it is replicated", 200),
+    Mutant { beside: Some(RoleKind::Offline), ..servers(3, "mend_restores_content", "a repair from another replica writes erased content back", 400) },
+    Mutant { beside: Some(RoleKind::Members), ..servers(1, "mask_chosen_again", "a redacted frame gets another mask when it is replicated", 200) },
     servers(3, "stale_replica_serves_erased", "a replica serves an event before it has applied its erasure", 100),
-    Mutant { beside: Some(RoleKind::Members), ..server("raft_keeps_erased", "a leader sends erased content from its memory to a new replica", 400) },
+    Mutant { beside: Some(RoleKind::Members), ..servers(3, "raft_keeps_erased", "a leader sends erased content from its memory to a new replica", 400) },
     Mutant { beside: Some(RoleKind::Members), ..server("pending_counts_voters", "`pending` ignores learners and removed replicas", 400) },
     Mutant { beside: Some(RoleKind::Backup), ..servers(1, "mirror_skips_old_segments", "a backup does not redact the older segments of its mirror", 60) },
     Mutant { beside: Some(RoleKind::Backup), ..servers(1, "restore_ignores_tombstones", "a restore ignores the erasures that its mirror has not applied", 200) },
-    servers(1, "has_more_ignores_trims", "`has_more` counts trimmed events", 40),
+    servers(1, "has_more_ignores_trims", "`has_more` counts trimmed events", 100),
     servers(1, "trimmed_not_reported", "a scan does not report the trimmed events that it has passed", 20),
     servers(1, "undo_restores_final", "an undo restores events whose trim is final", 40),
     servers(1, "stale_bitmap_used", "reads keep the bitmap from before an undo", 40),
@@ -77,6 +77,8 @@ enum Action {
     Erase,
     /// Trims a stream.
     Trim,
+    /// Trims the large events, and erases one of their neighbours as soon as a compaction begins.
+    Compact,
     /// Undoes the trims of a stream.
     Undo,
     /// Sets or deletes a retention rule.
@@ -106,12 +108,30 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     // Large payloads take long to read in small pieces.
     if spec.settings.segment_size_bytes <= 128 << 10 && spec.machine.chunk_bytes != 7 {
         timed.extend((0..2).map(|_| (draw.below(faults_ms / 3 + 1), Action::Fill)));
+        timed.extend(
+            draw.chance(2, 3)
+                .then(|| (draw.between(faults_ms / 3, faults_ms * 2 / 3), Action::Compact)),
+        );
     }
     timed.sort_by_key(|(at_ms, _)| *at_ms);
     timed.extend((0..3).map(|_| (faults_ms, pick(draw, &removals))));
+    if draw.chance(1, 2) {
+        delay_moves(spec);
+    }
     add_faults(draw, spec, removals.contains(&Action::Retain));
     let step = |(at_ms, action)| Timed { at_ms, step: Step { action, seed: draw.next_u64() } };
     vec![timed.into_iter().map(step).collect()]
+}
+
+/// Moves the steps of the role `members` to the last third of the faults, so that new replicas receive redacted frames.
+fn delay_moves(spec: &mut RunSpec) {
+    let faults_ms = spec.settings.faults_ms;
+    for role in &mut spec.roles {
+        let Role::Members(script) = role else { continue };
+        for step in script.iter_mut().filter(|it| it.at_ms < faults_ms) {
+            step.at_ms = (2 * faults_ms + step.at_ms) / 3;
+        }
+    }
 }
 
 fn add_faults(draw: &mut Prng, spec: &mut RunSpec, has_rules: bool) {
@@ -153,7 +173,14 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
         Ok::<_, Violation>(())
     };
     let work = async {
-        let removals = [Action::Erase, Action::Trim, Action::Undo, Action::Retain, Action::Mistake];
+        let removals = [
+            Action::Erase,
+            Action::Trim,
+            Action::Compact,
+            Action::Undo,
+            Action::Retain,
+            Action::Mistake,
+        ];
         let clients = [&[Action::Write, Action::Fill][..], &[Action::Read], &removals];
         futures_util::future::try_join_all(clients.map(&during_faults)).await?;
         let last = script.iter().filter(|it| it.at_ms >= faults_ms).map(|it| &it.step);
@@ -178,6 +205,7 @@ impl Client<'_> {
             Action::Write => self.write(draw).await,
             Action::Fill => self.fill(draw).await,
             Action::Read => self.read(stream, draw).await,
+            Action::Compact => Box::pin(self.race_compaction(draw)).await,
             Action::Retain => self.change_rule(draw).await,
             Action::Mistake => self.make_mistake(stream, draw).await,
             action => Box::pin(self.remove_and_read(action, draw)).await,

@@ -128,7 +128,24 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
             Step::Recover { seed } => recover_cluster(seat, seed).await?,
         }
     }
-    Ok(())
+    if seat.spec().has_removals() { repair_redacted(seat, older).await } else { Ok(()) }
+}
+
+/// After the faults, repairs a redacted frame of a cluster node from copies that were made before its erasure.
+async fn repair_redacted(seat: &Seat, mut older: Vec<Directory>) -> Checked {
+    let sound_copy = || {
+        let node = copy(seat, seat.fleet().member(0)).filter(|it| !it.may_be_corrupt)?;
+        Record::read(&node.directory).map(|_| node.directory)
+    };
+    older.extend(sound_copy());
+    seat.until_calm().await;
+    let Some(own) = sound_copy() else { return Ok(()) };
+    on_bench(seat, seat.spec().seed, async |bench| {
+        for older in &older {
+            removed::repair_from_older(bench, &own, older).await?;
+        }
+        Ok(())
+    })
 }
 
 /// Runs tools on the operator's machine, and adds what happened there to the trace and the report of the run.

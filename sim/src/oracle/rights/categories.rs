@@ -93,7 +93,8 @@ pub fn contains(category: &str, name: &str) -> bool {
             (is_in(READS) && name != "dbsize")
                 || is_in(WRITES)
                 || is_in(SUBSCRIPTIONS)
-                || is_listed("eerase egroup eretain etrim", command)
+                || command == "egroup"
+                || name == "eretain|help"
         }
         "blocking" => is_in("egroup|read egroup|wait eread"),
         _ => false,

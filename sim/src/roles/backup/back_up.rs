@@ -179,7 +179,13 @@ impl Operator<'_> {
         let is_complete = catalog.ends == catalog.logs
             && catalog.snapshots.last().is_some_and(|it| it.events == counts)
             && catalog.number("format")
-                == if reference.notes(&counts).next().is_some() { 2 } else { 1 }
+                == if reference.notes(&counts).next().is_some()
+                    || catalog.fields.get("removals").is_some_and(|it| !it.is_empty())
+                {
+                    2
+                } else {
+                    1
+                }
             && catalog.number("partition_count") == u64::from(settings.partitions)
             && catalog.number("segment_size_bytes") == settings.segment_size_bytes
             && segments(&catalog.logs).filter(|it| catalog.length(*it).is_none()).count()
@@ -255,8 +261,10 @@ impl Operator<'_> {
         let Some(old) = old else { return Ok(()) };
         let (mirror, reference) = (&self.mirror, self.reference(&catalog.database));
         let (corrupt, left) = (&before.survey.all_corrupt, self.survey(mirror).all_corrupt);
+        // A catalog of 0.5.0 makes the run search all segments for tombstones, which records their lengths.
         let is_known = |it: &(u16, u64)| {
-            old.length(*it).is_some()
+            !old.fields.contains_key("removals")
+                || old.length(*it).is_some()
                 || old.ends.get(usize::from(it.0)).is_some_and(|end| end.segment == it.1)
         };
         let (mut turn, mut due): (Vec<_>, Vec<_>) = segments(&old.ends).partition(is_known);

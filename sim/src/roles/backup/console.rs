@@ -158,6 +158,9 @@ impl Output {
                 Report::Verifying { bytes, total_bytes } => {
                     ("verifying", bytes, bytes, total_bytes)
                 }
+                Report::Erasing { bytes, total_bytes } => {
+                    ("applying erasures", bytes, bytes, total_bytes)
+                }
                 Report::Indexing { bytes, total_bytes } => ("indexing", bytes, bytes, total_bytes),
                 _ => {
                     let text = warning(report);

@@ -109,7 +109,9 @@ impl Change {
         let Some(first) = snapshots.first().cloned() else { return };
         if self == Self::OldRelease {
             fields.retain(|key, _| {
-                !["resume", "lengths", "reread"].iter().any(|it| key.starts_with(it))
+                !["resume", "lengths", "reread", "removals", "unapplied"]
+                    .iter()
+                    .any(|it| key.starts_with(it))
             });
         } else if self == Self::ManySnapshots {
             let mut older = Snapshot { events: vec![0; first.events.len()], ..first };

@@ -3,9 +3,7 @@
 use super::catalog::{Position, segments};
 use super::files::View;
 use super::reference::Reference;
-use crate::oracle::erased::{self, Words, word_of};
-use crate::oracle::mandates;
-use crate::oracle::removals::{self, Effect};
+use crate::oracle::{erased, mandates};
 use crate::reader::LogReader;
 use crate::violation::Checked;
 use crate::workload::stage::Stage;
@@ -21,13 +19,7 @@ pub(super) fn check(
         return Ok(());
     }
     let counts: Vec<u64> = ends.iter().map(|end| end.events).collect();
-    let tombstones = reference
-        .notes(&counts)
-        .filter_map(removals::parse)
-        .filter(|it| it.effect == Effect::Erase);
-    let targets: Vec<_> = tombstones.flat_map(|it| it.targets).collect();
-    let events = reference.events(&counts).filter(|it| targets.contains(&it.position()));
-    let words: Words = events.map(|it| word_of(it.id)).collect();
+    let words = erased::words_in(reference.frames(&counts).flat_map(|it| &it.events));
     erased::require_gone(code, &dir.host, erased::files_in(&dir.host, &dir.dir), &words)?;
     let mut redacted = Vec::new();
     for (bucket, _) in segments(ends).filter(|(_, segment)| *segment == 1) {

@@ -24,6 +24,8 @@ pub(super) enum Mishap {
     None,
     PowerLoss,
     Kill,
+    /// A backup is killed or loses power after it has listed its snapshot, while it applies the tombstones.
+    CrashWhileErasing,
     /// An operation takes more than a second, so that the tool saves and prints its progress.
     Stall,
     /// The same, and then the power fails.
@@ -82,6 +84,14 @@ impl Mishap {
             Self::None => {}
             Self::PowerLoss => host.crash_at(CrashPoint::Completion(nth), CrashKind::Power),
             Self::Kill => host.crash_at(CrashPoint::Completion(nth), CrashKind::Kill),
+            Self::CrashWhileErasing => {
+                let mark =
+                    if draw.chance(1, 2) { "backup.segment_redacted" } else { "redaction.patched" };
+                host.crash_at(
+                    CrashPoint::Mark(mark, 1),
+                    if draw.chance(1, 2) { CrashKind::Kill } else { CrashKind::Power },
+                );
+            }
             Self::Stall | Self::StallAndPowerLoss => {
                 let stall = OpFault::Stall(Duration::from_millis(1_100));
                 on(DiskOp::Write, segments.clone(), draw.below(5), stall.clone());

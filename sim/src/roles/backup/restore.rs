@@ -216,13 +216,29 @@ impl Operator<'_> {
         if survey.corrupt.is_empty() {
             erasures::check(&self.seat.stage, ("restored", &target), reference, &catalog.logs)?;
         }
-        let loss = if is_bad {
+        let mut loss = if is_bad {
             self.seat.stage.count("salvages");
             salvage::check(job, (&self.mirror, &target), reference)?
         } else {
             check_logs(job, &target, reference)?;
             salvage::Loss::none(job, reference)
         };
+        // An earlier snapshot may have redacted events, so it takes these flags from the whole mirror.
+        let removal_flags = required_flags(&target.host, &target.dir)
+            .into_iter()
+            .filter(|it| ["notes", "redaction", "trim"].contains(&it.as_str()));
+        let removal_flags: Vec<_> = removal_flags.collect();
+        if self.seat.spec().has_removals() && removal_flags.len() > 1 {
+            loss.flags.extend(removal_flags);
+        }
+        loss.flags.extend(
+            catalog
+                .fields
+                .get("removals")
+                .into_iter()
+                .flat_map(|it| it.split_whitespace())
+                .map(str::to_owned),
+        );
         if let Some(run) = run {
             check_output(job, &run.output, &loss)?;
             if !is_bad {
@@ -393,6 +409,8 @@ fn check_output(job: &Job<'_>, output: &Output, loss: &salvage::Loss) -> Checked
             == ((partition_count, bucket_count) != (usual.partition_count, usual.bucket_count))
         && rest.contains("partition.key_rule = \"braces\"") == loss.flags.contains("brace-keys")
         && rest.contains("This snapshot has no users") != loss.flags.contains("users")
+        && rest.contains("The backup knows the erasures up to")
+        && rest.contains("Trims and retention rules continue") == loss.flags.contains("trim")
         && until == job.args.until
         && output.has_report(is_spare) == job.survey.catalogs.is_spare
         && !output.has_report(|it| *it == Report::DirectoriesNotSynced);

@@ -24,6 +24,9 @@ const PATIENCE_MS: (u64, u64) = (3_000, 15_000);
 /// How often the logs are read while faults strike, and afterwards.
 const WATCH_MS: (u64, u64) = (100, 500);
 
+/// How often new replicas are searched while members change.
+const MOVE_WATCH_MS: u64 = 10;
+
 /// A stream of this role. No id is the prefix of another.
 #[derive(Debug)]
 pub(super) struct Stream {
@@ -96,10 +99,18 @@ impl<'a> Application<'a> {
     /// Checks notes and files soon after they are written. It returns only with a violation.
     pub(super) async fn watch(&self) -> Checked {
         loop {
-            sleep_ms(if self.seat.stage.is_quiet() { WATCH_MS.1 } else { WATCH_MS.0 }).await;
-            self.follow_era();
+            let pause_ms = if self.seat.stage.is_quiet() { WATCH_MS.1 } else { WATCH_MS.0 };
+            let step_ms = if self.seat.fleet().is_changing() { MOVE_WATCH_MS } else { pause_ms };
+            for _ in 0..pause_ms / step_ms {
+                sleep_ms(step_ms).await;
+                self.follow_era();
+                self.files.borrow_mut().search_new_replicas(self.seat)?;
+            }
             mandates::check(&self.seat.stage)?;
             self.files.borrow_mut().search_if_due(self.seat)?;
+            let bucket =
+                self.streams.first().map_or(0, |it| it.partition % self.seat.stage.world.buckets);
+            self.files.borrow_mut().check_compactions(self.seat, bucket)?;
         }
     }
 }

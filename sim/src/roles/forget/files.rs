@@ -7,12 +7,18 @@ use crate::disks::DIR;
 use crate::history::Seen;
 use crate::lane::everything::fleet::Standing;
 use crate::oracle::erased::{self, word_of};
+use crate::oracle::mandates;
+use crate::oracle::quorum::Durable;
+use crate::reader::{Image, LogReader, compacted, segment_name};
 use crate::roles::Seat;
-use crate::violation::Checked;
+use crate::violation::{Checked, require};
 use crate::workload::stage::now_ms;
 
 /// How often members are searched again. Content could come back with a restart, a repair or a new replica.
 const SEARCH_MS: u64 = 2_000;
+
+/// How much of each log is searched in every step while its node joins.
+const NEW_LOG_BYTES: usize = 32 << 10;
 
 /// The state of the searches in one era.
 #[derive(Debug, Default)]
@@ -22,6 +28,11 @@ pub(super) struct Files {
     /// The disk operations of each machine when it was last searched.
     operations: BTreeMap<usize, u64>,
     searched_ms: u64,
+    /// The machines that were not in use at the last erasure without pending nodes.
+    spares: Vec<usize>,
+    /// The compacted files that have been read: their machines, segments and heads.
+    compacted: BTreeSet<(usize, u64, [u8; 32])>,
+    new_operations: BTreeMap<usize, u64>,
 }
 
 impl Files {
@@ -38,7 +49,54 @@ impl Files {
     pub(super) fn purged(&mut self, seat: &Seat, events: &[Seen]) -> Checked {
         seat.stage.purged.borrow_mut().extend(events.iter().map(|it| word_of(it.id)));
         self.operations.clear();
+        self.spares = seat.fleet().with_standing(Standing::Spare);
         self.search(seat, "left")
+    }
+
+    /// A new replica redacts what it receives, so content that a leader has wrongly sent is on its disk only briefly.
+    pub(super) fn search_new_replicas(&mut self, seat: &Seat) -> Checked {
+        for number in &self.spares {
+            let machine = seat.fleet().machine(*number);
+            let (operations, is_used) = (
+                machine.host.completions(),
+                matches!(machine.standing.get(), Standing::Changing | Standing::Member),
+            );
+            if !is_used || self.new_operations.insert(*number, operations) == Some(operations) {
+                continue;
+            }
+            let (mut bytes, words) = (vec![0; NEW_LOG_BYTES], seat.stage.purged.borrow());
+            for bucket in 0..seat.stage.world.buckets {
+                let len =
+                    Durable::new(&machine.host, DIR, bucket).read(&segment_name(1), 0, &mut bytes);
+                let word = len.and_then(|_| erased::find(&bytes, &words));
+                require(word.is_none(), "erased", "replicated", || {
+                    format!("the new replica of bucket {bucket} on {} holds {word:?}", machine.name)
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the log after each compaction of its first segments, before a trim that it has wrongly applied can become final.
+    pub(super) fn check_compactions(&mut self, seat: &Seat, bucket: u16) -> Checked {
+        for number in seat.fleet().with_standing(Standing::Member) {
+            let image = Durable::new(&seat.fleet().machine(number).host, DIR, bucket);
+            let is_new = |segment| {
+                let mut head = [0; 32];
+                image.read(&segment_name(segment), 0, &mut head);
+                head.starts_with(compacted::MAGIC) && self.compacted.insert((number, segment, head))
+            };
+            if (1..3).any(is_new) {
+                let mut reader = LogReader::new(bucket);
+                let events =
+                    std::iter::from_fn(|| reader.next_frame(&image).ok()).flat_map(|it| it.events);
+                mandates::check_redacted(
+                    &seat.stage,
+                    events.filter(|it| it.is_erased).map(|it| it.id),
+                )?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn search_if_due(&mut self, seat: &Seat) -> Checked {

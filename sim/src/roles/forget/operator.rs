@@ -1,19 +1,33 @@
 //! Sends `EERASE` and `ETRIM`. The durable notes must contain the state that each reply describes.
 
+use std::time::Duration;
+
+use sierradb_io::DiskOp;
 use sierradb_io::Prng;
+use sierradb_io::sim::{Fault, OpFault, Target};
 use sierradb_protocol::reply::Erased;
 use sierradb_protocol::{ErrorCode, Value};
 use uuid::Uuid;
 
 use super::client::{Client, Stream, require_reply};
+use super::writer::NEIGHBOUR_BYTES;
 use super::{Action, pick};
+use crate::disks::DIR;
 use crate::history::Seen;
 use crate::oracle::erased::{self, NOTICE};
 use crate::oracle::mandates::Mandate;
 use crate::oracle::removals::{Floors, State};
 use crate::oracle::retention::content_bytes;
+use crate::reader::segment_name;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer::unreadable;
+use crate::workload::stage::{now_ms, sleep_ms};
+
+/// How long the operator waits for a compaction to begin.
+const COMPACTION_WAIT_MS: u64 = 3_500;
+
+/// A delay of the compaction that gives the erasure time to overtake it.
+const COMPACTION_STALL: Duration = Duration::from_millis(300);
 
 impl Client<'_> {
     /// Removes or restores events, and reads their stream through another connection right after the reply.
@@ -38,6 +52,14 @@ impl Client<'_> {
                     let mut targets = vec![pick(draw, &events), pick(draw, &events)];
                     let others = self.app.stream(draw).committed(self.world);
                     targets.extend(draw.pick(&others).cloned());
+                    // Its frame has a mask that its filler does not need.
+                    targets.extend(
+                        events
+                            .iter()
+                            .rfind(|it| it.payload.contains(&0))
+                            .filter(|_| draw.chance(1, 2))
+                            .cloned(),
+                    );
                     targets.sort_by_key(|it| it.id);
                     targets.dedup();
                     self.erase(&targets, None, draw).await.map(drop)
@@ -51,6 +73,42 @@ impl Client<'_> {
         };
         futures_util::future::join(remove, witness.connect(draw)).await.0?;
         witness.read(stream, draw).await
+    }
+
+    pub(super) async fn race_compaction(&mut self, draw: &mut Prng) -> Checked {
+        let ([large, _, small, ..], Some(link)) = (self.app.streams.as_slice(), &self.link) else {
+            return Ok(());
+        };
+        let (host, end) = (
+            &self.seat.fleet().machine(link.machine).host,
+            large.committed(self.world).len() as u64,
+        );
+        let mut neighbours = small.committed(self.world);
+        neighbours.retain(|it| it.payload.len() == NEIGHBOUR_BYTES);
+        let [first, rest @ ..] = neighbours.as_slice() else { return Ok(()) };
+        // The first erasure of a database takes longer, because it enables the feature.
+        self.erase(std::slice::from_ref(first), None, draw).await?;
+        if !self.seat.stage.is_quiet() && draw.chance(2, 3) {
+            let (target, fault) =
+                (Target::Suffix(".seg.tmp".to_owned()), OpFault::Stall(COMPACTION_STALL));
+            host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault });
+        }
+        self.trim(large, end).await?;
+        let (dir, until_ms) = (
+            format!("{DIR}/buckets/{:05}", large.partition % self.world.buckets),
+            now_ms() + COMPACTION_WAIT_MS,
+        );
+        let has_draft = |segment| {
+            host.read_current(format!("{dir}/{}.tmp", segment_name(segment)), 0, &mut []).is_some()
+        };
+        while now_ms() < until_ms
+            && self.seat.spec().grace_ms() < COMPACTION_WAIT_MS / 2
+            && !(1..3).any(has_draft)
+        {
+            sleep_ms(self.seat.spec().settings.tick_ms).await;
+        }
+        let targets: Vec<_> = rest.iter().step_by(3).cloned().collect();
+        if targets.is_empty() { Ok(()) } else { self.erase(&targets, None, draw).await.map(drop) }
     }
 
     /// Sends a request that may change the events of its mandate.

@@ -20,6 +20,9 @@ use crate::workload::judge::Attempt;
 /// A client's timestamp that is years older than any retention rule allows.
 const EARLY_MS: u64 = 1_600_000_000_000;
 
+/// The payload size of the small events that share their frames with large ones.
+pub(super) const NEIGHBOUR_BYTES: usize = 40;
+
 /// A transaction that the ledger knows.
 #[derive(Debug, Clone)]
 pub(super) struct Write {
@@ -41,7 +44,11 @@ impl Client<'_> {
             let (first, mut events) = (self.app.stream(draw), Vec::new());
             let others: Vec<_> = (0..draw.below(5)).map(|_| self.app.stream(draw)).collect();
             for stream in [first].into_iter().chain(others).filter(|it| it.key == first.key) {
-                events.push(self.draft(stream, pick(draw, &[0, 2, 24, 24, 61, 200, 1_300]), draw));
+                events.push(self.draft(
+                    stream,
+                    pick(draw, &[0, 2, 24, 24, 61, 1_300, 1_300]),
+                    draw,
+                ));
             }
             let rival = draw.pick(&first.committed(self.world)).cloned();
             writes.push(self.register(
@@ -58,7 +65,7 @@ impl Client<'_> {
         let [large, _, small, ..] = self.app.streams.as_slice() else { return Ok(()) };
         for _ in 0..2 {
             let writes = [0; 2].map(|_| {
-                let events = [(large, 8_500), (small, 40), (large, 8_500)];
+                let events = [(large, 8_500), (small, NEIGHBOUR_BYTES), (large, 8_500)];
                 self.register(
                     large,
                     events.map(|(stream, len)| self.draft(stream, len, draw)).into(),
@@ -76,7 +83,7 @@ impl Client<'_> {
             .as_u128();
         let mut payload: Vec<u8> = word_of(id).bytes().cycle().take(len).collect();
         // A sector of zeros makes the frame need a mask.
-        if let Some(zeros) = payload.get_mut(100..1_200).filter(|_| draw.chance(1, 2)) {
+        if let Some(zeros) = payload.get_mut(100..1_200).filter(|_| draw.chance(2, 3)) {
             zeros.fill(0);
         }
         Draft {

@@ -67,7 +67,11 @@ const ORDERED: [(&str, &str); 13] = [
 ];
 
 /// Metrics, each with the field of `INFO` that has the same value while the server is idle.
-const SAME_IN_INFO: [(&str, &str); 22] = [
+const SAME_IN_INFO: [(&str, &str); 26] = [
+    ("sierradb_erased_events", "persistence.erased_events"),
+    ("sierradb_unredacted_events", "persistence.unredacted_events"),
+    ("sierradb_trimmed_events", "persistence.trimmed_events"),
+    ("sierradb_undoable_events", "persistence.undoable_events"),
     ("process_resident_memory_bytes", "memory.used_memory_rss"),
     ("sierradb_connections", "clients.connected_clients"),
     ("sierradb_connections_limit", "clients.maxclients"),

@@ -84,8 +84,10 @@ impl Holdings {
                 segment.frames.push((frame.offset, frame.len));
                 self.newest_ns = self.newest_ns.max(frame.append_time_ns);
                 let trailing = self.trailing_bytes.entry(bucket).or_default();
-                // A leader saves the progress of groups by itself, also when it has just lost its majority.
-                let is_own = frame.events.iter().all(|it| frame.is_note && it.stream == "progress");
+                // A leader saves the progress of groups and of trims by itself, also when it has just lost its majority.
+                let is_own = frame.events.iter().all(|it| {
+                    frame.is_note && (it.stream == "progress" || it.stream == "removals")
+                });
                 *trailing = if is_own { *trailing + frame.len } else { 0 };
                 if !frame.is_note {
                     segment.events += frame.events.len() as u64;

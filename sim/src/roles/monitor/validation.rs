@@ -271,6 +271,7 @@ fn check_fields(config: &Config, values: &Values) -> Checked {
         ("cache.stream_bytes", config.stream_bytes),
         ("memory.limit_bytes", config.memory_limit_bytes.unwrap_or(0)),
         ("storage.min_free_bytes", database.min_free_bytes),
+        ("trim.grace_ms", u64::try_from(config.trim_grace.as_millis()).unwrap_or(u64::MAX)),
         ("scrub.interval_hours", config.scrub_interval.as_secs() / 3_600),
         ("scrub.bytes_per_second", config.scrub_bytes_per_second),
         ("debug.op_log_bytes", config.op_log_bytes),

@@ -14,10 +14,11 @@ use super::check::{ensure, same, same_items, succeeds};
 use super::database::SECRET;
 use super::directory::{Directory, PAGE, narrow, put, span, used_len, wide};
 use super::findings::{Item, item};
-use super::formats::{Checkpoint, Log, Sizes, manifest_value};
+use super::formats::{Checkpoint, Log, Sizes, has_removals, manifest_value};
 use super::verify;
 use crate::history::Seen;
 use crate::oracle::sharing::stored;
+use crate::oracle::{erased, notes};
 use crate::violation::{Checked, Violation};
 
 /// An exported part with its bytes.
@@ -35,6 +36,7 @@ enum Share {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Redaction {
     Nothing,
+    /// Shared users and erased events.
     Users,
     All,
 }
@@ -47,6 +49,8 @@ pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
     bench.actions.push(format!("export {depth:?}, redacted: {}", filler.is_some()));
     let (parts, failed) = run(bench, ExportOptions { depth, filler }).await?;
     bench.require_unchanged("export/changed", source)?;
+    let source = &source.expanded();
+    let erased_words = erased::words_in(Log::read_all(source).iter().flat_map(Log::events));
     let unexplained = failed.iter().find(|name| !explains_failure(source, name));
     same("export/failed", unexplained, None)?;
 
@@ -60,6 +64,7 @@ pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
         None if !users.is_empty() || flags.is_none_or(|it| it.contains("users")) => {
             Redaction::Users
         }
+        None if has_removals(source) => Redaction::Users,
         None => Redaction::Nothing,
     };
     let mut expected = expected_files(source, depth);
@@ -74,6 +79,11 @@ pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
             let leak = payloads.find(|it| it.contains("user ") && text.contains(it));
             ensure!(leak.is_none(), "export/users", "{} holds {leak:?}", part.file);
         }
+        same(
+            "export/erased",
+            (&part.file, erased::find(bytes, &erased_words)),
+            (&part.file, None),
+        )?;
         let mut file = vec![0; narrow(part.file_len)];
         put(&mut file, part.offset, bytes);
         export.files.insert(part.file.clone(), file.into());
@@ -131,7 +141,7 @@ fn expected_files(source: &Directory, depth: ExportDepth) -> BTreeMap<String, Sh
         let has_frames = depth == ExportDepth::Full || (depth == ExportDepth::Tail && !has("idx"));
         match name.split('/').collect::<Vec<_>>().as_slice() {
             [top] => (top.starts_with("manifest") || *top == "ends").then_some(Share::All),
-            ["buckets", _, "state" | "damage.list"] => Some(Share::All),
+            ["buckets", _, "state" | "damage.list" | "removals"] => Some(Share::All),
             ["buckets", _, "damaged", _] => (depth != ExportDepth::Meta).then_some(Share::All),
             ["buckets", _, _] if has("seg") => match extension {
                 "seg" | "idx" | "ckp" if has_frames => Some(Share::All),
@@ -192,6 +202,15 @@ async fn check_redacted(
         let users = stored::stream(plain.notes());
         for (plain, redacted) in plain.events().zip(redacted.events()) {
             match filler {
+                _ if redacted.is_erased => {
+                    ensure!(redacted.is_copy_of(plain), "export/event", "{redacted:?}")
+                }
+                // They decide which events are visible, so only the user and the reason are replaced.
+                Some(_) if notes::is_of_removals(plain) => same(
+                    "export/event",
+                    redacted,
+                    &Seen { metadata: redacted.metadata.clone(), ..plain.clone() },
+                )?,
                 Some(filler) => check_event((plain, redacted), filler)?,
                 None if users.contains(&plain) => {
                     let payload = redacted.payload.clone();
@@ -215,7 +234,9 @@ async fn check_redacted(
     for directory in [source, export] {
         // Neither merged indexes nor the markers of unfinished work are exported.
         let mut comparable = directory.clone();
-        comparable.remove(|name| name.starts_with("buckets/") && !export.has(name));
+        comparable.remove(|name| {
+            name.starts_with("buckets/") && !export.has(name) && !name.ends_with("/redaction")
+        });
         bench.load(&comparable);
         let report = verify::run(bench, VerifyOptions::default()).await?;
         reports.push(comparable_parts(report));
@@ -239,6 +260,8 @@ fn comparable_parts(
                 && matches!(other.problem, Problem::Transaction { .. })
         };
         match finding.problem {
+            // The export completes the frames.
+            Problem::UnfinishedRedaction => {}
             // The export takes the digest of the whole file, and `verify` that of its frames.
             Problem::IndexContent { .. } if report.findings.iter().any(is_too_long) => {}
             // All events of a malformed transaction are overwritten.

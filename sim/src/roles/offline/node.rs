@@ -1,14 +1,17 @@
 //! The directory of a server as the operator finds it, and the checks that apply to it without any added corruption.
 
 use sierradb::repair::{RepairError, find_hole_loss, find_tail_loss, is_sole_voter};
-use sierradb::{LogEnding, OpenError, Soundness, VerifyDepth, VerifyOptions, VerifyReport};
+use sierradb::{
+    DumpItem, LogEnding, OpenError, Soundness, VerifyDepth, VerifyOptions, VerifyReport,
+};
 use uuid::Uuid;
 
 use super::bench::{Bench, dir};
 use super::check::{ensure, fails, same, same_items};
-use super::directory::{Directory, PAGE, segment_file, used_len};
+use super::directory::{Directory, PAGE, bucket_file, segment_file, used_len};
 use super::formats::{Checkpoint, Log, Sizes, State, recorded_end};
 use super::{database, export, verify};
+use crate::oracle::removals::REMOVABLE;
 use crate::violation::{Checked, Violation};
 
 /// A copy of a server's directory.
@@ -151,10 +154,14 @@ impl Node {
         if let Some(Replica { log, state: Some(state), .. }) = bench.draw.pick(&replicas) {
             if let Some(frame) = bench.draw.pick(&log.frames) {
                 let name = segment_file(log.bucket, frame.segment, "seg");
-                let expected: Vec<_> =
+                let mut expected: Vec<_> =
                     log.segment(frame.segment).iter().flat_map(verify::frame_items).collect();
                 let items = verify::dump(bench, &name).await?;
-                let items: Vec<_> = items.into_iter().skip(1).take(expected.len()).collect();
+                let mut items: Vec<_> = items.into_iter().skip(1).take(expected.len()).collect();
+                // The dump shows the result of an unfinished redaction, also in frames that are still untouched.
+                if self.directory.has(&bucket_file(log.bucket, "redaction")) {
+                    items.iter_mut().chain(&mut expected).for_each(ignore_removable_content);
+                }
                 same_items("dump/items/server", &items, &expected)?;
             }
             check_voters(bench, log.bucket, state).await?;
@@ -191,4 +198,12 @@ async fn check_voters(bench: &Bench, bucket: u16, state: &State) -> Checked {
     };
     fails("repair/voters", find_tail_loss(&bench.io, dir(), bucket).await, is_expected)?;
     fails("repair/voters", find_hole_loss(&bench.io, dir(), bucket).await, is_expected)
+}
+
+fn ignore_removable_content(item: &mut DumpItem) {
+    if let DumpItem::Event { stream_id, payload_len, metadata_len, .. } = item
+        && stream_id.starts_with(REMOVABLE)
+    {
+        (*payload_len, *metadata_len) = (0, 0);
+    }
 }

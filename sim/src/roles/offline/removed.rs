@@ -1,18 +1,24 @@
 //! Directories with erased or trimmed events. The store changes their segments by itself, so their bytes cannot be predicted.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use sierradb::repair::LOST_EVENT_NAME;
 
 use super::bench::Bench;
-use super::check::{ensure, same_items};
+use super::check::{ensure, same, same_items, succeeds};
 use super::directory::{Directory, PAGE, number, segment_file};
-use super::formats::{Log, Sizes, flip};
+use super::formats::{Log, Sizes, flip, has_removals};
+use super::node::Record;
 use super::repair::{self, Operator};
-use super::{database, verify};
+use super::{database, recover, verify};
 use crate::history::Seen;
+use crate::oracle::erased;
 use crate::oracle::removals::Removals;
 use crate::violation::Checked;
+
+/// Time for an open database to apply its tombstones.
+const REDACTION_TIME: Duration = Duration::from_secs(2);
 
 /// Requires that a partition reads as its log and the notes in it say.
 pub(super) fn check_partition(log: &Log, sizes: Sizes, found: &[Seen], stored: &[Seen]) -> Checked {
@@ -74,4 +80,46 @@ pub(super) async fn drill(bench: &mut Bench, original: &Directory) -> Checked {
     verify::check_result(bench, "repair/removals", &repaired).await?;
     bench.count("offline-repairs-with-removals");
     database::read_back(bench, sizes, &repaired).await.map(drop)
+}
+
+/// Corrupts a redacted frame, and lets `recover` take it from an older copy that still has the content.
+pub(super) async fn repair_from_older(
+    bench: &mut Bench,
+    own: &Directory,
+    older: &Directory,
+) -> Checked {
+    let database_of = |it: &Directory| Record::read(it).map(|it| (it.database, it.incarnation));
+    if !has_removals(own) || database_of(older) != database_of(own) {
+        return Ok(());
+    }
+    let (mut victims, sizes) = (Vec::new(), Sizes::of(own));
+    for (log, old) in Log::read_all(own).iter().zip(Log::read_all(older)) {
+        let redacted = log
+            .frames
+            .iter()
+            .zip(&old.frames)
+            .filter(|(new, old)| new.header_crc == old.header_crc && new.events != old.events);
+        victims.extend(redacted.map(|(it, _)| {
+            (log.bucket, segment_file(log.bucket, it.segment, "seg"), it.end() - 1)
+        }));
+    }
+    let Some((bucket, name, at)) = bench.draw.pick(&victims).filter(|it| !own.is_compacted(&it.1))
+    else {
+        return Ok(());
+    };
+    bench.actions.push(format!("recover byte {at} of {name} from an older copy"));
+    let mut copy = own.clone();
+    copy.edit(name, |file| flip(file, *at, 7));
+    let others = recover::load(bench, &[copy, older.clone()]);
+    // The older copy may be corrupt, or have entries that were since replaced.
+    if !recover::run(&bench.io, &others, true).await.is_ok_and(|it| it.is_complete(*bucket)) {
+        return Ok(());
+    }
+    let database = succeeds("read-back/open", database::open(bench, sizes).await)?;
+    bench.io.sleep(REDACTION_TIME).await;
+    database.close().await;
+    let result = bench.snapshot();
+    let words = erased::words_in(Log::read(&result, *bucket).events());
+    bench.count("offline-redacted-repairs");
+    same("recover/erased-content", erased::find(result.bytes(name), &words), None)
 }

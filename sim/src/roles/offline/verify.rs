@@ -144,10 +144,15 @@ pub(super) async fn check_settled(bench: &Bench, corrupt_files: &[&str]) -> Chec
     same("verify/after-startup", left, None)
 }
 
-/// Runs `dump` on a segment. Causes are left out.
+/// Runs `dump` on a segment. Causes are left out, and a redacted event is listed without its filler.
 pub(super) async fn dump(bench: &Bench, name: &str) -> Result<Vec<DumpItem>, Violation> {
     let mut items = Vec::new();
-    let dumped = dump_segment(&bench.io, &dir().join(name), &mut |it| items.push(it)).await;
+    let mut add = |item| match (item, items.last_mut()) {
+        (DumpItem::Compacted { .. }, None) => {}
+        (DumpItem::Redacted { .. }, Some(DumpItem::Event { payload_len, .. })) => *payload_len = 0,
+        (item, _) => items.push(item),
+    };
+    let dumped = dump_segment(&bench.io, &dir().join(name), &mut add).await;
     succeeds("dump/failed", dumped)?;
     for it in &mut items {
         let line = it.to_string();
