@@ -93,11 +93,13 @@ impl CompactedFile {
         let first = self.blocks.partition_point(|block| block.original.end <= range.start);
         let end = self.blocks.partition_point(|block| block.original.start < range.end);
         let mut zstd = zstd::bulk::Decompressor::default();
-        for block in self.blocks.get(first..end).unwrap_or_default() {
-            let (frames, part) = (
-                block.decode_with(&mut zstd, &self.stored(block).await?),
-                part_of(&block.original),
-            );
+        let blocks = self.blocks.get(first..end).unwrap_or_default();
+        let Some((first, last)) = blocks.first().zip(blocks.last()) else { return Ok(()) };
+        // The blocks are adjacent in the file, so one read fetches them all.
+        let mut rest = read(self.file.as_ref(), &(first.stored.start..last.stored.end)).await?;
+        for block in blocks {
+            let stored = rest.split_to(len_of(&block.stored).min(rest.len()));
+            let (frames, part) = (block.decode_with(&mut zstd, &stored), part_of(&block.original));
             match frames.as_ref().and_then(|frames| frames.get(part.clone())) {
                 Some(bytes) => out.extend_from_slice(bytes),
                 None => out.resize(out.len() + part.len(), UNREADABLE),
