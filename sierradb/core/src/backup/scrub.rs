@@ -247,7 +247,10 @@ impl<O: Origin> Run<'_, O> {
                 break;
             }
             let mut len = 0;
-            for frame in frame::all(&bytes) {
+            // The origin may send newer frames too, which must not raise the format of the mirror.
+            for frame in frame::all(&bytes)
+                .take_while(|it| goal.is_none_or(|goal| it.header.index < goal.next_index))
+            {
                 len += len_of(&frame.header);
                 filler_bytes += filler_len(&frame);
                 needs.add(&frame, segment.header().partition_count);
