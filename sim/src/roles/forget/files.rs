@@ -9,6 +9,7 @@ use crate::lane::everything::fleet::Standing;
 use crate::oracle::erased::{self, word_of};
 use crate::oracle::mandates;
 use crate::oracle::quorum::Durable;
+use crate::oracle::retention::content_bytes;
 use crate::reader::{Image, LogReader, compacted, segment_name};
 use crate::roles::Seat;
 use crate::violation::{Checked, require};
@@ -16,9 +17,6 @@ use crate::workload::stage::now_ms;
 
 /// How often members are searched again. Content could come back with a restart, a repair or a new replica.
 const SEARCH_MS: u64 = 2_000;
-
-/// How much of each log is searched in every step while its node joins.
-const NEW_LOG_BYTES: usize = 32 << 10;
 
 /// The state of the searches in one era.
 #[derive(Debug, Default)]
@@ -28,11 +26,10 @@ pub(super) struct Files {
     /// The disk operations of each machine when it was last searched.
     operations: BTreeMap<usize, u64>,
     searched_ms: u64,
-    /// The machines that were not in use at the last erasure without pending nodes.
-    spares: Vec<usize>,
+    /// A reader for each machine and bucket that had no log at the last erasure without pending nodes.
+    new_logs: BTreeMap<(usize, u16), LogReader>,
     /// The compacted files that have been read: their machines, segments and heads.
     compacted: BTreeSet<(usize, u64, [u8; 32])>,
-    new_operations: BTreeMap<usize, u64>,
 }
 
 impl Files {
@@ -49,30 +46,39 @@ impl Files {
     pub(super) fn purged(&mut self, seat: &Seat, events: &[Seen]) -> Checked {
         seat.stage.purged.borrow_mut().extend(events.iter().map(|it| word_of(it.id)));
         self.operations.clear();
-        self.spares = seat.fleet().with_standing(Standing::Spare);
+        self.new_logs.clear();
+        for (number, machine) in seat.fleet().machines.iter().enumerate() {
+            let is_absent = |bucket: &u16| {
+                Durable::new(&machine.host, DIR, *bucket)
+                    .read(&segment_name(1), 0, &mut [])
+                    .is_none()
+            };
+            self.new_logs.extend(
+                (0..seat.stage.world.buckets)
+                    .filter(is_absent)
+                    .map(|it| ((number, it), LogReader::new(it))),
+            );
+        }
         self.search(seat, "left")
     }
 
     /// A new replica redacts what it receives, so content that a leader has wrongly sent is on its disk only briefly.
     pub(super) fn search_new_replicas(&mut self, seat: &Seat) -> Checked {
-        for number in &self.spares {
-            let machine = seat.fleet().machine(*number);
-            let (operations, is_used) = (
-                machine.host.completions(),
-                matches!(machine.standing.get(), Standing::Changing | Standing::Member),
-            );
-            if !is_used || self.new_operations.insert(*number, operations) == Some(operations) {
+        for ((number, bucket), reader) in &mut self.new_logs {
+            let (machine, words) = (seat.fleet().machine(*number), seat.stage.purged.borrow());
+            if !matches!(machine.standing.get(), Standing::Changing | Standing::Member) {
                 continue;
             }
-            let (mut bytes, words) = (vec![0; NEW_LOG_BYTES], seat.stage.purged.borrow());
-            for bucket in 0..seat.stage.world.buckets {
-                let len =
-                    Durable::new(&machine.host, DIR, bucket).read(&segment_name(1), 0, &mut bytes);
-                let word = len.and_then(|_| erased::find(&bytes, &words));
-                require(word.is_none(), "erased", "replicated", || {
-                    format!("the new replica of bucket {bucket} on {} holds {word:?}", machine.name)
-                })?;
-            }
+            let image = Durable::new(&machine.host, DIR, *bucket);
+            let mut events =
+                std::iter::from_fn(|| reader.next_frame(&image).ok()).flat_map(|it| it.events);
+            // A frame without salt keeps content that is too short for the fix bytes.
+            let found = events.find(|it| {
+                it.is_removable() && content_bytes(it) >= 4 && words.contains(&word_of(it.id))
+            });
+            require(found.is_none(), "erased", "replicated", || {
+                format!("the new replica on {} has {found:?}", machine.name)
+            })?;
         }
         Ok(())
     }
