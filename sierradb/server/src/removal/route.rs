@@ -80,6 +80,9 @@ pub(super) async fn retry<T, F: Future<Output = Result<T, Fault>>>(
 ) -> Result<T, Refusal> {
     let clock = shared.io.clock();
     let (deadline, mut is_repeated) = (clock.now() + shared.config.database.append_timeout, false);
+    let has_copies =
+        || shared.database.node().is_some_and(|node| node.holders(bucket_id).len() > 1);
+    let mut refusal = Refusal::NoGroupLeader { bucket: bucket_id };
     while clock.now() < deadline {
         if shared.stopping.is_cancelled() {
             return Err(Refusal::ShuttingDown);
@@ -89,12 +92,16 @@ pub(super) async fn retry<T, F: Future<Output = Result<T, Fault>>>(
             Err(Fault::Retry) => is_repeated = true,
             Err(Fault::Refused(code, text)) => {
                 let code = ErrorCode::from_word(&code).unwrap_or(ErrorCode::Err);
-                return Err(Refusal::Relayed { code, text });
+                refusal = Refusal::Relayed { code, text };
+                // A step reads only the leader's replica. Its failed read has started a repair from another one.
+                if code != ErrorCode::ReadErr || !has_copies() {
+                    break;
+                }
             }
         }
         shared.io.sleep(REMOVAL_RETRY_PAUSE).await;
     }
-    Err(Refusal::NoGroupLeader { bucket: bucket_id })
+    Err(refusal)
 }
 
 /// Runs a request once on a node, which may be this one.
