@@ -236,6 +236,8 @@ pub enum Failing {
     Read,
     /// A sync that says it is done and is not.
     LyingSync,
+    /// A sync takes 300 ms and succeeds. Other operations go on meanwhile.
+    SlowSync,
 }
 
 /// Coverage marks at which a crash is worth trying.

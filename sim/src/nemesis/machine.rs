@@ -86,6 +86,7 @@ fn failing(how: Failing) -> (DiskOp, OpFault) {
         Failing::AllocateSpace => (DiskOp::Allocate, OpFault::NoSpace),
         Failing::Open => (DiskOp::Open, OpFault::Errno(TOO_MANY_FILES)),
         Failing::Read => (DiskOp::Read, OpFault::Eio),
+        Failing::SlowSync => (DiskOp::Sync, OpFault::Stall(Duration::from_millis(300))),
         Failing::LyingSync => (DiskOp::Sync, OpFault::LyingFlush),
     }
 }

@@ -146,6 +146,11 @@ fn add_faults(draw: &mut Prng, spec: &mut RunSpec, has_rules: bool) {
         };
         acts.push(Act::Crash { node, point, power: draw.chance(3, 4), down_ms: 50 });
     }
+    // A slow compaction gives an erasure time to overtake it.
+    let slow = Act::Fail { node, how: Failing::SlowSync, suffix: ".seg.tmp".to_owned(), after: 0 };
+    spec.nemesis.extend(
+        (!spec.seed.is_multiple_of(3)).then_some(Scheduled { at_ms: faults_ms / 3, act: slow }),
+    );
     if has_rules && draw.chance(1, 2) {
         acts.push(Act::ClockJump { node, by_ms: (30 * DAY_MS).cast_signed() });
     }

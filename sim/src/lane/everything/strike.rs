@@ -4,7 +4,7 @@ use sierradb_io::sim::{CrashKind, Fault};
 use turmoil::Sim;
 
 use super::node::Node;
-use crate::nemesis::act::{Act, Parted, Scheduled, Way};
+use crate::nemesis::act::{Act, Failing, Parted, Scheduled, Way};
 use crate::nemesis::machine;
 use crate::reader::compacted;
 use crate::trace::Actor;
@@ -73,6 +73,7 @@ impl Nemesis {
                 extend(&mut until_ms);
                 machine.faulty_until_ms.set(until_ms);
             }
+            Act::Fail { how: Failing::SlowSync, .. } => {}
             Act::Fail { .. } => machine.faulty_until_ms.set(u64::MAX),
             Act::Part { peer, .. } => {
                 let peer = usize::from(*peer) % self.nodes.max(1);

@@ -1,10 +1,6 @@
 //! Sends `EERASE` and `ETRIM`. The durable notes must contain the state that each reply describes.
 
-use std::time::Duration;
-
-use sierradb_io::DiskOp;
 use sierradb_io::Prng;
-use sierradb_io::sim::{Fault, OpFault, Target};
 use sierradb_protocol::reply::Erased;
 use sierradb_protocol::{ErrorCode, Value};
 use uuid::Uuid;
@@ -25,9 +21,6 @@ use crate::workload::stage::{now_ms, sleep_ms};
 
 /// How long the operator waits for a compaction to begin.
 const COMPACTION_WAIT_MS: u64 = 3_500;
-
-/// A delay of the compaction that gives the erasure time to overtake it.
-const COMPACTION_STALL: Duration = Duration::from_millis(300);
 
 impl Client<'_> {
     /// Removes or restores events, and reads their stream through another connection right after the reply.
@@ -88,11 +81,7 @@ impl Client<'_> {
         let [first, rest @ ..] = neighbours.as_slice() else { return Ok(()) };
         // The first erasure of a database takes longer, because it enables the feature.
         self.erase(std::slice::from_ref(first), None, draw).await?;
-        if !self.seat.stage.is_quiet() && draw.chance(2, 3) {
-            let (target, fault) =
-                (Target::Suffix(".seg.tmp".to_owned()), OpFault::Stall(COMPACTION_STALL));
-            host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault });
-        }
+
         self.trim(large, end).await?;
         let (dir, until_ms) = (
             format!("{DIR}/buckets/{:05}", large.partition % self.world.buckets),
