@@ -197,7 +197,8 @@ impl<O: Origin> Run<'_, O> {
     /// Adds `needs` to the catalog. Earlier releases must refuse the mirror before its files are redacted or compacted.
     pub(super) async fn require(&mut self, needs: Needs) -> Result<(), BackupError> {
         if self.catalog.require(needs) && needs.removals.allow_removals() {
-            self.save().await?;
+            // This saves no progress, so it must not postpone the next resume point.
+            self.catalog.store(self.io, self.dir).await?;
         }
         Ok(())
     }
