@@ -159,6 +159,10 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     };
     futures_util::future::try_join(steps, races).await?;
     seat.does("taking the last backup");
+    if seat.spec().has_removals() && seat.spec().seed % 2 == 1 {
+        seat.until_calm().await;
+        Box::pin(operator.interrupt_erasure(&mut Prng::new(seat.spec().seed))).await?;
+    }
     operator.back_up_at_last().await?;
     moments.iter().try_for_each(|moment| operator.check_moment(moment))
 }
@@ -168,10 +172,7 @@ async fn perform(operator: &mut Operator<'_>, action: Action, draw: &mut Prng) -
         Action::BackUp(Mishap::None)
             if operator.seat.spec().has_removals() && draw.chance(1, 3) =>
         {
-            if Box::pin(operator.back_up(Mishap::CrashWhileErasing, draw)).await? {
-                return Ok(());
-            }
-            Box::pin(operator.restore(Mishap::None, draw)).await
+            Box::pin(operator.interrupt_erasure(draw)).await
         }
         Action::BackUp(mishap) => Box::pin(operator.back_up(mishap, draw)).await.map(drop),
         Action::Check(mishap) => Box::pin(operator.check(mishap, draw)).await,

@@ -64,6 +64,28 @@ impl Operator<'_> {
         Ok(())
     }
 
+    /// Lets a backup crash while it applies tombstones, and restores the previous snapshot, which does not contain them.
+    pub(super) async fn interrupt_erasure(&mut self, draw: &mut Prng) -> Checked {
+        let until = self
+            .survey(&self.mirror)
+            .catalogs
+            .finished()
+            .and_then(|it| Some(it.snapshots.last()?.time_ms));
+        if Box::pin(self.back_up(Mishap::CrashWhileErasing, draw)).await? {
+            return Ok(());
+        }
+        let target = self.new_directory("restored");
+        let args = RestoreArgs {
+            target: self.mirror.dir.clone(),
+            dir: target.dir.clone(),
+            until,
+            accept_hole: false,
+        };
+        self.restore_until_done(&args, &target, (Mishap::None, draw)).await?;
+        target.remove_files();
+        Ok(())
+    }
+
     /// Restores the newest good snapshot, and continues the run with that database.
     pub(super) async fn refound(&mut self, draw: &mut Prng) -> Checked {
         let (seat, survey) = (self.seat, self.survey(&self.mirror));

@@ -24,6 +24,11 @@ impl Client<'_> {
             (_, Value::Error { code: ErrorCode::Timeout, .. }) => {
                 !self.is_calm_since(pending.sent_ms)
             }
+            // A deletion waits for the outcome of earlier notes, which may need a write.
+            (
+                AnyCommand::ERetain(ERetain::Delete(_)),
+                Value::Error { code: ErrorCode::MisConf | ErrorCode::WriteErr, .. },
+            ) => self.world.is_troubled(0) && !self.is_calm_since(pending.sent_ms),
             (AnyCommand::ERetain(ERetain::DryRun(_)), _) => {
                 return reply.is("removal", map([("events", number(0)), ("bytes", number(0))]));
             }

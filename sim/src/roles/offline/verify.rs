@@ -148,7 +148,7 @@ pub(super) async fn check_settled(bench: &Bench, corrupt_files: &[&str]) -> Chec
 pub(super) async fn dump(bench: &Bench, name: &str) -> Result<Vec<DumpItem>, Violation> {
     let mut items = Vec::new();
     let mut add = |item| match (item, items.last_mut()) {
-        (DumpItem::Compacted { .. }, None) => {}
+        (DumpItem::Compacted { .. }, Some(DumpItem::Header { .. })) => {}
         (DumpItem::Redacted { .. }, Some(DumpItem::Event { payload_len, .. })) => *payload_len = 0,
         (item, _) => items.push(item),
     };
