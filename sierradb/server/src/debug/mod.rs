@@ -7,7 +7,7 @@
 //! Invariants:
 //! - Recording never waits for the disk. Lines that do not fit into the buffer are dropped and counted.
 //! - A disk error stops the ring and nothing else.
-//! - Payloads and metadata are recorded only by length and hash, and passwords not at all. An erasure starts the request log anew.
+//! - Payloads and metadata are recorded only by length and hash, and passwords not at all. An erasure clears the request log.
 
 pub(crate) mod journal;
 pub(crate) mod line;

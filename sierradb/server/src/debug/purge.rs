@@ -1,4 +1,4 @@
-//! Starts the request log anew after an erasure, because its hashes could confirm a guess of the erased content.
+//! Clears the request log after an erasure, because its hashes could confirm a guess of the erased content.
 //!
 //! The file `debug/erased.json` has the number of erased events in each bucket at the last purge. So a node notices erasures
 //! that happened while it was down, and a restart alone keeps the log. A missing or corrupt file only causes another purge.

@@ -54,7 +54,7 @@ impl Cursors {
         self.0.values_mut().for_each(|cursors| cursors.retain(|(it, _)| rules.contains(it)));
     }
 
-    /// Takes trimmed events out of the sums, whoever has trimmed them.
+    /// Takes trimmed events out of the sums, also those of other rules and of `ETRIM`.
     pub(super) fn trimmed(&mut self, partition: PartitionId, events: &[EventRecord]) {
         for event in events {
             let cursors = self.covering(partition, &event.stream_id);

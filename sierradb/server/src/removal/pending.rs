@@ -34,7 +34,7 @@ pub(super) async fn wait_here(shared: &Shared, marks: &[Mark]) -> bool {
     !buckets.contains(&false) && log == Some(true)
 }
 
-/// Starts the request log anew, unless it is newer than these erasures. Returns false if that fails.
+/// Clears the request log, unless it is newer than these erasures. Returns false if that fails.
 pub(super) async fn purge_log(shared: &Shared, marks: &[Mark]) -> bool {
     let erased = marks.iter().map(|it| (it.bucket_id, it.erased)).collect();
     shared.debug.purge.after(erased).await
