@@ -30,13 +30,14 @@ struct Node {
 }
 
 impl Node {
+    #[expect(clippy::print_stdout, reason = "the log is shown if the test fails")]
     fn start(site: &Site, number: usize, settings: &[(&str, &str)]) -> Self {
         let Starting { mut child, since } = site.begin(number, &[&SIZES, settings].concat());
         let (stdout, log) = (child.stdout.take().unwrap(), Arc::new(Mutex::new(String::new())));
         let kept = Arc::clone(&log);
         std::thread::spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                println!("node {number}: {line}"); // shown if the test fails
+                println!("node {number}: {line}");
                 *kept.lock().unwrap() += &(line + "\n");
             }
         });
