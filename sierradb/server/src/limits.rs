@@ -374,13 +374,16 @@ pub(crate) const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) const RETENTION_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// After each slice, retention pauses this many times as long as it has read.
-pub(crate) const RETENTION_PAUSE_FACTOR: u32 = 12;
+pub(crate) const RETENTION_PAUSE_FACTOR: u32 = 20;
 
 /// Shorter pauses are added up.
 pub(crate) const RETENTION_PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// Longer pauses are cut, because such a slice has mostly waited for the disk or for other requests.
 pub(crate) const RETENTION_PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// After a large slice, pauses are cut only at this time for each event that it has read.
+pub(crate) const RETENTION_PAUSE_MAX_PER_EVENT: Duration = Duration::from_micros(200);
 
 /// The most groups that one bucket names as holding a rule back. The others are left out.
 pub(crate) const RETENTION_HOLDERS_MAX: usize = 16;

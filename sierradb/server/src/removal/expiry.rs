@@ -117,6 +117,10 @@ pub(super) struct Scan<'a> {
     /// The pass ends before this sequence.
     end: u64,
     stage: Stage,
+    /// The append time of the last event that was read, which tells its place in the log.
+    pub(super) reached_ns: u64,
+    /// The number of events that were read so far.
+    pub(super) read_events: usize,
 }
 
 impl<'a> Scan<'a> {
@@ -128,7 +132,17 @@ impl<'a> Scan<'a> {
     ) -> Self {
         let search = Search::new(Selector::new().prefix(rule.prefix.clone()));
         let end = leader.database().watch_all().watermark(partition);
-        Self { leader, rule, partition, search, now_ns, end, stage: Stage::Count }
+        Self {
+            leader,
+            rule,
+            partition,
+            search,
+            now_ns,
+            end,
+            stage: Stage::Count,
+            reached_ns: 0,
+            read_events: 0,
+        }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -156,11 +170,13 @@ impl<'a> Scan<'a> {
     }
 
     /// Reads a page from `start`, which is before the end.
-    async fn read(&self, start: u64, max_events: usize) -> Result<Matches, Fault> {
+    async fn read(&mut self, start: u64, max_events: usize) -> Result<Matches, Fault> {
         let mut range = self.leader.page(start, self.end - 1);
         range.max_events = range.max_events.min(max_events);
         let page =
             Box::pin(self.leader.database().search(self.partition, &self.search, range)).await?;
+        self.reached_ns = page.append_times_ns.last().copied().unwrap_or(self.reached_ns);
+        self.read_events += page.events.len();
         // A replica that was deposed may know of events that it does not have.
         if page.next > start { Ok(page) } else { Err(Fault::Retry) }
     }

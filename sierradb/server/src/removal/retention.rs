@@ -18,7 +18,7 @@ use super::rules::{self, Rule};
 use crate::groups::Holds;
 use crate::limits::{
     RETENTION_HOLDERS_MAX, RETENTION_LOOKUP_TIMEOUT, RETENTION_PAUSE_FACTOR, RETENTION_PAUSE_MAX,
-    RETENTION_PAUSE_MIN,
+    RETENTION_PAUSE_MAX_PER_EVENT, RETENTION_PAUSE_MIN,
 };
 use crate::shared::Shared;
 
@@ -53,18 +53,23 @@ impl Pass<'_> {
     async fn run(mut self, now_ns: u64) -> Result<(), Fault> {
         let Self { leader, rule, .. } = self;
         let partitions = partitions_of(leader.shared, leader.bucket_id).into_iter();
-        // The partitions share the blocks of one log. They advance together, so that each block is read from disk once.
+        // The partitions share the blocks of one log. The one that is furthest behind goes next, so each block is read once.
         let mut scans: VecDeque<_> =
             partitions.map(|it| Scan::new(leader, rule, it, now_ns)).collect();
         let mut result = Ok(());
         while let Some(mut scan) = scans.pop_front() {
-            match self.slice(&mut scan).await {
+            let before = scan.read_events;
+            let sliced = self.slice(&mut scan).await;
+            let events = u32::try_from(scan.read_events - before).unwrap_or(u32::MAX);
+            match sliced {
                 Ok(()) if scan.is_done() => {}
-                Ok(()) => scans.push_back(scan),
+                Ok(()) => {
+                    scans.insert(scans.partition_point(|it| it.reached_ns <= scan.reached_ns), scan)
+                }
                 Err(Fault::Retry) => return Err(Fault::Retry),
                 Err(fault) => result = Err(fault),
             }
-            self.rest().await;
+            self.rest(RETENTION_PAUSE_MAX.max(RETENTION_PAUSE_MAX_PER_EVENT * events)).await;
         }
         let mut held = leader.held();
         held.retain(|(it, _)| it != rule);
@@ -107,13 +112,13 @@ impl Pass<'_> {
             && self.holds.is_complete(shared, &self.rule.prefix).await?)
     }
 
-    async fn rest(&mut self) {
+    async fn rest(&mut self, longest: Duration) {
         if self.pause < RETENTION_PAUSE_MIN {
             return tokio::task::yield_now().await;
         }
         let shared = self.leader.shared;
         let _turn = shared.removals.pause.lock().await;
-        shared.io.sleep(std::mem::take(&mut self.pause).min(RETENTION_PAUSE_MAX)).await;
+        shared.io.sleep(std::mem::take(&mut self.pause).min(longest)).await;
     }
 }
 
