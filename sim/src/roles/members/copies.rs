@@ -19,6 +19,9 @@ use crate::workload::stage::{now_ms, sleep_ms};
 /// How long a server runs that the cluster must refuse.
 const REFUSED_FOR_MS: u64 = 3_000;
 
+/// How long a node may take to find that its log has diverged.
+const COMPARED_WITHIN_MS: u64 = 5_000;
+
 /// The id of the first event that only the diverged replica has.
 const FORKED_ID: u128 = 0xf0f0_0000_0000_4000_8000_0000_0000_0000;
 
@@ -150,10 +153,15 @@ pub(super) async fn diverge(operator: &mut Operator<'_>, node: u8, key: u32) -> 
     append(operator, away, key).await?;
     fleet.machine(forked).start();
     require_fork_hidden(operator, forked, key).await?;
-    operator.settle().await?;
     let is_set_aside = |(path, _): &(PathBuf, u64)| {
         path.starts_with(DIR) && path.to_string_lossy().contains("/diverged-")
     };
+    // The cluster looks settled while the node still compares its log with the leader's.
+    let until_ms = now_ms() + COMPARED_WITHIN_MS;
+    while now_ms() < until_ms && !fleet.machine(forked).host.files().iter().any(is_set_aside) {
+        sleep_ms(RETRY_MS).await;
+    }
+    operator.settle().await?;
     operator.seat.stage.count("divergences");
     require(
         fleet.machine(forked).host.files().iter().any(is_set_aside),

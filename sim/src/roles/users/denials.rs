@@ -119,7 +119,10 @@ async fn cause(
     }
     ask_judged(admin, connection, &lines.into_iter().map(words).collect::<Vec<_>>()).await?;
     if let Some(event) = stored_event(admin.seat, draw).filter(|_| draw.chance(1, 2)) {
-        if connection.ask(&format!("EGET {}", event.id)).await? != Value::Null {
+        // A trimmed event is not found, so it is not denied either.
+        if connection.ask(&format!("EGET {}", event.id)).await? != Value::Null
+            || admin.seat.stage.world.may_be_trimmed(event.id.as_u128())?
+        {
             return Ok(None);
         }
         keys.push([USER, "key", "toplevel", "EGET"]);
