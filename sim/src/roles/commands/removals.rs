@@ -24,6 +24,12 @@ impl Client<'_> {
             (_, Value::Error { code: ErrorCode::Timeout, .. }) => {
                 !self.is_calm_since(pending.sent_ms)
             }
+            // A command of several steps ends when its server begins to stop.
+            (_, Value::Error { code: ErrorCode::TryAgain, text })
+                if text.ends_with("is shutting down") =>
+            {
+                !self.is_calm_since(pending.sent_ms)
+            }
             // A deletion waits for the outcome of earlier notes, which may need a write.
             (
                 AnyCommand::ERetain(ERetain::Delete(_)),
