@@ -25,7 +25,7 @@ pub(super) struct Segment {
     /// The size of its index file, if it is sealed.
     pub(super) index_bytes: Option<u64>,
     /// The sizes of the secondary index files that end with it, widest first.
-    pub(super) secondary_bytes: Vec<u64>,
+    pub(super) secondary_bytes: BTreeMap<PathBuf, u64>,
 }
 
 impl Segment {
@@ -112,8 +112,11 @@ impl Holdings {
                     && path.parent() == segment.path.parent()
                     && path.to_string_lossy().ends_with(&suffix)
             };
-            segment.secondary_bytes =
-                files.iter().filter(|(path, _)| is_secondary(path)).map(|(_, len)| *len).collect();
+            segment.secondary_bytes = files
+                .iter()
+                .filter(|(path, _)| is_secondary(path))
+                .map(|(path, len)| (path.clone(), *len))
+                .collect();
         }
     }
 

@@ -1,6 +1,8 @@
 //! Follows the scrub read by read. It must read every frame and index file at the configured rate, report exactly the frame
 //! that is corrupt, spread a periodic pass over its interval, and resume after a restart.
 
+use std::path::{Path, PathBuf};
+
 use serde_json::json;
 use sierradb_io::Prng;
 
@@ -42,17 +44,31 @@ impl Sandbox {
             self.process.damaged = Some((segment.bucket, segment.number, offset));
         }
         let frames = rot.is_none().then(|| segment.used_bytes());
-        for bytes in frames
-            .into_iter()
-            .chain(segment.index_bytes)
-            .chain(segment.secondary_bytes.iter().copied())
-        {
-            self.process.scrub_bytes += bytes;
-            self.advance(bytes * SECOND / self.setup.number("scrub.bytes_per_second") - 1).await?;
-            self.expect_scrub(at, is_hurried).await?;
-            self.advance(1).await?;
+        for bytes in frames.into_iter().chain(segment.index_bytes) {
+            self.follow_read(bytes, at, is_hurried).await?;
+        }
+        let mut last = PathBuf::new();
+        while let Some((path, bytes)) = self.secondary_after(segment, &last) {
+            self.follow_read(bytes, at, is_hurried).await?;
+            last = path;
         }
         Ok(())
+    }
+
+    /// Lets the pause pass that follows a read of `bytes`.
+    async fn follow_read(&mut self, bytes: u64, at: usize, is_hurried: bool) -> Checked {
+        self.process.scrub_bytes += bytes;
+        self.advance(bytes * SECOND / self.setup.number("scrub.bytes_per_second") - 1).await?;
+        self.expect_scrub(at, is_hurried).await?;
+        // Merges also wait for the clock, so the pause may have changed the secondary index files.
+        self.holdings.refresh(&self.host);
+        self.advance(1).await
+    }
+
+    /// The path and the size of the secondary index file of `segment` that the scrub reads after `last`.
+    fn secondary_after(&self, segment: &Segment, last: &Path) -> Option<(PathBuf, u64)> {
+        let files = &self.holdings.segments.get(&(segment.bucket, segment.number))?.secondary_bytes;
+        files.iter().find(|(path, _)| *path > last).map(|(path, bytes)| (path.clone(), *bytes))
     }
 
     /// Runs a hurried pass, in half of the cases with a flipped bit in one frame, which is flipped back afterwards.
