@@ -23,6 +23,7 @@ use super::run::Run;
 use crate::index::removed::EventSet;
 use crate::index::removed::frames::tombstones;
 use crate::repair::visit_readable_frames;
+use crate::segment::file::FIRST_LOG_INDEX;
 use crate::segment::frame::Frame;
 
 /// The unapplied tombstones of one log.
@@ -31,6 +32,8 @@ pub(super) struct Tombstones {
     pub(super) targets: EventSet,
     /// What the searched frames need. An earlier release may have copied them without recording that.
     pub(super) needs: Needs,
+    /// Whether some of the searched frames are corrupt or missing, so that targets may be missing too.
+    pub(super) is_incomplete: bool,
 }
 
 impl Tombstones {
@@ -40,11 +43,17 @@ impl Tombstones {
         first: Unapplied,
     ) -> Result<Self, BackupError> {
         let mut found = Self::default();
+        let mut next_index = first.index.max(FIRST_LOG_INDEX);
         for number in first.segment..=log.end.last_segment() {
             let Some(file) = log.open(number).await? else { continue };
             let end = log.used_len(number, file.len().await?);
-            visit_readable_frames(file, end, |frame| found.add(log, first, frame)).await?;
+            let visit = |frame: &Frame| {
+                next_index += u64::from(frame.header.index == next_index);
+                found.add(log, first, frame);
+            };
+            visit_readable_frames(file, end, visit).await?;
         }
+        found.is_incomplete = next_index < log.end.segment.end().next_index;
         Ok(found)
     }
 

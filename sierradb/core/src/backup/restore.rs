@@ -57,6 +57,8 @@ pub struct Restored {
     pub has_users: bool,
     /// The time of the backup's newest snapshot, in ms since 1970. Erasures after that time must be repeated.
     pub erasures_until_ms: u64,
+    /// Whether corruption may hide erasures that the backup had not applied yet. Earlier erasures must then be repeated too.
+    pub may_miss_erasures: bool,
     /// Whether the database uses trims. A server continues their grace periods and applies its retention rules.
     pub has_trims: bool,
 }
@@ -79,6 +81,7 @@ impl Restored {
                 .moments()
                 .next_back()
                 .map_or(0, |newest| newest.time_ms),
+            may_miss_erasures: false,
             has_trims: features.contains(Feature::Trim),
         }
     }
@@ -144,6 +147,7 @@ async fn build(
     let mut progress = Progress { total_events: moment.event_count(), ..Progress::default() };
     on_report(Report::Copying(progress));
     let (mut corrupt_buckets, mut needs) = (Vec::new(), mirror.catalog.needs);
+    let mut may_miss_erasures = false;
     for (source, events) in mirror.logs().into_iter().zip(moment.events.clone()) {
         let bucket_id = source.end.place().bucket_id;
         let mut writer = LogWriter::open(io, dir, Copied::nothing(&moment, bucket_id)).await?;
@@ -151,6 +155,7 @@ async fn build(
         let copied =
             copy((&source, &unapplied.targets), &mut writer, events, &mut progress, on_report)
                 .await;
+        may_miss_erasures |= unapplied.is_incomplete;
         needs.unite(unapplied.needs);
         needs.unite(writer.needs);
         let end = match copied {
@@ -201,7 +206,8 @@ async fn build(
         return Err(BackupError::Unrestored { dir: target.to_owned(), cause });
     }
     staging.commit(&manifest, &fork).await?;
-    Ok(Restored { holes, missing_events, ..Restored::complete(mirror, moment, key_rule, features) })
+    let complete = Restored::complete(mirror, moment, key_rule, features);
+    Ok(Restored { holes, missing_events, may_miss_erasures, ..complete })
 }
 
 /// Copies one log until it has `events`, without the content of the `erased` ones. Durable on return.
@@ -241,10 +247,13 @@ async fn finish_committed(
     let database = open(io, dir, &moment).await?;
     let is_same = fork_of(&database, &moment) == fork
         && count_events(&database).is_ok_and(|events| events == moment.events);
-    let restored = Restored::complete(mirror, moment, database.key_rule(), database.features());
+    let mut restored = Restored::complete(mirror, moment, database.key_rule(), database.features());
     database.close().await;
     if !is_same {
         return Err(not_empty());
+    }
+    for log in mirror.logs() {
+        restored.may_miss_erasures |= mirror.unapplied(log.end).await?.is_incomplete;
     }
     staging::finish(io, dir).await;
     Ok(restored)

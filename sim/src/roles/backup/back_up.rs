@@ -195,7 +195,13 @@ impl Operator<'_> {
         snapshot::check(world, reference, &counts, &before.start)?;
         reference.events(&counts).try_for_each(|seen| snapshot::pin(world, seen))?;
         if is_synced {
-            erasures::check(&self.seat.stage, ("mirror", &mirror), reference, &catalog.logs)?;
+            erasures::check(
+                &self.seat.stage,
+                ("mirror", &mirror),
+                reference,
+                &catalog.logs,
+                false,
+            )?;
         }
         let has_warned = output.has_report(|it| *it == Report::DirectoriesNotSynced);
         output.require(has_warned != is_synced, "warning", || format!("synced: {is_synced}"))?;

@@ -24,6 +24,7 @@ use crate::reader::{noted, segment_name};
 use crate::violation::{Checked, Violation, require};
 
 const STAGING: &str = "restore.partial";
+const ERASURES_HIDDEN: &str = "Corruption in the backup may hide erasures";
 
 /// One restore, and the state of the mirror that it reads.
 pub(super) struct Job<'a> {
@@ -234,10 +235,21 @@ impl Operator<'_> {
         require(!is_bad || job.args.accept_hole, "backup", "corruption-restored", || {
             format!("{:?}", survey.corrupt)
         })?;
-        // A corrupt tombstone cannot be applied.
-        if survey.corrupt.is_empty() {
-            erasures::check(&self.seat.stage, ("restored", &target), reference, &catalog.logs)?;
-        }
+        // The output of an interrupted restore is not known.
+        let is_warned =
+            run.map_or(!survey.corrupt.is_empty(), |it| it.output.out.contains(ERASURES_HIDDEN));
+        let may_warn =
+            run.is_none_or(|it| it.struck == Mishap::ReadError) || may_hide_tombstones(job);
+        require(may_warn || !is_warned, "backup", "output/erasures", || {
+            format!("a needless warning for {:?}", survey.corrupt)
+        })?;
+        erasures::check(
+            &self.seat.stage,
+            ("restored", &target),
+            reference,
+            &catalog.logs,
+            is_warned,
+        )?;
         let mut loss = if is_bad {
             self.seat.stage.count("salvages");
             salvage::check(job, (&self.mirror, &target), reference)?
@@ -360,6 +372,15 @@ pub(super) fn options_of(catalog: &Catalog) -> DatabaseOptions {
     }
 }
 
+/// Whether a segment that may have unapplied tombstones is corrupt. A catalog of release 0.5.0 does not list them.
+fn may_hide_tombstones(Job { catalog, survey, .. }: &Job<'_>) -> bool {
+    survey.corrupt.iter().map(|it| it.file).any(|(bucket, segment)| {
+        let first = numbers(&catalog.fields, &format!("unapplied.{bucket}"));
+        !catalog.fields.contains_key("removals")
+            || first.is_some_and(|it| it.first() <= Some(&segment))
+    })
+}
+
 fn is_spare(report: &Report) -> bool {
     matches!(report, Report::SpareCatalogUsed(_))
 }
@@ -431,7 +452,7 @@ fn check_output(job: &Job<'_>, output: &Output, loss: &salvage::Loss) -> Checked
             == ((partition_count, bucket_count) != (usual.partition_count, usual.bucket_count))
         && rest.contains("partition.key_rule = \"braces\"") == loss.flags.contains("brace-keys")
         && rest.contains("This snapshot has no users") != loss.flags.contains("users")
-        && rest.contains("The backup knows the erasures up to")
+        && rest.contains("The backup knows the erasures up to") != rest.contains(ERASURES_HIDDEN)
         && rest.contains("Trims and retention rules continue") == loss.flags.contains("trim")
         && until == job.args.until
         && output.has_report(is_spare) == job.survey.catalogs.is_spare

@@ -205,7 +205,31 @@ fn a_restore_past_corruption_applies_unapplied_tombstones() {
         )
         .await;
         world.host.flip_bit(FIRST, 4120, 0);
-        assert_eq!(restore(&mut world, before, true).await.holes.len(), 1);
+        let restored = restore(&mut world, before, true).await;
+        assert_eq!((restored.holes.len(), restored.may_miss_erasures), (1, false));
+    });
+}
+
+#[test]
+fn a_restore_reports_that_an_unapplied_tombstone_is_corrupt() {
+    simulated(4, async |mut world| {
+        let before = erase_after_backup(&mut world).await;
+        let point = CrashPoint::Mark("backup.segment_redacted", 1);
+        interrupt_backup(&mut world, point, CrashKind::Kill).await;
+        let paths = world.host.files().into_iter().map(|(path, _)| path);
+        let last = paths
+            .filter(|it| it.starts_with(MIRROR) && it.extension() == Some("seg".as_ref()))
+            .max()
+            .unwrap();
+        let bytes = world.host.current_image(&last).unwrap();
+        let tombstone = bytes.windows(14).position(|it| it == b"removalserased").unwrap();
+        world.host.overwrite(last, tombstone as u64, b"corrupt");
+        let mut options = RestoreOptions::default();
+        options.until_ms = Some(before.time_ms);
+        let restored =
+            restore_with(&world.io, Path::new(MIRROR), Path::new("/new"), options, &mut |_| {})
+                .await;
+        assert!(restored.unwrap().may_miss_erasures);
     });
 }
 

@@ -252,11 +252,18 @@ fn print_restored(
     if *key_rule != KeyRule::default() {
         writeln!(out, "Start the server with partition.key_rule = \"{}\".", key_rule.name())?;
     }
-    let known = format_time(restored.erasures_until_ms);
-    writeln!(
-        out,
-        "The backup knows the erasures up to {known}. If you have used EERASE since then, repeat it."
-    )?;
+    if restored.may_miss_erasures {
+        writeln!(
+            out,
+            "Corruption in the backup may hide erasures, so erased content may be back. If you have ever used EERASE, repeat it."
+        )?;
+    } else {
+        let known = format_time(restored.erasures_until_ms);
+        writeln!(
+            out,
+            "The backup knows the erasures up to {known}. If you have used EERASE since then, repeat it."
+        )?;
+    }
     if restored.has_trims {
         writeln!(
             out,
