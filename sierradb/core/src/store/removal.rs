@@ -12,7 +12,7 @@ use super::replicas::DIVERGED_PREFIX;
 use crate::base::error::ReadError;
 use crate::base::event::{EventRef, EventVisitor, ReadRange};
 use crate::base::extension::COMPACTED_MARKER;
-use crate::base::limits::{MAX_NOTE_TARGETS, NOTE_RESERVE_BYTES};
+use crate::base::limits::{GRACE_SAVE_INTERVAL, MAX_NOTE_TARGETS, NOTE_RESERVE_BYTES};
 use crate::base::note::{self, NoteStream};
 use crate::base::removal::{Outline, Removal, RemovalStats, RemovalStatus};
 use crate::base::transaction::Transaction;
@@ -153,8 +153,9 @@ impl Database {
         let bucket = self.with_loaded_removals(PartitionId::new(bucket_id)).await?;
         let state = bucket.removals.state();
         let elapsed = bucket.removals.elapsed(&state, self.store.io.clock().now());
-        let [elapsed_ms, grace_ms] =
-            [elapsed, grace].map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
+        // A later note means that the bucket has accepted no writes, and so no undo either. That time does not count.
+        let [elapsed_ms, grace_ms] = [elapsed.min(GRACE_SAVE_INTERVAL), grace]
+            .map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
         // The expected version keeps two leaders from counting the same time twice.
         let note = || {
             self.removal_note(

@@ -28,6 +28,21 @@ async fn trim_most(world: &mut World) {
 }
 
 #[test]
+fn a_long_time_without_writes_does_not_end_the_grace_period() {
+    simulated(1, async |mut world| {
+        let grace = std::time::Duration::from_secs(5000);
+        world.fill(3).await;
+        world.remove(Removal::Trim, |_| true).await;
+        for (pause, is_final) in [(GRACE, false), (grace, false), (grace / 3, true)] {
+            world.io.sleep(pause).await;
+            let note = world.db.due_grace_note(0, grace).await.unwrap().unwrap();
+            world.db.append_events(note).await.unwrap();
+            assert_eq!(world.db.removal_status(0).await.unwrap().undoable == 0, is_final);
+        }
+    });
+}
+
+#[test]
 fn reads_equal_a_model_through_random_removals_and_restarts() {
     for seed in 0..12 {
         simulated(seed, async |mut world| {
