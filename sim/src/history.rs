@@ -130,6 +130,11 @@ impl Seen {
                 && self.is_erased != other.is_erased
                 && self.clone().erased() == other.clone().erased())
     }
+
+    /// Whether this is the event `earlier`, which may have lost its content but has not got it back.
+    pub fn is_later_copy_of(&self, earlier: &Self) -> bool {
+        self.is_copy_of(earlier) && (self.is_erased || !earlier.is_erased)
+    }
 }
 
 /// The answer to a successful append.

@@ -34,7 +34,11 @@ impl Client<'_> {
             (
                 AnyCommand::ERetain(ERetain::Delete(_)),
                 Value::Error { code: ErrorCode::MisConf | ErrorCode::WriteErr, .. },
-            ) => self.world.is_troubled(0) && !self.is_calm_since(pending.sent_ms),
+            ) => {
+                self.seat.spec().has_removals()
+                    && self.world.is_troubled(0)
+                    && !self.is_calm_since(pending.sent_ms)
+            }
             (AnyCommand::ERetain(ERetain::DryRun(_)), _) => {
                 return reply.is("removal", map([("events", number(0)), ("bytes", number(0))]));
             }

@@ -159,7 +159,7 @@ pub(super) async fn diverge(operator: &mut Operator<'_>, node: u8, key: u32) -> 
     // The cluster looks settled while the node still compares its log with the leader's.
     let until_ms = now_ms() + COMPARED_WITHIN_MS;
     while now_ms() < until_ms && !fleet.machine(forked).host.files().iter().any(is_set_aside) {
-        sleep_ms(RETRY_MS).await;
+        require_fork_hidden(operator, forked, key).await?;
     }
     operator.settle().await?;
     operator.seat.stage.count("divergences");

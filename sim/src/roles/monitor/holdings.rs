@@ -86,7 +86,9 @@ impl Holdings {
                 let trailing = self.trailing_bytes.entry(bucket).or_default();
                 // A leader saves the progress of groups and of trims by itself, also when it has just lost its majority.
                 let is_own = frame.events.iter().all(|it| {
-                    frame.is_note && (it.stream == "progress" || it.stream == "removals")
+                    let is_upkeep =
+                        it.stream == "removals" && (it.name == "elapsed" || it.name == "trimmed");
+                    frame.is_note && (it.stream == "progress" || is_upkeep)
                 });
                 *trailing = if is_own { *trailing + frame.len } else { 0 };
                 if !frame.is_note {

@@ -88,13 +88,13 @@ impl Log {
         self.frames.get(start..end).unwrap_or_default()
     }
 
-    /// Whether both have the same frames, except that events may be redacted in one of them.
-    pub(super) fn is_copy_of(&self, other: &Self) -> bool {
+    /// Whether both have the same frames, except that more events may be redacted in this one.
+    pub(super) fn is_later_copy_of(&self, other: &Self) -> bool {
         let headers = |log: &Self| -> Vec<_> {
             log.frames.iter().map(|it| (it.segment, it.offset, it.header_crc)).collect()
         };
         headers(self) == headers(other)
-            && self.events().zip(other.events()).all(|(one, other)| one.is_copy_of(other))
+            && self.events().zip(other.events()).all(|(one, other)| one.is_later_copy_of(other))
     }
 
     pub(super) fn last_segment(&self) -> u64 {

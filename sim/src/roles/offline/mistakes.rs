@@ -87,7 +87,8 @@ fn require_kept(bench: &Bench, own: &Directory) -> Checked {
     same("recover/preview-changed", Record::read(&after), Record::read(own))?;
     same("recover/preview-changed", after.files.get("history"), own.files.get("history"))?;
     for (after, before) in Log::read_all(&after).iter().zip(Log::read_all(own)) {
-        let is_kept = after.is_copy_of(&before) || Replica::read(own, before.bucket).is_none();
+        let is_kept =
+            after.is_later_copy_of(&before) || Replica::read(own, before.bucket).is_none();
         ensure!(is_kept, "recover/preview-changed", "the log of bucket {}", before.bucket);
     }
     Ok(())

@@ -123,7 +123,7 @@ pub(super) async fn drill(
     for (nth, directory) in directories.iter().enumerate().skip(1) {
         let after = Directory::read(&bench.host, &path(nth));
         let mut held = (0..Sizes::of(first).buckets).filter_map(|it| Replica::read(directory, it));
-        let is_same = held.all(|it| it.log.is_copy_of(&Log::read(&after, it.log.bucket)));
+        let is_same = held.all(|it| Log::read(&after, it.log.bucket).is_later_copy_of(&it.log));
         ensure!(is_same && after.has("cluster"), "recover/input-changed", "{}", path(nth));
     }
     let directory = check_result(bench, (&model, first), &report).await?;

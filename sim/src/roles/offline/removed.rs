@@ -73,8 +73,7 @@ pub(super) async fn drill(bench: &mut Bench, original: &Directory) -> Checked {
     });
     for event in intact.flat_map(|it| &it.events) {
         let found = kept.get(&event.position());
-        let is_kept =
-            found.is_some_and(|it| it.is_copy_of(event) && (it.is_erased || !event.is_erased));
+        let is_kept = found.is_some_and(|it| it.is_later_copy_of(event));
         ensure!(is_kept, "repair/removals", "{:?} became {found:?}", event.position());
     }
     verify::check_result(bench, "repair/removals", &repaired).await?;

@@ -12,6 +12,7 @@ use super::connection::{Attempt, Connection, field, items, number, ok, text};
 use super::limited::{ask_judged, stored_event};
 use super::pick;
 use crate::nemesis::act::Act;
+use crate::oracle::removals::REMOVABLE;
 use crate::roles::words;
 use crate::violation::{Checked, require};
 use crate::workload::stage::now_ms;
@@ -118,11 +119,10 @@ async fn cause(
         keys.push([USER, reason, if is_queued { "multi" } else { "toplevel" }, object]);
     }
     ask_judged(admin, connection, &lines.into_iter().map(words).collect::<Vec<_>>()).await?;
-    if let Some(event) = stored_event(admin.seat, draw).filter(|_| draw.chance(1, 2)) {
-        // A trimmed event is not found, so it is not denied either.
-        if connection.ask(&format!("EGET {}", event.id)).await? != Value::Null
-            || admin.seat.stage.world.may_be_trimmed(event.id.as_u128())?
-        {
+    // A trimmed event is not found, so it is not denied either.
+    let event = stored_event(admin.seat, draw).filter(|it| !it.stream.starts_with(REMOVABLE));
+    if let Some(event) = event.filter(|_| draw.chance(1, 2)) {
+        if connection.ask(&format!("EGET {}", event.id)).await? != Value::Null {
             return Ok(None);
         }
         keys.push([USER, "key", "toplevel", "EGET"]);
