@@ -22,6 +22,7 @@ use crate::mutants::{Mutant, server, servers};
 use crate::nemesis::act::{Act, Failing, Moment, REMOVAL_MARKS, Scheduled};
 use crate::spec::{GRACE, RunSpec};
 use crate::violation::{Checked, Violation};
+use crate::workload::draw::{clients, is_crowded};
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
@@ -105,13 +106,13 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         timed.push((draw.between(faults_ms / 6, faults_ms), Action::Read));
         timed.push((draw.between(faults_ms / 8, faults_ms), pick(draw, &removals)));
     }
-    // Large payloads take long to read in small pieces.
-    if spec.settings.segment_size_bytes <= 128 << 10 && spec.machine.chunk_bytes != 7 {
-        timed.extend((0..2).map(|_| (draw.below(faults_ms / 3 + 1), Action::Fill)));
-        timed.extend(
-            draw.chance(2, 3)
-                .then(|| (draw.between(faults_ms / 3, faults_ms * 2 / 3), Action::Compact)),
-        );
+    // Large payloads take long to read in small pieces, and crowded runs need large segments.
+    if spec.machine.chunk_bytes != 7 && !is_crowded(spec.seed) && draw.chance(3, 4) {
+        spec.settings.segment_size_bytes = 128 << 10;
+        // Their largest payload depends on the segment size.
+        spec.clients = clients(spec.seed, spec.clients.len() as u64, &spec.settings);
+        timed.extend((0..3).map(|_| (draw.below(faults_ms / 3 + 1), Action::Fill)));
+        timed.push((draw.between(faults_ms / 3, faults_ms * 2 / 3), Action::Compact));
     }
     timed.sort_by_key(|(at_ms, _)| *at_ms);
     timed.extend((0..3).map(|_| (faults_ms, pick(draw, &removals))));
