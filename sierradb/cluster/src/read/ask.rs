@@ -24,7 +24,7 @@ impl Node {
         if let Ok(Some(event)) = database.read_event(event_id).await
             && shared.may_serve_locally(event.partition_id).await
         {
-            // What is visible is committed, whoever leads. But this replica may not know yet that it was removed.
+            // A visible event is committed under any leader. But this replica may not know yet that it was removed.
             if !shared.checks_removals() {
                 return Ok(Some(event));
             }
