@@ -5,9 +5,10 @@ mod mirrors;
 mod offline;
 mod world;
 
+use sierradb::backup::LogPlace;
 use sierradb::removal::Removal;
 use sierradb::{AppendError, ReadError, ReadRange, Transaction};
-use sierradb_io::sim::{CrashKind, CrashPoint, Fault};
+use sierradb_io::sim::{CrashKind, CrashPoint, Fault, SimConfig};
 use uuid::Uuid;
 
 use self::world::{GRACE, PARTITION, STREAMS, World, event, file, stream};
@@ -283,5 +284,25 @@ fn an_erasure_in_a_compacted_segment_waits_for_space_instead_of_filling_the_disk
         assert_eq!(world.host.until_crash(world.is_redacted()).await, None);
         world.restart().await;
         world.check_all().await;
+    });
+}
+
+#[test]
+fn adjacent_blocks_of_a_compacted_segment_take_one_disk_read() {
+    // Each frame gets a block of its own, and every read misses the page cache.
+    let config = SimConfig {
+        least_knobs: &["compaction.block_bytes"],
+        cache_miss_permille: 1000,
+        ..SimConfig::default()
+    };
+    sierradb_io::sim::run_with(1, config, |host| async move {
+        let mut world = World::new(host, 1).await;
+        trim_most(&mut world).await;
+        world.idle().await;
+        assert!(world.host.current_image(file("0000000001.seg")).unwrap().starts_with(b"SIERRCMP"));
+        let before = world.host.completions();
+        let start = LogPlace { bucket_id: 0, segment: 1, offset: 4096, index: 2 };
+        assert!(world.db.frames_at(start).await.unwrap().bytes.len() > 50_000);
+        assert_eq!(world.host.completions() - before, 1);
     });
 }

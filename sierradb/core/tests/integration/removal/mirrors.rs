@@ -3,9 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use sierradb::Feature;
-use sierradb::backup::{Pace, Report, RestoreOptions, Restored, back_up_with, check, restore_with};
+use sierradb::backup::{
+    BackupError, Frames, LogPlace, Moment, Origin, Pace, Report, RestoreOptions, Restored,
+    back_up_with, check, inspect, restore_with,
+};
 use sierradb::removal::Removal;
+use sierradb::{Database, Feature};
 use sierradb_io::sim::{CrashKind, CrashPoint, search_size};
 
 use super::world::{DIR, World, stream};
@@ -21,6 +24,29 @@ struct Snapshot {
     events: usize,
     /// The segments that the run has read for erasures.
     searched: usize,
+}
+
+/// A database that has changed since a run took its snapshot.
+struct ChangedOrigin {
+    db: Database,
+    snapshot: Moment,
+}
+
+impl Origin for ChangedOrigin {
+    async fn moment(&mut self) -> Result<Moment, BackupError> {
+        Ok(self.snapshot.clone())
+    }
+
+    async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
+        self.db.frames(place).await
+    }
+}
+
+async fn run_backup(world: &World, mut origin: impl Origin, pace: Pace) -> Vec<Report> {
+    let mut reports = Vec::new();
+    let on_report = &mut |it| reports.push(it);
+    back_up_with(&world.io, &mut origin, Path::new(MIRROR), pace, on_report).await.unwrap();
+    reports
 }
 
 async fn back_up(world: &World) -> Snapshot {
@@ -291,5 +317,67 @@ fn a_run_continues_a_segment_that_an_interrupted_one_has_compacted() {
         check_mirror(&world).await;
         let newest = back_up(&world).await;
         restore(&mut world, newest, false).await;
+    });
+}
+
+#[test]
+fn a_corrupt_block_is_found_and_repaired_without_erased_content() {
+    simulated(8, async |mut world| {
+        trim_most(&mut world).await;
+        world.idle().await;
+        let before = back_up(&world).await;
+        world.remove(Removal::Erase, |it| it.partition_sequence % 2 == 0).await;
+        back_up(&world).await;
+        assert!(is_compacted(&world));
+        let redacted = world.host.durable_image(FIRST).unwrap();
+
+        assert!(world.host.flip_bit(FIRST, 5000, 0));
+        let found = inspect(&world.io, Path::new(MIRROR), &mut |_| {}).await.unwrap();
+        assert_eq!((found.good.len(), found.bad.len(), found.corrupt.len()), (0, 2, 1));
+        assert_eq!(found.corrupt[0].path, Path::new(FIRST));
+
+        let reports = run_backup(&world, world.db.clone(), Pace::default()).await;
+        assert!(reports.contains(&Report::Repaired(found.corrupt[0].clone())), "{reports:?}");
+        check_mirror(&world).await;
+        // A search for erased words cannot see into compressed blocks, so this compares the blocks.
+        let table_offset = u64::from_le_bytes(redacted[16..24].try_into().unwrap());
+        let blocks = 4096..usize::try_from(table_offset).unwrap();
+        assert!(world.host.durable_image(FIRST).unwrap()[blocks.clone()] == redacted[blocks]);
+        // This snapshot has no tombstone that could hide content.
+        restore(&mut world, before, false).await;
+    });
+}
+
+#[test]
+fn a_repair_keeps_the_format_if_the_origin_has_notes_after_the_snapshot() {
+    simulated(9, async |mut world| {
+        world.fill(3).await;
+        back_up(&world).await;
+        assert!(world.host.flip_bit(FIRST, 4100, 0));
+        let origin =
+            ChangedOrigin { db: world.db.clone(), snapshot: world.db.moment().await.unwrap() };
+        world.remove(Removal::Trim, |_| true).await;
+        run_backup(&world, origin, Pace::default()).await;
+        assert_eq!(world.host.mark_hits("backup.segment_repaired"), 1);
+        assert_eq!(catalog(&world).lines().next(), Some("format = 1"));
+        check_mirror(&world).await;
+    });
+}
+
+#[test]
+fn a_new_feature_of_the_mirror_does_not_postpone_the_resume_point() {
+    simulated(10, async |mut world| {
+        world.fill(35).await;
+        world.remove(Removal::Trim, |_| true).await;
+        world.fill(60).await;
+        // A segment arrives every 0.6 s. The second one has the trim, and a resume point is due with the third.
+        let run = run_backup(&world, world.db.clone(), Pace { bytes_per_second: 100_000 });
+        assert!(world.io.timeout(Duration::from_millis(1500), run).await.is_none());
+        world.host.power_loss();
+        world.restart().await;
+        assert!(catalog(&world).starts_with("format = 2\n"));
+        let reports = run_backup(&world, world.db.clone(), Pace::default()).await;
+        assert!(matches!(reports[0], Report::Resumed { .. }), "{reports:?}");
+        check_mirror(&world).await;
     });
 }
