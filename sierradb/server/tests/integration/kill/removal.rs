@@ -5,6 +5,7 @@ use std::path::Path;
 use crate::kill::fleet::{READY, Unit, eventually, grown};
 use crate::kill::ordered::call;
 use crate::kill::raw::Reply;
+use crate::kill::rot::overwrite;
 
 /// Whether any file in `path` contains `text`. A running server may delete files meanwhile.
 pub(super) fn holds(path: &Path, text: &str) -> bool {
@@ -55,4 +56,21 @@ fn a_node_that_was_down_erases_and_trims_without_being_asked() {
         assert_eq!([0, 1].map(|nth| scan.list("events")[nth].text("payload")), ["", "Babbage"]);
         assert!(is_trimmed(unit) && holds(&unit.dir(), "Babbage"));
     }
+}
+
+#[test]
+fn a_trim_waits_until_the_leader_has_repaired_a_corrupt_frame() {
+    let units = grown(&[("SIERRA_BUCKET_COUNT", "1"), ("SIERRA_CACHE_CAPACITY_BYTES", "0")]);
+    call(&units[0], "EWRITE w EVENT s E PAYLOAD Lovelace");
+    // The newest frames are read from memory, so the event must be in a sealed segment.
+    for nth in 0..12 {
+        call(&units[0], &format!("EWRITE w{nth} EVENT other E PAYLOAD {}", "x".repeat(50_000)));
+    }
+    let leader = call(&units[0], "ECLUSTER WHERE 0").number("leader");
+    let leader = &units[usize::try_from(leader).unwrap()];
+    let segment = leader.dir().join("buckets/00000/0000000001.seg");
+    eventually("the seal", || segment.with_extension("idx").exists().then_some(()));
+    overwrite(&segment, "Lovelace");
+
+    assert_eq!(call(leader, "ETRIM s BEFORE 1"), Reply::Number(1));
 }
