@@ -11,6 +11,7 @@
 mod append;
 mod backup;
 mod bundle;
+mod clock_jump;
 mod conditions;
 mod connection;
 mod directory;

@@ -86,6 +86,11 @@ impl Drop for TestServer {
 }
 
 fn launch(dir: &Path, settings: &str) -> Server {
+    os::wait(launch_on(Io::os(), dir, settings))
+}
+
+/// Starts a server on a real or a simulated machine.
+pub(crate) async fn launch_on(io: Io, dir: &Path, settings: &str) -> Server {
     let mut text = settings.to_owned();
     for (section, defaults) in [
         ("[segment]", "size_bytes = 4194304\npreallocate = 'reserve'"),
@@ -102,7 +107,7 @@ fn launch(dir: &Path, settings: &str) -> Server {
     let file = Some(ConfigFile { name: "test.toml".to_owned(), text });
     let sources = Sources { file, flags: flags.into(), environment: Vec::new() };
     let config = check(load(&sources).unwrap(), &Machine::default()).unwrap();
-    os::wait(Server::start(Io::os(), config)).unwrap()
+    Server::start(io, config).await.unwrap()
 }
 
 /// How long `work` takes.
