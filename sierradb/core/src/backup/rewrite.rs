@@ -4,8 +4,9 @@ use std::path::Path;
 
 use sierradb_io::{Io, OpenOptions, site};
 
+use super::LogPlace;
 use super::error::BackupError;
-use super::files::LogFiles;
+use super::files::{LogFiles, TOO_SHORT};
 use super::ranges::Ranges;
 use crate::base::limits::{COMPACTION_SHARE_PERCENT, REDACTION_BATCH_EVENTS};
 use crate::directory::journal::Journal;
@@ -15,6 +16,8 @@ use crate::segment::around::Unreadable;
 use crate::segment::compacted::{CompactError, Compactor, remove_draft};
 use crate::segment::event_codec::EventFlags;
 use crate::segment::file::{ActiveSegment, SegmentFile};
+use crate::segment::frame::{self, Frame};
+use crate::segment::patch::FramePatch;
 use crate::segment::view::SegmentView;
 
 /// Redacts the `erased` events of a segment, and returns its sequences and its end. This is durable on return.
@@ -26,28 +29,71 @@ pub(super) async fn redact_segment(
     number: u64,
     erased: &EventSet,
 ) -> Result<(Ranges, ActiveSegment), BackupError> {
-    // Each pass redacts one batch of frames, which the next pass finds unchanged.
-    let mut from = 0;
-    loop {
-        let (mut ranges, mut frames, mut events) = (Ranges::default(), Vec::new(), 0);
-        let scanned = log.scan(number, |frame| {
-            ranges.add(&frame.header);
-            if events < REDACTION_BATCH_EVENTS
-                && frame.offset >= from
-                && let Some(redacted) = erased.redact(frame)
-            {
-                events += usize::from(frame.header.event_count);
-                frames.push(redacted.into_patch());
+    let max_events = log.io.knob(site!("backup.redaction_batch"), REDACTION_BATCH_EVENTS as u64, 8);
+    let mut batch = Batch { log, number, erased, max_events, frames: Vec::new(), events: 0 };
+    let place_of = |frame: &Frame| LogPlace {
+        segment: number,
+        offset: frame.offset,
+        index: frame.header.index,
+        ..log.end.place()
+    };
+    // The whole segment is verified before the first write. Only the frames after the first batch are read again.
+    let (mut ranges, mut rest) = (Ranges::default(), None);
+    let scanned = log.scan(number, |frame| {
+        ranges.add(&frame.header);
+        if batch.is_full() {
+            rest.get_or_insert_with(|| place_of(frame));
+        } else {
+            batch.add(frame);
+        }
+    });
+    let end = scanned.await?;
+    let (mut reader, end_offset) = (log.reader(), end.end().end_offset);
+    while let Some(place) = rest.as_mut().filter(|it| it.offset < end_offset) {
+        let frames = reader.frames(*place).await?.ok_or_else(|| place.lacks(TOO_SHORT))?;
+        for frame in
+            frame::all(&frames.bytes).take_while(|it| it.header.index < end.end().next_index)
+        {
+            if batch.is_full() {
+                batch.flush().await?;
             }
-        });
-        let end = scanned.await?;
-        if let Some(last) = frames.last() {
-            from = last.place.end;
-            write(log, Journal { segment: number, frames }).await?;
+            let frame = Frame { offset: place.offset, ..frame };
+            batch.add(&frame);
+            (place.offset, place.index) = (frame.end_offset(), frame.header.index + 1);
         }
-        if events < REDACTION_BATCH_EVENTS {
-            return Ok((ranges, end));
+    }
+    batch.flush().await?;
+    Ok((ranges, end))
+}
+
+/// The redactions of one segment that go into the same journal.
+struct Batch<'a> {
+    log: &'a LogFiles<'a>,
+    number: u64,
+    erased: &'a EventSet,
+    max_events: u64,
+    frames: Vec<FramePatch>,
+    events: u64,
+}
+
+impl Batch<'_> {
+    fn is_full(&self) -> bool {
+        self.events >= self.max_events
+    }
+
+    fn add(&mut self, frame: &Frame) {
+        if let Some(redacted) = self.erased.redact(frame) {
+            self.events += u64::from(frame.header.event_count);
+            self.frames.push(redacted.into_patch());
         }
+    }
+
+    async fn flush(&mut self) -> Result<(), BackupError> {
+        if std::mem::take(&mut self.events) == 0 {
+            return Ok(());
+        }
+        write(self.log, Journal { segment: self.number, frames: std::mem::take(&mut self.frames) })
+            .await
     }
 }
 

@@ -9,7 +9,7 @@ use sierradb::backup::{
 };
 use sierradb::removal::Removal;
 use sierradb::{Database, Feature};
-use sierradb_io::sim::{CrashKind, CrashPoint, search_size};
+use sierradb_io::sim::{CrashKind, CrashPoint, SimConfig, search_size};
 
 use super::world::{DIR, World, stream};
 use super::{simulated, trim_most};
@@ -122,6 +122,29 @@ fn an_erasure_reaches_every_snapshot_with_the_next_run() {
             check_mirror(&world).await;
             assert_eq!(restore(&mut world, before, false).await.erasures_until_ms, after.time_ms);
             assert!(world.db.features().contains(Feature::Redaction));
+        });
+    }
+}
+
+#[test]
+fn an_erasure_of_many_batches_reaches_plain_and_compacted_segments() {
+    for is_trimmed in [false, true] {
+        let config = SimConfig { least_knobs: &["backup.redaction_batch"], ..SimConfig::default() };
+        sierradb_io::sim::run_with(1, config, |host| async move {
+            let mut world = World::new(host, 1).await;
+            world.fill(60).await;
+            if is_trimmed {
+                trim_most(&mut world).await;
+                world.idle().await;
+            }
+            let before = back_up(&world).await;
+            assert_eq!(is_compacted(&world), is_trimmed);
+            world.remove(Removal::Erase, |it| it.partition_sequence % 7 != 0).await;
+            let segments = back_up(&world).await.searched as u64;
+            assert!(world.host.mark_hits("backup.segment_redacted") > segments);
+            world.check_all().await;
+            check_mirror(&world).await;
+            restore(&mut world, before, false).await;
         });
     }
 }
