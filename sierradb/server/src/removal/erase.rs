@@ -56,12 +56,19 @@ pub(crate) async fn run(shared: &Shared, user: &User, command: &EErase) -> Resul
         EraseTarget::Events(ids) => {
             let buckets = find_events(shared, user, ids, command.partition_key).await?;
             Box::pin(shared.database.enable(Feature::Redaction)).await?;
+            tracing::info!(user = user.name, reason, ids = ids.len(), "erasing events by id");
             let erase = |(bucket_id, events)| erase_events(shared, bucket_id, events, audit);
             join_all(buckets.into_iter().map(erase)).await.into_iter().collect::<Result<_, _>>()?
         }
         EraseTarget::Stream(id) => {
             let (stream, found) = find_stream(shared, id, command.partition_key).await?;
             Box::pin(shared.database.enable(Feature::Redaction)).await?;
+            tracing::info!(
+                user = user.name,
+                reason,
+                events = found.last_version + 1,
+                "erasing a stream"
+            );
             vec![erase_stream(shared, &stream, &found, audit).await?]
         }
     };
