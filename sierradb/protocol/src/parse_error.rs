@@ -210,6 +210,8 @@ pub enum ParseError {
         "invalid prefix {word}: expected 1 to {STREAM_ID_MAX_BYTES} bytes of UTF-8 without null bytes"
     )]
     InvalidRulePrefix { word: Quoted },
+    #[error("invalid prefix {word}: a prefix has no wildcards, so leave out the last '*'")]
+    WildcardRulePrefix { word: Quoted },
     #[error("a retention rule needs a limit: give AGE, COUNT or BYTES")]
     RuleWithoutLimit,
     #[error(transparent)]
@@ -312,6 +314,7 @@ impl ParseError {
             | Self::InvalidReason { .. }
             | Self::TrimAction
             | Self::InvalidRulePrefix { .. }
+            | Self::WildcardRulePrefix { .. }
             | Self::RuleWithoutLimit
             | Self::Filter(_)
             | Self::StreamId(_)

@@ -140,6 +140,12 @@ impl ERetain {
     fn parse_set(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         const OPTIONS: &[&str] = &["AGE", "COUNT", "BYTES", "DRYRUN"];
         let (mut rule, mut dry_run) = (RetentionRule::new(prefix(args)?), None);
+        // Such a rule would keep the events that the operator wants to expire.
+        if rule.prefix.ends_with('*') {
+            return Err(ParseError::WildcardRulePrefix {
+                word: Quoted::new(rule.prefix.as_bytes()),
+            });
+        }
         while let Some(word) = args.next_word() {
             let (limit, option, max) = match Upper::of(&word).as_bytes() {
                 b"AGE" => (&mut rule.age_ms, "AGE", TIMESTAMP_MAX_MS),
@@ -151,7 +157,11 @@ impl ERetain {
                 }
                 _ => return Err(unknown_option("ERETAIN SET", OPTIONS, &word, Place::Elsewhere)),
             };
-            set_once(limit, option, bounded(args, option, 1, max)?)?;
+            let mut value = bounded(args, option, 1, max);
+            if let Err(ParseError::OutOfRange { what: what @ "AGE", .. }) = &mut value {
+                *what = "AGE in milliseconds";
+            }
+            set_once(limit, option, value?)?;
         }
         rule.age_ms.or(rule.count).or(rule.bytes).ok_or(ParseError::RuleWithoutLimit)?;
         Ok(if dry_run.is_some() { Self::DryRun(rule) } else { Self::Set(rule) }.into())
@@ -218,7 +228,8 @@ mod tests {
             ("ERETAIN SET a-", "needs a limit"),
             ("ERETAIN SET a- DRYRUN", "needs a limit"),
             ("ERETAIN SET '' AGE 1", "invalid prefix ''"),
-            ("ERETAIN SET a- AGE 30d", "invalid AGE '30d'"),
+            ("ERETAIN SET a- AGE 30d", "invalid AGE in milliseconds '30d'"),
+            ("ERETAIN SET a-* COUNT 1", "has no wildcards"),
             ("ERETAIN SET a- COUNT 0", "invalid COUNT '0'"),
             ("ERETAIN SET a- BYTES 1 BYTES 2", "bytes already specified"),
             ("ERETAIN SET a- COUNT 1 DRY_RUN", "did you mean DRYRUN?"),
