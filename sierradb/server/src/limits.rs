@@ -374,7 +374,7 @@ pub(crate) const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) const RETENTION_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// After each slice, retention pauses this many times as long as it has read.
-pub(crate) const RETENTION_PAUSE_FACTOR: u32 = 20;
+pub(crate) const RETENTION_PAUSE_FACTOR: u32 = 30;
 
 /// Shorter pauses are added up.
 pub(crate) const RETENTION_PAUSE_MIN: Duration = Duration::from_millis(1);

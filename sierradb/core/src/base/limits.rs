@@ -539,11 +539,17 @@ pub(crate) const COMPACTION_SHARE_PERCENT: u64 = 25;
 /// A compaction waits while more than this share of the remaining events of its segment are in their grace period.
 pub(crate) const COMPACTION_WAIT_PERCENT: u64 = 20;
 
-/// The trimmed events, and the others, that are read to estimate that share.
+/// If fewer are, it waits for them at most this long. In this time a retention pass gets through a segment.
+pub(crate) const COMPACTION_WAIT_MS: u64 = 180_000;
+
+/// The trimmed events, and the others, that are read to estimate the gain of a compaction.
 pub(crate) const COMPACTION_SAMPLES: u64 = 32;
 
-/// Compaction pauses to process no more of a log than this.
-pub(crate) const COMPACTION_BYTES_PER_SECOND: u64 = 32 << 20;
+/// After each step, compaction pauses this many times as long as the step took, including its disk operations.
+pub(crate) const COMPACTION_PAUSE_FACTOR: u32 = 15;
+
+/// Longer pauses are cut, so that compaction also advances on a slow disk. A redaction of the segment may wait this long.
+pub(crate) const COMPACTION_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// The work between two pauses of a compaction.
 pub(crate) const COMPACTION_STEP_BYTES: u64 = 512 << 10;

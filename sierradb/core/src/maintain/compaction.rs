@@ -15,13 +15,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use roaring::RoaringTreemap;
-use sierradb_io::{Io, Shutdown, mutant, site};
+use sierradb_io::{Io, Mono, Shutdown, mutant, site};
 
 use super::retries::Retries;
 use crate::base::feed::Feed;
 use crate::base::limits::{
-    COMPACTION_BYTES_PER_SECOND, COMPACTION_SAMPLES, COMPACTION_SHARE_PERCENT,
-    COMPACTION_STEP_BYTES, COMPACTION_WAIT_PERCENT, REMOVAL_CHECK_INTERVAL,
+    COMPACTION_PAUSE_FACTOR, COMPACTION_PAUSE_MAX, COMPACTION_SAMPLES, COMPACTION_SHARE_PERCENT,
+    COMPACTION_STEP_BYTES, COMPACTION_WAIT_MS, COMPACTION_WAIT_PERCENT, REMOVAL_CHECK_INTERVAL,
 };
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::running::Bucket;
@@ -66,6 +66,8 @@ struct Survey {
     bucket: Weak<Bucket>,
     /// For each segment that needed no compaction: its finally trimmed events and its generation at that time.
     examined: BTreeMap<u64, (u64, u64)>,
+    /// For each segment that has changed since then: when that was first seen.
+    changed_at: BTreeMap<u64, Mono>,
     /// The position of the next segment to look at.
     next: usize,
     retries: Retries,
@@ -87,14 +89,19 @@ impl Survey {
             let (state, span) =
                 ((job.final_count(), segment.file.view.generation()), Span::single(number));
             let lacks_copy = segment.file.lacks_copy.load(Ordering::Acquire);
-            if (self.examined.get(&number) == Some(&state) && !lacks_copy)
-                || job.is_early()
-                || !self.retries.may_try(bucket.id, span, bucket.io.clock().now())
-            {
+            if self.examined.get(&number) == Some(&state) && !lacks_copy {
+                continue;
+            }
+            let now = bucket.io.clock().now();
+            let waited = now.since(*self.changed_at.entry(number).or_insert(now));
+            if job.is_early(waited) || !self.retries.may_try(bucket.id, span, now) {
                 continue;
             }
             match job.run(state.1).await {
-                Ok(Some(generation)) => _ = self.examined.insert(number, (state.0, generation)),
+                Ok(Some(generation)) => {
+                    self.examined.insert(number, (state.0, generation));
+                    self.changed_at.remove(&number);
+                }
                 Ok(None) => bucket.io.mark(site!("compaction.gave_way")),
                 Err(error) => {
                     bucket.io.mark(site!("compaction.failed"));
@@ -128,14 +135,17 @@ impl Job<'_> {
     }
 
     /// Whether so many trims are about to become final that the segment would soon be compacted again.
-    fn is_early(&self) -> bool {
+    fn is_early(&self, waited: Duration) -> bool {
         let (mut undoable, mut all) = (0, 0);
         for (partition, removed) in self.removed {
             let sequences = self.sequences(*partition);
             all += sequences.end - sequences.start;
             undoable += removed.undoable.range_cardinality(sequences);
         }
-        100 * undoable > COMPACTION_WAIT_PERCENT * (all - self.final_count())
+        let wait_ms = self.open.bucket.io.knob(site!("compaction.wait_ms"), COMPACTION_WAIT_MS, 0);
+        let percent =
+            if waited < Duration::from_millis(wait_ms) { 0 } else { COMPACTION_WAIT_PERCENT };
+        100 * undoable > percent * (all - self.final_count())
     }
 
     /// Returns the generation in which the segment needs no compaction, or `None` if the work had to give way.
@@ -227,10 +237,6 @@ impl Job<'_> {
             self.removed.get(&partition).map_or(EventFlags::NONE, |it| it.final_flags(sequence))
         };
         let mut compactor = Compactor::begin(io, dir, file.number, Arc::clone(&file.raw)).await?;
-        // Each byte takes part in two steps: one copies it, and one verifies it.
-        let pause = Duration::from_micros(
-            COMPACTION_STEP_BYTES * 1_000_000 / (2 * COMPACTION_BYTES_PER_SECOND),
-        );
         loop {
             // It may use half of the reserve, because it is the way out of a full disk.
             if io.disk().space(dir).await?.free_bytes
@@ -238,7 +244,7 @@ impl Job<'_> {
             {
                 return Err("not enough free disk space".into());
             }
-            let due = io.clock().now() + pause;
+            let began = io.clock().now();
             let stepped = compactor.step(flags_of).await;
             if let Err(CompactError::Frames(ScanError::Bad(bad))) = &stepped {
                 bucket.segment_set.note_damage(file.number, bad.offset, &bad.told());
@@ -251,7 +257,8 @@ impl Job<'_> {
             if is_done {
                 break;
             }
-            io.clock().sleep_until(due).await;
+            let pause = io.clock().now().since(began) * COMPACTION_PAUSE_FACTOR;
+            io.sleep(pause.min(COMPACTION_PAUSE_MAX)).await;
         }
         let _pause = if compactor.had_tags {
             bucket.segment_set.purge_tags(file.number).await?

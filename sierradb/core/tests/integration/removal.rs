@@ -44,6 +44,22 @@ fn a_long_time_without_writes_does_not_end_the_grace_period() {
 }
 
 #[test]
+fn a_compaction_waits_three_minutes_for_a_few_undoable_trims_and_keeps_them() {
+    simulated(1, async |mut world| {
+        world.fill(60).await;
+        world.remove(Removal::Trim, |it| it.partition_sequence < 20).await;
+        world.pass_grace().await;
+        world.remove(Removal::Trim, |it| it.partition_sequence == 20).await;
+        for (seconds, compacted) in [(170, 0), (20, 1)] {
+            world.io.sleep(std::time::Duration::from_secs(seconds)).await;
+            assert_eq!(world.db.removal_stats().compacted_segments, compacted);
+        }
+        world.remove(Removal::Restore, |it| it.partition_sequence == 20).await;
+        world.check_all().await;
+    });
+}
+
+#[test]
 fn reads_equal_a_model_through_random_removals_and_restarts() {
     for seed in 0..12 {
         simulated(seed, async |mut world| {
