@@ -161,6 +161,8 @@ impl<O: Origin> Run<'_, O> {
         let mut progress = Progress { total_events, ..Progress::default() };
         for (log, events) in ends.into_iter().zip(moment.events.clone()) {
             let mut writer = LogWriter::open(self.io, self.dir, log).await?;
+            // The catalog can be stored at any time, so it gets these ends only together with a resume point.
+            let mut full_segments = Vec::new();
             while writer.log.events < events {
                 let place = writer.log.place();
                 let frames = self.origin.frames(place).await?;
@@ -168,26 +170,32 @@ impl<O: Origin> Run<'_, O> {
                 self.require(writer.needs).await?;
                 writer.compact().await?;
                 if writer.log.place().segment != place.segment {
-                    self.catalog.set_length(place);
+                    full_segments.push(place);
                 }
                 (self.on_report)(Report::Copying(progress));
                 if self.is_save_due() && !mutant!(self.io, resume_point_not_saved) {
                     writer.sync().await?;
-                    self.record(&writer, &log);
+                    self.record(&writer, &log, &mut full_segments);
                     self.save().await?;
                 }
             }
             writer.sync().await?;
             if writer.log != log {
-                self.record(&writer, &log);
+                self.record(&writer, &log, &mut full_segments);
             }
         }
         Ok(progress)
     }
 
     /// Adds to the catalog what `writer` has durably copied after `start`.
-    fn record(&mut self, writer: &LogWriter<'_>, start: &Copied) {
+    fn record(
+        &mut self,
+        writer: &LogWriter<'_>,
+        start: &Copied,
+        full_segments: &mut Vec<LogPlace>,
+    ) {
         self.catalog.set_resume_point(writer.log);
+        full_segments.drain(..).for_each(|end| self.catalog.set_length(end));
         // The frames of this run have arrived redacted, so a log without older frames needs no erasure.
         if let Some(tombstone) = writer.first_tombstone.filter(|_| start.has_frames()) {
             self.catalog.add_unapplied(start.place().bucket_id, tombstone);
