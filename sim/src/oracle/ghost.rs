@@ -80,6 +80,8 @@ pub struct Ghost {
     frames: Vec<FramePlace>,
     /// Per bucket and segment the end of its last frame, and that frame's length.
     tips: BTreeMap<(usize, u64), (u64, u64)>,
+    /// Where the frames of each segment end, including those without events.
+    segment_ends: BTreeMap<(usize, u64), u64>,
     /// Segments that had an index file, and then were the last ones again.
     reopened: BTreeSet<(usize, u64)>,
     /// What was read, by bucket, if the log may replace it.
@@ -125,6 +127,7 @@ impl Ghost {
         Self {
             readers: readers(dir, buckets),
             tips: BTreeMap::new(),
+            segment_ends: BTreeMap::new(),
             reopened: BTreeSet::new(),
             progress: Progress::default(),
             events: BTreeMap::new(),
@@ -199,6 +202,8 @@ impl Ghost {
         let end = (reader.segment(), reader.offset());
         let is_of_it = |place: &FramePlace| place.bucket == bucket_id;
         self.frames.retain(|place| !is_of_it(place) || (place.segment, place.offset) < end);
+        self.segment_ends.retain(|(it, segment), _| *it != bucket || *segment <= end.0);
+        self.segment_ends.entry((bucket, end.0)).and_modify(|it| *it = end.1);
         self.tips.retain(|(it, _), _| *it != bucket);
         for place in self.frames.iter().filter(|place| is_of_it(place)) {
             self.tips.insert((bucket, place.segment), (place.offset + place.len, place.len));
@@ -236,6 +241,7 @@ impl Ghost {
             offset: frame.offset,
             len: frame.len,
         };
+        self.segment_ends.insert((bucket, place.segment), place.offset + place.len);
         if frame.events.is_empty() {
             return Ok(());
         }
@@ -430,7 +436,7 @@ impl Ghost {
     /// # Errors
     /// If one does not.
     pub fn sealed_are_final(&mut self, host: &SimHost) -> Checked {
-        for (place, (end, _)) in &self.tips {
+        for (place, end) in &self.segment_ends {
             let Some((dir, reader)) = self.readers.get(place.0) else { continue };
             let path = dir.join(segment_name(place.1));
             if self.reopened.contains(place)
