@@ -38,7 +38,7 @@ impl Notes {
     /// If servers write no such note, or if it leaves a gap.
     pub fn add(&mut self, bucket: u16, note: &Seen) -> Checked {
         let is_known = match (&*note.stream, &*note.name) {
-            (b"ticks", b"tick") => true,
+            (b"ticks", b"tick" | b"barrier") => true,
             (
                 b"features",
                 b"enabled-order"

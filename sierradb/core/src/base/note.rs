@@ -31,7 +31,7 @@ const ENABLED: &str = "enabled-";
 pub enum NoteStream {
     /// In bucket 0: one note for each feature that all nodes have enabled.
     Features,
-    /// In every bucket: notes that only commit an append time, for [ordered reads](super::order).
+    /// In every bucket: notes that only commit an append time, for [ordered reads](super::order) or as a barrier.
     Ticks,
     /// In bucket 0: one note for each consumer group that was created or deleted.
     Groups,

@@ -131,9 +131,10 @@ impl<'a> Leader<'a> {
         }
         if state.is_in_doubt {
             // Appends commit in order, so the outcome of the earlier note is known after this one.
-            let (stream, content) = ((self.bucket_id, NoteStream::Ticks), ("tick", Bytes::new()));
-            let tick = note::new(&self.shared.io, stream, content, ExpectedVersion::Any);
-            self.append(tick).await.map_err(errors::of_append)?;
+            let (stream, content) =
+                ((self.bucket_id, NoteStream::Ticks), ("barrier", Bytes::new()));
+            let barrier = note::new(&self.shared.io, stream, content, ExpectedVersion::Any);
+            self.append(barrier).await.map_err(errors::of_append)?;
             *state = TurnState { term: self.term, ..TurnState::default() };
         }
         let status = self.database().removal_status(self.bucket_id).await?;
