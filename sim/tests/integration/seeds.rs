@@ -41,6 +41,12 @@ const FIXED_REPLICAS: [(u64, &str); 3] = [
     ),
 ];
 
+/// The same for the lane `everything`, for runs that take too long to shrink.
+const FIXED_SERVERS: [(u64, &str); 2] = [
+    (0x418, "an oracle did not expect a sealed segment to end with a leader's empty entry"),
+    (0x4d2, "the barrier of a removal looked like a tick of ordered reads"),
+];
+
 fn seeds(long: u64) -> (u64, u64) {
     if let Ok(seed) = std::env::var("SIM_SEED") {
         let seed = if seed == "random" {
@@ -71,7 +77,8 @@ fn failures(campaign: &Campaign, summary: &Summary) -> Vec<String> {
 fn fixed_bugs_stay_fixed() {
     let of_disks = FIXED.map(|(seed, bug)| (Lane::Disk, seed, bug));
     let of_replicas = FIXED_REPLICAS.map(|(seed, bug)| (Lane::Replica, seed, bug));
-    for (lane, seed, bug) in of_disks.into_iter().chain(of_replicas) {
+    let of_servers = FIXED_SERVERS.map(|(seed, bug)| (Lane::Everything, seed, bug));
+    for (lane, seed, bug) in of_disks.into_iter().chain(of_replicas).chain(of_servers) {
         let campaign = Campaign::of(lane, seed, seed + 1);
         let lines = failures(&campaign, &run(&campaign, &|| true));
         assert!(lines.is_empty(), "{bug}: {}", lines.join("\n"));
