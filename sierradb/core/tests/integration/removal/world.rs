@@ -157,12 +157,18 @@ impl World {
     pub(super) fn words_on_disk(&self) -> Vec<u64> {
         let images =
             self.host.files().into_iter().filter_map(|(path, _)| self.host.durable_image(path));
-        let text: String =
-            images.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).collect();
-        text.split("<secret ")
-            .skip(1)
-            .filter_map(|rest| rest.split_once('>')?.0.parse().ok())
-            .collect()
+        let mut found = Vec::new();
+        for bytes in images {
+            let text = String::from_utf8_lossy(&bytes);
+            let words = text
+                .split("<secret ")
+                .skip(1)
+                .filter_map(|rest| rest.split_once('>')?.0.parse::<u64>().ok());
+            // Compression can join parts of two words into one that no event has.
+            let is_plain = !bytes.starts_with(b"SIERRCMP");
+            found.extend(words.filter(|it| is_plain || *it < self.events.len() as u64));
+        }
+        found
     }
 
     /// Waits for the redaction, and checks the reads and the files.
