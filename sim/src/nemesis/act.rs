@@ -261,8 +261,8 @@ pub const REMOVAL_MARKS: [&str; 6] = [
 ];
 
 /// Marks that only replicas have.
-pub const REPLICA_MARKS: [&str; 4] =
-    ["replica.voted", "replica.damage_cleared", "replica.cut_written_over", "append.passed_on"];
+pub const REPLICA_MARKS: [&str; 3] =
+    ["replica.voted", "replica.damage_cleared", "replica.cut_written_over"];
 
 impl Act {
     /// Its name in reports.

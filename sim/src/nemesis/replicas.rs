@@ -158,17 +158,17 @@ fn overtaken_letters(script: &mut Script, nodes: u8, draw: &mut Prng) {
     }
 }
 
-/// A follower without which there is no majority starts again and again, every other time right after its first
-/// questions: they are answered to its next life.
+/// A follower restarts while the leader cannot commit the appends that it has forwarded. Their replies then reach the new
+/// process, which is waiting for its own first requests.
 fn short_lives(script: &mut Script, nodes: u8, draw: &mut Prng) {
-    for spare in 0..(nodes - 1) / 2 {
-        script.part(0, (FIRST, THIRD + spare), Parted::Both, 7_000);
-    }
-    for after_ms in [300, 1_500, 2_700, 3_900, 5_100] {
+    for after_ms in [0, PLAY_MS / 2] {
+        let life_ms = draw.between(500, 1_500);
+        script.at(after_ms, Act::Cast);
+        for peer in PARTS + 1..PARTS + nodes {
+            script.part(after_ms, (FIRST, peer), Parted::LateEntries, 2 * life_ms);
+        }
         script.at(after_ms, Act::Kill { node: SECOND, down_ms: 20 });
-        let point = Moment::Mark("append.passed_on".to_owned(), draw.between(1, 6));
-        let act = Act::Crash { node: SECOND, point, power: false, down_ms: 1 };
-        script.at(after_ms + 21, act);
+        script.at(after_ms + life_ms, Act::Kill { node: SECOND, down_ms: 1 });
     }
 }
 
