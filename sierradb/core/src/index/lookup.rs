@@ -105,6 +105,8 @@ pub(crate) struct Bugs {
     pub(crate) counts_trimmed: MutantFlag,
     /// A scan returns the salt as an extension.
     pub(crate) shows_salt: MutantFlag,
+    /// A redaction keeps the recent frames, and a scan returns their content.
+    pub(crate) keeps_recent: MutantFlag,
 }
 
 impl Bugs {
@@ -120,6 +122,7 @@ impl Bugs {
             skips_unindexed: mutant_flag!(io, unindexed_skipped),
             counts_trimmed: mutant_flag!(io, has_more_ignores_trims),
             shows_salt: mutant_flag!(io, salt_shown),
+            keeps_recent: mutant_flag!(io, recent_frames_kept),
         }
     }
 }
@@ -508,6 +511,9 @@ impl SegmentSet {
     /// Drops the frames of a file from memory, after a redaction.
     pub(crate) fn drop_cached_frames(&self, file: &DataFile) {
         file.data.invalidate();
+        if self.bugs.keeps_recent.is_on() {
+            return;
+        }
         let recent = std::mem::take(&mut self.write().recent);
         drop(recent); // outside the lock
     }

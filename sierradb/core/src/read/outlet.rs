@@ -119,7 +119,7 @@ impl<'a> Outlet<'a> {
         }
     }
 
-    fn pass_on(&mut self, event: &EventRef<'_>) {
+    pub(super) fn pass_on(&mut self, event: &EventRef<'_>) {
         let bytes = event.data_len();
         if self.events > 0 && self.bytes.saturating_add(bytes) > self.range.max_bytes {
             self.is_full = true;

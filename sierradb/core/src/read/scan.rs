@@ -164,6 +164,9 @@ async fn read_chunk(
             let Some(first) = left.first_mut() else { break };
             let Place { offset, position, .. } = *first;
             let place = Place { offset, position, bytes: first.bytes.take() };
+            let is_trusted = segment_set.bugs.keeps_recent.is_on()
+                && place.bytes.is_some()
+                && !file.data.is_cacheable(offset);
             let named = |error| at(error, source, position);
             let frame = segment_set.frame(file, place).await.map_err(named)?;
             let picked = pick(segment_set, source, file, &frame).map_err(named)?;
@@ -179,7 +182,10 @@ async fn read_chunk(
                     let salt = event.body.windows(SALT_LEN).find(|it| it.starts_with(&SALT_HEADER));
                     event.extensions = salt.unwrap_or(event.extensions);
                 }
-                out.push(&event);
+                match is_trusted && out.visibility.show(&event).is_some() {
+                    true => out.pass_on(&event),
+                    false => out.push(&event),
+                }
                 if let Some(fill) = &mut fill {
                     fill.add(&event);
                 }
