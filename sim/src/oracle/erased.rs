@@ -12,7 +12,7 @@ use sierradb_io::sim::SimHost;
 use uuid::Uuid;
 
 use super::ghost::Ghost;
-use super::removals::{self, Effect};
+use super::removals::{self, Effect, Position};
 use crate::history::Seen;
 use crate::reader::{compacted, unmask};
 use crate::violation::{Checked, require};
@@ -29,12 +29,16 @@ pub fn word_of(id: u128) -> String {
     format!("#{:07x}", id & 0xfff_ffff)
 }
 
+/// The events that the tombstones among `notes` list.
+pub fn targets_of<'a>(notes: impl Iterator<Item = &'a Seen>) -> BTreeSet<Position> {
+    let tombstones = notes.filter_map(removals::parse).filter(|it| it.effect == Effect::Erase);
+    tombstones.flat_map(|it| it.targets).collect()
+}
+
 /// The words of those `events` that a tombstone among them lists.
 pub fn words_in<'a>(events: impl Iterator<Item = &'a Seen>) -> Words {
     let (notes, events): (Vec<_>, Vec<_>) = events.partition(|it| it.stream == "removals");
-    let tombstones =
-        notes.into_iter().filter_map(removals::parse).filter(|it| it.effect == Effect::Erase);
-    let targets: BTreeSet<_> = tombstones.flat_map(|it| it.targets).collect();
+    let targets = targets_of(notes.into_iter());
     events
         .into_iter()
         .filter(|it| targets.contains(&it.position()))

@@ -69,6 +69,8 @@ pub struct GroupModel {
     pub starts: BTreeMap<u16, (u64, u64)>,
     /// The ends of the partitions when the group was known to exist. Retention rules must wait for it from there on.
     pub held_from: Option<BTreeMap<u16, u64>>,
+    /// The prefixes of the rules that had been requested by then. All other rules must also wait for earlier events.
+    pub earlier_rules: Vec<String>,
     /// By event id, the number of requests that may have marked it as done.
     done: BTreeMap<u128, u32>,
     /// By event id, the last delivery in which it was certainly marked as done.
@@ -108,11 +110,12 @@ impl GroupModel {
 
     /// Whether the group need not deliver an event any more.
     pub fn may_be_done(&self, ghost: &Ghost, event: &Seen) -> bool {
+        let has_earlier_rule =
+            || self.earlier_rules.iter().any(|it| event.stream.starts_with(it.as_bytes()));
         let is_held = event.stream.starts_with(RETAINED.as_bytes())
-            && self
-                .held_from
-                .as_ref()
-                .is_some_and(|ends| ends.get(&event.partition) <= Some(&event.sequence));
+            && self.held_from.as_ref().is_some_and(|ends| {
+                ends.get(&event.partition) <= Some(&event.sequence) || !has_earlier_rule()
+            });
         !self.wanted.passes_erasure(ghost, event)
             || (!is_held && ghost.removals.window().may_hide(event.position()))
             || self.starts.get(&event.partition).is_some_and(|it| event.sequence < it.1)

@@ -57,6 +57,16 @@ impl Mandates {
         }
     }
 
+    /// The prefixes of all retention rules that were ever requested.
+    #[must_use]
+    pub fn rule_prefixes(&self) -> Vec<String> {
+        let prefix = |mandate: &Mandate| match mandate {
+            Mandate::Retain(rule) => Some(rule.prefix.clone()),
+            _ => None,
+        };
+        self.open.iter().chain(&self.ended).filter_map(prefix).collect()
+    }
+
     fn check_target(
         &mut self,
         stage: &Stage,

@@ -113,6 +113,7 @@ impl<'a> Group<'a> {
         }
         let ghost = self.seat.stage.world.ghost.borrow();
         self.model.borrow_mut().held_from = Some(ghost.progress().sequences().clone());
+        self.model.borrow_mut().earlier_rules = self.seat.stage.mandates.borrow().rule_prefixes();
         if !self.arguments.borrow().contains("LATEST") {
             return;
         }

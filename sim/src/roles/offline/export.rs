@@ -17,6 +17,7 @@ use super::findings::{Item, item};
 use super::formats::{Checkpoint, Log, Sizes, has_removals, manifest_value};
 use super::verify;
 use crate::history::Seen;
+use crate::oracle::retention::content_bytes;
 use crate::oracle::sharing::stored;
 use crate::oracle::{erased, notes};
 use crate::violation::{Checked, Violation};
@@ -200,10 +201,14 @@ async fn check_redacted(
         };
         same_items("export/frames", &shape(&redacted), &shape(&plain))?;
         let users = stored::stream(plain.notes());
+        let targets = erased::targets_of(plain.notes());
         for (plain, redacted) in plain.events().zip(redacted.events()) {
+            // A frame without salt cannot be redacted if the content is shorter than the fix bytes.
+            let is_erased = targets.contains(&plain.position())
+                && (redacted.is_erased || content_bytes(plain) >= 4);
             match filler {
-                _ if redacted.is_erased => {
-                    ensure!(redacted.is_copy_of(plain), "export/event", "{redacted:?}")
+                _ if is_erased || plain.is_erased => {
+                    same("export/event", redacted, &plain.clone().erased())?
                 }
                 // They decide which events are visible, so only the user and the reason are replaced.
                 Some(_) if notes::is_of_removals(plain) => same(
