@@ -9,6 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
+use rustix::fs::{FlockOperation, flock};
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 use super::task;
@@ -37,7 +38,7 @@ pub(super) struct WritesUnderWay {
 struct UnderWay {
     count: usize,
     /// Released when there is none.
-    locks: Vec<File>,
+    locks: Vec<LockedFile>,
 }
 
 /// One of them; over when dropped.
@@ -56,6 +57,7 @@ impl WritesUnderWay {
 
     /// Releases `lock` when there is none. Waits for that, but not for long: a disk may hang for ever.
     pub(super) fn release_behind(&self, lock: File) {
+        let lock = LockedFile(lock);
         let is_any = |now: &mut UnderWay| now.count > 0;
         let waited = self.none.wait_timeout_while(self.now(), limits::LOCK_RELEASE_WAIT, is_any);
         let (mut now, _) = waited.unwrap_or_else(PoisonError::into_inner);
@@ -66,6 +68,17 @@ impl WritesUnderWay {
 
     fn now(&self) -> MutexGuard<'_, UnderWay> {
         self.now.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A file that is unlocked when dropped. Closing it is not enough, because a child process that is just starting shares it.
+#[derive(Debug)]
+struct LockedFile(File);
+
+impl Drop for LockedFile {
+    fn drop(&mut self) {
+        // If this fails, the lock ends when its last descriptor is closed.
+        flock(&self.0, FlockOperation::Unlock).unwrap_or_default();
     }
 }
 

@@ -162,6 +162,16 @@ fn a_lock_is_released_behind_the_writes_that_nobody_waits_for() {
 }
 
 #[test]
+fn a_lock_is_released_although_a_child_process_shares_its_descriptor() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, disk) = (dir.path().join("LOCK"), OsDisk::new());
+    let file = lock(&path).unwrap();
+    let _inherited = file.try_clone().unwrap();
+    drop(Held { file: Some(file), writes: Arc::clone(&disk.helpers.writes), _hold: None });
+    assert!(wait(disk.lock(&path)).is_ok());
+}
+
+#[test]
 fn a_held_directory_has_one_holder_even_without_its_lock_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("LOCK");
