@@ -6,7 +6,10 @@
 //! `fixtures/released-0.5.0` was written by release 0.5.0: a single server with index files of version 2, a merged run and
 //! the user `reader`; its backup with two snapshots; and the same server after two nodes have joined it.
 //!
-//! In both, `events.jsonl` is what that version dumped.
+//! `fixtures/released-0.6.0` has the same three parts, written by release 0.6.0. It also has tags and write ids, the group
+//! `mailer` with a parked stream, the erased stream `customer-7`, a retention rule, compacted segments and shared users.
+//!
+//! In each, `events.jsonl` is what that version dumped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
@@ -24,12 +27,13 @@ use crate::kill::removal::holds;
 /// As the directories were made.
 const SETTINGS: [(&str, &str); 1] = [("SIERRA_SEGMENT_SIZE_BYTES", "131072")];
 
-/// The settings of the directories of release 0.5.0.
+/// The settings of the directories of releases 0.5.0 and 0.6.0.
 const GROWN_SETTINGS: [(&str, &str); 3] =
     [SETTINGS[0], ("SIERRA_BUCKET_COUNT", "2"), ("SIERRA_PARTITION_COUNT", "8")];
 
 const FIRST_RELEASE: &str = "released-1.0";
 const SECOND_RELEASE: &str = "released-0.5.0";
+const THIRD_RELEASE: &str = "released-0.6.0";
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {
     let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(release);
@@ -138,8 +142,43 @@ fn a_server_of_0_5_0_opens_whole_and_its_user_logs_in() {
 }
 
 #[test]
-fn events_of_both_releases_can_be_erased() {
-    for (release, settings) in [(FIRST_RELEASE, &SETTINGS[..]), (SECOND_RELEASE, &GROWN_SETTINGS)] {
+fn a_server_of_0_6_0_keeps_its_group_its_rule_and_its_user() {
+    let dir = tempfile::tempdir().unwrap();
+    unpack_of(THIRD_RELEASE, "single.tar.zst", dir.path());
+    let data = dir.path().join("single");
+    verify(&data);
+    let process = Process::begin(&data, &GROWN_SETTINGS).ready();
+    has_all(THIRD_RELEASE, process.addr);
+    let groups = tool(dir.path(), &format!("group list --server {}", process.addr));
+    assert!(groups.contains("mailer"), "{groups}");
+    let mut connection = Connection::open(process.addr).unwrap();
+    let mut call = |line: &str| {
+        connection.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()).unwrap()
+    };
+    assert!(matches!(call("EGROUP PARKED mailer"), Reply::List(it) if it.len() == 1));
+    assert!(matches!(call("ERETAIN LIST"), Reply::List(it) if it.len() == 1));
+    assert_eq!(call("AUTH reader example"), Reply::Text(b"OK".to_vec()));
+    process.kill();
+    verify(&data);
+}
+
+#[test]
+fn a_backup_of_0_6_0_is_checked_and_restored() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    unpack_of(THIRD_RELEASE, "backup.tar.zst", dir);
+    assert!(tool(dir, "backup backup --check").contains(", good\n"));
+    tool(dir, "restore backup restored");
+    has_all(THIRD_RELEASE, Process::begin(&dir.join("restored"), &GROWN_SETTINGS).ready().addr);
+}
+
+#[test]
+fn events_of_all_releases_can_be_erased() {
+    for (release, settings) in [
+        (FIRST_RELEASE, &SETTINGS[..]),
+        (SECOND_RELEASE, &GROWN_SETTINGS),
+        (THIRD_RELEASE, &GROWN_SETTINGS),
+    ] {
         let dir = tempfile::tempdir().unwrap();
         unpack_of(release, "single.tar.zst", dir.path());
         let data = dir.path().join("single");
@@ -204,7 +243,7 @@ fn a_backup_of_0_5_0_is_checked_restored_and_continued() {
     assert_eq!(tool(dir, "backup backup --check").matches(", good\n").count(), 3);
 }
 
-/// Makes a node of release 0.5.0 remember the ports of these listeners, which never accept, as those of its peers.
+/// Makes a released node remember the ports of these listeners, which never accept, as those of its peers.
 fn replace_old_ports(dir: &Path, listeners: &[TcpListener]) {
     let record = std::fs::read_to_string(dir.join("cluster")).unwrap();
     let mut content = record.trim_end().rsplit_once('\n').unwrap().0.to_owned();
@@ -219,8 +258,17 @@ fn replace_old_ports(dir: &Path, listeners: &[TcpListener]) {
 
 #[test]
 fn a_grown_cluster_of_0_5_0_starts_on_other_ports_and_serves_all_events() {
+    grown_cluster_serves_all_events(SECOND_RELEASE);
+}
+
+#[test]
+fn a_grown_cluster_of_0_6_0_starts_on_other_ports_and_serves_all_events() {
+    grown_cluster_serves_all_events(THIRD_RELEASE);
+}
+
+fn grown_cluster_serves_all_events(release: &str) {
     let dir = tempfile::tempdir().unwrap();
-    unpack_of(SECOND_RELEASE, "cluster.tar.zst", dir.path());
+    unpack_of(release, "cluster.tar.zst", dir.path());
     // The nodes remember their old ports, which may belong to anybody on this machine.
     let unused = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     (0..3).for_each(|node| replace_old_ports(&dir.path().join(format!("node{node}")), &unused));
@@ -234,5 +282,5 @@ fn a_grown_cluster_of_0_5_0_starts_on_other_ports_and_serves_all_events() {
     };
     let starting: Vec<_> = addresses.iter().enumerate().map(begin).collect();
     let nodes: Vec<_> = starting.into_iter().map(|it| it.ready()).collect();
-    nodes.iter().for_each(|node| has_all(SECOND_RELEASE, node.addr));
+    nodes.iter().for_each(|node| has_all(release, node.addr));
 }
