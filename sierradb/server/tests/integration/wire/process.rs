@@ -118,7 +118,7 @@ pub(crate) fn refused(dir: &Path, more: &[&str], environment: &[(&str, &str)]) -
 fn the_log_of_a_start_and_a_stop_is_that_of_the_contract() {
     let dir = tempfile::tempdir().unwrap();
     let process = Process::start(dir.path(), &[]);
-    assert_eq!(process.log[0], "INFO sierradb: SierraDB 0.6.0, data directory ./data");
+    assert_eq!(process.log[0], "INFO sierradb: SierraDB 0.7.0, data directory ./data");
     assert_eq!(
         process.log[1],
         "INFO sierradb_cluster: recalculating partition assignments with 1 active nodes"
@@ -295,7 +295,7 @@ fn help_and_version_exit_with_0() {
         assert!(text.contains(flag), "{flag} is missing in {text}");
     }
     let version = command(dir.path(), &["--version"]).output().unwrap();
-    assert_eq!(String::from_utf8(version.stdout).unwrap(), "sierradb 0.6.0\n");
+    assert_eq!(String::from_utf8(version.stdout).unwrap(), "sierradb 0.7.0\n");
 }
 
 #[test]
