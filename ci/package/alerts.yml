@@ -26,6 +26,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The disk of {{ $labels.instance }} is full, has reached a file size limit or has failed. Check the log and the free space."
+      - alert: SierraDBReplicaStuck
+        expr: sierradb_replicas_stuck > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A replica on {{ $labels.instance }} has stopped storing events, so its bucket has one copy less. Check the log and the free space."
       - alert: SierraDBDamage
         expr: sierradb_damaged_places > 0
         for: 5m

@@ -74,6 +74,15 @@ pub const FETCH_CONTEXTS: usize = 16;
 /// once its disk has finished nothing for as long, though there is work, or a reader has waited so long for an entry.
 pub const UNFIT_TICKS: u32 = 10;
 
+/// A replica is reported as stuck once its disk has finished nothing for so many ticks. A compaction takes less time.
+pub const STUCK_TICKS: u32 = 100;
+
+/// How often a replica that is out of space asks for new removal notes.
+pub const PREVIEW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The most notes that it reads at once.
+pub const PREVIEW_NOTES: usize = 64;
+
 /// While so many orders are not durable, a replica takes no further entries: they come again. On a disk that works there
 /// are never more than messages on their way.
 pub const MAX_UNSTORED: usize = 2 * MAX_INFLIGHT_MESSAGES;

@@ -170,6 +170,7 @@ impl Node {
         shared.mind("host", 0, Arc::clone(&shared).host());
         shared.mind("table", 0, Arc::clone(&shared).keep_table());
         shared.mind("history", 0, Arc::clone(&shared).inherit_history());
+        shared.mind("preview", 0, Self { shared: Arc::clone(&shared) }.keep_previewing());
         let name = TaskName { role: "link", key: 0 };
         shared.io.spawner().spawn(name, Box::pin(Arc::clone(&shared).listen(trust)));
         Self { shared }

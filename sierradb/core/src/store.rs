@@ -18,7 +18,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sierradb_io::{DirLock, Fut, Io, Shutdown, Task, TaskName};
@@ -39,6 +39,7 @@ use crate::cache::block_cache::{BlockCache, CacheOptions};
 use crate::directory::data_dir::{self, bucket_dir, locked};
 use crate::directory::log_ends::{self, Ends};
 use crate::directory::manifest::{Manifest, raise_transaction_limit};
+use crate::directory::reserve::Reserve;
 use crate::index::lookup::damage_notes;
 use crate::maintain::{
     Indexes, Maintenance, Notes, Scrub, SpaceWatch, keep_compacting, keep_redacting,
@@ -85,7 +86,7 @@ pub(crate) struct Store {
     pub(crate) scrub: Arc<Scrub>,
     cache: Arc<BlockCache>,
     cache_capacity_bytes: u64,
-    disk_free_bytes: Arc<AtomicU64>,
+    pub(crate) reserve: Arc<Reserve>,
     pub(crate) is_closing: AtomicBool,
     stop: Shutdown,
     writers: Vec<Task>,
@@ -138,6 +139,11 @@ impl Store {
             (*recovery).clone();
         let (stop, maintain_wake) = (Shutdown::new(), Arc::new(Notify::new()));
         let buckets = Arc::<OpenBuckets>::default();
+        let reserve = Arc::new(Reserve::new(
+            dir.clone(),
+            options.min_free_bytes,
+            settings.segment_size_bytes,
+        ));
         let launcher = Launcher {
             io: io.clone(),
             settings: settings.clone(),
@@ -148,6 +154,7 @@ impl Store {
             feed: feed.clone(),
             buckets: buckets.clone(),
             maintain_wake: maintain_wake.clone(),
+            reserve: reserve.clone(),
             active: ActiveWriters::default(),
             stop: stop.clone(),
         };
@@ -158,7 +165,6 @@ impl Store {
             running.insert(bucket_id, started);
             writers.extend(writer);
         }
-        let disk_free_bytes = Arc::new(AtomicU64::new(u64::MAX));
         let notes = Arc::new(Notes::new(&io, &dir, ends));
         let sources = (buckets.clone(), recovery.sources_changed.clone());
         let indexes = Indexes::new(io.clone(), sources, cache.clone(), options.min_free_bytes);
@@ -169,20 +175,19 @@ impl Store {
             maintain_wake,
         );
         let scrub = Scrub::new(io.clone(), dir.clone(), buckets.clone());
-        let limits = (options.min_free_bytes, settings.segment_size_bytes);
         let logs = (buckets.clone(), recovery.space_wanted.clone());
-        let space = SpaceWatch::new(io.clone(), logs, dir, limits, disk_free_bytes.clone());
+        let space = SpaceWatch::new(io.clone(), logs, dir, reserve.clone());
         let mut helpers = Vec::new();
         let dedicated = |role, body| io.spawner().dedicated(TaskName { role, key: 0 }, body);
         helpers.push(dedicated("maintain", locked(&lock, maintenance.run(stop.clone()))));
         helpers.push(dedicated("space", locked(&lock, space.run(stop.clone()))));
         helpers.push(dedicated("index", locked(&lock, indexes.clone().run(stop.clone()))));
         helpers.push(dedicated("scrub", locked(&lock, scrub.clone().run(stop.clone()))));
-        let rewritten = (buckets.clone(), options.min_free_bytes);
-        let redaction = keep_redacting(io.clone(), feed.clone(), rewritten.clone(), stop.clone());
+        let redaction = keep_redacting(io.clone(), feed.clone(), buckets.clone(), stop.clone());
         helpers.push(dedicated("redact", locked(&lock, redaction)));
-
-        let compaction = keep_compacting(io.clone(), feed.clone(), rewritten, stop.clone());
+        let sealed = recovery.sources_changed.clone();
+        let compaction =
+            keep_compacting(io.clone(), feed.clone(), buckets.clone(), sealed, stop.clone());
         helpers.push(dedicated("compact", locked(&lock, compaction)));
         let threads = options.write_threads.unwrap_or(buckets.len());
         let writers = start_writers(&io, writers, threads, &lock);
@@ -199,7 +204,7 @@ impl Store {
             scrub,
             cache,
             cache_capacity_bytes: options.cache_capacity_bytes,
-            disk_free_bytes,
+            reserve,
             is_closing: AtomicBool::new(false),
             stop,
             writers,
@@ -281,7 +286,7 @@ impl Store {
                 block_size_bytes: u64::try_from(self.cache.block_len()).unwrap_or(u64::MAX),
                 evictions: cache.evictions,
             },
-            disk_free_bytes: self.disk_free_bytes.load(Ordering::Relaxed),
+            disk_free_bytes: self.reserve.free_bytes(),
         }
     }
 

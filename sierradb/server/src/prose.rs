@@ -1,5 +1,8 @@
 //! Phrases that the server and its tools both print, so that an operator reads the same words everywhere.
 
+/// The reason why a node is not ready although it forwards appends.
+pub(crate) const STUCK_REPLICA: &str = "a replica on this node is stuck, because its disk is full or has failed; free disk space, or check the disk";
+
 /// Why a bucket has no leader although a majority of its voters is up.
 pub(crate) const NO_ELECTED_LEADER: &str = "an election is in progress, replicas are suspended, or the other nodes refuse this one; check their logs";
 

@@ -86,6 +86,11 @@ impl Store {
         causes.collect()
     }
 
+    /// The buckets whose replicas on this node have stopped storing entries.
+    pub(crate) fn stuck_buckets(&self) -> Vec<u16> {
+        self.node.as_ref().map(|node| node.stuck_buckets(node.id())).unwrap_or_default()
+    }
+
     /// Begins an append.
     pub(crate) fn begin_append(&self, transaction: Transaction, arrival: Arrival) -> PendingAppend {
         let Some(node) = &self.node else {

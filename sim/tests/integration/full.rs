@@ -15,13 +15,13 @@ use sim::link::queue::Weather;
 use sim::violation::{Violation, require};
 use uuid::Uuid;
 
-const PARTITION: PartitionId = PartitionId::new(0);
+pub(crate) const PARTITION: PartitionId = PartitionId::new(0);
 const EVENTS: u64 = 200;
 
 /// Reading everything takes no longer once the node knows that its disk is full.
 const SOON: Duration = Duration::from_millis(500);
 
-fn options(seat: &Seat, min_free_bytes: u64) -> NodeOptions {
+pub(crate) fn options(seat: &Seat, min_free_bytes: u64) -> NodeOptions {
     let database = DatabaseOptions {
         partition_count: 1,
         bucket_count: 1,
@@ -34,7 +34,7 @@ fn options(seat: &Seat, min_free_bytes: u64) -> NodeOptions {
     NodeOptions::new("/data".into(), database, beginning)
 }
 
-async fn append(
+pub(crate) async fn append(
     node: &Node,
     io: &Io,
     (number, len): (u64, usize),
@@ -143,7 +143,7 @@ async fn succession(seat: Seat, stage: &Cell<u8>) {
     seat.stop.cancelled().await;
 }
 
-fn spec(seed: u64) -> ReplicaSpec {
+pub(crate) fn spec(seed: u64) -> ReplicaSpec {
     ReplicaSpec {
         nodes: 3,
         faults_ms: 1_000,

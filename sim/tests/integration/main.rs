@@ -11,4 +11,5 @@ mod mutants;
 mod recover;
 mod replica;
 mod seeds;
+mod small_disks;
 mod start;

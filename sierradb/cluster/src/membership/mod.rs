@@ -6,7 +6,8 @@
 //!
 //! The table determines the target placement of each bucket ([`placement`], [`rebalance`]). The leader of a bucket moves
 //! its replicas toward that target one step at a time ([`plan`], [`reconcile`]), and each node creates and deletes its
-//! own replicas accordingly ([`hosting`]). [`balance`] and [`handover`] spread leadership.
+//! own replicas accordingly ([`hosting`]). [`balance`] and [`handover`] spread leadership, and [`space`] deals
+//! with full disks.
 //!
 //! # Invariants
 //!
@@ -32,6 +33,7 @@ pub(crate) mod reconcile;
 pub(crate) mod record;
 pub(crate) mod registry;
 pub(crate) mod rehearsal;
+pub(crate) mod space;
 pub(crate) mod table;
 pub(crate) mod trust;
 pub(crate) mod welcome;

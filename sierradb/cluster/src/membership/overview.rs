@@ -189,7 +189,7 @@ impl Node {
 }
 
 impl Shared {
-    fn is_up(&self, node: NodeId) -> bool {
+    pub(super) fn is_up(&self, node: NodeId) -> bool {
         self.peers().get(&node).is_some_and(|peer| peer.is_up)
     }
 

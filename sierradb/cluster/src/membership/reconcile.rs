@@ -1,5 +1,6 @@
 //! The task that takes the [next step](super::plan) for each bucket that this node leads, and reports the state of the
-//! local replicas to all nodes. It sends nothing in a cluster that has never changed and lacks no replica.
+//! local replicas to all nodes. It sends nothing in a cluster that has never changed, lacks no replica and has
+//! healthy disks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::plan::{Bugs, Situation, Step, Verdict};
 use super::registry::Layout;
 use super::table::NodeState;
 use crate::limits::{RECONCILE_LOOK, REPORT_AGAIN};
-use crate::message::report::{Held, Lead, Movement, Report, Stage};
+use crate::message::report::{DiskTrouble, Held, Lead, Movement, Report, Stage};
 use crate::message::rpc::Content;
 use crate::node::Shared;
 use crate::replica::{Progress, Proposal};
@@ -96,6 +97,7 @@ impl Reconciler {
             let (bucket_id, status) = (handle.log.bucket_id(), handle.status());
             let (term, members) = (status.leadership.term, handle.members());
             shared.replicas.learn(bucket_id, &members);
+            shared.share_space(&handle, &look.reports);
             let lead = (status.leadership.leader == handle.id).then(|| {
                 let leading = before.remove(&bucket_id).filter(|it| it.term == term);
                 let mut leading = leading.unwrap_or(Leading { term, ..Leading::default() });
@@ -108,9 +110,10 @@ impl Reconciler {
             }
             replicas.push(Held { bucket_id, id: handle.id, members, lead });
         }
-        let table_version = look.layout.table.version;
-        if table_version > 0 || !shared.replicas.are_as_at_first() {
-            self.send(now, Report { life: shared.life, table_version, replicas, log_bytes });
+        let (table_version, disk) = (look.layout.table.version, shared.disk_trouble());
+        let has_disk_news = disk != DiskTrouble::default() || disk != self.sent.0.disk;
+        if table_version > 0 || !shared.replicas.are_as_at_first() || has_disk_news {
+            self.send(now, Report { life: shared.life, table_version, replicas, log_bytes, disk });
         }
     }
 

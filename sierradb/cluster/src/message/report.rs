@@ -1,4 +1,5 @@
-//! The report on its replicas that each node sends to all others, once a cluster has changed or needs to.
+//! The report on its replicas that each node sends to all others, once a cluster has changed or needs to, and while
+//! its disk has a problem.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,20 @@ pub(crate) struct Report {
     /// nor reads this field.
     #[serde(deserialize_with = "if_there")]
     pub(crate) log_bytes: BTreeMap<u16, u64>,
+    /// Releases before 0.7.0 neither send nor read this field.
+    #[serde(deserialize_with = "if_there")]
+    pub(crate) disk: DiskTrouble,
+}
+
+/// The problems of a node's disk. The default means that it has none.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct DiskTrouble {
+    /// The free bytes and the bytes that appends need, if there are too few.
+    pub(crate) shortage: Option<(u64, u64)>,
+    /// The buckets whose logs have had to stop growing.
+    pub(crate) out_of_space: Vec<u16>,
+    /// The buckets whose replicas have stored nothing for a long time, although entries are waiting.
+    pub(crate) stuck: Vec<u16>,
 }
 
 /// A replica.
@@ -129,8 +144,10 @@ impl Stage {
     }
 }
 
-fn if_there<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<u16, u64>, D::Error> {
-    Ok(BTreeMap::deserialize(deserializer).unwrap_or_default())
+fn if_there<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 
 fn put_members<S: Serializer>(members: &Membership, serializer: S) -> Result<S::Ok, S::Error> {
@@ -151,12 +168,18 @@ mod tests {
         let members = Membership::first(vec![1, 2, 3]);
         let old = (7_u64, 9_u64, vec![Held { bucket_id: 2, id: 1, members, lead: None }]);
         let log_bytes = BTreeMap::from([(2, 1 << 40)]);
-        let new = Report { life: 7, table_version: 9, replicas: old.2.clone(), log_bytes };
+        let disk = DiskTrouble { shortage: Some((1, 2)), out_of_space: vec![2], stuck: vec![2] };
+        let new = Report { life: 7, table_version: 9, replicas: old.2.clone(), log_bytes, disk };
+        let middle = (old.clone(), new.log_bytes.clone());
+        let bytes = postcard::to_extend(&middle, Vec::new()).unwrap();
+        let without = Report { disk: DiskTrouble::default(), ..new.clone() };
+        assert_eq!(postcard::from_bytes(&bytes), Ok(without.clone()));
         let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
-        let without = Report { log_bytes: BTreeMap::new(), ..new.clone() };
+        let without = Report { log_bytes: BTreeMap::new(), ..without };
         assert_eq!(postcard::from_bytes(&bytes), Ok(without));
         let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
         assert_eq!(postcard::from_bytes(&bytes), Ok(old));
+        assert_eq!(postcard::from_bytes(&bytes), Ok(middle));
         assert_eq!(postcard::from_bytes(&bytes), Ok(new));
     }
 }

@@ -62,7 +62,7 @@ impl Node {
 
 impl Shared {
     /// Whether a local event may have been removed elsewhere. Every node has the feature before the first removal.
-    pub(super) fn checks_removals(&self) -> bool {
+    pub(crate) fn checks_removals(&self) -> bool {
         let features = self.database.features();
         (features.contains(Feature::Redaction) || features.contains(Feature::Trim))
             && !mutant!(self.io, stale_replica_serves_erased)

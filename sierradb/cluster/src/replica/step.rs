@@ -154,17 +154,25 @@ impl Replica {
         Leadership { term: self.node.raft.term, leader: self.node.raft.leader_id }
     }
 
-    /// While it leads: who should do so instead. Of those that were heard of lately, the one with most of the log.
-    pub(crate) fn successor(&self) -> Option<u64> {
+    /// While it leads: who should do so instead. Of those that were heard of lately, the one with most of the log. The
+    /// voters in `avoided` come last.
+    pub(crate) fn successor(&self, avoided: &[u64]) -> Option<u64> {
         let raft = &self.node.raft;
         let others = raft.prs().iter().filter(|(id, _)| **id != raft.id && self.may_succeed(**id));
-        let next = others.max_by_key(|(id, known)| (known.recent_active, known.matched, **id));
+        let next = others.max_by_key(|(id, known)| {
+            (!avoided.contains(id), known.recent_active, known.matched, **id)
+        });
         next.map(|(id, _)| *id).filter(|_| raft.state == StateRole::Leader)
     }
 
     /// The last entry of its log, durable or not.
     pub(crate) fn last_index(&self) -> u64 {
         self.node.raft.raft_log.last_index()
+    }
+
+    /// The last entry that is known to be committed, durable here or not.
+    pub(crate) fn committed(&self) -> u64 {
+        self.node.raft.raft_log.committed
     }
 
     /// How many entries of its log are not committed yet.

@@ -18,7 +18,7 @@ use sierradb::replica::LogStart;
 use sierradb_io::{Clock, ClusterLink, Fut, Io, Mono, Shutdown, mutant, mutant_flag, site};
 use tokio::sync::oneshot;
 
-use crate::limits::{BLOCKED_TICKS, FETCH_BYTES, FEW_ENTRIES, TICK, UNFIT_TICKS};
+use crate::limits::{BLOCKED_TICKS, FETCH_BYTES, FEW_ENTRIES, STUCK_TICKS, TICK, UNFIT_TICKS};
 use crate::membership::ids::{index_of, node_of};
 use crate::read::committed::Reads;
 use crate::replica::{Bugs, DeferredAppends, Effect, Input, Leadership, Replica, is_vote};
@@ -158,7 +158,8 @@ impl Driver {
                     tick = io.clock().sleep_until(next_tick);
                     self.pace.tick();
                     self.spare(None);
-                    let successor = self.replica.successor(); // a tick may forget who was heard of
+                    // A tick may forget who was heard of.
+                    let successor = self.replica.successor(&self.handle.short_voters());
                     self.step(Input::Tick);
                     self.handle.set_progress(self.replica.progress());
                     self.handle.count_tick();
@@ -177,6 +178,7 @@ impl Driver {
                     self.io.mark(site!("replica.disk_failed"));
                     let bucket = self.handle.log.bucket_id();
                     tracing::error!(bucket, %cause, "failed to write or sync the log; the replica is suspended, and the bucket stays available only if its other replicas form a quorum. Check the disk, then restart this node");
+                    self.status.is_stuck = true;
                     break;
                 }
                 Event::Came => self.take_inbox(),
@@ -221,7 +223,8 @@ impl Driver {
             }
         }
         self.handle.log.follow();
-        self.handle.set_status(Status { applied: self.status.applied, ..Status::default() });
+        let Status { applied, is_stuck, .. } = self.status;
+        self.handle.set_status(Status { applied, is_stuck, ..Status::default() });
     }
 
     /// Makes sure that no replica gets content from memory that this one has redacted.
@@ -274,6 +277,14 @@ impl Driver {
                 "disk is slow or full: no write has completed for 1 s, so appends may time out; check the disk"
             );
         }
+        if self.fitness.stuck_ticks == STUCK_TICKS {
+            self.io.mark(site!("replica.stuck"));
+            tracing::error!(
+                bucket = self.handle.log.bucket_id(),
+                "the replica is stuck: it has stored nothing for 10 s, so the bucket has one copy less. Free disk space, or check the disk"
+            );
+        }
+        self.status.is_stuck = self.fitness.stuck_ticks >= STUCK_TICKS;
         self.status.is_behind = self.fitness.stuck_ticks >= UNFIT_TICKS
             || self.reads.longest_ticks() >= UNFIT_TICKS
             || (self.status.is_behind && self.reads.lacks(self.status.applied));
@@ -282,7 +293,12 @@ impl Driver {
     /// Asks another node to lead if this one cannot write, or cannot tell others what they lack.
     fn leave_if_unfit(&mut self, successor: Option<u64>) {
         let is_stuck = self.fitness.stuck_ticks > 0;
-        let is_fit = !is_stuck && !self.fitness.is_unreadable && self.handle.log.takes_appends();
+        // If all disks are nearly full, retention needs a leader that stays.
+        let short = self.handle.short_voters();
+        let are_all_short =
+            short.contains(&self.handle.id) && successor.is_some_and(|it| short.contains(&it));
+        let has_room = self.handle.log.takes_appends() || are_all_short;
+        let is_fit = !is_stuck && !self.fitness.is_unreadable && has_room;
         let Some(next) = successor.filter(|_| !is_fit && !mutant!(self.io, unfit_leader_stays))
         else {
             (self.fitness.unfit_ticks, self.fitness.is_unreadable) = (0, false);
@@ -403,6 +419,7 @@ impl Driver {
         match effect {
             Effect::Store(order) => {
                 self.ordered = order.ticket;
+                log.set_known_commit(self.replica.committed());
                 log.store(order);
             }
             Effect::Send(message) => {

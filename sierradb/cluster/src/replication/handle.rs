@@ -38,6 +38,8 @@ pub(crate) struct ReplicaHandle {
     status: Mutex<Status>,
     /// While it leads.
     progress: Mutex<Vec<Progress>>,
+    /// The voters whose disks are nearly full.
+    short_voters: Mutex<Vec<u64>>,
     /// The status changed.
     pub(crate) changed: Notify,
 }
@@ -78,6 +80,8 @@ pub(crate) struct Status {
     pub(crate) is_voter: bool,
     /// Whether others have what will be missing here for a while, for want of room on the disk, say.
     pub(crate) is_behind: bool,
+    /// Whether its disk has failed, or has stored nothing for a long time although entries are waiting.
+    pub(crate) is_stuck: bool,
     /// The last entry of its log, durable or not.
     pub(crate) last_index: u64,
     /// A new leader whose entries wait until the logs are compared.
@@ -114,6 +118,7 @@ impl ReplicaHandle {
             came: Notify::new(),
             status: Mutex::default(),
             progress: Mutex::default(),
+            short_voters: Mutex::default(),
             changed: Notify::new(),
         })
     }
@@ -152,6 +157,14 @@ impl ReplicaHandle {
 
     pub(crate) fn set_progress(&self, progress: Vec<Progress>) {
         *self.progress.lock().unwrap_or_else(PoisonError::into_inner) = progress;
+    }
+
+    pub(crate) fn short_voters(&self) -> Vec<u64> {
+        self.short_voters.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_short_voters(&self, voters: Vec<u64>) {
+        *self.short_voters.lock().unwrap_or_else(PoisonError::into_inner) = voters;
     }
 
     /// Tells others how the replica stands now.

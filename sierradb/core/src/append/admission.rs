@@ -17,6 +17,7 @@
 
 mod ending;
 mod leading;
+mod space;
 mod waiting;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -27,6 +28,7 @@ use std::time::Duration;
 use sierradb_io::{Io, Mono, MutantFlag, mutant_flag};
 use sierradb_protocol::PartitionId;
 
+use self::space::Space;
 use self::waiting::Waiting;
 pub(crate) use self::waiting::WaitingNeed;
 use crate::append::commits::{Commits, Ending};
@@ -73,6 +75,7 @@ pub(crate) struct Admission {
     limits: AdmissionLimits,
     planner: Planner,
     health: Health,
+    pub(crate) space: Space,
     /// In index order.
     in_flight: VecDeque<Planned>,
     in_flight_bytes: u64,
@@ -156,6 +159,7 @@ impl Admission {
             limits,
             planner,
             health,
+            space: Space::default(),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             outbox: Outbox::default(),
@@ -210,7 +214,7 @@ impl Admission {
         view: &dyn View,
         now_ns: u64,
     ) -> (PendingAppend, Wakes) {
-        if let Some(refusal) = self.health.refusal(self.bucket_id) {
+        if let Some(refusal) = self.refusal_of(&job.transaction) {
             return (PendingAppend::ready(Err(refusal)), Wakes::default());
         }
         if self.is_behind(job.partition) {

@@ -9,7 +9,7 @@ use crate::base::error::AppendError;
 pub(crate) enum Health {
     /// Takes appends.
     Serving,
-    /// The file system is nearly full: nothing is written until space returns.
+    /// The file system is nearly full: only the notes that can free space are written until it returns.
     Full { free_bytes: u64, needed_bytes: u64 },
     /// The system does not let files grow that far: as read-only, and whoever asks is told what to change.
     FileLimit,

@@ -159,6 +159,12 @@ pub const DEFAULT_CACHE_CAPACITY_BYTES: u64 = DEFAULT_CACHE_BYTES;
 /// Appends are refused while less is free, unless configured otherwise.
 pub const DEFAULT_MIN_FREE_BYTES: u64 = 64 << 20;
 
+/// To give compaction room, the reserve is raised to at most this multiple of the configured one.
+pub(crate) const RESERVE_RAISE_FACTOR: u64 = 4;
+
+/// No event takes less space, so this bounds the number of events in a segment.
+pub(crate) const SMALLEST_EVENT_BYTES: u64 = 32;
+
 /// Longest manifest that is read.
 pub const MAX_MANIFEST_BYTES: usize = 64 << 10;
 
@@ -533,8 +539,11 @@ pub(crate) const REMOVALS_SAVE_PAUSE_PER_NOTE: Duration = Duration::from_millis(
 /// The notes lengthen that pause to at most this.
 pub(crate) const REMOVALS_SAVE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// A segment is compacted once that would free this share of its data.
+/// A segment is compacted once that would free this share of its size.
 pub(crate) const COMPACTION_SHARE_PERCENT: u64 = 25;
+
+/// The share that is enough when the disk is nearly full.
+pub(crate) const COMPACTION_SHARE_PERCENT_WHEN_FULL: u64 = 5;
 
 /// A compaction waits while more than this share of the remaining events of its segment are in their grace period.
 pub(crate) const COMPACTION_WAIT_PERCENT: u64 = 20;
@@ -545,7 +554,7 @@ pub(crate) const COMPACTION_WAIT_MS: u64 = 180_000;
 /// The trimmed events, and the others, that are read to estimate the gain of a compaction.
 pub(crate) const COMPACTION_SAMPLES: u64 = 32;
 
-/// After each step, compaction pauses this many times as long as the step took, including its disk operations.
+/// Without a backlog, compaction pauses this many times as long as each step took, including its disk operations.
 pub(crate) const COMPACTION_PAUSE_FACTOR: u32 = 15;
 
 /// Longer pauses are cut, so that compaction also advances on a slow disk. A redaction of the segment may wait this long.

@@ -25,6 +25,9 @@ const KEY_START: u128 = 0x6e6f_7465_7300_8000_8000_0000_0000_0000;
 /// bundles replace payloads.
 const ENABLED: &str = "enabled-";
 
+/// The name of a note in [`NoteStream::Ticks`] that only settles the outcome of earlier appends.
+pub const BARRIER_NAME: &str = "barrier";
+
 /// A stream of notes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]

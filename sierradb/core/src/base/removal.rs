@@ -14,6 +14,12 @@ use uuid::Uuid;
 use super::limits::{MAX_NOTE_TARGETS, MAX_REMOVABLE_SEQUENCE};
 use super::varint;
 
+/// The name of the events that list erased ids, and the start of their stream ids.
+pub const NOTICE_NAME: &str = "sierradb.erased";
+
+/// The name of the notes that trim events.
+pub(crate) const TRIM_NOTE_NAME: &str = "trimmed";
+
 /// The content of a note in [`NoteStream::Removals`](super::note::NoteStream::Removals).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Removal {
@@ -49,7 +55,7 @@ impl Removal {
     pub fn encode(&self) -> (&'static str, Bytes) {
         let (name, numbers) = match self {
             Self::Erase(targets) => ("erased", targets.numbers()),
-            Self::Trim(targets) => ("trimmed", targets.numbers()),
+            Self::Trim(targets) => (TRIM_NOTE_NAME, targets.numbers()),
             Self::Restore(targets) => ("restored", targets.numbers()),
             Self::Elapsed { elapsed_ms, grace_ms } => ("elapsed", vec![*elapsed_ms, *grace_ms]),
         };

@@ -3,7 +3,7 @@
 //! Each log is written by one task: a [`Writer`](super::writer::Writer) on a single node, or a
 //! [`ReplicaWriter`](crate::replica::ReplicaWriter) in a cluster. Both use a [`LogWriter`], which also writes the sync
 //! markers. When file handles run out, it waits and retries. A replica also waits for disk space, while a single node
-//! rejects the appends.
+//! rejects the appends. Both stop before they have used up the [reserve](crate::directory::reserve).
 //!
 //! Invariants:
 //! - At most one batch is unsynced at a time, and it lies in one file. Recovery relies on this to tell a torn write
@@ -74,6 +74,8 @@ pub(crate) enum Patience {
 pub(crate) enum Failure {
     /// No room; nothing was written.
     NoSpace(DiskError),
+    /// The entries may not use the reserve, and were not written.
+    Reserved,
     /// A write or sync failed: the outcome is unknown.
     Disk(DiskError),
     /// A write or sync failed elsewhere and poisoned the bucket: everybody has been answered.
@@ -112,16 +114,67 @@ impl LogWriter {
         self.log.active.end().next_index - 1
     }
 
-    /// Makes room up to `end_offset`. Returns zeros to write behind that, up to the end of the block.
+    /// Makes room up to `end_offset`, for the entries up to `last_index`. Returns the zeros that fill the last block.
     ///
     /// # Errors
     /// [`Failure`]; nothing was written.
-    pub(crate) async fn make_room(&mut self, end_offset: u64) -> Result<Bytes, Failure> {
+    pub(crate) async fn make_room(
+        &mut self,
+        end_offset: u64,
+        last_index: u64,
+    ) -> Result<Bytes, Failure> {
         loop {
+            let missing_bytes = self.log.space.missing_bytes(end_offset).await;
+            if missing_bytes > 0 {
+                Box::pin(self.respect_reserve(missing_bytes, last_index)).await?;
+            }
             match self.log.space.reach(end_offset).await {
                 Ok(true) => return Ok(self.log.space.rest_of_block(end_offset)),
                 Ok(false) => return Err(Failure::Poisoned),
                 Err(error) => self.wait_out(error).await?,
+            }
+        }
+    }
+
+    /// Returns once the log may grow by `bytes`.
+    async fn respect_reserve(&mut self, bytes: u64, last_index: u64) -> Result<(), Failure> {
+        let bucket = Arc::clone(&self.bucket);
+        let (io, reserve) = (&bucket.io, &bucket.reserve);
+        loop {
+            let changed = reserve.changed.notified();
+            let has_room = reserve.has_room(io, bytes, reserve.log_floor_bytes()).await;
+            if has_room || mutant!(io, log_uses_reserve) {
+                // A fast log would pass the reserve between two checks of the background task.
+                if reserve.free_bytes() < reserve.bytes() {
+                    bucket.follow_free_space();
+                }
+                return Ok(());
+            }
+            bucket.set_out_of_space();
+            if self.may_use_reserve(last_index) {
+                io.mark(site!("space.reserve_used"));
+                return Ok(());
+            }
+            if self.patience == Patience::Handles {
+                return Err(Failure::Reserved);
+            }
+            io.mark(site!("replica.waits_at_reserve"));
+            let pause = io.timeout(SPACE_CHECK_INTERVAL, changed);
+            if bucket.closing.run_until_cancelled(pause).await.is_none() {
+                return Err(Failure::Closed { cause: "the disk is nearly full".to_owned() });
+            }
+            self.may_go_on()?;
+        }
+    }
+
+    /// Whether space can only be freed after the entries up to `last_index` are written here.
+    fn may_use_reserve(&self, last_index: u64) -> bool {
+        let admission = self.bucket.admission();
+        match self.patience {
+            Patience::Handles => admission.is_urgent_after(self.last_index()),
+            Patience::HandlesAndSpace => {
+                admission.space.quorum_refusal.is_some()
+                    && last_index > self.bucket.known_commit.load(Ordering::Relaxed)
             }
         }
     }

@@ -7,6 +7,7 @@
 //! - `log_writer` obtains space, writes, syncs and rolls segments, both for `writer` and for a replica's writer.
 //! - `apply` commits a durable batch: it updates the index, raises the watermarks and wakes the waiting appends.
 //! - `seal` finalises a rolled segment and builds its index file, using `index_entries` and `digest`.
+//! - `space` stops and resumes appends according to the free disk space.
 //! - `find_event` looks up an event by its id.
 //!
 //! # Invariants
@@ -28,5 +29,6 @@ mod removals;
 pub(crate) mod running;
 pub(crate) mod seal;
 mod search;
+mod space;
 pub(crate) mod times;
 pub(crate) mod writer;

@@ -36,6 +36,7 @@ use crate::base::limits::{
     PREFETCHED_HEADS,
 };
 use crate::base::transaction::{Arrival, Transaction};
+use crate::directory::reserve::Reserve;
 use crate::index::lookup::identify::Wanted;
 use crate::index::lookup::{
     Found, FoundStream, Places, SegmentSet, Segments, WantedPartition, live_hash,
@@ -67,6 +68,11 @@ pub(crate) struct Bucket {
     pub(crate) syncs: AtomicU64,
     pub(crate) scrubbed: Scrubbed,
     pub(crate) times: Times,
+    pub(crate) reserve: Arc<Reserve>,
+    /// Whether the log has had to stop growing since the disk last had room.
+    pub(crate) is_out_of_space: AtomicBool,
+    /// In a cluster: the entries up to this index are committed, even if they are not durable here.
+    pub(crate) known_commit: AtomicU64,
 }
 
 /// The log indexes that the scrub has found intact, and that nobody has compared with another replica yet.
@@ -155,6 +161,7 @@ impl Bucket {
         feed: Arc<Feed>,
         admission: Admission,
         maintain_wake: Arc<Notify>,
+        reserve: Arc<Reserve>,
     ) -> Self {
         segment_set.damages.expect_keeper(Arc::clone(&maintain_wake));
         Self {
@@ -174,6 +181,9 @@ impl Bucket {
             syncs: AtomicU64::new(0),
             scrubbed: Scrubbed::default(),
             times: Times::default(),
+            reserve,
+            is_out_of_space: AtomicBool::new(false),
+            known_commit: AtomicU64::new(0),
         }
     }
 

@@ -71,6 +71,14 @@ impl Writer {
             match self.write_all(frames, &at_work).await {
                 Ok(()) => {}
                 Err(Failure::NoSpace(error)) => self.refuse(&error).await,
+                Err(Failure::Reserved) => {
+                    let reserve = &self.bucket.reserve;
+                    let (free_bytes, needed_bytes) = (reserve.free_bytes(), reserve.resume_bytes());
+                    self.bucket.refuse_unwritten(
+                        self.unwritten(),
+                        Health::Full { free_bytes, needed_bytes },
+                    );
+                }
                 Err(Failure::Stopped { cause } | Failure::Closed { cause }) => {
                     self.bucket.refuse_unwritten(self.unwritten(), Health::ReadOnly { cause });
                 }
@@ -127,7 +135,7 @@ impl Writer {
             let place =
                 BatchPlace { before: log.active, has_header: log.has_header, term: log.term };
             let mut batch = Batch::take(&mut frames, place);
-            batch.fill_up(self.writer.make_room(batch.end_offset()).await?);
+            batch.fill_up(self.writer.make_room(batch.end_offset(), batch.last_index()).await?);
             self.write(batch, at_work).await?;
         }
         Ok(())

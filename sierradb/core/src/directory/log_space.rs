@@ -164,6 +164,23 @@ impl LogSpace {
         spaces.growth.mode(self.mode, Progress { at: self.io.clock().now(), bytes, writes })
     }
 
+    /// The bytes that [`Self::reach`] would allocate.
+    pub(crate) async fn missing_bytes(&self, end_offset: u64) -> u64 {
+        if self.claim().ready >= end_offset {
+            return 0;
+        }
+        let ready = self.spaces.lock().await.active.mark().get();
+        let goal = end_offset.next_multiple_of(SPACE_URGENT_BYTES).min(self.segment_size_bytes);
+        if ready >= end_offset { 0 } else { goal.saturating_sub(ready) }
+    }
+
+    /// Whether [`Self::prepare`] would allocate space.
+    pub(crate) async fn is_step_due(&self) -> bool {
+        let spaces = self.spaces.lock().await;
+        let end_offset = self.end_offset.load(Ordering::Acquire);
+        spaces.active.wants_step(end_offset) || spaces.wants_next(end_offset)
+    }
+
     /// Makes the active segment ready up to `end_offset` at least. Returns at once if it is; false if it never will
     /// be, because it was stopped.
     ///

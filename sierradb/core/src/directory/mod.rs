@@ -6,6 +6,7 @@
 //! - `state_file` stores a bucket's term, vote, members and durable log index, in two alternating slots.
 //! - `log_ends` records the end of each log in the file `ends`, so that startup can detect missing files.
 //! - `log_space` shares a log's preallocated space between the writer and the background task that extends it.
+//! - `reserve` defines the free space that appends must leave.
 //! - `offline` opens segments for tools that work without a running store.
 //! - `damaged` saves copies of data that is removed from a log.
 //!
@@ -26,4 +27,5 @@ pub(crate) mod log_space;
 pub(crate) mod manifest;
 pub(crate) mod offline;
 pub(crate) mod overwrite;
+pub(crate) mod reserve;
 pub(crate) mod state_file;

@@ -1,7 +1,8 @@
-//! The task that compacts sealed segments, one at a time, once that frees a quarter of their data.
+//! The task that compacts sealed segments, one at a time, once that frees a quarter of their size.
 //!
-//! The gain is estimated from a sample of the events, so the decision needs no stored state and survives restarts. Each
-//! replica decides for itself.
+//! The gain is [estimated](super::compaction_gain) from a sample, so the decision needs no stored state and survives
+//! restarts. Each replica decides for itself. The task pauses to leave the processor and the disk to clients, but less so as
+//! its backlog grows. When the disk is nearly full, it does not pause or wait, and settles for a smaller gain.
 //!
 //! # Invariants
 //! - Only the content of erased and of finally trimmed events is dropped.
@@ -14,48 +15,49 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use roaring::RoaringTreemap;
 use sierradb_io::{Io, Mono, Shutdown, mutant, site};
+use tokio::sync::Notify;
 
+use super::compaction_gain::gain_percent;
 use super::retries::Retries;
 use crate::base::feed::Feed;
 use crate::base::limits::{
-    COMPACTION_PAUSE_FACTOR, COMPACTION_PAUSE_MAX, COMPACTION_SAMPLES, COMPACTION_SHARE_PERCENT,
-    COMPACTION_STEP_BYTES, COMPACTION_WAIT_MS, COMPACTION_WAIT_PERCENT, REMOVAL_CHECK_INTERVAL,
+    COMPACTION_PAUSE_FACTOR, COMPACTION_PAUSE_MAX, COMPACTION_SHARE_PERCENT,
+    COMPACTION_SHARE_PERCENT_WHEN_FULL, COMPACTION_STEP_BYTES, COMPACTION_WAIT_MS,
+    COMPACTION_WAIT_PERCENT, REMOVAL_CHECK_INTERVAL,
 };
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::running::Bucket;
 use crate::index::file::run::Span;
 use crate::index::lookup::SealedSegment;
 use crate::index::removed::Removed;
-use crate::read::locate::frame_of;
 use crate::segment::compacted::{CompactError, Compactor, remove_draft};
-use crate::segment::event_codec::{EventFlags, event_keys};
-use crate::segment::reader::{ScanError, read_frame};
-use crate::segment::redact::content_len;
+use crate::segment::event_codec::EventFlags;
+use crate::segment::reader::ScanError;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Compacts until `stop`. It sleeps as long as the database has never removed anything.
+/// Compacts until `stop`. It sleeps as long as the database has never removed anything. `sealed` announces new segments.
 pub(crate) async fn keep_compacting(
     io: Io,
     feed: Arc<Feed>,
-    (buckets, min_free_bytes): (Arc<OpenBuckets>, u64),
+    buckets: Arc<OpenBuckets>,
+    sealed: Arc<Notify>,
     stop: Shutdown,
 ) {
     stop.run_until_cancelled(feed.removals_enabled()).await;
     let mut surveys: BTreeMap<u16, Survey> = BTreeMap::new();
     while !stop.is_cancelled() {
-        let mut has_worked = false;
+        let (next_sealed, mut has_worked) = (sealed.notified(), false);
         for open in buckets.each().filter(|open| !open.bucket.is_read_only()) {
             let survey = surveys.entry(open.bucket.id).or_default();
             if !survey.bucket.ptr_eq(&Arc::downgrade(&open.bucket)) {
                 *survey = Survey { bucket: Arc::downgrade(&open.bucket), ..Survey::default() };
             }
-            has_worked |= survey.take_turn(&open, min_free_bytes).await;
+            has_worked |= survey.take_turn(&open).await;
         }
         if !has_worked {
-            stop.run_until_cancelled(io.sleep(REMOVAL_CHECK_INTERVAL)).await;
+            stop.run_until_cancelled(io.timeout(REMOVAL_CHECK_INTERVAL, next_sealed)).await;
         }
     }
 }
@@ -64,32 +66,48 @@ pub(crate) async fn keep_compacting(
 #[derive(Default)]
 struct Survey {
     bucket: Weak<Bucket>,
-    /// For each segment that needed no compaction: its finally trimmed events and its generation at that time.
-    examined: BTreeMap<u64, (u64, u64)>,
+    /// The last result for each segment.
+    examined: BTreeMap<u64, Examined>,
     /// For each segment that has changed since then: when that was first seen.
     changed_at: BTreeMap<u64, Mono>,
     /// The position of the next segment to look at.
     next: usize,
+    /// Whether the current round over the segments has examined one.
+    has_worked: bool,
     retries: Retries,
 }
 
+/// The estimate for a segment. It is valid as long as the segment has these finally trimmed events and this generation.
+#[derive(Clone, Copy)]
+struct Examined {
+    final_count: u64,
+    generation: u64,
+    gain_percent: u64,
+    /// The free space that was too little for its compaction, if one has failed for that reason.
+    too_little_bytes: Option<u64>,
+}
+
+/// The end of an attempt to compact a segment.
+enum Outcome {
+    Done,
+    GaveWay,
+    NoRoom,
+}
+
 impl Survey {
-    /// Examines the next segment that has changed, and compacts it if that pays. Returns whether there was one.
-    async fn take_turn(&mut self, open: &OpenBucket, min_free_bytes: u64) -> bool {
+    /// Examines the next segment that has changed, and compacts it if that pays. Returns whether more may be due.
+    async fn take_turn(&mut self, open: &OpenBucket) -> bool {
         let bucket = &open.bucket;
         let sealed = bucket.segment_set.read().sealed.clone();
-        let mut removed = bucket.removals.state().partitions.clone();
+        let mut removed = bucket.removals.with_preview();
         if mutant!(bucket.io, undoable_compacted) {
             removed.values_mut().for_each(|it| Arc::make_mut(it).undoable.clear());
         }
-        while let Some(segment) = sealed.get(self.next).filter(|_| !open.stop.is_cancelled()) {
+        let jobs = || sealed.iter().map(|segment| Job { open, segment, removed: &removed });
+        for job in jobs().skip(self.next).take_while(|_| !open.stop.is_cancelled()) {
             self.next += 1;
-            let (job, number) =
-                (Job { open, segment, removed: &removed, min_free_bytes }, segment.file.number);
-            let (state, span) =
-                ((job.final_count(), segment.file.view.generation()), Span::single(number));
-            let lacks_copy = segment.file.lacks_copy.load(Ordering::Acquire);
-            if self.examined.get(&number) == Some(&state) && !lacks_copy {
+            let (number, span) = (job.segment.file.number, Span::single(job.segment.file.number));
+            if self.valid_estimate(&job).is_some_and(|it| !job.is_due(it)) {
                 continue;
             }
             let now = bucket.io.clock().now();
@@ -97,23 +115,68 @@ impl Survey {
             if job.is_early(waited) || !self.retries.may_try(bucket.id, span, now) {
                 continue;
             }
-            match job.run(state.1).await {
-                Ok(Some(generation)) => {
-                    self.examined.insert(number, (state.0, generation));
-                    self.changed_at.remove(&number);
-                }
-                Ok(None) => bucket.io.mark(site!("compaction.gave_way")),
-                Err(error) => {
-                    bucket.io.mark(site!("compaction.failed"));
-                    if self.retries.failed(bucket.id, span, bucket.io.clock().now()) {
-                        tracing::warn!(bucket = bucket.id, segment = number, %error, "failed to compact a segment; retrying. No events are affected");
-                    }
+            let backlog = || jobs().filter(Job::is_mostly_trimmed).count();
+            if let Err(error) = self.run(&job, backlog).await {
+                bucket.io.mark(site!("compaction.failed"));
+                if self.retries.failed(bucket.id, span, bucket.io.clock().now()) {
+                    tracing::warn!(bucket = bucket.id, segment = number, %error, "failed to compact a segment; retrying. No events are affected");
                 }
             }
+            self.has_worked = true;
             return true;
         }
+        // Segments that this round has passed may have become due since.
         self.next = 0;
-        false
+        std::mem::take(&mut self.has_worked)
+    }
+
+    fn valid_estimate(&self, job: &Job<'_>) -> Option<Examined> {
+        let state = (job.final_count(), job.segment.file.view.generation());
+        let examined = self.examined.get(&job.segment.file.number).copied();
+        examined.filter(|it| (it.final_count, it.generation) == state)
+    }
+
+    async fn run(&mut self, job: &Job<'_>, backlog: impl Fn() -> usize) -> Result<(), Failure> {
+        let (OpenBucket { bucket, dir, stop, .. }, file) = (job.open, &job.segment.file);
+        let (final_count, generation) = (job.final_count(), file.view.generation());
+        let estimate = gain_percent(bucket, job.segment, job.removed);
+        let Some(gain_percent) = stop.run_until_cancelled(estimate).await.transpose()? else {
+            return Ok(());
+        };
+        let mut examined =
+            Examined { final_count, generation, gain_percent, too_little_bytes: None };
+        if job.is_due(examined) {
+            let _turn = file.rewrite_turn().await;
+            let outcome = job.compact(backlog()).await;
+            remove_draft(&bucket.io, dir, file.number).await?;
+            let free_bytes = bucket.reserve.measure(&bucket.io).await?;
+            bucket.reserve.changed.notify_waiters();
+            match outcome? {
+                Outcome::Done => {
+                    (examined.generation, examined.gain_percent) = (file.view.generation(), 0);
+                }
+                Outcome::GaveWay => {
+                    bucket.io.mark(site!("compaction.gave_way"));
+                    return Ok(());
+                }
+                Outcome::NoRoom => {
+                    bucket.io.mark(site!("compaction.no_room"));
+                    let before = self.examined.get(&file.number);
+                    if before.is_none_or(|it| it.too_little_bytes.is_none()) {
+                        tracing::warn!(
+                            bucket = bucket.id,
+                            segment = file.number,
+                            free_bytes,
+                            "failed to compact a segment for lack of disk space; it is retried when more is free. If no other segment can be compacted, enlarge the disk"
+                        );
+                    }
+                    examined.too_little_bytes = Some(free_bytes);
+                }
+            }
+        }
+        self.examined.insert(file.number, examined);
+        self.changed_at.remove(&file.number);
+        Ok(())
     }
 }
 
@@ -122,7 +185,6 @@ struct Job<'a> {
     open: &'a OpenBucket,
     segment: &'a SealedSegment,
     removed: &'a BTreeMap<u16, Arc<Removed>>,
-    min_free_bytes: u64,
 }
 
 impl Job<'_> {
@@ -134,115 +196,53 @@ impl Job<'_> {
         self.removed.iter().map(|(partition, it)| it.count_final(self.sequences(*partition))).sum()
     }
 
+    /// The number of events in the partitions from which any were removed.
+    fn event_count(&self) -> u64 {
+        self.removed.keys().map(|it| self.sequences(*it)).map(|it| it.end - it.start).sum()
+    }
+
+    /// Whether the segment counts towards the backlog.
+    fn is_mostly_trimmed(&self) -> bool {
+        self.segment.file.view.compacted().is_none() && 2 * self.final_count() > self.event_count()
+    }
+
+    fn is_due(&self, examined: Examined) -> bool {
+        let Bucket { io, reserve, .. } = &*self.open.bucket;
+        let mut percent = io.knob(site!("compaction.share_percent"), COMPACTION_SHARE_PERCENT, 1);
+        if reserve.is_reached() {
+            percent = percent.min(COMPACTION_SHARE_PERCENT_WHEN_FULL);
+        }
+        let is_wanted = examined.gain_percent >= percent
+            || self.segment.file.lacks_copy.load(Ordering::Acquire);
+        // Each attempt needs an eighth more room than the last one, which bounds the wasted work.
+        is_wanted && examined.too_little_bytes.is_none_or(|it| reserve.free_bytes() > it + it / 8)
+    }
+
     /// Whether so many trims are about to become final that the segment would soon be compacted again.
     fn is_early(&self, waited: Duration) -> bool {
-        let (mut undoable, mut all) = (0, 0);
-        for (partition, removed) in self.removed {
-            let sequences = self.sequences(*partition);
-            all += sequences.end - sequences.start;
-            undoable += removed.undoable.range_cardinality(sequences);
-        }
-        let wait_ms = self.open.bucket.io.knob(site!("compaction.wait_ms"), COMPACTION_WAIT_MS, 0);
+        let Bucket { io, reserve, .. } = &*self.open.bucket;
+        let undoable_of = |(partition, it): (&u16, &Arc<Removed>)| {
+            it.undoable.range_cardinality(self.sequences(*partition))
+        };
+        let undoable: u64 = self.removed.iter().map(undoable_of).sum();
+        let wait_ms = io.knob(site!("compaction.wait_ms"), COMPACTION_WAIT_MS, 0);
         let percent =
             if waited < Duration::from_millis(wait_ms) { 0 } else { COMPACTION_WAIT_PERCENT };
-        100 * undoable > percent * (all - self.final_count())
+        !reserve.is_reached()
+            && 100 * undoable > percent * (self.event_count() - self.final_count())
     }
 
-    /// Returns the generation in which the segment needs no compaction, or `None` if the work had to give way.
-    async fn run(&self, generation: u64) -> Result<Option<u64>, Failure> {
+    async fn compact(&self, backlog: usize) -> Result<Outcome, Failure> {
         let (OpenBucket { bucket, dir, stop, .. }, file) = (self.open, &self.segment.file);
-        let Some(pays) = stop.run_until_cancelled(self.pays()).await.transpose()? else {
-            return Ok(None);
-        };
-        if !pays && !file.lacks_copy.load(Ordering::Acquire) {
-            return Ok(Some(generation));
-        }
-        let _turn = file.rewrite_turn().await;
-        let outcome = self.compact().await;
-        remove_draft(&bucket.io, dir, file.number).await?;
-        Ok(outcome?.then(|| file.view.generation()))
-    }
-
-    /// Estimates whether a compaction frees enough. Finally trimmed events and the others are sampled separately.
-    async fn pays(&self) -> Result<bool, Failure> {
-        let (bucket, compacted) = (&self.open.bucket, self.segment.file.view.compacted());
-        let (mut trimmed, mut others) = (Vec::new(), Vec::new());
-        for partition in bucket.feed.partitions_of(bucket.id, bucket.segment_set.bucket_count()) {
-            let (partition, mut all) = (partition.get(), RoaringTreemap::new());
-            all.insert_range(self.sequences(partition));
-            let gone = self
-                .removed
-                .get(&partition)
-                .map(|it| (&all & &it.trimmed) - &it.undoable)
-                .unwrap_or_default();
-            others.push((partition, all - &gone));
-            trimmed.push((partition, gone));
-        }
-        // Filler takes space only in a plain file.
-        let mut gain =
-            self.estimate(&trimmed, |is_filler| !is_filler || compacted.is_none()).await?;
-        if compacted.is_none() {
-            gain += self.estimate(&others, |is_filler| is_filler).await?;
-        }
-        let data = self
-            .segment
-            .index
-            .footer()
-            .used_len
-            .saturating_sub(compacted.map_or(0, |it| it.filler_bytes()));
-        Ok(100 * gain
-            >= data
-                * bucket.io.knob(site!("compaction.share_percent"), COMPACTION_SHARE_PERCENT, 1))
-    }
-
-    /// Estimates the content bytes of those `events` that `counts` accepts. It is told whether an event is redacted.
-    async fn estimate(
-        &self,
-        events: &[(u16, RoaringTreemap)],
-        counts: impl Fn(bool) -> bool,
-    ) -> Result<u64, Failure> {
-        let bucket = &self.open.bucket;
-        let total: u64 = events.iter().map(|(_, set)| set.len()).sum();
-        let (samples, mut bytes) = (total.min(COMPACTION_SAMPLES), 0);
-        // Events often repeat in a pattern, which samples at equal distances could miss.
-        let mut prng = sierradb_io::Prng::new(total);
-        for nth in 0..samples {
-            let rank = prng.between(nth * total / samples, (nth + 1) * total / samples - 1);
-            let (partition, sequence) = select(events, rank).ok_or("a sample is out of range")?;
-            let (file, offset) = frame_of(&bucket.segment_set, partition, sequence)
-                .await?
-                .ok_or("an event is in no index")?;
-            let frame = read_frame(file.raw.as_ref(), offset).await;
-            let frame =
-                frame.map_err(|error| bucket.segment_set.frame_error(&file, offset, &error))?;
-            let event = event_keys(&frame)?
-                .1
-                .flatten()
-                .zip(frame.header.first_sequence..)
-                .find(|it| it.1 == sequence);
-            if let Some((event, _)) =
-                event.filter(|(event, _)| counts(event.flags.contains(EventFlags::REDACTED)))
-            {
-                bytes += content_len(event.extensions, event.metadata, event.payload) as u64;
-            }
-        }
-        Ok(bytes.saturating_mul(total).checked_div(samples).unwrap_or(0))
-    }
-
-    /// Returns `false` if it had to give way.
-    async fn compact(&self) -> Result<bool, Failure> {
-        let (OpenBucket { bucket, dir, stop, .. }, file) = (self.open, &self.segment.file);
-        let io = &bucket.io;
+        let (io, reserve) = (&bucket.io, &bucket.reserve);
         let flags_of = |partition, sequence| {
             self.removed.get(&partition).map_or(EventFlags::NONE, |it| it.final_flags(sequence))
         };
+        let step_bytes = COMPACTION_STEP_BYTES.min(reserve.segment_size_bytes());
         let mut compactor = Compactor::begin(io, dir, file.number, Arc::clone(&file.raw)).await?;
         loop {
-            // It may use half of the reserve, because it is the way out of a full disk.
-            if io.disk().space(dir).await?.free_bytes
-                < self.min_free_bytes / 2 + COMPACTION_STEP_BYTES
-            {
-                return Err("not enough free disk space".into());
+            if reserve.measure(io).await? < reserve.rewrite_floor_bytes() + step_bytes {
+                return Ok(Outcome::NoRoom);
             }
             let began = io.clock().now();
             let stepped = compactor.step(flags_of).await;
@@ -252,13 +252,14 @@ impl Job<'_> {
             let is_done = stepped?;
             io.chaos(site!("compaction.step")).await;
             if stop.is_cancelled() || file.is_turn_wanted() || bucket.is_read_only() {
-                return Ok(false);
+                return Ok(Outcome::GaveWay);
             }
             if is_done {
                 break;
             }
-            let pause = io.clock().now().since(began) * COMPACTION_PAUSE_FACTOR;
-            io.sleep(pause.min(COMPACTION_PAUSE_MAX)).await;
+            if !reserve.is_near() {
+                io.sleep(pause_after(io.clock().now().since(began), backlog)).await;
+            }
         }
         let _pause = if compactor.had_tags {
             bucket.segment_set.purge_tags(file.number).await?
@@ -271,15 +272,24 @@ impl Job<'_> {
         io.mark(site!("compaction.done"));
         let bytes = file.view.compacted().map(|it| it.stored_len());
         tracing::info!(bucket = bucket.id, segment = file.number, bytes, "compacted a segment");
-        Ok(true)
+        Ok(Outcome::Done)
     }
 }
 
-/// Returns the partition and the sequence of the event with this rank.
-fn select(events: &[(u16, RoaringTreemap)], mut rank: u64) -> Option<(u16, u64)> {
-    events.iter().find_map(|(partition, set)| {
-        let found = set.select(rank);
-        rank = rank.saturating_sub(set.len());
-        found.map(|sequence| (*partition, sequence))
-    })
+/// The pause after a step. Each further segment in the backlog cuts it to a quarter.
+fn pause_after(step: Duration, backlog: usize) -> Duration {
+    let divisor =
+        4_u32.saturating_pow(u32::try_from(backlog.saturating_sub(1)).unwrap_or(u32::MAX));
+    (step * COMPACTION_PAUSE_FACTOR).min(COMPACTION_PAUSE_MAX) / divisor
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_shrink_as_the_backlog_grows() {
+        let pause = |backlog| pause_after(Duration::from_millis(4), backlog).as_micros();
+        assert_eq!([0, 1, 2, 3, 1_000].map(pause), [60_000, 60_000, 15_000, 3_750, 0]);
+    }
 }

@@ -8,7 +8,8 @@
 //!   builds missing secondary indexes (`secondary`). `retries` provides the backoff after failures.
 //! - `live_secondary` saves the secondary index of unsealed segments for `run`, and restores it for `indexes`.
 //! - `scrub` ([`Scrub`]) slowly reads all stored data to find bit rot.
-//! - `redaction` overwrites erased content, and `compaction` frees the space of erased and trimmed events.
+//! - `redaction` overwrites erased content, and `compaction` frees the space of erased and trimmed events
+//!   where `compaction_gain` expects enough of it.
 //!
 //! # Invariants
 //! - No task here changes a frame header, and a crash at any point loses no event.
@@ -22,6 +23,7 @@
 
 mod checkpoint;
 mod compaction;
+mod compaction_gain;
 mod filters;
 mod indexes;
 mod live_secondary;

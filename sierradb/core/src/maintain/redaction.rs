@@ -46,7 +46,7 @@ type Failure = Box<dyn Error + Send + Sync>;
 pub(crate) async fn keep_redacting(
     io: Io,
     feed: Arc<Feed>,
-    (buckets, min_free_bytes): (Arc<OpenBuckets>, u64),
+    buckets: Arc<OpenBuckets>,
     stop: Shutdown,
 ) {
     if stop.run_until_cancelled(feed.removals_enabled()).await.is_none() {
@@ -62,7 +62,7 @@ pub(crate) async fn keep_redacting(
                 *schedule =
                     Schedule { bucket: Arc::downgrade(&open.bucket), ..Schedule::default() };
             }
-            has_worked |= !is_closing && schedule.redact(&open, min_free_bytes).await;
+            has_worked |= !is_closing && schedule.redact(&open).await;
             schedule.save(&open, is_closing).await;
         }
         if is_closing {
@@ -89,13 +89,13 @@ struct Schedule {
 
 impl Schedule {
     /// Runs a round if one is due, and returns whether it has succeeded.
-    async fn redact(&mut self, open: &OpenBucket, min_free_bytes: u64) -> bool {
+    async fn redact(&mut self, open: &OpenBucket) -> bool {
         let (bucket, clock) = (&open.bucket, open.bucket.io.clock());
         if self.retry.is_some_and(|(at, _)| clock.now() < at) {
             return false;
         }
         let (batch, done) = Default::default();
-        let mut round = Round { open, min_free_bytes, batch, done, failure: None, bytes: 0 };
+        let mut round = Round { open, batch, done, failure: None, bytes: 0 };
         let outcome = round.run(self.skipped).await;
         let failed = usize::try_from(round.batch.len() - round.done.len()).unwrap_or(0);
         self.skipped = if round.batch.len() == REDACTION_BATCH_EVENTS as u64 {
@@ -144,7 +144,6 @@ impl Schedule {
 /// The redaction of one batch of events.
 struct Round<'a> {
     open: &'a OpenBucket,
-    min_free_bytes: u64,
     batch: EventSet,
     done: EventSet,
     /// The first reason why an event of the batch is not done.
@@ -274,8 +273,8 @@ impl Round<'_> {
         }
         if !journal.frames.is_empty() {
             if let Some(len) = file.view.compacted().map(|it| it.stored_len()) {
-                // The whole file is written again. Like a compaction, that may use half of the reserve.
-                if io.disk().space(dir).await?.free_bytes < self.min_free_bytes / 2 + len {
+                // The whole file is written again. Like a compaction, that may use the reserve.
+                if bucket.reserve.measure(io).await? < bucket.reserve.rewrite_floor_bytes() + len {
                     return Err(format!(
                         "not enough free disk space to rewrite segment {}",
                         file.number

@@ -1,18 +1,16 @@
 //! Monitors free disk space, and preallocates space ahead of each bucket's log.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use sierradb_io::{DiskError, DiskErrorKind, Io, Mono, Shutdown, site};
 use tokio::sync::Notify;
 
-use crate::append::health::{Health, stops_bucket};
-use crate::base::limits::{
-    SPACE_CHECK_INTERVAL, SPACE_QUIET_BYTES, SPACE_QUIET_TIME, SPACE_STEP_BYTES,
-};
+use crate::append::health::stops_bucket;
+use crate::base::limits::{SPACE_CHECK_INTERVAL, SPACE_QUIET_BYTES, SPACE_QUIET_TIME};
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::running::Bucket;
 use crate::directory::log_space::LogSpace;
+use crate::directory::reserve::Reserve;
 
 /// The task that looks after space.
 pub(crate) struct SpaceWatch {
@@ -21,10 +19,7 @@ pub(crate) struct SpaceWatch {
     /// Some log has grown noticeably.
     grown: Arc<Notify>,
     dir: std::path::PathBuf,
-    min_free_bytes: u64,
-    /// What one step needs at most: 16 MiB, or a whole segment if that is smaller.
-    step_bytes: u64,
-    free_bytes: Arc<AtomicU64>,
+    reserve: Arc<Reserve>,
 }
 
 /// When the logs grew last.
@@ -52,11 +47,9 @@ impl SpaceWatch {
         io: Io,
         (buckets, grown): (Arc<OpenBuckets>, Arc<Notify>),
         dir: std::path::PathBuf,
-        (min_free_bytes, segment_size_bytes): (u64, u64),
-        free_bytes: Arc<AtomicU64>,
+        reserve: Arc<Reserve>,
     ) -> Self {
-        let step_bytes = SPACE_STEP_BYTES.min(segment_size_bytes);
-        Self { io, buckets, grown, dir, min_free_bytes, step_bytes, free_bytes }
+        Self { io, buckets, grown, dir, reserve }
     }
 
     /// Looks once a second. Makes space ready then, and whenever a log has grown; in quiet times some for a burst.
@@ -75,6 +68,9 @@ impl SpaceWatch {
                 let OpenBucket { bucket, space, .. } = &*open;
                 // Nothing will be written there, and around damage nothing may change.
                 if bucket.is_read_only() {
+                    continue;
+                }
+                if !space.is_step_due().await || !self.may_preallocate(space).await {
                     continue;
                 }
                 let prepared = space.prepare().await;
@@ -98,8 +94,7 @@ impl SpaceWatch {
 
     /// One step for each bucket that may need it, unless times are quiet no longer. False if there is nothing to do.
     async fn prepare_for_burst(&self, grown_then: u64) -> bool {
-        let free_bytes = self.free_bytes.load(Ordering::Relaxed);
-        let spare_bytes = free_bytes.saturating_sub(self.min_free_bytes);
+        let spare_bytes = self.reserve.free_bytes().saturating_sub(self.reserve.resume_bytes());
         let mut has_more = false;
         for open in self.buckets.each() {
             let OpenBucket { bucket, space, .. } = &*open;
@@ -114,6 +109,12 @@ impl SpaceWatch {
             self.settle(bucket, space, prepared.map(drop));
         }
         has_more
+    }
+
+    /// Whether a step in the active segment and one in the next leave the reserve alone. If not, the writer allocates what it
+    /// needs in smaller steps.
+    async fn may_preallocate(&self, space: &LogSpace) -> bool {
+        self.reserve.has_room(&self.io, 2 * space.step_bytes(), self.reserve.bytes()).await
     }
 
     fn grown_bytes(&self) -> u64 {
@@ -148,44 +149,15 @@ impl SpaceWatch {
     }
 
     async fn look(&self) {
-        let space = match self.io.disk().space(&self.dir).await {
-            Ok(space) => space,
+        match self.reserve.measure(&self.io).await {
+            Ok(_) => {}
             Err(error) if error.is_stale() => return self.stop_all(),
             Err(_) => return,
-        };
-        self.free_bytes.store(space.free_bytes, Ordering::Relaxed);
-        let free_bytes = space.free_bytes;
-        let is_low = free_bytes < self.min_free_bytes;
-        // Back to work only with space for a step as well, or the next append would be refused again.
-        let needed_bytes = self.min_free_bytes.saturating_add(self.step_bytes);
-        for open in self.buckets.each() {
-            let bucket = &open.bucket;
-            let mut admission = bucket.admission();
-            let was_full = matches!(admission.health(), Health::Full { .. });
-            let health = if is_low || (was_full && free_bytes < needed_bytes) {
-                Health::Full { free_bytes, needed_bytes }
-            } else {
-                Health::Serving
-            };
-            admission.set_space(health);
-            let is_full = matches!(admission.health(), Health::Full { .. });
-            drop(admission);
-            let bucket = bucket.id;
-            match (was_full, is_full) {
-                (false, true) => {
-                    self.io.mark(site!("space.low"));
-                    tracing::warn!(
-                        bucket,
-                        free_bytes,
-                        "disk nearly full; refusing appends until space is freed (see storage.min_free_bytes). Reads continue"
-                    );
-                }
-                (true, false) => {
-                    self.io.mark(site!("space.returned"));
-                    tracing::info!(bucket, free_bytes, "disk space available; accepting appends");
-                }
-                (true, true) | (false, false) => {}
-            }
         }
+        if let Err(error) = self.reserve.record_room(&self.io).await {
+            tracing::debug!(%error, "failed to open the file `reserve`; retrying");
+        }
+        self.reserve.set_plain_segment(self.buckets.each().any(|it| it.bucket.has_plain_segment()));
+        self.buckets.each().for_each(|open| open.bucket.follow_free_space());
     }
 }

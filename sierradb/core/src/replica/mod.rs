@@ -28,6 +28,7 @@ mod fingerprint;
 pub(crate) mod log;
 mod members;
 mod repair;
+mod space;
 mod start;
 pub(crate) mod tail;
 mod writer;

@@ -146,7 +146,7 @@ impl ReplicaWriter {
                     self.writer.log.slots.promise(SlotState::take_change_back).await?;
                 }
             }
-            entries.push(packed);
+            entries.push((order.ticket, packed));
             ticket = order.ticket;
             if order.ends_repair {
                 self.write(std::mem::take(&mut entries)).await?;
@@ -157,18 +157,25 @@ impl ReplicaWriter {
         if is_cut {
             self.io.mark(site!("replica.cut_written_over"));
         }
-        self.shared.lock().stored = ticket;
-        self.shared.carried_out.notify_waiters();
+        self.report_stored(ticket);
         Ok(())
     }
 
+    fn report_stored(&self, ticket: u64) {
+        self.shared.lock().stored = ticket;
+        self.shared.carried_out.notify_waiters();
+    }
+
     /// Writes entries at the end of the log, in as many batches as needed. Durable on return.
-    async fn write(&mut self, entries: Vec<Packed>) -> Result<(), Failure> {
-        if let Some((_, len)) = entries.iter().find_map(|packed| packed.places.first()) {
+    ///
+    /// Each batch reports the orders that it completes. A later one may have to wait for space, and only committed entries
+    /// can be compacted.
+    async fn write(&mut self, entries: Vec<(u64, Packed)>) -> Result<(), Failure> {
+        if let Some((_, len)) = entries.iter().find_map(|(_, packed)| packed.places.first()) {
             self.settle_boundary(stored_len(*len)).await?;
         }
-        let mut batch = self.new_batch();
-        for Packed { first, places, frames } in entries {
+        let (mut batch, mut completed) = (self.new_batch(), None);
+        for (ticket, Packed { first, places, frames }) in entries {
             let mut run = Run {
                 bytes: Bytes::from(frames),
                 len: 0,
@@ -181,6 +188,9 @@ impl ReplicaWriter {
                 if is_rolled || !batch.has_room(stored_len) || change.is_some() {
                     batch.add(run.end());
                     self.flush(batch).await?;
+                    if let Some(ticket) = completed.take() {
+                        self.report_stored(ticket);
+                    }
                     if let Some((members, _)) = change {
                         self.note_change(members).await?;
                     }
@@ -192,6 +202,7 @@ impl ReplicaWriter {
                 self.place(&mut batch, &mut run, (index, term, len));
             }
             batch.add(run.end());
+            completed = Some(ticket);
         }
         self.flush(batch).await
     }
@@ -247,7 +258,8 @@ impl ReplicaWriter {
             return Ok(());
         }
         let active = self.writer.log.active;
-        let rest = self.writer.make_room(active.end().end_offset).await?;
+        let rest =
+            self.writer.make_room(active.end().end_offset, active.end().next_index - 1).await?;
         self.writer.may_go_on()?;
         let header = (!self.writer.log.has_header).then(|| active.header().encode());
         let at = if header.is_some() { 0 } else { offset };
@@ -379,7 +391,7 @@ impl ReplicaWriter {
                 self.writer.fail(&cause);
                 None
             }
-            Failure::Poisoned => None,
+            Failure::Poisoned | Failure::Reserved => None,
         };
         let known = || self.shared.bucket.admission().health().cause();
         self.shared.lock().failure = Some(cause.unwrap_or_else(known));

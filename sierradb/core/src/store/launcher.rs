@@ -17,6 +17,7 @@ use crate::bucket::times::Times;
 use crate::bucket::writer::{ActiveWriters, Writer};
 use crate::directory::data_dir::locked;
 use crate::directory::manifest::Manifest;
+use crate::directory::reserve::Reserve;
 use crate::recovery::open::{Recovered, RecoveredReplica};
 use crate::replica::{ReplicaLog, ReplicaWriter};
 
@@ -28,6 +29,7 @@ pub(super) struct Launcher {
     pub(super) feed: Arc<Feed>,
     pub(super) buckets: Arc<OpenBuckets>,
     pub(super) maintain_wake: Arc<Notify>,
+    pub(super) reserve: Arc<Reserve>,
     pub(super) active: ActiveWriters,
     pub(super) stop: Shutdown,
 }
@@ -57,7 +59,9 @@ impl Launcher {
         let mut admission = Admission::new(id, self.limits, self.planner(id, start), health);
         admission.bugs = admission::Bugs::of(io);
         let (feed, wake) = (self.feed.clone(), self.maintain_wake.clone());
-        let mut bucket = Bucket::new(io.clone(), (segment_set, removals), feed, admission, wake);
+        let reserve = Arc::clone(&self.reserve);
+        let mut bucket =
+            Bucket::new(io.clone(), (segment_set, removals), feed, admission, wake, reserve);
         bucket.times = Times::new(self.settings.partition_count, last_append_time_ns);
         let bucket = Arc::new(bucket);
         let open = Arc::new(OpenBucket {

@@ -9,6 +9,7 @@ use sierradb_protocol::{ExpectedVersion, PartitionId, StreamId};
 
 use super::database::Database;
 use super::replicas::DIVERGED_PREFIX;
+use crate::append::health::Health;
 use crate::base::error::ReadError;
 use crate::base::event::{EventRef, EventVisitor, ReadRange};
 use crate::base::extension::COMPACTED_MARKER;
@@ -71,6 +72,24 @@ impl Database {
     /// This node does not hold the bucket, or a note cannot be read.
     pub async fn removal_status(&self, bucket_id: u16) -> Result<RemovalStatus, ReadError> {
         Ok(self.with_loaded_removals(PartitionId::new(bucket_id)).await?.removals.state().status())
+    }
+
+    /// The free disk space below which appends are refused now. It can exceed `min_free_bytes`, to give compaction room.
+    pub fn reserve_bytes(&self) -> u64 {
+        self.store.reserve.bytes()
+    }
+
+    /// The free bytes and the bytes that appends need, if the disk has too few.
+    pub fn disk_shortage(&self) -> Option<(u64, u64)> {
+        self.store.buckets().iter().find_map(|bucket| match bucket.admission().health() {
+            Health::Full { free_bytes, needed_bytes } => Some((*free_bytes, *needed_bytes)),
+            _ => None,
+        })
+    }
+
+    /// Whether so little disk space is free that retention must not pause.
+    pub fn is_near_reserve(&self) -> bool {
+        self.store.reserve.is_near()
     }
 
     /// Statistics for monitoring.

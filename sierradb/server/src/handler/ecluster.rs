@@ -274,6 +274,7 @@ impl<'a> Cluster<'a> {
                 Anonymous::Limited => key("limited"),
                 Anonymous::Refused => key("refused"),
             };
+            let stuck = member.map(|it| it.stuck_buckets(node.node)).unwrap_or_default();
             let status = match (node.refused, node.is_up) {
                 (Some(_), _) => "refused",
                 (None, true) => "up",
@@ -291,6 +292,7 @@ impl<'a> Cluster<'a> {
                 ("waiting", Value::Boolean(node.waiting.is_some())),
                 ("anonymous", access.map_or(Value::Null, anonymous)),
                 ("users_digest", access.map_or(Value::Null, |it| number(it.users_digest))),
+                ("stuck", Value::Array(stuck.into_iter().map(number).collect())),
             ])
         };
         Value::Array(self.nodes.iter().map(one).collect())

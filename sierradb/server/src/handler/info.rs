@@ -198,6 +198,7 @@ impl Report<'_> {
         if let Some(cause) = refusing.first() {
             text.line("append_refusing_cause", cause.replace(['\r', '\n'], " "));
         }
+        text.line("stuck_replicas", self.shared.database.stuck_buckets().len());
         let removals = self.shared.database.removal_stats();
         text.line("erased_events", removals.erased);
         text.line("unredacted_events", removals.unredacted);

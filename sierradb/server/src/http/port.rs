@@ -149,9 +149,13 @@ fn readiness(shared: &Shared) -> Response<Full<Bytes>> {
         return line(StatusCode::SERVICE_UNAVAILABLE, "stopping");
     }
     let refusing = shared.database.refusing(&shared.database.stats());
+    let is_serving = refusing.len() < shared.database.bucket_count().into();
     match refusing.first() {
+        _ if is_serving && !shared.database.stuck_buckets().is_empty() => {
+            line(StatusCode::SERVICE_UNAVAILABLE, crate::prose::STUCK_REPLICA)
+        }
         None => line(StatusCode::OK, "ready"),
-        Some(cause) if refusing.len() < shared.database.bucket_count().into() => {
+        Some(cause) if is_serving => {
             line(StatusCode::OK, &format!("some appends are refused: {cause}"))
         }
         Some(cause) => {

@@ -158,6 +158,9 @@ pub const METRICS: &[Metric] = &[
         "1 if the local disk refuses appends because it is full, has reached a file size limit or has failed; otherwise 0.",
         |it| one(u64::from(it.stats.buckets.iter().any(|bucket| bucket.refusing.is_some()))),
     ),
+    gauge("sierradb_replicas_stuck", "Replicas on this server that have stopped storing entries, because the disk is full or has failed.", |it| {
+        one(it.server.database.stuck_buckets().len())
+    }),
     counter("sierradb_syncs_total", "Fsyncs of bucket logs.", |it| {
         one(it.sum(|bucket| bucket.syncs))
     }),
@@ -172,7 +175,7 @@ pub const METRICS: &[Metric] = &[
         one(it.stats.disk_free_bytes)
     }),
     gauge("sierradb_disk_min_free_bytes", "Free space below which appends are refused.", |it| {
-        one(it.server.config.database.min_free_bytes)
+        one(it.server.database.reserve_bytes())
     }),
     gauge(
         "sierradb_damaged_places",

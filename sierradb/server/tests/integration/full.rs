@@ -10,15 +10,16 @@
     reason = "tests of the real thing need real sockets, files, processes and time, and fail by panics"
 )]
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use sierradb_protocol::Value;
 
 use crate::resp::{Client, get, integer, items, text};
+use crate::small_disk::SmallDisk;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Smaller than a step in which space is made ready, so a step is a segment.
@@ -123,46 +124,6 @@ impl Connection {
     }
 }
 
-/// A small file system of its own, gone with this value; `None` where mounting is not permitted.
-struct SmallDisk {
-    at: tempfile::TempDir,
-}
-
-impl SmallDisk {
-    fn mount() -> Option<Self> {
-        let at = tempfile::tempdir().unwrap();
-        let mount = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", "size=12m", "tmpfs"])
-            .arg(at.path())
-            .stderr(Stdio::null())
-            .status();
-        mount.is_ok_and(|status| status.success()).then_some(Self { at })
-    }
-
-    fn ballast(&self) -> PathBuf {
-        self.at.path().join("ballast")
-    }
-
-    /// Takes all space but `leave` bytes.
-    fn fill(&self, leave: u64) {
-        let mut file = std::fs::File::create(self.ballast()).unwrap();
-        while file.write_all(&[1; 4096]).is_ok() {}
-        let len = file.metadata().unwrap().len();
-        file.set_len(len.saturating_sub(leave)).unwrap();
-    }
-
-    fn free(&self) {
-        std::fs::remove_file(self.ballast()).unwrap();
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        // What is left mounted is small, and in memory.
-        drop(Command::new("umount").arg("-l").arg(self.at.path()).status());
-    }
-}
-
 /// Appends until one is refused; returns how many were not.
 fn append_until_full(connection: &mut Connection) -> u64 {
     for count in 0..10_000 {
@@ -205,7 +166,7 @@ fn check_full(process: &Process, stored: u64) {
 
 #[test]
 fn a_full_disk_refuses_appends_and_nothing_else() {
-    match SmallDisk::mount() {
+    match SmallDisk::mount(12 << 20) {
         Some(disk) => {
             println!("on a file system of 12 MiB, really filled");
             for leave in [0, 300 << 10] {
@@ -220,7 +181,7 @@ fn a_full_disk_refuses_appends_and_nothing_else() {
 }
 
 fn really_full(disk: &SmallDisk, leave: u64) {
-    let dir = disk.at.path().join(format!("data-{leave}"));
+    let dir = disk.path().join(format!("data-{leave}"));
     let process = Process::start(&dir, leave / 2);
     let mut connection = Connection::open(&process);
     let mut live = Connection::open(&process);

@@ -29,6 +29,7 @@ mod removal;
 mod rot;
 mod rules;
 mod same_id;
+mod small_disks;
 mod users;
 mod writers;
 

@@ -9,4 +9,5 @@ mod kill;
 mod ports;
 mod references;
 mod resp;
+mod small_disk;
 mod wire;

@@ -67,7 +67,8 @@ const ORDERED: [(&str, &str); 13] = [
 ];
 
 /// Metrics, each with the field of `INFO` that has the same value while the server is idle.
-const SAME_IN_INFO: [(&str, &str); 26] = [
+const SAME_IN_INFO: [(&str, &str); 27] = [
+    ("sierradb_replicas_stuck", "persistence.stuck_replicas"),
     ("sierradb_erased_events", "persistence.erased_events"),
     ("sierradb_unredacted_events", "persistence.unredacted_events"),
     ("sierradb_trimmed_events", "persistence.trimmed_events"),

@@ -87,15 +87,9 @@ impl Admission {
         }
         self.in_flight_bytes = 0;
         self.outbox.clear();
+        self.space.last_ordinary_index = last_index;
         self.planner.reset(start);
         self.refuse_waiting(answers);
-    }
-
-    /// Notes that the disk is nearly full, or no longer.
-    pub(crate) fn set_space(&mut self, health: Health) {
-        if self.health.is_about_space() && health.is_about_space() {
-            self.health = health;
-        }
     }
 
     /// Takes no more appends; those in work go on.

@@ -162,6 +162,10 @@ impl Admission {
         answers: &mut Answers,
     ) -> Result<Wakes, Box<Waiting>> {
         let job = &waiting.job;
+        if let Some(refusal) = self.refusal_of(&job.transaction) {
+            answers.push(waiting.waiter, Err(refusal));
+            return Ok(Wakes::default());
+        }
         let asked = (&job.transaction, job.partition);
         let (index, answer) = match self.planner.plan(asked, waiting.facts.as_ref(), view, now_ns) {
             Ok(planned) => {

@@ -1,7 +1,8 @@
 //! The removals of a running bucket, which its readers and background tasks share.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use sierradb_io::{Io, Mono};
@@ -17,6 +18,8 @@ use crate::base::removal::Removal;
 #[derive(Debug)]
 pub(crate) struct Removals {
     state: RwLock<RemovalState>,
+    /// The state after notes that are committed elsewhere, for a replica without room to reach them. Only compaction uses it.
+    preview: Mutex<Option<RemovalState>>,
     /// The partition of the bucket's notes, if the database has one.
     pub(crate) hidden: Option<PartitionId>,
     /// The watermark of that partition before the notes were last loaded.
@@ -36,6 +39,7 @@ impl Removals {
     pub(crate) fn new(io: &Io, hidden: Option<PartitionId>, state: RemovalState) -> Self {
         Self {
             state: RwLock::new(state),
+            preview: Mutex::new(None),
             hidden,
             loaded_at: AtomicU64::new(u64::MAX),
             aged_at: AtomicU64::new(io.clock().now().0),
@@ -80,6 +84,36 @@ impl Removals {
             );
         }
         self.changed.notify_waiters();
+    }
+
+    /// Locks the preview, after dropping one that the log has overtaken.
+    fn lock_preview(&self) -> MutexGuard<'_, Option<RemovalState>> {
+        let mut preview = self.preview.lock().unwrap_or_else(PoisonError::into_inner);
+        preview.take_if(|it| it.notes <= self.state().notes);
+        preview
+    }
+
+    /// The number of notes that [`Self::with_preview`] reflects.
+    pub(crate) fn previewed_notes(&self) -> u64 {
+        self.lock_preview().as_ref().map_or_else(|| self.state().notes, |it| it.notes)
+    }
+
+    /// Applies committed notes to the preview, as far as they continue it.
+    pub(crate) fn preview(&self, notes: &[EventRecord]) {
+        let mut preview = self.lock_preview();
+        let state = preview.get_or_insert_with(|| self.state().clone());
+        for note in notes {
+            if state.notes == note.stream_version {
+                let removal = Removal::decode(&note.event_name, &note.payload);
+                state.apply(removal.as_ref(), note.partition_sequence, self.bugs);
+            }
+        }
+    }
+
+    /// The removed events of all partitions, including those of the preview.
+    pub(crate) fn with_preview(&self) -> BTreeMap<u16, Arc<Removed>> {
+        let previewed = self.lock_preview().as_ref().map(|it| it.partitions.clone());
+        previewed.unwrap_or_else(|| self.state().partitions.clone())
     }
 
     /// A time that has certainly passed since the last note `elapsed` in `_state`.

@@ -32,7 +32,7 @@ const VERSION: u32 = 1;
 pub(crate) const HEAD_LEN: usize = 36 + SEGMENT_FIELDS_LEN;
 
 /// Filler compresses as well at the fastest level as at any other.
-pub(super) const ZSTD_LEVEL: i32 = 1;
+pub(crate) const ZSTD_LEVEL: i32 = 1;
 
 /// The start of a compacted file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

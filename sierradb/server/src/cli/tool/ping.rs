@@ -96,12 +96,16 @@ fn judge_info(info: &str) -> Health {
         |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let number = |name: &str| value(name).and_then(|text| text.trim().parse::<u64>().ok());
     let cause = value("append_refusing_cause").unwrap_or("the server gives no reason");
+    let is_stuck = number("stuck_replicas").is_some_and(|count| count > 0);
     match (number("append_refusing_buckets"), number("buckets")) {
         // Release 0.4.0 lacks the field.
         (None, _) => Health::Limited(
             "the server responds, but its version does not report whether it accepts appends"
                 .to_owned(),
         ),
+        (Some(refusing), all) if is_stuck && Some(refusing) != all => {
+            Health::Bad(crate::prose::STUCK_REPLICA.to_owned())
+        }
         (Some(0), _) => Health::Good,
         (Some(refusing), Some(all)) if refusing < all => {
             Health::Limited(format!("some appends are refused: {cause}"))

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::kill::raw::{Connection, Reply};
 use crate::ports;
+use crate::small_disk::SmallDisk;
 
 /// Test machines are busy.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -22,6 +23,8 @@ pub(crate) struct Unit {
     pub(crate) cluster: SocketAddr,
     pub(crate) flags: Vec<String>,
     pub(crate) settings: Vec<(&'static str, &'static str)>,
+    /// The disk of its data directory, if that is not the disk of the tests.
+    pub(crate) disk: Option<SmallDisk>,
     child: Option<Child>,
 }
 
@@ -54,6 +57,7 @@ impl Unit {
             cluster: ports::address(),
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
             settings: settings.to_vec(),
+            disk: None,
             child: None,
         }
     }
@@ -63,7 +67,7 @@ impl Unit {
     }
 
     pub(crate) fn dir(&self) -> PathBuf {
-        self.folder.path().join("data")
+        self.disk.as_ref().map_or(self.folder.path(), SmallDisk::path).join("data")
     }
 
     pub(crate) fn multiaddr(&self) -> String {

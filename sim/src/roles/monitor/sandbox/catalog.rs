@@ -139,7 +139,7 @@ impl Sandbox {
         });
         let node = json!({
             "node_id": 0, "client_address": address, "status": "up", "reason": "", "boot": 1, "leaders": buckets,
-            "replicas": buckets, "state": "active", "waiting": false, "anonymous": null, "users_digest": null,
+            "replicas": buckets, "state": "active", "waiting": false, "anonymous": null, "users_digest": null, "stuck": [],
         });
         let leader = |bucket| json!({ "bucket": bucket, "leader": 0, "client_address": address });
         let bucket = |bucket: u64, caught_up: Option<bool>| {

@@ -18,6 +18,12 @@ pub(super) fn number(value: &Value, name: &str) -> Option<u64> {
     u64::try_from(*number).ok()
 }
 
+pub(super) fn numbers(value: &Value, name: &str) -> Vec<u64> {
+    let number =
+        |it: &Value| if let Value::Integer(it) = it { u64::try_from(*it).ok() } else { None };
+    field(value, name).map(items).unwrap_or_default().iter().filter_map(number).collect()
+}
+
 pub(super) fn boolean(value: &Value, name: &str) -> Option<bool> {
     if let Some(Value::Boolean(it)) = field(value, name) { Some(*it) } else { None }
 }

@@ -47,7 +47,7 @@ async fn act(io: &Io, mut action: ClusterAction, console: &dyn Console) -> Resul
         ClusterAction::Status(_) => {
             let view = View::read(peer, &flags).await?;
             status::print(&view, &mut console.out())?;
-            let outages = view.outages();
+            let outages = [view.outages(), view.stuck_replicas()].concat();
             return if outages.is_empty() { Ok(()) } else { Err(Failure::Unavailable(outages)) };
         }
         ClusterAction::CanStop(args) => {

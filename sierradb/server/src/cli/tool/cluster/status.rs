@@ -15,7 +15,9 @@ pub(super) fn print(view: &View, out: &mut impl Write) -> std::io::Result<()> {
         writeln!(out, "{}", line.trim_end())?;
     }
     let absences = view.nodes.iter().filter_map(|node| node.absence(&view.flags));
-    for note in absences.chain(view.access_warnings()).chain(view.outages()) {
+    for note in
+        absences.chain(view.access_warnings()).chain(view.stuck_replicas()).chain(view.outages())
+    {
         writeln!(out, "{note}")?;
     }
     // The outage says why a bucket without a leader does not move.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use sierradb_protocol::command::ECluster;
 use sierradb_protocol::{Command, PartitionId, PartitionSelector, Value};
 
-use super::fields::{boolean, field, items, number, text};
+use super::fields::{boolean, field, items, number, numbers, text};
 use super::moves::Move;
 use crate::cli::tool::peer::{Peer, PeerError};
 use crate::prose;
@@ -43,6 +43,8 @@ pub(super) struct Member {
     pub(super) anonymous: String,
     /// Equal on nodes with the same users.
     pub(super) users_digest: Option<u64>,
+    /// The buckets in which its replica has stopped storing entries.
+    pub(super) stuck: Vec<u64>,
 }
 
 /// A bucket, with the fields of `ECLUSTER PARTITIONS`.
@@ -159,6 +161,18 @@ impl View {
         warnings
     }
 
+    /// One line for each node with replicas that are stuck.
+    pub(super) fn stuck_replicas(&self) -> Vec<String> {
+        let describe = |node: &Member| {
+            format!(
+                "node {} is stuck in {}: its disk is full or has failed. Free space on it, or check its log",
+                node.id,
+                prose::numbered("bucket", &node.stuck)
+            )
+        };
+        self.nodes.iter().filter(|it| it.is_up() && !it.stuck.is_empty()).map(describe).collect()
+    }
+
     /// Why buckets take no appends; empty if all do.
     pub(super) fn outages(&self) -> Vec<String> {
         let unavailable = self.buckets.iter().filter(|it| !self.is_available(it));
@@ -194,6 +208,7 @@ impl Member {
             is_waiting: boolean(node, "waiting"),
             anonymous: text(node, "anonymous"),
             users_digest: number(node, "users_digest"),
+            stuck: numbers(node, "stuck"),
         }
     }
 

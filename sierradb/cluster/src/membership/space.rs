@@ -1,0 +1,93 @@
+//! Shares which nodes are short of disk space, and helps their replicas to continue.
+//!
+//! A node with a shortage says so in its [report](crate::message::report). Every node then decides for each of its buckets
+//! whether a majority can still store appends. A replica that has no room to reach the notes that trim its events reads them
+//! from other nodes, so that it can compact.
+
+use std::sync::Arc;
+
+use sierradb::note::NoteStream;
+use sierradb::{AppendError, ReadError, ReadRange};
+use sierradb_io::{NodeId, mutant, site};
+
+use super::gossip::Reports;
+use super::ids::node_of;
+use crate::limits::{PREVIEW_INTERVAL, PREVIEW_NOTES};
+use crate::message::report::DiskTrouble;
+use crate::node::{Node, Shared};
+use crate::replication::handle::ReplicaHandle;
+
+impl Node {
+    /// The buckets in which the replica of a node has stopped storing entries, as far as this node knows.
+    pub fn stuck_buckets(&self, node: NodeId) -> Vec<u16> {
+        let reports = self.shared.gossip.fresh(self.shared.io.clock().now());
+        reports.of(node).map(|it| it.disk.stuck.clone()).unwrap_or_default()
+    }
+
+    /// Reads removal notes for the replicas that are out of space, until the node stops.
+    pub(crate) async fn keep_previewing(self) {
+        loop {
+            self.shared.io.sleep(PREVIEW_INTERVAL).await;
+            let mut handles = self.shared.replicas.all();
+            handles.retain(|it| it.log.is_out_of_space());
+            for handle in handles.iter().filter(|_| !mutant!(self.shared.io, trims_not_previewed)) {
+                let previewed = handle.retired.run_until_cancelled(self.preview(handle)).await;
+                if let Some(Err(error)) = previewed {
+                    tracing::debug!(bucket = handle.log.bucket_id(), %error, "failed to read the trims that this replica lacks; retrying");
+                }
+            }
+        }
+    }
+
+    async fn preview(&self, handle: &Arc<ReplicaHandle>) -> Result<(), ReadError> {
+        let hidden = self.shared.database.hidden_partition(handle.log.bucket_id());
+        while let Some(hidden) = hidden.filter(|_| self.shared.checks_removals()) {
+            let range = ReadRange::from(handle.log.previewed_notes(), PREVIEW_NOTES);
+            let notes =
+                Box::pin(self.read_stream(hidden, &NoteStream::Removals.id(), range)).await?;
+            if !notes.events.is_empty() {
+                self.shared.io.mark(site!("replica.previewed_trims"));
+                handle.log.preview_notes(&notes.events);
+            }
+            if !notes.has_more {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Shared {
+    /// The state of this node's disk, for its report.
+    pub(super) fn disk_trouble(&self) -> DiskTrouble {
+        let handles = self.replicas.all();
+        let buckets = |is_it: fn(&ReplicaHandle) -> bool| {
+            handles.iter().filter(|it| is_it(it)).map(|it| it.log.bucket_id()).collect()
+        };
+        DiskTrouble {
+            shortage: self.database.disk_shortage(),
+            out_of_space: buckets(|it| it.log.is_out_of_space()),
+            stuck: buckets(|it| it.status().is_stuck),
+        }
+    }
+
+    /// Tells a replica which voters are short of space, and whether the others are a majority.
+    pub(super) fn share_space(&self, handle: &ReplicaHandle, reports: &Reports) {
+        let (bucket_id, voters) = (handle.log.bucket_id(), handle.members().voters);
+        let disk_of = |id: &u64| reports.of(node_of(*id)).map(|it| &it.disk);
+        let is_short = |id: &&u64| disk_of(id).is_some_and(|it| it.shortage.is_some());
+        handle.set_short_voters(voters.iter().filter(is_short).copied().collect());
+        let up = || voters.iter().filter(|id| self.is_up(node_of(**id)));
+        let full = up().filter_map(disk_of).filter(|it| it.out_of_space.contains(&bucket_id));
+        let full: Vec<_> = full.filter_map(|it| it.shortage).collect();
+        let is_majority = |count: usize| 2 * count > voters.len();
+        let is_blocked = is_majority(up().count()) && !is_majority(up().count() - full.len());
+        let refusal = full.into_iter().min().filter(|_| is_blocked);
+        handle.log.set_quorum_refusal(
+            refusal.map(|(free_bytes, needed_bytes)| AppendError::DiskFull {
+                free_bytes,
+                needed_bytes,
+            }),
+        );
+    }
+}

@@ -1,0 +1,73 @@
+//! Decides which appends are admitted while disk space is short. [`crate::directory::reserve`] lists the limits.
+
+use super::Admission;
+use crate::append::health::Health;
+use crate::base::error::AppendError;
+use crate::base::note::{BARRIER_NAME, NoteStream};
+use crate::base::removal::{NOTICE_NAME, TRIM_NOTE_NAME};
+use crate::base::transaction::Transaction;
+
+/// The admission's knowledge of disk space, apart from its [`Health`].
+#[derive(Debug, Default)]
+pub(crate) struct Space {
+    /// The refusal while a majority of the bucket's voters has no room.
+    pub(crate) quorum_refusal: Option<AppendError>,
+    /// Whether more than half of the reserve is used.
+    pub(crate) is_half_used: bool,
+    /// Whether the trims in their grace period would fill a segment. More of them would not free space sooner.
+    pub(crate) has_many_undoable: bool,
+    /// The last entry that was planned before the disk became full.
+    pub(super) last_ordinary_index: u64,
+}
+
+impl Admission {
+    /// Returns why a transaction is refused now, if it is.
+    pub(super) fn refusal_of(&self, transaction: &Transaction) -> Option<AppendError> {
+        let refusal =
+            self.health.refusal(self.bucket_id).or_else(|| self.space.quorum_refusal.clone())?;
+        let is_full = matches!(refusal, AppendError::DiskFull { .. });
+        (!is_full || !self.space.admits(transaction)).then_some(refusal)
+    }
+
+    /// Records that the disk is nearly full, or that it has room again.
+    pub(crate) fn set_space(&mut self, health: Health) {
+        if self.health == Health::Serving {
+            self.space.last_ordinary_index = self.planner.last_index();
+        }
+        if self.health.is_about_space() && health.is_about_space() {
+            self.health = health;
+        }
+    }
+
+    /// Whether all entries after `index` were admitted although the disk is full.
+    pub(crate) fn is_urgent_after(&self, index: u64) -> bool {
+        matches!(self.health, Health::Full { .. }) && index >= self.space.last_ordinary_index
+    }
+}
+
+impl Space {
+    /// Whether a transaction may use the reserve, because an operator needs it to free space or to erase events.
+    fn admits(&self, transaction: &Transaction) -> bool {
+        let [event] = transaction.events.as_slice() else { return false };
+        let name = event.event_name.as_bytes();
+        if !transaction.is_note() {
+            return name == NOTICE_NAME.as_bytes();
+        }
+        match NoteStream::ALL.into_iter().find(|stream| stream.id() == event.stream_id) {
+            Some(NoteStream::Removals) if name == TRIM_NOTE_NAME.as_bytes() => {
+                !(self.is_half_used && self.has_many_undoable)
+            }
+            // A rule can be waiting for a group to make progress.
+            Some(NoteStream::Progress) => !self.is_half_used,
+            Some(NoteStream::Ticks) => name == BARRIER_NAME.as_bytes(),
+            Some(
+                NoteStream::Features
+                | NoteStream::Groups
+                | NoteStream::Removals
+                | NoteStream::Retention
+                | NoteStream::Users,
+            ) => true,
+            None => false,
+        }
+    }
+}

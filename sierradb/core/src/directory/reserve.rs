@@ -1,0 +1,168 @@
+//! The reserve: the free disk space that appends must leave, so that retention can always free more.
+//!
+//! | Free space | Effect |
+//! |---|---|
+//! | below the reserve | Appends are refused. The notes that remove events or change rules are accepted. |
+//! | below three quarters of it | A log grows only for those notes. A replica waits, unless its bucket needs it. |
+//! | below half of it | Trims wait while many others are in their grace period. |
+//! | below a sixteenth of it | Compaction and redaction write no new files. |
+//!
+//! A compaction writes its new file before it frees the old one. So while a sealed segment is not compacted, the reserve is
+//! raised to the size of a segment, up to [`RESERVE_RAISE_FACTOR`] times the configured one. That must not stop a server
+//! whose disk has always been fuller. The empty file `reserve` therefore records that the disk has once had the room.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
+use tokio::sync::Notify;
+
+use crate::base::limits::{RESERVE_RAISE_FACTOR, SPACE_STEP_BYTES};
+
+/// The name of the file in the data directory.
+const RESERVE_NAME: &str = "reserve";
+
+/// The reserve of one data directory, and the free space that was last measured.
+#[derive(Debug)]
+pub(crate) struct Reserve {
+    dir: PathBuf,
+    configured_bytes: u64,
+    segment_size_bytes: u64,
+    /// Whether the file `reserve` exists.
+    has_had_room: AtomicBool,
+    has_plain_segment: AtomicBool,
+    free_bytes: AtomicU64,
+    /// Notified when a replica that waits for space may be able to continue.
+    pub(crate) changed: Notify,
+}
+
+impl Reserve {
+    pub(crate) fn new(dir: PathBuf, configured_bytes: u64, segment_size_bytes: u64) -> Self {
+        Self {
+            dir,
+            configured_bytes,
+            segment_size_bytes,
+            has_had_room: AtomicBool::new(false),
+            has_plain_segment: AtomicBool::new(false),
+            free_bytes: AtomicU64::new(u64::MAX),
+            changed: Notify::new(),
+        }
+    }
+
+    /// The size of the reserve at this moment.
+    pub(crate) fn bytes(&self) -> u64 {
+        let is_raised = self.has_had_room.load(Ordering::Relaxed)
+            && self.has_plain_segment.load(Ordering::Relaxed);
+        if is_raised { self.raised_bytes() } else { self.configured_bytes }
+    }
+
+    fn raised_bytes(&self) -> u64 {
+        let most = self.configured_bytes.saturating_mul(RESERVE_RAISE_FACTOR);
+        self.segment_size_bytes.clamp(self.configured_bytes, most)
+    }
+
+    /// The free space at which refused appends resume. It includes a step of preallocation, or they would stop again at once.
+    pub(crate) fn resume_bytes(&self) -> u64 {
+        self.bytes().saturating_add(SPACE_STEP_BYTES.min(self.segment_size_bytes))
+    }
+
+    /// The free space that a log leaves when it grows for ordinary appends.
+    pub(crate) fn log_floor_bytes(&self) -> u64 {
+        self.bytes() / 4 * 3
+    }
+
+    /// The free space that the rewrite of a segment leaves for notes.
+    pub(crate) fn rewrite_floor_bytes(&self) -> u64 {
+        (self.bytes() / 16).min(SPACE_STEP_BYTES)
+    }
+
+    pub(crate) fn segment_size_bytes(&self) -> u64 {
+        self.segment_size_bytes
+    }
+
+    /// The result of the last measurement, or `u64::MAX` before the first one.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.free_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether appends are refused or about to be.
+    pub(crate) fn is_reached(&self) -> bool {
+        self.free_bytes() < self.resume_bytes()
+    }
+
+    /// Whether the work that frees space must not pause.
+    pub(crate) fn is_near(&self) -> bool {
+        self.free_bytes() < self.resume_bytes().saturating_add(self.bytes())
+    }
+
+    /// Measures the free space.
+    ///
+    /// # Errors
+    /// The disk fails, or the data directory was moved.
+    pub(crate) async fn measure(&self, io: &Io) -> Result<u64, DiskError> {
+        let free_bytes = io.disk().space(&self.dir).await?.free_bytes;
+        self.free_bytes.store(free_bytes, Ordering::Relaxed);
+        Ok(free_bytes)
+    }
+
+    /// Whether `floor_bytes` stay free after `bytes` more are used. If that cannot be measured, the allocation will tell.
+    pub(crate) async fn has_room(&self, io: &Io, bytes: u64, floor_bytes: u64) -> bool {
+        let is_enough = |free_bytes| free_bytes >= floor_bytes.saturating_add(bytes);
+        self.configured_bytes == 0 || self.measure(io).await.ok().is_none_or(is_enough)
+    }
+
+    /// Records whether a sealed segment is not compacted.
+    pub(crate) fn set_plain_segment(&self, exists: bool) {
+        self.has_plain_segment.store(exists, Ordering::Relaxed);
+    }
+
+    /// Looks for the file `reserve`, and creates it if the last measurement has found the room.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub(crate) async fn record_room(&self, io: &Io) -> Result<(), DiskError> {
+        if self.raised_bytes() == self.configured_bytes || self.has_had_room.load(Ordering::Relaxed)
+        {
+            return Ok(());
+        }
+        let has_room =
+            self.free_bytes() >= self.raised_bytes().saturating_add(self.configured_bytes);
+        let options = if has_room { OpenOptions::CREATE_NEW } else { OpenOptions::READ };
+        match io.disk().open(&self.dir.join(RESERVE_NAME), options).await {
+            Ok(_) if has_room => io.disk().sync_dir(&self.dir).await?,
+            Ok(_) => {}
+            Err(error) if error.kind == DiskErrorKind::Exists => {}
+            Err(error) if error.kind == DiskErrorKind::NotFound => return Ok(()),
+            Err(error) => return Err(error),
+        }
+        self.has_had_room.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb_io::sim::Fault;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn the_reserve_is_raised_only_on_a_disk_that_has_once_had_the_room() {
+        sierradb_io::sim::run(1, |host| async move {
+            let io = host.boot();
+            host.make_dir("/data");
+            for (free, reserve) in [(100, 64), (319, 64), (320, 256), (100, 256)] {
+                host.inject(Fault::Free);
+                host.inject(Fault::Fill { free_bytes: free * MIB });
+                let restarted = Reserve::new("/data".into(), 64 * MIB, 256 * MIB);
+                restarted.measure(&io).await.unwrap();
+                restarted.record_room(&io).await.unwrap();
+                assert_eq!(restarted.bytes(), 64 * MIB, "there is nothing to compact");
+                restarted.set_plain_segment(true);
+                assert_eq!(restarted.bytes(), reserve * MIB, "with {free} MiB free");
+            }
+        });
+    }
+}

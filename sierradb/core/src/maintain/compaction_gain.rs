@@ -1,0 +1,151 @@
+//! Estimates how much a compaction would shrink a segment, by compacting a sample of its events.
+//!
+//! Payload sizes alone would not tell: the headers of small events shrink more than their content, and the content in a
+//! compacted file is compressed already.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
+
+use roaring::RoaringTreemap;
+
+use crate::base::limits::{COMPACTED_BLOCK_BYTES, COMPACTION_SAMPLES};
+use crate::bucket::running::Bucket;
+use crate::index::lookup::SealedSegment;
+use crate::index::removed::Removed;
+use crate::read::locate::frame_of;
+use crate::segment::compacted::format::ZSTD_LEVEL;
+use crate::segment::event_codec::{EventFlags, TRANSACTION_HEADER_LEN, event_keys};
+use crate::segment::frame::{FRAME_HEADER_LEN, Frame};
+use crate::segment::reader::read_frame;
+use crate::segment::redact::redact;
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// Returns the percentage of a segment's file that its removed events would give back.
+///
+/// # Errors
+/// A sampled event cannot be read.
+pub(super) async fn gain_percent(
+    bucket: &Bucket,
+    segment: &SealedSegment,
+    removed: &BTreeMap<u16, Arc<Removed>>,
+) -> Result<u64, Failure> {
+    let (mut trimmed, mut others) = (Vec::new(), Vec::new());
+    for partition in bucket.feed.partitions_of(bucket.id, bucket.segment_set.bucket_count()) {
+        let (partition, mut all) = (partition.get(), RoaringTreemap::new());
+        all.insert_range(segment.index.partition(partition).map_or(0..0, |it| it.sequences()));
+        let gone = removed
+            .get(&partition)
+            .map(|it| (&all & &it.trimmed) - &it.undoable)
+            .unwrap_or_default();
+        others.push((partition, all - &gone));
+        trimmed.push((partition, gone));
+    }
+    let stored_len = segment.file.view.compacted().map(|it| it.stored_len());
+    let trial = Trial { bucket, is_compacted: stored_len.is_some() };
+    let mut gain = trial.gain_bytes(&trimmed, EventFlags::COMPACTED).await?;
+    // A plain file can also have the filler of erased events, or of events that another replica has compacted.
+    if stored_len.is_none() {
+        gain += trial.gain_bytes(&others, EventFlags::NONE).await?;
+    }
+    Ok(100 * gain / stored_len.unwrap_or(segment.index.footer().used_len).max(1))
+}
+
+struct Trial<'a> {
+    bucket: &'a Bucket,
+    /// Whether the segment is compressed already.
+    is_compacted: bool,
+}
+
+impl Trial<'_> {
+    /// Estimates the bytes that `events` give back when they get `flags`. Only redacted events count.
+    async fn gain_bytes(
+        &self,
+        events: &[(u16, RoaringTreemap)],
+        flags: EventFlags,
+    ) -> Result<u64, Failure> {
+        let total: u64 = events.iter().map(|(_, set)| set.len()).sum();
+        let samples = total.min(COMPACTION_SAMPLES);
+        let (mut before, mut after) = (Blocks::default(), Blocks::default());
+        // Events often repeat in a pattern, which samples at equal distances could miss.
+        let mut prng = sierradb_io::Prng::new(total);
+        for nth in 0..samples {
+            let rank = prng.between(nth * total / samples, (nth + 1) * total / samples - 1);
+            let (partition, sequence) = select(events, rank).ok_or("a sample is out of range")?;
+            let old = self.read(partition, sequence).await?;
+            let flags_of = |it| if it == sequence { flags } else { EventFlags::NONE };
+            let new = redact(&old, flags_of)?.map_or_else(|| old.clone(), |it| it.frame);
+            let (bytes, is_redacted) = stored_event(&new, sequence)?;
+            if is_redacted || flags != EventFlags::NONE {
+                after.add(&bytes, true)?;
+                before.add(&stored_event(&old, sequence)?.0, self.is_compacted)?;
+            }
+        }
+        let gain = before.finish()?.saturating_sub(after.finish()?);
+        Ok(gain.saturating_mul(total).checked_div(samples).unwrap_or(0))
+    }
+
+    async fn read(&self, partition: u16, sequence: u64) -> Result<Frame, Failure> {
+        let segments = &self.bucket.segment_set;
+        let (file, offset) =
+            frame_of(segments, partition, sequence).await?.ok_or("an event is in no index")?;
+        let frame = read_frame(file.raw.as_ref(), offset).await;
+        Ok(frame.map_err(|error| segments.frame_error(&file, offset, &error))?)
+    }
+}
+
+/// Adds up the size of bytes, some of which are compressed in blocks.
+#[derive(Default)]
+struct Blocks {
+    block: Vec<u8>,
+    size_bytes: u64,
+}
+
+impl Blocks {
+    fn add(&mut self, bytes: &[u8], is_compressed: bool) -> std::io::Result<()> {
+        if !is_compressed {
+            self.size_bytes += bytes.len() as u64;
+            return Ok(());
+        }
+        if (self.block.len() + bytes.len()) as u64 > COMPACTED_BLOCK_BYTES {
+            self.finish()?;
+        }
+        self.block.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn finish(&mut self) -> std::io::Result<u64> {
+        if !self.block.is_empty() {
+            self.size_bytes += zstd::bulk::compress(&self.block, ZSTD_LEVEL)?.len() as u64;
+            self.block.clear();
+        }
+        Ok(self.size_bytes)
+    }
+}
+
+/// Returns the bytes of one event on disk, and whether it is redacted. The first event includes the headers of its frame.
+fn stored_event(frame: &Frame, sequence: u64) -> Result<(Vec<u8>, bool), Failure> {
+    let (mut start, mut end) = (0, FRAME_HEADER_LEN + TRANSACTION_HEADER_LEN);
+    for (event, own) in event_keys(frame)?.1.zip(frame.header.first_sequence..) {
+        let event = event?;
+        end += event.encoded_len() as usize;
+        if own == sequence {
+            let mut stored = Vec::new();
+            frame.put_stored(&mut stored);
+            stored.truncate(end);
+            return Ok((stored.split_off(start), event.flags.contains(EventFlags::REDACTED)));
+        }
+        start = end;
+    }
+    Err("an event is not in its frame".into())
+}
+
+/// Returns the partition and the sequence of the event with this rank.
+fn select(events: &[(u16, RoaringTreemap)], mut rank: u64) -> Option<(u16, u64)> {
+    events.iter().find_map(|(partition, set)| {
+        let found = set.select(rank);
+        rank = rank.saturating_sub(set.len());
+        found.map(|sequence| (*partition, sequence))
+    })
+}

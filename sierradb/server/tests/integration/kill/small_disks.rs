@@ -1,0 +1,199 @@
+//! Real servers on small disks: a full disk is never permanent, and retention frees what it says.
+
+use std::io::Write;
+use std::path::Path;
+use std::process::Command;
+
+use sierradb_io::Prng;
+
+use crate::kill::fleet::{READY, Unit, eventually};
+use crate::kill::ordered::call;
+use crate::kill::raw::{Connection, Reply, request};
+use crate::small_disk::SmallDisk;
+
+const SEGMENT_BYTES: u64 = 256 << 10;
+const RESERVE_BYTES: u64 = 2 << 20;
+
+const SETTINGS: [(&str, &str); 4] = [
+    ("SIERRA_BUCKET_COUNT", "1"),
+    ("SIERRA_SEGMENT_SIZE_BYTES", "262144"),
+    ("SIERRA_STORAGE_MIN_FREE_BYTES", "2097152"),
+    ("SIERRA_TRIM_GRACE_MS", "100"),
+];
+
+/// Gives a unit a disk of its own. Returns `false` where that is not permitted.
+fn mount(unit: &mut Unit, size_bytes: u64) -> bool {
+    unit.disk = SmallDisk::mount(size_bytes);
+    if unit.disk.is_none() {
+        println!("skipped: mounting is not permitted");
+    }
+    unit.disk.is_some()
+}
+
+fn free_bytes(unit: &Unit) -> u64 {
+    unit.disk.as_ref().unwrap().free_bytes()
+}
+
+/// The length of the files in `path`. A running server may delete files meanwhile.
+fn size_of(path: &Path) -> u64 {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| size_of(&entry.path())).sum(),
+        Err(_) => std::fs::metadata(path).map_or(0, |it| it.len()),
+    }
+}
+
+/// Sends `count` appends with random payloads in pipelines, and returns the first error.
+fn append(unit: &Unit, count: u64, payload_len: usize) -> Result<(), String> {
+    let (mut connection, mut prng) = (Connection::open(unit.client).unwrap(), Prng::new(count));
+    for first in (0..count).step_by(50) {
+        let mut one = |nth: u64| {
+            let payload: Vec<u8> =
+                (0..payload_len).map(|_| prng.next_u64().to_le_bytes()[0]).collect();
+            let stream = format!("sensor-{}", nth % 8);
+            request(&[b"EAPPEND", stream.as_bytes(), b"Measured", b"PAYLOAD", &payload])
+        };
+        let pipeline: Vec<_> = (first..count.min(first + 50)).map(&mut one).collect();
+        connection.0.get_mut().write_all(&pipeline.concat()).unwrap();
+        for _ in &pipeline {
+            if let Reply::Error(error) = connection.read().unwrap() {
+                return Err(error);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn fill(unit: &Unit) {
+    let error = append(unit, 100_000, 4_000).unwrap_err();
+    assert!(error.starts_with("MISCONF disk is nearly full"), "{error}");
+}
+
+fn join(first: &Unit, disk_bytes: Option<u64>) -> Option<Unit> {
+    let mut unit = Unit::joining(first, &SETTINGS);
+    if disk_bytes.is_some_and(|bytes| !mount(&mut unit, bytes)) {
+        return None;
+    }
+    unit.start().logs(READY);
+    Some(unit)
+}
+
+/// Three nodes with disks of these sizes.
+fn cluster([first_bytes, second, third]: [Option<u64>; 3]) -> Option<[Unit; 3]> {
+    let mut first = Unit::new(&["--allow-join"], &SETTINGS);
+    if first_bytes.is_some_and(|bytes| !mount(&mut first, bytes)) {
+        return None;
+    }
+    first.start().logs(READY);
+    let (second, third) = (join(&first, second)?, join(&first, third)?);
+    first.orders(&[], "wait");
+    Some([first, second, third])
+}
+
+fn ping(unit: &Unit) -> std::process::Output {
+    let mut tool = Command::new(env!("CARGO_BIN_EXE_sierradb"));
+    tool.env_clear().args(["ping", "--server", &unit.client.to_string()]).output().unwrap()
+}
+
+fn are_caught_up(unit: &Unit) -> Option<()> {
+    let Reply::List(buckets) = unit.ask(&[], "ECLUSTER PARTITIONS 0")? else { return None };
+    let replicas = buckets[0].list("replicas");
+    (replicas.len() == 3 && replicas.iter().all(|it| *it.get("caught_up") == Reply::Number(1)))
+        .then_some(())
+}
+
+#[test]
+fn space_is_freed_whatever_the_payload_size() {
+    for payload_len in [0, 4, 48] {
+        let mut unit = Unit::new(&[], &SETTINGS);
+        unit.start().logs(READY);
+        append(&unit, 4_000, payload_len).unwrap();
+        call(&unit, "ERETAIN SET sensor- AGE 1");
+        let first = unit.dir().join("buckets/00000/0000000001.seg");
+        eventually("the compaction", || (size_of(&first) < SEGMENT_BYTES / 2).then_some(()));
+    }
+}
+
+#[test]
+fn removals_work_within_the_reserve_and_a_new_rule_brings_appends_back() {
+    let mut unit = Unit::new(&[], &[&SETTINGS[..3], &[("SIERRA_TRIM_GRACE_MS", "2000")]].concat());
+    if !mount(&mut unit, 6 << 20) {
+        return;
+    }
+    unit.start().logs(READY);
+    for _ in 0..3 {
+        call(&unit, "EAPPEND customer-7 Moved PAYLOAD Lovelace");
+    }
+    fill(&unit);
+    assert!(free_bytes(&unit) > RESERVE_BYTES / 2, "appends have used the reserve");
+    unit.disk.as_ref().unwrap().fill(RESERVE_BYTES * 5 / 8);
+    unit.kill().start().logs("disk nearly full");
+    unit.logs(READY);
+
+    assert_eq!(call(&unit, "EERASE STREAM customer-7").number("erased"), 3);
+    assert_eq!(call(&unit, "ETRIM customer-7 BEFORE 2"), Reply::Number(2));
+    assert!(matches!(call(&unit, "ETRIM customer-7 UNDO"), Reply::Number(_)));
+    call(&unit, "ERETAIN SET other- COUNT 1");
+    call(&unit, "ERETAIN DELETE other-");
+    assert!(append(&unit, 1, 10).unwrap_err().starts_with("MISCONF"));
+
+    call(&unit, "ERETAIN SET sensor- AGE 1");
+    eventually("appends", || append(&unit, 1, 10).ok());
+}
+
+#[test]
+fn a_new_rule_brings_appends_back_to_a_cluster_whose_disks_are_full() {
+    let small = Some(6 << 20);
+    for disks in [[small; 3], [None, small, small]] {
+        let Some(units) = cluster(disks) else { return };
+        // A change of leader can interrupt the appends before all disks are full.
+        eventually("the refusal", || {
+            append(&units[0], 100_000, 4_000).err().filter(|it| it.starts_with("MISCONF"))
+        });
+        eventually("the rule", || {
+            units[0].ask(&[], "ERETAIN SET sensor- AGE 1").filter(|it| matches!(it, Reply::Text(_)))
+        });
+        eventually("appends", || append(&units[0], 200, 4_000).ok());
+        eventually("all replicas", || are_caught_up(&units[0]));
+    }
+}
+
+#[test]
+fn a_stuck_replica_is_reported_and_catches_up_once_its_events_have_expired() {
+    let Some([first, _second, mut third]) = cluster([None, None, Some(5 << 20)]) else { return };
+    call(&first, "ERETAIN SET other- AGE 1");
+    third.kill();
+    append(&first, 2_000, 4_000).unwrap();
+    third.start().logs("the replica is stuck");
+    assert!(free_bytes(&third) > RESERVE_BYTES / 2, "the replica has used its reserve");
+
+    let status = eventually("the report", || {
+        Some(first.tool(&[], "status")).filter(|it| !it.status.success())
+    });
+    assert!(format!("{status:?}").contains("node 2 is stuck in bucket 0"), "{status:?}");
+    let pinged = ping(&third);
+    assert!(!pinged.status.success() && format!("{pinged:?}").contains("stuck"), "{pinged:?}");
+    assert!(ping(&first).status.success());
+
+    // The notes that trim its events lie behind more events than it has room for.
+    call(&first, "ERETAIN SET sensor- AGE 1");
+    eventually("all replicas", || are_caught_up(&first));
+    eventually("the end of the report", || {
+        first.tool(&[], "status").status.success().then_some(())
+    });
+    eventually("a good ping", || ping(&third).status.success().then_some(()));
+}
+
+#[test]
+fn a_node_joins_on_a_disk_that_fits_only_the_compacted_history() {
+    let mut first = Unit::new(&["--allow-join"], &SETTINGS);
+    first.start().logs(READY);
+    call(&first, "ERETAIN SET sensor- AGE 1");
+    append(&first, 4_000, 4_000).unwrap();
+    first.logs("compacted a segment bucket=0 segment=65");
+    let disk_bytes = 2 * size_of(&first.dir()) + RESERVE_BYTES + SEGMENT_BYTES;
+    assert!(disk_bytes < 4_000 * 4_000, "a disk of {disk_bytes} bytes fits the whole history");
+
+    let Some(_second) = join(&first, Some(disk_bytes)) else { return };
+    let _third = join(&first, None);
+    eventually("all replicas", || are_caught_up(&first));
+}

@@ -1,0 +1,127 @@
+//! Clusters whose disks fit only the compacted history.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use bytes::Bytes;
+use sierradb::removal::{Removal, Targets};
+use sierradb::{AppendError, Arrival, ExpectedVersion, Feature};
+use sierradb_cluster::Node;
+use sierradb_io::sim::{Fault, search_size};
+use sierradb_io::{Io, NodeId};
+use sim::lane::replica::{ReplicaSpec, Seat, run};
+use sim::violation::{Violation, require};
+
+use crate::full::{PARTITION, append, options, spec};
+
+const RESERVE_BYTES: u64 = 1 << 20;
+const DISK_BYTES: u64 = 2 << 20;
+const PAYLOAD_BYTES: usize = 10_000;
+
+/// These events take twice the space of a small disk.
+const EVENTS: u64 = 400;
+
+const POLL: Duration = Duration::from_millis(100);
+
+/// Starts a node. The first `small` nodes get small disks.
+async fn start(seat: &Seat, small: u32) -> Node {
+    let own = seat.link.local().0;
+    let node = Node::start(seat.io.clone(), seat.link.clone(), options(seat, RESERVE_BYTES)).await;
+    if own <= small {
+        let machine = seat.machines.get(own as usize - 1).expect("each node has a machine");
+        machine.inject(Fault::Fill { free_bytes: DISK_BYTES });
+    }
+    node.expect("it starts")
+}
+
+/// Appends until there are [`EVENTS`] events or the disks are full, and returns their number.
+async fn fill(node: &Node, io: &Io) -> u64 {
+    while node.enable(Feature::Trim).await.is_err() {
+        io.sleep(POLL).await;
+    }
+    let mut stored = 0;
+    while stored < EVENTS {
+        match append(node, io, (stored, PAYLOAD_BYTES)).await {
+            Ok(_) => stored += 1,
+            Err(AppendError::DiskFull { .. }) => break,
+            Err(_) => io.sleep(POLL).await,
+        }
+    }
+    stored
+}
+
+/// Commits the notes with which a retention rule would trim the first events for good.
+async fn expire(node: &Node, io: &Io, count: u64) {
+    let trim = Removal::Trim(Targets { partition: PARTITION, sequences: (0..count).collect() });
+    for removal in [trim, Removal::Elapsed { elapsed_ms: 0, grace_ms: 0 }] {
+        let note = || node.database().removal_note(0, &removal, Bytes::new(), ExpectedVersion::Any);
+        while node.begin_append(note(), Arrival::now(io)).await.is_err() {
+            io.sleep(POLL).await;
+        }
+    }
+}
+
+async fn until_caught_up(node: &Node, io: &Io) {
+    while !node.caught_up_voters(0).await.values().all(|it| *it) {
+        io.sleep(POLL).await;
+    }
+}
+
+async fn one_small_disk(seat: Seat, stage: &Cell<u8>) {
+    let (node, io) = (start(&seat, 1).await, &seat.io);
+    if seat.link.local().0 == 2 {
+        assert_eq!(fill(&node, io).await, EVENTS, "two nodes have room");
+        stage.set(1);
+        while node.stuck_buckets(NodeId(1)) != [0] {
+            io.sleep(POLL).await;
+        }
+        let machine = seat.machines.first().expect("each node has a machine");
+        assert_eq!(machine.mark_hits("space.reserve_used"), 0, "the bucket does not need it");
+        stage.set(2);
+        expire(&node, io, EVENTS).await;
+        until_caught_up(&node, io).await;
+        stage.set(DONE);
+    }
+    seat.stop.cancelled().await;
+}
+
+async fn no_majority_with_room(seat: Seat, small: u32, stage: &Cell<u8>) {
+    let (node, io) = (start(&seat, small).await, &seat.io);
+    if seat.link.local().0 == 3 {
+        let stored = fill(&node, io).await;
+        assert!(stored < EVENTS, "the disks are too small");
+        stage.set(1);
+        expire(&node, io, stored).await;
+        stage.set(2);
+        while append(&node, io, (EVENTS, PAYLOAD_BYTES)).await.is_err() {
+            io.sleep(POLL).await;
+        }
+        until_caught_up(&node, io).await;
+        stage.set(DONE);
+    }
+    seat.stop.cancelled().await;
+}
+
+const DONE: u8 = 3;
+
+fn check(scenario: impl AsyncFn(Seat, &Cell<u8>)) {
+    for seed in 0..search_size(1, 5) {
+        let (spec, stage) = (ReplicaSpec { quiet_ms: 60_000, ..spec(seed) }, Cell::new(0));
+        let is_done =
+            || require(stage.get() == DONE, "liveness", "not-done", || format!("{stage:?}"));
+        let outcome = run(&spec, &(), |seat| scenario(seat, &stage), |_| is_done());
+        assert_eq!(outcome.result, Ok::<(), Violation>(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_replica_waits_at_its_reserve_and_catches_up_once_its_events_have_expired() {
+    check(one_small_disk);
+}
+
+#[test]
+fn trims_bring_appends_back_when_a_majority_or_all_disks_are_full() {
+    for small in [2, 3] {
+        check(async |seat, stage| no_majority_with_room(seat, small, stage).await);
+    }
+}
