@@ -163,6 +163,9 @@ impl Default for Machine {
     }
 }
 
+/// The setting `storage.min_free_bytes` of all servers.
+pub(crate) const RESERVE_BYTES: u64 = 1 << 20;
+
 /// Bytes of a simulated disk.
 const DISK_BYTES: u64 = 1 << 30;
 
@@ -361,7 +364,7 @@ impl RunSpec {
             ("partition.count", settings.partitions.to_string()),
             ("segment.size_bytes", settings.segment_size_bytes.to_string()),
             ("segment.preallocate", preallocate.to_owned()),
-            ("storage.min_free_bytes", "1048576".to_owned()),
+            ("storage.min_free_bytes", RESERVE_BYTES.to_string()),
             ("cache.capacity_bytes", settings.cache_capacity_bytes.to_string()),
             ("replication.buffer_size", settings.append_buffer_count.to_string()),
             ("threads.write", settings.write_threads.to_string()),

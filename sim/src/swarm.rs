@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use sierradb_io::Prng;
 
 use crate::config::Trouble;
+use crate::nemesis::act::{Act, Scheduled};
 use crate::nemesis::recipe::{self, Scene};
 use crate::roles::{self, RoleKind};
-use crate::spec::{Machine, RunSpec, Settings};
+use crate::spec::{Machine, RESERVE_BYTES, RunSpec, Settings};
 use crate::workload::draw;
 
 /// How long faults happen.
@@ -96,8 +97,27 @@ impl RunSpec {
             clients: u8::try_from(spec.clients.len() + spec.roles.len()).unwrap_or(u8::MAX),
         };
         spec.nemesis.extend(recipe::plan(seed, trouble, &scene));
+        shrink_disks(&mut spec);
         spec.nemesis.sort_by_key(|act| act.at_ms);
         spec
+    }
+}
+
+/// In most runs with full disks, one machine or all get a disk with about the reserve left, until the faults end. The servers
+/// then fill it themselves, and must trim, erase and compact within it.
+fn shrink_disks(spec: &mut RunSpec) {
+    let mut draw = Prng::new(spec.seed ^ 0x736d_616c_6c21);
+    if spec.settings.trouble != Trouble::Full || draw.chance(1, 3) {
+        return;
+    }
+    spec.nemesis.retain(|it| !matches!(it.act, Act::Fill { .. }));
+    let (machines, faults_ms) = (spec.machines(), spec.settings.faults_ms);
+    let only = draw.chance(1, 2).then(|| draw.below(spec.settings.nodes.into()));
+    let at_ms = draw.between(faults_ms / 8, faults_ms / 2);
+    for node in (0..machines).filter(|node| only.is_none_or(|it| it == u64::from(*node))) {
+        let free_bytes = Some(draw.between(RESERVE_BYTES / 2, RESERVE_BYTES * 5 / 4));
+        let act = Act::Fill { node, for_ms: faults_ms - at_ms, free_bytes };
+        spec.nemesis.push(Scheduled { at_ms, act });
     }
 }
 

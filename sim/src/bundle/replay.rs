@@ -360,7 +360,9 @@ fn fault(note: &Note) -> Option<Act> {
     match note.event.as_str() {
         "stall" => note.late_ms.map(|for_ms| Act::Pause { node: 0, for_ms }),
         "clock_step" => note.by_ms.map(|by_ms| Act::ClockJump { node: 0, by_ms }),
-        "bucket" if note.errno == Some(ENOSPC) => Some(Act::Fill { node: 0, for_ms: 2_000 }),
+        "bucket" if note.errno == Some(ENOSPC) => {
+            Some(Act::Fill { node: 0, for_ms: 2_000, free_bytes: None })
+        }
         "bucket" if note.errno == Some(EIO) => {
             Some(Act::Fail { node: 0, how: Failing::Sync, suffix: ".seg".to_owned(), after: 0 })
         }

@@ -141,6 +141,9 @@ pub enum Act {
         node: u8,
         /// How long.
         for_ms: u64,
+        /// The space that is left, if the disk only becomes small. Otherwise almost nothing is left.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        free_bytes: Option<u64>,
     },
     /// An operation to come fails.
     Fail {

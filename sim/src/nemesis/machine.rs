@@ -28,7 +28,9 @@ pub fn strike(host: &SimHost, act: &Act) {
             let duration = Duration::from_millis(*for_ms);
             host.inject(Fault::Slow { factor: *factor, duration });
         }
-        Act::Fill { .. } => host.inject(Fault::Fill { free_bytes: FULL_BYTES }),
+        Act::Fill { free_bytes, .. } => {
+            host.inject(Fault::Fill { free_bytes: free_bytes.unwrap_or(FULL_BYTES) })
+        }
         Act::Fail { how, suffix, after, .. } => {
             let (op, fault) = failing(*how);
             let target = Target::Suffix(suffix.clone());

@@ -110,7 +110,7 @@ fn lasting(draw: &mut Prng, trouble: Trouble, scene: &Scene) -> Vec<Scheduled> {
                     draw.pick(&[".seg", ".seg", ".ckp", "state"]).copied().unwrap_or(".seg");
                 Act::Fail { node, how, suffix: suffix.to_owned(), after }
             }
-            Trouble::Full => Act::Fill { node, for_ms: draw.between(200, 4_000) },
+            Trouble::Full => Act::Fill { node, for_ms: draw.between(200, 4_000), free_bytes: None },
             Trouble::Rot => {
                 let bit = u8::try_from(draw.below(8)).unwrap_or(0);
                 let (frames, bytes) =

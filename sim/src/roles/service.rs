@@ -51,7 +51,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
             2 => isolate(Parted::Both).collect(),
             3 => isolate(Parted::OneWay).collect(),
             4 | 5 if spec.settings.trouble == crate::config::Trouble::Full => {
-                vec![Act::Fill { node, for_ms }]
+                vec![Act::Fill { node, for_ms, free_bytes: None }]
             }
             _ => vec![Act::Stall { node, for_ms }],
         };
