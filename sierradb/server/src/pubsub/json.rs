@@ -14,6 +14,16 @@ pub(crate) fn event<'t>(
     is_erased: bool,
     to_acknowledge: Option<(Uuid, u64)>,
 ) -> String {
+    event_line(event, tags, is_erased, to_acknowledge).finish()
+}
+
+/// Like [`event`], but the caller can add fields.
+pub(crate) fn event_line<'t>(
+    event: &EventFields<'_>,
+    tags: impl IntoIterator<Item = &'t [u8]>,
+    is_erased: bool,
+    to_acknowledge: Option<(Uuid, u64)>,
+) -> Line {
     let mut line = Line::new();
     if let Some((id, cursor)) = to_acknowledge {
         line.id("subscription_id", Some(id));
@@ -37,7 +47,7 @@ pub(crate) fn event<'t>(
     if is_erased {
         line.switch("erased", true);
     }
-    line.finish()
+    line
 }
 
 /// Why nothing follows.

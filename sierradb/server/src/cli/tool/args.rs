@@ -172,6 +172,12 @@ pub struct DumpFilter {
     /// Skip unreadable events and list them on stderr, instead of failing
     #[arg(long)]
     pub skip_damaged: bool,
+    /// Print the events of all partitions in the order of EALL ORDERED, and mark them so that an import keeps this order
+    #[arg(long, conflicts_with_all = ["segment", "skip_damaged"])]
+    pub ordered: bool,
+    /// Also print a line for each stream with trimmed events, so that an import keeps its versions and its trim
+    #[arg(long, conflicts_with_all = ["segment", "skip_damaged", "name", "tag", "since", "until"])]
+    pub trimmed: bool,
 }
 
 /// Arguments of `import`.
@@ -184,8 +190,8 @@ pub struct ImportArgs {
     /// text is stored only once [default: the text of the first event in the file]
     #[arg(long, value_name = "NAME")]
     pub source: Option<String>,
-    /// Ignore stream_version and append each event at the end of its stream. Use this if the file has only part of a stream, or
-    /// if the stream already has other events
+    /// Ignore stream_version and append each event at the end of its stream, in the order of the file. Use this if the file has
+    /// only part of a stream, or if the stream already has other events
     #[arg(long)]
     pub renumber: bool,
     /// Convert partition keys that follow from the other key rule to the server's rule (partition.key_rule). Other keys are

@@ -2,23 +2,32 @@
 //!
 //! The server filters partitions by name, prefix and tag, so that it can use its indexes. If it refuses a filtered read, for
 //! example because it is older or has met corruption, `dump` scans that page and filters it by itself.
+//!
+//! With `--trimmed`, the lines of trimmed streams come first. They are listed again at the end, and the dump fails if they have
+//! changed, because its streams could then have gaps.
 
+mod trims;
+mod warnings;
+
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{BufWriter, ErrorKind, Stdout, Write};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
+use sierradb::Feature;
 use sierradb_io::Io;
 use sierradb_protocol::command::{
-    AnyCommand, EPScan, EPSeek, EPSeq, EPSub, EReadFiltered, ESVer, EScan, ESeek, FilteredSources,
-    FollowFrom, PushKind,
+    AnyCommand, EAll, EAllFiltered, EPScan, EPSeek, EPSeq, EPSub, EReadFiltered, ESVer, EScan,
+    ESeek, FilteredSources, FollowFrom, PushKind,
 };
 use sierradb_protocol::reply::{
-    Event, FoundEvents, ReplyError, TaggedBatch, TaggedEvent, read_position,
+    Event, FoundEvents, FoundPage, ReplyError, TaggedBatch, TaggedEvent, read_position,
+    read_trimmed,
 };
 use sierradb_protocol::{
-    Command, ErrorCode, PartitionId, PartitionItem, PartitionSelector, PartitionSet, Range,
+    Command, Cursor, ErrorCode, PartitionId, PartitionItem, PartitionSelector, PartitionSet, Range,
     RangeEnd, RangeStart, Selector, StreamId,
 };
 
@@ -26,6 +35,7 @@ use uuid::Uuid;
 
 use crate::cli::output::{DAMAGED, FAILED, fail, print_above, progress_bar};
 use crate::cli::tool::peer::{Peer, PeerError};
+use crate::cli::tool::server_info::ServerInfo;
 use crate::cli::tool::{DumpFilter, ServerArgs};
 use crate::pubsub::json;
 
@@ -33,6 +43,7 @@ use crate::pubsub::json;
 const PAGE_EVENTS: u64 = 500;
 
 /// What is read from its beginning to its end.
+#[derive(Clone)]
 enum Source {
     /// And its partition key, if that is not the one of its id.
     Stream(StreamId, Option<Uuid>),
@@ -50,7 +61,7 @@ struct Page {
     events: Vec<TaggedEvent>,
     /// Where to continue, or `None` at the end of the source.
     next: Option<u64>,
-    /// The trimmed events that a scan has passed.
+    /// The trimmed events that the read has passed, whether or not they would pass the filter.
     trimmed: u64,
 }
 
@@ -65,6 +76,10 @@ enum DumpError {
     Argument(String),
     #[error("the server sent an unexpected reply to a read: {0}")]
     Reply(#[from] ReplyError),
+    #[error(
+        "the dump is not usable, because events were trimmed or restored while it ran; delete the retention rules, and dump again"
+    )]
+    TrimsChanged,
     #[error("failed to write to stdout: {0}")]
     Out(#[from] std::io::Error),
 }
@@ -90,29 +105,33 @@ pub async fn run_dump_events(
 /// How many events were left out.
 async fn dump(io: &Io, server: &ServerArgs, filter: &DumpFilter) -> Result<u64, DumpError> {
     let selector = filter.selector()?;
-    let mut peer = Peer::connect(io, server).await?;
-    let parts = parts(&mut peer, filter).await?;
-    let bar = progress(parts.iter().map(|part| part.last + 1).sum(), "events");
+    let bar = progress(0, "events");
+    warnings::about_patterns(filter).iter().for_each(|warning| print_above(&bar, warning));
+    let only = only_source(filter)?;
+    let peer = Peer::connect(io, server).await?;
     let out = BufWriter::new(std::io::stdout());
-    let mut reader = Reader { peer, filter, selector, bar, out, left_out: 0, trimmed: 0 };
-    for part in &parts {
-        reader.read(part).await?;
+    let mut reader = Reader { peer, filter, selector, bar, out, left_out: 0, has_trimmed: false };
+    if filter.trimmed {
+        reader.read_with_trims(only.as_ref()).await?;
+    } else {
+        reader.read_all(only.as_ref()).await?;
     }
     reader.out.flush()?;
-    if reader.trimmed > 0 {
-        let count = reader.trimmed;
-        print_above(
-            &reader.bar,
-            &format!("trimmed events are not in the dump ({count}); import it with --renumber"),
-        );
+    if reader.has_trimmed && !filter.trimmed {
+        print_above(&reader.bar, &warnings::about_trimmed(filter));
     }
     reader.bar.finish_and_clear();
     Ok(reader.left_out)
 }
 
 /// What has events. All ends are asked for together: what is appended from then on is in no partition's part.
-async fn parts(peer: &mut Peer, filter: &DumpFilter) -> Result<Vec<Part>, DumpError> {
-    let sources = sources(peer, filter)?;
+async fn parts(peer: &mut Peer, only: Option<&Source>) -> Result<Vec<Part>, DumpError> {
+    let sources: Vec<_> = match only {
+        Some(source) => vec![source.clone()],
+        None => {
+            (0..peer.partitions).map(|id| Source::Partition(PartitionId::new(id).into())).collect()
+        }
+    };
     let questions: Vec<_> = sources.iter().map(Source::end).collect();
     let ends = peer.ask_all(&questions).await?;
     let ends = ends.iter().map(|end| read_position(end).ok().flatten());
@@ -139,13 +158,74 @@ struct Reader<'a> {
     bar: ProgressBar,
     out: BufWriter<Stdout>,
     left_out: u64,
-    trimmed: u64,
+    has_trimmed: bool,
 }
 
 impl Reader<'_> {
+    async fn read_with_trims(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
+        let print = |line: &str| writeln!(self.out, "{line}");
+        let printed = trims::list(&mut self.peer, only, &self.selector.prefixes, print).await?;
+        self.read_all(only).await?;
+        let current =
+            trims::list(&mut self.peer, only, &self.selector.prefixes, |_| Ok(())).await?;
+        if current == printed { Ok(()) } else { Err(DumpError::TrimsChanged) }
+    }
+
+    async fn read_all(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
+        let parts = parts(&mut self.peer, only).await?;
+        self.bar.set_length(parts.iter().map(|part| part.last + 1).sum());
+        // One stream or partition is in order already.
+        if self.filter.ordered && parts.len() > 1 {
+            return self.read_ordered(&parts).await;
+        }
+        for part in &parts {
+            self.read(part).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads all partitions in one order, until each has reached the end of its part.
+    async fn read_ordered(&mut self, parts: &[Part]) -> Result<(), DumpError> {
+        let server = ServerInfo::ask(&mut self.peer).await?;
+        let action = "an ordered dump of a cluster";
+        if server.number("node_count") != Some(1)
+            && let Some(warning) = server.flag_warning(action, Feature::Order)
+        {
+            print_above(&self.bar, &warning);
+        }
+        let mut ends = BTreeMap::new();
+        for part in parts {
+            if let Source::Partition(PartitionSelector::Id(id)) = part.source {
+                ends.insert(id, part.last + 1);
+            }
+        }
+        let all = EAll { cursor: Cursor::default(), count: Some(PAGE_EVENTS) };
+        let mut read = EAllFiltered::new(all, self.selector.clone().into());
+        read.is_ordered = true;
+        read.filter.since_ms = self.filter.since;
+        loop {
+            self.peer.queue_any(&AnyCommand::EAllFiltered(read.clone()));
+            let page = FoundPage::read(&self.peer.answer().await?)?;
+            for event in &page.events {
+                if ends.get(&event.partition_id).is_some_and(|end| event.partition_sequence < *end)
+                {
+                    self.print(event)?;
+                }
+            }
+            self.has_trimmed |= page.trimmed > 0;
+            let next = |id: &PartitionId| page.cursor.next.get(usize::from(id.get())).copied();
+            let passed = ends.iter().map(|(id, end)| next(id).unwrap_or(0).min(*end)).sum::<u64>();
+            self.bar.set_position(passed);
+            if !page.has_more || passed == ends.values().sum::<u64>() {
+                return Ok(());
+            }
+            read.all.cursor = page.cursor;
+        }
+    }
+
     async fn read(&mut self, part: &Part) -> Result<(), DumpError> {
         let Part { source, last } = part;
-        let Some(mut next) = self.start(source).await? else { return Ok(()) };
+        let mut next = self.start(part).await?;
         let mut gap: Option<(u64, PeerError)> = None;
         while next <= *last {
             let page = match self.page(source, next..=*last).await {
@@ -160,7 +240,7 @@ impl Reader<'_> {
             for event in page.events.iter().filter(|event| source.position(event) <= *last) {
                 self.print(event)?;
             }
-            self.trimmed += page.trimmed;
+            self.has_trimmed |= page.trimmed > 0;
             let after = page.next.unwrap_or(u64::MAX).min(last + 1);
             self.bar.inc(after.saturating_sub(next));
             next = after;
@@ -176,19 +256,32 @@ impl Reader<'_> {
         if self.filter.fits(event)
             && self.selector.matches(&event.stream_id, &event.event_name, has_tag)
         {
-            writeln!(self.out, "{}", json::event(&event.fields(), tags(), event.is_erased, None))?;
+            let mut line = json::event_line(&event.fields(), tags(), event.is_erased, None);
+            if self.filter.ordered {
+                line.switch("ordered", true);
+            }
+            writeln!(self.out, "{}", line.finish())?;
         }
         Ok(())
     }
 
-    /// Where to begin; `None` if everything is too old. Where damage hides the times, all is read.
-    async fn start(&mut self, source: &Source) -> Result<Option<u64>, DumpError> {
-        let Some(since) = self.filter.since else { return Ok(Some(0)) };
-        match self.peer.ask(&source.seek(since)).await {
-            Ok(found) => Ok(read_position(&found).ok().flatten()),
-            Err(PeerError::Refused { code: ErrorCode::ReadErr, .. }) => Ok(Some(0)),
-            Err(error) => Err(error.into()),
+    /// Where to begin, which is after the end if everything is too old. Where damage hides the times, all is read.
+    async fn start(&mut self, Part { source, last }: &Part) -> Result<u64, DumpError> {
+        let Some(since) = self.filter.since else { return Ok(0) };
+        let start = match self.peer.ask(&source.seek(since)).await {
+            Ok(found) => read_position(&found).ok().flatten().unwrap_or(last + 1),
+            Err(PeerError::Refused { code: ErrorCode::ReadErr, .. }) => 0,
+            Err(error) => return Err(error.into()),
+        };
+        // The seek ignores trimmed events, and those just before its result may be recent enough.
+        if start > 0 && !self.has_trimmed {
+            match self.peer.ask(&source.scan(0..=start - 1, true, 1)).await {
+                Ok(reply) => self.has_trimmed = read_trimmed(&reply)? > 0,
+                Err(PeerError::Refused { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
+        Ok(start)
     }
 
     async fn page(
@@ -220,8 +313,7 @@ impl Reader<'_> {
         self.peer.queue_any(&AnyCommand::EReadFiltered(read));
         let found = FoundEvents::read(&self.peer.answer().await?)?;
         let next = found.next.first().filter(|_| found.has_more).map(|(_, next)| *next);
-        // The count of a search includes events that would not have matched.
-        Ok(Page { events: found.events, next, trimmed: 0 })
+        Ok(Page { events: found.events, next, trimmed: found.trimmed })
     }
 
     async fn scan(
@@ -229,7 +321,7 @@ impl Reader<'_> {
         source: &Source,
         range: RangeInclusive<u64>,
     ) -> Result<Page, DumpError> {
-        let question = source.page(range);
+        let question = source.scan(range, false, PAGE_EVENTS);
         let is_damage = |error: &PeerError| {
             matches!(error, PeerError::Refused { code: ErrorCode::ReadErr, .. })
         };
@@ -255,21 +347,20 @@ impl Reader<'_> {
     }
 }
 
-/// All of the database by partition, unless something less is asked for.
-fn sources(peer: &Peer, filter: &DumpFilter) -> Result<Vec<Source>, DumpError> {
+/// The stream or partition that the dump is limited to.
+fn only_source(filter: &DumpFilter) -> Result<Option<Source>, DumpError> {
     if let Some(id) = &filter.stream {
         let id = StreamId::new(id.clone());
         let id = id.map_err(|error| DumpError::Argument(error.to_string()))?;
-        return Ok(vec![Source::Stream(id, filter.partition_key)]);
+        return Ok(Some(Source::Stream(id, filter.partition_key)));
     }
     if let Some(word) = &filter.partition {
         let partition = PartitionSelector::from_word(word.as_bytes()).ok_or_else(|| {
             DumpError::Argument(format!("invalid partition '{word}': expected a number or a UUID"))
         })?;
-        return Ok(vec![Source::Partition(partition)]);
+        return Ok(Some(Source::Partition(partition)));
     }
-    let all = (0..peer.partitions).map(PartitionId::new);
-    Ok(all.map(|id| Source::Partition(id.into())).collect())
+    Ok(None)
 }
 
 impl DumpFilter {
@@ -311,10 +402,10 @@ impl Source {
         }
     }
 
-    fn page(&self, range: RangeInclusive<u64>) -> Command {
+    fn scan(&self, range: RangeInclusive<u64>, is_reversed: bool, count: u64) -> Command {
         let range =
             Range { start: RangeStart::At(*range.start()), end: RangeEnd::At(*range.end()) };
-        let (is_reversed, count) = (false, Some(PAGE_EVENTS));
+        let count = Some(count);
         match self {
             Self::Stream(id, key) => {
                 let (stream_id, partition_key) = (id.clone(), *key);

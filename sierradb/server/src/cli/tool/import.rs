@@ -3,7 +3,8 @@
 //! A reader thread prepares the next batch while the current one is stored. `source` reads the bytes, `unpack` decompresses
 //! and decodes them, `values` finds the JSON objects, `line` parses each into an event, `keys` chooses its partition key, and
 //! `gather` groups events into appends and appends into batches. The sibling module `settle` pipelines a batch to the server
-//! and retries it, and `verdict` interprets the replies.
+//! and retries it, and `verdict` interprets the replies. After each batch, `removal` trims and erases what the file marks so.
+//! `warnings` and `foreign` explain input that is probably not what its user meant.
 //!
 //! Invariants:
 //!
@@ -13,15 +14,19 @@
 //! - Consecutive events with the same transaction id and partition key are one atomic append. A transaction that an input
 //!   error cuts short is not sent.
 //! - A partition key in the file is kept, unless `--rekey` converts it.
-//! - Only transactions with tags use `EWRITE`, so other events can be imported into an older server.
+//! - Only transactions that need `EWRITE` use it, so other events can be imported into an older server.
+//! - An import removes no content: it trims only its own placeholders, and erases only events that are stored empty.
 
 mod fields;
+mod foreign;
 mod gather;
 mod keys;
 mod line;
+mod removal;
 mod source;
 mod unpack;
 mod values;
+mod warnings;
 
 use std::io::Write;
 use std::time::Duration;
@@ -33,13 +38,17 @@ use tokio::sync::mpsc;
 use crate::cli::output::{FAILED, print_above};
 use crate::cli::tool::ImportArgs;
 use crate::cli::tool::dump::progress;
+use crate::cli::tool::import::gather::{Rules, gather};
 use crate::cli::tool::import::keys::Keys;
+use crate::cli::tool::import::removal::{RemovalError, Remover, Unerased};
 use crate::cli::tool::peer::{Peer, PeerError};
-use crate::cli::tool::settle::{SettleError, Settler, Stored};
+use crate::cli::tool::server_info::ServerInfo;
+use crate::cli::tool::settle::{Changes, SettleError, Settler, Stored};
 use crate::cli::tool::verdict::Versions;
 
-pub(super) use gather::{Append, InputError, gather};
-pub(super) use line::Line;
+pub(super) use gather::{Append, InputError};
+pub(super) use line::{Kind, Line};
+pub(super) use removal::Removals;
 pub(super) use source::Source;
 
 /// How often it says how far it is where no bar can be drawn.
@@ -47,6 +56,21 @@ const TOLD_EVERY: Duration = Duration::from_secs(10);
 
 /// Batches that wait while one is stored.
 const BATCHES_AHEAD: usize = 1;
+
+/// The transaction limit that is assumed if the server does not tell it: a quarter of a segment of 1 MiB.
+const ASSUMED_TRANSACTION_BYTES: usize = 256 << 10;
+
+const ABOUT_POSITIONS: &str = "\
+warning: positions have changed: partition numbers or sequences differ from those in the dumped database. A consumer that \
+continues from a stored position can miss events, so start it again from the beginning.";
+
+const ABOUT_VERSIONS: &str = "\
+warning: stream versions have changed, so snapshots and anything else that names the old versions are wrong. If the file lacks \
+trimmed events, `dump --trimmed` keeps the versions.";
+
+const ABOUT_ORDER: &str = "\
+warning: an append had to be retried after later ones were stored, so ordered reads may differ from the file. For the exact \
+order, import into an empty database again.";
 
 /// Printed if the file has events without ids, and some events were skipped as already stored.
 const ABOUT_MADE_IDS: &str = "\
@@ -65,6 +89,8 @@ enum ImportError {
     #[error("{0}")]
     Settle(#[from] SettleError),
     #[error(transparent)]
+    Removal(#[from] RemovalError),
+    #[error(transparent)]
     Peer(#[from] PeerError),
     #[error("the input reader stopped unexpectedly; this is a bug")]
     NoEnd,
@@ -77,6 +103,39 @@ struct Outcome {
     stored: Option<Stored>,
     /// Some lines have no event_id.
     has_made_ids: bool,
+    /// The notices of erasures that were left out.
+    notices: u64,
+    changes: Changes,
+    unerased: Option<Unerased>,
+}
+
+impl Outcome {
+    /// The lines that follow the summary.
+    fn remarks(&self, stored: Stored) -> Vec<String> {
+        let Changes { has_moved, is_renumbered, is_reordered } = self.changes;
+        let counts = [
+            ("events of the file that this database has trimmed", stored.trimmed),
+            ("trimmed versions that were kept", stored.placeholders),
+            (
+                "notices of erasures that were left out, because the server writes its own",
+                self.notices,
+            ),
+        ];
+        let counts = counts.into_iter().filter(|(_, count)| *count > 0);
+        let mut lines: Vec<_> =
+            counts.map(|(what, count)| format!("{what}: {}", HumanCount(count))).collect();
+        // Placeholders and notices can change the end of a partition without moving an event of the file.
+        let has_other_ends = stored.new > 0 && stored.placeholders + self.notices > 0;
+        let texts = [
+            (stored.before > 0 && self.has_made_ids, ABOUT_MADE_IDS),
+            (has_moved || has_other_ends, ABOUT_POSITIONS),
+            (is_renumbered, ABOUT_VERSIONS),
+            (is_reordered, ABOUT_ORDER),
+        ];
+        lines.extend(texts.into_iter().filter(|(is_due, _)| *is_due).map(|(_, text)| text.into()));
+        lines.extend(self.unerased.as_ref().map(Unerased::warning));
+        lines
+    }
 }
 
 /// Appends the events of a file, and returns the exit code: 0 all are stored, 3 not.
@@ -92,9 +151,7 @@ pub async fn run_import(io: &Io, args: &ImportArgs) -> std::io::Result<u8> {
     }
     if let Some(stored) = outcome.stored {
         writeln!(err, "{}", summary(stored))?;
-        if stored.before > 0 && outcome.has_made_ids {
-            writeln!(err, "{ABOUT_MADE_IDS}")?;
-        }
+        outcome.remarks(stored).iter().try_for_each(|line| writeln!(err, "{line}"))?;
         if result.is_err() {
             writeln!(err, "{ABOUT_GOING_ON}")?;
         }
@@ -102,7 +159,7 @@ pub async fn run_import(io: &Io, args: &ImportArgs) -> std::io::Result<u8> {
     Ok(if result.is_ok() { 0 } else { FAILED })
 }
 
-fn summary(Stored { new, before }: Stored) -> String {
+fn summary(Stored { new, before, .. }: Stored) -> String {
     let what = if new + before == 1 { "event is" } else { "events are" };
     let [all, new, before] = [new + before, new, before].map(HumanCount);
     format!("{all} {what} stored: {new} new, {before} already present")
@@ -112,23 +169,42 @@ async fn import(io: &Io, args: &ImportArgs, outcome: &mut Outcome) -> Result<(),
     let source = Source::open(io, &args.file).await?;
     let versions = if args.renumber { Versions::New } else { Versions::Held };
     let mut peer = Peer::connect(io, &args.server).await?;
-    let keys = Keys::ask(&mut peer, args.rekey).await?;
+    let server = ServerInfo::ask(&mut peer).await?;
+    let transaction_bytes =
+        server.number("max_transaction_bytes").unwrap_or(ASSUMED_TRANSACTION_BYTES);
+    let rules = Rules {
+        name: args.source.clone().map(String::into_bytes),
+        keys: Keys::new(&server, args.rekey),
+        versions,
+        placeholder_bytes: transaction_bytes / 2,
+    };
+    let mut remover = Remover::new(io, &args.server, &server);
     let mut settler = Settler::new(io, &args.server, peer, versions);
     outcome.stored = Some(settler.stored);
     let bar = progress(source.len, "bytes");
     let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
-    let reading = gather(source, args.source.clone(), keys, sender);
+    let reading = gather(source, rules, sender);
     io.spawner().dedicated(TaskName { role: "import", key: 0 }, Box::pin(reading));
+    let tell = &|text: &str| print_above(&bar, text);
     let mut told = io.clock().now();
     loop {
         let batch = batches.recv().await.ok_or(ImportError::NoEnd)??;
         outcome.has_made_ids |= batch.has_made_ids;
-        if let Some(warning) = &batch.warning {
-            print_above(&bar, warning);
-        }
-        let settled = settler.settle(batch.appends, &|text| print_above(&bar, text)).await;
-        outcome.stored = Some(settler.stored);
+        outcome.notices += batch.notices;
+        batch.warnings.iter().for_each(|warning| tell(warning));
+        remover.prepare(&batch.appends, tell).await?;
+        let settled = settler.settle(batch.appends, tell).await;
+        (outcome.stored, outcome.changes) = (Some(settler.stored), settler.changes);
+        // After a refused line, the placeholders of the other lines must not stay visible.
+        let removed = match &settled {
+            Err(SettleError::Peer(_)) => Ok(()),
+            Ok(()) | Err(SettleError::Line { .. }) => {
+                remover.remove(std::mem::take(&mut settler.removals), tell).await
+            }
+        };
+        outcome.unerased.clone_from(&remover.unerased);
         settled?;
+        removed?;
         bar.set_position(batch.position);
         if bar.is_hidden() && io.clock().now().since(told) >= TOLD_EVERY {
             told = io.clock().now();

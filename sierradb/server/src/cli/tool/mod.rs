@@ -23,6 +23,7 @@ mod import;
 mod join;
 mod peer;
 mod ping;
+mod server_info;
 mod settle;
 mod time;
 mod verdict;

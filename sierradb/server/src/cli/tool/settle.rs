@@ -6,19 +6,26 @@
 //! later appends to other streams may be.
 //!
 //! Event ids make retries safe: for an append that is already stored, the server repeats its original reply.
+//!
+//! The server orders appends to different partitions only if one was acknowledged before the other began. So an append that the
+//! file marks as ordered waits for all appends in flight, unless they go to its own partition.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use sierradb_io::Io;
-use sierradb_protocol::command::{EGet, EPSeq, ESVer};
-use sierradb_protocol::reply::read_position;
-use sierradb_protocol::{Command, PartitionId};
+use sierradb_protocol::command::{EGet, EPSeq, ESInfo, ESVer};
+use sierradb_protocol::reply::{StreamInfo, read_first_version, read_position};
+use sierradb_protocol::{Command, PartitionId, StreamId, Value};
+use uuid::Uuid;
 
 use crate::cli::tool::ServerArgs;
-use crate::cli::tool::import::Append;
+use crate::cli::tool::import::{Append, Line, Removals};
 use crate::cli::tool::peer::{Peer, PeerError, REPLY_TIMEOUT};
-use crate::cli::tool::verdict::{Stream, Streams, Trouble, Verdict, Versions};
+use crate::cli::tool::verdict::{
+    Extents, Placed, Presence, Stream, Streams, Trouble, Verdict, Versions, explain_misplaced,
+    stream_of,
+};
 use crate::limits::{IMPORT_WINDOW, IMPORT_WINDOW_BYTES, IMPORT_WINDOW_EVENTS};
 
 /// Why a batch was not stored.
@@ -36,6 +43,21 @@ pub(super) struct Stored {
     pub(super) new: u64,
     /// Stored before this import began.
     pub(super) before: u64,
+    /// Stored before this import began, and trimmed since.
+    pub(super) trimmed: u64,
+    /// Versions that the file marks as trimmed. The other fields do not count them.
+    pub(super) placeholders: u64,
+}
+
+/// How the stored events differ from the file.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Changes {
+    /// An event has another partition or sequence.
+    pub(super) has_moved: bool,
+    /// An event of a dump has another version.
+    pub(super) is_renumbered: bool,
+    /// An ordered append was stored after an earlier one had been refused.
+    pub(super) is_reordered: bool,
 }
 
 /// The connection, and what is known of the database.
@@ -47,12 +69,16 @@ pub(super) struct Settler<'a> {
     /// Where partitions ended before the first append to them.
     ends: BTreeMap<PartitionId, Option<u64>>,
     pub(super) stored: Stored,
+    pub(super) changes: Changes,
+    /// What is stored, and has yet to be trimmed or erased.
+    pub(super) removals: Removals,
 }
 
 impl<'a> Settler<'a> {
     pub(super) fn new(io: &'a Io, server: &'a ServerArgs, peer: Peer, versions: Versions) -> Self {
         let (ends, stored) = (BTreeMap::new(), Stored::default());
-        Self { io, server, versions, peer: Some(peer), ends, stored }
+        let (changes, removals) = (Changes::default(), Removals::default());
+        Self { io, server, versions, peer: Some(peer), ends, stored, changes, removals }
     }
 
     /// Returns once all are stored, however often the connection breaks meanwhile. It fails after [`REPLY_TIMEOUT`] without
@@ -74,20 +100,24 @@ impl<'a> Settler<'a> {
             if idle_rounds == 0 {
                 progressed_at = self.io.clock().now();
             }
-            let first = left.first().map(|(append, trouble)| (append, trouble));
-            let error = match first.map(|(append, trouble)| self.versions.judge(append, trouble)) {
-                None => return Ok(()),
+            let Some((first, trouble)) = left.first() else { return Ok(()) };
+            let error = match self.versions.judge(first, trouble) {
                 // Somebody sorted the file by something else. Within a batch that does no harm.
-                Some(Verdict::Misplaced { .. }) if !is_sorted || idle_rounds == 0 => {
+                Verdict::Misplaced { .. }
+                    if !first.is_ordered() && (!is_sorted || idle_rounds == 0) =>
+                {
                     is_sorted = true;
                     left.sort_by_key(|(append, _)| append.lines.first().and_then(|it| it.version));
                     None
                 }
-                Some(Verdict::Misplaced { line, cause } | Verdict::Never { line, cause }) => {
+                Verdict::Misplaced { line, cause } => {
+                    let extents = self.extents(first).await;
+                    let cause = format!("{cause}; {}", explain_misplaced(first, &extents));
                     return Err(SettleError::Line { line, cause });
                 }
-                Some(Verdict::AtOnce(error)) => error.filter(|_| idle_rounds > 1),
-                Some(Verdict::Later(error)) => Some(error),
+                Verdict::Never { line, cause } => return Err(SettleError::Line { line, cause }),
+                Verdict::AtOnce(error) => error.filter(|_| idle_rounds > 1),
+                Verdict::Later(error) => Some(error),
             };
             if let Some(error) = error {
                 let idle = self.io.clock().now().since(progressed_at);
@@ -132,18 +162,29 @@ impl<'a> Settler<'a> {
         let mut unsent = appends.iter().zip(troubles).peekable();
         // An append that waits is not overtaken by others of its partition: sequences follow the order of the file.
         let mut held_up = BTreeSet::new();
-        let partitions = peer.partitions;
+        let (partitions, versions) = (peer.partitions, self.versions);
+        // The partition of the last append that could store something, and whether an append was refused.
+        let (mut writing, mut has_refusal) = (None, false);
         loop {
             // Filled up once half of it is answered: many requests are written at a time.
             if load.is_half_empty() {
-                while let Some((append, trouble)) =
-                    unsent.next_if(|(append, _)| load.has_room_for(append))
-                {
+                while let Some((append, trouble)) = unsent.next_if(|(append, _)| {
+                    let keeps_order = || {
+                        let is_free = waiting.is_empty()
+                            || writing == append.partition(partitions)
+                            || versions.is_old(append, &streams);
+                        is_free && !has_refusal && held_up.is_empty()
+                    };
+                    load.has_room_for(append) && (!append.is_ordered() || keeps_order())
+                }) {
                     let partition = append.partition(partitions);
                     if held_up.contains(&partition) {
                         continue;
                     }
-                    if let Some(command) = self.versions.command(append, &mut streams) {
+                    if append.is_ordered() && !versions.is_old(append, &streams) {
+                        writing = partition;
+                    }
+                    if let Some(command) = versions.command(append, &mut streams) {
                         peer.queue_any(&command);
                         load.add(append);
                         waiting.push_back((append, trouble));
@@ -158,11 +199,14 @@ impl<'a> Settler<'a> {
                 Err(error) if !matches!(error, PeerError::Refused { .. }) => return Err(error),
                 answer => answer,
             };
-            *trouble = match self.versions.place(append, answer) {
-                Err(trouble) => Some(trouble),
-                Ok((partition, sequence)) => {
-                    let end = self.ends.get(&partition).copied().flatten();
-                    self.count(append.lines.len(), end.is_some_and(|end| sequence <= end));
+            *trouble = match versions.place(append, answer) {
+                Err(trouble) => {
+                    has_refusal |= !trouble.is_of_known_ids();
+                    Some(trouble)
+                }
+                Ok(placed) => {
+                    let is_new = self.record(append, placed);
+                    self.changes.is_reordered |= is_new && has_refusal && append.is_ordered();
                     None
                 }
             };
@@ -171,10 +215,28 @@ impl<'a> Settler<'a> {
         Ok(())
     }
 
-    fn count(&mut self, events: usize, was_there: bool) {
-        let events = u64::try_from(events).unwrap_or(0);
-        let sum = if was_there { &mut self.stored.before } else { &mut self.stored.new };
-        *sum += events;
+    /// Counts a stored append, and returns whether this import has stored it.
+    fn record(&mut self, append: &Append, placed: Placed) -> bool {
+        let Placed { partition, first_sequence, is_renumbered } = placed;
+        let end = self.ends.get(&partition).copied().flatten();
+        let is_new = end.is_none_or(|end| first_sequence > end);
+        self.changes.is_renumbered |= is_renumbered;
+        for (line, sequence) in append.lines.iter().zip(first_sequence..) {
+            self.changes.has_moved |=
+                line.position.is_some_and(|old| old != (partition.get(), sequence));
+            self.removals.add(line);
+            self.count(line, |stored| if is_new { &mut stored.new } else { &mut stored.before });
+        }
+        is_new
+    }
+
+    /// Counts `line` as a placeholder, or else in `sum`.
+    fn count(&mut self, line: &Line, sum: impl FnOnce(&mut Stored) -> &mut u64) {
+        if line.is_placeholder() {
+            self.stored.placeholders += 1;
+        } else {
+            *sum(&mut self.stored) += 1;
+        }
     }
 
     /// Learns where partitions end that get their first append.
@@ -198,50 +260,111 @@ impl<'a> Settler<'a> {
         Ok(())
     }
 
-    /// Takes events out that are stored in another company: the file was cut or sorted in the middle of a transaction.
+    /// Takes out the events that are stored, although the server did not recognize their append as a retry. That happens if the
+    /// file was cut or sorted in the middle of a transaction, or if it is a dump of this database.
     async fn drop_known(&mut self, left: &mut Vec<(Append, Trouble)>) {
-        let mut asked: Vec<_> =
-            left.iter_mut().filter(|(_, trouble)| trouble.is_of_known_ids()).collect();
-        if asked.is_empty() {
-            return;
-        }
-        let Some(mut peer) = self.peer.take() else { return };
-        let lines = asked.iter().flat_map(|(append, _)| &append.lines);
-        let ids = lines.filter_map(|line| line.event.event_id);
-        let questions: Vec<_> = ids.map(|event_id| Command::EGet(EGet { event_id })).collect();
-        let mut stored = match peer.ask_all(&questions).await {
-            Ok(stored) => stored.into_iter(),
+        let is_asked = |(append, trouble): &(Append, Trouble)| trouble.suggests_stored(append);
+        let asked = left.iter().filter(|it| is_asked(it));
+        let lines: Vec<_> = asked.flat_map(|(append, _)| &append.lines).collect();
+        let Some(mut peer) = self.peer.take_if(|_| !lines.is_empty()) else { return };
+        let (stored, extents) = match ask_stored(&mut peer, &lines).await {
+            Ok(found) => found,
             Err(error) => {
-                let refused = |(_, trouble): &mut &mut (Append, Trouble)| {
-                    *trouble = Trouble::Refused(error.clone());
-                };
-                return asked.iter_mut().for_each(refused);
+                let asked = left.iter_mut().filter(|it| is_asked(it));
+                return asked.for_each(|(_, trouble)| *trouble = Trouble::Refused(error.clone()));
             }
         };
         self.peer = Some(peer);
-        for (append, trouble) in asked {
-            let events = append.lines.len();
-            let stored: Vec<_> = stored.by_ref().take(events).collect();
-            match self.versions.without_known(append, &stored) {
-                Ok(rest) if rest.len() < events => {
-                    self.count(events - rest.len(), true);
-                    append.lines = rest;
-                    *trouble = Trouble::Shrunk;
-                }
-                Ok(_) => {}
-                Err(other) => *trouble = other,
+        let mut stored = stored.into_iter();
+        for entry in std::mem::take(left) {
+            if is_asked(&entry) {
+                let stored: Vec<_> = stored.by_ref().take(entry.0.lines.len()).collect();
+                left.extend(self.without_known(entry, &stored, &extents));
+            } else {
+                left.push(entry);
             }
         }
-        left.retain(|(append, _)| !append.lines.is_empty());
     }
+
+    /// What is left of an append without its stored events. `stored` has the reply of `EGET` for each line.
+    fn without_known(
+        &mut self,
+        (append, trouble): (Append, Trouble),
+        stored: &[Value],
+        extents: &Extents,
+    ) -> Vec<(Append, Trouble)> {
+        let found = append.lines.iter().zip(stored);
+        let found = found.map(|it| self.versions.presence(it, &trouble, extents));
+        let found = match found.collect::<Result<Vec<_>, _>>() {
+            Ok(found) if found.iter().any(|it| *it != Presence::Missing) => found,
+            Ok(_) => return vec![(append, trouble)],
+            Err(other) => return vec![(append, other)],
+        };
+        // The server names only one stored id of an append, so the events beside a trimmed one are sent one by one.
+        let is_split = !append.has_placeholders() && found.contains(&Presence::Trimmed);
+        let mut rest = Vec::new();
+        for (line, presence) in append.lines.into_iter().zip(found) {
+            match presence {
+                Presence::Missing => rest.push(line),
+                Presence::Trimmed => self.count(&line, |stored| &mut stored.trimmed),
+                Presence::Visible => {
+                    self.removals.add(&line);
+                    self.count(&line, |stored| &mut stored.before);
+                }
+            }
+        }
+        let parts = rest.chunks(if is_split { 1 } else { usize::MAX });
+        parts.map(|lines| (Append::of(lines.to_vec()), Trouble::Shrunk)).collect()
+    }
+
+    /// The visible versions of the streams of `append`. They only improve an error message, so a failure gives none.
+    async fn extents(&mut self, append: &Append) -> Extents {
+        let Some(peer) = &mut self.peer else { return Extents::new() };
+        let streams = append.lines.iter().map(stream_of).collect();
+        ask_extents(peer, streams).await.unwrap_or_default()
+    }
+}
+
+/// The reply of `EGET` for each line, and the visible versions of the streams in which it finds nothing.
+async fn ask_stored(peer: &mut Peer, lines: &[&Line]) -> Result<(Vec<Value>, Extents), PeerError> {
+    let ids = lines.iter().filter_map(|line| line.event.event_id);
+    let questions: Vec<_> = ids.map(|event_id| Command::EGet(EGet { event_id })).collect();
+    let stored = peer.ask_all(&questions).await?;
+    let unseen = lines.iter().zip(&stored).filter(|(_, stored)| **stored == Value::Null);
+    let streams = unseen.map(|(line, _)| stream_of(line)).collect();
+    let extents = ask_extents(peer, streams).await?;
+    Ok((stored, extents))
+}
+
+async fn ask_extents(
+    peer: &mut Peer,
+    streams: BTreeSet<(Uuid, StreamId)>,
+) -> Result<Extents, PeerError> {
+    let mut extents = Extents::new();
+    for some in Vec::from_iter(streams).chunks(IMPORT_WINDOW) {
+        for (key, id) in some {
+            peer.queue(&Command::ESInfo(ESInfo {
+                stream_id: id.clone(),
+                partition_key: Some(*key),
+            }));
+        }
+        for stream in some {
+            let reply = match peer.answer().await {
+                Err(error @ PeerError::Refused { .. }) if !error.passes_by_itself() => continue,
+                reply => reply?,
+            };
+            if let (Ok(first), Ok(found)) = (read_first_version(&reply), StreamInfo::read(&reply)) {
+                extents.insert(stream.clone(), first..found.map_or(0, |it| it.stream_version + 1));
+            }
+        }
+    }
+    Ok(extents)
 }
 
 /// Learns the next versions of all streams.
 async fn ask_streams(peer: &mut Peer, appends: &[Append]) -> Result<Streams, PeerError> {
     let lines = appends.iter().flat_map(|append| &append.lines);
-    let mut streams: Streams = lines
-        .map(|line| ((line.partition_key, line.event.stream_id.clone()), Stream::default()))
-        .collect();
+    let mut streams: Streams = lines.map(|line| (stream_of(line), Stream::default())).collect();
     let questions = streams.keys().map(|(key, stream_id)| {
         Command::ESVer(ESVer { stream_id: stream_id.clone(), partition_key: Some(*key) })
     });

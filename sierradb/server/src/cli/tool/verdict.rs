@@ -1,13 +1,14 @@
 //! Chooses the expected versions for the appends of `import`, and decides from each reply whether to retry.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use sierradb_protocol::command::{AnyCommand, AppendEvent, EAppend, EMAppend, EWrite, WriteEvent};
 use sierradb_protocol::reply::{Appended, MultiAppended, ReplyError, TaggedEvent};
 use sierradb_protocol::{Command, ErrorCode, ExpectedVersion, Key, PartitionId, StreamId, Value};
 use uuid::Uuid;
 
-use crate::cli::tool::import::{Append, Line};
+use crate::cli::tool::import::{Append, Kind, Line};
 use crate::cli::tool::peer::PeerError;
 
 /// What becomes of the versions that lines name.
@@ -29,6 +30,26 @@ pub(super) struct Stream {
     pub(super) next: u64,
     /// Events that it should have were sent, and it is not known yet whether it has them.
     pub(super) is_in_question: bool,
+}
+
+/// The visible versions of streams, by partition key and id. A stream is missing if the user may not ask for them.
+pub(super) type Extents = BTreeMap<(Uuid, StreamId), Range<u64>>;
+
+/// Where an append is stored.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Placed {
+    pub(super) partition: PartitionId,
+    pub(super) first_sequence: u64,
+    /// An event of a dump has another version than in its line.
+    pub(super) is_renumbered: bool,
+}
+
+/// Whether the event of a line is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Presence {
+    Missing,
+    Visible,
+    Trimmed,
 }
 
 /// What stands against an append.
@@ -67,12 +88,35 @@ impl Trouble {
     pub(super) fn is_of_known_ids(&self) -> bool {
         matches!(self, Self::Refused(PeerError::Refused { code: ErrorCode::DupEvent, .. }))
     }
+
+    /// Whether some events of `append` may be stored. A placeholder is also needless if another event has its version and is
+    /// trimmed.
+    pub(super) fn suggests_stored(&self, append: &Append) -> bool {
+        let is_misplaced =
+            matches!(self, Self::Refused(PeerError::Refused { code: ErrorCode::WrongVer, .. }));
+        self.is_of_known_ids() || is_misplaced && append.has_placeholders()
+    }
+
+    /// Whether the server has said that the id of `line` is stored.
+    fn names_id_of(&self, line: &Line) -> bool {
+        let Self::Refused(PeerError::Refused { text, .. }) = self else { return false };
+        let id = line.event.event_id.unwrap_or_default();
+        text.starts_with(&format!("event id {id} is already used"))
+    }
 }
 
 impl Versions {
     /// The version that the event must get.
     pub(super) fn of(self, line: &Line) -> Option<u64> {
-        line.version.filter(|_| self == Self::Held)
+        line.version.filter(|_| self == Self::Held || line.is_placeholder())
+    }
+
+    /// Whether a stream has passed the version of an event of `append`, so that sending it cannot store anything.
+    pub(super) fn is_old(self, append: &Append, streams: &Streams) -> bool {
+        append.lines.iter().any(|line| {
+            let stream = streams.get(&stream_of(line));
+            self.of(line).zip(stream).is_some_and(|(version, stream)| version < stream.next)
+        })
     }
 
     /// The request, or nothing if it has to wait for earlier appends.
@@ -89,7 +133,7 @@ impl Versions {
             let version = self.of(line).unwrap_or(stream.next);
             is_old |= version < stream.next;
             waits |= stream.is_in_question;
-            stream.next = stream.next.max(version + 1);
+            stream.next = stream.next.max(version.saturating_add(1));
             event.expected_version =
                 version.checked_sub(1).map_or(ExpectedVersion::Empty, ExpectedVersion::Exact);
             events.push(event);
@@ -105,52 +149,63 @@ impl Versions {
         request(append, partition_key, events)
     }
 
-    /// Where the append lies: its partition, and the sequence of its last event.
+    /// Where the append is stored.
     pub(super) fn place(
         self,
         append: &Append,
         answer: Result<Value, PeerError>,
-    ) -> Result<(PartitionId, u64), Trouble> {
+    ) -> Result<Placed, Trouble> {
         let answer = answer.map_err(Trouble::Refused)?;
-        let (place, versions) = placed(append, &answer).map_err(|error| Trouble::Other {
-            line: append.line(),
-            cause: format!("the server sent an unexpected reply to an append: {error}"),
-        })?;
+        let (partition, first_sequence, versions) =
+            placed(append, &answer).map_err(|error| Trouble::Other {
+                line: append.line(),
+                cause: format!("the server sent an unexpected reply to an append: {error}"),
+            })?;
+        let mut is_renumbered = false;
         for (line, version) in append.lines.iter().zip(versions) {
+            is_renumbered |=
+                line.position.is_some() && line.version.is_some_and(|it| it != version);
             if let Some(expected) = self.of(line)
                 && expected != version
             {
                 return Err(other_version(line, expected, version));
             }
         }
-        Ok(place)
+        Ok(Placed { partition, first_sequence, is_renumbered })
     }
 
-    /// The lines whose events are not stored yet. `stored` gives what is stored under the id of each.
-    pub(super) fn without_known(
+    /// Whether the event of `line` is stored. `stored` is the reply of `EGET` for its id, and `trouble` that of its append.
+    pub(super) fn presence(
         self,
-        append: &Append,
-        stored: &[Value],
-    ) -> Result<Vec<Line>, Trouble> {
-        let mut rest = Vec::new();
-        for (line, stored) in append.lines.iter().zip(stored) {
-            let Some(event) = TaggedEvent::read(stored).ok() else {
-                rest.push(line.clone());
-                continue;
-            };
-            if let Some(field) = difference(line, &event) {
-                let cause = format!(
+        (line, stored): (&Line, &Value),
+        trouble: &Trouble,
+        extents: &Extents,
+    ) -> Result<Presence, Trouble> {
+        let Ok(event) = TaggedEvent::read(stored) else {
+            let first_visible = extents.get(&stream_of(line)).map_or(0, |extent| extent.start);
+            let is_trimmed = self.of(line).unwrap_or(0) < first_visible
+                && (line.is_placeholder() || trouble.names_id_of(line));
+            return Ok(if is_trimmed { Presence::Trimmed } else { Presence::Missing });
+        };
+        if let Some(field) = difference(line, &event) {
+            let cause = match (line.kind, field) {
+                (Kind::Erased, "payload" | "metadata" | "set of tags") => format!(
+                    "the file marks the event as erased, but it is stored with its content; if it should be erased here too, \
+                     send EERASE {} PARTITION_KEY {}",
+                    event.event_id, event.partition_key
+                ),
+                _ => format!(
                     "an event with the same event_id but a different {field} is already stored"
-                );
-                return Err(Trouble::Other { line: line.number, cause });
-            }
-            if let Some(expected) = self.of(line)
-                && expected != event.stream_version
-            {
-                return Err(other_version(line, expected, event.stream_version));
-            }
+                ),
+            };
+            return Err(Trouble::Other { line: line.number, cause });
         }
-        Ok(rest)
+        match self.of(line) {
+            Some(expected) if expected != event.stream_version => {
+                Err(other_version(line, expected, event.stream_version))
+            }
+            _ => Ok(Presence::Visible),
+        }
     }
 
     /// What follows from a trouble, if everything before the append is stored.
@@ -169,18 +224,72 @@ impl Versions {
                 if append.lines.iter().any(|line| self.of(line).is_none()) {
                     return Verdict::AtOnce(Some(error));
                 }
-                let cause = format!(
-                    "{error}; if the file has only part of a stream, for example after a trim, or the stream already has \
-                     other events, use --renumber to append at the end of the stream"
-                );
-                Verdict::Misplaced { line, cause }
+                Verdict::Misplaced { line, cause: error.to_string() }
             }
-            PeerError::Refused { code: ErrorCode::Err, .. } if append.has_tags() => {
+            PeerError::Refused { code: ErrorCode::Err, .. } if append.needs_write() => {
                 let cause = format!("{error}; events with tags need a server that supports EWRITE");
+                Verdict::Never { line, cause }
+            }
+            PeerError::Refused { text, .. }
+                if text.starts_with("partition key must be the same") =>
+            {
+                let cause = format!(
+                    "{error}; streams with the same id and different keys must be in different partitions, so if the file \
+                     has both, import it into a database with another partition.count"
+                );
                 Verdict::Never { line, cause }
             }
             _ => Verdict::Never { line, cause: error.to_string() },
         }
+    }
+}
+
+/// The partition key and the id of the stream of `line`.
+pub(super) fn stream_of(line: &Line) -> (Uuid, StreamId) {
+    (line.partition_key, line.event.stream_id.clone())
+}
+
+/// The likely cause of a wrong expected version in `append`, and the remedy.
+pub(super) fn explain_misplaced(append: &Append, extents: &Extents) -> String {
+    let mut extents = extents.clone();
+    for line in &append.lines {
+        let Some((version, extent)) = line.version.zip(extents.get_mut(&stream_of(line))) else {
+            continue;
+        };
+        if version != extent.end {
+            return explain_version(line, version, extent);
+        }
+        extent.end += 1;
+    }
+    "if the file has only part of a stream, or the stream already has other events, use --renumber to append at the end of \
+     the stream"
+        .to_owned()
+}
+
+fn explain_version(line: &Line, version: u64, visible: &Range<u64>) -> String {
+    let (stream, next) = (line.event.stream_id.as_str(), visible.end);
+    if let Kind::Trimmed { before } = line.kind {
+        return format!(
+            "the file marks the first events of this stream as trimmed, but the database has visible events there; if they \
+             should be trimmed here too, send ETRIM '{stream}' BEFORE {} PARTITION_KEY {}",
+            before.min(next),
+            line.partition_key
+        );
+    }
+    if version < visible.start {
+        "this version is trimmed in the database, and no event has the line's id; to read an archive, import it into another \
+         database"
+            .to_owned()
+    } else if version < next {
+        "the stream already has other events; use --renumber to append at its end".to_owned()
+    } else if version == 1 && line.position.is_none() {
+        "the file's stream versions begin at 1, but SierraDB's begin at 0; subtract 1 from stream_version, or use --renumber"
+            .to_owned()
+    } else {
+        format!(
+            "version {next} of the stream does not come before this line. If it is further down, sort the file by version. If \
+             it is trimmed, use `dump --trimmed`. Otherwise, --renumber gives the events lower versions"
+        )
     }
 }
 
@@ -190,7 +299,7 @@ fn request(
     partition_key: Uuid,
     mut events: Vec<AppendEvent>,
 ) -> Option<AnyCommand> {
-    if append.has_tags() {
+    if append.needs_write() {
         let events = events.into_iter().zip(&append.lines);
         let events = events.map(|(event, line)| WriteEvent::new(event, line.tags.clone()));
         let key = Some(Key::Uuid(partition_key));
@@ -203,14 +312,15 @@ fn request(
     Some(Command::EAppend(EAppend { partition_key: Some(partition_key), event }).into())
 }
 
-fn placed(append: &Append, answer: &Value) -> Result<((PartitionId, u64), Vec<u64>), ReplyError> {
-    if append.lines.len() == 1 && !append.has_tags() {
+/// The partition, the first sequence and the versions in the reply to `append`.
+fn placed(append: &Append, answer: &Value) -> Result<(PartitionId, u64, Vec<u64>), ReplyError> {
+    if append.lines.len() == 1 && !append.needs_write() {
         let one = Appended::read(answer)?;
-        return Ok(((one.partition_id, one.partition_sequence), vec![one.stream_version]));
+        return Ok((one.partition_id, one.partition_sequence, vec![one.stream_version]));
     }
     let many = MultiAppended::read(answer)?;
     let versions = many.events.iter().map(|event| event.stream_version).collect();
-    Ok(((many.partition_id, many.last_partition_sequence), versions))
+    Ok((many.partition_id, many.first_partition_sequence, versions))
 }
 
 fn other_version(line: &Line, expected: u64, found: u64) -> Trouble {
@@ -255,6 +365,9 @@ mod tests {
             has_made_id: false,
             event: AppendEvent::new(stream, name),
             tags: Vec::new(),
+            kind: Kind::Event,
+            is_ordered: false,
+            position: None,
         };
         Append { lines: vec![line], bytes: 0 }
     }

@@ -13,7 +13,7 @@ use crate::wire::harness::{Client, TestServer, get, integer, items, text};
 use crate::wire::process::{Process, command};
 
 /// The binary as a client of that server.
-fn tool(server: &TestServer, dir: &Path, words: &[&str]) -> Command {
+pub(crate) fn tool(server: &TestServer, dir: &Path, words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_sierradb"));
     let address = server.addr().to_string();
     command.env_clear().current_dir(dir).args(words).args(["--server", &address]);
@@ -32,8 +32,15 @@ fn run(mut command: Command, input: &str) -> Output {
     output
 }
 
-/// Exit code and stderr of an import of stdin.
+/// Exit code and stderr of an import of stdin, without the warning that all events without ids get.
 pub(crate) fn import(server: &TestServer, input: &str, more: &[&str]) -> (i32, String) {
+    let (code, said) = try_import(server, input, more);
+    let lines = said.split_inclusive('\n');
+    (code, lines.filter(|line| !line.contains("gets a hash of its line as its id")).collect())
+}
+
+/// Exit code and stderr of an import of stdin.
+pub(crate) fn try_import(server: &TestServer, input: &str, more: &[&str]) -> (i32, String) {
     let words = [&["import", "-"], more].concat();
     ended(&run(tool(server, Path::new("/"), &words), input))
 }
@@ -45,10 +52,18 @@ fn ended(output: &Output) -> (i32, String) {
     (output.status.code().unwrap(), lines.collect())
 }
 
+/// The output of a dump that must succeed without a warning.
 pub(crate) fn dump(server: &TestServer, more: &[&str]) -> String {
+    let (code, dumped, said) = try_dump(server, more);
+    assert_eq!((code, said), (0, String::new()));
+    dumped
+}
+
+/// Exit code, stdout and stderr of a dump.
+pub(crate) fn try_dump(server: &TestServer, more: &[&str]) -> (i32, String, String) {
     let output = run(tool(server, Path::new("/"), &[&["dump"], more].concat()), "");
-    assert_eq!(ended(&output), (0, String::new()));
-    String::from_utf8(output.stdout).unwrap()
+    let (code, said) = ended(&output);
+    (code, String::from_utf8(output.stdout).unwrap(), said)
 }
 
 /// What a dump says, with the transactions named by their order: a new database gives them other ids.
@@ -386,12 +401,11 @@ fn a_dump_marks_erased_events_and_needs_new_versions_after_a_trim() {
     client.call("EERASE STREAM s");
     assert_eq!(import(&old, before.lines().next().unwrap(), &[]).0, 0);
     client.call("ETRIM s BEFORE 1");
-    let output = run(tool(&old, Path::new("/"), &["dump", "--stream", "s"]), "");
-    assert_eq!(
-        ended(&output),
-        (0, "trimmed events are not in the dump (1); import it with --renumber\n".to_owned())
+    let (code, dumped, said) = try_dump(&old, &["--stream", "s"]);
+    assert!(
+        code == 0 && said.contains("has trimmed events") && said.contains("--trimmed"),
+        "{said}"
     );
-    let dumped = String::from_utf8(output.stdout).unwrap();
     assert_eq!(history(&dumped)[0]["erased"], true);
 
     let (code, said) = import(&new, &dumped, &[]);

@@ -76,11 +76,16 @@ fn an_import_keeps_keys_of_the_other_rule_unless_it_is_told_to_convert_them() {
     assert_eq!(version(&kept, "new-{9}"), Value::Integer(0));
 
     let (converted, back) = (TestServer::with(BRACES), TestServer::start());
-    let stored = (0, "3 events are stored: 3 new, 0 already present\n".to_owned());
-    assert_eq!(import(&converted, &dumped, &["--rekey"]), stored);
+    let convert = |server: &TestServer, dumped: &str| {
+        let (code, said) = import(server, dumped, &["--rekey"]);
+        let expected =
+            "3 events are stored: 3 new, 0 already present\nwarning: positions have changed";
+        assert!(code == 0 && said.starts_with(expected) && said.lines().count() == 2, "{said}");
+    };
+    convert(&converted, &dumped);
     assert_eq!(version(&converted, "order-{7}"), Value::Integer(1));
     assert_eq!(version(&converted, "order-{8}"), Value::Null, "a chosen key stays");
-    assert_eq!(import(&back, &dump(&converted, &[]), &["--rekey"]), stored);
+    convert(&back, &dump(&converted, &[]));
     assert_eq!(history(&dump(&back, &[])), history(&dumped));
 }
 

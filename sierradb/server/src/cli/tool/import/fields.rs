@@ -6,8 +6,10 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use crate::cli::tool::import::foreign;
+
 /// What `dump` and the messages of channels write, and nothing else.
-const NAMES: [&str; 17] = [
+const NAMES: [&str; 19] = [
     "event_id",
     "partition_key",
     "partition_id",
@@ -25,19 +27,8 @@ const NAMES: [&str; 17] = [
     "erased",
     "subscription_id",
     "cursor",
-];
-
-/// What others call them.
-const OTHER_NAMES: [(&str, &[&str]); 9] = [
-    ("payload", &["data", "body", "value", "content", "eventdata"]),
-    ("event_name", &["type", "eventtype", "name", "event", "kind"]),
-    ("stream_id", &["stream", "streamname", "aggregate", "aggregateid", "entityid", "subject"]),
-    ("event_id", &["id", "uuid", "messageid"]),
-    ("timestamp", &["time", "ts", "date", "created", "createdat", "occurredat", "recordedat"]),
-    ("stream_version", &["version", "revision", "eventnumber", "streamrevision", "number"]),
-    ("metadata", &["meta", "headers", "context"]),
-    ("partition_key", &["key", "partition"]),
-    ("tags", &["tag", "labels"]),
+    "ordered",
+    "trimmed_before",
 ];
 
 /// The fields of one object. Those that are null are absent.
@@ -47,6 +38,11 @@ impl<'a> Fields<'a> {
     /// The value, as its JSON stands in the text.
     pub(super) fn get(&self, name: &str) -> Option<&'a str> {
         self.0.iter().find(|(it, _)| *it == name).map(|(_, value)| value.get())
+    }
+
+    /// The names of the fields.
+    pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.0.iter().map(|(name, _)| *name)
     }
 }
 
@@ -97,35 +93,23 @@ impl Visitor<'_> for NameVisitor {
     }
 
     fn visit_str<E: Error>(self, name: &str) -> Result<Name, E> {
-        if let Some(known) = NAMES.iter().find(|known| **known == name) {
-            return Ok(Name(known));
-        }
-        let letters = letters(name);
-        let found = NAMES.iter().find(|known| letters == self::letters(known));
-        found.map(|known| Name(known)).ok_or_else(|| E::custom(unknown(name, &letters)))
+        // An unknown field is not ignored, because its name may be a misspelling of one that matters.
+        known(name).map(Name).ok_or_else(|| E::custom(foreign::unknown_field(name)))
     }
 }
 
-fn letters(name: &str) -> String {
-    let letters = name.chars().filter(|it| it.is_alphanumeric());
-    letters.flat_map(char::to_lowercase).collect()
+/// The field that has this name in any spelling.
+pub(super) fn known(name: &str) -> Option<&'static str> {
+    NAMES.into_iter().find(|known| *known == name).or_else(|| {
+        let letters = letters(name);
+        NAMES.into_iter().find(|known| letters == self::letters(known))
+    })
 }
 
-/// Nothing is left out in silence: the name may be a misspelling of one that matters.
-fn unknown(name: &str, letters: &str) -> String {
-    let meant = OTHER_NAMES.iter().find(|(_, others)| others.contains(&letters));
-    let nearest = || {
-        let distances = NAMES
-            .iter()
-            .map(|known| (strsim::damerau_levenshtein(&self::letters(known), letters), *known));
-        distances.min().filter(|(distance, known)| distance * 3 <= known.len())
-    };
-    let meant = meant.map(|(known, _)| *known).or_else(|| nearest().map(|(_, known)| known));
-    let hint = match meant {
-        Some(known) => format!("did you mean {known}?"),
-        None => "application data goes into payload or metadata".to_owned(),
-    };
-    format!("unknown field '{name}': {hint}")
+/// The letters and digits of a name, in lower case.
+pub(super) fn letters(name: &str) -> String {
+    let letters = name.chars().filter(|it| it.is_alphanumeric());
+    letters.flat_map(char::to_lowercase).collect()
 }
 
 #[cfg(test)]
@@ -161,13 +145,5 @@ mod tests {
         assert!(
             names(r#"{"payload":1,"Payload":2}"#).unwrap_err().contains("duplicate field payload")
         );
-    }
-
-    #[test]
-    fn every_other_name_leads_to_a_field() {
-        for (known, others) in OTHER_NAMES {
-            assert!(NAMES.contains(&known));
-            assert!(others.iter().all(|other| letters(other) == *other), "{others:?}");
-        }
     }
 }

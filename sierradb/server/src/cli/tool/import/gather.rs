@@ -5,13 +5,33 @@ use tokio::sync::mpsc::Sender;
 use uuid::Uuid;
 
 use crate::cli::tool::import::keys::Keys;
-use crate::cli::tool::import::line::{Line, Place};
+use crate::cli::tool::import::line::{Kind, Line, Place};
 use crate::cli::tool::import::source::Source;
 use crate::cli::tool::import::unpack::Unpack;
 use crate::cli::tool::import::values::{Fault, Found, Values};
+use crate::cli::tool::import::warnings::Warnings;
+use crate::cli::tool::verdict::Versions;
 use crate::limits::{
     IMPORT_BATCH_APPENDS, IMPORT_BATCH_BYTES, IMPORT_MAX_BYTES, IMPORT_TRANSACTION_EVENTS,
 };
+
+/// The most placeholders in one transaction.
+const PLACEHOLDERS_PER_APPEND: usize = 1_000;
+
+/// The options of an event. `EAPPEND` and `EMAPPEND` refuse some stream ids and event names that look like one.
+const OPTION_WORDS: [&str; 6] =
+    ["EVENT_ID", "PARTITION_KEY", "EXPECTED_VERSION", "TIMESTAMP", "PAYLOAD", "METADATA"];
+
+/// How lines become appends.
+#[derive(Debug)]
+pub(super) struct Rules {
+    /// Stands for the source in the ids of events that have none.
+    pub(super) name: Option<Vec<u8>>,
+    pub(super) keys: Keys,
+    pub(super) versions: Versions,
+    /// The size that a transaction of placeholders may have.
+    pub(super) placeholder_bytes: usize,
+}
 
 /// Why a file cannot be read on.
 #[derive(Debug, thiserror::Error)]
@@ -42,22 +62,22 @@ pub(in crate::cli::tool) struct Batch {
     pub(in crate::cli::tool) is_last: bool,
     /// An event in it has no id of its own.
     pub(in crate::cli::tool) has_made_ids: bool,
-    /// The warning about the first line of the file whose key follows from the other key rule.
-    pub(in crate::cli::tool) warning: Option<String>,
+    /// The notices of erasures that were left out.
+    pub(in crate::cli::tool) notices: u64,
+    /// To be printed before it is stored.
+    pub(in crate::cli::tool) warnings: Vec<String>,
     bytes: usize,
 }
 
 /// Sends all that the source has, then the error that ended it early, if there was one. It ends when nobody listens.
-pub(in crate::cli::tool) async fn gather(
+pub(super) async fn gather(
     mut source: Source,
-    name: Option<String>,
-    keys: Keys,
+    rules: Rules,
     sender: Sender<Result<Batch, InputError>>,
 ) {
     let mut gatherer = Gatherer {
-        name: name.map(String::into_bytes),
-        keys,
-        has_warned: false,
+        warnings: Warnings::new(rules.versions),
+        rules,
         last_key: Uuid::nil(),
         open: None,
         batch: Batch::default(),
@@ -76,10 +96,8 @@ pub(in crate::cli::tool) async fn gather(
 }
 
 struct Gatherer {
-    /// Stands for the source in the ids of events that have none.
-    name: Option<Vec<u8>>,
-    keys: Keys,
-    has_warned: bool,
+    rules: Rules,
+    warnings: Warnings,
     /// The partition key of the previous line, before any conversion.
     last_key: Uuid,
     /// A transaction that may go on.
@@ -100,9 +118,16 @@ impl Gatherer {
             unpacked.map_err(|cause| InputError::File { file: file.clone(), cause })?;
             self.batch.position = source.position;
             while let Some(found) = values.next(is_end).map_err(fault)? {
-                let line = found.line;
-                self.add(&found).map_err(|cause| fault(Fault { line, cause }))?;
-                if self.batch.is_full() && !self.send().await {
+                let invalid = |cause| fault(Fault { line: found.line, cause });
+                let Some(line) = self.parse(&found).map_err(invalid)? else { continue };
+                let is_heard = match line.kind {
+                    Kind::Trimmed { before } => self.add_placeholders(&line, before).await,
+                    Kind::Event | Kind::Erased => {
+                        self.add(line).map_err(invalid)?;
+                        self.send_if_full().await
+                    }
+                };
+                if !is_heard {
                     return Ok(());
                 }
             }
@@ -126,12 +151,48 @@ impl Gatherer {
         self.sender.send(Ok(batch)).await.is_ok()
     }
 
-    fn add(&mut self, found: &Found) -> Result<(), String> {
+    /// False if nobody listens.
+    async fn send_if_full(&mut self) -> bool {
+        !self.batch.is_full() || self.send().await
+    }
+
+    /// `None` for the notice of an erasure. The server writes its own when the import erases the events.
+    fn parse(&mut self, found: &Found) -> Result<Option<Line>, String> {
         let Found { line, nth, text } = found;
+        let Rules { name, keys, .. } = &mut self.rules;
         // Files that begin with another event are other files, wherever they lie and whatever they are called.
-        let source = self.name.get_or_insert_with(|| text.to_vec());
-        let mut line = Line::parse(text, Place { source, line: *line, nth: *nth }, &self.keys)?;
+        let source = name.get_or_insert_with(|| text.to_vec());
+        let mut line = Line::parse(text, Place { source, line: *line, nth: *nth }, keys)?;
+        if line.is_in_notice_stream() {
+            if line.has_notice_name() || line.is_placeholder() {
+                self.batch.notices += u64::from(line.has_notice_name());
+                return Ok(None);
+            }
+            // A client has written to this stream, and the notices before its event are gone.
+            line.version = None;
+        }
         self.choose_key(&mut line)?;
+        self.warnings.check(&line, text, &self.rules.keys, &mut self.batch.warnings);
+        Ok(Some(line))
+    }
+
+    /// Adds the placeholders for the versions below `before`. False if nobody listens.
+    async fn add_placeholders(&mut self, line: &Line, before: u64) -> bool {
+        self.close();
+        let size_bytes = line.size_bytes();
+        let count = (self.rules.placeholder_bytes / size_bytes).clamp(1, PLACEHOLDERS_PER_APPEND);
+        for first in (0..before).step_by(count) {
+            let lines = (first..before).take(count).map(|it| line.placeholder(it)).collect();
+            self.open = Some(Append::of(lines));
+            self.close();
+            if !self.send_if_full().await {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn add(&mut self, line: Line) -> Result<(), String> {
         let bytes = line.size_bytes();
         self.batch.has_made_ids |= line.has_made_id;
         match &mut self.open {
@@ -157,12 +218,12 @@ impl Gatherer {
         Ok(())
     }
 
-    /// Converts the key of `line` or warns about it. A conversion must not split a transaction.
+    /// Converts the key of `line`. A conversion must not split a transaction.
     fn choose_key(&mut self, line: &mut Line) -> Result<(), String> {
         let stream = &line.event.stream_id;
         let had_same_key = self.last_key == line.partition_key;
         self.last_key = line.partition_key;
-        line.partition_key = self.keys.converted(stream, line.partition_key)?;
+        line.partition_key = self.rules.keys.converted(stream, line.partition_key)?;
         if let Some(last) = self.open.as_ref().and_then(|append| append.lines.last())
             && had_same_key
             && last.transaction_id == line.transaction_id
@@ -172,12 +233,6 @@ impl Gatherer {
                 "streams {} and {stream} are in one transaction, but --rekey would give them different partition keys",
                 last.event.stream_id
             ));
-        }
-        if !self.has_warned
-            && let Some(warning) = self.keys.warning(stream, line.partition_key)
-        {
-            self.has_warned = true;
-            self.batch.warning = Some(format!("warning: line {}: {warning}", line.number));
         }
         Ok(())
     }
@@ -191,6 +246,11 @@ impl Gatherer {
 }
 
 impl Append {
+    /// The append of these lines.
+    pub(in crate::cli::tool) fn of(lines: Vec<Line>) -> Self {
+        Self { bytes: lines.iter().map(Line::size_bytes).sum(), lines }
+    }
+
     /// The line with which it begins.
     pub(in crate::cli::tool) fn line(&self) -> u64 {
         self.lines.first().map_or(0, |line| line.number)
@@ -202,9 +262,25 @@ impl Append {
         Some(PartitionId::of_key(first.partition_key, partition_count))
     }
 
-    /// Whether one of its events has tags. Only `EWRITE` can store those.
-    pub(in crate::cli::tool) fn has_tags(&self) -> bool {
-        self.lines.iter().any(|line| !line.tags.is_empty())
+    /// Whether only `EWRITE` can store it: an event has tags, or a name that other commands take for an option.
+    pub(in crate::cli::tool) fn needs_write(&self) -> bool {
+        self.lines.iter().any(|Line { event, tags, .. }| {
+            let is_option = |word: &&str| {
+                event.event_name.as_str() == *word
+                    || self.lines.len() > 1 && event.stream_id.as_str().eq_ignore_ascii_case(word)
+            };
+            !tags.is_empty() || OPTION_WORDS.iter().any(is_option)
+        })
+    }
+
+    /// Whether it must follow the previous append in ordered reads.
+    pub(in crate::cli::tool) fn is_ordered(&self) -> bool {
+        self.lines.first().is_some_and(|line| line.is_ordered)
+    }
+
+    /// Whether it consists of placeholders for trimmed events.
+    pub(in crate::cli::tool) fn has_placeholders(&self) -> bool {
+        self.lines.first().is_some_and(Line::is_placeholder)
     }
 
     fn takes(&self, line: &Line) -> bool {

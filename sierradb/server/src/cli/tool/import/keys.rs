@@ -1,9 +1,12 @@
 //! Chooses the partition key of each imported event, according to the server's key rule.
 
-use sierradb_protocol::{Command, KeyRule, StreamId, Value};
+use sierradb_protocol::{KeyRule, StreamId};
 use uuid::Uuid;
 
-use crate::cli::tool::peer::{Peer, PeerError};
+use crate::cli::tool::server_info::ServerInfo;
+
+/// How the stream ids of the Python backend begin, before the application's name and `}:`.
+const PYTHON_STREAMS: [&str; 4] = ["events:{", "snapshots:{", "tracking:{", "dcb:{"];
 
 /// How an import chooses partition keys.
 #[derive(Debug, Clone)]
@@ -15,15 +18,9 @@ pub(in crate::cli::tool) struct Keys {
 }
 
 impl Keys {
-    /// Asks the server for its rule. A user who may not run `INFO` can still import events whose keys do not depend on it.
-    pub(super) async fn ask(peer: &mut Peer, converts: bool) -> Result<Self, PeerError> {
-        let rule = match peer.ask(&Command::Info(vec!["server".into()])).await {
-            Ok(Value::Bulk(info)) => rule_in(&String::from_utf8_lossy(&info)),
-            Ok(_) => Err("the server sent an unexpected reply to INFO".to_owned()),
-            Err(error @ PeerError::Refused { .. }) => Err(error.to_string()),
-            Err(error) => return Err(error),
-        };
-        Ok(Self { rule, converts })
+    /// A user who may not run `INFO` can still import events whose keys do not depend on the server's rule.
+    pub(super) fn new(server: &ServerInfo, converts: bool) -> Self {
+        Self { rule: server.field("key_rule").and_then(rule_named), converts }
     }
 
     /// The key that the server gives `stream` by default.
@@ -48,10 +45,20 @@ impl Keys {
     pub(super) fn warning(&self, stream: &StreamId, key: Uuid) -> Option<String> {
         let own = *self.rule.as_ref().ok()?;
         let other = rule_of(stream, key).filter(|rule| *rule != own)?;
+        // A dump does not show whether a key was a default or the choice of an application. `KEY 7` for `order-{7}` is a
+        // common choice, and an application that makes it would not find converted streams.
+        let remedy = match other {
+            KeyRule::Braces => {
+                "If your applications name these keys, nothing needs to change. Otherwise, import into a database with \
+                 partition.key_rule = \"braces\""
+            }
+            _ => {
+                "If your applications do not name these keys, import into an empty database with --rekey"
+            }
+        };
         Some(format!(
             "the partition key of stream {stream} follows from the key rule '{}', but the server uses '{}'. Such streams keep \
-             their keys, so commands find them only with PARTITION_KEY. To convert the keys, import into an empty database \
-             with --rekey",
+             their keys, so commands find them only with PARTITION_KEY. {remedy}",
             other.name(),
             own.name(),
         ))
@@ -59,8 +66,7 @@ impl Keys {
 }
 
 /// Older servers do not report a rule, and use the whole name.
-fn rule_in(info: &str) -> Result<KeyRule, String> {
-    let name = info.lines().find_map(|line| line.strip_prefix("key_rule:"));
+fn rule_named(name: Option<&str>) -> Result<KeyRule, String> {
     name.map_or(Ok(KeyRule::WholeName), |name| {
         KeyRule::named(name).ok_or_else(|| format!("this version does not support '{name}'"))
     })
@@ -70,10 +76,18 @@ fn depends_on_rule(stream: &StreamId) -> bool {
     KeyRule::Braces.text(stream.as_bytes()) != stream.as_bytes()
 }
 
-/// The rule that gives `stream` this key, if exactly one does.
+/// The rule that gives `stream` this key, if exactly one does and the key is not known to be an application's choice.
 fn rule_of(stream: &StreamId, key: Uuid) -> Option<KeyRule> {
     let mut rules = [KeyRule::WholeName, KeyRule::Braces].into_iter();
-    depends_on_rule(stream).then(|| rules.find(|rule| rule.key_of(stream.as_bytes()) == key))?
+    let rule = depends_on_rule(stream)
+        .then(|| rules.find(|rule| rule.key_of(stream.as_bytes()) == key))??;
+    (rule != KeyRule::Braces || !is_of_python_backend(stream)).then_some(rule)
+}
+
+/// The backend names its key in every request, under both rules.
+fn is_of_python_backend(stream: &StreamId) -> bool {
+    let rest = PYTHON_STREAMS.iter().find_map(|start| stream.as_str().strip_prefix(start));
+    rest.and_then(|rest| rest.split_once('}')).is_some_and(|(_, after)| after.starts_with(':'))
 }
 
 #[cfg(test)]
@@ -82,9 +96,9 @@ mod tests {
 
     #[test]
     fn a_server_that_reports_no_rule_uses_the_whole_name() {
-        assert_eq!(rule_in("# Server\r\nfeatures:\r\n"), Ok(KeyRule::WholeName));
-        assert_eq!(rule_in("# Server\r\nkey_rule:braces\r\n"), Ok(KeyRule::Braces));
-        assert!(rule_in("key_rule:other\r\n").unwrap_err().contains("'other'"));
+        assert_eq!(rule_named(None), Ok(KeyRule::WholeName));
+        assert_eq!(rule_named(Some("braces")), Ok(KeyRule::Braces));
+        assert!(rule_named(Some("other")).unwrap_err().contains("'other'"));
     }
 
     #[test]

@@ -6,14 +6,35 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use sierradb_protocol::command::AppendEvent;
-use sierradb_protocol::id::parse_uuid;
+use sierradb_protocol::id::{event_id_of_write, parse_uuid};
 use sierradb_protocol::{EventName, StreamId, check_tags};
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::cli::tool::import::fields::Fields;
+use crate::cli::tool::import::foreign;
 use crate::cli::tool::import::keys::Keys;
 use crate::cli::tool::time::{not_seconds, parse_time};
+
+/// The name of the events that stand in for trimmed ones.
+const PLACEHOLDER_NAME: &str = "sierradb.trimmed";
+
+/// The name of the events with which a server announces erasures, and the start of their stream ids.
+const NOTICE_NAME: &str = "sierradb.erased";
+
+/// The fields of a line that describes a trim.
+const TRIM_FIELDS: [&str; 4] = ["stream_id", "partition_key", "timestamp", "trimmed_before"];
+
+/// What happens to an event after it is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::cli::tool) enum Kind {
+    /// It stays as it is.
+    Event,
+    /// It has no content, and is erased.
+    Erased,
+    /// It is trimmed. One such line of the file becomes a [placeholder](Line::placeholder) for each version below `before`.
+    Trimmed { before: u64 },
+}
 
 /// One event to be appended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +51,11 @@ pub(in crate::cli::tool) struct Line {
     pub(in crate::cli::tool) event: AppendEvent,
     /// Sorted and without duplicates, as the server returns them.
     pub(in crate::cli::tool) tags: Vec<Bytes>,
+    pub(in crate::cli::tool) kind: Kind,
+    /// It must follow the previous line in ordered reads, also if that has another partition.
+    pub(in crate::cli::tool) is_ordered: bool,
+    /// Its partition and sequence in the database that was dumped.
+    pub(in crate::cli::tool) position: Option<(u16, u64)>,
 }
 
 /// Where an object stands, for the id of an event that has none.
@@ -57,15 +83,18 @@ impl Line {
             let column = error.valid_up_to() + 1;
             format!("invalid UTF-8 at byte {column} of the object: save the file as UTF-8")
         })?;
-        let fields: Fields<'_> = serde_json::from_str(text).map_err(|error| explain(&error))?;
+        let fields: Fields<'_> = serde_json::from_str(text)
+            .map_err(|error| foreign::invalid_object(text).unwrap_or_else(|| explain(&error)))?;
         let needed =
             |name: &str| text_of(&fields, name)?.ok_or_else(|| format!("{name} is missing"));
-        let id = |name: &str| {
-            let found = text_of(&fields, name)?.map(|text| parse_uuid(text.as_bytes()).ok_or(text));
-            found.transpose().map_err(|text| format!("{name} must be a UUID, not '{text}'"))
-        };
+        let id = |name: &str| fields.get(name).map(|json| uuid(name, json)).transpose();
+        let kind = kind(&fields)?;
         let stream_id = StreamId::new(needed("stream_id")?).map_err(|error| error.to_string())?;
-        let name = EventName::new(needed("event_name")?).map_err(|error| error.to_string())?;
+        let name = match kind {
+            Kind::Event | Kind::Erased => needed("event_name")?,
+            Kind::Trimmed { .. } => PLACEHOLDER_NAME.into(),
+        };
+        let name = EventName::new(name).map_err(|error| error.to_string())?;
         let key = id("partition_key")?;
         let event_id = id("event_id")?;
         let line = Self {
@@ -85,16 +114,44 @@ impl Line {
                 ..AppendEvent::new(stream_id, name)
             },
             tags: tags(&fields)?,
+            kind,
+            is_ordered: switch(&fields, "ordered")?,
+            position: position(&fields),
         };
-        let is_empty =
-            line.event.payload.is_empty() && line.event.metadata.is_empty() && line.tags.is_empty();
-        match fields.get("erased") {
-            Some("true") if !is_empty => {
-                Err("an erased event cannot have a payload, metadata or tags".to_owned())
-            }
-            None | Some("true" | "false") => Ok(line),
-            Some(json) => Err(format!("erased must be true or false, not {json}")),
+        if kind == Kind::Erased && line.has_content() {
+            return Err("an erased event cannot have a payload, metadata or tags".to_owned());
         }
+        Ok(line)
+    }
+
+    /// The empty event that occupies `version` of this line's stream until it is trimmed. Its id is the same in every import.
+    pub(super) fn placeholder(&self, version: u64) -> Self {
+        let name = format!("{PLACEHOLDER_NAME}\0{}\0{version}", self.event.stream_id.as_str());
+        let event_id = Some(event_id_of_write(self.partition_key, name.as_bytes(), 0));
+        let event = AppendEvent { event_id, ..self.event.clone() };
+        Self { version: Some(version), event, ..self.clone() }
+    }
+
+    /// Whether it stands for a trimmed event.
+    pub(in crate::cli::tool) fn is_placeholder(&self) -> bool {
+        matches!(self.kind, Kind::Trimmed { .. })
+    }
+
+    /// Whether it has anything that an erasure would remove.
+    pub(super) fn has_content(&self) -> bool {
+        !(self.event.payload.is_empty() && self.event.metadata.is_empty() && self.tags.is_empty())
+    }
+
+    /// Whether it belongs to a stream in which the server announces the erasures of its key.
+    pub(super) fn is_in_notice_stream(&self) -> bool {
+        let rest = self.event.stream_id.as_str().strip_prefix(NOTICE_NAME);
+        let key = rest.and_then(|rest| rest.strip_prefix('.')?.split('.').next());
+        key.is_some_and(|key| parse_uuid(key.as_bytes()) == Some(self.partition_key))
+    }
+
+    /// Whether it has the name of a notice of an erasure.
+    pub(super) fn has_notice_name(&self) -> bool {
+        self.event.event_name.as_str() == NOTICE_NAME
     }
 
     /// The size of the event with its tags.
@@ -130,6 +187,39 @@ fn explain(error: &serde_json::Error) -> String {
     }
 }
 
+fn kind(fields: &Fields<'_>) -> Result<Kind, String> {
+    let Some(json) = fields.get("trimmed_before") else {
+        return Ok(if switch(fields, "erased")? { Kind::Erased } else { Kind::Event });
+    };
+    match fields.names().find(|name| !TRIM_FIELDS.contains(name)) {
+        Some(name) => {
+            Err(format!("a line with trimmed_before is no event, so it cannot have {name}"))
+        }
+        None => Ok(Kind::Trimmed { before: number("trimmed_before", json)? }),
+    }
+}
+
+fn switch(fields: &Fields<'_>, name: &str) -> Result<bool, String> {
+    match fields.get(name) {
+        Some("true") => Ok(true),
+        None | Some("false") => Ok(false),
+        Some(json) => Err(format!("{name} must be true or false, not {json}")),
+    }
+}
+
+/// The server assigns new positions, so invalid ones are no error.
+fn position(fields: &Fields<'_>) -> Option<(u16, u64)> {
+    let partition = fields.get("partition_id")?.parse().ok()?;
+    Some((partition, fields.get("partition_sequence")?.parse().ok()?))
+}
+
+fn uuid(name: &str, json: &str) -> Result<Uuid, String> {
+    let found = text(name, json).unwrap_or(Cow::Borrowed(json));
+    parse_uuid(found.as_bytes()).filter(|_| json.starts_with('"')).ok_or_else(|| {
+        format!("{name} must be a UUID, not '{found}'; leave it out, or move it into metadata")
+    })
+}
+
 fn text_of<'a>(fields: &Fields<'a>, name: &str) -> Result<Option<Cow<'a, str>>, String> {
     fields.get(name).map(|json| text(name, json)).transpose()
 }
@@ -155,7 +245,10 @@ fn timestamp(fields: &Fields<'_>) -> Result<Option<u64>, String> {
     let Some(json) = fields.get("timestamp") else { return Ok(None) };
     let time = if json.bytes().all(|byte| byte.is_ascii_digit()) {
         let time = number("timestamp", json)?;
-        if fields.get("partition_sequence").is_some() { Ok(time) } else { not_seconds(time) }
+        let is_dumped = fields.get("partition_sequence").or(fields.get("trimmed_before")).is_some();
+        if is_dumped { Ok(time) } else { not_seconds(time) }
+    } else if !json.starts_with('"') {
+        Err(format!("expected whole milliseconds since 1970 or an ISO 8601 string, not {json}"))
     } else {
         text("timestamp", json).and_then(|text| parse_time(&text))
     };
@@ -305,7 +398,10 @@ mod tests {
         let with = |rest: &str| parse(&format!(r#"{{"stream_id":"s","event_name":"E",{rest}}}"#));
         assert_eq!(refused(r#"{"stream_id":"s"}"#), "event_name is missing");
         assert_eq!(refused(r#"{"stream_id":7}"#), "stream_id must be a JSON string, not 7");
-        assert_eq!(with(r#""event_id":"x""#).unwrap_err(), "event_id must be a UUID, not 'x'");
+        assert_eq!(
+            with(r#""event_id":"x""#).unwrap_err(),
+            "event_id must be a UUID, not 'x'; leave it out, or move it into metadata"
+        );
         assert!(with(r#""data":{"n":1}"#).unwrap_err().ends_with("did you mean payload?"));
         assert!(refused("{").contains("is not closed"), "{}", refused("{"));
         assert_eq!(

@@ -4,6 +4,7 @@
 use bytes::BytesMut;
 use serde::de::IgnoredAny;
 
+use crate::cli::tool::import::foreign;
 use crate::limits::IMPORT_MAX_BYTES;
 
 /// How much of what is no object an error repeats.
@@ -121,7 +122,8 @@ impl Values {
         let rest = String::from_utf8_lossy(rest);
         let quoted: String =
             rest.chars().take_while(|it| !it.is_control()).take(QUOTED_CHARACTERS).collect();
-        let cause = format!("expected a JSON object, got {quoted}");
+        let cause =
+            format!("expected a JSON object, got {quoted}; {}", foreign::no_object(&quoted));
         Some(Fault { line: self.line, cause })
     }
 }
@@ -228,7 +230,9 @@ mod tests {
     fn what_is_no_object_is_told_with_its_line() {
         let fault = |line, cause: &str| Err(Fault { line, cause: cause.to_owned() });
         let text = "{}\nstream_id,event_name\n";
-        let expected: Result<(), _> = fault(2, "expected a JSON object, got stream_id,event_name");
+        let hint = foreign::no_object("stream_id,event_name");
+        let cause = format!("expected a JSON object, got stream_id,event_name; {hint}");
+        let expected: Result<(), _> = fault(2, &cause);
         let mut values = Values::new();
         values.text.extend_from_slice(text.as_bytes());
         assert!(values.next(false).unwrap().is_some());

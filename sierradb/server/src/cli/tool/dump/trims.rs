@@ -1,0 +1,101 @@
+//! Finds the streams whose first events are trimmed, and describes each in one line for `import`.
+
+use bytes::Bytes;
+use sierradb::Feature;
+use sierradb_protocol::command::{ESInfo, EStreams};
+use sierradb_protocol::reply::{StreamInfo, StreamPage, read_first_version};
+use sierradb_protocol::{Command, Cursor, PartitionId, PartitionSelector, StreamId, Value};
+use uuid::Uuid;
+
+use super::{DumpError, Source};
+use crate::cli::tool::peer::Peer;
+use crate::cli::tool::server_info::ServerInfo;
+use crate::debug::line::Line;
+
+/// Streams asked for at a time.
+const PAGE_STREAMS: u64 = 1_000;
+
+/// Passes the line of each trimmed stream to `emit`, and returns a checksum of all lines.
+///
+/// `only` is the stream or partition that the dump is limited to. Unless `prefixes` is empty, a stream must have one of them.
+pub(super) async fn list(
+    peer: &mut Peer,
+    only: Option<&Source>,
+    prefixes: &[Bytes],
+    mut emit: impl FnMut(&str) -> std::io::Result<()>,
+) -> Result<u64, DumpError> {
+    // A list of streams scans the whole log.
+    if ServerInfo::ask(peer).await?.has(Feature::Trim) == Some(false) {
+        return Ok(0);
+    }
+    let mut checksum = 0_u64;
+    let mut describe = |reply: &Value| -> Result<(), DumpError> {
+        if let Some(line) = line_of(reply)? {
+            checksum = checksum.wrapping_add(xxhash_rust::xxh3::xxh3_64(line.as_bytes()));
+            emit(&line)?;
+        }
+        Ok(())
+    };
+    let prefixes = disjoint(prefixes);
+    let count = peer.partitions;
+    let partition = match only {
+        Some(Source::Stream(id, key)) => {
+            if prefixes.iter().any(|prefix| id.as_bytes().starts_with(prefix)) {
+                describe(&peer.ask(&question(id.clone(), *key)).await?)?;
+            }
+            return Ok(checksum);
+        }
+        Some(Source::Partition(PartitionSelector::Id(id))) => Some(*id),
+        Some(Source::Partition(PartitionSelector::Key(key))) => {
+            Some(PartitionId::of_key(*key, count))
+        }
+        None => None,
+    };
+    for prefix in prefixes {
+        let prefix = (!prefix.is_empty()).then_some(prefix);
+        let mut page =
+            StreamPage { cursor: Cursor::default(), has_more: true, streams: Vec::new() };
+        while page.has_more {
+            let (cursor, prefix) = (page.cursor, prefix.clone());
+            let next = Command::EStreams(EStreams { cursor, prefix, count: Some(PAGE_STREAMS) });
+            page = StreamPage::read(&peer.ask(&next).await?)?;
+            let mut questions = Vec::new();
+            for stream in &page.streams {
+                if partition.is_none_or(|it| it == PartitionId::of_key(stream.partition_key, count))
+                {
+                    let id = StreamId::from_bytes(stream.stream_id.clone());
+                    let id = id.map_err(|error| DumpError::Argument(error.to_string()))?;
+                    questions.push(question(id, Some(stream.partition_key)));
+                }
+            }
+            peer.ask_all(&questions).await?.iter().try_for_each(&mut describe)?;
+        }
+    }
+    Ok(checksum)
+}
+
+/// Prefixes that cover the same streams, each stream once. The empty prefix covers all.
+fn disjoint(prefixes: &[Bytes]) -> Vec<Bytes> {
+    let mut sorted = if prefixes.is_empty() { vec![Bytes::new()] } else { prefixes.to_vec() };
+    sorted.sort_unstable();
+    sorted.dedup_by(|longer, shorter| longer.starts_with(shorter));
+    sorted
+}
+
+fn question(stream_id: StreamId, partition_key: Option<Uuid>) -> Command {
+    Command::ESInfo(ESInfo { stream_id, partition_key })
+}
+
+/// The line for a reply of `ESINFO`, if the stream has trimmed events.
+fn line_of(reply: &Value) -> Result<Option<String>, DumpError> {
+    let first_version = read_first_version(reply)?;
+    let Some(stream) = StreamInfo::read(reply)?.filter(|_| first_version > 0) else {
+        return Ok(None);
+    };
+    let mut line = Line::new();
+    line.id("partition_key", Some(stream.partition_key));
+    line.number("timestamp", stream.first_timestamp_ms);
+    line.text("stream_id", &String::from_utf8_lossy(&stream.stream_id));
+    line.number("trimmed_before", first_version);
+    Ok(Some(line.finish()))
+}

@@ -1,0 +1,219 @@
+//! Recognizes the exports of other programs, so that an error names the cause and the way to convert the file.
+
+use std::collections::BTreeMap;
+
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
+use sierradb_protocol::id::parse_uuid;
+
+use crate::cli::tool::import::fields::{known, letters};
+
+/// The fields that a file may have misspelled, and what other programs call them.
+const OTHER_NAMES: [(&str, &[&str]); 13] = [
+    ("payload", &["data", "body", "value", "content", "eventdata", "state"]),
+    ("payload_base64", &["database64"]),
+    ("event_name", &["type", "eventtype", "name", "event", "kind", "topic"]),
+    (
+        "stream_id",
+        &[
+            "stream",
+            "streamname",
+            "streamuuid",
+            "aggregate",
+            "aggregateid",
+            "aggregateidentifier",
+            "entityid",
+            "originatorid",
+            "subject",
+        ],
+    ),
+    ("event_id", &["id", "uuid", "messageid", "eventidentifier"]),
+    ("timestamp", &["time", "ts", "date", "created", "createdat", "occurredat", "recordedat"]),
+    (
+        "stream_version",
+        &["version", "revision", "eventnumber", "streamrevision", "number", "originatorversion"],
+    ),
+    ("metadata", &["meta", "headers", "context"]),
+    ("metadata_base64", &[]),
+    ("partition_key", &["key", "partition"]),
+    ("transaction_id", &[]),
+    ("tags", &["tag", "labels"]),
+    ("erased", &[]),
+];
+
+/// Names of counters, which count either the events of a stream or all events.
+const COUNTERS: [&str; 9] = [
+    "seq",
+    "seqid",
+    "sequence",
+    "sequencenumber",
+    "position",
+    "globalposition",
+    "globalindex",
+    "notificationid",
+    "offset",
+];
+
+const EXPORT: &str = "psql -At -c 'SELECT row_to_json(e) FROM events e ORDER BY ...'";
+
+const ABOUT_CLOUD_EVENTS: &str = "\
+this is a CloudEvent, whose attributes have other names; convert the file with jq -c '[.] | flatten[] | {stream_id: (.subject // \
+.source), event_name: .type, timestamp: .time, payload: .data, payload_base64: .data_base64, metadata: del(.data, .data_base64)}'";
+
+/// What to do with an unknown field.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Remedy {
+    Rename(&'static str),
+    Counter,
+    Move,
+}
+
+/// The error for one unknown field.
+pub(super) fn unknown_field(name: &str) -> String {
+    describe(name, remedy_for(name))
+}
+
+/// The error for an object that could not be read, if more can be said than the first thing that is wrong with it.
+pub(super) fn invalid_object(text: &str) -> Option<String> {
+    if text.contains(r#"\\""#) && serde_json::from_str::<IgnoredAny>(text).is_err() {
+        return has_only_doubled_backslashes(text.as_bytes()).then(|| {
+            format!("invalid JSON, probably because COPY of PostgreSQL has doubled its backslashes; export with {EXPORT}")
+        });
+    }
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text).ok()?;
+    if fields.keys().any(|name| letters(name) == "specversion") {
+        return Some(ABOUT_CLOUD_EVENTS.to_owned());
+    }
+    if let Some((name, value)) = fields.first_key_value()
+        && fields.len() == 1
+        && known(name).is_none()
+        && value.get().starts_with(['{', '['])
+    {
+        return Some(format!(
+            "the events seem to be wrapped in the field '{name}'; unwrap them with jq -c '.\"{name}\"'"
+        ));
+    }
+    let mut taken: Vec<_> = fields.keys().filter_map(|name| known(name)).collect();
+    let mut unknown = Vec::new();
+    for (name, value) in fields.iter().filter(|(name, _)| known(name).is_none()) {
+        let remedy = match remedy_for(name) {
+            Remedy::Rename(field) if taken.contains(&field) || !fits(field, value.get()) => {
+                Remedy::Move
+            }
+            remedy => remedy,
+        };
+        if let Remedy::Rename(field) = remedy {
+            taken.push(field);
+        }
+        unknown.push((name.as_str(), remedy));
+    }
+    match unknown.as_slice() {
+        [] => None,
+        [(name, remedy)] => Some(describe(name, *remedy)),
+        _ => Some(describe_all(&unknown)),
+    }
+}
+
+/// The hint for text that begins with `start` where an object should be.
+pub(super) fn no_object(start: &str) -> String {
+    let cause = if start.starts_with("\"{") {
+        "the JSON is quoted, as in CSV"
+    } else if start.starts_with(r"\n") {
+        "the line breaks are escaped, as by COPY"
+    } else {
+        "the input must be JSON, not CSV, SQL or a table with a header"
+    };
+    format!("{cause}. From PostgreSQL, export with {EXPORT}")
+}
+
+/// A warning if an export of PostgreSQL seems to have escaped the content of a valid line.
+pub(super) fn escaped_content(text: &[u8], payload: &[u8]) -> Option<String> {
+    if !text.contains(&b'\\') {
+        return None;
+    }
+    let digits = payload.strip_prefix(br"\x").or_else(|| payload.strip_prefix(br"\\x"));
+    if digits.is_some_and(|it| !it.is_empty() && it.iter().all(u8::is_ascii_hexdigit)) {
+        return Some(
+            "the payload looks like a bytea value of PostgreSQL, and is stored as this hexadecimal text. To store the bytes, \
+             export translate(encode(data, 'base64'), E'\\n', '') as payload_base64"
+                .to_owned(),
+        );
+    }
+    let has_escape =
+        text.windows(3).any(|it| matches!(it, [b'\\', b'\\', b'n' | b'r' | b't' | b'u']));
+    (has_escape && has_only_doubled_backslashes(text)).then(|| {
+        format!(
+            "all backslashes are doubled. If the file comes from COPY of PostgreSQL, its texts are stored wrongly; export with {EXPORT}"
+        )
+    })
+}
+
+fn has_only_doubled_backslashes(text: &[u8]) -> bool {
+    text.split(|byte| *byte != b'\\').all(|run| run.len() % 2 == 0)
+}
+
+fn remedy_for(name: &str) -> Remedy {
+    let letters = letters(name);
+    if COUNTERS.contains(&letters.as_str()) {
+        return Remedy::Counter;
+    }
+    let other = OTHER_NAMES.iter().find(|(_, others)| others.contains(&letters.as_str()));
+    let nearest = || {
+        let distance = |field| strsim::damerau_levenshtein(&self::letters(field), &letters);
+        let nearest = OTHER_NAMES.iter().map(|(field, _)| (distance(field), *field)).min()?;
+        (nearest.0 * 4 <= nearest.1.len()).then_some(nearest.1)
+    };
+    other.map(|(field, _)| *field).or_else(nearest).map_or(Remedy::Move, Remedy::Rename)
+}
+
+/// Whether `field` would accept this value, as far as ids are concerned.
+fn fits(field: &str, json: &str) -> bool {
+    !matches!(field, "event_id" | "partition_key" | "transaction_id")
+        || parse_uuid(json.trim_matches('"').as_bytes()).is_some()
+}
+
+fn describe(name: &str, remedy: Remedy) -> String {
+    let hint = match remedy {
+        Remedy::Rename(field) => format!("did you mean {field}?"),
+        Remedy::Counter => about_counters("it"),
+        Remedy::Move => "application data goes into payload or metadata".to_owned(),
+    };
+    format!("unknown field '{name}': {hint}")
+}
+
+fn describe_all(unknown: &[(&str, Remedy)]) -> String {
+    let (mut renamed, mut counters, mut moved) = (Vec::new(), Vec::new(), Vec::new());
+    for (name, remedy) in unknown {
+        match remedy {
+            Remedy::Rename(field) => renamed.push(format!("'{name}' to {field}")),
+            Remedy::Counter => counters.push(format!("'{name}'")),
+            Remedy::Move => moved.push(format!("'{name}'")),
+        }
+    }
+    let steps = [
+        (!renamed.is_empty()).then(|| format!("rename {}", renamed.join(", "))),
+        (!moved.is_empty()).then(|| format!("move {} into payload or metadata", moved.join(", "))),
+        (!counters.is_empty()).then(|| about_counters(&counters.join(" or "))),
+    ];
+    format!("unknown fields: {}", Vec::from_iter(steps.into_iter().flatten()).join("; "))
+}
+
+fn about_counters(names: &str) -> String {
+    format!(
+        "if {names} counts all events, sort the file by it and leave it out, and if it counts those of a stream, it is \
+         stream_version"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_other_name_leads_to_a_field() {
+        for (field, others) in OTHER_NAMES {
+            assert_eq!(known(field), Some(field));
+            assert!(others.iter().all(|other| letters(other) == *other), "{others:?}");
+        }
+    }
+}

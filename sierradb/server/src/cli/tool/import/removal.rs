@@ -1,0 +1,275 @@
+//! Trims the placeholders of an import, and erases the events that its file marks as erased.
+//!
+//! Both happen after each batch, for all of its events that are stored, whether or not this import stored them. So a repeated
+//! import finishes what an interrupted one has left.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use indicatif::HumanCount;
+use sierradb::Feature;
+use sierradb_io::Io;
+use sierradb_protocol::command::{AnyCommand, EErase, EGet, ETrim};
+use sierradb_protocol::limits::ERASE_IDS_MAX;
+use sierradb_protocol::reply::TaggedEvent;
+use sierradb_protocol::{Command, ErrorCode, StreamId, Value};
+use uuid::Uuid;
+
+use crate::cli::tool::ServerArgs;
+use crate::cli::tool::import::{Append, Kind, Line};
+use crate::cli::tool::peer::{Peer, PeerError, REPLY_TIMEOUT};
+use crate::cli::tool::server_info::ServerInfo;
+use crate::cli::tool::verdict::stream_of;
+use crate::limits::IMPORT_WINDOW;
+
+/// The reason that the server records for these erasures.
+const REASON: &str = "sierradb import";
+
+/// Prints a line to the user.
+type Tell<'a> = &'a (dyn Fn(&str) + Sync);
+
+/// The reply to a request, or the refusal that a retry would get again.
+type Reply = Result<Value, PeerError>;
+
+/// Why an import could not trim or erase.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RemovalError {
+    #[error(
+        "line {line}: {cause}; a trimmed stream needs a server of 0.6.0 or later and permission for ETRIM. Without them, make \
+         the dump without --trimmed and import it with --renumber, which changes the versions"
+    )]
+    CannotTrim { line: u64, cause: PeerError },
+    #[error("failed to trim the placeholders of trimmed events: {0}")]
+    Trim(PeerError),
+    #[error("failed to erase the events that the file marks as erased: {0}")]
+    Erase(PeerError),
+}
+
+/// Stored events that have to be trimmed or erased.
+#[derive(Debug, Default)]
+pub(in crate::cli::tool) struct Removals {
+    /// The version after the last placeholder, by partition key and stream id.
+    trims: BTreeMap<(Uuid, StreamId), u64>,
+    /// Partition keys and event ids.
+    erasures: Vec<(Uuid, Uuid)>,
+}
+
+/// Erased events that remain ordinary empty events, because the server or the user cannot erase.
+#[derive(Debug, Clone)]
+pub(super) struct Unerased {
+    events: usize,
+    cause: PeerError,
+}
+
+/// Sends the trims and erasures, on a connection that it opens when the first one is due.
+pub(super) struct Remover<'a> {
+    io: &'a Io,
+    server: &'a ServerArgs,
+    peer: Option<Peer>,
+    has_checked_trim: bool,
+    /// The warnings about feature flags that have not been printed yet.
+    trim_warning: Option<String>,
+    erase_warning: Option<String>,
+    pub(super) unerased: Option<Unerased>,
+}
+
+impl Removals {
+    /// Notes that the event of `line` is stored.
+    pub(in crate::cli::tool) fn add(&mut self, line: &Line) {
+        match line.kind {
+            Kind::Event => {}
+            Kind::Erased => {
+                self.erasures.extend(line.event.event_id.map(|id| (line.partition_key, id)))
+            }
+            Kind::Trimmed { .. } => {
+                let before = self.trims.entry(stream_of(line)).or_default();
+                *before = line.version.map_or(0, |version| version + 1).max(*before);
+            }
+        }
+    }
+}
+
+impl Unerased {
+    /// What to tell the user at the end.
+    pub(super) fn warning(&self) -> String {
+        format!(
+            "warning: erased events are stored as ordinary empty events ({}): {}. To erase them, run the same import with \
+             permission for EERASE, on a server of 0.6.0 or later.",
+            HumanCount(self.events as u64),
+            self.cause
+        )
+    }
+}
+
+impl<'a> Remover<'a> {
+    pub(super) fn new(io: &'a Io, server: &'a ServerArgs, info: &ServerInfo) -> Self {
+        Self {
+            io,
+            server,
+            peer: None,
+            has_checked_trim: false,
+            trim_warning: info.flag_warning("importing trimmed streams", Feature::Trim),
+            erase_warning: info.flag_warning("importing erased events", Feature::Redaction),
+            unerased: None,
+        }
+    }
+
+    /// Runs before `appends` are stored. It makes sure that placeholders can be trimmed, and warns of feature flags.
+    pub(super) async fn prepare(
+        &mut self,
+        appends: &[Append],
+        tell: Tell<'_>,
+    ) -> Result<(), RemovalError> {
+        let lines = || appends.iter().flat_map(|append| &append.lines);
+        if !self.has_checked_trim
+            && let Some(line) = lines().find(|line| line.is_placeholder())
+        {
+            // This trims nothing and enables no flag.
+            let replies = self.ask(&[trim(stream_of(line), 0)], tell).await;
+            match replies.map_err(RemovalError::Trim)?.pop() {
+                None | Some(Ok(_) | Err(PeerError::Refused { code: ErrorCode::NotFound, .. })) => {}
+                Some(Err(cause)) => {
+                    return Err(RemovalError::CannotTrim { line: line.number, cause });
+                }
+            }
+            self.has_checked_trim = true;
+            if let Some(warning) = self.trim_warning.take() {
+                tell(&warning);
+            }
+        }
+        if let Some(warning) =
+            self.erase_warning.take_if(|_| lines().any(|it| it.kind == Kind::Erased))
+        {
+            tell(&warning);
+        }
+        Ok(())
+    }
+
+    /// Trims and erases.
+    pub(super) async fn remove(
+        &mut self,
+        Removals { trims, erasures }: Removals,
+        tell: Tell<'_>,
+    ) -> Result<(), RemovalError> {
+        let trims: Vec<_> =
+            trims.into_iter().map(|(stream, before)| trim(stream, before)).collect();
+        for reply in self.ask(&trims, tell).await.map_err(RemovalError::Trim)? {
+            reply.map_err(RemovalError::Trim)?;
+        }
+        self.erase(erasures, tell).await.map_err(RemovalError::Erase)
+    }
+
+    async fn erase(&mut self, events: Vec<(Uuid, Uuid)>, tell: Tell<'_>) -> Result<(), PeerError> {
+        let events = self.not_erased(events, tell).await?;
+        // A command without a key covers many keys at once, but fails if two partitions have one of its ids.
+        let groups: Vec<_> = events.chunks(ERASE_IDS_MAX).collect();
+        let commands: Vec<_> = groups.iter().map(|it| AnyCommand::EErase(erasure(it))).collect();
+        let (mut by_key, mut commands_by_key) = (Vec::new(), Vec::new());
+        for (group, reply) in groups.into_iter().zip(self.ask(&commands, tell).await?) {
+            if let Err(PeerError::Refused { code: ErrorCode::InvalidArg, .. }) = reply {
+                by_key.extend(group.chunk_by(|one, next| one.0 == next.0));
+            } else {
+                self.check_erasure(group.len(), reply)?;
+            }
+        }
+        for group in &by_key {
+            let mut command = erasure(group);
+            command.partition_key = group.first().map(|(key, _)| *key);
+            commands_by_key.push(AnyCommand::EErase(command));
+        }
+        let replies = self.ask(&commands_by_key, tell).await?;
+        by_key.iter().zip(replies).try_for_each(|(it, reply)| self.check_erasure(it.len(), reply))
+    }
+
+    /// Sorts `events` and leaves out those that are erased already, for which another command could append another notice.
+    async fn not_erased(
+        &mut self,
+        mut events: Vec<(Uuid, Uuid)>,
+        tell: Tell<'_>,
+    ) -> Result<Vec<(Uuid, Uuid)>, PeerError> {
+        events.sort_unstable();
+        let question = |&(_, event_id): &(Uuid, Uuid)| Command::EGet(EGet { event_id }).into();
+        let questions: Vec<AnyCommand> = events.iter().map(question).collect();
+        let mut replies = self.ask(&questions, tell).await?.into_iter();
+        events.retain(|(key, _)| {
+            let stored = replies.next().and_then(|reply| TaggedEvent::read(&reply.ok()?).ok());
+            !stored.is_some_and(|event| event.is_erased && event.partition_key == *key)
+        });
+        Ok(events)
+    }
+
+    /// Earlier releases imported erased events without `EERASE`, so a user or a server without it gets only a warning.
+    fn check_erasure(&mut self, events: usize, reply: Reply) -> Result<(), PeerError> {
+        match reply {
+            Ok(_) => Ok(()),
+            Err(
+                cause @ PeerError::Refused {
+                    code: ErrorCode::NoPerm | ErrorCode::Err | ErrorCode::InvalidArg,
+                    ..
+                },
+            ) => {
+                self.unerased.get_or_insert(Unerased { events: 0, cause }).events += events;
+                Ok(())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Sends requests that are safe to repeat, and returns their replies. It fails after [`REPLY_TIMEOUT`] without progress.
+    async fn ask(
+        &mut self,
+        commands: &[AnyCommand],
+        tell: Tell<'_>,
+    ) -> Result<Vec<Reply>, PeerError> {
+        let mut replies = Vec::with_capacity(commands.len());
+        let (mut progressed_at, mut has_told) = (self.io.clock().now(), false);
+        while replies.len() < commands.len() {
+            let done = replies.len();
+            let rest = commands.get(done..).unwrap_or_default();
+            let sent = self.send(rest, &mut replies).await;
+            if replies.len() > done {
+                (progressed_at, has_told) = (self.io.clock().now(), false);
+            }
+            let Err(error) = sent else { continue };
+            let is_late = self.io.clock().now().since(progressed_at) >= REPLY_TIMEOUT;
+            if is_late || error.is_silence() || !error.passes_by_itself() {
+                return Err(error);
+            }
+            if !std::mem::replace(&mut has_told, true) {
+                tell(&format!("{error}; retrying"));
+            }
+            self.io.sleep(Duration::from_secs(1)).await;
+        }
+        Ok(replies)
+    }
+
+    /// Pipelines the first of `commands`. A temporary error closes the connection, and leaves the later replies unread.
+    async fn send(
+        &mut self,
+        commands: &[AnyCommand],
+        replies: &mut Vec<Reply>,
+    ) -> Result<(), PeerError> {
+        let mut peer = match self.peer.take() {
+            Some(peer) => peer,
+            None => Peer::connect(self.io, self.server).await?,
+        };
+        let window = commands.get(..IMPORT_WINDOW).unwrap_or(commands);
+        window.iter().for_each(|command| peer.queue_any(command));
+        for _ in window {
+            match peer.answer().await {
+                Err(error) if error.passes_by_itself() => return Err(error),
+                reply => replies.push(reply),
+            }
+        }
+        self.peer = Some(peer);
+        Ok(())
+    }
+}
+
+fn trim((key, stream_id): (Uuid, StreamId), before: u64) -> AnyCommand {
+    AnyCommand::ETrim(ETrim::before(stream_id, before).partition_key(key))
+}
+
+fn erasure(events: &[(Uuid, Uuid)]) -> EErase {
+    EErase::events(events.iter().map(|(_, event_id)| *event_id)).reason(REASON)
+}

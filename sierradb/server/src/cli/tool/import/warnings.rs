@@ -1,0 +1,85 @@
+//! Warns about lines that are valid but probably not what their user meant. Each warning is given once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::cli::tool::import::foreign;
+use crate::cli::tool::import::keys::Keys;
+use crate::cli::tool::import::line::Line;
+use crate::cli::tool::verdict::Versions;
+
+/// The streams whose last line is remembered. At the limit all are forgotten, so a file with more can escape the warning.
+const WATCHED_STREAMS: usize = 1 << 20;
+
+const ABOUT_HASHED_IDS: &str = "\
+an event without event_id gets a hash of its line as its id. EERASE keeps the id, and any reader can test guesses of the erased \
+content against it. Give events with personal data a random event_id";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Subject {
+    Key,
+    HashedId,
+    Falling,
+    Escapes,
+}
+
+/// What the previous lines have shown.
+pub(super) struct Warnings {
+    versions: Versions,
+    given: BTreeSet<Subject>,
+    /// The version and the timestamp in the last line of each stream, by a hash of its key and id.
+    last: BTreeMap<u64, (Option<u64>, Option<u64>)>,
+}
+
+impl Warnings {
+    pub(super) fn new(versions: Versions) -> Self {
+        Self { versions, given: BTreeSet::new(), last: BTreeMap::new() }
+    }
+
+    /// Adds the new warnings about `line` to `out`. `text` is the line as it stands in the file.
+    pub(super) fn check(&mut self, line: &Line, text: &[u8], keys: &Keys, out: &mut Vec<String>) {
+        for subject in [Subject::Key, Subject::HashedId, Subject::Falling, Subject::Escapes] {
+            let warning = match subject {
+                _ if self.given.contains(&subject) => None,
+                Subject::Key => keys.warning(&line.event.stream_id, line.partition_key),
+                Subject::HashedId => {
+                    (line.has_made_id && line.has_content()).then(|| ABOUT_HASHED_IDS.to_owned())
+                }
+                Subject::Falling => self.falling(line),
+                Subject::Escapes if line.position.is_some() => None,
+                Subject::Escapes => foreign::escaped_content(text, &line.event.payload),
+            };
+            if let Some(warning) = warning {
+                self.given.insert(subject);
+                out.push(format!("warning: line {}: {warning}", line.number));
+            }
+        }
+    }
+
+    /// A warning if `line` is older than the previous line of its stream, and is stored after it all the same.
+    fn falling(&mut self, line: &Line) -> Option<String> {
+        let (version, time) = (line.version, line.event.timestamp_ms);
+        if self.versions.of(line).is_some() || line.is_placeholder() || version.or(time).is_none() {
+            return None;
+        }
+        if self.last.len() >= WATCHED_STREAMS {
+            self.last.clear();
+        }
+        let stream = line.event.stream_id.as_str();
+        let (high, low) = line.partition_key.as_u64_pair();
+        let hash = xxh3_64_with_seed(stream.as_bytes(), high ^ low);
+        let (last_version, last_time) = self.last.insert(hash, (version, time))?;
+        let (field, from, to) = match last_version.zip(version) {
+            Some((from, to)) => ("stream_version", from, to),
+            None => ("timestamp", last_time?, time?),
+        };
+        (to < from).then(|| {
+            format!(
+                "{field} falls from {from} to {to} in stream {stream}, but events are stored in the order of the file. If the \
+                 file has the newest events first, its streams are stored backwards: sort it by {field}, and import it into an \
+                 empty database"
+            )
+        })
+    }
+}

@@ -1,0 +1,50 @@
+//! What `dump` and `import` learn from `INFO`. Both also work for a user who may not run it.
+
+use sierradb::Feature;
+use sierradb_protocol::{Command, Value};
+
+use crate::cli::tool::peer::{Peer, PeerError};
+
+/// The text of `INFO`, or the reason why there is none.
+#[derive(Debug)]
+pub(super) struct ServerInfo(Result<String, String>);
+
+impl ServerInfo {
+    /// Asks the server. A refusal is not an error.
+    pub(super) async fn ask(peer: &mut Peer) -> Result<Self, PeerError> {
+        let sections = ["server", "partitions", "consensus"].map(Into::into).into();
+        Ok(Self(match peer.ask(&Command::Info(sections)).await {
+            Ok(Value::Bulk(text)) => Ok(String::from_utf8_lossy(&text).into_owned()),
+            Ok(_) => Err("the server sent an unexpected reply to INFO".to_owned()),
+            Err(error @ PeerError::Refused { .. }) => Err(error.to_string()),
+            Err(error) => return Err(error),
+        }))
+    }
+
+    /// The value of a field, or `None` if the server has no such field. The error says why that is unknown.
+    pub(super) fn field(&self, name: &str) -> Result<Option<&str>, String> {
+        let text = self.0.as_ref().map_err(String::clone)?;
+        Ok(text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')))
+    }
+
+    /// The value of a numeric field, if it is known.
+    pub(super) fn number(&self, name: &str) -> Option<usize> {
+        self.field(name).ok()??.parse().ok()
+    }
+
+    /// Whether the feature flag is enabled, if that is known.
+    pub(super) fn has(&self, feature: Feature) -> Option<bool> {
+        let enabled = self.field("features").ok()?.unwrap_or_default();
+        Some(enabled.split(' ').any(|name| name == feature.name()))
+    }
+
+    /// The warning to print before `action`, unless its feature flag is known to be enabled.
+    pub(super) fn flag_warning(&self, action: &str, feature: Feature) -> Option<String> {
+        (self.has(feature) != Some(true)).then(|| {
+            format!(
+                "warning: {action} enables the feature flag '{}', which rules out a downgrade of the database",
+                feature.name()
+            )
+        })
+    }
+}

@@ -1,0 +1,146 @@
+//! The warnings and hints of `dump` and `import`.
+
+use sierradb_protocol::Value;
+
+use crate::wire::harness::TestServer;
+use crate::wire::keys::BRACES;
+use crate::wire::transfer::{dump, import, try_dump, try_import};
+
+fn lines(fields: impl IntoIterator<Item = String>) -> String {
+    let line = |field| format!("{{\"stream_id\":\"s\",\"event_name\":\"E\",{field}}}\n");
+    fields.into_iter().map(line).collect()
+}
+
+#[test]
+fn an_import_warns_once_if_streams_are_newest_first() {
+    let server = TestServer::start();
+    let versions = |order: [u8; 3]| lines(order.map(|it| format!("\"stream_version\":{it}")));
+    let (_, said) = import(&server, &versions([9, 8, 7]), &["--renumber"]);
+    assert!(
+        said.starts_with("warning: line 2: stream_version falls from 9 to 8 in stream s"),
+        "{said}"
+    );
+    assert_eq!(said.matches("warning").count(), 1, "{said}");
+    let (code, said) = import(&server, &versions([4, 6, 6]), &["--renumber"]);
+    assert!(code == 0 && !said.contains("warning"), "{said}");
+    let (_, said) = import(&server, &lines([2, 1].map(|it| format!("\"timestamp\":{it}"))), &[]);
+    assert!(said.starts_with("warning: line 2: timestamp falls from 2 to 1"), "{said}");
+}
+
+#[test]
+fn an_import_warns_that_an_id_from_a_hash_reveals_erased_content() {
+    let server = TestServer::start();
+    let (code, said) =
+        try_import(&server, &lines([1, 2].map(|it| format!("\"payload\":{it}"))), &[]);
+    assert!(
+        code == 0 && said.starts_with("warning: line 1: an event without event_id gets a hash"),
+        "{said}"
+    );
+    assert_eq!(said.matches("warning").count(), 1, "{said}");
+    // Release 0.6.0 has stored the first line with this id.
+    assert_ne!(server.resp3().call("EGET c3a01147-ecd8-8233-bc2f-a13020e2bb13"), Value::Null);
+    assert!(!try_import(&TestServer::start(), &dump(&server, &[]), &[]).1.contains("warning"));
+}
+
+#[test]
+fn keys_that_an_application_has_chosen_get_no_advice_to_rekey() {
+    let old = TestServer::start();
+    old.resp3().call("EWRITE * KEY Bank EVENT events:{Bank}:7 Opened");
+    for flags in [&[][..], &["--rekey"]] {
+        let new = TestServer::start();
+        let stored = (0, "1 event is stored: 1 new, 0 already present\n".to_owned());
+        assert_eq!(import(&new, &dump(&old, &[]), flags), stored);
+    }
+    old.resp3().call("EWRITE * KEY 7 EVENT order-{7} Placed");
+    let (code, said) = import(&TestServer::start(), &dump(&old, &[]), &[]);
+    assert!(
+        code == 0 && said.contains("nothing needs to change") && !said.contains("rekey"),
+        "{said}"
+    );
+    assert!(!import(&TestServer::with(BRACES), &dump(&old, &[]), &[]).1.contains("warning"));
+}
+
+#[test]
+fn a_filtered_dump_warns_of_trimmed_events() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    client.call("EWRITE * EVENT order-1 A TAG customer:7 EVENT order-1 B");
+    dump(&server, &["--tag", "customer:7"]);
+    client.call("ETRIM order-1 BEFORE 1");
+    for flags in [
+        "--tag customer:7",
+        "--tag customer:7 --ordered",
+        "--name A",
+        "--prefix order-",
+        "--stream order-1",
+        "--since 2024-10-18",
+    ] {
+        let (code, _, said) = try_dump(&server, &flags.split(' ').collect::<Vec<_>>());
+        assert!(code == 0 && said.contains("has trimmed events"), "{flags}: {said}");
+        assert!(said.contains("EERASURE FIND TAG"), "{flags}: {said}");
+    }
+}
+
+#[test]
+fn a_dump_warns_of_patterns() {
+    let server = TestServer::start();
+    server.resp3().call("EAPPEND order-1 Placed");
+    for flag in ["--prefix", "--stream"] {
+        let (_, dumped, said) = try_dump(&server, &[flag, "order-*"]);
+        assert!(dumped.is_empty() && said.contains("did you mean --prefix 'order-'?"), "{said}");
+    }
+    let (code, _, said) = try_dump(&server, &["--name", "Pla*"]);
+    assert!(code == 0 && said.contains("--name 'Pla*' is literal text"), "{said}");
+}
+
+#[test]
+fn the_exports_of_other_programs_get_hints_that_name_the_cause() {
+    let server = TestServer::start();
+    let marten = r#"{"seq_id":1,"id":"550e8400-e29b-41d4-a716-446655440000","stream_id":"s","version":1,"data":{},"type":"E","tenant_id":"*DEFAULT*"}"#;
+    for (file, hint) in [
+        (
+            marten,
+            "rename 'data' to payload, 'id' to event_id, 'type' to event_name, 'version' to stream_version; move 'tenant_id'",
+        ),
+        (marten, "if 'seq_id' counts all events"),
+        (
+            r#"{"stream_id":"s","event_name":"E","stream_version":1}"#,
+            "versions begin at 1, but SierraDB's begin at 0",
+        ),
+        (r#"{"stream_id":"s","event_name":"E","stream_version":5}"#, "sort the file by version"),
+        (r#"{"stream_id":"s","event_name":"E","id":7}"#, "'id': application data goes into"),
+        (
+            r#"{"stream_id":"s","event_name":"E","timestamp":1729247400.5}"#,
+            "expected whole milliseconds",
+        ),
+        (r#"{"specversion":"1.0","id":"A234","source":"/s","type":"E"}"#, "this is a CloudEvent"),
+        (
+            r#"{"stream_id":"s","event_name":"E","payload":{"a":"say \\"hi\\""}}"#,
+            "COPY of PostgreSQL has doubled",
+        ),
+        (r#""{""stream_id"":""s""}""#, "the JSON is quoted, as in CSV"),
+        ("1\ts\tE\t{}\n", "not CSV, SQL or a table"),
+        ("   row_to_json   \n-----------------\n {}\n(1 row)\n", "psql -At"),
+        (r#"{"events":[{"stream_id":"s","event_name":"E"}]}"#, "wrapped in the field 'events'"),
+    ] {
+        let (code, said) = import(&server, file, &[]);
+        assert!(code == 3 && said.contains(hint), "{file}: {said}");
+    }
+    assert_eq!(server.resp3().call("ESVER s"), Value::Null);
+    for (payload, warning) in
+        [(r#""\\x7b7d""#, "bytea"), (r#"{"a":"1\\n2"}"#, "backslashes are doubled")]
+    {
+        let (code, said) = import(&server, &lines([format!("\"payload\":{payload}")]), &[]);
+        assert!(code == 0 && said.contains(warning), "{said}");
+    }
+}
+
+#[test]
+fn streams_that_share_an_id_and_a_partition_are_explained() {
+    let (old, new) =
+        (TestServer::start(), TestServer::with("[partition]\ncount = 1\n[bucket]\ncount = 1"));
+    old.resp3().call("EWRITE * KEY user-1 EVENT customer-7 A");
+    old.resp3().call("EWRITE * KEY user-2 EVENT customer-7 A");
+    let (code, said) = import(&new, &dump(&old, &[]), &[]);
+    assert!(code == 3 && said.contains("another partition.count"), "{said}");
+}

@@ -1,0 +1,443 @@
+//! Moves databases with trims, erasures and ordered events by the recipe of the manual.
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
+use serde_json::{Value as Json, json};
+use sierradb_client::LastEvent;
+use sierradb_client::blocking::SierraClient;
+use sierradb_io::sim::search_size;
+use sierradb_protocol::Value;
+use sierradb_protocol::reply::{FoundPage, StreamInfo, StreamPage, read_first_version};
+
+use crate::wire::harness::{Client, TestServer, get, integer, items, text};
+use crate::wire::transfer::{dump, history, import, try_dump};
+
+const MANUAL: &str = include_str!("../../../../docs/operate/operations.md");
+
+const NOTICE: &str = "sierradb.erased";
+
+/// The dump that the manual prescribes for a move.
+fn recipe(server: &TestServer) -> String {
+    let (_, section) = MANUAL.split_once("### Move a database").unwrap();
+    let (_, command) = section.split_once("sierradb dump ").unwrap();
+    let flags = command.split(' ').take_while(|word| !matches!(*word, "--server" | ">"));
+    dump(server, &flags.collect::<Vec<_>>())
+}
+
+/// Imports `dumped`, which must succeed, and returns what the tool said.
+fn imported(server: &TestServer, dumped: &str, flags: &[&str]) -> String {
+    let (code, said) = import(server, dumped, flags);
+    assert_eq!(code, 0, "{said}");
+    said
+}
+
+/// Sends a request that must succeed.
+fn send(client: &mut Client, line: &str) -> Value {
+    let reply = client.call(line);
+    assert!(!matches!(reply, Value::Error { .. }), "{line}: {reply:?}");
+    reply
+}
+
+fn features(server: &TestServer) -> String {
+    let info = text(&server.resp3().call("INFO server"));
+    info.lines().find_map(|line| line.strip_prefix("features:")).unwrap().to_owned()
+}
+
+/// What a move must keep. It is read with commands, not with `dump`.
+#[derive(Debug, PartialEq)]
+struct Contents {
+    /// The first visible version and the last version, by stream id and key.
+    streams: BTreeMap<(String, String), (u64, u64)>,
+    /// In the order of `EALL ORDERED`.
+    events: Vec<Json>,
+}
+
+fn contents(server: &TestServer) -> Contents {
+    let mut client = server.resp3();
+    let listed = StreamPage::read(&send(&mut client, "ESTREAMS 0 COUNT 10000")).unwrap();
+    assert!(!listed.has_more);
+    let mut streams = BTreeMap::new();
+    for stream in listed.streams.iter().filter(|it| !it.stream_id.starts_with(NOTICE.as_bytes())) {
+        let (id, key) = (String::from_utf8_lossy(&stream.stream_id), stream.partition_key);
+        let reply = send(&mut client, &format!("ESINFO {id} PARTITION_KEY {key}"));
+        let last = StreamInfo::read(&reply).unwrap().unwrap().stream_version;
+        streams.insert((id.into(), key.to_string()), (read_first_version(&reply).unwrap(), last));
+    }
+    let page = FoundPage::read(&send(&mut client, "EALL 0 ORDERED COUNT 10000")).unwrap();
+    let mut events = Vec::new();
+    let mut transaction = None;
+    for event in page.events.iter().filter(|it| it.event_name != NOTICE) {
+        events.push(json!({
+            "id": event.event_id,
+            "key": event.partition_key,
+            "version": event.stream_version,
+            "timestamp": event.timestamp_ms,
+            "names": format!("{:?} {:?}", event.stream_id, event.event_name),
+            "content": format!("{:?} {:?} {:?}", event.payload, event.metadata, event.tags),
+            "erased": event.is_erased,
+            "begins_transaction": transaction.replace(event.transaction_id) != Some(event.transaction_id),
+        }));
+    }
+    assert!(page.events.len() < 10_000);
+    Contents { streams, events }
+}
+
+fn connect(server: &TestServer) -> SierraClient {
+    SierraClient::connect(&format!("redis://{}", server.addr())).unwrap()
+}
+
+/// Loads an account as the guide to snapshots does, and returns its balance and its last event.
+fn balance(client: &SierraClient, account: &str) -> Result<(u64, Option<LastEvent>), String> {
+    let loaded = client.load(account, "balance", 3).map_err(|error| error.to_string())?;
+    let amounts = loaded.state.iter().chain(loaded.events.iter().map(|event| &event.payload));
+    let sum = amounts.map(|it| str::from_utf8(it).unwrap().parse::<u64>().unwrap_or(0)).sum();
+    Ok((sum, loaded.last))
+}
+
+fn save_snapshot(client: &SierraClient, account: &str) {
+    if let Ok((sum, Some(last))) = balance(client, account) {
+        assert!(client.save_snapshot(account, "balance", last, sum.to_string()).unwrap());
+    }
+}
+
+/// One step in the history of a random database. The first number chooses the stream.
+#[derive(Debug, Clone)]
+enum Step {
+    Append(u8),
+    /// A transaction on two streams with a chosen key.
+    Write {
+        key: u8,
+        tags: u8,
+        has_write_id: bool,
+    },
+    Snapshot(u8),
+    /// Trims this many quarters of the stream.
+    Trim(u8, u64),
+    EraseEvent(usize),
+    EraseStream(u8),
+}
+
+const ACCOUNTS: u8 = 4;
+
+fn step() -> impl Strategy<Value = Step> {
+    let write = (0..3_u8, 0..4_u8, any::<bool>());
+    prop_oneof![
+        10 => (0..ACCOUNTS).prop_map(Step::Append),
+        6 => write.prop_map(|(key, tags, has_write_id)| Step::Write { key, tags, has_write_id }),
+        2 => (0..ACCOUNTS).prop_map(Step::Snapshot),
+        3 => (any::<u8>(), 1..=4_u64).prop_map(|(stream, quarters)| Step::Trim(stream, quarters)),
+        2 => (0..1_000_usize).prop_map(Step::EraseEvent),
+        1 => any::<u8>().prop_map(Step::EraseStream),
+    ]
+}
+
+/// Runs the steps, and returns the requests that had a write id, with the ids of their events.
+fn build(server: &TestServer, steps: &[Step]) -> Vec<(String, Vec<String>)> {
+    let (mut client, loader) = (server.resp3(), connect(server));
+    let (mut ids, mut writes) = (Vec::new(), Vec::new());
+    let choose = |client: &mut Client, nth: u8| {
+        let streams = items(&get(&client.call("ESTREAMS 0 COUNT 1000"), "streams"));
+        let streams =
+            streams.iter().map(|it| ["stream_id", "partition_key"].map(|f| text(&get(it, f))));
+        let streams: Vec<_> = streams.filter(|[id, _]| !id.starts_with(NOTICE)).collect();
+        streams.get(usize::from(nth) % streams.len().max(1)).cloned()
+    };
+    for (n, step) in steps.iter().enumerate() {
+        match *step {
+            Step::Append(account) => {
+                let reply =
+                    send(&mut client, &format!("EAPPEND account-{account} Paid PAYLOAD {n}"));
+                ids.push(text(&get(&reply, "event_id")));
+            }
+            Step::Write { key, tags, has_write_id } => {
+                let write_id = if has_write_id { format!("w{n}") } else { "*".to_owned() };
+                let tags: String = (0..tags).map(|tag| format!(" TAG t{tag}")).collect();
+                let request = format!(
+                    "EWRITE {write_id} KEY k{key} EVENT order-{key} Placed{tags} PAYLOAD o{n} EVENT stock-{key} Taken METADATA m{n}"
+                );
+                let events = items(&get(&send(&mut client, &request), "events"));
+                let written: Vec<_> = events.iter().map(|it| text(&get(it, "event_id"))).collect();
+                ids.extend(written.clone());
+                writes.extend(has_write_id.then_some((request, written)));
+            }
+            Step::Snapshot(account) => save_snapshot(&loader, &format!("account-{account}")),
+            Step::Trim(nth, quarters) => {
+                let Some([id, key]) = choose(&mut client, nth) else { continue };
+                let last = integer(&client.call(&format!("ESVER {id} PARTITION_KEY {key}")));
+                let before = (last.unsigned_abs() + 1) * quarters / 4;
+                send(&mut client, &format!("ETRIM {id} BEFORE {before} PARTITION_KEY {key}"));
+            }
+            Step::EraseEvent(nth) => {
+                let Some(id) = ids.get(nth % ids.len().max(1)) else { continue };
+                send(&mut client, &format!("EERASE {id}"));
+            }
+            Step::EraseStream(nth) => {
+                let Some([id, key]) = choose(&mut client, nth) else { continue };
+                send(&mut client, &format!("EERASE STREAM {id} PARTITION_KEY {key}"));
+            }
+        }
+    }
+    writes
+}
+
+#[test]
+fn a_random_database_is_the_same_after_a_move() {
+    let config = Config {
+        failure_persistence: None,
+        max_shrink_iters: 20,
+        ..Config::with_cases(search_size(6, 200))
+    };
+    let mut runner =
+        TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
+    let partitions = prop::sample::select(vec![4, 12, 32]);
+    let case = (prop::collection::vec(step(), 40..90), partitions, 0..100_usize);
+    let result = runner.run(&case, |(steps, partitions, percent)| {
+        let old = TestServer::start();
+        let new = TestServer::with(&format!("[partition]\ncount = {partitions}"));
+        let writes = build(&old, &steps);
+        let dumped = recipe(&old);
+
+        // The first import is interrupted between two transactions, and the last one has nothing to do.
+        let lines: Vec<_> = dumped.split_inclusive('\n').collect();
+        let transaction =
+            |line: &str| serde_json::from_str::<Json>(line).unwrap()["transaction_id"].take();
+        let mut cuts = (1..lines.len()).skip(lines.len() * percent / 100);
+        let cut = cuts.find(|at| transaction(lines[at - 1]) != transaction(lines[*at]));
+        imported(&new, &lines[..cut.unwrap_or(0)].concat(), &[]);
+        imported(&new, &dumped, &[]);
+        let moved = recipe(&new);
+        assert!(imported(&new, &dumped, &[]).contains("stored: 0 new"));
+        assert_eq!(recipe(&new), moved);
+
+        assert_eq!(contents(&new), contents(&old));
+        let clients = [&old, &new].map(connect);
+        for account in (0..ACCOUNTS).map(|nth| format!("account-{nth}")) {
+            assert_eq!(balance(&clients[1], &account), balance(&clients[0], &account), "{account}");
+        }
+        let mut client = new.resp3();
+        for (request, ids) in writes.iter().filter(|(_, ids)| {
+            ids.iter().all(|id| dumped.contains(&format!("\"event_id\":\"{id}")))
+        }) {
+            assert_eq!(
+                get(&send(&mut client, request), "repeated"),
+                Value::Boolean(true),
+                "{ids:?}"
+            );
+        }
+        Ok(())
+    });
+    result.unwrap();
+}
+
+#[test]
+fn versions_and_trims_survive_a_move() {
+    let old = TestServer::start();
+    let mut client = old.resp3();
+    for nth in 0..12 {
+        send(&mut client, "EAPPEND account Paid PAYLOAD 10");
+        if nth == 9 {
+            save_snapshot(&connect(&old), "account");
+        }
+    }
+    send(&mut client, "ETRIM account BEFORE 9");
+    // This stream is wholly trimmed, needs several transactions of placeholders, and is named like an option.
+    send(&mut client, &format!("EWRITE *{}", " EVENT metadata E".repeat(2_500)));
+    send(&mut client, "ETRIM metadata BEFORE 2500");
+    let dumped = recipe(&old);
+
+    for flags in [&[][..], &["--renumber"]] {
+        let new = TestServer::start();
+        let said = imported(&new, &dumped, flags);
+        assert!(
+            said.starts_with("warning: importing trimmed streams enables the feature flag 'trim'"),
+            "{said}"
+        );
+        assert!(
+            said.contains("4 new") && said.contains("versions that were kept: 2,509"),
+            "{said}"
+        );
+        assert_eq!(balance(&connect(&new), "account").unwrap().0, 120);
+        assert_eq!(contents(&new), contents(&old));
+        assert!(!imported(&new, &dumped, flags).contains("feature flag"));
+        send(&mut new.resp3(), "EAPPEND metadata E EXPECTED_VERSION 2499");
+    }
+    let small = TestServer::with("[append]\nmax_transaction_bytes = 4096");
+    imported(&small, &dump(&old, &["--trimmed", "--prefix", "m", "--prefix", "meta"]), &[]);
+    assert_eq!(Vec::from_iter(contents(&small).streams.into_values()), [(2_500, 2_499)]);
+
+    let (_, plain, said) = try_dump(&old, &[]);
+    assert!(said.contains("Add --trimmed") && !plain.contains("trimmed"), "{said}");
+    let said = imported(&TestServer::start(), &plain, &["--renumber"]);
+    assert!(said.contains("warning: stream versions have changed"), "{said}");
+}
+
+#[test]
+fn a_repeated_import_trims_and_erases_what_an_interrupted_one_has_stored() {
+    let (old, new) = (TestServer::start(), TestServer::start());
+    let mut client = old.resp3();
+    send(&mut client, "EWRITE * EVENT s A EVENT s B EVENT s C PAYLOAD secret");
+    send(&mut client, "ETRIM s BEFORE 2");
+    send(&mut client, "EERASE STREAM s");
+    let dumped = recipe(&old);
+    imported(&new, &dumped.replace(r#","erased":true"#, ""), &[]);
+    send(&mut new.resp3(), "ETRIM s UNDO");
+    assert_ne!(contents(&new), contents(&old));
+    imported(&new, &dumped, &[]);
+    assert_eq!(contents(&new), contents(&old));
+}
+
+#[test]
+fn erased_events_stay_erased_also_with_strict_keys() {
+    let strict = "[append]\nstrict_keys = true";
+    let (old, new) = (TestServer::with(strict), TestServer::with(strict));
+    let mut client = old.resp3();
+    send(&mut client, "EWRITE * EVENT customer-7 Registered TAG ada PAYLOAD secret");
+    send(&mut client, "EERASE STREAM customer-7");
+    send(&mut client, "EAPPEND customer-7 Returned PAYLOAD public");
+    let said = imported(&new, &dump(&old, &[]), &[]);
+    assert!(
+        said.starts_with("warning: importing erased events enables the feature flag 'redaction'"),
+        "{said}"
+    );
+    assert!(said.contains("because the server writes its own: 1"), "{said}");
+    assert_eq!(contents(&new), contents(&old));
+    let notices = |server| history(&dump(server, &["--name", NOTICE]));
+    assert_eq!(notices(&new).len(), 1);
+    assert_eq!(notices(&new)[0]["payload"], notices(&old)[0]["payload"]);
+}
+
+#[test]
+fn an_id_that_two_partitions_have_is_erased_only_where_the_file_says_so() {
+    let (old, new) = (TestServer::start(), TestServer::start());
+    let (mut client, id) = (old.resp3(), "550e8400-e29b-41d4-a716-446655440000");
+    send(&mut client, &format!("EAPPEND user-1 E EVENT_ID {id} PAYLOAD secret"));
+    send(&mut client, &format!("EAPPEND user-2 E EVENT_ID {id} PAYLOAD public"));
+    send(&mut client, "EERASE STREAM user-1");
+    imported(&new, &recipe(&old), &[]);
+    assert_eq!(contents(&new), contents(&old));
+}
+
+#[test]
+fn an_ordered_dump_keeps_cause_before_effect() {
+    let (old, new) = (TestServer::start(), TestServer::with("[partition]\ncount = 8"));
+    let mut client = old.resp3();
+    for n in 0..500 {
+        send(&mut client, &format!("EAPPEND order-{n} Placed"));
+        send(&mut client, &format!("EAPPEND payment-{n} Paid"));
+    }
+    let said = imported(&new, &recipe(&old), &[]);
+    assert_eq!(contents(&new), contents(&old));
+    assert!(said.contains("warning: positions have changed"), "{said}");
+    let orders = history(&dump(&old, &["--ordered", "--name", "Placed"]));
+    let streams: Vec<_> = orders.iter().map(|event| event["stream_id"].as_str().unwrap()).collect();
+    assert_eq!(streams, Vec::from_iter((0..500).map(|n| format!("order-{n}"))));
+}
+
+#[test]
+fn an_ordered_import_stores_nothing_after_a_refused_line() {
+    let (old, new) = (TestServer::start(), TestServer::start());
+    for stream in ["user-1", "secret", "user-2", "orders"] {
+        send(&mut old.resp3(), &format!("EAPPEND {stream} E"));
+    }
+    send(&mut new.resp3(), "ACL SETUSER u on nopass %R~* ~user-* ~orders +@all");
+    let (code, said) = import(&new, &recipe(&old), &["--user", "u"]);
+    assert!(code == 3 && said.contains("line 2: NOPERM") && said.contains("1 new"), "{said}");
+    imported(&new, &recipe(&old), &[]);
+    assert_eq!(contents(&new), contents(&old));
+}
+
+#[test]
+fn a_user_who_may_not_trim_stores_nothing_and_one_who_may_not_erase_is_warned() {
+    let (old, new) = (TestServer::start(), TestServer::start());
+    let mut client = old.resp3();
+    send(&mut client, "EWRITE * EVENT s A EVENT s B PAYLOAD secret");
+    send(&mut client, "ETRIM s BEFORE 1");
+    send(&mut client, "EERASE STREAM s");
+    let (dumped, mut admin) = (recipe(&old), new.resp3());
+
+    send(&mut admin, "ACL SETUSER u on nopass ~* +@read +@write");
+    let (code, said) = import(&new, &dumped, &["--user", "u"]);
+    assert!(
+        code == 3 && said.contains("NOPERM") && said.contains("permission for ETRIM"),
+        "{said}"
+    );
+    assert_eq!(admin.call("ESVER s"), Value::Null);
+    assert!(!features(&new).contains("trim"));
+
+    send(&mut admin, "ACL SETUSER u +etrim");
+    let said = imported(&new, &dumped, &["--user", "u"]);
+    assert!(said.contains("stored as ordinary empty events (1): NOPERM"), "{said}");
+
+    send(&mut admin, "ACL SETUSER u +eerase");
+    imported(&new, &dumped, &["--user", "u"]);
+    assert_eq!(contents(&new), contents(&old));
+}
+
+#[test]
+fn an_import_removes_no_content_and_its_advice_works() {
+    let (old, new) = (TestServer::start(), TestServer::start());
+    let mut client = old.resp3();
+    send(&mut client, "EWRITE * EVENT s A PAYLOAD first EVENT s B PAYLOAD second");
+    imported(&new, &recipe(&old), &[]);
+    send(&mut client, "EWRITE * EVENT s C EVENT s D");
+    send(&mut new.resp3(), "EAPPEND other E");
+    send(&mut client, "ETRIM s BEFORE 1");
+    let second = &history(&try_dump(&old, &[]).1)[0]["event_id"];
+    send(&mut client, &format!("EERASE {}", second.as_str().unwrap()));
+    let dumped = recipe(&old);
+    for remedy in ["ETRIM", "EERASE"] {
+        let before = contents(&new);
+        let (code, said) = import(&new, &dumped, &[]);
+        assert_eq!((code, contents(&new)), (3, before), "{said}");
+        let advice = said.lines().find_map(|line| line.split_once(", send ")).unwrap().1;
+        assert!(advice.starts_with(remedy), "{said}");
+        send(&mut new.resp3(), advice);
+    }
+    imported(&new, &dumped, &[]);
+    let mut moved = contents(&new);
+    moved.streams.retain(|(id, _), _| id == "s");
+    moved.events.retain(|event| !event["names"].as_str().unwrap().contains("other"));
+    assert_eq!(moved, contents(&old));
+}
+
+#[test]
+fn an_archive_counts_as_trimmed_in_the_database_that_has_trimmed_it() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    send(&mut client, "EAPPEND sensor A PAYLOAD 1");
+    send(&mut client, "EWRITE * EVENT sensor B EVENT sensor C EVENT sensor D");
+    let archive = dump(&server, &["--stream", "sensor"]);
+    send(&mut client, "ETRIM sensor BEFORE 3");
+    let before = contents(&server);
+    for flags in [&[][..], &["--renumber"]] {
+        let expected = "1 event is stored: 0 new, 1 already present\nevents of the file that this database has trimmed: 3\n";
+        assert_eq!(imported(&server, &archive, flags), expected);
+        assert!(imported(&server, &recipe(&server), flags).contains("0 new, 1 already present"));
+        assert_eq!(contents(&server), before);
+    }
+    let (code, said) =
+        import(&server, r#"{"stream_id":"sensor","event_name":"Other","stream_version":0}"#, &[]);
+    assert!(code == 3 && said.contains("this version is trimmed"), "{said}");
+}
+
+#[test]
+fn a_dump_fails_if_a_stream_is_trimmed_while_it_runs() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    let event = format!(" EVENT s E PAYLOAD {}", "x".repeat(400));
+    send(&mut client, &format!("EWRITE *{}", event.repeat(1_000)));
+    send(&mut client, "ETRIM s BEFORE 1");
+    let words = ["dump", "--trimmed"];
+    let mut child = crate::wire::transfer::tool(&server, "/".as_ref(), &words).spawn().unwrap();
+    // The dump is larger than the pipe, so it waits until the rest is read.
+    std::io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut [0]).unwrap();
+    send(&mut client, "ETRIM s BEFORE 900");
+    let output = child.wait_with_output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.code() == Some(3) && said.contains("trimmed or restored while"),
+        "{said}"
+    );
+}
