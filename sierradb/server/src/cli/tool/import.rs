@@ -69,7 +69,7 @@ warning: stream versions have changed, so snapshots and anything else that names
 trimmed events, `dump --trimmed` keeps the versions.";
 
 const ABOUT_ORDER: &str = "\
-warning: an append had to be retried after later ones were stored, so ordered reads may differ from the file. For the exact \
+warning: an append was refused while later ones of its partition were stored, so ordered reads may differ from the file. For the exact \
 order, import into an empty database again.";
 
 /// Printed if the file has events without ids, and some events were skipped as already stored.

@@ -12,7 +12,7 @@ use sierradb_protocol::Value;
 use sierradb_protocol::reply::{FoundPage, StreamInfo, StreamPage, read_first_version};
 
 use crate::wire::harness::{Client, TestServer, get, integer, items, text};
-use crate::wire::transfer::{dump, history, import, try_dump};
+use crate::wire::transfer::{dump, history, import, tool, try_dump};
 
 const MANUAL: &str = include_str!("../../../../docs/operate/operations.md");
 
@@ -349,6 +349,20 @@ fn an_ordered_import_stores_nothing_after_a_refused_line() {
 }
 
 #[test]
+fn an_ordered_import_warns_if_a_refused_line_is_overtaken_in_its_partition() {
+    let (old, new) = (TestServer::start(), TestServer::start());
+    send(&mut old.resp3(), "EWRITE * KEY k EVENT secret E");
+    send(&mut old.resp3(), "EWRITE * KEY k EVENT user-1 E");
+    send(&mut new.resp3(), "ACL SETUSER u on nopass %R~* ~user-* +@all");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), recipe(&old)).unwrap();
+    let words = ["import", file.path().to_str().unwrap(), "--user", "u"];
+    let said =
+        String::from_utf8(tool(&new, "/".as_ref(), &words).output().unwrap().stderr).unwrap();
+    assert!(said.contains("1 new") && said.contains("ordered reads may differ"), "{said}");
+}
+
+#[test]
 fn a_user_who_may_not_trim_stores_nothing_and_one_who_may_not_erase_is_warned() {
     let (old, new) = (TestServer::start(), TestServer::start());
     let mut client = old.resp3();
@@ -430,7 +444,7 @@ fn a_dump_fails_if_a_stream_is_trimmed_while_it_runs() {
     send(&mut client, &format!("EWRITE *{}", event.repeat(1_000)));
     send(&mut client, "ETRIM s BEFORE 1");
     let words = ["dump", "--trimmed"];
-    let mut child = crate::wire::transfer::tool(&server, "/".as_ref(), &words).spawn().unwrap();
+    let mut child = tool(&server, "/".as_ref(), &words).spawn().unwrap();
     // The dump is larger than the pipe, so it waits until the rest is read.
     std::io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut [0]).unwrap();
     send(&mut client, "ETRIM s BEFORE 900");

@@ -149,7 +149,7 @@ pub(super) fn escaped_content(text: &[u8], payload: &[u8]) -> Option<String> {
 }
 
 fn has_only_doubled_backslashes(text: &[u8]) -> bool {
-    text.split(|byte| *byte != b'\\').all(|run| run.len() % 2 == 0)
+    text.split(|byte| *byte != b'\\').all(|run| run.len().is_multiple_of(2))
 }
 
 fn remedy_for(name: &str) -> Remedy {

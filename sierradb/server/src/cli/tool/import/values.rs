@@ -122,8 +122,8 @@ impl Values {
         let rest = String::from_utf8_lossy(rest);
         let quoted: String =
             rest.chars().take_while(|it| !it.is_control()).take(QUOTED_CHARACTERS).collect();
-        let cause =
-            format!("expected a JSON object, got {quoted}; {}", foreign::no_object(&quoted));
+        let quoted = quoted.trim_end();
+        let cause = format!("expected a JSON object, got {quoted}; {}", foreign::no_object(quoted));
         Some(Fault { line: self.line, cause })
     }
 }
