@@ -32,6 +32,8 @@ const DUMP_EXAMPLES: &str = "\
 Examples:
   sierradb dump > events.jsonl
       Export all events, one partition after another.
+  sierradb dump --ordered --trimmed > events.jsonl
+      Export all that an import needs to keep the order of the events and the versions of trimmed streams.
   sierradb dump --stream user-123 --since 2024-10-18T10:30:00Z
       Export the events of one stream, starting at the given time.
   sierradb dump ./data/buckets/00000/0000000001.seg
@@ -155,6 +157,9 @@ pub enum Command {
     /// Each event needs stream_id and event_name. It can also have payload and metadata (strings, or any other JSON, which is
     /// stored verbatim), timestamp, event_id, partition_key and the other fields that `dump` prints. Unknown fields are an
     /// error. Consecutive events with the same transaction_id are stored atomically.
+    ///
+    /// Events that the file marks as erased are erased, which needs permission for EERASE. The trimmed streams of `dump
+    /// --trimmed` need permission for ETRIM. Both enable a feature flag, which rules out a downgrade.
     ///
     /// Events that are already stored are skipped, so you can resume an interrupted import by running it again.
     ///

@@ -44,5 +44,7 @@ mod threads;
 mod tls;
 mod transaction;
 mod transfer;
+mod transfer_hints;
+mod transfer_move;
 mod transfer_tags;
 mod users;
