@@ -58,6 +58,18 @@ class ServerTestCase(TestCase):
             time.sleep(0.01)
         self.port = int(ready[1])
 
+    def tool(self, *arguments: str) -> str:
+        """Runs a subcommand of the binary in the test's folder, and returns its output."""
+        result = subprocess.run(
+            [self.binary, *arguments],
+            cwd=self.folder,
+            env={"HOME": str(self.folder)},
+            capture_output=True,
+            text=True,
+        )
+        self.assertEqual(result.returncode, 0, result.stderr)
+        return result.stdout
+
     def kill_server(self) -> None:
         self.server.kill()
         self.server.wait()

@@ -1,17 +1,20 @@
 """Tests lost replies, restarts and permissions."""
 
+import shutil
+import socket
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Any
 from unittest import mock
 
 import redis
 from eventsourcing.dcb.api import DCBAppendCondition, DCBEvent
-from eventsourcing.persistence import OperationalError, StoredEvent, Tracking
+from eventsourcing.persistence import DataError, OperationalError, StoredEvent, Tracking
 from server import ServerTestCase
 
-from eventsourcing_sierradb import SierraDBDCBRecorder, SierraDBProcessRecorder
+from eventsourcing_sierradb import SierraDBDCBRecorder, SierraDBProcessRecorder, limits
 
 EVENT = DCBEvent("A", b"", ["x"])
 STORED = StoredEvent("a", 1, "topic", b"")
@@ -56,6 +59,67 @@ class Failures(ServerTestCase):
             written = pool.submit(recorder.append, [EVENT])
             self.start_server()
             self.assertEqual((written.result(30), received.result(30).position), (2, 2))
+
+    def test_temporary_errors_are_retried_whether_or_not_redis_py_has_a_class_for_them(
+        self,
+    ) -> None:
+        dcb = SierraDBDCBRecorder(self.client, "Test")
+        for position, code in enumerate(["TRYAGAIN", "CLUSTERDOWN"], 1):
+            with self.failing_write(redis.ResponseError(f"{code} as redis-py 5 reports it")):
+                self.assertEqual(dcb.append([EVENT]), position)
+
+    def test_temporary_errors_from_a_socket_are_retried(self) -> None:
+        hello = b"*2\r\n+database_id\r\n+%s\r\n" % str(self.client.database_id).encode()
+        replies = [hello, b"-TRYAGAIN wait\r\n", b"-CLUSTERDOWN wait\r\n", b"*2\r\n+a\r\n:1\r\n"]
+        with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
+            listener.settimeout(30)
+            client = self.connect(f"redis://127.0.0.1:{listener.getsockname()[1]}")
+            result = pool.submit(client.call, ["EREAD"])
+            with listener.accept()[0] as connection:
+                connection.settimeout(30)
+                for reply in replies:
+                    connection.recv(1000)
+                    connection.sendall(reply)
+                self.assertEqual(result.result(30), {b"a": 1})
+
+    def test_a_write_succeeds_while_120_subscriptions_wait(self) -> None:
+        recorder = SierraDBProcessRecorder(self.connect(self.url, retry_seconds=0), "Test")
+        with (
+            mock.patch.object(limits, "BLOCK_MS", 10_000),
+            ThreadPoolExecutor(120) as pool,
+            ExitStack() as stack,
+            redis.Redis.from_url(self.url) as admin,
+        ):
+            subscriptions = [stack.enter_context(recorder.subscribe()) for _ in range(120)]
+            received = [pool.submit(next, it) for it in subscriptions]
+            while admin.info("clients")["blocked_clients"] < 120:
+                self.assertEqual([it.exception() for it in received if it.done()], [])
+                time.sleep(0.02)
+            recorder.insert_events([STORED])
+            self.assertEqual([it.result(30).id for it in received], [1] * 120)
+
+    def test_another_database_on_the_same_port_is_refused(self) -> None:
+        recorder = SierraDBDCBRecorder(self.client, "Test")
+        recorder.append([EVENT])
+        subscription = recorder.subscribe()
+        self.assertEqual(next(subscription).position, 1)
+        self.kill_server()
+        shutil.rmtree(self.folder / "data")
+        self.start_server()
+        other = SierraDBDCBRecorder(self.connect(self.url), "Test")
+        other.append([EVENT] * 3)
+        for request in [lambda: next(subscription), lambda: recorder.append([EVENT])] * 2:
+            self.assertRaisesRegex(DataError, "restored, recovered or replaced", request)
+        self.assertEqual(other.append([EVENT]), 4)
+
+    def test_a_limited_user_causes_no_denials_and_can_write_without_reading(self) -> None:
+        with redis.Redis.from_url(self.url, protocol=2) as admin:
+            admin.execute_command("ACL SETUSER app on >secret ~* +@read +@write")
+            client = self.connect(self.url.replace("//", "//app:secret@"))
+            SierraDBProcessRecorder(client, "Test").insert_events([STORED])
+            self.assertEqual(admin.info("stats")["acl_access_denied_cmd"], 0)
+            admin.execute_command("ACL SETUSER app -@read")
+        self.assertEqual(SierraDBDCBRecorder(client, "Test").append([EVENT]), 2)
 
     def test_a_write_without_retries_reports_an_unknown_outcome(self) -> None:
         recorder = SierraDBDCBRecorder(self.connect(self.url, retry_seconds=0), "Test")

@@ -23,44 +23,50 @@ from eventsourcing.persistence import DataError, ProgrammingError
 from . import limits
 from .client import SierraDBClient
 from .log import Event, Follower, Log, Page, Selector, event_arguments, repeat, selectors
+from .positions import Positions
 
 
 class SierraDBDCBRecorder(DCBRecorder):
     """Stores all events of an application in the stream `dcb:{<name>}:events`."""
 
     def __init__(self, client: SierraDBClient, name: str) -> None:
-        self._log = Log(client, name)
+        self._log = Log(client, name, needs_metadata=False)
         self._prefix = self._log.prefix("dcb")
+        self._positions = Positions(self._log, self._prefix)
 
     def read(
         self, query: DCBQuery | None = None, *, after: int | None = None, limit: int | None = None
     ) -> DCBReadResponse:
-        pages = self._log.pages(self._selectors(query), max(after or 0, 0), limit)
-        return SierraDBReadResponse(pages, has_limit=limit is not None)
+        found, numbering = self._selectors(query), self._positions.numbering
+        pages = self._log.pages(found, numbering.place(after), limit)
+        return SierraDBReadResponse(pages, self._positions, has_limit=limit is not None)
 
     def append(
         self, events: Sequence[DCBEvent], condition: DCBAppendCondition | None = None
     ) -> int:
         if not events:
             raise ProgrammingError("an append needs at least one event")
+        numbering = self._positions.numbering_for_writes
         arguments: list[str | bytes | int] = []
         if condition is not None:
             for selector in self._selectors(condition.fail_if_events_match):
-                arguments += ["CHECK", *selector, "FROM", max(condition.after or 0, 0)]
+                arguments += ["CHECK", *selector, "FROM", numbering.place(condition.after)]
         for event in events:
             name = limits.check_text("type", event.type)
             tags = limits.check_tags(event.tags)
             # The server sorts tags and removes duplicates, so the metadata keeps any other list.
-            metadata = {} if tags == event.tags else {"tags": event.tags}
+            metadata = numbering.stamp | ({} if tags == event.tags else {"tags": event.tags})
             arguments += event_arguments(f"{self._prefix}events", name, event.data, metadata)
             arguments += repeat("TAG", tags)
-        return self._log.write(arguments)[-1]
+        place, _ = self._log.write(arguments)[-1]
+        return numbering.offset + place
 
     def subscribe(
         self, query: DCBQuery | None = None, *, after: int | None = None
     ) -> DCBSubscription[Self]:
-        follower = Follower(self._log, self._selectors(query), after)
-        return SierraDBDCBSubscription(self, query, after, follower)
+        found, numbering = self._selectors(query), self._positions.numbering
+        follower = Follower(self._log, found, numbering.place(after))
+        return SierraDBDCBSubscription(self, query, after, follower, self._positions)
 
     def _selectors(self, query: DCBQuery | None) -> list[Selector]:
         items = query.items if query and query.items else [DCBQueryItem()]
@@ -76,7 +82,8 @@ class SierraDBDCBRecorder(DCBRecorder):
 class SierraDBReadResponse(DCBReadResponse):
     """Reads the first page at once, and the other pages during iteration."""
 
-    def __init__(self, pages: Iterator[Page], *, has_limit: bool) -> None:
+    def __init__(self, pages: Iterator[Page], positions: Positions, *, has_limit: bool) -> None:
+        self._positions = positions
         self._pages = pages
         self._has_limit = has_limit
         self._head: int | None = None
@@ -92,7 +99,7 @@ class SierraDBReadResponse(DCBReadResponse):
         while (event := next(self._events, None)) is None:
             if not self._read_page():
                 raise StopIteration
-        return _sequenced(event)
+        return _sequenced(event, self._positions)
 
     def _read_page(self) -> bool:
         page = next(self._pages, None)
@@ -100,9 +107,9 @@ class SierraDBReadResponse(DCBReadResponse):
             return False
         self._events = iter(page.events)
         if not self._has_limit:
-            self._head = page.position or None
+            self._head = self._positions.numbering.offset + page.place if page.place else None
         elif page.events:
-            self._head = page.events[-1].position
+            self._head = self._positions.of(page.events[-1])
         return True
 
 
@@ -115,14 +122,16 @@ class SierraDBDCBSubscription(DCBSubscription[TDCBRecorder_co]):
         query: DCBQuery | None,
         after: int | None,
         follower: Follower,
+        positions: Positions,
     ) -> None:
         super().__init__(recorder, query, after)
         self._follower = follower
+        self._positions = positions
 
     def __next__(self) -> DCBSequencedEvent:
-        return _sequenced(self._follower.next(lambda: self._has_been_stopped))
+        return _sequenced(self._follower.next(lambda: self._has_been_stopped), self._positions)
 
 
-def _sequenced(event: Event) -> DCBSequencedEvent:
+def _sequenced(event: Event, positions: Positions) -> DCBSequencedEvent:
     tags = event.metadata.get("tags", event.tags)
-    return DCBSequencedEvent(DCBEvent(event.name, event.payload, tags), event.position)
+    return DCBSequencedEvent(DCBEvent(event.name, event.payload, tags), positions.of(event))

@@ -1,7 +1,7 @@
 """The events of one application, which all have the same partition key.
 
-An event's position is its partition sequence + 1. So "after position n" in the library is
-"from sequence n" in the server, and position 0 is the start of the log.
+An event's place is its partition sequence + 1. So "after place n" is "from sequence n" in the
+server, and place 0 is the start of the log. The module positions turns places into positions.
 """
 
 import json
@@ -27,7 +27,8 @@ Selector = list[str]
 class Event:
     """An event as the server returned it."""
 
-    position: int
+    place: int
+    event_id: str
     stream_id: str
     name: str
     metadata: dict[str, Any]
@@ -38,7 +39,8 @@ class Event:
     def from_reply(cls, reply: Any) -> "Event":
         fields = as_map(reply)
         return cls(
-            position=fields[b"partition_sequence"] + 1,
+            place=fields[b"partition_sequence"] + 1,
+            event_id=fields[b"event_id"].decode(),
             stream_id=fields[b"stream_id"].decode(),
             name=fields[b"event_name"].decode(),
             metadata=json.loads(fields[b"metadata"] or b"{}"),
@@ -52,9 +54,17 @@ class Page:
     """The result of one read."""
 
     events: list[Event]
-    # The last position that the server has examined. It is never beyond the end of the log.
-    position: int
+    # The last place that the server has examined. It is never beyond the end of the log.
+    place: int
     has_more: bool
+
+    def check_reaches(self, after: int) -> None:
+        """Raises DataError if a follower has seen a place that the log does not have."""
+        if self.place < after:
+            raise DataError(
+                f"cannot continue after position {after}, because the log ends at "
+                f"{self.place}: check whether the database was restored or replaced"
+            )
 
 
 def event_arguments(stream_id: str, name: str, payload: bytes, metadata: dict[str, Any]) -> Command:
@@ -82,12 +92,17 @@ def repeat(keyword: str, values: Sequence[str]) -> list[str]:
 
 
 class Log:
-    """Reads and writes the events of one application."""
+    """Reads and writes the events of one application.
 
-    def __init__(self, client: SierraDBClient, name: str) -> None:
+    With `needs_metadata`, an event without metadata counts as erased. That is what an erased event
+    becomes when SierraDB 0.6.0 imports it.
+    """
+
+    def __init__(self, client: SierraDBClient, name: str, *, needs_metadata: bool = True) -> None:
         if "{" in name or "}" in name:
             raise DataError(f"application name {name!r} must not contain braces")
         self.client = client
+        self._needs_metadata = needs_metadata
         self._name = limits.check_text("application name", name)
         self.key = str(uuid5(_KEY_NAMESPACE, name))
 
@@ -98,24 +113,27 @@ class Log:
         """
         return f"{purpose}:{{{self._name}}}:"
 
-    def write(self, arguments: Command) -> range:
-        """Stores events atomically, and returns their positions.
+    def write(self, arguments: Command) -> list[tuple[int, str]]:
+        """Stores events atomically, and returns the place and the id of each.
 
         The write id stays the same when the client retries, so the events are stored only once.
         """
         reply = self.client.call(["EWRITE", uuid4().hex, "KEY", self._name, *arguments])
-        return range(reply[b"first_partition_sequence"] + 1, reply[b"last_partition_sequence"] + 2)
+        ids = [as_map(event)[b"event_id"].decode() for event in reply[b"events"]]
+        return list(enumerate(ids, reply[b"first_partition_sequence"] + 1))
 
     def read(self, query: Sequence[Selector], after: int, count: int, *options: str | int) -> Page:
         """Sends one read. Only has_more shows the end of the log: a page can be empty before it."""
         alternatives = [argument for selector in query for argument in ("OR", *selector)][1:]
         source: Command = ["EREAD", "KEY", self._name, "FROM", after]
         reply = self.client.call([*source, *alternatives, "COUNT", count, *options])
-        (position,) = as_map(reply.get(b"ahead") or reply[b"next"]).values()
+        (place,) = as_map(reply.get(b"ahead") or reply[b"next"]).values()
         # The library cannot decode an erased event, and it accepts gaps in the positions.
-        maps = map(as_map, reply[b"events"])
-        events = [Event.from_reply(it) for it in maps if not it.get(b"erased")]
-        return Page(events, position, bool(reply[b"has_more"]))
+        maps = (it for it in map(as_map, reply[b"events"]) if not it.get(b"erased"))
+        events = [
+            Event.from_reply(it) for it in maps if it[b"metadata"] or not self._needs_metadata
+        ]
+        return Page(events, place, bool(reply[b"has_more"]))
 
     def pages(
         self, query: Sequence[Selector], after: int, limit: int | None, *options: str
@@ -127,19 +145,19 @@ class Log:
             yield page
             if not page.has_more:
                 return
-            after = page.position
+            after = page.place
             if limit is not None:
                 limit -= len(page.events)
 
-    def last_position(self, query: Sequence[Selector]) -> int | None:
-        """Returns the position of the last matching event.
+    def last_event(self, query: Sequence[Selector]) -> Event | None:
+        """Returns the last matching event, without its payload.
 
         The partition can end with other events, and a filter cannot read backwards. So this
         steps back from the end in growing steps until it finds a match, and then bisects.
         """
         command = ["EREAD", "KEY", self._name, "FROM", "LATEST", *query[0]]
         (high,) = as_map(self.client.call(command)[b"next"]).values()
-        low, step = 0, 1
+        low, step, last = 0, 1, None
         # The last match is in low..high, and low is a match unless it is 0.
         while low < high:
             after = (low + high) // 2 if low else max(high - step, 0)
@@ -148,17 +166,17 @@ class Log:
             if found is None:
                 high, step = after, step * 4
             else:
-                low = found.position
-        return low or None
+                low, last = found.place, found
+        return last
 
 
 class Follower:
     """Returns matching events one by one, and waits for new ones at the end of the log."""
 
-    def __init__(self, log: Log, query: Sequence[Selector], after: int | None) -> None:
+    def __init__(self, log: Log, query: Sequence[Selector], after: int) -> None:
         self._log = log
         self._query = query
-        self._after = max(after or 0, 0)
+        self._after = after
         self._events: deque[Event] = deque()
 
     def next(self, is_stopped: Callable[[], bool]) -> Event:
@@ -169,11 +187,7 @@ class Follower:
             page = self._log.read(
                 self._query, self._after, limits.PAGE_EVENTS, "BLOCK", limits.BLOCK_MS
             )
-            if page.position < self._after:
-                raise DataError(
-                    f"cannot subscribe after position {self._after}, because the log ends at "
-                    f"{page.position}: check whether the database was restored or replaced"
-                )
-            self._after = page.position
+            page.check_reaches(self._after)
+            self._after = page.place
             self._events.extend(page.events)
         raise StopIteration

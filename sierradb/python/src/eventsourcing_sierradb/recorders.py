@@ -18,6 +18,7 @@ from eventsourcing.persistence import (
 from . import limits, streams
 from .client import SierraDBClient
 from .log import Event, Follower, Log, Selector, selectors
+from .positions import Position, Positions, find_position, short_id
 from .streams import Entry
 
 
@@ -36,7 +37,7 @@ class SierraDBAggregateRecorder(AggregateRecorder):
     def insert_events(
         self, stored_events: Sequence[StoredEvent], **kwargs: Any
     ) -> Sequence[int] | None:
-        streams.append(self._log, self._entries(stored_events), skip_older=self._is_snapshots)
+        streams.append(self._log, self._entries(stored_events, {}), skip_older=self._is_snapshots)
         return None
 
     def select_events(
@@ -62,14 +63,15 @@ class SierraDBAggregateRecorder(AggregateRecorder):
             for entry in entries
         ]
 
-    def _entries(self, stored_events: Sequence[StoredEvent]) -> list[Entry]:
+    def _entries(self, stored_events: Sequence[StoredEvent], stamp: dict[str, Any]) -> list[Entry]:
         return [
             Entry(
                 stream_id=self._stream_id(event.originator_id),
                 version=event.originator_version,
                 name=limits.check_text("topic", event.topic),
                 payload=event.state,
-                metadata={"id_type": "uuid" if isinstance(event.originator_id, UUID) else "str"},
+                metadata={"id_type": "uuid" if isinstance(event.originator_id, UUID) else "str"}
+                | stamp,
             )
             for event in stored_events
         ]
@@ -87,11 +89,12 @@ class SierraDBApplicationRecorder(SierraDBAggregateRecorder, ApplicationRecorder
 
     def __init__(self, client: SierraDBClient, name: str) -> None:
         super().__init__(client, name)
+        self._positions = Positions(self._log, self._prefix)
 
     def insert_events(
         self, stored_events: Sequence[StoredEvent], **kwargs: Any
     ) -> Sequence[int] | None:
-        return list(streams.append(self._log, self._entries(stored_events)))
+        return self._append(stored_events)
 
     def select_notifications(
         self,
@@ -102,28 +105,45 @@ class SierraDBApplicationRecorder(SierraDBAggregateRecorder, ApplicationRecorder
         *,
         inclusive_of_start: bool = True,
     ) -> Sequence[Notification]:
-        after = max((start or 0) - (1 if inclusive_of_start else 0), 0)
+        numbering = self._positions.numbering
+        after = numbering.place((start or 0) - (1 if inclusive_of_start else 0))
+        last = None if stop is None else numbering.place(stop)
         events: list[Event] = []
         for page in self._log.pages(self._query(topics), after, limit):
+            # Only a follower leaves out its start. Other readers may ask for any section.
+            if not inclusive_of_start:
+                page.check_reaches(after)
             events += page.events
-            if stop is not None and page.position >= stop:
+            if last is not None and page.place >= last:
                 break
-        return [self._notification(it) for it in events if stop is None or it.position <= stop]
+        return [self._notification(it) for it in events if last is None or it.place <= last]
 
     def max_notification_id(self) -> int | None:
-        return self._log.last_position(self._query(()))
+        last = self._log.last_event(self._query(()))
+        return self._positions.of(last) if last else None
 
     def subscribe(
         self, gt: int | None = None, topics: Sequence[str] = ()
     ) -> Subscription[ApplicationRecorder]:
         return SierraDBSubscription(self, gt, topics)
 
+    def _append(self, stored_events: Sequence[StoredEvent], *others: Entry) -> list[int]:
+        """Stores the events and the other entries atomically, and returns the events' ids."""
+        numbering = self._positions.numbering_for_writes
+        stored = streams.append(
+            self._log, [*self._entries(stored_events, numbering.stamp), *others]
+        )
+        return [
+            Position.of(numbering.offset + place, self._log.client.database_id, event_id)
+            for place, event_id in stored[: len(stored_events)]
+        ]
+
     def _query(self, topics: Sequence[str]) -> list[Selector]:
         return selectors(self._prefix, topics)
 
     def _notification(self, event: Event) -> Notification:
         return Notification(
-            id=event.position,
+            id=self._positions.of(event),
             originator_id=self._originator_id(event),
             originator_version=event.metadata["version"],
             topic=event.name,
@@ -138,14 +158,19 @@ class SierraDBSubscription(Subscription[SierraDBApplicationRecorder]):
         self, recorder: SierraDBApplicationRecorder, gt: int | None, topics: Sequence[str]
     ) -> None:
         super().__init__(recorder, gt, topics)
-        self._follower = Follower(recorder._log, recorder._query(topics), gt)
+        query = recorder._query(topics)
+        self._follower = Follower(recorder._log, query, recorder._positions.numbering.place(gt))
 
     def __next__(self) -> Notification:
         return self._recorder._notification(self._follower.next(lambda: self._has_been_stopped))
 
 
 class SierraDBTrackingRecorder(TrackingRecorder):
-    """Stores processed notification ids as versions in `tracking:{<name>}:<upstream name>`."""
+    """Stores processed notification ids as versions in `tracking:{<name>}:<upstream name>`.
+
+    If the upstream application is in the same database, a record also has the id of the processed
+    event. That id survives a restore or a move, and leads to the event's new notification id.
+    """
 
     def __init__(self, client: SierraDBClient, name: str) -> None:
         self._log = Log(client, name)
@@ -156,11 +181,21 @@ class SierraDBTrackingRecorder(TrackingRecorder):
     def max_tracking_id(self, application_name: str) -> int | None:
         stream_id = self._tracking_stream_id(application_name)
         head = streams.read_heads(self._log, [stream_id]).get(stream_id)
-        return head.version if head else None
+        if head is None:
+            return None
+        own = short_id(self._log.client.database_id)
+        if head.metadata.get("database", own) == own:
+            return head.version
+        # If the event cannot be found, the upstream application refuses the stored id.
+        found = find_position(self._log.client, application_name, head.metadata["event_id"])
+        return found or head.version
 
     def _tracking_entry(self, tracking: Tracking) -> Entry:
         stream_id = self._tracking_stream_id(tracking.application_name)
-        return Entry(stream_id, tracking.notification_id, "Tracking")
+        position, metadata = tracking.notification_id, {}
+        if isinstance(position, Position) and position.database_id == self._log.client.database_id:
+            metadata = {"database": short_id(position.database_id), "event_id": position.event_id}
+        return Entry(stream_id, int(position), "Tracking", metadata=metadata)
 
     def _tracking_stream_id(self, application_name: str) -> str:
         return limits.check_text("stream id", self._log.prefix("tracking") + application_name)
@@ -174,7 +209,6 @@ class SierraDBProcessRecorder(
     def insert_events(
         self, stored_events: Sequence[StoredEvent], **kwargs: Any
     ) -> Sequence[int] | None:
-        entries = self._entries(stored_events)
         if tracking := kwargs.get("tracking"):
-            entries.append(self._tracking_entry(tracking))
-        return list(streams.append(self._log, entries)[: len(stored_events)])
+            return self._append(stored_events, self._tracking_entry(tracking))
+        return self._append(stored_events)

@@ -5,7 +5,7 @@ The library's versions start at 0 or 1 and can skip numbers, so they are kept in
 Versions increase within a stream and are not negative, so an index is never above its version.
 
 Erasure and trimming take those versions away. That is a DataError where they are needed, except in
-a stream that is `optional`, such as one of snapshots.
+a stream that is `optional`, such as one of snapshots. An event without metadata counts as erased.
 """
 
 import json
@@ -39,6 +39,7 @@ class Head:
 
     index: int
     version: int
+    metadata: dict[str, Any] = field(default_factory=dict)
 
 
 def read_heads(log: Log, stream_ids: Sequence[str], *, optional: bool = False) -> dict[str, Head]:
@@ -50,7 +51,8 @@ def read_heads(log: Log, stream_ids: Sequence[str], *, optional: bool = False) -
     for stream_id, reply in zip(stream_ids, replies, strict=True):
         index, metadata = next(iter(reply[b"events"]), (reply.get(b"trimmed", 0) - 1, b""))
         if metadata:
-            heads[stream_id] = Head(index, json.loads(metadata)["version"])
+            decoded = json.loads(metadata)
+            heads[stream_id] = Head(index, decoded.pop("version"), decoded)
         elif index >= 0 and optional:
             heads[stream_id] = Head(index, -1)
         elif index >= 0:
@@ -58,8 +60,10 @@ def read_heads(log: Log, stream_ids: Sequence[str], *, optional: bool = False) -
     return heads
 
 
-def append(log: Log, entries: Sequence[Entry], *, skip_older: bool = False) -> Sequence[int]:
-    """Stores the entries atomically, and returns their positions.
+def append(
+    log: Log, entries: Sequence[Entry], *, skip_older: bool = False
+) -> list[tuple[int, str]]:
+    """Stores the entries atomically, and returns the place and the id of each.
 
     Raises IntegrityError unless each version is above the last one of its stream. With
     `skip_older`, an entry with a lower version is left out instead.
@@ -158,9 +162,9 @@ def _scan(
         if reply.get(b"trimmed") and not optional and (needs_start or not reply[b"events"]):
             raise DataError(f"cannot read {stream_id!r}, because it is trimmed")
         for _, name, encoded, payload in reply[b"events"]:
-            if payload is None and optional:
+            if not encoded and optional:
                 continue
-            if payload is None:
+            if not encoded:
                 raise DataError(f"cannot read {stream_id!r}, because it has erased events")
             metadata = json.loads(encoded)
             yield Entry(stream_id, metadata.pop("version"), name.decode(), payload, metadata)
