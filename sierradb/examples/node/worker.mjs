@@ -5,6 +5,7 @@
 import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
+import { types } from "node:util";
 import { createClient, ErrorReply, RESP_TYPES } from "redis";
 
 const BLOCK_MS = 1000; // also the time that an idle worker needs to stop
@@ -16,6 +17,7 @@ const TEMPORARY = /^(TRYAGAIN|CLUSTERDOWN|TIMEOUT|MISCONF|READERR|WRITEERR|ERR m
 const typeMapping = { [RESP_TYPES.BLOB_STRING]: Buffer, [RESP_TYPES.NUMBER]: String };
 // The fields that the server sends. To get others, add them here and to `toEvent`.
 const FIELDS = ["partition_sequence", "stream_version", "stream_id", "event_name", "payload"];
+const NO_GENERATOR = "the handler is a generator, whose code would never run: use an ordinary or an async function";
 
 /** A command was not retried, because the application is stopping. */
 export class Stopped extends Error {}
@@ -65,7 +67,9 @@ export class Connection {
   }
 
   #createClient() {
-    const client = createClient({ url: this.#urls[this.#index], RESP: 3, socket: { reconnectStrategy: false } });
+    // Without disableClientInfo, node-redis sends CLIENT SETINFO, which a limited user is denied.
+    const options = { RESP: 3, disableClientInfo: true, socket: { reconnectStrategy: false } };
+    const client = createClient({ url: this.#urls[this.#index], ...options });
     return client.on("error", () => {}); // the failed command reports the error
   }
 
@@ -97,7 +101,7 @@ function toEvent(batch, [sequence, version, streamId, eventName, payload]) {
  * Passes the events of a group to a handler, in order within each partition.
  *
  * The handler can see an event more than once, and should take less than half of the group's lease for one event. If it
- * throws or rejects, the event's stream is parked.
+ * throws or rejects, the event's stream is parked. The worker throws a TypeError if the handler is a generator.
  */
 export class Worker {
   #connection;
@@ -106,6 +110,7 @@ export class Worker {
   #consumer;
 
   constructor(connection, group, handler, consumer = `${hostname()}-${randomUUID()}`) {
+    if (types.isGeneratorFunction(handler)) throw new TypeError(NO_GENERATOR);
     this.#connection = connection;
     this.#group = group;
     this.#handler = handler;
@@ -141,12 +146,19 @@ export class Worker {
         renewed = now;
       }
       if (this.#connection.isStopping) return this.#report("RELEASE", batch, sequence);
+      let result;
       try {
-        await this.#handler(event);
+        result = await this.#handler(event);
       } catch (error) {
         if (error instanceof Stopped) return this.#report("RELEASE", batch, sequence);
         console.error(`parking stream ${event.streamId} at version ${event.streamVersion}:`, error);
-        return this.#report("PARK", batch, sequence, String(error).slice(0, 1000));
+        // A message can quote the payload, and erasure does not remove the reason.
+        const type = error instanceof Error ? error.constructor.name || "Error" : typeof error;
+        return this.#report("PARK", batch, sequence, type);
+      }
+      if (types.isGeneratorObject(result)) {
+        await this.#report("RELEASE", batch, sequence);
+        throw new TypeError(NO_GENERATOR);
       }
     }
     return this.#report("ACK", batch, batch.next);

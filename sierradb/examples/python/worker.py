@@ -3,12 +3,14 @@
 See sierradb/docs/guide/consumer-groups.md.
 """
 
+import inspect
 import logging
 import random
 import socket
 import time
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Generator, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -21,6 +23,12 @@ TIMEOUT_SECONDS = 15
 BACKOFF_MIN_SECONDS = 0.05
 BACKOFF_MAX_SECONDS = 2.0
 TEMPORARY_CODES = ("TRYAGAIN", "CLUSTERDOWN", "TIMEOUT", "MISCONF", "READERR", "WRITEERR")
+# Besides awaitables, these results show that a handler has not done its work yet.
+UNFINISHED = (Generator, AsyncGenerator, Future)
+NOT_BLOCKING = (
+    "the handler returns before it has done its work: use an ordinary function without `async` or "
+    "`yield`, which can wait for a coroutine with asyncio.run"
+)
 
 Command = Sequence[str | bytes | int]
 
@@ -84,6 +92,9 @@ class Connection:
             socket_timeout=TIMEOUT_SECONDS,
             socket_connect_timeout=TIMEOUT_SECONDS,
         ).make_connection()
+        # These would make redis-py send CLIENT SETINFO, which a limited user is denied.
+        self._connection.lib_name = self._connection.lib_version = None
+        self._connection.driver_info = None
         # A restored database reuses sequences and delivery numbers. It replies with INVALIDARG.
         expected = ("DATABASE_ID", self.database_id) if self.database_id else ()
         self._connection.send_command("HELLO", 3, *expected)
@@ -125,16 +136,23 @@ class Worker:
     """Passes the events of a group to a handler, in order within each partition.
 
     The handler can see an event more than once, and should take less than half of the group's
-    lease for one event. If it raises an exception, the event's stream is parked.
+    lease for one event. If it raises an exception, the event's stream is parked. It must finish
+    its work before it returns: a coroutine, a generator or a future is a TypeError.
     """
 
     def __init__(
         self,
         connection: Connection,
         group: str,
-        handler: Callable[[Event], None],
+        handler: Callable[[Event], object],
         consumer: str | None = None,
     ) -> None:
+        if (
+            inspect.iscoroutinefunction(handler)
+            or inspect.isgeneratorfunction(handler)
+            or inspect.isasyncgenfunction(handler)
+        ):
+            raise TypeError(NOT_BLOCKING)
         self._connection = connection
         self._group = group
         self._handler = handler
@@ -168,14 +186,18 @@ class Worker:
             content = (payload or b"", payload is None)
             event = Event(*delivery, sequence, version, stream_id, name.decode(), *content)
             try:
-                self._handler(event)
+                result = self._handler(event)
             except Stopped:
                 self._report("RELEASE", *delivery, sequence)
                 return
             except Exception as error:
                 log.exception("parking stream %s at version %d", stream_id, version)
-                self._report("PARK", *delivery, sequence, repr(error)[:1000])
+                # A message can quote the payload, and erasure does not remove the reason.
+                self._report("PARK", *delivery, sequence, type(error).__name__)
                 return
+            if inspect.isawaitable(result) or isinstance(result, UNFINISHED):
+                self._report("RELEASE", *delivery, sequence)
+                raise TypeError(NOT_BLOCKING)
         self._report("ACK", *delivery, batch[b"next"])
 
     def _report(self, subcommand: str, *arguments: str | int) -> bool:

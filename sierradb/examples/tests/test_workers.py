@@ -23,6 +23,8 @@ class PythonWorkerTest(ServerTestCase):
         "SIERRA_BUCKET__COUNT": "1",
     }
     program: ClassVar[list[str | Path]] = [sys.executable, TESTS / "puppet.py"]
+    refusals: ClassVar[list[str | Path]] = [sys.executable, TESTS / "refusals.py"]
+    error_type = b"RuntimeError"
 
     def start(self, streams: str, lease_ms: int = 60_000, other_address: str = "") -> None:
         """Appends an event to the stream that each letter names, and starts a worker."""
@@ -69,7 +71,7 @@ class PythonWorkerTest(ServerTestCase):
         self.assert_done(4)
         [parked] = self.group("PARKED")
         self.assertEqual((parked[b"stream_id"], parked[b"stream_version"]), (b"a", 1))
-        self.assertIn(b"out of paper", parked[b"reason"])
+        self.assertEqual(parked[b"reason"], self.error_type)
 
         self.group("RETRY")
         self.expect("a 1")
@@ -80,6 +82,19 @@ class PythonWorkerTest(ServerTestCase):
         rest = self.group("READ", "other")
         self.assertEqual([event[b"stream_version"] for event in rest[b"events"]], [2])
         self.assertEqual(rest[b"tries"], 1)
+
+    def test_refuses_a_handler_that_returns_before_its_work_and_acknowledges_nothing(self) -> None:
+        self.connection = Connection([self.url])
+        self.addCleanup(self.connection.close)
+        self.append("ab")
+        self.group("CREATE", "FROM", 0)
+        self.connection.call("ACL", "SETUSER", "worker", "on", ">secret", "~*", "+@read", "+@write")
+        command = [*self.refusals, self.url.replace("//", "//worker:secret@")]
+        printed = subprocess.check_output(command, text=True, timeout=TIMEOUT_SECONDS)
+        self.assertEqual(set(printed.split()), {"TypeError"})
+        batch = self.group("READ", "other", "BLOCK", 10_000)
+        self.assertEqual((len(batch[b"events"]), batch[b"tries"]), (2, 1))
+        self.assertEqual(self.connection.call("ACL", "LOG"), [])
 
     def test_renews_the_lease_and_abandons_the_batch_when_it_is_lost(self) -> None:
         self.start("a" * 8, lease_ms=1000)
@@ -118,3 +133,5 @@ class PythonWorkerTest(ServerTestCase):
 
 class NodeWorkerTest(PythonWorkerTest):
     program: ClassVar[list[str | Path]] = ["node", TESTS / "puppet.mjs"]
+    refusals: ClassVar[list[str | Path]] = ["node", TESTS / "refusals.mjs"]
+    error_type = b"Error"
