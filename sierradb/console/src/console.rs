@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -13,12 +14,12 @@ use tokio::sync::Semaphore;
 use tokio_io_timeout::TimeoutWriter;
 
 use crate::error::{PageError, StartError};
+use crate::http::connections::{Connection, Connections};
 use crate::http::guard::Guard;
 use crate::http::logins::Logins;
 use crate::http::request::respond;
-use crate::limits::{
-    MAX_DOWNLOADS, MAX_LIVE_VIEWS, MAX_LOGIN_ATTEMPTS, MAX_PAGES, REQUEST_TIMEOUT, STALL_TIMEOUT,
-};
+use crate::limits::{MAX_DOWNLOADS, MAX_LIVE_VIEWS, MAX_PAGES, REQUEST_TIMEOUT, STALL_TIMEOUT};
+use crate::list::bookmarks::Bookmarks;
 use crate::server::Server;
 
 /// The settings of a console.
@@ -31,7 +32,7 @@ pub struct ConsoleOptions {
     pub user: Option<String>,
     /// The `https` URL under which other machines reach the console. With it, visitors must always log in.
     pub public_url: Option<String>,
-    /// The port that the console listens on. Browsers share cookies between ports, so it is part of the cookie's name.
+    /// The port that the console listens on. It is part of the cookie's name.
     pub port: u16,
     /// Parses a time into milliseconds since 1970, as the command line does.
     pub parse_time: fn(&str) -> Result<u64, String>,
@@ -57,7 +58,10 @@ pub struct Console {
     pub(crate) options: ConsoleOptions,
     pub(crate) guard: Guard,
     pub(crate) logins: Logins,
-    pub(crate) login_attempts: Semaphore,
+    pub(crate) bookmarks: Bookmarks,
+    /// Whether the server has denied `INFO` or `ECLUSTER STATUS` to a visitor without a login.
+    pub(crate) lacks_info: Arc<AtomicBool>,
+    connections: Connections,
     pub(crate) pages: Semaphore,
     pub(crate) live_views: Arc<Semaphore>,
     pub(crate) downloads: Arc<Semaphore>,
@@ -73,7 +77,9 @@ impl Console {
         Ok(Arc::new(Self {
             guard: Guard::new(options.public_url.as_deref())?,
             logins: Logins::new(&options),
-            login_attempts: Semaphore::new(MAX_LOGIN_ATTEMPTS),
+            bookmarks: Bookmarks::default(),
+            lacks_info: Arc::default(),
+            connections: Connections::default(),
             pages: Semaphore::new(MAX_PAGES),
             live_views: Arc::new(Semaphore::new(MAX_LIVE_VIEWS)),
             downloads: Arc::new(Semaphore::new(MAX_DOWNLOADS)),
@@ -97,8 +103,40 @@ impl Console {
 
     /// Serves the requests of one connection until it is closed.
     pub fn serve(self: Arc<Self>, socket: Box<dyn Socket>) -> BoxFuture<'static, ()> {
+        self.serve_after(std::future::ready(Some(socket)).boxed())
+    }
+
+    /// The same for a connection that begins with a handshake, which returns `None` if it fails. The console can close the
+    /// connection during the handshake, to make room for another.
+    pub fn serve_after(
+        self: Arc<Self>,
+        handshake: BoxFuture<'static, Option<Box<dyn Socket>>>,
+    ) -> BoxFuture<'static, ()> {
+        let connection = Arc::new(self.connections.open());
+        Box::pin(async move {
+            let served = async {
+                if let Some(socket) = handshake.await {
+                    self.serve_http(socket, Arc::clone(&connection)).await;
+                }
+            };
+            tokio::select! {
+                // A displaced connection gets no further work.
+                biased;
+                () = connection.displaced() => {}
+                () = served => {}
+            }
+        })
+    }
+
+    fn serve_http(
+        self: Arc<Self>,
+        socket: Box<dyn Socket>,
+        connection: Arc<Connection>,
+    ) -> BoxFuture<'static, ()> {
         let service = hyper::service::service_fn(move |request| {
-            respond(Arc::clone(&self), request).map(Ok::<_, Infallible>).boxed()
+            respond(Arc::clone(&self), Arc::clone(&connection), request)
+                .map(Ok::<_, Infallible>)
+                .boxed()
         });
         let mut socket = TimeoutWriter::new(socket);
         socket.set_timeout(Some(STALL_TIMEOUT));

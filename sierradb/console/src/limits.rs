@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Connections of browsers. Further ones wait to be accepted.
+/// Connections of browsers. The last one displaces a connection without a login. If there is none, further ones wait.
 pub const MAX_CONNECTIONS: usize = 128;
 
 /// A connection is closed if the head or the body of a request takes longer to arrive.
@@ -22,9 +22,6 @@ pub(crate) const LOGIN_MAX_BYTES: usize = 4_096;
 
 /// A login ends after this time without a request.
 pub(crate) const LOGIN_IDLE: Duration = Duration::from_hours(12);
-
-/// Logins that are checked at the same time. Further ones are refused.
-pub(crate) const MAX_LOGIN_ATTEMPTS: usize = 8;
 
 /// Pages that read events at the same time. Further ones wait, but pages about the server never do.
 pub(crate) const MAX_PAGES: usize = 16;
@@ -83,8 +80,18 @@ pub(crate) const SHOWN_HEX_BYTES: usize = 16 << 10;
 /// Deeper JSON is not indented further, and deeper binary data is not decoded.
 pub(crate) const MAX_DEPTH: usize = 32;
 
-/// With more partitions, a position does not fit into a URL, and the page Events is refused.
+/// A list reads every partition. With more of them, the page Events is refused.
 pub(crate) const MAX_PARTITIONS: usize = 4_096;
+
+/// A longer cursor is replaced by a bookmark. A URL can have two cursors, and by default nginx accepts a redirect of 4 KiB.
+pub(crate) const URL_CURSOR_MAX_BYTES: usize = 1_000;
+
+/// The cursors of the bookmarks that pages offer, and again of those that visitors have opened. The least recently used
+/// ones expire.
+pub(crate) const BOOKMARKS_BYTES: usize = 8 << 20;
+
+/// A time that is further ahead of the console's clock is not taken as the time of an append.
+pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_hours(24);
 
 /// The list of streams searches this long for further streams once it has found one.
 pub(crate) const LISTING_PATIENCE: Duration = Duration::from_secs(1);

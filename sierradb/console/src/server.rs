@@ -1,6 +1,8 @@
 //! A connection to the server as the user of one visitor.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +24,8 @@ pub(crate) struct Server {
     client: SierraClient,
     /// The stream prefixes that the user may read, unless it may read all streams.
     pub(crate) prefixes: Option<Vec<String>>,
+    /// Whether the server has denied `INFO` or `ECLUSTER STATUS` to this visitor.
+    pub(crate) lacks_info: Arc<AtomicBool>,
 }
 
 impl Server {
@@ -42,7 +46,11 @@ impl Server {
             }
         }
         Box::pin(async {
-            let server = Self { client: client.connect().await?, prefixes: None };
+            let server = Self {
+                client: client.connect().await?,
+                prefixes: None,
+                lacks_info: Arc::default(),
+            };
             let hello = server.call(&["HELLO", "3", "SETNAME", CLIENT_NAME]).await?;
             let prefixes = field(&hello, "read_prefixes").items().ok();
             Ok(Self { prefixes: prefixes.map(|it| it.iter().map(text).collect()), ..server })

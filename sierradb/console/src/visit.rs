@@ -73,7 +73,9 @@ impl Visit {
             self.console.logins.end(login);
             self.login = None;
         }
-        let server = server?;
+        let mut server = server?;
+        server.lacks_info =
+            Arc::clone(self.login.as_ref().map_or(&self.console.lacks_info, |it| &it.lacks_info));
         // In a restored database, the same positions can mean other events.
         if std::mem::replace(&mut self.database_id, server.database_id()) != self.database_id {
             self.window = None;

@@ -3,8 +3,9 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, test } from "node:test";
-import { click, column, download, follow, launch, open, search, see, submit } from "./browser.js";
-import { appendMany, startServer } from "./processes.js";
+import { setTimeout as sleep } from "node:timers/promises";
+import { click, column, download, follow, launch, logIn, open, search, see, submit } from "./browser.js";
+import { appendMany, freePort, startServer } from "./processes.js";
 
 const browser = await launch();
 after(() => browser.close());
@@ -89,6 +90,68 @@ test("Older and Newer stay in place, and pages keep their rows while clients app
     await follow(page, "Oldest first");
     assert.deepEqual(await column(page, "event"), pages[0].toReversed());
     assert.deepEqual(await places(), expected);
+  }
+});
+
+test("the newest appends come first, whatever their timestamps and ids", async (t) => {
+  const server = await startServer(t, { settings: { SIERRA_AUTH_PASSWORD: "secret" } });
+  await server.send("ACL SETUSER support on >secret %R~s-* +@read");
+  const names = [];
+  const append = async (count, year, hasOwnId) => {
+    for (let left = count; left > 0; left--) {
+      const options = [...(year ? ["TIMESTAMP", String(Date.UTC(year, 0, 1))] : []), ...(hasOwnId ? ["EVENT_ID", crypto.randomUUID()] : [])];
+      names.unshift(`E${names.length}`);
+      await server.send("EAPPEND", `s-${names.length}`, names[0], ...options);
+      await sleep(2); // an id holds its time in milliseconds
+    }
+  };
+  const [admin, support] = [await open(t, browser, server.url + "events"), await open(t, browser, server.url + "events")];
+  await logIn(admin, "default", "secret");
+  await logIn(support, "support", "secret");
+  const expectFirst = async (page, count) => {
+    await follow(page, "Events");
+    assert.deepEqual((await column(page, "event")).slice(0, count), names.slice(0, count));
+  };
+  await append(60, 2125);
+  await append(5);
+  await append(5, 1999);
+  for (const page of [admin, support]) await expectFirst(page, 50);
+
+  await append(60, 2125, true);
+  await append(5, 1999, true);
+  await append(5, undefined, true);
+  await expectFirst(support, 5);
+  await expectFirst(admin, 50);
+  await follow(admin, "Older");
+  assert.deepEqual(await column(admin, "event"), names.slice(50, 100));
+  await follow(admin, "Oldest");
+  await follow(admin, "Newer");
+  assert.deepEqual(await column(admin, "event"), names.slice(-100, -50));
+  assert.deepEqual(await server.send("ACL LOG"), []);
+});
+
+test("a list enables no feature flag in a cluster", async (t) => {
+  const flags = ["--allow-join", "--mdns=false", "--cluster-address", `/ip4/127.0.0.1/tcp/${await freePort()}`];
+  const server = await startServer(t, { flags });
+  for (const stream of "abcd") await server.send("EAPPEND", stream, "Listed", "EVENT_ID", crypto.randomUUID());
+  const features = async () => /features:.*/.exec(await server.send("INFO server"))[0];
+  const before = await features();
+  assert.match(await (await fetch(server.url + "events")).text(), /Listed/);
+  assert.equal(await features(), before);
+});
+
+test("a wildcard in a filter gets a hint", async (t) => {
+  const server = await startServer(t);
+  await server.send("EAPPEND order-1 Placed");
+  await server.send("EGROUP CREATE wild FROM 0 NAME PREFIX PREFIX order-*");
+  await server.send("EGROUP CREATE plain FROM 0 PREFIX order-");
+  const text = async (path) => (await (await fetch(server.url + path)).text()).replace(/<[^>]+>/g, "");
+  for (const path of ["events?prefix=order-*", "streams?prefix=order-*", "group?group=wild"]) {
+    assert.match(await text(path), /The prefix “order-\*” is matched literally, because \* is not a wildcard. Use “order-”/, path);
+  }
+  assert.match(await text("events?tag=a%3F"), /The tag “a\?” is matched literally/);
+  for (const path of ["events?prefix=other-", "streams?prefix=order-", "group?group=plain"]) {
+    assert.doesNotMatch(await text(path), /wildcard/, path);
   }
 });
 

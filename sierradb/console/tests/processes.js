@@ -3,10 +3,11 @@
 import { execFileSync, spawn } from "node:child_process";
 import { createSocket } from "node:dgram";
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
-import { createServer } from "node:net";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 import { createClient } from "redis";
 
 export const BINARY = resolve(process.env.SIERRADB_TEST_BINARY ?? join(import.meta.dirname, "../../../target/debug/sierradb"));
@@ -67,6 +68,44 @@ export async function startServer(t, { flags = [], settings = {}, port, dir = fo
 export function startConsole(t, server, ...flags) {
   const listen = flags.includes("--listen") ? [] : ["--listen", "127.0.0.1:0"];
   return start(t, ["console", "--server", server.address, ...listen, ...flags]);
+}
+
+/** Starts a console behind an nginx that terminates TLS and otherwise has its default settings. */
+export async function startBehindNginx(t, server) {
+  const [port, upstream, dir, { cert, key }] = [await freePort(), await freePort(), folder(), certificate()];
+  const url = `https://127.0.0.1:${port}/`;
+  const started = await startConsole(t, server, "--listen", `127.0.0.1:${upstream}`, "--url", url, "--behind-proxy");
+  const paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((name) => `${name}_temp_path ${dir}/${name};`);
+  const site = `listen 127.0.0.1:${port} ssl; ssl_certificate ${cert}; ssl_certificate_key ${key}; location / { proxy_pass http://127.0.0.1:${upstream}; }`;
+  const settings = `daemon off; master_process off; pid ${dir}/pid; events {} http { access_log off; ${paths.join(" ")} server { ${site} } }`;
+  writeFileSync(join(dir, "nginx.conf"), settings);
+  // Debian installs it outside the PATH of ordinary users.
+  const env = { PATH: `${process.env.PATH}:/usr/sbin` };
+  const nginx = spawn("nginx", ["-e", join(dir, "log"), "-c", join(dir, "nginx.conf")], { env, stdio: "inherit" });
+  await once(nginx, "spawn");
+  t.after(() => nginx.kill("SIGKILL"));
+  while (nginx.exitCode === null) {
+    const probe = connect(port, "127.0.0.1");
+    const isUp = await once(probe, "connect").then(() => true, () => false);
+    probe.destroy();
+    if (isUp) return { ...started, port };
+    await sleep(20);
+  }
+  throw new Error("nginx did not start");
+}
+
+/** Forwards a free port to another, as an SSH tunnel does. `onData` sees each reply, and its socket, which it may pause. */
+export async function startTunnel(t, host, port, onData = () => {}) {
+  const tunnel = createServer((near) => {
+    const far = connect(port, host);
+    near.on("error", () => far.destroy()).pipe(far);
+    far.on("error", () => near.destroy()).on("end", () => near.end());
+    far.on("data", (bytes) => (near.write(bytes), onData(bytes, far)));
+    t.after(() => [near, far].forEach((it) => it.destroy()));
+  });
+  await once(tunnel.listen(0, "127.0.0.1"), "listening");
+  t.after(() => tunnel.close());
+  return tunnel.address().port;
 }
 
 export async function startCluster(t) {

@@ -5,6 +5,7 @@ import { once } from "node:events";
 import { readFileSync, readdirSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
+import { connect } from "node:net";
 import { after, test } from "node:test";
 import { click, column, download, follow, launch, logIn, open, search, see, submit } from "./browser.js";
 import { certificate, freePort, park, start, startConsole, startServer } from "./processes.js";
@@ -200,6 +201,53 @@ test("it works under the sub-path of a proxy", async (t) => {
   assert.equal(page.url(), url + "event?stream=a%2Fb&version=2");
   const [cookie] = await page.context().cookies();
   assert.deepEqual([cookie.path, cookie.secure, strays], ["/tools/db", true, []]);
+});
+
+test("wrong logins and live views without a login do not lock users out", async (t) => {
+  const server = await startServer(t, CLOSED);
+  const wrong = Array.from({ length: 40 }, () => post(server.url + "login", { password: "wrong" }));
+  await Promise.race(wrong);
+  const reply = await post(server.url + "login", { password: "secret" });
+  assert.equal(reply.status, 303);
+  assert.deepEqual(new Set((await Promise.all(wrong)).map((it) => it.status)), new Set([403]));
+
+  const watch = async (path, cookie) => {
+    const reader = (await fetch(server.url + path, { headers: { cookie, accept: "text/event-stream" } })).body.getReader();
+    t.after(() => reader.cancel().catch(() => {}));
+    return Buffer.from((await reader.read()).value).toString();
+  };
+  await Promise.all(Array.from({ length: 80 }, (_, it) => watch(it % 2 ? "login" : "help", "")));
+  assert.match(await watch("groups", reply.headers.get("set-cookie").split(";")[0]), /^event: page/);
+});
+
+test("idle connections without a login do not lock users out", async (t) => {
+  const { cert, key } = certificate();
+  const [server, port] = [await startServer(t, CLOSED), await freePort()];
+  const flags = ["--listen", `127.0.0.1:${port}`, "--url", `https://db.test:${port}/`, "--https-cert", cert, "--https-key", key];
+  for (const { url } of [server, await startConsole(t, server, ...flags)]) {
+    const page = await open(t, browser, url + "events");
+    await logIn(page, "default", "secret");
+    await server.send("EAPPEND s Before");
+    await see(page, "Before");
+    const idle = Array.from({ length: 200 }, () => connect(new URL(url).port, "127.0.0.1").on("error", () => {}).resume());
+    t.after(() => idle.forEach((it) => it.destroy()));
+    // Without displacement, none is closed before the 10 seconds of a handshake have passed.
+    await Promise.any(idle.map((it) => once(it, "close", { signal: AbortSignal.timeout(8000) })));
+    await logIn(await open(t, browser, url + "events"), "default", "secret");
+    await server.send("EAPPEND s", `After${new URL(url).port}`);
+    await see(page, `After${new URL(url).port}`);
+  }
+});
+
+test("the pages of a limited user cause no denials", async (t) => {
+  const server = await startServer(t, CLOSED);
+  await server.send("ACL SETUSER support on >secret %R~order-* +@read");
+  await server.send("EAPPEND order-1 Placed");
+  const cookie = (await post(server.url + "login", { user: "support", password: "secret" })).headers.get("set-cookie").split(";")[0];
+  for (const path of ["events", "streams", "stream?stream=order-1", "event?stream=order-1&version=0"]) {
+    assert.match(await (await fetch(server.url + path, { headers: { cookie } })).text(), /Placed/);
+  }
+  assert.deepEqual(await server.send("ACL LOG"), []);
 });
 
 test("logins, live views and forms are bounded", async (t) => {

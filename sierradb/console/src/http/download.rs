@@ -1,9 +1,14 @@
 //! Downloads of the rows of a list, and of the stored bytes of an event. They are always attachments.
+//!
+//! A browser must notice a download that breaks off. That takes a `Content-Length`, because a proxy that speaks HTTP/1.0 to
+//! the console, as nginx does by default, takes a closed connection for the end of the body. The `ETag` is a precaution:
+//! a browser that cannot resume a download may take a short body for a wrong length, and save it as complete.
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use hyper::StatusCode;
 use tokio::sync::OwnedSemaphorePermit;
+use uuid::Uuid;
 
 use super::response::{Response, streamed, whole, with_header};
 use crate::error::{PageError, Result};
@@ -24,24 +29,38 @@ impl AsRef<[u8]> for Held {
     }
 }
 
-/// Sends events as JSON Lines, oldest first. It reads one event at a time.
+/// Sends events as JSON Lines, oldest first. It holds one event at a time, and so reads each twice to know the length.
 pub(super) async fn rows(visit: &mut Visit) -> Result<Response> {
     let source = Source::of(visit).await?;
     let places = parse_places(visit.link.require("rows")?, &source.ends().await?)?;
     let (permit, dump_line) = (admit(visit)?, visit.console.options.dump_line);
-    let lines =
-        stream::unfold((source, places, permit), move |(source, mut places, permit)| async move {
-            let line = match source.event(places.pop()?).await {
-                // The event has left the list since the page was shown.
-                Err(PageError::Trimmed | PageError::NotFound(_)) => Ok(String::new()),
-                event => event.map(|event| dump_line(&event) + "\n"),
-            };
-            Some((line, (source, places, permit)))
-        });
-    Ok(attach(streamed("application/jsonl", lines.boxed()), "events.jsonl"))
+    let mut measured = Vec::new();
+    for place in places {
+        match source.event(place).await {
+            // The event has left the list since the page was shown.
+            Err(PageError::Trimmed | PageError::NotFound(_)) => {}
+            event => measured.push((place, dump_line(&event?).len() + 1)),
+        }
+    }
+    let total: usize = measured.iter().map(|(_, len)| len).sum();
+    let state = (source, measured, permit);
+    let lines = stream::unfold(state, move |(source, mut measured, permit)| async move {
+        let (place, len) = measured.pop()?;
+        let line = match source.event(place).await.map(|event| dump_line(&event) + "\n") {
+            Ok(line) if line.len() != len => {
+                Err(PageError::Busy("An event was erased during the download. Try again."))
+            }
+            line => line,
+        };
+        Some((line, (source, measured, permit)))
+    });
+    let response = streamed("application/jsonl", lines.boxed());
+    Ok(attach(with_header(response, "content-length", &total.to_string()), "events.jsonl"))
 }
 
 pub(super) async fn bytes(visit: &mut Visit) -> Result<Response> {
+    // A visitor whom the server refuses does not count against the limit.
+    visit.server().await?;
     let permit = admit(visit)?;
     let event = event::read(visit).await?.event;
     let (part, bytes) = match visit.link.get("part") {
@@ -61,5 +80,6 @@ fn admit(visit: &Visit) -> Result<OwnedSemaphorePermit> {
 }
 
 fn attach(response: Response, name: &str) -> Response {
+    let response = with_header(response, "etag", &format!("\"{}\"", Uuid::new_v4()));
     with_header(response, "content-disposition", &format!("attachment; filename=\"{name}\""))
 }

@@ -15,10 +15,10 @@ use tokio::time::{sleep, timeout};
 
 use super::page;
 use super::response::{Response, streamed};
-use crate::error::PageError;
+use crate::error::{PageError, Result};
 use crate::limits::{LIVE_INTERVAL, LIVE_PATIENCE, LIVE_UPDATES_PER_CONNECTION};
 use crate::pages::routes::Route;
-use crate::visit::Visit;
+use crate::visit::{Content, Visit};
 
 const CONTENT_TYPE: &str = "text/event-stream";
 
@@ -26,15 +26,12 @@ struct View {
     route: &'static Route,
     visit: Visit,
     updates: u32,
-    _permit: OwnedSemaphorePermit,
+    /// A view counts against the limit only once the server has accepted its visitor.
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 pub(super) fn respond(route: &'static Route, visit: Visit) -> Response {
-    let Ok(permit) = visit.console.live_views.clone().try_acquire_owned() else {
-        let refusal = event("problem", "Too many live views are open. Close some of them.");
-        return streamed(CONTENT_TYPE, stream::iter([Ok(refusal)]).boxed());
-    };
-    let first = View { route, visit, updates: 0, _permit: permit }.update();
+    let first = View { route, visit, updates: 0, permit: None }.update();
     let events = stream::unfold((Some(first), String::new()), |(work, last)| async move {
         let mut work = work?;
         let (event, next) = match timeout(LIVE_PATIENCE, &mut work).await {
@@ -56,11 +53,8 @@ impl View {
                 sleep(LIVE_INTERVAL).await;
             }
             self.updates = self.updates.wrapping_add(1);
+            let content = self.render().await;
             let visit = &mut self.visit;
-            let content = match &visit.login {
-                Some(login) if !visit.console.logins.renew(login) => Err(PageError::Login),
-                _ => page::render(self.route, visit).await,
-            };
             if content.is_err() || self.updates.is_multiple_of(LIVE_UPDATES_PER_CONNECTION) {
                 visit.disconnect();
             }
@@ -69,8 +63,9 @@ impl View {
                 Err(error) if error.is_temporary() => {
                     (event("problem", &error.to_string()), Some(self))
                 }
+                Err(error) if self.permit.is_none() => (event("problem", &error.to_string()), None),
                 content => {
-                    let goes_on = content.is_ok();
+                    let goes_on = matches!(content, Ok(Content::Live(..)));
                     (
                         event("page", &page::markup(self.route, visit, content).0),
                         goes_on.then_some(self),
@@ -79,6 +74,20 @@ impl View {
             }
         }
         .boxed()
+    }
+
+    async fn render(&mut self) -> Result<Content> {
+        let visit = &mut self.visit;
+        if visit.login.as_ref().is_some_and(|login| !visit.console.logins.renew(login)) {
+            return Err(PageError::Login);
+        }
+        if self.permit.is_none() {
+            visit.server().await?;
+            let permit = visit.console.live_views.clone().try_acquire_owned();
+            let busy = PageError::Busy("Too many live views are open. Close some of them.");
+            self.permit = Some(permit.map_err(|_| busy)?);
+        }
+        page::render(self.route, visit).await
     }
 }
 

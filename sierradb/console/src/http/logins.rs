@@ -1,9 +1,10 @@
 //! The logins of visitors. They are kept only in memory, and a cookie holds only a random token.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use hyper::HeaderMap;
+use hyper::{HeaderMap, Uri};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -15,11 +16,18 @@ pub(crate) struct Login {
     token: Uuid,
     pub(crate) user: String,
     pub(crate) password: String,
+    /// Whether the server has denied `INFO` or `ECLUSTER STATUS` to this login.
+    pub(crate) lacks_info: Arc<AtomicBool>,
 }
 
 impl Login {
     pub(super) fn new(user: &str, password: &str) -> Self {
-        Self { token: Uuid::new_v4(), user: user.to_owned(), password: password.to_owned() }
+        Self {
+            token: Uuid::new_v4(),
+            user: user.to_owned(),
+            password: password.to_owned(),
+            lacks_info: Arc::default(),
+        }
     }
 }
 
@@ -27,7 +35,7 @@ impl Login {
 type Table = BTreeMap<Uuid, (Arc<Login>, Instant)>;
 
 pub(crate) struct Logins {
-    /// The name of the cookie, followed by `=`.
+    /// The beginning of the cookie's name.
     cookie: String,
     attributes: String,
     table: Mutex<Table>,
@@ -37,7 +45,7 @@ impl Logins {
     pub(crate) fn new(options: &ConsoleOptions) -> Self {
         let secure = if options.public_url.is_some() { "; Secure" } else { "" };
         Self {
-            cookie: format!("sierradb_console_{}=", options.port),
+            cookie: format!("sierradb_console_{}_", options.port),
             // Without `Path`, the browser limits the cookie to the folder under which it sees the console.
             attributes: format!("HttpOnly; SameSite=Strict{secure}"),
             table: Mutex::default(),
@@ -45,14 +53,19 @@ impl Logins {
     }
 
     /// Stores a login that the server has accepted, and returns the value for `Set-Cookie`.
-    pub(super) fn begin(&self, login: Login) -> String {
+    ///
+    /// Browsers share cookies between the ports of a host, and tunnels can lead two of those ports to consoles that listen
+    /// on the same one. So the cookie's name ends with the port that the browser sees, or with 0 for the default port.
+    pub(super) fn begin(&self, login: Login, headers: &HeaderMap) -> String {
+        let origin = headers.get("origin").and_then(|it| Uri::try_from(it.as_bytes()).ok());
+        let port = origin.and_then(|it| it.port_u16()).unwrap_or(0);
         let (mut table, token) = (self.table(), login.token);
         if table.len() >= MAX_LOGINS {
             let oldest = table.iter().min_by_key(|(_, (_, used))| *used).map(|(token, _)| *token);
             table.retain(|token, _| Some(*token) != oldest);
         }
         table.insert(token, (Arc::new(login), Instant::now()));
-        format!("{}{token}; {}", self.cookie, self.attributes)
+        format!("{}{port}={token}; {}", self.cookie, self.attributes)
     }
 
     /// The login of a request.
@@ -60,8 +73,8 @@ impl Logins {
         let lines =
             headers.get_all("cookie").iter().map(|it| String::from_utf8_lossy(it.as_bytes()));
         let cookies = lines.collect::<Vec<_>>().join(";");
-        let mut tokens =
-            cookies.split(';').filter_map(|it| it.trim().strip_prefix(&self.cookie)?.parse().ok());
+        let own = cookies.split(';').filter_map(|it| it.trim().strip_prefix(&self.cookie));
+        let mut tokens = own.filter_map(|it| it.split_once('=')?.1.parse().ok());
         tokens.find_map(|token| self.touch(token))
     }
 

@@ -1,5 +1,6 @@
 //! The HTTP side: `guard` checks each request, `request` routes it, and `page`, `live` and `download` build the response.
 
+pub(crate) mod connections;
 mod download;
 pub(crate) mod guard;
 mod live;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use hyper::{Method, Request, StatusCode};
+use hyper::{HeaderMap, Method, Request, StatusCode};
 
+use super::connections::Connection;
 use super::logins::Login;
 use super::response::{Response, plain, redirect, whole, with_header};
 use super::{download, live, page};
@@ -24,7 +25,11 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ("icon.svg", "image/svg+xml", include_str!("../../assets/icon.svg")),
 ];
 
-pub(crate) async fn respond(console: Arc<Console>, request: Request<Incoming>) -> Response {
+pub(crate) async fn respond(
+    console: Arc<Console>,
+    connection: Arc<Connection>,
+    request: Request<Incoming>,
+) -> Response {
     let (head, body) = request.into_parts();
     if let Err(reason) = console.guard.check(&head.method, &head.headers) {
         return plain(StatusCode::FORBIDDEN, reason);
@@ -34,6 +39,7 @@ pub(crate) async fn respond(console: Arc<Console>, request: Request<Incoming>) -
     let route = routes::find(name);
     let link = Link::parse(route.page, head.uri.query().unwrap_or_default().as_bytes());
     let login = console.logins.find(&head.headers);
+    connection.note_request(login.is_some());
     let mut visit = Visit::new(console, link, login);
     match head.method {
         Method::GET | Method::HEAD => {}
@@ -57,7 +63,7 @@ pub(crate) async fn respond(console: Arc<Console>, request: Request<Incoming>) -
     }
     let wants_updates = head.headers.get("accept").is_some_and(|it| it == "text/event-stream");
     let download = match (name, &visit.form) {
-        ("login", Some(form)) => return log_in(&visit, form).await,
+        ("login", Some(form)) => return log_in(&visit, form, &head.headers).await,
         ("logout", Some(_)) => {
             visit.login.inspect(|login| visit.console.logins.end(login));
             return redirect(&Link::to(""));
@@ -70,7 +76,7 @@ pub(crate) async fn respond(console: Arc<Console>, request: Request<Incoming>) -
     download.unwrap_or_else(|error| page::finished(route, &visit, Err(error)))
 }
 
-async fn log_in(visit: &Visit, form: &Link) -> Response {
+async fn log_in(visit: &Visit, form: &Link, headers: &HeaderMap) -> Response {
     // The link is built again from a known page, so that it cannot lead to another site.
     let next = form.get("next").unwrap_or_default().trim_start_matches("./");
     let (page, query) = next.split_once('?').unwrap_or((next, ""));
@@ -79,7 +85,11 @@ async fn log_in(visit: &Visit, form: &Link) -> Response {
     let login = Login::new(user, form.get("password").unwrap_or_default());
     let Err(error) = check(&visit.console, &login).await else {
         visit.login.iter().for_each(|earlier| visit.console.logins.end(earlier));
-        return with_header(redirect(&next), "set-cookie", &visit.console.logins.begin(login));
+        return with_header(
+            redirect(&next),
+            "set-cookie",
+            &visit.console.logins.begin(login, headers),
+        );
     };
     let problem = match &error {
         PageError::Login => {
@@ -91,14 +101,13 @@ async fn log_in(visit: &Visit, form: &Link) -> Response {
     page::framed(routes::find("login"), visit, error.status(), Ok(Content::Fixed(form)))
 }
 
+/// Only the limit on connections bounds the checks in flight. The server delays its reply to a wrong password, so wrong
+/// passwords would use up any lower limit.
 async fn check(console: &Console, login: &Login) -> Result<()> {
     // Without a password, the client would not log in at all.
     if login.password.is_empty() || login.user.len().max(login.password.len()) > LOGIN_MAX_BYTES {
         return Err(PageError::Login);
     }
-    let permit = console.login_attempts.try_acquire();
-    let _permit =
-        permit.map_err(|_| PageError::Busy("Too many logins are in flight. Try again."))?;
     // A server that was opened after the console's startup accepts any password for `default`.
     let checked = console.check_server().await;
     checked.map_err(|error| PageError::Invalid(format!("The console refuses logins: {error}")))?;

@@ -3,19 +3,20 @@
 //! The server searches only forwards. To go backwards, a track reads a span that ends where the previous one began. The span
 //! grows while matches are rare, and is halved if one read does not reach its end.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use uuid::Uuid;
 
+use super::order::Appended;
 use crate::error::Result;
 use crate::limits::{READ_EVENTS, REQUESTS_IN_FLIGHT};
 use crate::visit::Progress;
 
 /// The position of an event in a list.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     pub(crate) track: usize,
     pub(crate) position: u64,
@@ -26,6 +27,7 @@ pub(crate) struct Place {
 pub(crate) struct Row {
     pub(crate) place: Place,
     pub(crate) time_ms: u64,
+    pub(crate) appended: Appended,
     pub(crate) stream: String,
     pub(crate) key: Uuid,
     pub(crate) transaction: Uuid,
@@ -44,9 +46,15 @@ pub(crate) struct Chunk {
     pub(crate) next: u64,
 }
 
+/// Numbers events in the order of their appends. An event that it lacks was appended after all that it has.
+pub(crate) type Ranks = BTreeMap<Place, usize>;
+
 pub(crate) trait Tracks: Sync {
     /// Reads up to `count` matches. It examines at least one position.
     fn read(&self, from: Place, count: u64) -> BoxFuture<'_, Result<Chunk>>;
+
+    /// Orders rows that are consecutive matches in each track. Rows without a rank are ordered by their own times.
+    fn rank<'a>(&'a self, rows: &'a [&'a Row]) -> BoxFuture<'a, Result<Ranks>>;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +77,8 @@ struct Track {
     /// Matches that were read and not taken yet, in the direction of the scan.
     rows: VecDeque<Row>,
     span: u64,
+    /// Whether it can still contribute to the page. Only such tracks are ranked again.
+    is_candidate: bool,
 }
 
 pub(crate) async fn scan(
@@ -85,12 +95,14 @@ pub(crate) async fn scan(
         unread: *start..*end,
         rows: VecDeque::new(),
         span,
+        is_candidate: true,
     };
     let mut tracks: Vec<_> = range.start.iter().zip(range.end).enumerate().map(track).collect();
     let total = distance(range);
-    let (mut rows, mut done) = (Vec::new(), 0);
+    let (mut rows, mut done, mut ranks) = (Vec::new(), 0, Ranks::new());
     progress.set(0, total);
     loop {
+        let known = candidates(&tracks).count();
         // The next row is known only once every track has a match or has ended.
         while tracks.iter().any(Track::needs_read) {
             let reads: Vec<_> = tracks
@@ -104,8 +116,12 @@ pub(crate) async fn scan(
                 progress.set(done, total);
             }
         }
-        let heads =
-            tracks.iter_mut().filter_map(|it| Some(((it.rows.front()?.time_ms, it.number), it)));
+        if candidates(&tracks).count() > known && rows.len() < limit {
+            let unranked: Vec<_> = candidates(&tracks).collect();
+            ranks = source.rank(&unranked).await?;
+            keep_leading(&mut tracks, &ranks, direction, limit);
+        }
+        let heads = tracks.iter_mut().filter_map(|it| Some((it.order(&ranks)?, it)));
         let next = match direction {
             Direction::Older => heads.max_by_key(|(order, _)| *order),
             Direction::Newer => heads.min_by_key(|(order, _)| *order),
@@ -117,6 +133,22 @@ pub(crate) async fn scan(
     }
 }
 
+/// The rows that were read and can still become part of the page.
+fn candidates(tracks: &[Track]) -> impl Iterator<Item = &Row> {
+    tracks.iter().filter(|it| it.is_candidate).flat_map(|it| &it.rows)
+}
+
+/// Leaves only the `limit` tracks whose rows come first as candidates, because they alone can fill the page.
+fn keep_leading(tracks: &mut [Track], ranks: &Ranks, direction: Direction, limit: usize) {
+    let mut heads: Vec<_> =
+        tracks.iter_mut().filter_map(|it| Some((it.order(ranks)?, it))).collect();
+    heads.sort_by_key(|(order, _)| *order);
+    if direction == Direction::Older {
+        heads.reverse();
+    }
+    heads.into_iter().skip(limit).for_each(|(_, track)| track.is_candidate = false);
+}
+
 /// The number of positions between two cursors.
 pub(crate) fn distance(range: Range<&[u64]>) -> u64 {
     range.start.iter().zip(range.end).map(|(start, end)| end.saturating_sub(*start)).sum()
@@ -125,6 +157,13 @@ pub(crate) fn distance(range: Range<&[u64]>) -> u64 {
 impl Track {
     fn needs_read(&self) -> bool {
         self.rows.is_empty() && !self.unread.is_empty()
+    }
+
+    /// The key by which its next row is merged. A later append has a greater key.
+    fn order(&self, ranks: &Ranks) -> Option<(usize, u64, usize)> {
+        let row = self.rows.front().filter(|_| self.is_candidate)?;
+        let rank = ranks.get(&row.place).copied().unwrap_or(usize::MAX);
+        Some((rank, row.appended.time_ms, self.number))
     }
 
     fn cursor(&self) -> u64 {
@@ -191,13 +230,18 @@ mod tests {
                 if (self.matches)(chunk.next) {
                     // Clients can give timestamps that do not rise.
                     let (place, time_ms) = (Place { position: chunk.next, ..from }, chunk.next ^ 5);
-                    chunk.rows.push(Row { place, time_ms, ..Row::default() });
+                    let appended = Appended { time_ms, is_certain: false };
+                    chunk.rows.push(Row { place, appended, ..Row::default() });
                 }
                 chunk.next += 1;
             }
             assert!(chunk.next > from.position);
             self.examined.fetch_add(chunk.next - from.position, Ordering::Relaxed);
             std::future::ready(Ok(chunk)).boxed()
+        }
+
+        fn rank<'a>(&'a self, _: &'a [&'a Row]) -> BoxFuture<'a, Result<Ranks>> {
+            std::future::ready(Ok(Ranks::new())).boxed()
         }
     }
 

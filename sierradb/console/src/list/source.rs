@@ -7,7 +7,8 @@ use sierradb_protocol::limits::SELECTOR_VALUES_MAX;
 use sierradb_protocol::reply::{TaggedBatch, read_trimmed};
 use uuid::Uuid;
 
-use super::scan::{Chunk, Place, Row, Tracks};
+use super::order::{self, Appended};
+use super::scan::{Chunk, Place, Ranks, Row, Tracks};
 use crate::error::{PageError, Result};
 use crate::limits::{MAX_PARTITIONS, READ_BYTES};
 use crate::link::{Link, invalid};
@@ -95,6 +96,10 @@ impl Source {
                 .join(&"OR".to_owned()),
         };
         Ok(Self { server, kind: Kind::Partitions, arguments })
+    }
+
+    pub(super) fn server(&self) -> &Server {
+        &self.server
     }
 
     pub(crate) fn is_stream(&self) -> bool {
@@ -186,6 +191,10 @@ impl Tracks for Source {
             if chunk.next > from.position { Ok(chunk) } else { Err(invalid("position")) }
         })
     }
+
+    fn rank<'a>(&'a self, rows: &'a [&'a Row]) -> BoxFuture<'a, Result<Ranks>> {
+        Box::pin(order::rank(self, rows))
+    }
 }
 
 /// The arguments that name the partition key in `link`, if it has one.
@@ -207,6 +216,7 @@ fn stream_row(stream: &str, fields: &Value) -> Result<Row> {
     Ok(Row {
         place: Place { track: 0, position: version.number()? },
         time_ms: time.number()?,
+        appended: Appended::default(),
         stream: stream.to_owned(),
         key: key.uuid()?,
         transaction: transaction.uuid()?,
@@ -222,6 +232,7 @@ fn found_row(track: usize, event: &TaggedEvent) -> Row {
     Row {
         place: Place { track, position: event.partition_sequence },
         time_ms: event.timestamp_ms,
+        appended: Appended::of(event),
         stream: lossy(&event.stream_id),
         key: event.partition_key,
         transaction: event.transaction_id,

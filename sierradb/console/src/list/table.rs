@@ -20,6 +20,7 @@ pub(crate) async fn show(visit: &mut Visit, heading: &Markup, empty: &Markup) ->
     let window = Window::read(&source, visit).await?;
     let (link, is_ascending) =
         (visit.link.without(&["before", "after"]), is_oldest_first(&visit.link));
+    let bookmarks = &visit.console.bookmarks;
     let has_older = window.older.iter().any(|position| *position > 0);
     let mut ordered: Vec<_> = window.rows.iter().collect();
     if is_ascending {
@@ -33,8 +34,8 @@ pub(crate) async fn show(visit: &mut Visit, heading: &Markup, empty: &Markup) ->
         div.toolbar #pager {
             nav.joined aria-label="Pages" {
                 (button("Oldest", has_older.then(|| link.with("after", "start"))))
-                (button("Older", has_older.then(|| link.with("before", format_cursor(&window.older)))))
-                (button("Newer", window.has_newer.then(|| link.with("after", format_cursor(&window.newer)))))
+                (button("Older", has_older.then(|| link.with("before", format_cursor(&window.older, bookmarks)))))
+                (button("Newer", window.has_newer.then(|| link.with("after", format_cursor(&window.newer, bookmarks)))))
                 (button("Newest", (!window.is_live).then_some(newest)))
             }
             nav.joined aria-label="Order" {
@@ -61,7 +62,7 @@ pub(crate) async fn show(visit: &mut Visit, heading: &Markup, empty: &Markup) ->
         }
     };
     Ok(if window.is_live {
-        Content::Live(content, window.resume_link(&visit.link))
+        Content::Live(content, window.resume_link(&visit.link, bookmarks))
     } else {
         Content::Fixed(content)
     })

@@ -1,10 +1,10 @@
 //! The rows of one page of a list, and the cursors on both sides of them.
 //!
-//! The URL of a live view describes its window. So a paused view continues where it was, without a new search and without
-//! state in the console.
+//! The URL of a live view describes its window. So a paused view continues where it was, without a new search.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
+use super::bookmarks::Bookmarks;
 use super::scan::{Direction, Place, Row, Tracks, distance, scan};
 use super::source::Source;
 use crate::error::{PageError, Result};
@@ -39,7 +39,7 @@ impl Window {
         let ends = source.ends().await?;
         let known = match &visit.window {
             Some(window) => Some(window.clone()),
-            None => Self::resume(source, &visit.link, &ends).await?,
+            None => Self::resume(source, visit, &ends).await?,
         };
         visit.link = visit.link.without(&STATE);
         let window = match known {
@@ -52,7 +52,7 @@ impl Window {
 
     async fn search(source: &Source, visit: &Visit, ends: Vec<u64>) -> Result<Self> {
         let (link, start) = (&visit.link, vec![0; ends.len()]);
-        let (before, after) = (cursor(link, "before", &ends)?, cursor(link, "after", &ends)?);
+        let (before, after) = (cursor(visit, "before", &ends)?, cursor(visit, "after", &ends)?);
         let is_pinned = after.is_some() || link.get("before").is_some_and(|it| it != "end");
         let (mut rows, older, newer);
         if after.is_some() || (before.is_none() && is_oldest_first(link)) {
@@ -125,16 +125,17 @@ impl Window {
         positions.saturating_sub(self.rows.len() as u64)
     }
 
-    pub(super) fn resume_link(&self, link: &Link) -> Link {
+    pub(super) fn resume_link(&self, link: &Link, bookmarks: &Bookmarks) -> Link {
         let link = link
-            .with("older", format_cursor(&self.older))
-            .with("newer", format_cursor(&self.newer));
+            .with("older", format_cursor(&self.older, bookmarks))
+            .with("newer", format_cursor(&self.newer, bookmarks));
         link.with("rows", self.places()).with("skipped", self.skipped)
     }
 
-    async fn resume(source: &Source, link: &Link, ends: &[u64]) -> Result<Option<Self>> {
+    async fn resume(source: &Source, visit: &Visit, ends: &[u64]) -> Result<Option<Self>> {
+        let link = &visit.link;
         let (Ok(Some(older)), Ok(Some(newer))) =
-            (cursor(link, "older", ends), cursor(link, "newer", ends))
+            (cursor(visit, "older", ends), cursor(visit, "newer", ends))
         else {
             return Ok(None);
         };
@@ -159,16 +160,17 @@ pub(super) fn is_oldest_first(link: &Link) -> bool {
     link.get("order").map_or(by_default, |order| order == "oldest")
 }
 
-pub(super) fn format_cursor(cursor: &[u64]) -> String {
-    cursor.iter().map(u64::to_string).collect::<Vec<_>>().join(".")
+pub(super) fn format_cursor(cursor: &[u64], bookmarks: &Bookmarks) -> String {
+    bookmarks.shorten(&cursor.iter().map(u64::to_string).collect::<Vec<_>>().join("."))
 }
 
-fn cursor(link: &Link, name: &str, ends: &[u64]) -> Result<Option<Vec<u64>>> {
-    let cursor: Vec<u64> = match link.get(name) {
+fn cursor(visit: &Visit, name: &str, ends: &[u64]) -> Result<Option<Vec<u64>>> {
+    let cursor: Vec<u64> = match visit.link.get(name) {
         None => return Ok(None),
         Some("start") => vec![0; ends.len()],
         Some("end") => ends.to_vec(),
         Some(text) => {
+            let text = visit.console.bookmarks.expand(text)?;
             text.split('.').map(str::parse).collect::<Result<_, _>>().map_err(|_| invalid(name))?
         }
     };

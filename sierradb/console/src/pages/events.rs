@@ -6,7 +6,7 @@ use crate::error::{PageError, Result};
 use crate::link::Link;
 use crate::list::table;
 use crate::view::frame::problem;
-use crate::view::parts::{empty_database, input, scope};
+use crate::view::parts::{empty_database, input, scope, wildcard_hint};
 use crate::visit::{Content, Visit};
 
 pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
@@ -25,10 +25,11 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             button { "Filter" }
             @if is_filtered { a.button href=(Link::to("events")) { "Clear" } }
         }
+        @for kind in ["name", "prefix", "tag"] { (wildcard_hint(kind, link.get(kind).unwrap_or_default())) }
     };
     let empty = match is_filtered || server.prefixes.is_some() {
         true => {
-            html! { p.empty { "No events match. Filters are literal: case and spaces count, and * is not a wildcard." } }
+            html! { p.empty { "No events match. Filters are literal, so case and spaces count." } }
         }
         false => empty_database(&visit.console.options),
     };

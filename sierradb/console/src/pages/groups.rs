@@ -11,7 +11,7 @@ use crate::list::scan::Place;
 use crate::list::source::Source;
 use crate::server::{Server, lossy, text};
 use crate::view::format::{compact, count, micros, name, plural};
-use crate::view::parts::{command, fact, paged, table};
+use crate::view::parts::{command, fact, paged, table, wildcard_hint};
 use crate::visit::{Content, Visit};
 
 /// The cells of the heat map in a row. With more partitions, a cell shows the highest lag of several.
@@ -19,6 +19,9 @@ const STRIP_CELLS: usize = 64;
 
 /// The darkest level of the heat map. Each level stands for ten times the lag.
 const MAX_HEAT: u32 = 6;
+
+/// The hints about the filter of a group. Further ones would only repeat the point.
+const SHOWN_HINTS: usize = 3;
 
 pub(super) async fn list(visit: &mut Visit) -> Result<Content> {
     let server = visit.server().await?;
@@ -107,6 +110,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             (fact("Tries", group.max_tries.map_or_else(|| "unlimited".to_owned(), |it| it.to_string())))
             (fact("Filter", html! { code { (filter(&group)) } }))
         }
+        (filter_hints(&group))
         h2 { "Lag by partition" }
         dl.heat { @for it in &group.partitions {
             div class=(heat(it.lag)) title={ "Lag " (count(it.lag)) ", next sequence " (count(it.next)) } {
@@ -152,6 +156,17 @@ fn filter(group: &GroupInfo) -> Markup {
     } else {
         name(&lossy(&group.filter.join(&b' ')))
     }
+}
+
+/// A group whose filter was meant as a pattern has no lag and no work, so nothing else shows the mistake.
+fn filter_hints(group: &GroupInfo) -> Markup {
+    let (mut words, mut hints) = (group.filter.iter().map(|it| lossy(it)), Vec::new());
+    while let Some(word) = words.next() {
+        if matches!(word.as_str(), "NAME" | "PREFIX" | "TAG") {
+            hints.extend(words.next().map(|value| wildcard_hint(&word.to_lowercase(), &value)));
+        }
+    }
+    html! { @for hint in hints.iter().filter(|it| !it.0.is_empty()).take(SHOWN_HINTS) { (hint) } }
 }
 
 fn heat(lag: u64) -> String {

@@ -15,7 +15,7 @@ use crate::list::scan::{Direction, scan};
 use crate::list::source::Source;
 use crate::server::{Server, lossy};
 use crate::view::format::{count, name, time};
-use crate::view::parts::{button, empty_database, input, table};
+use crate::view::parts::{button, empty_database, input, table, wildcard_hint};
 use crate::visit::{Content, Progress, Visit};
 
 /// The prefix of the streams in which the server announces erasures.
@@ -28,7 +28,9 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     let own_prefix = server.prefixes.iter().flatten().next().map(String::as_str);
     let prefix = visit.link.get("prefix").or(own_prefix).unwrap_or_default();
     let (link, is_empty) = (visit.link.with("prefix", prefix), ends.iter().all(|end| *end == 0));
-    let page = list(&server, &link, &visit.progress, &ends).await?;
+    let bookmarks = &visit.console.bookmarks;
+    let cursor = bookmarks.expand(link.get("cursor").unwrap_or("0"))?;
+    let page = list(&server, &link, cursor, &visit.progress, &ends).await?;
     let links: Vec<_> = page
         .streams
         .iter()
@@ -65,10 +67,11 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
                 }
             } }
         }
+        (wildcard_hint("prefix", prefix))
         div.toolbar {
             nav.joined aria-label="Pages" {
                 (button("Start", link.get("cursor").map(|_| link.without(&["cursor"]))))
-                (button("More", page.has_more.then(|| link.with("cursor", &page.cursor))))
+                (button("More", page.has_more.then(|| link.with("cursor", bookmarks.shorten(&page.cursor.to_string())))))
             }
             (button("Show their events", Some(Link::to("events").with("prefix", prefix))))
             @if page.has_more { span.muted { "The list goes through one partition after another, and is not complete yet." } }
@@ -102,10 +105,11 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
 async fn list(
     server: &Server,
     link: &Link,
+    mut cursor: String,
     progress: &Progress,
     ends: &[u64],
 ) -> Result<StreamPage> {
-    let (mut cursor, mut streams) = (link.get("cursor").unwrap_or("0").to_owned(), Vec::new());
+    let mut streams = Vec::new();
     let prefix = link.get("prefix").map(|it| vec!["PREFIX", it]).unwrap_or_default();
     let started = Instant::now();
     progress.set(0, ends.iter().sum());

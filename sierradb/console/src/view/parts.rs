@@ -44,6 +44,19 @@ pub(crate) fn scope(server: &Server) -> Markup {
     } }
 }
 
+/// Explains that a prefix, a name or a tag is not a pattern, if it looks like one. `kind` says which of them it is.
+pub(crate) fn wildcard_hint(kind: &str, value: &str) -> Markup {
+    let found = value.char_indices().find(|(_, letter)| matches!(letter, '*' | '?'));
+    html! { @if let Some((at, wildcard)) = found {
+        p.notice.warn.wildcard { span {
+            "The " (kind) " “" (name(value)) "” is matched literally, because " (wildcard) " is not a wildcard."
+            @if let Some(start) = value.get(..at).filter(|it| kind == "prefix" && !it.is_empty()) {
+                " Use “" (name(start)) "” for all streams that begin with it."
+            }
+        } }
+    } }
+}
+
 /// A `redis-cli` command for a POSIX shell, with a button that copies it.
 pub(crate) fn command(options: &ConsoleOptions, arguments: &[&str]) -> Markup {
     let (host, port) = options.server.rsplit_once(':').unwrap_or((&options.server, "9090"));

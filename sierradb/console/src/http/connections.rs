@@ -1,0 +1,80 @@
+//! Keeps one connection free, so that visitors without a login cannot take all of them.
+//!
+//! The last free connection takes the place of the one that has gone longest without a request, among those whose last
+//! request had no login. Refusing the new connection instead would also refuse users who want to log in.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::limits::MAX_CONNECTIONS;
+
+/// The open connections of browsers. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Connections(Arc<Mutex<Table>>);
+
+#[derive(Default)]
+struct Table {
+    next_number: u64,
+    entries: BTreeMap<u64, Entry>,
+}
+
+struct Entry {
+    /// When it was accepted or had its last request. It is `None` if that request had a login.
+    anonymous_since: Option<Instant>,
+    displaced: Arc<Notify>,
+}
+
+/// A connection counts as open until this is dropped.
+pub(crate) struct Connection {
+    connections: Connections,
+    number: u64,
+    displaced: Arc<Notify>,
+}
+
+impl Connections {
+    pub(crate) fn open(&self) -> Connection {
+        let mut table = self.table();
+        if table.entries.len() + 1 >= MAX_CONNECTIONS {
+            let anonymous = table
+                .entries
+                .iter()
+                .filter_map(|(number, it)| Some((it.anonymous_since?, *number)));
+            let oldest = anonymous.min();
+            if let Some(entry) = oldest.and_then(|(_, number)| table.entries.remove(&number)) {
+                entry.displaced.notify_one();
+            }
+        }
+        let (number, displaced) = (table.next_number, Arc::new(Notify::new()));
+        table.next_number += 1;
+        let entry =
+            Entry { anonymous_since: Some(Instant::now()), displaced: Arc::clone(&displaced) };
+        table.entries.insert(number, entry);
+        Connection { connections: self.clone(), number, displaced }
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Connection {
+    pub(super) fn note_request(&self, has_login: bool) {
+        if let Some(entry) = self.connections.table().entries.get_mut(&self.number) {
+            entry.anonymous_since = (!has_login).then(Instant::now);
+        }
+    }
+
+    /// Completes when the connection must be closed to make room for another.
+    pub(crate) async fn displaced(&self) {
+        self.displaced.notified().await;
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.connections.table().entries.remove(&self.number);
+    }
+}

@@ -1,0 +1,101 @@
+//! Finds the order in which events of different partitions were appended.
+//!
+//! A client can give an event any timestamp, and no reply has the append time. But an id that the server generates holds
+//! that time. For other events the console asks `EALL … ORDERED` where it can, and otherwise relies on the timestamp.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::UNIX_EPOCH;
+
+use sierradb_client::{Cursor, FoundPage, TaggedEvent};
+use sierradb_protocol::id::uuid_to_partition_hash;
+
+use super::scan::{Place, Ranks, Row};
+use super::source::Source;
+use crate::error::{PageError, Result, if_permitted};
+use crate::limits::{CLOCK_TOLERANCE, READ_BYTES};
+use crate::server::{Server, field, text};
+
+/// The cluster id of a single-node server.
+const NO_CLUSTER: &str = "0000000000000000";
+
+/// What an event itself says about the time of its append.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Appended {
+    /// It is 0 for a time in the future, which would otherwise stay ahead of all new appends.
+    pub(crate) time_ms: u64,
+    /// Whether the time is known not to be a timestamp that a client chose.
+    pub(crate) is_certain: bool,
+}
+
+impl Appended {
+    pub(super) fn of(event: &TaggedEvent) -> Self {
+        let id = event.event_id;
+        let is_generated = id.get_version_num() == 7
+            && uuid_to_partition_hash(id) == uuid_to_partition_hash(event.partition_key);
+        let time_ms = if is_generated { id.as_u64_pair().0 >> 16 } else { event.timestamp_ms };
+        let latest = UNIX_EPOCH.elapsed().unwrap_or_default() + CLOCK_TOLERANCE;
+        match u128::from(time_ms) > latest.as_millis() {
+            true => Self::default(),
+            false => Self { time_ms, is_certain: is_generated },
+        }
+    }
+}
+
+/// Ranks rows of partitions with an ordered read. The result is empty if that read is unnecessary or not available.
+pub(super) async fn rank(source: &Source, rows: &[&Row]) -> Result<Ranks> {
+    let mut starts = BTreeMap::new();
+    for Place { track, position } in rows.iter().map(|row| row.place) {
+        starts.entry(track).and_modify(|it| *it = position.min(*it)).or_insert(position);
+    }
+    let is_needed = starts.len() > 1 && rows.iter().any(|row| !row.appended.is_certain);
+    if !is_needed || !may_read_ordered(source.server()).await? {
+        return Ok(Ranks::new());
+    }
+    let ends = source.ends().await?.into_iter().enumerate();
+    let next = ends.map(|(track, end)| starts.get(&track).copied().unwrap_or(end)).collect();
+    match read_ordered(source, Cursor { turn: 0, next }, rows.len()).await {
+        Err(PageError::Denied(_) | PageError::Unavailable(_)) => Ok(Ranks::new()),
+        ranks => ranks,
+    }
+}
+
+/// Ranks the first `count` matches after `cursor`.
+async fn read_ordered(source: &Source, mut cursor: Cursor, count: usize) -> Result<Ranks> {
+    let (mut ranks, bytes) = (Ranks::new(), READ_BYTES.to_string());
+    loop {
+        let (from, wanted) = (cursor.to_string(), count.saturating_sub(ranks.len()).to_string());
+        let options = ["NOPAYLOAD", "COUNT", &wanted, "BYTES", &bytes];
+        let page = FoundPage::read(&source.call(&["EALL", &from, "ORDERED"], &options).await?)?;
+        for event in &page.events {
+            let track = usize::from(event.partition_id.get());
+            ranks.insert(Place { track, position: event.partition_sequence }, ranks.len());
+        }
+        if !page.has_more || ranks.len() >= count {
+            return Ok(ranks);
+        }
+        cursor = page.cursor;
+    }
+}
+
+/// In a cluster, the first ordered read rules out a downgrade, and viewing a page must not do that.
+///
+/// Only commands about the server tell whether the read is harmless. Each denial is recorded in `ACL LOG`, so the console
+/// does not try them for a user who is limited to some streams, and tries them only once for a login that may not.
+async fn may_read_ordered(server: &Server) -> Result<bool> {
+    if server.prefixes.is_some() || server.lacks_info.load(Ordering::Relaxed) {
+        return Ok(false);
+    }
+    let is_harmless = if_permitted(is_ordered_read_harmless(server).await)?;
+    server.lacks_info.fetch_or(is_harmless.is_none(), Ordering::Relaxed);
+    Ok(is_harmless == Some(true))
+}
+
+async fn is_ordered_read_harmless(server: &Server) -> Result<bool> {
+    if server.info(&["server"]).await?.text("features").split(' ').any(|it| it == "order") {
+        return Ok(true);
+    }
+    // `INFO` does not tell a single-node server from a cluster of one node.
+    let status = server.call(&["ECLUSTER", "STATUS"]).await?;
+    Ok(text(field(&status, "cluster_id")) == NO_CLUSTER)
+}
