@@ -6,6 +6,7 @@
 //!   after any error, and the server delivers the rest again.
 //! - A request for a batch is never cancelled. The server might have sent one, and its lease would expire as a failed try.
 
+use std::any::type_name;
 use std::fmt::Display;
 use std::ops::Deref;
 use std::pin::{Pin, pin};
@@ -57,8 +58,10 @@ impl SierraClient {
     ///
     /// - If the handler succeeds, the event is acknowledged. Events can still be repeated, so the handler must be
     ///   idempotent.
-    /// - If the handler fails, the event's stream is parked, with the error's text as the reason. Retry temporary
-    ///   failures inside the handler. If the server cannot park the stream, the event is delivered again after a pause.
+    /// - If the handler fails, the event's stream is parked. Retry temporary failures inside the handler. If the server
+    ///   cannot park the stream, the event is delivered again after a pause.
+    /// - The reason for parking is the name of the error's type, because a message can quote the payload, and erasure does
+    ///   not remove reasons. Log the error in the handler. To choose the reason, fail with a fixed `&str`.
     /// - The lease is renewed between events, so each call of the handler must finish well within the group's lease. If the
     ///   lease is lost, the worker abandons the batch, and its unacknowledged events are delivered again.
     /// - The handler also gets [erased](TaggedEvent::is_erased) events, whose payload is empty. It gets no trimmed ones.
@@ -156,12 +159,20 @@ where
                 return self.client.egroup_release(self.group, delivery, sequence).await;
             }
             let handled = (self.handler)(GroupEvent { event, delivery, tries });
-            let failure = handled.await.err().map(|error| error.to_string());
+            let failure = handled.await.err().map(|error| park_reason(&error));
             if let Some(reason) = failure {
                 return park(&self.client, self.group, delivery, sequence, reason).await;
             }
         }
         self.client.egroup_ack(self.group, delivery, next).await
+    }
+}
+
+/// A `&str` cannot borrow from the event, which the handler owns, so its text is as safe to store as the name of a type.
+fn park_reason<E: Display>(error: &E) -> String {
+    match type_name::<E>() {
+        name if name == type_name::<&str>() => error.to_string(),
+        name => name.to_owned(),
     }
 }
 
@@ -203,5 +214,18 @@ impl<S: Future<Output = ()>> Stop<'_, S> {
             self.0.is_none().into()
         })
         .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_park_reason_has_no_message_that_could_quote_a_payload() {
+        let payload = "Ada Lovelace";
+        assert_eq!(park_reason(&format!("invalid name {payload}")), type_name::<String>());
+        assert_eq!(park_reason(&std::io::Error::other(payload)), type_name::<std::io::Error>());
+        assert_eq!(park_reason(&"no mail"), "no mail");
     }
 }
