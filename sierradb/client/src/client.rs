@@ -167,11 +167,9 @@ impl ClientOptions {
 
 fn node(url: &str) -> Result<redis::Client, ClientError> {
     let info = url.into_connection_info()?;
-    let redis = info
-        .redis_settings()
-        .clone()
-        .set_protocol(ProtocolVersion::RESP3)
-        .set_lib_name(env!("CARGO_PKG_NAME"), env!("CARGO_PKG_VERSION"));
+    // CLIENT SETINFO needs a permission that most limited users lack, and each denial is recorded in ACL LOG.
+    let redis =
+        info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3).set_skip_set_lib_name();
     // A machine that is gone says nothing: whoever only listens has to ask whether it is still there.
     let alive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE).with_retries(3);
     let tcp = TcpSettings::default().set_nodelay(true).set_keepalive(alive);

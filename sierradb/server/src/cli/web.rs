@@ -196,7 +196,7 @@ impl Port {
         let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         self.runtime.block_on(async {
             while let Ok(permit) = Arc::clone(&connections).acquire_owned().await {
-                let Ok((mut stream, _)) = self.listener.accept().await else {
+                let Ok((stream, _)) = self.listener.accept().await else {
                     self.io.sleep(ACCEPT_PAUSE).await;
                     continue;
                 };
@@ -204,14 +204,14 @@ impl Port {
                 let (io, console, tls) = (self.io.clone(), Arc::clone(console), tls.cloned());
                 tokio::spawn(async move {
                     if let Some(tls) = tls {
-                        let Some(Ok(secured)) =
-                            io.timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await
-                        else {
-                            return;
+                        let handshake = async move {
+                            let secured = io.timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await?;
+                            Some(Box::new(secured.ok()?) as Box<dyn sierradb_console::Socket>)
                         };
-                        stream = secured;
+                        console.serve_after(Box::pin(handshake)).await;
+                    } else {
+                        console.serve(Box::new(stream)).await;
                     }
-                    console.serve(Box::new(stream)).await;
                     drop(permit);
                 });
             }
