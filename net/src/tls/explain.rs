@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use rustls::{AlertDescription, CertificateError, Error};
 
+use super::usage::Forbidden;
 use super::validity::utc;
 
 pub(super) const SUPPORTED_KEYS: &str = "Supported keys are ECDSA P-256 and P-384, Ed25519, and RSA with 2048 to 4096 \
@@ -98,16 +99,21 @@ fn explain_certificate(error: &CertificateError) -> Option<String> {
                 "the extendedKeyUsage of its certificate does not allow {required}; issue one that does"
             )
         }
-        // rustls passes these on from a crate that it does not export, so only their names can be compared.
-        CertificateError::Other(other) => match format!("{:?}", other.0).as_str() {
-            "CaUsedAsEndEntity" => format!(
+        CertificateError::Other(other) if other.0.is::<Forbidden>() => other.0.to_string(),
+        CertificateError::Other(other) => match other.0.downcast_ref::<webpki::Error>()? {
+            webpki::Error::CaUsedAsEndEntity => format!(
                 "its certificate is marked as a CA, and is not itself in {UNTRUSTED}. Add it there, or issue it with \
                  `-addext basicConstraints=CA:FALSE`"
             ),
-            "EndEntityUsedAsCa" | "UnsupportedCertVersion" => format!(
-                "an intermediate certificate of its chain is not marked as a CA. Add that certificate to {UNTRUSTED}, or \
-                 issue it with `-addext basicConstraints=CA:TRUE`"
-            ),
+            webpki::Error::EndEntityUsedAsCa | webpki::Error::UnsupportedCertVersion => {
+                "an intermediate certificate of its chain is not marked as a CA. Issue that certificate with `-addext \
+                 basicConstraints=CA:TRUE`"
+                    .to_owned()
+            }
+            webpki::Error::NameConstraintViolation => {
+                "its certificate has a name that the name constraints of its CA do not allow; issue one with other names"
+                    .to_owned()
+            }
             _ => return None,
         },
         _ => return None,

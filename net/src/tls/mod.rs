@@ -22,6 +22,8 @@ mod stream;
 mod trust;
 #[cfg(feature = "tls")]
 mod untrusted;
+#[cfg(feature = "tls")]
+mod usage;
 mod validity;
 #[cfg(feature = "tls")]
 mod x509;

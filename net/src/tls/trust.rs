@@ -3,32 +3,40 @@
 //! rustls applies the rules of the public web, which refuse what the usual `openssl` commands make for a private
 //! network. This module leaves the decision to rustls, with three exceptions:
 //!
-//! * A certificate that is itself in the CA file is trusted, also if it is marked as a CA. This grants nothing new,
-//!   because the holder of its key could sign any other certificate.
+//! * A certificate that is itself in the CA file is trusted, also if it is marked as a CA.
 //! * A version 1 certificate is trusted if a CA of the file has signed it directly. It has no extensions to check.
 //! * A server's certificate without a `subjectAltName` may name the host in its common name, if it is in the file or
 //!   a CA of the file has signed it directly.
 //!
 //! No exception applies to a CA with name constraints. The validity period, the server's name and the proof that the
 //! other side holds the key are always checked.
+//!
+//! rustls would let every certificate of the file sign others. Here each certificate of a chain, including the one in the
+//! file, counts only for [what its extensions allow](super::usage). A CA of the file that has expired causes a warning.
 
+use std::cell::Cell;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
-use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
+use rustls::pki_types::{
+    CertificateDer, ServerName, SignatureVerificationAlgorithm, TrustAnchor, UnixTime,
+};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
 use super::explain::{SUPPORTED_KEYS, how_to_make};
 use super::files::{Pem, TlsError};
 use super::pem::CERTIFICATE;
+use super::usage::Role;
 use super::x509::{Certificate, PublicKey};
 
 /// The certificates of a CA file. It verifies servers, and [`ClientTrust`] verifies clients with it.
@@ -38,6 +46,8 @@ pub(super) struct Trust {
     /// The certificates that `roots` was made of, in the same order.
     certificates: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
+    /// Whether the warning about an expired CA has been logged.
+    has_warned: AtomicBool,
 }
 
 /// Requires a trusted certificate of every client.
@@ -71,17 +81,31 @@ impl Trust {
                 how_to_make("localhost")
             ));
         }
-        Ok(Self { roots: Arc::new(roots), certificates, algorithms })
+        Ok(Self {
+            roots: Arc::new(roots),
+            certificates,
+            algorithms,
+            has_warned: AtomicBool::new(false),
+        })
     }
 
-    /// Whether one of the first two exceptions of the module applies. Fails if it does outside the validity period.
-    fn accepts_by_exception(&self, der: &CertificateDer<'_>, now: UnixTime) -> Result<bool, Error> {
-        let Some(certificate) = Certificate::parse(der) else { return Ok(false) };
+    /// Checks everything except the name. `standard` is the check of rustls, which explains why a chain is refused.
+    fn verify(
+        &self,
+        (der, intermediates): (&CertificateDer<'_>, &[CertificateDer<'_>]),
+        role: Role,
+        now: UnixTime,
+        standard: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let certificate = parse(der)?;
         if !self.is_listed(der) {
             if !certificate.is_version_1 {
-                return Ok(false);
+                self.verify_chain(der, intermediates, role, now)
+                    .map_err(|own| own.or_else(|| standard().err()))
+                    .map_err(|cause| cause.unwrap_or(CertificateError::UnknownIssuer.into()))?;
+                return Ok(certificate.check_use(role)?);
             }
-            self.verify_direct_issuer(&certificate)?;
+            self.verify_direct_issuer(&certificate, role, now)?;
         }
         let at = |secs| UnixTime::since_unix_epoch(std::time::Duration::from_secs(secs));
         let validity = certificate.validity;
@@ -92,7 +116,77 @@ impl Trust {
         if now > not_after {
             return Err(CertificateError::ExpiredContext { time: now, not_after }.into());
         }
-        Ok(true)
+        Ok(certificate.check_use(role)?)
+    }
+
+    /// Looks for a chain to a CA of the file, as rustls does, but skips chains that the extensions of a CA forbid.
+    /// The error is `None` unless a chain was skipped.
+    fn verify_chain(
+        &self,
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        role: Role,
+        now: UnixTime,
+    ) -> Result<(), Option<Error>> {
+        let usage = match role {
+            Role::Server => KeyUsage::server_auth(),
+            Role::Client => KeyUsage::client_auth(),
+        };
+        let skipped = Cell::new(None);
+        let check = |path: &VerifiedPath<'_>| {
+            self.check_issuers(path, role, now).map_err(|error| {
+                skipped.set(Some(error));
+                webpki::Error::UnknownIssuer
+            })
+        };
+        let leaf = EndEntityCert::try_from(der).map_err(|_| None)?;
+        let (algorithms, roots) = (self.algorithms.all, &self.roots.roots);
+        let found =
+            leaf.verify_for_usage(algorithms, roots, intermediates, now, usage, None, Some(&check));
+        found.map(drop).map_err(|_| skipped.take())
+    }
+
+    fn check_issuers(
+        &self,
+        path: &VerifiedPath<'_>,
+        role: Role,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let mut count = 0;
+        for intermediate in path.intermediate_certificates() {
+            let der = intermediate.der();
+            let intermediate = parse(&der)?;
+            intermediate.check_issuer(role, count)?;
+            // RFC 5280 does not count the certificate with which a CA has renewed its own key.
+            count += usize::from(!intermediate.is_self_issued());
+        }
+        self.check_root(path.anchor(), role, count, now)
+    }
+
+    /// Checks that `root`, which is an element of `self.roots`, may vouch for a certificate of `role`.
+    fn check_root(
+        &self,
+        root: &TrustAnchor<'_>,
+        role: Role,
+        intermediate_count: usize,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let mut outcome = Err(CertificateError::UnknownIssuer.into());
+        // The file may hold a renewed certificate beside the old one, with the same name and key.
+        let same = self.certificates.iter().zip(&self.roots.roots).filter(|(_, it)| *it == root);
+        for (der, _) in same {
+            let ca = parse(der)?;
+            match (ca.check_issuer(role, intermediate_count), ca.validity.fault_at(now.as_secs())) {
+                (Ok(()), None) => return Ok(()),
+                (Ok(()), Some(fault)) => outcome = Ok((ca.name_for_messages(), fault)),
+                (Err(forbidden), _) => outcome = outcome.map_err(|_| Error::from(forbidden)),
+            }
+        }
+        let (name, fault) = outcome?;
+        if !self.has_warned.swap(true, Ordering::Relaxed) {
+            tracing::warn!(target: "sierradb", "the CA '{name}' {fault}, but it stays trusted while it is in the CA file; renew it or remove it");
+        }
+        Ok(())
     }
 
     fn is_listed(&self, der: &CertificateDer<'_>) -> bool {
@@ -101,7 +195,12 @@ impl Trust {
     }
 
     /// Checks that a CA of the file has signed `certificate`.
-    fn verify_direct_issuer(&self, certificate: &Certificate<'_>) -> Result<(), Error> {
+    fn verify_direct_issuer(
+        &self,
+        certificate: &Certificate<'_>,
+        role: Role,
+        now: UnixTime,
+    ) -> Result<(), Error> {
         let mut outcome = Err(CertificateError::UnknownIssuer.into());
         for root in &self.roots.roots {
             if outcome.is_err()
@@ -112,17 +211,24 @@ impl Trust {
                 let algorithms = self.algorithms.all.iter().copied();
                 let named = algorithms
                     .filter(|it| it.signature_alg_id().as_ref() == certificate.signature_algorithm);
-                outcome = verify_signature(named, key, certificate.signed, certificate.signature);
+                outcome = verify_signature(named, key, certificate.signed, certificate.signature)
+                    .and_then(|()| self.check_root(root, role, 0, now));
             }
         }
         outcome
     }
 
-    fn verify_name(&self, der: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Error> {
-        let Some(certificate) = Certificate::parse(der).filter(|it| !it.has_alt_names) else {
+    fn verify_name(
+        &self,
+        der: &CertificateDer<'_>,
+        host: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let Some(certificate) = Certificate::parse(der).filter(|it| !it.has_alt_names()) else {
             return verify_server_name(&ParsedCertificate::try_from(der)?, host);
         };
-        let is_direct = self.is_listed(der) || self.verify_direct_issuer(&certificate).is_ok();
+        let is_direct = self.is_listed(der)
+            || self.verify_direct_issuer(&certificate, Role::Server, now).is_ok();
         let name = certificate.common_name().filter(|_| is_direct);
         if name.is_some_and(|name| names_host(name, host)) {
             return Ok(());
@@ -142,7 +248,7 @@ impl ServerCertVerifier for Trust {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.accepts_by_exception(der, now)? {
+        self.verify((der, intermediates), Role::Server, now, || {
             let (parsed, algorithms) = (ParsedCertificate::try_from(der)?, self.algorithms.all);
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
@@ -150,9 +256,9 @@ impl ServerCertVerifier for Trust {
                 intermediates,
                 now,
                 algorithms,
-            )?;
-        }
-        self.verify_name(der, host).map(|()| ServerCertVerified::assertion())
+            )
+        })?;
+        self.verify_name(der, host, now).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -212,10 +318,9 @@ impl ClientCertVerifier for ClientTrust {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if self.trust.accepts_by_exception(der, now)? {
-            return Ok(ClientCertVerified::assertion());
-        }
-        self.standard.verify_client_cert(der, intermediates, now)
+        let standard = || self.standard.verify_client_cert(der, intermediates, now).map(drop);
+        self.trust.verify((der, intermediates), Role::Client, now, standard)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -239,6 +344,10 @@ impl ClientCertVerifier for ClientTrust {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.trust.supported_verify_schemes()
     }
+}
+
+fn parse(der: &[u8]) -> Result<Certificate<'_>, Error> {
+    Certificate::parse(der).ok_or(CertificateError::BadEncoding.into())
 }
 
 /// Verifies a signature with the one of `algorithms` that fits the key.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::files::Pem;
+use super::usage::Role;
 use super::x509::Certificate;
 
 /// Reads `bytes` as a certificate, and as a PEM file. Returns how many certificates with a common name were found.
@@ -11,5 +12,9 @@ pub fn parse_certificates(bytes: &[u8]) -> usize {
     drop(file.keys()); // only its panics matter
     let found = file.certificates(&mut Vec::new()).unwrap_or_default();
     let all = found.iter().map(|der| der.as_ref()).chain([bytes]);
-    all.filter_map(Certificate::parse).filter_map(|certificate| certificate.common_name()).count()
+    let parsed = all.filter_map(Certificate::parse).inspect(|certificate| {
+        // Only their panics matter.
+        drop((certificate.check_use(Role::Server), certificate.check_issuer(Role::Client, 1)));
+    });
+    parsed.filter_map(|certificate| certificate.common_name()).count()
 }

@@ -1,14 +1,16 @@
 //! Reads the fields of an X.509 certificate (RFC 5280, section 4.1) that rustls does not expose.
 //!
-//! rustls gives no access to the validity period or the common name, and it cannot parse version 1 certificates, which
-//! `openssl x509 -req` makes. This module only locates fields in the DER encoding. It verifies nothing.
+//! rustls gives no access to the validity period, the common name or the extensions, and it cannot parse version 1
+//! certificates, which `openssl x509 -req` makes. This module only locates fields in the DER encoding. It verifies nothing.
 
 use time::{Date, Month};
 
 use super::validity::Validity;
 
+const BOOLEAN: u8 = 0x01;
 const INTEGER: u8 = 0x02;
 const BIT_STRING: u8 = 0x03;
+const OCTET_STRING: u8 = 0x04;
 const OBJECT_ID: u8 = 0x06;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
@@ -19,8 +21,14 @@ const EXTENSIONS: u8 = 0xa3;
 
 /// The object identifier 2.5.4.3.
 const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
-/// The object identifier 2.5.29.17.
-const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
+/// The object identifier 2.5.29, below which the standard extensions have one more number.
+const STANDARD_EXTENSION: &[u8] = &[0x55, 0x1d];
+const KEY_USAGE: u8 = 15;
+const SUBJECT_ALT_NAME: u8 = 17;
+const BASIC_CONSTRAINTS: u8 = 19;
+const EXTENDED_KEY_USAGE: u8 = 37;
+/// Name constraints, which rustls checks, and the extensions for revocation lists and policies, which are not in use.
+const OTHER_KNOWN: [u8; 6] = [30, 31, 32, 33, 36, 54];
 
 /// The fields of a certificate. Names and algorithms are the contents of their DER sequences.
 #[derive(Debug, Clone, Copy)]
@@ -37,7 +45,23 @@ pub(super) struct Certificate<'a> {
     pub(super) signed: &'a [u8],
     pub(super) signature_algorithm: &'a [u8],
     pub(super) signature: &'a [u8],
-    pub(super) has_alt_names: bool,
+    /// The contents of the list of extensions.
+    extensions: &'a [u8],
+}
+
+/// The extension `basicConstraints`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct BasicConstraints {
+    pub(super) is_ca: bool,
+    /// How many other CAs may lie between this one and a server or client.
+    pub(super) max_intermediates: Option<usize>,
+}
+
+struct Extension<'a> {
+    /// The last number of its object identifier, if it is a standard extension.
+    number: Option<u8>,
+    is_critical: bool,
+    value: Reader<'a>,
 }
 
 /// A public key and its algorithm.
@@ -76,8 +100,74 @@ impl<'a> Certificate<'a> {
             signed: signed.whole,
             signature_algorithm,
             signature,
-            has_alt_names: fields.find(|it| it.tag == EXTENSIONS).is_some_and(has_alt_names),
+            extensions: match fields.find(|it| it.tag == EXTENSIONS) {
+                Some(tagged) => Reader(tagged.contents).take_tagged(SEQUENCE).unwrap_or_default(),
+                None => &[],
+            },
         })
+    }
+
+    pub(super) fn is_self_issued(&self) -> bool {
+        self.issuer == self.subject
+    }
+
+    pub(super) fn has_alt_names(&self) -> bool {
+        self.extension(SUBJECT_ALT_NAME).is_some()
+    }
+
+    /// A malformed value allows nothing, here and in the next two methods.
+    pub(super) fn basic_constraints(&self) -> Option<BasicConstraints> {
+        let mut value = self.extension(BASIC_CONSTRAINTS)?;
+        let mut fields = Reader(value.take_tagged(SEQUENCE).unwrap_or_default());
+        let append = |so_far: usize, digit: &u8| so_far.saturating_mul(256) | usize::from(*digit);
+        Some(BasicConstraints {
+            is_ca: fields.take_flag(),
+            max_intermediates: fields.take_tagged(INTEGER).map(|it| it.iter().fold(0, append)),
+        })
+    }
+
+    /// The first eight bits of `keyUsage`.
+    pub(super) fn key_usage(&self) -> Option<u8> {
+        let bits = self.extension(KEY_USAGE)?.take_tagged(BIT_STRING);
+        Some(bits.and_then(|bits| bits.get(1)).copied().unwrap_or(0))
+    }
+
+    /// The object identifiers in `extendedKeyUsage`.
+    pub(super) fn purposes(&self) -> Option<impl Iterator<Item = &'a [u8]> + use<'a>> {
+        let list = self.extension(EXTENDED_KEY_USAGE)?.take_tagged(SEQUENCE).unwrap_or_default();
+        Some(Reader(list).filter(|it| it.tag == OBJECT_ID).map(|it| it.contents))
+    }
+
+    pub(super) fn has_unknown_critical_extension(&self) -> bool {
+        let is_known = |number| {
+            [KEY_USAGE, SUBJECT_ALT_NAME, BASIC_CONSTRAINTS, EXTENDED_KEY_USAGE].contains(&number)
+                || OTHER_KNOWN.contains(&number)
+        };
+        self.all_extensions().any(|it| it.is_critical && !it.number.is_some_and(is_known))
+    }
+
+    fn extension(&self, number: u8) -> Option<Reader<'a>> {
+        self.all_extensions().find(|it| it.number == Some(number)).map(|it| it.value)
+    }
+
+    fn all_extensions(&self) -> impl Iterator<Item = Extension<'a>> + use<'a> {
+        Reader(self.extensions).map(|extension| {
+            let mut fields = Reader(extension.contents);
+            let id = fields.take_tagged(OBJECT_ID).unwrap_or_default();
+            Extension {
+                number: match id.strip_prefix(STANDARD_EXTENSION) {
+                    Some(&[number]) => Some(number),
+                    _ => None,
+                },
+                is_critical: fields.take_flag(),
+                value: Reader(fields.take_tagged(OCTET_STRING).unwrap_or_default()),
+            }
+        })
+    }
+
+    /// The common name, with its control characters escaped.
+    pub(super) fn name_for_messages(&self) -> String {
+        self.common_name().unwrap_or("without a common name").escape_debug().to_string()
     }
 
     /// The last common name of the subject, which is the most specific one.
@@ -97,13 +187,6 @@ impl<'a> PublicKey<'a> {
         let mut fields = Reader(key_info);
         Some(Self { algorithm: fields.take_tagged(SEQUENCE)?, bytes: fields.take_bits()? })
     }
-}
-
-fn has_alt_names(extensions: Element<'_>) -> bool {
-    let mut list = Reader(Reader(extensions.contents).take_tagged(SEQUENCE).unwrap_or_default());
-    list.any(|extension| {
-        Reader(extension.contents).take_tagged(OBJECT_ID) == Some(SUBJECT_ALT_NAME)
-    })
 }
 
 /// The Unix time of `YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ`. Times before 1970 become 0.
@@ -141,6 +224,11 @@ impl<'a> Reader<'a> {
     /// Returns the contents of the next value if it has this tag. Otherwise the reader stays where it is.
     fn take_tagged(&mut self, tag: u8) -> Option<&'a [u8]> {
         if self.0.first() == Some(&tag) { self.next().map(|it| it.contents) } else { None }
+    }
+
+    /// Reads a boolean, which is false if it is left out.
+    fn take_flag(&mut self) -> bool {
+        self.take_tagged(BOOLEAN).is_some_and(|value| value.iter().any(|byte| *byte != 0))
     }
 
     /// Returns the next value if it is a bit string of whole bytes.
@@ -194,7 +282,7 @@ mod tests {
     fn the_fields_of_a_version_1_certificate_are_found() {
         let der = sample();
         let certificate = Certificate::parse(&der).unwrap();
-        assert!(certificate.is_version_1 && !certificate.has_alt_names);
+        assert!(certificate.is_version_1 && !certificate.has_alt_names());
         assert_eq!((certificate.common_name(), certificate.key.bytes), (Some("db"), &b"bits"[..]));
         let validity = Validity { not_before_secs: 1_000_000_000, not_after_secs: 4_102_444_800 };
         assert_eq!(certificate.validity, validity);
