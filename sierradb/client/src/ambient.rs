@@ -26,6 +26,14 @@ pub(crate) fn runtime() -> Handle {
     Handle::current()
 }
 
+/// Gives up `work` after `limit`.
+pub(crate) async fn within<T>(
+    limit: Duration,
+    work: impl Future<Output = T>,
+) -> std::io::Result<T> {
+    Ok(tokio::time::timeout(limit, work).await?)
+}
+
 /// Measures the time since it was started.
 #[derive(Debug)]
 pub(crate) struct Stopwatch(Instant);

@@ -28,6 +28,7 @@ use crate::ambient::Attempts;
 use crate::any_command::SierraAnyCommandExt;
 use crate::commands::SierraAsyncClientExt;
 use crate::convert;
+use crate::dial::Dialer;
 use crate::error::{ClientError, is_transient};
 use crate::identity::Identity;
 use crate::limits::{CONNECT_TIMEOUT, KEEPALIVE, RESPONSE_TIMEOUT, RETRY_FOR};
@@ -55,6 +56,7 @@ pub struct SierraClient {
 struct Shared {
     /// At least one.
     nodes: Vec<redis::Client>,
+    dialer: Option<Arc<Dialer>>,
     retry_for: Duration,
     identity: Identity,
     link: Mutex<Link>,
@@ -89,6 +91,7 @@ pub struct ClientOptions {
     urls: Vec<String>,
     retry_for: Duration,
     database_id: Option<Uuid>,
+    pub(crate) dialer: Option<Arc<Dialer>>,
     #[cfg(feature = "tls")]
     pub(crate) tls: crate::tls::Certificates,
 }
@@ -100,6 +103,7 @@ impl ClientOptions {
             urls: vec![url.to_owned()],
             retry_for: RETRY_FOR,
             database_id: None,
+            dialer: None,
             #[cfg(feature = "tls")]
             tls: crate::tls::Certificates::default(),
         }
@@ -148,6 +152,7 @@ impl ClientOptions {
         let client = SierraClient {
             shared: Arc::new(Shared {
                 nodes,
+                dialer: self.dialer,
                 retry_for: self.retry_for,
                 identity: Identity::new(self.database_id),
                 link: Mutex::new(link),
@@ -248,7 +253,10 @@ impl SierraClient {
         let (mut failed, mut foreign) = (None, None);
         for (number, node) in in_turn {
             let opened = async {
-                let mut it = node.get_multiplexed_async_connection_with_config(&config()).await?;
+                let mut it = match &self.shared.dialer {
+                    Some(dialer) => Box::pin(dialer.connect(node, config())).await?,
+                    None => node.get_multiplexed_async_connection_with_config(&config()).await?,
+                };
                 self.shared.identity.check(&mut it).await.map(|()| it)
             };
             match opened.await {

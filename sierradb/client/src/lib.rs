@@ -56,6 +56,7 @@ pub mod blocking;
 mod client;
 mod commands;
 mod convert;
+mod dial;
 mod error;
 mod group;
 mod identity;
@@ -79,6 +80,8 @@ mod write;
 pub use any_command::SierraAnyCommandExt;
 pub use client::{ClientOptions, SierraClient};
 pub use commands::SierraAsyncClientExt;
+#[doc(hidden)]
+pub use dial::{Dial, Transport};
 pub use error::ClientError;
 pub use group::{GroupDefinition, GroupQuery};
 pub use load::LoadedEvent;

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - The console listens beyond loopback only with `--url`, which requires HTTPS and a server that requires a login.
 //! - The console gets no password from the settings or the flags.
+//! - It applies the same rules to certificates as the other tools, because it connects through [`TlsConnector`].
 //! - It has its own thread, so rendering a page never delays the server's tasks.
 #![expect(
     clippy::disallowed_methods,
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use sierradb_console::{Console, ConsoleOptions, MAX_CONNECTIONS, ServerTls};
+use sierradb_console::{Console, ConsoleOptions, Dial, MAX_CONNECTIONS, Transport};
 use sierradb_io::os::OsOptions;
 use sierradb_io::{Io, Listener};
 use sierradb_net::{TlsAcceptor, TlsConnector, TlsFiles};
@@ -76,13 +77,13 @@ pub(super) fn run_console(args: &ConsoleArgs) -> Result<(), Box<dyn std::error::
     if url.is_none() && !listen.ip().is_loopback() {
         return Err(format!("other machines could reach the console on {listen}; add --url, and either --https-cert or --behind-proxy").into());
     }
-    if split_address(server.address()).is_none() {
+    let Some((host, server_port)) = split_address(server.address()) else {
         return Err(format!(
             "invalid server address '{}'; write it as HOST:PORT",
             server.address()
         )
         .into());
-    }
+    };
     let port = Port::bind(*listen, "--listen IP:PORT")?;
     let read = |files: TlsFiles| port.runtime.block_on(files.read(&port.io));
     let mut options = ConsoleOptions {
@@ -90,19 +91,13 @@ pub(super) fn run_console(args: &ConsoleArgs) -> Result<(), Box<dyn std::error::
         public_url: url.clone(),
         ..port.options(server.address())
     };
-    if let Some(authorities) = &server.cacert {
-        // This reports invalid files as the other tools do.
-        TlsConnector::new(&read(TlsFiles {
+    if server.cacert.is_some() {
+        let connector = TlsConnector::new(&read(TlsFiles {
             certificate: server.cert.clone(),
             key: server.key.clone(),
             authorities: server.cacert.clone(),
         })?)?;
-        let [certificate, key] =
-            [&server.cert, &server.key].map(|path| path.as_ref().map(std::fs::read).transpose());
-        options.tls = Some(ServerTls {
-            authorities: std::fs::read(authorities)?,
-            identity: certificate?.zip(key?),
-        });
+        options.tls = Some(dial(&port.io, connector, host, server_port));
     }
     let own = TlsFiles {
         certificate: args.https_cert.clone(),
@@ -120,6 +115,21 @@ pub(super) fn run_console(args: &ConsoleArgs) -> Result<(), Box<dyn std::error::
     writeln!(std::io::stdout(), "The console for {} is at {url}", server.address())?;
     port.serve(&console, tls.as_ref());
     Ok(())
+}
+
+/// Opens TLS connections to the server at `host` and `port`.
+fn dial(io: &Io, connector: TlsConnector, host: &str, port: u16) -> Dial {
+    let shared = Arc::new((io.clone(), connector, host.to_owned()));
+    Arc::new(move || {
+        let shared = Arc::clone(&shared);
+        Box::pin(async move {
+            let (io, connector, host) = &*shared;
+            let stream = io.net().connect(host, port).await.map_err(std::io::Error::other)?;
+            stream.set_nodelay(true);
+            let secured: Box<dyn Transport> = Box::new(connector.connect(host, stream).await?);
+            Ok(secured)
+        })
+    })
 }
 
 impl Port {

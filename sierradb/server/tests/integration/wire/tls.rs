@@ -68,7 +68,7 @@ fn pongs(stream: &mut (impl Read + Write)) -> bool {
 }
 
 /// What `sierradb ping` has against the server.
-fn ping(dir: &Path, server: &Process, flags: &str) -> Result<(), String> {
+pub(super) fn ping(dir: &Path, server: &Process, flags: &str) -> Result<(), String> {
     let line = format!("ping --timeout 20 --server {} {flags}", server.addr);
     let output = command(dir, &line.split_whitespace().collect::<Vec<_>>()).output().unwrap();
     output.status.success().then_some(()).ok_or_else(|| String::from_utf8(output.stderr).unwrap())
@@ -204,7 +204,7 @@ fn a_valid_certificate_is_not_replaced_by_an_invalid_one() {
 }
 
 /// Runs `openssl` with each of these lines of arguments. `NEW` makes a key.
-fn openssl(dir: &Path, lines: &[&str]) {
+pub(super) fn openssl(dir: &Path, lines: &[&str]) {
     for line in lines {
         let line = line.replace("NEW", "req -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256");
         let mut openssl = std::process::Command::new("openssl");

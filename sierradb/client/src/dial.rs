@@ -1,0 +1,77 @@
+//! Connections over streams that the caller opens. The console uses them to apply the TLS rules of the `sierradb` tools.
+
+use std::io;
+use std::panic::AssertUnwindSafe;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, RedisResult};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
+
+use crate::ambient;
+use crate::client::ClientOptions;
+use crate::limits::CONNECT_TIMEOUT;
+
+/// An open stream to a server.
+#[doc(hidden)]
+pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
+
+/// Opens a stream to a server.
+#[doc(hidden)]
+pub type Dial = Arc<
+    dyn Fn() -> Pin<Box<dyn Future<Output = io::Result<Box<dyn Transport>>> + Send>> + Send + Sync,
+>;
+
+/// Opens connections with a [`Dial`]. They are closed when it is dropped, even if replies are outstanding.
+pub(crate) struct Dialer {
+    /// The wrapper keeps [`ClientOptions`] unwind safe.
+    dial: AssertUnwindSafe<Dial>,
+    /// Nothing is sent. The connections wait for it to be dropped.
+    alive: AssertUnwindSafe<watch::Sender<()>>,
+}
+
+impl ClientOptions {
+    /// Opens every connection with `dial`. The URL then supplies only the login.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dial(mut self, dial: Dial) -> Self {
+        let (dial, alive) = (AssertUnwindSafe(dial), AssertUnwindSafe(watch::Sender::new(())));
+        self.dialer = Some(Arc::new(Dialer { dial, alive }));
+        self
+    }
+}
+
+impl Dialer {
+    /// Opens a stream, and logs in as the URL of `node` says.
+    pub(crate) async fn connect(
+        &self,
+        node: &redis::Client,
+        config: AsyncConnectionConfig,
+    ) -> RedisResult<MultiplexedConnection> {
+        let settings = node.get_connection_info().redis_settings();
+        let opened = async {
+            let stream = (self.dial.0)().await?;
+            MultiplexedConnection::new_with_config(settings, stream, config).await
+        };
+        let (connection, driver) = ambient::within(CONNECT_TIMEOUT, opened).await??;
+        let mut alive = self.alive.subscribe();
+        ambient::runtime().spawn(async move {
+            tokio::select! {
+                biased; // once the client is gone, nobody reads the replies
+                _ = alive.changed() => {}
+                () = driver => {}
+            }
+        });
+        Ok(connection)
+    }
+}
+
+impl std::fmt::Debug for Dialer {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Dialer").finish_non_exhaustive()
+    }
+}

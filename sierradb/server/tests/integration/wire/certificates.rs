@@ -1,0 +1,249 @@
+//! Compares the certificates that the server, the tools and the console accept with those that `openssl verify` accepts.
+
+use std::path::Path;
+
+use crate::wire::process::Process;
+use crate::wire::tls::{openssl, ping};
+
+const CA: &str = "basicConstraints=critical,CA:TRUE";
+const LEAF: &str = "basicConstraints=CA:FALSE|subjectAltName=IP:127.0.0.1,DNS:localhost";
+/// Stands for a certificate without extensions.
+const VERSION_1: &str = "";
+/// Stands for a self-signed certificate that expired in 2001. It is marked as a CA.
+const EXPIRED: &str = "expired";
+
+/// Whether a chain is accepted from a server, and from a client.
+type Verdict = [bool; 2];
+const BOTH: Verdict = [true, true];
+const NEITHER: Verdict = [false, false];
+const SERVER: Verdict = [true, false];
+const CLIENT: Verdict = [false, true];
+
+/// A chain in a directory. Its certificates are `0.crt`, which is self-signed, `1.crt` and so on.
+struct Chain {
+    dir: tempfile::TempDir,
+    extensions: Vec<String>,
+    listed: usize,
+}
+
+impl Chain {
+    /// `extensions` has those of each certificate, separated by `|`. The CA file holds certificate number `listed`.
+    fn new(extensions: &[&str], listed: usize) -> Self {
+        let extensions = extensions.iter().map(|it| it.replace("$CA", CA).replace("$LEAF", LEAF));
+        let chain =
+            Self { dir: tempfile::tempdir().unwrap(), extensions: extensions.collect(), listed };
+        (0..chain.extensions.len()).for_each(|number| chain.issue(number));
+        let read =
+            |number| std::fs::read_to_string(chain.path().join(format!("{number}.crt"))).unwrap();
+        chain.write("listed.crt", &read(listed));
+        let presented = (listed + 1).min(chain.last())..=chain.last();
+        chain.write("chain.crt", &presented.rev().map(read).collect::<String>());
+        chain
+    }
+
+    fn path(&self) -> &Path {
+        self.dir.path()
+    }
+
+    fn last(&self) -> usize {
+        self.extensions.len() - 1
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        std::fs::write(self.path().join(name), text).unwrap();
+    }
+
+    fn issue(&self, number: usize) {
+        let name =
+            if number == self.last() { "localhost".to_owned() } else { format!("ca-{number}") };
+        let extensions = &self.extensions[number];
+        if extensions == EXPIRED {
+            let (mut params, key) =
+                (rcgen::CertificateParams::default(), rcgen::KeyPair::generate().unwrap());
+            params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            params.distinguished_name.push(rcgen::DnType::CommonName, name);
+            params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+            self.write("0.crt", &params.self_signed(&key).unwrap().pem());
+            return self.write("0.key", &key.serialize_pem());
+        }
+        self.write("extensions", &extensions.replace('|', "\n"));
+        let file = if extensions == VERSION_1 { "" } else { " -extfile extensions" };
+        let signer = match number.checked_sub(1) {
+            Some(issuer) => format!("-CA {issuer}.crt -CAkey {issuer}.key"),
+            None => "-signkey 0.key".to_owned(),
+        };
+        let request = format!("NEW -subj /CN={name} -keyout {number}.key -out request");
+        let sign =
+            format!("x509 -req -in request {signer} -set_serial 1{number} -out {number}.crt{file}");
+        openssl(self.path(), &[&request, &sign]);
+    }
+
+    fn run_openssl(&self, line: &str) -> std::process::Output {
+        let mut openssl = std::process::Command::new("openssl");
+        openssl.current_dir(self.path()).args(line.split(' ')).output().unwrap()
+    }
+
+    /// From 3.2 on, OpenSSL creates no certificates of version 1.
+    fn is_as_requested(&self) -> bool {
+        self.extensions.iter().zip(0..).filter(|(it, _)| *it == VERSION_1).all(|(_, number)| {
+            let shown = self.run_openssl(&format!("x509 -text -in {number}.crt")).stdout;
+            String::from_utf8(shown).unwrap().contains("Version: 1 ")
+        })
+    }
+
+    fn verdict_of_openssl(&self) -> Verdict {
+        let files = format!("-trusted listed.crt -untrusted chain.crt {}.crt", self.last());
+        let verify = |purpose| format!("verify -partial_chain -purpose {purpose} {files}");
+        ["sslserver", "sslclient"].map(|it| self.run_openssl(&verify(it)).status.success())
+    }
+
+    fn start(&self, tls: &str) -> Process {
+        let small = "bucket.count = 1\nsegment.size_bytes = 1048576\nstorage.min_free_bytes = 0";
+        self.write("sierra.toml", &format!("{small}\n[tls]\n{tls}"));
+        Process::start(self.path(), &[])
+    }
+
+    /// Presents the chain to `ping` and the console, and returns the error of `ping`.
+    fn present_as_server(&self) -> Result<(), String> {
+        let server = self
+            .start(&format!("certificate_file = 'chain.crt'\nkey_file = '{}.key'", self.last()));
+        let outcome = ping(self.path(), &server, "--cacert listed.crt");
+        #[cfg(feature = "console")]
+        assert_console_agrees(self.path(), &server, "--cacert listed.crt", &outcome);
+        outcome
+    }
+
+    /// Presents the chain to a server, and returns that server if it accepts the chain.
+    fn present_as_client(&self) -> Option<Process> {
+        openssl(self.path(), &["NEW -x509 -subj /CN=localhost -keyout own.key -out own.crt"]);
+        let server = self.start(
+            "certificate_file = 'own.crt'\nkey_file = 'own.key'\nclient_ca_file = 'listed.crt'",
+        );
+        let flags = format!("--cacert own.crt --cert chain.crt --key {}.key", self.last());
+        let outcome = ping(self.path(), &server, &flags);
+        #[cfg(feature = "console")]
+        assert_console_agrees(self.path(), &server, &flags, &outcome);
+        outcome.is_ok().then_some(server)
+    }
+
+    /// Asserts our verdict, and that a refusal by `ping` names `cause`.
+    fn assert_verdict(&self, expected: Verdict, cause: &str) {
+        let (as_server, as_client) = (self.present_as_server(), self.present_as_client());
+        let case = (&self.extensions, self.listed);
+        assert_eq!([as_server.is_ok(), as_client.is_some()], expected, "{case:?}: {as_server:?}");
+        assert!(
+            as_server.as_ref().err().is_none_or(|it| it.contains(cause)),
+            "{case:?}: {as_server:?}"
+        );
+    }
+}
+
+/// Starts a console with these flags, and checks that it reaches the server exactly if `ping` did.
+#[cfg(feature = "console")]
+fn assert_console_agrees(dir: &Path, server: &Process, flags: &str, pinged: &Result<(), String>) {
+    use std::io::{BufRead, BufReader, Read, Write};
+
+    let line = format!("console --listen 127.0.0.1:0 --server {} {flags}", server.addr);
+    let mut console =
+        crate::wire::process::command(dir, &line.split(' ').collect::<Vec<_>>()).spawn().unwrap();
+    let mut ask = || {
+        let (mut greeting, mut page) = (String::new(), String::new());
+        BufReader::new(console.stdout.as_mut().unwrap()).read_line(&mut greeting)?;
+        let address = greeting.rsplit("http://").next().unwrap().trim_end().trim_end_matches('/');
+        let mut socket = std::net::TcpStream::connect(address)?;
+        write!(socket, "GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
+        socket.read_to_string(&mut page).map(|_| page)
+    };
+    let page = ask();
+    console.kill().unwrap();
+    console.wait().unwrap();
+    // A page that takes long has the status 200 even if it ends with an error.
+    let page = page.unwrap();
+    let is_served = page.starts_with("HTTP/1.1 200 ") && !page.contains("cannot reach the server");
+    assert_eq!(is_served, pinged.is_ok(), "{pinged:?}: {page}");
+}
+
+/// Each case has the extensions of a chain, the number of the listed certificate, the verdict, and the cause of a refusal.
+fn agree_with_openssl(cases: &[(&[&str], usize, Verdict, &str)]) {
+    for (extensions, listed, expected, cause) in cases {
+        let chain = Chain::new(extensions, *listed);
+        if chain.is_as_requested() {
+            assert_eq!(chain.verdict_of_openssl(), *expected, "OpenSSL on {extensions:?}");
+            chain.assert_verdict(*expected, cause);
+        }
+    }
+}
+
+#[test]
+fn only_a_ca_vouches_for_other_certificates() {
+    let not_ca = "is not marked as a CA";
+    agree_with_openssl(&[
+        (&[CA, LEAF], 0, BOTH, ""),
+        (&[CA, VERSION_1], 0, BOTH, ""),
+        (&[VERSION_1, LEAF], 0, BOTH, ""),
+        (&["keyUsage=keyCertSign", LEAF], 0, BOTH, ""),
+        (&[CA, CA, LEAF], 1, BOTH, ""),
+        (&[LEAF, LEAF], 0, NEITHER, not_ca),
+        (&[LEAF, VERSION_1], 0, NEITHER, not_ca),
+        (&[LEAF, CA, LEAF], 0, NEITHER, not_ca),
+        (&["$LEAF|keyUsage=keyCertSign", LEAF], 0, NEITHER, not_ca),
+        (&["subjectAltName=DNS:ca", LEAF], 0, NEITHER, not_ca),
+        (&[CA, LEAF, LEAF], 1, NEITHER, not_ca),
+        (&[CA, VERSION_1, LEAF], 1, NEITHER, not_ca),
+        (&[CA, LEAF, LEAF], 0, NEITHER, not_ca),
+    ]);
+}
+
+#[test]
+fn the_extensions_of_a_ca_limit_what_it_vouches_for() {
+    let (no_signing, outside) =
+        ("$CA|keyUsage=digitalSignature", "$CA|nameConstraints=permitted;DNS:db.test");
+    agree_with_openssl(&[
+        (&["$CA|keyUsage=critical,keyCertSign,cRLSign", LEAF], 0, BOTH, ""),
+        (&[no_signing, LEAF], 0, NEITHER, "without keyCertSign"),
+        (&[no_signing, VERSION_1], 0, NEITHER, "without keyCertSign"),
+        (&[CA, no_signing, LEAF], 0, NEITHER, "without keyCertSign"),
+        (&["$CA|extendedKeyUsage=serverAuth", LEAF], 0, SERVER, ""),
+        (&["$CA|extendedKeyUsage=clientAuth", VERSION_1], 0, CLIENT, "without serverAuth"),
+        (&["$CA,pathlen:0", LEAF], 0, BOTH, ""),
+        (&["$CA,pathlen:0", CA, LEAF], 0, NEITHER, "pathlen"),
+        (&["$CA,pathlen:1", CA, LEAF], 0, BOTH, ""),
+        (&["$CA,pathlen:1", CA, CA, LEAF], 0, NEITHER, "pathlen"),
+        (&["$CA|nameConstraints=permitted;DNS:localhost", LEAF], 0, BOTH, ""),
+        (&[outside, LEAF], 0, NEITHER, "name constraints"),
+        (&["$CA|1.2.3.4=critical,ASN1:NULL", LEAF], 0, NEITHER, "critical extension"),
+    ]);
+}
+
+#[test]
+fn a_listed_certificate_is_trusted_for_the_uses_that_it_names() {
+    agree_with_openssl(&[
+        (&[CA], 0, BOTH, ""),
+        (&[LEAF], 0, BOTH, ""),
+        (&[VERSION_1], 0, BOTH, ""),
+        (&[CA, LEAF], 1, BOTH, ""),
+        (&["$LEAF|extendedKeyUsage=serverAuth"], 0, SERVER, ""),
+        (&["$CA|extendedKeyUsage=clientAuth"], 0, CLIENT, "without serverAuth"),
+        (&["$CA|keyUsage=keyCertSign"], 0, NEITHER, "without digitalSignature"),
+        (&[CA, "$LEAF|keyUsage=keyEncipherment"], 0, SERVER, ""),
+        (&[EXPIRED], 0, NEITHER, "expired at 2001"),
+    ]);
+}
+
+#[test]
+fn an_expired_ca_and_any_purpose_are_accepted_although_openssl_refuses_them() {
+    let [expired, any] = [&[EXPIRED, LEAF][..], &["$LEAF|extendedKeyUsage=anyExtendedKeyUsage"]]
+        .map(|it| Chain::new(it, 0));
+    for chain in [&expired, &any] {
+        assert_eq!(chain.verdict_of_openssl(), NEITHER);
+        chain.assert_verdict(BOTH, "");
+    }
+    let server = expired.present_as_client().unwrap();
+    server.signal("TERM");
+    let log = server.end().0;
+    assert_eq!(
+        log.iter().filter(|it| it.contains("the CA 'ca-0' expired at 2001")).count(),
+        1,
+        "{log:?}"
+    );
+}
