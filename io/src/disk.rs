@@ -78,7 +78,7 @@ pub trait Disk: Send + Sync {
         Box::pin(async { Ok(None) })
     }
 
-    /// Gives the file `to` the mode of `from`, and its owner and group as far as this process may.
+    /// Gives the file `to` the mode and POSIX ACL of `from`, and its owner and group as far as this process may.
     ///
     /// Does nothing where files have no modes, as in a simulation.
     fn copy_permissions<'a>(&'a self, _from: &'a Path, _to: &'a Path) -> DiskFut<'a, ()> {

@@ -2,9 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{
-    DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown,
-};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,6 +13,7 @@ use super::errno::{disk_error, refused};
 use super::file::{Opened, OsFile};
 use super::held_dirs::{DirHold, HeldDirs};
 use super::helpers::{Helpers, WritesUnderWay};
+use super::permissions::copy_permissions;
 use super::poison::{FileId, PoisonSet};
 use super::task;
 use crate::{
@@ -258,19 +257,6 @@ fn hand_over(
     }
 }
 
-fn copy_permissions(from: &Path, to: &Path) -> io::Result<()> {
-    let (old, new) = (fs::metadata(from)?, fs::metadata(to)?);
-    // Only root may change the owner. If the group cannot be kept either, another group must not get its permissions.
-    let has_group = lchown(to, Some(old.uid()), Some(old.gid())).is_ok()
-        || old.gid() == new.gid()
-        || lchown(to, None, Some(old.gid())).is_ok();
-    let mode = old.mode() & if has_group { 0o777 } else { 0o707 };
-    if mode == new.mode() & 0o777 {
-        return Ok(());
-    }
-    fs::set_permissions(to, fs::Permissions::from_mode(mode))
-}
-
 fn is_kind<T>(outcome: &io::Result<T>, kind: io::ErrorKind) -> bool {
     outcome.as_ref().is_err_and(|error| error.kind() == kind)
 }
@@ -317,7 +303,14 @@ fn space(path: &Path) -> Result<Space, DiskError> {
 
 /// The lock belongs to the open file, so it ends with the handle, or with the process however that ends.
 fn lock(path: &Path) -> io::Result<fs::File> {
-    let (file, _) = open_file(path, OpenOptions::OPEN_OR_CREATE)?;
+    let file = match open_file(path, OpenOptions::OPEN_OR_CREATE) {
+        Ok((file, _)) => file,
+        // The file may belong to another user. On a local file system, a lock needs only read access.
+        Err(denied) if denied.kind() == io::ErrorKind::PermissionDenied => {
+            fs::File::open(path).map_err(|_| denied)?
+        }
+        Err(error) => return Err(error),
+    };
     rustix::io::retry_on_intr(|| flock(&file, FlockOperation::NonBlockingLockExclusive))?;
     Ok(file)
 }

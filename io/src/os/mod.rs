@@ -40,6 +40,7 @@ mod helpers;
 mod limit;
 mod log;
 mod net;
+mod permissions;
 mod poison;
 
 mod compute_thread;

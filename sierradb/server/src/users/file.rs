@@ -1,7 +1,8 @@
 //! Reads and replaces the users file, which other nodes and people may change too.
 //!
-//! A replacement follows symbolic links, keeps the mode, and is atomic. Servers that share the file take turns by a lock
-//! file beside it. Editors know nothing of that lock, so the file is read once more just before it is replaced.
+//! A replacement follows symbolic links, keeps the permissions, and is atomic. Servers that share the file take turns by a
+//! lock file beside it, which has the same permissions. Editors know nothing of that lock, so the file is read once more just
+//! before it is replaced.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,10 @@ use bytes::BytesMut;
 use sierradb_io::{DirLock, DiskErrorKind, Io, OpenOptions};
 
 use super::error::UsersError;
-use crate::limits::{MAX_LINKS, MAX_USERS_FILE_BYTES, USERS_LOCK_PAUSE, USERS_LOCK_TIMEOUT};
+use crate::limits::{
+    MAX_LINKS, MAX_USERS_FILE_BYTES, USERS_LOCK_DENIED_TIMEOUT, USERS_LOCK_PAUSE,
+    USERS_LOCK_TIMEOUT,
+};
 
 /// The text of a file.
 pub(super) async fn read(io: &Io, path: &Path) -> Result<String, UsersError> {
@@ -43,15 +47,35 @@ pub(super) async fn follow_links(io: &Io, path: &Path) -> Result<PathBuf, UsersE
 
 /// Waits until no other server changes the file.
 pub(super) async fn lock(io: &Io, path: &Path) -> Result<DirLock, UsersError> {
-    let (name, deadline) =
-        (path.with_added_extension("lock"), io.clock().now() + USERS_LOCK_TIMEOUT);
-    while io.clock().now() < deadline {
-        match io.disk().lock(&name).await {
-            Err(error) if error.kind == DiskErrorKind::Locked => io.sleep(USERS_LOCK_PAUSE).await,
-            locked => return Ok(locked?),
+    let (name, begun) = (lock_path(path), io.clock().now());
+    loop {
+        let error = match io.disk().lock(&name).await {
+            Ok(lock) => {
+                share_lock(io, path).await;
+                return Ok(lock);
+            }
+            Err(error) => error,
+        };
+        let waited = io.clock().now().since(begun);
+        match error.kind {
+            DiskErrorKind::Locked if waited < USERS_LOCK_TIMEOUT => {}
+            DiskErrorKind::Locked => return Err(UsersError::Busy { path: path.to_owned() }),
+            // The server of another Unix user may have created the lock file a moment ago.
+            DiskErrorKind::ReadOnly if waited < USERS_LOCK_DENIED_TIMEOUT => {}
+            _ => return Err(error.into()),
         }
+        io.sleep(USERS_LOCK_PAUSE).await;
     }
-    Err(UsersError::Busy { path: path.to_owned() })
+}
+
+/// Gives the lock file the permissions of the users file, so that the servers of other Unix users can take the lock.
+pub(super) async fn share_lock(io: &Io, path: &Path) {
+    // This fails if one of the files is missing, or if the lock file belongs to another user, whose server does it then.
+    drop(io.disk().copy_permissions(path, &lock_path(path)).await);
+}
+
+fn lock_path(path: &Path) -> PathBuf {
+    path.with_added_extension("lock")
 }
 
 /// Replaces the file with `text` if it still holds `old`, so that a crash leaves one or the other. Durable on return.

@@ -50,11 +50,16 @@ impl Users {
     }
 
     /// Records in the data directory whether the users require a login, so that the next startup notices if they are
-    /// lost. To be called once the directory is open; every later change does it too.
+    /// lost. To be called once the directory is open; every later change does it too. Also lets the servers of other Unix
+    /// users take the lock of a shared users file.
     pub(crate) async fn mark_directory(&self) {
         let stored = Arc::clone(&self.stored).lock_owned().await;
         let sources = Arc::clone(&self.sources);
-        on_own_thread(&self.sources.io, "users", async move { sources.mark(&stored).await }).await;
+        on_own_thread(&self.sources.io, "users", async move {
+            sources.mark(&stored).await;
+            sources.share_lock().await;
+        })
+        .await;
     }
 
     /// Another number after each change. To be asked before the users are.

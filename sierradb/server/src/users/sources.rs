@@ -150,6 +150,13 @@ impl Sources {
         }
     }
 
+    /// Updates the permissions of the lock file, which may be older than those of the users file.
+    pub(super) async fn share_lock(&self) {
+        if let Ok(path) = file::follow_links(&self.io, &self.path).await {
+            file::share_lock(&self.io, &path).await;
+        }
+    }
+
     /// Carries out an update. `known` is what the file held when it was last read or written. Durable on return.
     pub(super) async fn update(
         &self,
