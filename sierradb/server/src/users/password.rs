@@ -66,6 +66,29 @@ impl Password {
         self.hash.as_deref()
     }
 
+    /// Whether both are the same password. Returns `None` if only the password itself could tell, because one of them
+    /// is an Argon2id hash whose password this process has not hashed.
+    pub(super) fn is_same_as(&self, other: &Self) -> Option<bool> {
+        if self.hash == other.hash {
+            return Some(true);
+        }
+        let (guess, checked) =
+            self.guess().map(|it| (it, other)).or_else(|| Some((other.guess()?, self)))?;
+        (!checked.needs_hash(&guess)).then(|| checked.is(&guess))
+    }
+
+    /// Whether it is stored as SHA-256, which can always be compared.
+    pub(super) fn is_sha256(&self) -> bool {
+        self.hash().and_then(unhex).is_some()
+    }
+
+    fn guess(&self) -> Option<Guess> {
+        match &*self.known() {
+            Known::Is(digest) => Some(Guess(*digest)),
+            Known::IsNot(_) => None,
+        }
+    }
+
     /// Whether [`Self::is`] cannot tell before [`Self::learn`] has run.
     pub(super) fn needs_hash(&self, Guess(given): &Guess) -> bool {
         matches!(&*self.known(), Known::IsNot(wrong) if !wrong.contains(given))

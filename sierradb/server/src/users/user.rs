@@ -52,7 +52,9 @@ pub(super) enum RuleError {
     Hash,
     #[error("a password cannot be empty; use nopass to allow logins without one")]
     EmptyPassword,
-    #[error("the user has no such password")]
+    #[error(
+        "the user has no such password, or it is stored as another hash; see ACL GETUSER, or remove it with <password"
+    )]
     NoSuchPassword,
     #[error("a user can have at most {MAX_PASSWORDS} passwords and {MAX_STREAM_RULES} patterns")]
     TooMany,
@@ -138,10 +140,7 @@ impl User {
                 self.remove_password(|it| it.is(&Guess::of(text)))?;
             }
             [b'#', hash @ ..] => self.add_hash(hash)?,
-            [b'!', hash @ ..] => {
-                let given = word(hash).and_then(Password::of_hash).ok_or(RuleError::Hash)?;
-                self.remove_password(|it| it.hash() == given.hash())?;
-            }
+            [b'!', hash @ ..] => self.remove_hash(hash)?,
             [b'+' | b'-', ..] => self.add_commands(rule)?,
             b"&*" => {}
             [b'&', ..] => return Err(RuleError::Channel),
@@ -192,8 +191,25 @@ impl User {
 
     fn add_hash(&mut self, hash: &[u8]) -> Result<(), RuleError> {
         let password = word(hash).and_then(Password::of_hash).ok_or(RuleError::Hash)?;
+        // SHA-256 replaces other hashes of its password. After a restart, `!` could not find those.
+        if password.is_sha256() {
+            self.passwords.retain(|it| it.is_sha256() || it.is_same_as(&password) != Some(true));
+        }
         let is_there = self.passwords.iter().any(|it| it.hash() == password.hash());
         if is_there { Ok(()) } else { self.push_password(password) }
+    }
+
+    /// Removes the password that has this hash, in every form that can be recognized.
+    fn remove_hash(&mut self, hash: &[u8]) -> Result<(), RuleError> {
+        let given = word(hash).and_then(Password::of_hash).ok_or(RuleError::Hash)?;
+        // The stored one may know its password from a login.
+        let stored = self.passwords.iter().find(|it| it.hash() == given.hash()).cloned();
+        let given = stored.unwrap_or(given);
+        self.remove_password(|it| it.is_same_as(&given) == Some(true))?;
+        if self.passwords.iter().any(|it| it.is_same_as(&given).is_none()) {
+            tracing::warn!(target: "sierradb", user = self.name, "a password was removed by its hash, but the user has other hashes that cannot be compared with it; if the same password was also added in another form, remove it with <password");
+        }
+        Ok(())
     }
 
     fn push_password(&mut self, password: Password) -> Result<(), RuleError> {

@@ -2,40 +2,38 @@
 //!
 //! Hashing a password with the server's Argon2id parameters takes tens of milliseconds of real time. Users therefore get their
 //! passwords as hashes, either SHA-256 or Argon2id with the smallest parameters. Only [`TYPED`] is ever hashed by a server.
+//!
+//! Each password has only one hash. Whether a server recognizes two hashes as the same password depends on the logins since
+//! its startup, which the model does not follow.
 
-/// A password and two hashes of it.
+/// A password and its hash.
 #[derive(Debug, Clone, Copy)]
 pub struct Password {
     /// The clear text.
     pub text: &'static str,
-    /// Its SHA-256.
-    pub sha256: &'static str,
-    /// An Argon2id hash that is cheap to verify.
-    pub argon2: &'static str,
+    /// Its SHA-256, or an Argon2id hash that is cheap to verify.
+    pub hash: &'static str,
+}
+
+impl Password {
+    /// Whether its hash is an Argon2id hash.
+    pub fn is_argon2(&self) -> bool {
+        self.hash.starts_with('$')
+    }
 }
 
 /// The passwords of limited users.
 pub const PASSWORDS: [Password; 4] = [
     Password {
         text: "pw0",
-        sha256: "8316ad00aebd455110fe3f1dce778727919bef11a22a115a419c56e38e31b9f0",
-        argon2: "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$m125PN7RS3hh227JUG6/9A",
+        hash: "8316ad00aebd455110fe3f1dce778727919bef11a22a115a419c56e38e31b9f0",
     },
-    Password {
-        text: "pw1",
-        sha256: "c592df4a86933b92addc9842402ddf198c638ea9be58916ee6e3734e1e3152f8",
-        argon2: "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$d+2HTAKXWEsq0yxqfCt2Ig",
-    },
+    Password { text: "pw1", hash: "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$d+2HTAKXWEsq0yxqfCt2Ig" },
     Password {
         text: "pw2",
-        sha256: "93915a0a4bf8f634cb1856494dd4304472ad46b9827f541f76b6761c49cc55b0",
-        argon2: "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$x6eIFgZvSE8ISTAX9BECWA",
+        hash: "93915a0a4bf8f634cb1856494dd4304472ad46b9827f541f76b6761c49cc55b0",
     },
-    Password {
-        text: "pw3",
-        sha256: "072aa9e9fb9d5162e465d3321530463caecd59b156676fe3071997cdc1017816",
-        argon2: "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$NsSD0Nva88g4F0RPcTmT+A",
-    },
+    Password { text: "pw3", hash: "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$NsSD0Nva88g4F0RPcTmT+A" },
 ];
 
 /// The password of the trusted clients, and its SHA-256.
@@ -54,7 +52,7 @@ pub(super) const TYPED_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 
 /// Whether `hash` is a hash of `text`.
 pub(super) fn verifies(hash: &str, text: &[u8]) -> bool {
-    let limited = PASSWORDS.iter().flat_map(|it| [(it.text, it.sha256), (it.text, it.argon2)]);
+    let limited = PASSWORDS.iter().map(|it| (it.text, it.hash));
     let mut all = limited.chain([TRUSTED, JOINING, (TYPED, TYPED_HASH)]);
     all.any(|(own_text, own_hash)| own_hash == hash && own_text.as_bytes() == text)
 }

@@ -68,7 +68,7 @@ fn edit_line(draw: &mut Prng, setup: &Setup, lines: &mut Vec<String>) {
         (2, Some(fixed)) => format!("{COPY_COMMENT}\nuser {fixed} off"),
         _ => {
             remove_user(lines, name);
-            let clear_text = format!("#{} >{}", password.sha256, password.text);
+            let clear_text = format!("#{} >{}", password.hash, password.text);
             let idle = pick(draw, &IDLE_RULES);
             let more = pick(draw, &["", "", idle, "~k0-s0", &clear_text]);
             let rules = rules::definition(draw).join(pick(draw, &[" ", "  ", "\t"]));

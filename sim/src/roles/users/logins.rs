@@ -78,7 +78,7 @@ impl<'a> Visitor<'a> {
         }
         if draw.chance(1, 3) {
             let other = pick(draw, &PASSWORDS);
-            pick(draw, &[other.text, other.text, other.sha256, TRUSTED.0, ""])
+            pick(draw, &[other.text, other.text, other.hash, TRUSTED.0, ""])
                 .clone_into(&mut password);
         }
         let (start, named) = match name == "default" && draw.chance(1, 2) {
@@ -145,12 +145,13 @@ impl<'a> Visitor<'a> {
 
 /// Sends many wrong passwords for a user whose password the server knows only by its hash, and then the right one.
 pub(super) async fn flood(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
-    let (seat, password) = (admin.seat, pick(draw, &PASSWORDS));
+    let slow: Vec<_> = PASSWORDS.iter().filter(|it| it.is_argon2()).collect();
+    let (seat, password) = (admin.seat, pick(draw, &slow));
     if seat.spec().settings.extra.contains_key("network.max_clients") {
         return Ok(());
     }
     let mut visit = admin.visit(machine).await?;
-    admin.set(&mut visit, OWN_USER, &format!("reset on #{}", password.argon2)).await?;
+    admin.set(&mut visit, OWN_USER, &format!("reset on #{}", password.hash)).await?;
     let dials = (0..pick(draw, &[4, 4, 12, 70])).map(|_| seat.dial(machine));
     let mut links: Vec<Link> =
         futures_util::future::join_all(dials).await.into_iter().flatten().collect();

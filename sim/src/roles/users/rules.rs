@@ -119,7 +119,7 @@ pub(super) fn increments(draw: &mut Prng) -> Vec<String> {
             18 => rules.push(format!("!{}", hash(draw))),
             19 => rules.push(format!("<{}", password.text)),
             // The user has this password by then, so the server need not hash it.
-            20 => rules.extend([format!("#{}", password.argon2), format!(">{}", password.text)]),
+            20 => rules.extend([format!("#{}", password.hash), format!(">{}", password.text)]),
             21 => rules.push(pick(draw, &IDLE_RULES).to_owned()),
             22 => rules.push(pick(draw, &INVALID_RULES).to_owned()),
             _ => rules.extend(split(pick(
@@ -171,9 +171,8 @@ pub(super) fn around_limit(draw: &mut Prng) -> [Change; 3] {
 fn hash(draw: &mut Prng) -> String {
     let password = pick(draw, &PASSWORDS);
     match draw.below(5) {
-        0 | 1 => password.sha256.to_owned(),
-        2 => password.sha256.to_ascii_uppercase(),
-        _ => password.argon2.to_owned(),
+        0 | 1 if !password.is_argon2() => password.hash.to_ascii_uppercase(),
+        _ => password.hash.to_owned(),
     }
 }
 

@@ -55,7 +55,7 @@ pub(super) fn draw(draw: &mut Prng, settings: &mut Settings) -> bool {
         "user {ROOT} on #{} ~* +@all\nuser {JOINER} on #{} +ecluster\n",
         TRUSTED.1, JOINING.1
     );
-    let with_password = format!("on #{} ~* +@all", pick(draw, &PASSWORDS).sha256);
+    let with_password = format!("on #{} ~* +@all", pick(draw, &PASSWORDS).hash);
     let default = pick(draw, &["off", "off", &with_password, LIMITED_DEFAULT]);
     let closed = format!("{trusted}user default {default}\n");
     let (mut fixed, mut file) = match mode {
