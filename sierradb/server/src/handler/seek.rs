@@ -4,14 +4,15 @@
 //! [remembered](crate::times): the next search reads one run, and what came since.
 //!
 //! The remembered times include trimmed events, so they stay true after a trim or its undo. A second pass then continues
-//! from the event that was found to the first visible one that is late enough.
+//! from the event that was found to the first visible one that is late enough. That pass also skips the streams that the
+//! user may not read, so the reply never depends on their times.
 
 use std::sync::Arc;
 
 use sierradb::{EventRef, EventVisitor, ReadError, ReadRange, Subject, Visited};
 use sierradb_io::mutant;
 use sierradb_protocol::command::{EPSeek, ESeek};
-use sierradb_protocol::{PartitionId, Value};
+use sierradb_protocol::{PartitionId, Refusal, Value};
 
 use crate::compute::beside;
 use crate::errors;
@@ -21,23 +22,29 @@ use crate::session::{Reply, Work};
 use crate::shared::Shared;
 use crate::store::Store;
 use crate::times::{Searched, Start};
+use crate::users::{Access, User};
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// ESEEK.
 pub(crate) fn version(caller: &Caller<'_>, partition: PartitionId, command: ESeek) -> Work {
-    seek(caller, (partition, Subject::Stream(command.stream_id.detached())), command.timestamp_ms)
+    let searched = (partition, Subject::Stream(command.stream_id.detached()));
+    seek(caller, searched, command.timestamp_ms, None)
 }
 
 /// EPSEEK.
 pub(crate) fn sequence(caller: &Caller<'_>, partition: PartitionId, command: EPSeek) -> Work {
-    seek(caller, (partition, Subject::Partition), command.timestamp_ms)
+    let Some(user) = &caller.state.user else { return Work::Done(Refusal::NotLoggedIn.into()) };
+    let reads_all = user.prefixes(Access::Read).any(<[u8]>::is_empty)
+        || mutant!(caller.shared.io, seek_sees_all_streams);
+    let reader = (!reads_all).then(|| Arc::clone(user));
+    seek(caller, (partition, Subject::Partition), command.timestamp_ms, reader)
 }
 
-fn seek(caller: &Caller<'_>, searched: Searched, time_ms: u64) -> Work {
+fn seek(caller: &Caller<'_>, searched: Searched, time_ms: u64, reader: Option<Arc<User>>) -> Work {
     let (shared, partition) = (Arc::clone(caller.shared), searched.0);
     let future = Box::pin(async move {
-        match find(&shared, searched, time_ms).await {
+        match find(&shared, searched, time_ms, reader).await {
             Ok(Some(place)) => Reply::integer(place),
             Ok(None) => Reply::Tree(Value::Null),
             Err(error) => errors::of_read(error).into(),
@@ -47,11 +54,18 @@ fn seek(caller: &Caller<'_>, searched: Searched, time_ms: u64) -> Work {
 }
 
 /// Reads on run by run until an event is late enough, or there is none.
-async fn find(shared: &Shared, searched: Searched, time_ms: u64) -> Result<Option<u64>, ReadError> {
+async fn find(
+    shared: &Shared,
+    searched: Searched,
+    time_ms: u64,
+    reader: Option<Arc<User>>,
+) -> Result<Option<u64>, ReadError> {
     let Start { next, latest_ms } = shared.times.start(&searched, time_ms);
     let next = next + u64::from(mutant!(shared.io, seek_passes_one));
     let by_version = matches!(searched.1, Subject::Stream(_));
-    let mut look = Look { by_version, time_ms, next, latest_ms, with_trimmed: true, found: None };
+    let is_limited = reader.is_some();
+    let mut look =
+        Look { by_version, reader, time_ms, next, latest_ms, with_trimmed: true, found: None };
     // What is asked for often lies near, and each event may cost a read.
     let mut count = FIRST_TIMES_READ;
     loop {
@@ -61,7 +75,7 @@ async fn find(shared: &Shared, searched: Searched, time_ms: u64) -> Result<Optio
         let (visited, seen) = beside(&shared.io, work).await?;
         look = seen;
         match look.found {
-            Some(next) if look.with_trimmed && shared.database.may_have_trims() => {
+            Some(next) if look.with_trimmed && (is_limited || shared.database.may_have_trims()) => {
                 (look, count) = (Look { next, with_trimmed: false, found: None, ..look }, 1);
                 continue;
             }
@@ -95,10 +109,11 @@ async fn look_on(
 }
 
 /// Looks at times, up to the first that is late enough.
-#[derive(Debug, Clone, Copy)]
 struct Look {
     by_version: bool,
-    /// Whether this is the first pass, which also looks at trimmed events.
+    /// The user, unless it may read all events that are searched.
+    reader: Option<Arc<User>>,
+    /// Whether this is the first pass, which also looks at trimmed events and at those that the user may not read.
     with_trimmed: bool,
     time_ms: u64,
     /// The place behind all that was looked at.
@@ -117,7 +132,8 @@ impl EventVisitor for Look {
         }
         let place = if self.by_version { event.stream_version } else { event.partition_sequence };
         let time_ms = event.timestamp_ns / NANOS_PER_MILLI;
-        if time_ms >= self.time_ms {
+        let may_read = |user: &User| self.with_trimmed || user.may(Access::Read, event.stream_id);
+        if time_ms >= self.time_ms && self.reader.as_deref().is_none_or(may_read) {
             self.found = Some(place);
         }
         (self.next, self.latest_ms) = (place + 1, self.latest_ms.max(time_ms));

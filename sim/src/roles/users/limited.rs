@@ -54,6 +54,7 @@ pub(super) async fn run(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> A
     send_drawn(admin, draw, &mut connection).await?;
     get_events(admin, draw, &mut connection, &user).await?;
     reuse_event_id(admin, draw, &mut connection, &user).await?;
+    seek(admin, draw, &mut visit, (&mut connection, &user)).await?;
     append(admin, draw, &mut connection).await?;
     if admin.seat.spec().has_groups() {
         super::groups::run(admin, draw, &mut visit, (&mut connection, &user)).await?;
@@ -165,6 +166,26 @@ async fn reuse_event_id(
     let may_tell = user.may(Access::Read, stream.as_bytes());
     Ok(require(may_tell || text.ends_with("a different event"), "rights", "revealed", || {
         format!("{} was told: {text}", user.line(&connection.user))
+    })?)
+}
+
+/// EPSEEK must not find an event that the user may not read. The administrator looks up the event.
+async fn seek(
+    admin: &Admin<'_>,
+    draw: &mut Prng,
+    visit: &mut Connection,
+    (connection, user): (&mut Connection, &User),
+) -> Attempt {
+    let Some(Stored { partition_key, .. }) = stored_event(admin.seat, draw) else { return Ok(()) };
+    let request = words(&format!("EPSEEK {partition_key} TIME 0"));
+    let replies = ask_judged(admin, connection, &[request]).await?;
+    let [Value::Integer(sequence)] = replies.as_slice() else { return Ok(()) };
+    let page = visit.ask(&format!("EPSCAN {partition_key} {sequence} {sequence}")).await?;
+    let Value::Array(events) = field(&page, "events") else { return Ok(()) };
+    let Some(stream) = events.first().map(|it| text(field(it, "stream_id"))) else { return Ok(()) };
+    admin.seat.stage.count("users: seeks checked");
+    Ok(require(user.may(Access::Read, stream.as_bytes()), "rights", "revealed", || {
+        format!("EPSEEK found an event of {stream} for {}", user.line(&connection.user))
     })?)
 }
 
