@@ -57,8 +57,10 @@ pub(crate) struct Named {
     pub(crate) lib_ver: String,
     /// Who it is logged in as; `default` before that.
     pub(crate) user: String,
-    /// Users as whom it has subscribed, waited for events or begun a transaction.
+    /// Users as whom it has subscribed, waited for events or begun a transaction. Emptied once all of that has ended.
     pub(crate) lasting: BTreeSet<String>,
+    /// Whether it has ever subscribed or waited for events.
+    pub(crate) has_followed: bool,
     /// RESP version spoken.
     pub(crate) resp: u64,
 }
@@ -129,7 +131,7 @@ impl Clients {
     /// Closes the connections that have subscribed or waited for events, so that they come back and are checked again.
     pub(crate) fn kill_followers(&self) {
         let clients = self.matching(&Filter::default()).into_iter();
-        let followers = clients.filter(|client| client.named(|it| !it.lasting.is_empty()));
+        let followers = clients.filter(|client| client.named(|it| it.has_followed));
         followers.for_each(|client| client.kill.cancel());
     }
 

@@ -51,6 +51,8 @@ pub(super) const BUGS: &[Mutant] = &[
     server("fields_unjudged", "ESCAN with FIELDS does not check permissions for its stream", 50),
     server("rights_of_login_kept", "a connection keeps the permissions that it had at login", 20),
     server("subscription_outlives_right", "a subscription continues after its permission is revoked", 20),
+    server("ended_request_lasts", "a lost permission closes a connection whose transaction has ended", 100),
+    server("seek_sees_all_streams", "EPSEEK finds an event that the user may not read", 100),
     server("users_not_synced", "a change to a user is acknowledged before it is durable", 20),
     server("own_event_hidden", "EGET misses a readable event if an unreadable one has the same id", 40),
     server("waiting_request_unchecked", "a request that waits in a pipeline keeps a permission that was revoked", 100),

@@ -14,6 +14,7 @@ use hyper::header::{CONTENT_TYPE, HOST};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use sierradb_io::{Io, Prng, TaskName};
+use sierradb_protocol::ErrorCode;
 
 use crate::config::split_address;
 use crate::ops::slow::SlowRequest;
@@ -30,6 +31,10 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `SPAN_KIND_SERVER`.
 const KIND: u8 = 2;
+
+/// `STATUS_CODE_UNSET`, which is the status of a request that succeeds, and `STATUS_CODE_ERROR`.
+const STATUS_UNSET: u8 = 0;
+const STATUS_ERROR: u8 = 2;
 
 /// Begins to send, if the settings name a collector.
 pub(crate) fn send_traces(shared: &Arc<Shared>) {
@@ -70,6 +75,8 @@ async fn follow(shared: &Shared, address: &str) {
 /// Each is a trace of its own: requests carry no context.
 fn span(request: &SlowRequest, ids: &mut Prng) -> Value {
     let began_ns = request.at_ns.saturating_sub(request.micros.saturating_mul(1_000));
+    // The text of an error can quote the request, so a span has only its code.
+    let error = request.error.map_or("", ErrorCode::as_str);
     json!({
         "traceId": format!("{:016x}{:016x}", ids.next_u64(), ids.next_u64() | 1),
         "spanId": format!("{:016x}", ids.next_u64() | 1),
@@ -77,9 +84,12 @@ fn span(request: &SlowRequest, ids: &mut Prng) -> Value {
         "kind": KIND,
         "startTimeUnixNano": began_ns.to_string(),
         "endTimeUnixNano": request.at_ns.to_string(),
+        "status": {"code": if error.is_empty() { STATUS_UNSET } else { STATUS_ERROR }},
         "attributes": attributes([
             ("db.system.name", "sierradb"),
             ("db.operation.name", request.command),
+            ("db.response.status_code", error),
+            ("error.type", error),
             ("client.address", &request.addr.ip().to_string()),
             ("sierradb.client.name", &request.name),
             ("sierradb.stream.id", &String::from_utf8_lossy(&request.stream_id)),

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use sierradb_protocol::StreamId;
+use sierradb_protocol::{ErrorCode, StreamId};
 
 use crate::clients::Client;
 
@@ -23,6 +23,8 @@ pub(crate) struct SlowRequest {
     pub(crate) command: &'static str,
     /// The stream it was about; empty if it was about none.
     pub(crate) stream_id: Vec<u8>,
+    /// The code of its reply, if that was an error.
+    pub(crate) error: Option<ErrorCode>,
     /// Where it came from.
     pub(crate) addr: SocketAddr,
     /// What that connection is called.
@@ -33,7 +35,7 @@ impl SlowRequest {
     /// To be filled in.
     fn about_nothing(addr: SocketAddr) -> Self {
         let (stream_id, name) = (Vec::new(), String::new());
-        Self { id: 0, at_ns: 0, micros: 0, command: "", stream_id, addr, name }
+        Self { id: 0, at_ns: 0, micros: 0, command: "", stream_id, error: None, addr, name }
     }
 }
 
@@ -67,7 +69,7 @@ impl Slow {
     pub(crate) fn keep(
         &self,
         client: &Client,
-        (command, stream_id): (&'static str, Option<&StreamId>),
+        (command, stream_id, error): (&'static str, Option<&StreamId>, Option<ErrorCode>),
         (at_ns, micros): (u64, u64),
         kept: usize,
     ) {
@@ -84,6 +86,7 @@ impl Slow {
         let Some(request) = inner.requests.front_mut() else { return };
         (request.id, request.at_ns, request.micros) = (id, at_ns, micros);
         (request.command, request.addr, request.name) = (command, client.addr, name);
+        request.error = error;
         request.stream_id.clear();
         request.stream_id.extend_from_slice(stream_id.map_or(b"", StreamId::as_bytes));
     }

@@ -138,6 +138,16 @@ impl Order {
         self.slots.is_empty()
     }
 
+    /// The number that the next slot will get.
+    pub(crate) fn next_number(&self) -> u64 {
+        self.first + u64::try_from(self.slots.len()).unwrap_or(u64::MAX)
+    }
+
+    /// Whether the slot with this number has given up its reply.
+    pub(crate) fn is_answered(&self, number: u64) -> bool {
+        number < self.first
+    }
+
     /// Bytes of the appends in work.
     pub(crate) fn append_bytes(&self) -> usize {
         self.append_bytes
@@ -170,7 +180,7 @@ impl Order {
 
     /// Takes the next slot.
     pub(crate) fn push(&mut self, ticket: Ticket, work: Work) {
-        let number = self.first + u64::try_from(self.slots.len()).unwrap_or(u64::MAX);
+        let number = self.next_number();
         match &work {
             Work::Done(reply) => {
                 self.held_bytes += reply.held_bytes();

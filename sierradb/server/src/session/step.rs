@@ -52,6 +52,8 @@ pub(crate) struct Session {
     is_alone: bool,
     /// No further request is taken.
     is_closing: bool,
+    /// While the client has [lasting](crate::clients::Named::lasting) users: the slot of the last request that needs them.
+    last_lasting: Option<u64>,
     /// The command started last.
     ran: Option<&'static Spec>,
     /// Requests for debug bundles, if they are kept.
@@ -86,6 +88,7 @@ impl Session {
             waiting: None,
             is_alone: false,
             is_closing: false,
+            last_lasting: None,
             ran: None,
             journal: shared.debug.journal(client.id),
             shared,
@@ -253,7 +256,14 @@ impl Session {
         let spec = command.spec();
         // Noted first: a change of users then finds this connection, or this request finds the change.
         if rights::lasts(command) && self.is_authenticated() {
-            self.client.named(|named| named.lasting.insert(named.user.clone()));
+            self.last_lasting = Some(self.order.next_number());
+            self.client.named(|named| {
+                named.lasting.insert(named.user.clone());
+                named.has_followed |= !matches!(command, AnyCommand::Base(Command::Multi));
+            });
+        } else if self.state.multi.is_some() {
+            // An EXEC may wait behind other requests, and its queued commands are not checked again.
+            self.last_lasting = Some(self.order.next_number());
         }
         self.follow_users();
         let Shared { io, denials, .. } = &*self.shared;
@@ -272,6 +282,18 @@ impl Session {
             return Some(Refusal::SubscriberMode { command: spec.name });
         }
         None
+    }
+
+    /// Lets the connection survive a change of its user again, once nothing runs on permissions that were checked earlier.
+    fn end_lasting(&mut self) {
+        if self.last_lasting.is_some_and(|number| self.order.is_answered(number))
+            && self.state.multi.is_none()
+            && !self.subscriptions.has_open()
+            && !mutant!(self.shared.io, ended_request_lasts)
+        {
+            self.last_lasting = None;
+            self.client.named(|named| named.lasting.clear());
+        }
     }
 
     /// Goes by what the user may do now. A connection that has changed its own user ends here as others do by the change.
@@ -406,12 +428,14 @@ impl Session {
         self.order.poll_reads(context);
         let first = self.order.next_due(context);
         if first.is_none() && self.waiting.is_none() {
+            self.end_lasting(); // a subscription can end without a request
             return has_taken;
         }
         let now = self.shared.io.clock().now();
         let has_replied = first.is_some();
         if let Some(first) = first {
             self.deliver(first, context, out, now);
+            self.end_lasting();
         }
         self.start_waiting(now) || has_replied || has_taken
     }
@@ -437,7 +461,7 @@ impl Session {
             if self.shared.tuning.is_noted(now.0.saturating_sub(started.0))
                 && let Some(command) = command.filter(|_| !may_block)
             {
-                self.note_slow(command, stream_id, started, now);
+                self.note_slow(command, stream_id, reply.ended(), (started, now));
             }
             let is_lost =
                 mutant!(self.shared.io, refusal_lost) && matches!(reply, Reply::Failed(..));
@@ -495,14 +519,18 @@ impl Session {
         &self,
         command: &'static Spec,
         stream_id: Option<StreamId>,
-        started: Mono,
-        now: Mono,
+        ended: Ended,
+        (started, now): (Mono, Mono),
     ) {
         let Shared { tuning, slow, io, .. } = &*self.shared;
         let took = now.since(started);
         let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         if tuning.is_slow(took_ns) {
-            let about = (command.name, stream_id.as_ref());
+            let error = match ended {
+                Ended::Well => None,
+                Ended::Failed(code) | Ended::Rejected(code) => Some(code),
+            };
+            let about = (command.name, stream_id.as_ref(), error);
             slow.keep(
                 &self.client,
                 about,

@@ -59,6 +59,11 @@ impl Subscriptions {
         self.by_id.len()
     }
 
+    /// Whether one has not ended yet.
+    pub(crate) fn has_open(&self) -> bool {
+        self.by_id.values().any(|subscription| !subscription.is_over())
+    }
+
     /// How many there are of each form.
     pub(crate) fn counts(&mut self) -> Counts {
         let mut counts = Counts::default();

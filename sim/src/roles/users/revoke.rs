@@ -1,6 +1,6 @@
 //! Changes a user while it has open connections.
 //!
-//! If the user loses a permission, the server must close its connections that have subscribed, blocked or used MULTI. If the user
+//! If the user loses a permission, the server must close its connections that are subscribed, blocked or inside MULTI. If the user
 //! is deleted, it must close all of them. Every other connection must stay open and follow the change from its next request.
 
 use sierradb_io::Prng;
@@ -53,9 +53,11 @@ enum Activity {
     Switched,
     Blocked,
     Queued,
+    /// It has sent these requests, after which nothing is open.
+    Finished(&'static [&'static str]),
 }
 
-const ACTIVITIES: [Activity; 9] = [
+const ACTIVITIES: [Activity; 12] = [
     Activity::Subscribed("ESUB idle-1"),
     Activity::Subscribed("EPSUB 0 WINDOW 1"),
     Activity::Subscribed("EPSUB 0 PREFIX idle-"),
@@ -65,6 +67,9 @@ const ACTIVITIES: [Activity; 9] = [
     Activity::Blocked,
     Activity::Queued,
     Activity::Queued,
+    Activity::Finished(&["MULTI", "EXEC"]),
+    Activity::Finished(&["MULTI", "DISCARD"]),
+    Activity::Finished(&["EREAD STREAMS idle-1 BLOCK 1"]),
 ];
 
 pub(super) async fn run(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
@@ -115,6 +120,10 @@ async fn begin(
 ) -> Attempt<bool> {
     let line = match activity {
         Activity::Idle => return Ok(true),
+        Activity::Finished(lines) => {
+            let requests: Vec<_> = lines.iter().map(|line| words(line)).collect();
+            return limited::ask_judged(admin, connection, &requests).await.map(|_| true);
+        }
         Activity::Subscribed(line) => line,
         Activity::Switched => "ESUB idle-1",
         Activity::Blocked => "EREAD STREAMS idle-1 BLOCK 1",
@@ -163,7 +172,7 @@ async fn check(
     before: &User,
     after: Option<&User>,
 ) -> Attempt {
-    let lasts = activity != Activity::Idle;
+    let lasts = !matches!(activity, Activity::Idle | Activity::Finished(_));
     let must_close = after.is_none_or(|after| lasts && after.has_lost(before, &STREAMS));
     let must_stay = after.is_some_and(|after| !lasts || after.keeps(before));
     let wait_ms =

@@ -1,0 +1,184 @@
+//! A user has the permissions that the manual describes and no more, and loses only the connections that it must.
+
+use std::path::Path;
+
+use sierradb_protocol::Value;
+
+use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
+
+const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
+
+/// The SHA-256 of `foobar`.
+const FOOBAR: &str = "c3ab8ff13720e8ad9047dd39466b3c8974e592c2fa383d4a3960714caef0c4f2";
+
+fn logged_in(server: &TestServer, user: &str) -> Client {
+    let mut client = server.resp3();
+    assert_eq!(client.call(&format!("AUTH {user} any")), ok());
+    client
+}
+
+#[test]
+fn a_password_that_is_removed_by_its_hash_is_gone() {
+    let mut server = TestServer::start();
+    let mut owner = server.resp3();
+    for line in [
+        format!("ann on >other >foobar #{FOOBAR}"),
+        format!("bob on >other #{FOOBAR} >foobar"),
+        "cy on >other >foobar".to_owned(),
+        format!("cy #{FOOBAR}"),
+        format!("dee on >other >foobar !{FOOBAR}"),
+    ] {
+        assert_eq!(owner.call(&format!("ACL SETUSER {line}")), ok(), "{line}");
+    }
+    server.restart();
+    for user in ["ann", "bob", "cy"] {
+        assert_eq!(server.connect().call(&format!("AUTH {user} foobar")), ok());
+        assert_eq!(server.connect().call(&format!("ACL SETUSER {user} !{FOOBAR}")), ok());
+    }
+    for user in ["ann", "bob", "cy", "dee"] {
+        assert!(server.connect().refused(&format!("AUTH {user} foobar")).starts_with("WRONGPASS"));
+        assert_eq!(server.connect().call(&format!("AUTH {user} other")), ok());
+    }
+}
+
+#[test]
+fn epseek_finds_only_events_that_the_user_may_read() {
+    let server = TestServer::start();
+    let mut owner = server.resp3();
+    for (stream, time) in [
+        ("salary-1", 5000),
+        ("order-1", 1000),
+        ("salary-1", 7000),
+        ("order-2", 6000),
+        ("salary-1", 9000),
+    ] {
+        owner.call(&format!("EAPPEND {stream} Happened PARTITION_KEY {KEY} TIMESTAMP {time}"));
+    }
+    for (user, patterns, expected) in [
+        ("shop", "~order-* %W~salary-*", [Some(1), Some(3), Some(3), None]),
+        ("one", "~order-[1]", [Some(1), None, None, None]),
+        ("none", "resetkeys", [None; 4]),
+        ("all", "%R~*", [Some(0), Some(0), Some(2), Some(2)]),
+    ] {
+        assert_eq!(owner.call(&format!("ACL SETUSER {user} on nopass {patterns} +@read")), ok());
+        let mut client = logged_in(&server, user);
+        let found =
+            [0, 5000, 5001, 6001].map(|time| client.call(&format!("EPSEEK {KEY} TIME {time}")));
+        assert_eq!(found, expected.map(|it| it.map_or(Value::Null, Value::Integer)), "{user}");
+    }
+}
+
+#[test]
+fn a_lost_permission_closes_only_connections_that_still_rely_on_it() {
+    let server = TestServer::start();
+    let mut owner = server.resp3();
+    assert_eq!(owner.call("ACL SETUSER app on nopass ~order-* +@all"), ok());
+    let after = |lines: &[&str]| {
+        let mut client = logged_in(&server, "app");
+        for line in lines {
+            client.call(line);
+            if *line == "ESUB order-2" {
+                client.reply(); // a push confirms the subscription
+            }
+        }
+        client
+    };
+    let mut finished = Vec::from(
+        [
+            &["MULTI", "EAPPEND order-1 Placed", "EXEC"][..],
+            &["MULTI", "DISCARD"],
+            &["MULTI", "EAPPEND salary-1 Paid", "EXEC"],
+            &["EREAD STREAMS order-2 BLOCK 1"],
+            &["ESUB salary-1"],
+            &["SUBSCRIBE es:stream:order-2", "UNSUBSCRIBE"],
+            &["ESUB order-2", "RESET", "AUTH app any"],
+        ]
+        .map(after),
+    );
+    let mut unsubscribed = after(&[]);
+    let id = text(&unsubscribed.call("ESUB order-2"));
+    unsubscribed.reply();
+    assert_eq!(unsubscribed.call(&format!("EUNSUB {id}")), ok());
+    finished.push(unsubscribed);
+    let mut open = [
+        &["MULTI", "EXEC", "MULTI"][..],
+        &["ESUB order-2", "MULTI", "EXEC"],
+        &["MULTI", "EXEC"],
+        &[],
+    ]
+    .map(after);
+    open[2].send("EREAD STREAMS order-2 BLOCK 0");
+    // One read ends while the next one still waits.
+    open[3].raw(b"EREAD STREAMS order-2 BLOCK 1\r\nEREAD STREAMS order-2 BLOCK 0\r\n");
+    open[3].reply();
+    while !text(&owner.call("INFO clients")).contains("blocked_clients:2") {}
+
+    assert_eq!(owner.call("ACL SETUSER app -time"), ok());
+    for (number, client) in finished.iter_mut().enumerate() {
+        assert!(client.refused("TIME").starts_with("NOPERM "), "{number}");
+    }
+    open.iter_mut().for_each(|client| assert_eq!(client.rest(), b""));
+}
+
+/// Creates the user as the page of the manual does, but without a password.
+fn create_as_in_manual(owner: &mut Client, page: &str, user: &str) {
+    let page =
+        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page))
+            .unwrap();
+    let start = format!("ACL SETUSER {user} on ");
+    let rules = page.lines().find_map(|line| line.split_once(&start)?.1.split_once(' ')).unwrap().1;
+    assert_eq!(owner.call(&format!("{start}nopass {rules}")), ok(), "{rules}");
+}
+
+#[test]
+fn each_user_of_the_manual_may_do_its_job_and_no_more() {
+    let server = TestServer::start();
+    let mut owner = server.resp3();
+    for (page, users) in [
+        ("operate/security.md", &["shop", "board", "privacy"][..]),
+        ("operate/console.md", &["support"]),
+        ("operate/backup.md", &["saver"]),
+        ("guide/consumer-groups.md", &["worker"]),
+    ] {
+        users.iter().for_each(|user| create_as_in_manual(&mut owner, page, user));
+    }
+    let users = ["shop", "board", "privacy", "support", "saver", "worker"];
+    for (request, allowed) in [
+        ("ESCAN order-1 - +", "shop board privacy support worker"),
+        ("EALL 0 PREFIX order-", "shop board privacy support worker"),
+        ("ESCAN salary-1 - +", "privacy"),
+        ("EPSCAN 0 - +", "privacy"),
+        ("ESUB order-1", "shop board"),
+        ("EAPPEND order-1 Placed", "shop"),
+        ("EAPPEND salary-1 Paid", ""),
+        ("EERASE STREAM customer-1", "privacy"),
+        ("EERASE STREAM salary-1", ""),
+        ("ETRIM order-1 BEFORE 1", ""),
+        ("ERETAIN SET order- AGE 1", ""),
+        ("EBACKUP MOMENT", "saver"),
+        ("EGROUP CREATE g FROM 0 PREFIX order-", "shop"),
+        ("EGROUP READ g one", "shop worker"),
+        ("EGROUP RETRY g", "shop"),
+        ("EGROUP DELETE g", "shop"),
+        ("ACL SETUSER shop +@all", ""),
+        ("CONFIG SET slowlog-max-len 1", ""),
+        ("CLIENT KILL ID 1", ""),
+    ] {
+        let may = |user: &&str| text(&owner.call(&format!("ACL DRYRUN {user} {request}"))) == "OK";
+        assert_eq!(
+            users.into_iter().filter(may).collect::<Vec<_>>().join(" "),
+            allowed,
+            "{request}"
+        );
+    }
+
+    assert_eq!(owner.call("EGROUP CREATE billing FROM 0 PREFIX order-"), ok());
+    owner.call("EAPPEND order-1 Placed");
+    let mut worker = logged_in(&server, "worker");
+    assert!(integer(&get(&worker.call("EGROUP INFO billing"), "lease")) > 0);
+    let batch = worker.call("EGROUP READ billing one BLOCK 20000");
+    let [partition, delivery] = ["partition", "delivery"].map(|it| integer(&get(&batch, it)));
+    assert_eq!(worker.call(&format!("EGROUP ACK billing {partition} {delivery} 1")), ok());
+    assert_eq!(items(&owner.call("ACL LOG")), []);
+    assert!(worker.refused("EGROUP DELETE billing").starts_with("NOPERM "));
+}
