@@ -84,6 +84,19 @@ async fn text(io: &Io, path: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
+/// Decodes a path from `/proc/mounts` or `mountinfo`, where the kernel writes whitespace and backslashes as `\ooo` in octal.
+pub(crate) fn unescape_mount_path(escaped: &str) -> String {
+    let mut parts = escaped.split('\\');
+    let mut path = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let code = |(digits, rest)| Some((u8::from_str_radix(digits, 8).ok()?, rest));
+        let (byte, rest) = part.split_at_checked(3).and_then(code).unwrap_or((b'\\', part));
+        path.push(char::from(byte));
+        path.push_str(rest);
+    }
+    path
+}
+
 /// Bytes behind `name` in a text with lines such as `VmRSS:   1234 kB`.
 fn kib(status: &str, name: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(name));

@@ -22,6 +22,7 @@
 pub mod bundle;
 pub mod flags;
 pub mod hints;
+mod notify;
 pub mod offline;
 mod output;
 pub mod process;

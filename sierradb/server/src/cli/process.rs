@@ -20,7 +20,6 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::CommandFactory;
-use sd_notify::NotifyState;
 use sierradb_io::os::{self, OsOptions, Syncs};
 use sierradb_io::{Io, Shutdown};
 use tokio::runtime::Builder;
@@ -29,6 +28,7 @@ use tokio::sync::Notify;
 use crate::cli::bundle;
 use crate::cli::flags::{Command, Flags, ServeFlags};
 use crate::cli::hints;
+use crate::cli::notify::{manager_socket, tell_readiness};
 use crate::cli::offline;
 use crate::cli::output::{FAILED, fail};
 use crate::cli::recover;
@@ -92,7 +92,7 @@ pub fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     };
     logging::last_words(&failure.text);
-    let is_managed = std::env::var_os("NOTIFY_SOCKET").is_some();
+    let is_managed = manager_socket().is_some();
     ExitCode::from(if failure.is_of_settings && is_managed { WRONG_SETTINGS } else { 1 })
 }
 
@@ -190,13 +190,6 @@ fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), Failure> {
             is_of_settings: error.is_of_settings(),
         })
     })
-}
-
-/// To the service manager, if one waits for it.
-fn tell_readiness() {
-    if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
-        tracing::warn!(target: "sierradb", "failed to notify the service manager that the server is ready; it may stop the server when its startup timeout expires: {error}");
-    }
 }
 
 /// Merges all sources and starts logging.

@@ -7,6 +7,7 @@ use sierradb::limits::DEFAULT_STREAM_CACHE_BYTES;
 use crate::config::keys::MEMORY_LIMIT_MIN_BYTES;
 use crate::config::load::Loaded;
 use crate::config::value::{Origin, Setting, Value};
+use crate::host::unescape_mount_path;
 use crate::limits::OUTPUT_MIN_BYTES;
 
 const LIMIT: &str = "memory.limit_bytes";
@@ -81,7 +82,9 @@ fn cgroup_limit(mount: &str, groups: &str, read: &dyn Fn(&Path) -> Option<String
     let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
     let (place, kind) = mount.split_once(" - ")?;
     let (mut place, mut kind) = (place.split(' ').skip(3), kind.split(' '));
-    let (root, mount_point) = (place.next()?, Path::new(place.next()?));
+    let (root, mount_point) =
+        (unescape_mount_path(place.next()?), unescape_mount_path(place.next()?));
+    let mount_point = Path::new(&mount_point);
     let is_v2 = match (kind.next()?, kind.nth(1)?) {
         ("cgroup2", _) => true,
         ("cgroup", options) if has_memory(options) => false,
@@ -149,6 +152,15 @@ mod tests {
         assert_eq!(detected(groups, mounts, &[none]), Some(8_192_000));
         let stat = ("/sys/fs/cgroup/memory/memory.stat", "rss 1\nhierarchical_memory_limit 7000\n");
         assert_eq!(detected(groups, mounts, &[none, stat]), Some(7_000));
+    }
+
+    #[test]
+    fn escaped_characters_in_mountinfo_are_decoded() {
+        let groups = "0::/machine.slice/db\\x2d1.scope/a b\n";
+        let mounts =
+            r"30 24 0:26 /machine.slice/db\134x2d1.scope /my\040groups rw - cgroup2 none rw";
+        assert_eq!(detected(groups, mounts, &[("/my groups/a b/memory.max", "900\n")]), Some(900));
+        assert_eq!(unescape_mount_path(r"\134040\011\012\9\"), "\\040\t\n\\9\\");
     }
 
     fn configured(text: &str, memory_mib: u64) -> Config {

@@ -6,6 +6,8 @@ use bytes::BytesMut;
 use serde_json::{Value as Json, json};
 use sierradb_io::{Io, OpenOptions};
 
+use crate::host::unescape_mount_path;
+
 /// More than these files ever hold.
 const TEXT_BYTES: usize = 64 << 10;
 
@@ -40,7 +42,7 @@ async fn text(io: &Io, path: &str) -> String {
 fn file_system(mounts: &str, dir: &Path) -> Option<String> {
     let mounts = mounts.lines().filter_map(|line| {
         let mut words = line.split(' ').skip(1);
-        Some((words.next()?, words.next()?, words.next()?))
+        Some((unescape_mount_path(words.next()?), words.next()?, words.next()?))
     });
     let holding = mounts.filter(|(place, ..)| dir.starts_with(place));
     let (_, kind, options) = holding.max_by_key(|(place, ..)| place.len())?;
@@ -58,6 +60,8 @@ mod tests {
         let of = |dir: &str| file_system(mounts, Path::new(dir));
         assert_eq!(of("/data/db").as_deref(), Some("xfs rw"));
         assert_eq!(of("/database").as_deref(), Some("ext4 rw,relatime"));
+        let escaped = file_system(r"/dev/c /my\040data xfs rw 0 0", Path::new("/my data/db"));
+        assert_eq!(escaped.as_deref(), Some("xfs rw"));
         assert_eq!(file_system("", Path::new("/")), None);
     }
 }
