@@ -1,5 +1,6 @@
 # A three-node cluster: docker compose --file ci/docker/compose.yml up --build
-# Clients may connect to any of the ports 9090, 9091 and 9092.
+# Clients may connect to any of the ports 9090, 9091 and 9092. No password is set, so they are published only on
+# 127.0.0.1.
 x-node: &node
   build: { context: ../.., dockerfile: ci/docker/Dockerfile }
   image: sierradb
@@ -15,17 +16,17 @@ services:
   node0:
     <<: *node
     environment: { <<: *settings, SIERRA_NODE__INDEX: 0 }
-    ports: ["9090:9090"]
+    ports: ["127.0.0.1:9090:9090"]
     volumes: ["data0:/app/data"]
   node1:
     <<: *node
     environment: { <<: *settings, SIERRA_NODE__INDEX: 1 }
-    ports: ["9091:9090"]
+    ports: ["127.0.0.1:9091:9090"]
     volumes: ["data1:/app/data"]
   node2:
     <<: *node
     environment: { <<: *settings, SIERRA_NODE__INDEX: 2 }
-    ports: ["9092:9090"]
+    ports: ["127.0.0.1:9092:9090"]
     volumes: ["data2:/app/data"]
 
 volumes: { data0: , data1: , data2: }

@@ -4,7 +4,8 @@ set -eu
 if [ "$(id -u)" = 0 ]; then
     dir=${SIERRA_DIR:-/app/data}
     mkdir -p "$dir"
-    find "$dir" ! -user sierradb -exec chown sierradb:sierradb {} +
+    # A link in the folder may lead to any file, so it is never followed. The folder itself may be a link.
+    find "$dir/" ! -user sierradb -exec chown -h sierradb:sierradb {} +
     exec setpriv --reuid=sierradb --regid=sierradb --init-groups --inh-caps=-all sierradb "$@"
 fi
 exec sierradb "$@"

@@ -1,0 +1,213 @@
+//! The server beside other programs on Linux: POSIX ACLs, other Unix users, Docker, systemd and OpenTelemetry.
+
+use std::io::{BufRead, BufReader, Write};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use rustix::fs::{XattrFlags, getxattr, setxattr};
+
+use crate::wire::harness::{TestServer, ok};
+use crate::wire::process::{Process, command};
+
+const FLAGS: [&str; 4] = ["--dir", "data", "--client-address", "127.0.0.1:0"];
+const ACCESS: &str = "system.posix_acl_access";
+
+/// Two Unix users, each with a group of the same number.
+const ANN: u32 = 4321;
+const BOB: u32 = 4322;
+
+fn set_mode(path: &Path, mode: u32) {
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
+}
+
+fn mode_of(path: &Path) -> u32 {
+    path.metadata().unwrap().permissions().mode() & 0o777
+}
+
+/// An ACL that gives the owner and `user` these permissions, and nothing to the owning group and others.
+fn acl_for(user: u32, permissions: u16) -> Vec<u8> {
+    let none = u32::MAX;
+    let entries = [
+        (1_u16, permissions, none),
+        (2, permissions, user),
+        (4, 0, none),
+        (16, permissions, none),
+        (32, 0, none),
+    ];
+    let encoded = entries.map(|(tag, bits, id)| {
+        [&tag.to_le_bytes()[..], &bits.to_le_bytes(), &id.to_le_bytes()].concat()
+    });
+    [vec![2, 0, 0, 0], encoded.concat()].concat()
+}
+
+fn acl_of(path: &Path) -> Option<Vec<u8>> {
+    let mut bytes = vec![0; 1024];
+    let len = getxattr(path, ACCESS, bytes.as_mut_slice()).ok()?;
+    Some(bytes[..len].to_vec())
+}
+
+#[test]
+fn a_change_of_users_does_not_widen_access_to_their_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let [with_acl, plain] = ["with.acl", "plain.acl"].map(|name| dir.path().join(name));
+    [&with_acl, &plain].into_iter().for_each(|it| std::fs::write(it, "# Users.\n").unwrap());
+    setxattr(&with_acl, ACCESS, &acl_for(ANN, 6), XattrFlags::empty()).unwrap();
+    set_mode(&plain, 0o640);
+    // New files inherit this one.
+    setxattr(dir.path(), "system.posix_acl_default", &acl_for(BOB, 7), XattrFlags::empty())
+        .unwrap();
+    for file in [&with_acl, &plain] {
+        let before = (mode_of(file), acl_of(file));
+        let server = TestServer::with(&format!("auth.users_file = {file:?}"));
+        assert_eq!(server.connect().call("ACL SETUSER ann on"), ok());
+        assert_eq!((mode_of(file), acl_of(file)), before, "{file:?}");
+    }
+}
+
+#[test]
+fn servers_of_different_unix_users_share_a_users_file() {
+    const SHARED_GROUP: u32 = 4400;
+    if !rustix::process::geteuid().is_root() {
+        return; // nobody else can start processes of other users
+    }
+    for by_acl in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, file) = (dir.path(), dir.path().join("users.acl"));
+        set_mode(dir, 0o777);
+        // The other users may not be able to reach the build directory.
+        let binary = dir.join("sierradb");
+        if std::fs::hard_link(env!("CARGO_BIN_EXE_sierradb"), &binary).is_err() {
+            let copied =
+                Command::new("cp").arg(env!("CARGO_BIN_EXE_sierradb")).arg(&binary).status();
+            assert!(copied.unwrap().success());
+        }
+        std::fs::write(&file, "# Users.\n").unwrap();
+        chown(&file, Some(ANN), Some(if by_acl { ANN } else { SHARED_GROUP })).unwrap();
+        set_mode(&file, 0o660);
+        if by_acl {
+            setxattr(&file, ACCESS, &acl_for(BOB, 6), XattrFlags::empty()).unwrap();
+        } else {
+            // Release 0.6.0 has left this lock file.
+            let lock = dir.join("users.acl.lock");
+            std::fs::write(&lock, "").unwrap();
+            chown(&lock, Some(ANN), Some(ANN)).unwrap();
+            set_mode(&lock, 0o600);
+        }
+        let servers = [ANN, BOB].map(|user| {
+            let mut server = Command::new(&binary);
+            server
+                .env_clear()
+                .env("SIERRA_AUTH_USERS_FILE", &file)
+                .current_dir(dir)
+                .stdout(Stdio::piped());
+            server.args(["--dir", &format!("data-{user}"), "--client-address", "127.0.0.1:0"]);
+            server.uid(user).gid(if by_acl { user } else { SHARED_GROUP });
+            Process::launch(server)
+        });
+        for (number, server) in servers.iter().rev().cycle().take(4).enumerate() {
+            assert_eq!(
+                server.connect().call(&format!("ACL SETUSER user-{number} on")),
+                ok(),
+                "{by_acl}"
+            );
+        }
+        assert_eq!(std::fs::read_to_string(&file).unwrap().matches("user user-").count(), 4);
+        assert_eq!(mode_of(&file), 0o660);
+    }
+}
+
+fn docker_file(name: &str) -> String {
+    std::fs::read_to_string(
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../ci/docker").join(name),
+    )
+    .unwrap()
+}
+
+#[test]
+fn the_entrypoint_of_the_image_follows_no_link_in_the_data_directory() {
+    use std::os::unix::fs::MetadataExt;
+
+    if !rustix::process::geteuid().is_root() {
+        return; // the script changes owners only as root
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| dir.path().join(name);
+    std::fs::create_dir(at("volume")).unwrap();
+    ["outside", "volume/inside"].into_iter().for_each(|it| std::fs::write(at(it), "").unwrap());
+    symlink("../outside", at("volume/users.acl")).unwrap();
+    symlink("volume", at("data")).unwrap();
+    // This machine has neither the image's user nor its binary.
+    let script = docker_file("entrypoint.sh")
+        .replace("exec setpriv", "exec true")
+        .replace("sierradb", &ANN.to_string());
+    assert!(
+        Command::new("sh")
+            .args(["-c", &script])
+            .env("SIERRA_DIR", at("data"))
+            .status()
+            .unwrap()
+            .success()
+    );
+    let owners = ["outside", "volume", "volume/inside"].map(|it| at(it).metadata().unwrap().uid());
+    assert_eq!(owners, [0, ANN, ANN]);
+}
+
+#[test]
+fn the_compose_file_publishes_its_ports_only_on_loopback() {
+    let compose = docker_file("compose.yml");
+    let ports = compose.lines().filter_map(|line| line.trim().strip_prefix("ports: "));
+    assert_eq!(
+        ports.collect::<Vec<_>>(),
+        [9090, 9091, 9092].map(|it| format!("[\"127.0.0.1:{it}:9090\"]"))
+    );
+}
+
+#[test]
+fn a_service_manager_with_an_abstract_socket_is_told_of_readiness() {
+    let dir = tempfile::tempdir().unwrap();
+    let name = dir.path().join("notify").display().to_string();
+    let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    let mut service = command(dir.path(), &FLAGS);
+    service.env("NOTIFY_SOCKET", format!("@{name}"));
+    let (_server, mut told) = (Process::launch(service), [0; 64]);
+    let len = socket.recv(&mut told).unwrap();
+    assert_eq!(&told[..len], b"READY=1\n");
+}
+
+#[test]
+#[cfg(feature = "http")]
+fn the_span_of_a_refused_request_has_an_error_status() {
+    use serde_json::json;
+
+    let collector = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let server =
+        TestServer::with(&format!("traces.address = '{}'", collector.local_addr().unwrap()));
+    let mut client = server.resp3();
+    for line in
+        ["CONFIG SET slowlog-log-slower-than 0", "EAPPEND s A", "EAPPEND s A EXPECTED_VERSION 7"]
+    {
+        client.call(line);
+    }
+    let mut appends = Vec::new();
+    while appends.len() < 2 {
+        let mut stream = BufReader::new(collector.accept().unwrap().0);
+        (&mut stream).lines().find(|line| line.as_ref().unwrap().is_empty()).unwrap().unwrap();
+        let body: serde_json::Value =
+            serde_json::Deserializer::from_reader(&mut stream).into_iter().next().unwrap().unwrap();
+        stream.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").unwrap();
+        let spans = body["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array().unwrap();
+        appends.extend(spans.iter().filter(|span| span["name"] == "EAPPEND").cloned());
+    }
+    assert_eq!(
+        [&appends[0]["status"], &appends[1]["status"]],
+        [&json!({"code": 0}), &json!({"code": 2})]
+    );
+    let error = json!({"key": "error.type", "value": {"stringValue": "WRONGVER"}});
+    assert!(appends[1]["attributes"].as_array().unwrap().contains(&error), "{}", appends[1]);
+}
