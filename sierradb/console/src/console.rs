@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use sierradb_client::TaggedEvent;
+use sierradb_client::{Dial, TaggedEvent};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 use tokio_io_timeout::TimeoutWriter;
@@ -25,8 +25,8 @@ use crate::server::Server;
 pub struct ConsoleOptions {
     /// The client address of the server, as `host:port`.
     pub server: String,
-    /// Present if the connections to the server use TLS.
-    pub tls: Option<ServerTls>,
+    /// Opens a TLS connection to the server. Without it, the console connects in plaintext.
+    pub tls: Option<Dial>,
     /// The name that the login form suggests. With it, visitors must log in even if the server is open.
     pub user: Option<String>,
     /// The `https` URL under which other machines reach the console. With it, visitors must always log in.
@@ -37,14 +37,6 @@ pub struct ConsoleOptions {
     pub parse_time: fn(&str) -> Result<u64, String>,
     /// Formats an event as `sierradb dump` does.
     pub dump_line: fn(&TaggedEvent) -> String,
-}
-
-/// The PEM data for connections to the server.
-pub struct ServerTls {
-    /// The trusted CA certificates.
-    pub authorities: Vec<u8>,
-    /// The client certificate and its key.
-    pub identity: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 /// A connection from a browser.

@@ -33,7 +33,8 @@ mod server;
 mod view;
 mod visit;
 
-pub use console::{Console, ConsoleOptions, ServerTls, Socket};
+pub use console::{Console, ConsoleOptions, Socket};
 pub use error::StartError;
 pub use limits::MAX_CONNECTIONS;
 pub use payload::fuzz::check_payload;
+pub use sierradb_client::{Dial, Transport};

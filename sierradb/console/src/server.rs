@@ -32,14 +32,10 @@ impl Server {
         let escape =
             |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
         let login = login.map(|it| format!("{}:{}@", escape(&it.user), escape(&it.password)));
-        let scheme = if options.tls.is_some() { "rediss" } else { "redis" };
-        let url = format!("{scheme}://{}{}", login.unwrap_or_default(), options.server);
+        let url = format!("redis://{}{}", login.unwrap_or_default(), options.server);
         let mut client = ClientOptions::new(&url).retry_for(Duration::ZERO);
-        if let Some(tls) = &options.tls {
-            client = client.trust(tls.authorities.clone());
-            if let Some((certificate, key)) = tls.identity.clone() {
-                client = client.certificate(certificate, key);
-            }
+        if let Some(dial) = options.tls.clone() {
+            client = client.dial(dial);
         }
         Box::pin(async {
             let server = Self { client: client.connect().await?, prefixes: None };

@@ -104,6 +104,9 @@ pub const USERS_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two attempts to lock that file.
 pub const USERS_LOCK_PAUSE: Duration = Duration::from_millis(5);
 
+/// How long a change retries if it may not open that lock file, whose creator may be about to grant access. Then it is refused.
+pub(crate) const USERS_LOCK_DENIED_TIMEOUT: Duration = Duration::from_millis(200);
+
 /// How long a change of shared users waits for earlier changes, and again how long it retries after changes on other nodes.
 pub const USERS_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 

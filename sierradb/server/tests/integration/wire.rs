@@ -11,6 +11,8 @@
 mod append;
 mod backup;
 mod bundle;
+#[cfg(feature = "tls")]
+mod certificates;
 mod clock_jump;
 mod conditions;
 mod connection;
@@ -32,12 +34,15 @@ mod operate;
 mod ordered;
 mod output;
 mod owner;
+mod permissions;
 mod positions;
 mod process;
 mod pubsub;
 mod pull;
 mod read;
 mod removal;
+#[cfg(target_os = "linux")]
+mod surroundings;
 mod table;
 mod threads;
 #[cfg(feature = "tls")]
