@@ -17,18 +17,27 @@ jobs:
       - run: rustup component add llvm-tools
       - run: cargo install cargo-fuzz --locked
       # Failing seeds of earlier nights are tried again, and new fuzz inputs build on the old.
-      - uses: actions/cache@v4
+      - uses: actions/cache/restore@v4
         with:
           path: |
             target/nightly/failing.json
             target/nightly/*/*.json
             target/fuzz/corpus
-          key: nightly-${{ github.run_id }}
+          key: nightly-${{ github.run_id }}-${{ github.run_attempt }}
           restore-keys: nightly-
       - run: sudo apt-get update && sudo apt-get install --yes redis-tools libhiredis-dev golang-go golang-github-gomodule-redigo-dev prometheus-redis-exporter
       - run: cargo ci clients
       - run: ci/package/deb.sh && sudo dpkg --install target/deb/*.deb && sierradb --version
       - run: cargo ci nightly --hours 4
+      # actions/cache saves only after a success, which is when there is no failing seed to keep.
+      - if: always()
+        uses: actions/cache/save@v4
+        with:
+          path: |
+            target/nightly/failing.json
+            target/nightly/*/*.json
+            target/fuzz/corpus
+          key: nightly-${{ github.run_id }}-${{ github.run_attempt }}
       - if: always()
         uses: actions/upload-artifact@v4
         with:

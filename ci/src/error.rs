@@ -23,6 +23,9 @@ pub(crate) enum Failure {
     /// There is no fuzz target of this name.
     #[error("unknown fuzz target {name}; choose from {known}")]
     NoTarget { name: String, known: String },
+    /// Fuzz targets have failed.
+    #[error("these fuzz targets failed: {names}; see their output above, and fuzz/artifacts/")]
+    Fuzz { names: String },
     /// A file could not be read or written.
     #[error("failed to access {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },

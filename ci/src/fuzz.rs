@@ -24,18 +24,33 @@ pub(crate) struct Options {
     only: Vec<String>,
 }
 
-/// Runs one target after the other and stops at the first finding, which lies in `fuzz/artifacts/` then.
+/// Runs one target after the other. The inputs of the targets that fail are in `fuzz/artifacts/` afterwards.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let all = targets(root)?;
     if let Some(name) = options.only.iter().find(|name| !all.contains(name)) {
         return Err(Failure::NoTarget { name: name.clone(), known: all.join(", ") });
     }
     let is_wanted = |name: &&String| options.only.is_empty() || options.only.contains(name);
-    all.iter().filter(is_wanted).try_for_each(|name| {
+    run_each(all.iter().filter(is_wanted), |name| {
         let arguments = command(root, name, u64::from(options.minutes) * 60)?;
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         shell::step_in(root, &ENVIRONMENT, "cargo", &arguments)
     })
+}
+
+/// Runs all targets, also after one has failed, and names those that have.
+fn run_each<'a>(
+    names: impl Iterator<Item = &'a String>,
+    mut run_one: impl FnMut(&str) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut failed = Vec::new();
+    for name in names {
+        match run_one(name) {
+            Err(Failure::Ended { .. }) => failed.push(name.as_str()),
+            outcome => outcome?,
+        }
+    }
+    if failed.is_empty() { Ok(()) } else { Err(Failure::Fuzz { names: failed.join(", ") }) }
 }
 
 /// All targets by name.
@@ -56,4 +71,21 @@ pub(crate) fn command(root: &Path, name: &str, seconds: u64) -> Result<Vec<Strin
     let time = format!("-max_total_time={seconds}");
     let arguments = [&build[..], &folder, &LIMITS, &["-print_final_stats=1", &time]].concat();
     Ok(arguments.into_iter().map(ToOwned::to_owned).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failing_target_does_not_stop_the_others() {
+        let (names, mut ran) = (["a", "b", "c"].map(str::to_owned), Vec::new());
+        let outcome = run_each(names.iter(), |name| {
+            ran.push(name.to_owned());
+            let failure = Failure::Ended { command: name.to_owned(), status: Default::default() };
+            if name == "b" { Ok(()) } else { Err(failure) }
+        });
+        assert_eq!(ran, names);
+        assert!(matches!(outcome, Err(Failure::Fuzz { names }) if names == "a, c"));
+    }
 }

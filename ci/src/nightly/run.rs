@@ -58,6 +58,8 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
         night.lanes.push(
             lane.ok_or_else(|| Failure::Output { command: "sim run".to_owned(), what: what() })?,
         );
+        // A later step can fail or run out of time, and the seeds must survive that.
+        write(&out.join(FAILING), &remember(&night))?;
     }
     left = options.hours.saturating_sub(start.elapsed());
     for (name, rest) in targets.iter().zip((1..=targets.len()).rev()) {
@@ -68,7 +70,6 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
         night.targets.push(Target::read(name, &log));
     }
     night.minutes = start.elapsed().as_secs() / 60;
-    write(&out.join(FAILING), &remember(&night))?;
     write(&search.out.join("report.md"), &report::markdown(&night))?;
     write(&search.out.join("report.html"), &page::html(&night))?;
     println!("{}", report::markdown(&night));
@@ -159,4 +160,24 @@ fn remember(night: &Night) -> String {
 
 fn write(path: &Path, text: &str) -> Result<(), Failure> {
     std::fs::write(path, text).map_err(Failure::file(path))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_workflow_saves_failing_seeds_after_a_failed_search() {
+        let workflow = include_str!("../../../.github/workflows/nightly.yml");
+        let steps: Vec<&str> = workflow.split("\n      - ").collect();
+        let position = |text| steps.iter().position(|step| step.contains(text)).unwrap();
+        let order = ["actions/cache/restore@", "cargo ci nightly", "actions/cache/save@"];
+        let [restore, search, save] = order.map(position);
+        assert!(restore < search && search < save);
+        assert!(steps[save].starts_with("if: always()"));
+        // A cache is found again only with the same paths.
+        let paths = |step: usize| -> Vec<&str> {
+            steps[step].lines().map(str::trim).filter(|it| it.starts_with("target/")).collect()
+        };
+        assert_eq!(paths(restore), paths(save));
+        assert!(paths(save).iter().any(|path| path.ends_with(super::FAILING)));
+    }
 }
