@@ -68,6 +68,12 @@ impl EventFlags {
         Self(self.0 | other.0)
     }
 
+    /// These without the flag that announces a salt.
+    #[must_use]
+    pub(super) const fn without_salt(self) -> Self {
+        Self(self.0 & !Self::SALTED.0)
+    }
+
     /// Whether all of `other` are set.
     pub(crate) const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0

@@ -140,7 +140,9 @@ fn patches_of(
     fields.put_u16_le(u16::try_from(kept.len()).expect(FITS));
     fields.put_u8(u8::try_from(event.stream_id.len()).expect(FITS));
     fields.put_u8(u8::try_from(event.name.len()).expect(FITS));
-    fields.put_u16_le(event.flags.bits());
+    // No append sets the flag without a salt. If it stayed, the end of a transaction id could then be read as one.
+    let flags = if event.salt.is_some() { event.flags } else { event.flags.without_salt() };
+    fields.put_u16_le(flags.bits());
     let kept_at = start + EVENT_HEADER_LEN + event.stream_id.len() + event.name.len();
     let filler =
         Patch { start: kept_at + kept.len(), len: content_len, pattern: smallvec![FILLER] };
