@@ -12,7 +12,7 @@ use super::database::Database;
 use super::folders::{create_dirs, lock};
 use super::{Store, on_own_thread};
 use crate::base::error::{AppendError, OpenError, ReadError};
-use crate::base::event::{EventRecord, ReadRange};
+use crate::base::event::{Direction, EventRecord, ReadRange};
 use crate::base::features::{Feature, Features};
 use crate::base::note::{self, NoteStream};
 use crate::base::options::DatabaseOptions;
@@ -135,12 +135,25 @@ impl Database {
     /// # Errors
     /// [`AppendError`] if bucket 0 cannot be read or written.
     pub async fn record_feature(&self, feature: Feature) -> Result<(), AppendError> {
-        let noted = self.needed_features().await.map_err(AppendError::Read)?;
-        if !noted.contains(feature) {
+        // A corrupt note must not disable a feature. It is noted again, after the corruption.
+        let is_noted = match self.needed_features().await {
+            Ok(noted) => noted.contains(feature),
+            Err(ReadError::Damaged { .. }) => false,
+            Err(error) => return Err(AppendError::Read(error)),
+        };
+        if !is_noted && !self.is_noted_after_corruption(feature).await {
             let note = note::enabled(&self.store.io, feature, ExpectedVersion::Any);
             self.append_events(note).await?;
         }
         Ok(())
+    }
+
+    /// Whether the newest notes, back to the first corrupt one, enable `feature`.
+    async fn is_noted_after_corruption(&self, feature: Feature) -> bool {
+        let Some(hidden) = self.hidden_partition(0) else { return false };
+        let range = ReadRange { direction: Direction::Backward, ..ReadRange::from(0, usize::MAX) };
+        let notes = self.with_notes().read_stream(hidden, &NoteStream::Features.id(), range).await;
+        notes.is_ok_and(|it| note::enabled_by(&it.events).is_ok_and(|it| it.contains(feature)))
     }
 
     /// Returns a handle that can also read the hidden partitions.
