@@ -17,7 +17,7 @@ use crate::query::KeyArgument;
 /// use sierradb_client::{EWriteEvent, EWriteRequest, Selector};
 ///
 /// let write = EWriteRequest::new()
-///     .write_id("signup-17")
+///     .write_id("request-41")
 ///     .key("users")
 ///     .check_none(Selector::new().tag("name:alice"))
 ///     .event(EWriteEvent::new("user-17{users}", "Registered").tag("name:alice"));

@@ -29,7 +29,7 @@ pub(super) const SPEC: Spec = Spec {
     since: "0.6.0",
     summary: "Atomically appends events with tags, if all of the given conditions hold.",
     examples: &[
-        "EWRITE signup-17 KEY users CHECK TAG mail:5f2b EVENT user-17{users} Registered TAG mail:5f2b",
+        "EWRITE request-41 KEY users CHECK TAG mail:5f2b EVENT user-17{users} Registered TAG mail:5f2b",
         "EWRITE enrol-4711 KEY school CHECK TAG course:7 FROM 0 EVENT enrolments Enrolled TAG course:7 TAG student:9",
         "EWRITE * KEY shop CHECK STREAM closed{shop} empty EVENT cart-1{shop} Opened EXPECTED_VERSION empty",
     ],
