@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use sierradb_protocol::command::{
-    AclDryRun, AclGenPass, AclShare, EAll, EAllOrdered, EErase, EGet, EGroup, ERetain, ETrim,
-    RetentionRule, RetryStream,
+    AclDryRun, AclGenPass, AclShare, EAll, EAllOrdered, EErase, EErasure, EGet, EGroup, ERetain,
+    ETrim, ErasureCursor, RetentionRule, RetryStream,
 };
 use sierradb_protocol::reply::{
-    Erased, EventPage, FoundEvents, FoundPage, GroupBatch, GroupInfo, ListedRule, ParkedStream,
-    RetentionEstimate, TaggedEvent, Written, read_each,
+    Erased, ErasurePage, EventPage, FoundEvents, FoundPage, GroupBatch, GroupInfo, ListedRule,
+    ParkedStream, RetentionEstimate, TagPage, TaggedEvent, Written, read_each,
 };
 use sierradb_protocol::{AnyCommand, Command, Cursor, Delivery, PartitionId, StreamId, Value};
 use uuid::Uuid;
@@ -331,6 +331,24 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
     /// Repeat the call until [`Erased::pending`] is 0, and after an error that may have interrupted it.
     fn eerase(&self, request: EErase) -> impl Future<Output = Result<Erased, ClientError>> + Send {
         async move { Ok(Erased::read(&self.run_any(AnyCommand::EErase(request)).await?)?) }
+    }
+
+    /// Returns a page of the events that have a tag, including trimmed ones (`EERASURE FIND`).
+    fn eerasure_find(
+        &self,
+        tag: &str,
+        cursor: ErasureCursor,
+    ) -> impl Future<Output = Result<TagPage, ClientError>> + Send {
+        let command = EErasure::Find { tag: tag.to_owned(), cursor };
+        async move { Ok(TagPage::read(&self.run_any(command.into()).await?)?) }
+    }
+
+    /// Returns a page of the records of erasures (`EERASURE LIST`).
+    fn eerasure_list(
+        &self,
+        cursor: ErasureCursor,
+    ) -> impl Future<Output = Result<ErasurePage, ClientError>> + Send {
+        async move { Ok(ErasurePage::read(&self.run_any(EErasure::List(cursor).into()).await?)?) }
     }
 
     /// Trims a stream or undoes that, and returns its first version (`ETRIM`).

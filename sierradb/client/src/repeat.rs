@@ -71,7 +71,9 @@ pub(crate) fn blocks_for(command: &AnyCommand) -> Option<Duration> {
         AnyCommand::EReadFiltered(read) => read.block_ms,
         AnyCommand::EAllFiltered(read) => read.block_ms,
         AnyCommand::EGroup(EGroup::Read(read)) => read.block_ms,
-        AnyCommand::EErase(_) | AnyCommand::ERetain(ERetain::DryRun(_) | ERetain::Undo(_)) => {
+        AnyCommand::EErase(_)
+        | AnyCommand::EErasure(_)
+        | AnyCommand::ERetain(ERetain::DryRun(_) | ERetain::Undo(_)) => {
             return Some(REMOVAL_TIMEOUT);
         }
         // Unlike `BLOCK 0`, this timeout of 0 does not wait.

@@ -85,6 +85,12 @@ impl Node {
         older.map_or(Ok(()), |(peer, _)| Err(EnableError::Unsupported(index_of(*peer))))
     }
 
+    /// Returns the index of a connected node that speaks an earlier version of the protocol between nodes.
+    pub fn find_peer_before(&self, protocol: u32) -> Option<u32> {
+        let greetings = self.shared.greetings();
+        greetings.iter().find(|(_, it)| it.protocol() < protocol).map(|(peer, _)| index_of(*peer))
+    }
+
     /// Sends a request to the coordinator of another node. `None` if it does not reply; it may still have acted.
     pub async fn ask_coordinator(&self, peer: NodeId, request: Bytes) -> Option<Bytes> {
         let asked = self.shared.calls.ask(peer, Content::Coordinate(request)).ok()?;

@@ -1,7 +1,7 @@
 //! The blocking methods for erasure, trims and retention.
 
-use sierradb_protocol::command::{EErase, ETrim, RetentionRule};
-use sierradb_protocol::reply::{Erased, ListedRule, RetentionEstimate};
+use sierradb_protocol::command::{EErase, ETrim, ErasureCursor, RetentionRule};
+use sierradb_protocol::reply::{Erased, ErasurePage, ListedRule, RetentionEstimate, TagPage};
 
 use super::SierraClient;
 use crate::any_command::SierraAnyCommandExt;
@@ -15,6 +15,24 @@ impl SierraClient {
     /// Fails if the server rejects the request or the connection fails.
     pub fn eerase(&self, request: EErase) -> Result<Erased, ClientError> {
         self.wait(self.client.eerase(request))
+    }
+
+    /// Returns a page of the events that have a tag, including trimmed ones. See [`SierraAnyCommandExt::eerasure_find`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server rejects the request or the connection fails.
+    pub fn eerasure_find(&self, tag: &str, cursor: ErasureCursor) -> Result<TagPage, ClientError> {
+        self.wait(self.client.eerasure_find(tag, cursor))
+    }
+
+    /// Returns a page of the records of erasures. See [`SierraAnyCommandExt::eerasure_list`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server rejects the request or the connection fails.
+    pub fn eerasure_list(&self, cursor: ErasureCursor) -> Result<ErasurePage, ClientError> {
+        self.wait(self.client.eerasure_list(cursor))
     }
 
     /// Trims a stream or undoes that, and returns its first version. See [`SierraAnyCommandExt::etrim`].

@@ -25,6 +25,7 @@ use crate::command::eappend::{self, EAppend};
 use crate::command::ebackup::{self, EBackup};
 use crate::command::ecluster::{self, ECluster};
 use crate::command::eerase::{self, EErase};
+use crate::command::eerasure::{self, EErasure};
 use crate::command::eget::{self, EGet};
 use crate::command::egroup::{self, EGroup};
 use crate::command::emappend::{self, EMAppend};
@@ -169,6 +170,10 @@ commands! {
     = eerase::SPEC, added {
         /// Erase the content of events.
         EErase(EErase),
+    };
+    = eerasure::SPEC, added {
+        /// Find the events for an erasure, or list erasures.
+        EErasure(EErasure),
     };
     /// Read an event by id.
     EGet(EGet) = eget::SPEC;

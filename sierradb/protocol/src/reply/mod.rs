@@ -11,6 +11,7 @@
 mod append;
 mod cluster;
 mod command;
+mod erasure;
 mod event;
 mod fields;
 mod gaps;
@@ -29,6 +30,7 @@ pub use cluster::{
     BucketLeader, BucketState, ClusterNode, ClusterStatus, PartitionPlace, ReplicaState, read_each,
 };
 pub use command::{write_command_reply, write_help};
+pub use erasure::{Erasure, ErasurePage, ListedEvent, TagPage};
 pub use event::{Event, EventFields};
 pub use fields::{Fields, ReplyError};
 pub use gaps::{

@@ -1,5 +1,7 @@
 //! The replies of `EERASE` and `ERETAIN`.
 
+use uuid::Uuid;
+
 use crate::command::RetentionRule;
 use crate::reply::fields::{Fields, ReplyError};
 use crate::reply::group::{nullable, write_number};
@@ -15,15 +17,48 @@ pub struct Erased {
     pub skipped: u64,
     /// The nodes whose files may still hold the content. Repeat the command until this is 0.
     pub pending: u64,
+    /// The events of the stream that are corrupt, and therefore not erased. `pending` is then at least 1.
+    pub unreadable: u64,
+    /// The streams that have the same id but other partition keys. This command has not erased them.
+    pub other_streams: u64,
+    /// The partitions that could not be checked for such streams.
+    pub unchecked_partitions: u64,
 }
 
 impl Erased {
     /// Writes the reply.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
-        sink.map(3);
+        self.write_with_keys(&[], sink);
+    }
+
+    /// Writes the reply with the keys of the other streams. The entries after `pending` are left out if they are 0 or empty.
+    pub fn write_with_keys<S: Sink + ?Sized>(&self, other_keys: &[Uuid], sink: &mut S) {
+        let optional = [
+            ("unreadable", self.unreadable),
+            ("unchecked_partitions", self.unchecked_partitions),
+            ("other_streams", self.other_streams),
+        ];
+        let present = optional.into_iter().filter(|(_, count)| *count > 0);
+        sink.map(3 + present.clone().count() + usize::from(!other_keys.is_empty()));
         write_number(sink, "erased", self.erased);
         write_number(sink, "skipped", self.skipped);
         write_number(sink, "pending", self.pending);
+        present.for_each(|(name, count)| write_number(sink, name, count));
+        if !other_keys.is_empty() {
+            sink.word("other_keys");
+            sink.array(other_keys.len());
+            other_keys.iter().for_each(|key| sink.uuid(*key));
+        }
+    }
+
+    /// Reads the keys of the other streams from the reply. It has them if the user may read those streams.
+    ///
+    /// # Errors
+    ///
+    /// If it is another reply, or a refusal.
+    pub fn read_other_keys(value: &Value) -> Result<Vec<Uuid>, ReplyError> {
+        let keys = Fields::of(value)?.find("other_keys").map(Value::items).transpose()?;
+        keys.unwrap_or_default().iter().map(Value::uuid).collect()
     }
 
     /// Reads the reply.
@@ -33,10 +68,14 @@ impl Erased {
     /// If it is another one, or a refusal.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
+        let optional = |name: &str| fields.find(name).map_or(Ok(0), Value::number::<u64>);
         Ok(Self {
             erased: fields.get("erased")?.number()?,
             skipped: fields.get("skipped")?.number()?,
             pending: fields.get("pending")?.number()?,
+            unreadable: optional("unreadable")?,
+            other_streams: optional("other_streams")?,
+            unchecked_partitions: optional("unchecked_partitions")?,
         })
     }
 }

@@ -1,40 +1,36 @@
-//! `EERASE`: finds the events, commits their tombstones, and appends the events that tell projections about them.
+//! `EERASE`: finds the events, commits their tombstones, and has them announced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{join, join_all, try_join_all};
+use sierradb::Feature;
 use sierradb::removal::Outline;
-use sierradb::{AppendError, Arrival, EventDraft, ExpectedVersion, Feature, IdOrigin, Transaction};
 use sierradb_protocol::command::{EErase, EraseTarget};
 use sierradb_protocol::reply::Erased;
-use sierradb_protocol::{EventName, PartitionId, Refusal, id};
+use sierradb_protocol::{ErrorCode, PartitionId, Quoted, Refusal, StreamId};
 use uuid::Uuid;
 
 use super::lead::{Leader, Turn, audit};
 use super::message::{
-    Described, ErasedPage, Fault, Located, Mark, Outcome, Step, Stream, stream_id, unexpected,
+    Described, ErasedPage, Fault, Located, Mark, Outcome, Step, Stream, unexpected,
 };
-use super::pending;
-use super::route::{bucket_of, check_support, find_stream, on_leader, retry};
-use crate::errors;
-use crate::limits::{ERASURE_NOTICE_IDS, REMOVAL_STEP_TIME, UNREDACTED_MAX};
+use super::route::{bucket_of, check_support, find_stream, has_copies, on_leader};
+use super::{namesakes, notice, pending};
+use crate::limits::{REMOVAL_STEP_TIME, UNREDACTED_MAX};
 use crate::shared::Shared;
 use crate::users::{Access, User};
-
-/// The name of the events that list erased ids, and the start of their stream ids.
-const NOTICE_NAME: &str = "sierradb.erased";
-
-/// The size of an id in such an event, with its quotes and a comma.
-const NOTICE_ID_BYTES: u64 = 39;
 
 /// The result of a command in one bucket.
 #[derive(Default)]
 struct Tally {
     events: u64,
     skipped: u64,
+    unreadable: u64,
     mark: Option<Mark>,
+    /// The events whose tombstones this command has committed, until they are announced.
+    new_ids: BTreeSet<Uuid>,
 }
 
 impl Tally {
@@ -43,25 +39,38 @@ impl Tally {
         let Outcome::Erased(page) = outcome else { return Err(unexpected()) };
         self.events += page.event_ids.len() as u64;
         (self.skipped, self.mark) = (self.skipped + page.skipped, Some(page.mark));
+        self.new_ids.extend(page.new_ids);
         Ok(page.event_ids)
     }
 }
 
-/// Runs the command on the node that a client has asked.
-pub(crate) async fn run(shared: &Shared, user: &User, command: &EErase) -> Result<Erased, Refusal> {
+/// Runs the command on the node that a client has asked. Also returns the other keys of its stream id, if the user may
+/// know them.
+pub(crate) async fn run(
+    shared: &Shared,
+    user: &User,
+    command: &EErase,
+) -> Result<(Erased, Vec<Uuid>), Refusal> {
     check_support(shared, Feature::Redaction)?;
     let reason = command.reason.as_deref().unwrap_or_default();
     let audit = &audit(&user.name, reason);
-    let tallies = match &command.target {
+    let (reply, other_keys) = match &command.target {
         EraseTarget::Events(ids) => {
             let buckets = find_events(shared, user, ids, command.partition_key).await?;
             Box::pin(shared.database.enable(Feature::Redaction)).await?;
             tracing::info!(user = user.name, reason, ids = ids.len(), "erasing events by id");
             let erase = |(bucket_id, events)| erase_events(shared, bucket_id, events, audit);
-            join_all(buckets.into_iter().map(erase)).await.into_iter().collect::<Result<_, _>>()?
+            let tallies = join_all(buckets.into_iter().map(erase)).await;
+            (conclude(shared, tallies.into_iter().collect::<Result<_, _>>()?).await, Vec::new())
         }
         EraseTarget::Stream(id) => {
-            let (stream, found) = find_stream(shared, id, command.partition_key).await?;
+            let may_read = user.may(Access::Read, id.as_bytes());
+            let (stream, found) = match find_stream(shared, id, command.partition_key).await {
+                Err(refusal) if refusal.code() == ErrorCode::NotFound && may_read => {
+                    return Err(name_other_key(shared, id).await.unwrap_or(refusal));
+                }
+                found => found?,
+            };
             Box::pin(shared.database.enable(Feature::Redaction)).await?;
             tracing::info!(
                 user = user.name,
@@ -69,17 +78,36 @@ pub(crate) async fn run(shared: &Shared, user: &User, command: &EErase) -> Resul
                 events = found.last_version + 1,
                 "erasing a stream"
             );
-            vec![erase_stream(shared, &stream, &found, audit).await?]
+            let tally = erase_stream(shared, &stream, &found, audit).await?;
+            let others = namesakes::find(shared, id, Some(stream.partition));
+            let (mut reply, others) = join(conclude(shared, vec![tally]), others).await;
+            reply.other_streams = others.keys.len() as u64;
+            reply.unchecked_partitions = others.unchecked;
+            (reply, if may_read { others.keys } else { Vec::new() })
         }
     };
+    let Erased { erased, skipped, pending, .. } = reply;
+    tracing::info!(user = user.name, reason, erased, skipped, pending, "erased events");
+    Ok((reply, other_keys))
+}
+
+/// Waits briefly for the redaction, and adds up the results.
+async fn conclude(shared: &Shared, tallies: Vec<Tally>) -> Erased {
     let mut reply = Erased::default();
     reply.erased = tallies.iter().map(|it| it.events - it.skipped).sum();
     reply.skipped = tallies.iter().map(|it| it.skipped).sum();
+    reply.unreadable = tallies.iter().map(|it| it.unreadable).sum();
     let marks = tallies.iter().filter_map(|it| it.mark).collect();
-    reply.pending = Box::pin(pending::count(shared, marks)).await;
-    let Erased { erased, skipped, pending, .. } = reply;
-    tracing::info!(user = user.name, reason, erased, skipped, pending, "erased events");
-    Ok(reply)
+    // A corrupt frame can still hold content, and a client that knows only `pending` must not think that it is gone.
+    reply.pending = Box::pin(pending::count(shared, marks)).await.max(reply.unreadable.min(1));
+    reply
+}
+
+/// The error for a stream that exists only under other keys.
+async fn name_other_key(shared: &Shared, id: &StreamId) -> Option<Refusal> {
+    let keys = namesakes::find(shared, id, None).await.keys;
+    let (stream_id, count) = (Quoted::new(id.as_bytes()), keys.len() as u64);
+    Some(Refusal::StreamUnderOtherKey { stream_id, count, key: *keys.first()? })
 }
 
 /// Finds exactly one event for each id, checks the user's permissions, and groups the events by bucket.
@@ -96,7 +124,12 @@ async fn find_events(
     };
     let found = try_join_all(buckets.into_iter().map(|it| locate(shared, it, &ids))).await?;
     let mut by_id = BTreeMap::new();
-    for event in found.into_iter().flatten().filter(|it| key.is_none_or(|key| it.key == key)) {
+    // The reply must not reveal that an id exists in a stream to which the user has no access.
+    let is_meant = |event: &Located| {
+        key.is_none_or(|key| event.key == key)
+            && [Access::Read, Access::Write].into_iter().any(|it| user.may(it, &event.stream.id))
+    };
+    for event in found.into_iter().flatten().filter(is_meant) {
         if let Some(Located { event_id, .. }) = by_id.insert(event.event_id, event) {
             return Err(Refusal::AmbiguousEvent { event_id });
         }
@@ -142,7 +175,11 @@ async fn erase_events(
     }
     let mut by_key = BTreeMap::<Uuid, Vec<Uuid>>::new();
     events.iter().for_each(|it| by_key.entry(it.key).or_default().push(it.event_id));
-    try_join_all(by_key.into_iter().map(|(key, ids)| notify(shared, key, ids))).await?;
+    let mut notices = Vec::new();
+    for (key, ids) in &by_key {
+        notices.push(notice::send(shared, *key, ids, &tally.new_ids));
+    }
+    try_join_all(notices).await?;
     Ok(tally)
 }
 
@@ -154,58 +191,26 @@ async fn erase_stream(
 ) -> Result<Tally, Refusal> {
     let (bucket_id, last) = (bucket_of(shared, stream.partition), found.last_version);
     let (mut tally, mut ids) = (Tally::default(), Vec::new());
-    while tally.events <= last {
+    while tally.events + tally.unreadable <= last {
+        let from = tally.events + tally.unreadable;
         let (stream, audit) = (stream.clone(), audit.clone());
-        let step = Step::EraseStream { stream, from: tally.events, last, audit };
-        let outcome = on_leader(shared, bucket_id, step).await?;
-        ids.extend(tally.add(outcome)?);
-        // The lists must not depend on the size of the steps, or a repeated command would store other ones.
-        let rest = ids.split_off(ids.len() - ids.len() % ids_per_notice(shared));
-        notify(shared, found.key, std::mem::replace(&mut ids, rest)).await?;
-    }
-    notify(shared, found.key, ids).await?;
-    Ok(tally)
-}
-
-fn ids_per_notice(shared: &Shared) -> usize {
-    let fitting = shared.database.max_transaction_bytes() / 2 / NOTICE_ID_BYTES;
-    usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, ERASURE_NOTICE_IDS)
-}
-
-/// Appends the events that list the erased ids of a key, unless an earlier command has done so.
-async fn notify(shared: &Shared, key: Uuid, ids: Vec<Uuid>) -> Result<(), Refusal> {
-    let bucket_id = bucket_of(shared, shared.database.partition_of_key(key).get());
-    for ids in ids.chunks(ids_per_notice(shared)) {
-        let append = |_| async move {
-            match shared.database.begin_append(notice(key, ids)?, Arrival::now(&shared.io)).await {
-                Ok(_) => Ok(()),
-                // A client has taken the stream or the id. That must not keep an erasure from ever finishing.
-                Err(error @ (AppendError::KeyMismatch { .. } | AppendError::Duplicate { .. })) => {
-                    tracing::warn!(%key, %error, "failed to append the event sierradb.erased; delete the erased events from your projections by other means");
-                    Ok(())
+        match on_leader(shared, bucket_id, Step::EraseStream { stream, from, last, audit }).await {
+            // A step ends before a corrupt event, so it fails only if that is its first one.
+            Err(cause) if cause.code() == ErrorCode::ReadErr && !has_copies(shared, bucket_id) => {
+                if tally.unreadable == 0 {
+                    tracing::warn!(bucket = bucket_id, %cause, "failed to erase corrupt events of a stream; the others are erased. Run `sierradb repair`, and repeat the erasure");
                 }
-                Err(error) => Err(errors::of_append(error).into()),
+                tally.unreadable += 1;
             }
-        };
-        retry(shared, bucket_id, append).await?;
+            outcome => ids.extend(tally.add(outcome?)?),
+        }
+        // The lists must not depend on the size of the steps, or a repeated command would store other ones.
+        let rest = ids.split_off(ids.len() - ids.len() % notice::capacity(shared));
+        notice::send(shared, found.key, &ids, &tally.new_ids).await?;
+        std::mem::replace(&mut ids, rest).iter().for_each(|it| _ = tally.new_ids.remove(it));
     }
-    Ok(())
-}
-
-fn notice(key: Uuid, ids: &[Uuid]) -> Result<Transaction, Refusal> {
-    let payload = serde_json::json!({ "event_ids": ids }).to_string();
-    let event = EventDraft {
-        event_id: id::event_id_of_write(key, payload.as_bytes(), 0),
-        id_origin: IdOrigin::Given,
-        stream_id: stream_id(&format!("{NOTICE_NAME}.{key}").into())?,
-        expected: ExpectedVersion::Any,
-        event_name: EventName::new(NOTICE_NAME).expect("the name is short and not empty"),
-        timestamp_ns: None,
-        payload: payload.into(),
-        metadata: Bytes::new(),
-        extensions: Bytes::new(),
-    };
-    Transaction::from_drafts(key, key, vec![event]).map_err(errors::of_transaction)
+    notice::send(shared, found.key, &ids, &tally.new_ids).await?;
+    Ok(tally)
 }
 
 /// Runs [`Step::Locate`].
@@ -293,11 +298,12 @@ async fn commit(
     let event_ids = events.iter().map(|(_, it)| it.event_id).collect();
     let skipped = events.iter().filter(|(_, it)| it.is_too_short).count() as u64;
     events.retain(|(_, it)| !it.has_tombstone);
+    let new_ids = events.iter().map(|(_, it)| it.event_id).collect();
     if !events.is_empty() {
         if turn.status.unredacted >= UNREDACTED_MAX {
             return Err(Refusal::ErasureBacklog { bucket: turn.mark().bucket_id }.into());
         }
         turn.erase(&events, audit).await?;
     }
-    Ok(Outcome::Erased(ErasedPage { event_ids, skipped, mark: turn.mark() }))
+    Ok(Outcome::Erased(ErasedPage { event_ids, skipped, mark: turn.mark(), new_ids }))
 }

@@ -2,8 +2,9 @@
 //! go at the end.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use sierradb::ReadError;
+use serde::{Deserialize, Deserializer, Serialize};
+use sierradb::{EventRecord, ReadError};
+use sierradb_protocol::reply::ListedEvent;
 use sierradb_protocol::{PartitionId, Refusal, StreamId};
 use uuid::Uuid;
 
@@ -19,6 +20,8 @@ pub(super) enum Request {
     AwaitErasure(Vec<Mark>),
     /// Returns the node's wall clock in nanoseconds.
     Clock,
+    /// Runs [`Step::FindTag`] on any replica that has at least `noted` notes.
+    FindTag { query: TagQuery, noted: u64 },
 }
 
 /// A bounded piece of work in one bucket. `audit` is the metadata of its notes.
@@ -44,6 +47,8 @@ pub(super) enum Step {
     DryRun { partition: u16, rule: Rule, run: Option<DryRun> },
     /// Returns the groups that hold rules back.
     Held,
+    /// Searches for a tag for a short time.
+    FindTag(TagQuery),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -66,6 +71,7 @@ pub(super) enum Outcome {
     Mark(Mark),
     DryRun(DryRun),
     Held(Vec<(Rule, Vec<String>)>),
+    Hits(Hits),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -106,6 +112,73 @@ pub(super) struct ErasedPage {
     /// How many of them are too short to be overwritten.
     pub(super) skipped: u64,
     pub(super) mark: Mark,
+    /// The ids whose tombstones this step has committed. Release 0.6.0 neither sends nor reads this field.
+    #[serde(deserialize_with = "if_there")]
+    pub(super) new_ids: Vec<Uuid>,
+}
+
+/// Reads a field at the end of a message, which earlier releases do not send.
+fn if_there<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Uuid>, D::Error> {
+    Ok(Vec::deserialize(deserializer).unwrap_or_default())
+}
+
+/// A partition and a sequence. The search of a bucket goes through them in ascending order.
+pub(super) type Place = (u16, u64);
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct TagQuery {
+    pub(super) tag: String,
+    pub(super) from: Place,
+}
+
+/// The result of a [`TagQuery`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct Hits {
+    pub(super) hits: Vec<Hit>,
+    /// The first place that was not searched, or `None` at the end of the bucket.
+    pub(super) next: Option<Place>,
+    /// The number of all notes of the bucket, if it has finally trimmed events.
+    pub(super) noted: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Hit {
+    pub(super) place: Place,
+    /// `None` if the event is corrupt.
+    pub(super) event: Option<Label>,
+}
+
+/// A [`ListedEvent`] as it travels between nodes.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Label {
+    event_id: Uuid,
+    key: Uuid,
+    stream_id: Bytes,
+    version: u64,
+    name: Bytes,
+}
+
+impl Label {
+    /// Copies the fields, so that the label does not keep the event's frame in memory.
+    pub(super) fn of(event: &EventRecord) -> Self {
+        Self {
+            event_id: event.event_id,
+            key: event.partition_key,
+            stream_id: Bytes::copy_from_slice(&event.stream_id),
+            version: event.stream_version,
+            name: Bytes::copy_from_slice(&event.event_name),
+        }
+    }
+}
+
+impl From<Label> for ListedEvent {
+    fn from(label: Label) -> Self {
+        let mut event = Self::default();
+        (event.event_id, event.partition_key) = (label.event_id, label.key);
+        (event.stream_id, event.stream_version) = (label.stream_id, label.version);
+        event.event_name = label.name;
+        event
+    }
 }
 
 /// A point in the removal notes of a bucket.

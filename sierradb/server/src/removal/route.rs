@@ -1,14 +1,14 @@
 //! Sends requests to the leaders of buckets and to other nodes, and answers them there.
 
-use sierradb::Feature;
+use sierradb::{Feature, ReadError};
 use sierradb_io::{Fut, NodeId};
 use sierradb_protocol::{ErrorCode, PartitionId, Quoted, Refusal, StreamId};
 use uuid::Uuid;
 
 use super::lead::Leader;
 use super::message::{Described, Fault, Outcome, Request, Step, Stream, unexpected};
-use super::{erase, pending, retention, trim};
-use crate::limits::REMOVAL_RETRY_PAUSE;
+use super::{erase, find, pending, retention, trim};
+use crate::limits::{REMOVAL_RETRY_PAUSE, STREAM_KEY_PROBES};
 use crate::shared::Shared;
 use crate::{coordinator, errors};
 
@@ -19,6 +19,11 @@ pub(super) fn bucket_of(shared: &Shared, partition: u16) -> u16 {
 pub(super) fn partitions_of(shared: &Shared, bucket_id: u16) -> Vec<PartitionId> {
     let (count, step) = (shared.database.partition_count(), shared.database.bucket_count());
     (bucket_id..count).step_by(step.into()).map(PartitionId::new).collect()
+}
+
+/// Whether a corrupt frame of the bucket can be repaired from another replica.
+pub(super) fn has_copies(shared: &Shared, bucket_id: u16) -> bool {
+    shared.database.node().is_some_and(|node| node.holders(bucket_id).len() > 1)
 }
 
 /// Refuses a command while a connected node runs a release without `feature`. This enables nothing.
@@ -53,8 +58,21 @@ async fn describe(leader: Leader<'_>, stream: &Stream) -> Result<Outcome, Fault>
     let last_version = leader.database().stream_version(partition, &id).await?;
     let unknown = || Refusal::NoSuchStream { stream_id: Quoted::new(&stream.id) };
     let last_version = last_version.ok_or_else(unknown)?;
-    let last = leader.outline_version(partition, &id, last_version).await?.ok_or(Fault::Retry)?;
-    Ok(Outcome::Described(Described { key: last.partition_key, last_version }))
+    // Every event has the key, so corrupt ones need not keep a command from the others.
+    let mut probes = 0;
+    loop {
+        let version = last_version - last_version * probes / (STREAM_KEY_PROBES - 1);
+        probes += 1;
+        let range = leader.page(version, version);
+        match leader.database().outline_stream(partition, &id, range).await {
+            Err(ReadError::Damaged { .. } | ReadError::Disk { .. })
+                if probes < STREAM_KEY_PROBES => {}
+            found => {
+                let key = found?.first().ok_or(Fault::Retry)?.partition_key;
+                return Ok(Outcome::Described(Described { key, last_version }));
+            }
+        }
+    }
 }
 
 /// Runs a step on the leader of a bucket.
@@ -80,8 +98,6 @@ pub(super) async fn retry<T, F: Future<Output = Result<T, Fault>>>(
 ) -> Result<T, Refusal> {
     let clock = shared.io.clock();
     let (deadline, mut is_repeated) = (clock.now() + shared.config.database.append_timeout, false);
-    let has_copies =
-        || shared.database.node().is_some_and(|node| node.holders(bucket_id).len() > 1);
     let mut refusal = Refusal::NoGroupLeader { bucket: bucket_id };
     while clock.now() < deadline {
         if shared.stopping.is_cancelled() {
@@ -94,7 +110,7 @@ pub(super) async fn retry<T, F: Future<Output = Result<T, Fault>>>(
                 let code = ErrorCode::from_word(&code).unwrap_or(ErrorCode::Err);
                 refusal = Refusal::Relayed { code, text };
                 // A step reads only the leader's replica. Its failed read has started a repair from another one.
-                if code != ErrorCode::ReadErr || !has_copies() {
+                if code != ErrorCode::ReadErr || !has_copies(shared, bucket_id) {
                     break;
                 }
             }
@@ -136,6 +152,7 @@ fn serve<'a>(shared: &'a Shared, request: &'a Request) -> Fut<'a, Result<Outcome
                 let is_done = pending::wait_here(shared, marks).await;
                 Ok(if is_done { Outcome::Done } else { Outcome::Pending })
             }
+            Request::FindTag { query, noted } => find::search_here(shared, query, *noted).await,
             Request::Step(bucket_id, step) => {
                 // Other requests get a turn between the steps of a long command.
                 tokio::task::yield_now().await;
@@ -171,6 +188,7 @@ fn run<'a>(leader: Leader<'a>, step: &'a Step) -> Fut<'a, Result<Outcome, Fault>
         Step::DryRun { partition, rule, run } => {
             Box::pin(retention::dry_run_step(leader, PartitionId::new(*partition), rule, *run))
         }
+        Step::FindTag(query) => Box::pin(find::search_here(leader.shared, query, 0)),
         Step::Held => Box::pin(async move { Ok(Outcome::Held(leader.held().clone())) }),
     }
 }

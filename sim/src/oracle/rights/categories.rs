@@ -55,7 +55,7 @@ const CHANNELS: &str = "psubscribe punsubscribe subscribe unsubscribe";
 
 /// These commands are in `@admin` with all their subcommands except `HELP`.
 const ADMIN_FAMILIES: &str =
-    "config ebackup ecluster eerase eretain etrim latency memory module slowlog";
+    "config ebackup ecluster eerase eerasure eretain etrim latency memory module slowlog";
 
 const ADMIN: &str = "acl|deluser acl|dryrun acl|getuser acl|list acl|load acl|log acl|save acl|setuser acl|share \
                      acl|users client|kill client|list client|no-evict";
@@ -94,7 +94,7 @@ pub fn contains(category: &str, name: &str) -> bool {
                 || is_in(WRITES)
                 || is_in(SUBSCRIPTIONS)
                 || command == "egroup"
-                || name == "eretain|help"
+                || is_in("eerasure|help eretain|help")
         }
         "blocking" => is_in("egroup|read egroup|wait eread"),
         _ => false,

@@ -11,8 +11,15 @@ use super::pattern::{Access, literal_head};
 use super::user::User;
 
 /// Commands that need read access through the pattern `*`.
-const NEED_ALL_STREAMS: [&str; 5] =
-    ["ebackup|moment", "ebackup|read", "epscan", "pubsub|channels", "pubsub|numsub"];
+const NEED_ALL_STREAMS: [&str; 7] = [
+    "ebackup|moment",
+    "ebackup|read",
+    "eerasure|find",
+    "eerasure|list",
+    "epscan",
+    "pubsub|channels",
+    "pubsub|numsub",
+];
 
 /// A group whose name starts with this text has the rest of its name as the only `PREFIX` of its filter.
 pub const GROUP_OF_PREFIX: &str = "of:";

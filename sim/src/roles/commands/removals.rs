@@ -1,8 +1,8 @@
-//! Judges drawn requests of `EERASE`, `ETRIM` and `ERETAIN`. They name nothing that exists, so they must remove nothing and
+//! Judges drawn requests of `EERASE`, `EERASURE`, `ETRIM` and `ERETAIN`. They name nothing that exists, so they must remove nothing and
 //! enable no feature. The role `forget` sends those that take effect.
 
-use sierradb_protocol::command::{AnyCommand, ERetain};
-use sierradb_protocol::reply::ListedRule;
+use sierradb_protocol::command::{AnyCommand, EErasure, ERetain};
+use sierradb_protocol::reply::{ErasurePage, ListedRule, TagPage};
 use sierradb_protocol::{ErrorCode, Value};
 
 use super::client::{Client, Pending};
@@ -17,7 +17,7 @@ impl Client<'_> {
         reply: Reply<'_>,
     ) -> Checked {
         let is_right = match (command, reply.value) {
-            (AnyCommand::ERetain(ERetain::Help), _) => {
+            (AnyCommand::ERetain(ERetain::Help) | AnyCommand::EErasure(EErasure::Help), _) => {
                 return self.judge_unmodelled(pending, reply);
             }
             _ if self.is_excused(pending, reply)? => true,
@@ -44,6 +44,11 @@ impl Client<'_> {
             }
             (AnyCommand::ERetain(ERetain::List), value) => ListedRule::read_all(value)
                 .is_ok_and(|it| it.is_empty() || self.seat.spec().has_removals()),
+            (AnyCommand::EErasure(EErasure::Find { .. }), value) => {
+                TagPage::read(value).is_ok_and(|it| it.events.is_empty())
+            }
+            (AnyCommand::EErasure(EErasure::List(_)), value) => ErasurePage::read(value)
+                .is_ok_and(|it| it.erasures.is_empty() || self.seat.spec().has_removals()),
             (_, value) => matches!(value, Value::Error { code: ErrorCode::NotFound, .. }),
         };
         ensure(is_right, "removal", || shown(reply.value))

@@ -140,9 +140,10 @@ impl Client<'_> {
             }
             AnyCommand::EWrite(it) => self.judge_write(pending, it, reply)?,
             AnyCommand::EGroup(it) => self.judge_group(pending, it, reply)?,
-            AnyCommand::EErase(_) | AnyCommand::ETrim(_) | AnyCommand::ERetain(_) => {
-                self.judge_removal(pending, &command, reply)?
-            }
+            AnyCommand::EErase(_)
+            | AnyCommand::EErasure(_)
+            | AnyCommand::ETrim(_)
+            | AnyCommand::ERetain(_) => self.judge_removal(pending, &command, reply)?,
             AnyCommand::AclShare(_) => self.judge_share(pending, reply)?,
             AnyCommand::CheckedHello(it) => {
                 self.judge_hello(&it.hello, Some(it.database_id), reply)?

@@ -286,9 +286,10 @@ impl<'a> Samples<'a> {
     /// A value for an argument of the commands that store and read events.
     fn event_value(&mut self, draw: &mut Prng, entry: Entry, name: &str) -> Option<String> {
         let is_append = matches!(entry.command.name, "EAPPEND" | "EMAPPEND" | "EWRITE");
-        let is_removal = matches!(entry.command.name, "EERASE" | "ETRIM" | "ERETAIN");
+        let is_removal = matches!(entry.command.name, "EERASE" | "EERASURE" | "ETRIM" | "ERETAIN");
         Some(match name {
-            "stream_id" | "prefix" if is_removal => format!("{}/none", self.stream),
+            "stream_id" | "prefix" | "tag" if is_removal => format!("{}/none", self.stream),
+            "cursor" if is_removal => pick(draw, &["0", "0-3"]).to_owned(),
             "event_id" if is_removal => self.new_event_id(draw).to_string(),
             "name" if !matches!(entry.command.name, "EREAD" | "EWRITE") => return None,
             "stream_id" => self.next_stream(draw, entry),

@@ -41,6 +41,12 @@ impl Client<'_> {
                 Action::Erase if draw.chance(1, 4) => {
                     self.erase(&events, Some(stream), draw).await.map(drop)
                 }
+                Action::Erase if draw.chance(1, 5) => {
+                    let Some(event) = self.take_notice_id(stream, draw).await? else {
+                        return Ok(());
+                    };
+                    self.erase(&[event], None, draw).await.map(drop)
+                }
                 Action::Erase => {
                     let mut targets = vec![pick(draw, &events), pick(draw, &events)];
                     let others = self.app.stream(draw).committed(self.world);
@@ -65,7 +71,11 @@ impl Client<'_> {
             }
         };
         futures_util::future::join(remove, witness.connect(draw)).await.0?;
-        witness.read(stream, draw).await
+        witness.read(stream, draw).await?;
+        match action {
+            Action::Erase => witness.list_erasures().await,
+            _ => witness.find_tag(stream, draw).await,
+        }
     }
 
     pub(super) async fn race_compaction(&mut self, draw: &mut Prng) -> Checked {
@@ -164,8 +174,19 @@ impl Client<'_> {
         line += pick(draw, &["", " REASON ticket-17"]);
         self.app.files.borrow_mut().remember_names(self.seat);
         let Some(reply) = self.order(&line, mandate).await? else { return Ok(None) };
-        let Erased { erased, skipped, pending, .. } =
+        let Erased { erased, skipped, pending, unreadable: corrupt, other_streams, .. } =
             Erased::read(&reply).map_err(unreadable(&reply))?;
+        // Each stream of this role has one key.
+        require_reply(
+            other_streams == 0 && (corrupt == 0 || pending > 0),
+            "erased",
+            &line,
+            &reply,
+        )?;
+        if corrupt > 0 {
+            self.last_error = format!("{corrupt} events are unreadable");
+            return self.world.read_failed(None, &self.last_error).map(|()| None);
+        }
         let mut covered = stream.map_or_else(|| targets.to_vec(), |it| it.stored(self.world));
         let count = usize::try_from(erased + skipped).unwrap_or(usize::MAX);
         let is_counted = (targets.len()..=covered.len()).contains(&count);

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use sierradb_io::Prng;
+use sierradb_protocol::id::event_id_of_write;
 use sierradb_protocol::reply::Written;
 use sierradb_protocol::{ErrorCode, Value};
 use uuid::Uuid;
@@ -77,10 +78,31 @@ impl Client<'_> {
         Ok(())
     }
 
+    /// Appends an event, and another one with the id that the notice of its erasure would get. Returns the first one if both
+    /// are committed.
+    pub(super) async fn take_notice_id(
+        &mut self,
+        stream: &Stream,
+        draw: &mut Prng,
+    ) -> Result<Option<Seen>, Violation> {
+        let event = self.draft(stream, 24, draw);
+        let (id, payload) =
+            (event.id, format!(r#"{{"event_ids":["{}"]}}"#, Uuid::from_u128(event.id)));
+        let taken = event_id_of_write(stream.key, payload.as_bytes(), 0).as_u128();
+        let write =
+            self.register(stream, vec![event, self.draft_with_id(taken, stream, 24, draw)], None);
+        self.store(&[write]).await?;
+        Ok(stream.committed(self.world).into_iter().find(|it| it.id == id))
+    }
+
     fn draft(&self, stream: &Stream, len: usize, draw: &mut Prng) -> Draft {
         let serial = self.app.serial.replace(self.app.serial.get() + 1);
         let id = Uuid::from_u64_pair(draw.next_u64(), (draw.next_u64() << 16) | u64::from(serial))
             .as_u128();
+        self.draft_with_id(id, stream, len, draw)
+    }
+
+    fn draft_with_id(&self, id: u128, stream: &Stream, len: usize, draw: &mut Prng) -> Draft {
         let mut payload: Vec<u8> = word_of(id).bytes().cycle().take(len).collect();
         // A sector of zeros makes the frame need a mask.
         if let Some(zeros) = payload.get_mut(100..1_200).filter(|_| draw.chance(2, 3)) {

@@ -22,7 +22,7 @@ pub(super) const PREFIXES: [&str; 7] = ["k", "k0", "k0-", "k0-s0", "k1-s", "rare
 
 /// The commands whose permissions depend on their streams. Those with several streams or two forms come twice.
 const STREAM_COMMANDS: &str = "EALL EALL EAPPEND EBACKUP EMAPPEND EMAPPEND EPSCAN EPSUB EREAD EREAD ESCAN ESCAN ESEEK ESINFO ESTREAMS \
-                               ESUB ESUB ESVER EWRITE MEMORY PSUBSCRIBE PSUBSCRIBE PUBSUB SUBSCRIBE SUBSCRIBE EERASE ERETAIN ETRIM";
+                               ESUB ESUB ESVER EWRITE MEMORY PSUBSCRIBE PSUBSCRIBE PUBSUB SUBSCRIBE SUBSCRIBE EERASE EERASURE ERETAIN ETRIM";
 
 /// Commands besides reads that change neither a server nor the connection.
 const HARMLESS: &str = "acl|cat acl|users acl|whoami client|id client|info command|count config|get echo ecluster|status \

@@ -1,0 +1,206 @@
+//! The replies of `EERASURE`.
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use crate::command::ErasureCursor;
+use crate::partition::PartitionId;
+use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::group::write_number;
+use crate::value::{Sink, Value};
+
+/// The fields that identify an event. An erasure keeps them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ListedEvent {
+    /// The event id.
+    pub event_id: Uuid,
+    /// The partition key.
+    pub partition_key: Uuid,
+    /// The stream id.
+    pub stream_id: Bytes,
+    /// The position in the stream.
+    pub stream_version: u64,
+    /// The event name.
+    pub event_name: Bytes,
+}
+
+impl ListedEvent {
+    const ENTRIES: usize = 5;
+
+    fn write_entries<S: Sink + ?Sized>(&self, sink: &mut S) {
+        sink.word("event_id");
+        sink.uuid(self.event_id);
+        sink.word("partition_key");
+        sink.uuid(self.partition_key);
+        sink.word("stream_id");
+        sink.bulk(&self.stream_id);
+        write_number(sink, "stream_version", self.stream_version);
+        sink.word("event_name");
+        sink.bulk(&self.event_name);
+    }
+
+    fn read(fields: &Fields<'_>) -> Result<Self, ReplyError> {
+        Ok(Self {
+            event_id: fields.get("event_id")?.uuid()?,
+            partition_key: fields.get("partition_key")?.uuid()?,
+            stream_id: fields.get("stream_id")?.bytes()?,
+            stream_version: fields.get("stream_version")?.number()?,
+            event_name: fields.get("event_name")?.bytes()?,
+        })
+    }
+}
+
+/// The reply of `EERASURE FIND`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TagPage {
+    /// The cursor of the next page, or `None` after the last one.
+    pub next: Option<ErasureCursor>,
+    /// The events that may have the tag, but are corrupt.
+    pub unreadable: u64,
+    /// The nodes that did not reply. They may hold trimmed events that the other nodes have compacted.
+    pub unsearched: u64,
+    /// The events with the tag, at most as many as one `EERASE` takes.
+    pub events: Vec<ListedEvent>,
+}
+
+impl TagPage {
+    /// Writes the reply.
+    pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
+        sink.map(5);
+        write_next(sink, self.next);
+        write_number(sink, "unreadable", self.unreadable);
+        write_number(sink, "unsearched", self.unsearched);
+        sink.word("events");
+        sink.array(self.events.len());
+        for event in &self.events {
+            sink.map(ListedEvent::ENTRIES);
+            event.write_entries(sink);
+        }
+    }
+
+    /// Reads the reply.
+    ///
+    /// # Errors
+    ///
+    /// If it is another one, or a refusal.
+    pub fn read(value: &Value) -> Result<Self, ReplyError> {
+        let fields = Fields::of(value)?;
+        let events = fields.get("events")?.items()?.iter();
+        Ok(Self {
+            next: read_next(&fields)?,
+            unreadable: fields.get("unreadable")?.number()?,
+            unsearched: fields.get("unsearched")?.number()?,
+            events: events
+                .map(|it| ListedEvent::read(&Fields::of(it)?))
+                .collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+/// The record of the erasure of one event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Erasure {
+    /// The time of the erasure, in milliseconds since the Unix epoch.
+    pub erased_at_ms: u64,
+    /// The user who sent the command.
+    pub user: String,
+    /// The `REASON` of the command. It is empty if there was none.
+    pub reason: String,
+    /// The partition of the event.
+    pub partition_id: PartitionId,
+    /// Its position in that partition.
+    pub partition_sequence: u64,
+    /// The event, or `None` if it is corrupt.
+    pub event: Option<ListedEvent>,
+}
+
+impl Erasure {
+    /// A record that has only the position of its event so far.
+    pub fn new(partition_id: PartitionId, partition_sequence: u64) -> Self {
+        let (erased_at_ms, user, reason, event) = Default::default();
+        Self { erased_at_ms, user, reason, partition_id, partition_sequence, event }
+    }
+
+    fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
+        sink.map(5 + self.event.as_ref().map_or(0, |_| ListedEvent::ENTRIES));
+        write_number(sink, "erased_at", self.erased_at_ms);
+        for (name, text) in [("user", &self.user), ("reason", &self.reason)] {
+            sink.word(name);
+            sink.bulk(text.as_bytes());
+        }
+        write_number(sink, "partition_id", self.partition_id.get());
+        write_number(sink, "partition_sequence", self.partition_sequence);
+        if let Some(event) = &self.event {
+            event.write_entries(sink);
+        }
+    }
+
+    fn read(value: &Value) -> Result<Self, ReplyError> {
+        let fields = Fields::of(value)?;
+        Ok(Self {
+            erased_at_ms: fields.get("erased_at")?.number()?,
+            user: fields.get("user")?.text()?.to_owned(),
+            reason: fields.get("reason")?.text()?.to_owned(),
+            partition_id: PartitionId::new(fields.get("partition_id")?.number()?),
+            partition_sequence: fields.get("partition_sequence")?.number()?,
+            event: fields.find("event_id").map(|_| ListedEvent::read(&fields)).transpose()?,
+        })
+    }
+}
+
+/// The reply of `EERASURE LIST`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ErasurePage {
+    /// The cursor of the next page, or `None` after the last one.
+    pub next: Option<ErasureCursor>,
+    /// The corrupt records of erasures or trims that this page has skipped.
+    pub unreadable: u64,
+    /// The records of this page, oldest first. A later page can have older ones.
+    pub erasures: Vec<Erasure>,
+}
+
+impl ErasurePage {
+    /// Writes the reply.
+    pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
+        sink.map(4);
+        write_next(sink, self.next);
+        write_number(sink, "unreadable", self.unreadable);
+        sink.word("erasures");
+        sink.array(self.erasures.len());
+        self.erasures.iter().for_each(|erasure| erasure.write_to(sink));
+    }
+
+    /// Reads the reply.
+    ///
+    /// # Errors
+    ///
+    /// If it is another one, or a refusal.
+    pub fn read(value: &Value) -> Result<Self, ReplyError> {
+        let fields = Fields::of(value)?;
+        let erasures = fields.get("erasures")?.items()?.iter().map(Erasure::read);
+        Ok(Self {
+            next: read_next(&fields)?,
+            unreadable: fields.get("unreadable")?.number()?,
+            erasures: erasures.collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+/// Writes the entries `cursor` and `has_more`.
+fn write_next<S: Sink + ?Sized>(sink: &mut S, next: Option<ErasureCursor>) {
+    sink.word("cursor");
+    sink.bulk(next.unwrap_or_default().to_string().as_bytes());
+    sink.word("has_more");
+    sink.boolean(next.is_some());
+}
+
+fn read_next(fields: &Fields<'_>) -> Result<Option<ErasureCursor>, ReplyError> {
+    let value = fields.get("cursor")?;
+    let cursor = ErasureCursor::from_word(&value.bytes()?);
+    let cursor = cursor.ok_or_else(|| value.unexpected("a cursor"))?;
+    Ok(fields.get("has_more")?.boolean()?.then_some(cursor))
+}

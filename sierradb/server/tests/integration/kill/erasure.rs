@@ -1,0 +1,126 @@
+//! Erasure requests on real processes: corruption, replicas that differ, and the log.
+
+use std::path::PathBuf;
+
+use crate::kill::fleet::{READY, Unit, eventually, grown};
+use crate::kill::ordered::call;
+use crate::kill::raw::Reply;
+use crate::kill::removal::holds;
+
+const SETTINGS: [(&str, &str); 2] = [("SIERRA_BUCKET_COUNT", "1"), ("SIERRA_TRIM_GRACE_MS", "100")];
+
+/// Appends more than a segment to a stream, and returns the id of the first event. Only that one has `tag`.
+fn fill(unit: &Unit, stream: &str, tag: &str) -> String {
+    let write = |nth| {
+        let tag = if nth == 0 { tag } else { "other" };
+        let event = format!("EVENT {stream} E TAG {tag} PAYLOAD {}", "x".repeat(50_000));
+        call(unit, &format!("EWRITE w{nth} {event}")).list("events")[0].text("event_id")
+    };
+    (0..12).map(write).collect::<Vec<_>>().remove(0)
+}
+
+fn first_segment(unit: &Unit) -> PathBuf {
+    unit.dir().join("buckets/00000/0000000001.seg")
+}
+
+fn wait_for_compaction(unit: &Unit) {
+    let is_compacted = || std::fs::read(first_segment(unit)).unwrap().starts_with(b"SIERRCMP");
+    eventually("the compaction", || is_compacted().then_some(()));
+}
+
+#[test]
+fn a_stream_is_erased_past_a_corrupt_block_and_the_reply_counts_the_rest() {
+    let mut unit = Unit::new(&[], &SETTINGS);
+    unit.start().logs(READY);
+    // The first block also gets the notes that enable erasure and that record this one.
+    call(&unit, "EAPPEND earlier E PAYLOAD secret");
+    call(&unit, "EERASE STREAM earlier");
+    call(&unit, "EWRITE w EVENT neighbour E TAG customer:7");
+    fill(&unit, "s", "customer:7");
+    assert_eq!(call(&unit, "ETRIM s BEFORE 12"), Reply::Number(12));
+    call(&unit, "EWRITE live EVENT s E TAG customer:7 PAYLOAD Lovelace");
+    wait_for_compaction(&unit);
+    // A shutdown saves the effect of the notes, without which a corrupt one fails all reads.
+    unit.signal("-TERM");
+    unit.logs("goodbye");
+    let path = first_segment(unit.kill());
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[4096 + 20] ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+    unit.start().logs(READY);
+
+    let found = call(&unit, "EERASURE FIND TAG customer:7");
+    assert!(found.list("events").len() == 1 && found.number("unreadable") > 0, "{found:?}");
+    for _ in 0..2 {
+        let reply = call(&unit, "EERASE STREAM s");
+        assert_eq!(["erased", "unreadable", "pending"].map(|it| reply.number(it)), [12, 1, 1]);
+    }
+    assert_eq!(call(&unit, "ESCAN s - +").list("events")[0].text("payload"), "");
+    eventually("the redaction", || (!holds(&unit.dir(), "Lovelace")).then_some(()));
+    assert_eq!(call(&unit, "EREAD KEY s FROM 0 NAME sierradb.erased").list("events").len(), 1);
+    let list = call(&unit, "EERASURE LIST");
+    assert_eq!((list.list("erasures").len(), list.number("unreadable")), (12, 1));
+    unit.logs("failed to erase corrupt events of a stream");
+}
+
+#[test]
+fn a_tag_is_found_on_a_replica_that_has_not_compacted_it() {
+    let mut units = grown(&SETTINGS);
+    let id = fill(&units[0], "s", "customer:7");
+    call(&units[0], "EWRITE w EVENT trial E");
+    // The first use of each feature needs all nodes.
+    call(&units[0], "ETRIM trial BEFORE 1");
+    call(&units[0], "EERASE STREAM trial");
+    eventually("the copy", || holds(&first_segment(&units[2]), "customer:7").then_some(()));
+    units[2].kill();
+    assert_eq!(call(&units[0], "ETRIM s BEFORE 12"), Reply::Number(12));
+    units[..2].iter().for_each(wait_for_compaction);
+    let found = call(&units[0], "EERASURE FIND TAG customer:7");
+    assert_eq!((found.list("events").len(), found.number("unsearched")), (0, 1));
+
+    // A directory in the place of the new file keeps this node from compacting.
+    std::fs::create_dir(first_segment(&units[2]).with_extension("seg.tmp")).unwrap();
+    units[2].start().logs(READY);
+    let found = eventually("all replicas", || {
+        let found = call(&units[0], "EERASURE FIND TAG customer:7");
+        (found.number("unsearched") == 0).then_some(found)
+    });
+    assert_eq!(found.list("events")[0].text("event_id"), id);
+}
+
+#[test]
+fn each_destructive_command_is_logged_with_its_user() {
+    let mut unit = Unit::new(&[], &[]);
+    unit.start().logs(READY);
+    for request in [
+        "ACL SETUSER ada on >secret ~* +@all",
+        "ACL SETUSER bob on nopass",
+        "EAPPEND s E",
+        "EGROUP CREATE g FROM 0",
+    ] {
+        call(&unit, request);
+    }
+    let is_logged = |text: &str| {
+        let has_line = || unit.log().lines().any(|it| it.contains(text) && it.contains("\"ada\""));
+        eventually(text, || has_line().then_some(()));
+    };
+    for request in [
+        "ETRIM s BEFORE 1",
+        "ERETAIN SET s COUNT 1",
+        "ERETAIN DELETE s",
+        "EGROUP RETRY g",
+        "EGROUP DELETE g",
+        "ACL DELUSER bob",
+        "ACL LOG RESET",
+        "SLOWLOG RESET",
+        "CLIENT KILL ID 60000",
+    ] {
+        unit.ask(&["ada", "secret"], request);
+        is_logged(request);
+    }
+    unit.ask(&["ada", "secret"], "EERASE STREAM s");
+    is_logged("erasing a stream");
+    unit.ask(&["ada", "secret"], "CONFIG SET requirepass secret");
+    is_logged("CONFIG SET requirepass");
+    assert!(!unit.log().contains("secret"));
+}

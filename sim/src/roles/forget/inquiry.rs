@@ -1,0 +1,90 @@
+//! Sends `EERASURE`, and compares its replies with the durable notes.
+
+use std::collections::BTreeSet;
+
+use sierradb_io::Prng;
+use sierradb_protocol::command::ErasureCursor;
+use sierradb_protocol::reply::{Erasure, ErasurePage, TagPage};
+
+use super::client::{Client, Stream, require_reply};
+use super::writer::tag_of;
+use crate::violation::{Checked, require};
+use crate::workload::answer::unreadable;
+
+impl Client<'_> {
+    /// Searches for the unique tag of an event, preferably a trimmed one. Only an erasure or a final trim may hide it.
+    pub(super) async fn find_tag(&mut self, stream: &Stream, draw: &mut Prng) -> Checked {
+        let mut events = stream.committed(self.world);
+        events.retain(|it| !it.tags.is_empty());
+        events.truncate(if draw.chance(1, 2) { 2 } else { usize::MAX });
+        let Some(event) = draw.pick(&events) else { return Ok(()) };
+        let (era, floors) = (self.seat.stage.era(), self.world.acknowledged_removals());
+        let (mut next, mut found) = (Some(ErasureCursor::default()), Vec::new());
+        while let Some(cursor) = next {
+            let line = format!("EERASURE FIND TAG {} CURSOR {cursor}", tag_of(event.id));
+            let Some(reply) = self.ask(&line).await? else { return Ok(()) };
+            let page = TagPage::read(&reply).map_err(unreadable(&reply))?;
+            if page.unreadable > 0 {
+                return self.world.read_failed(None, &line);
+            }
+            require_reply(page.next != Some(cursor), "erased", &line, &reply)?;
+            found.extend(page.events.iter().map(|it| it.event_id.as_u128()));
+            next = page.next;
+        }
+        let ghost = self.world.ghost.borrow();
+        let (window, at) = (ghost.removals.since(&floors), event.position());
+        let is_right = match found.as_slice() {
+            [] => window.may_blank(at) || window.allows(at, |it| it.is_final),
+            [id] => *id == event.id && window.allows(at, |it| !it.is_erased),
+            _ => false,
+        };
+        require(is_right || era != self.seat.stage.era(), "erased", "find", || {
+            format!("the search for the tag of {at:?} found {found:032x?}")
+        })
+    }
+
+    /// The list must have all acknowledged erasures, and only durable ones.
+    pub(super) async fn list_erasures(&mut self) -> Checked {
+        let floors = self.world.acknowledged_removals();
+        let (mut next, mut records) = (Some(ErasureCursor::default()), Vec::new());
+        while let Some(cursor) = next {
+            let line = format!("EERASURE LIST CURSOR {cursor}");
+            let Some(reply) = self.ask(&line).await? else { return Ok(()) };
+            let page = ErasurePage::read(&reply).map_err(unreadable(&reply))?;
+            require_reply(page.next != Some(cursor), "erased", &line, &reply)?;
+            if page.unreadable > 0 {
+                return self.world.read_failed(None, &line);
+            }
+            records.extend(page.erasures);
+            next = page.next;
+        }
+        // A restore or a repair can keep an erasure and lose its note.
+        if self.seat.stage.era() > 0 {
+            return Ok(());
+        }
+        let position = |it: &Erasure| (it.partition_id.get(), it.partition_sequence);
+        let ghost = self.world.ghost.borrow();
+        for record in &records {
+            let at = position(record);
+            let is_same = match (&record.event, ghost.events_from(at.0, at.1).next()) {
+                (Some(listed), Some(stored)) => {
+                    listed.event_id.as_u128() == stored.id && listed.stream_id == stored.stream
+                }
+                (None, Some(_)) => self.world.read_failed(None, "").is_ok(),
+                (_, None) => false,
+            };
+            let is_right = is_same
+                && ghost.removals.state(at, u64::MAX).is_erased
+                && !record.user.is_empty()
+                && ["", "ticket-17"].contains(&record.reason.as_str());
+            require(is_right, "erased", "list", || format!("the list has {record:?}"))?;
+        }
+        let listed: BTreeSet<_> = records.iter().map(position).collect();
+        let window = ghost.removals.since(&floors);
+        let events = self.app.streams.iter().flat_map(|it| it.stored(self.world));
+        let missing = events
+            .map(|it| it.position())
+            .find(|at| !listed.contains(at) && !window.allows(*at, |it| !it.is_erased));
+        require(missing.is_none(), "erased", "list", || format!("the list lacks {missing:?}"))
+    }
+}
