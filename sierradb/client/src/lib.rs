@@ -88,16 +88,16 @@ pub use query::{AllQuery, KeyEvents, KeyQuery, PartitionQuery};
 pub use read::EReadRequest;
 pub use request::{EPScanRequest, EScanRequest, ScanStart};
 pub use sierradb_protocol::command::{
-    AclDryRun, AclGenPass, AclShare, CheckedHello, EAll, EAllOrdered, EErase, EPSub, ERetain,
-    EScanFields, ESub, ETrim, EraseTarget, FollowFrom, PushKind, RetentionRule, StreamSource,
-    TrimAction,
+    AclDryRun, AclGenPass, AclShare, CheckedHello, EAll, EAllOrdered, EErase, EErasure, EPSub,
+    ERetain, EScanFields, ESub, ETrim, EraseTarget, ErasureCursor, FollowFrom, PushKind,
+    RetentionRule, StreamSource, TrimAction,
 };
 pub use sierradb_protocol::reply::{
-    Appended, AppendedEvent, BucketLeader, BucketState, ClusterNode, ClusterStatus, Erased, Event,
-    EventBatch, EventPage, EventRow, FoundEvents, FoundPage, GroupBatch, GroupInfo, GroupPartition,
-    HelloReply, ListedRule, ListedStream, MultiAppended, ParkedStream, PartitionPlace,
-    PulledEvents, ReplicaState, RetentionEstimate, RowBatch, StreamInfo, StreamPage, TaggedBatch,
-    TaggedEvent, Written,
+    Appended, AppendedEvent, BucketLeader, BucketState, ClusterNode, ClusterStatus, Erased,
+    Erasure, ErasurePage, Event, EventBatch, EventPage, EventRow, FoundEvents, FoundPage,
+    GroupBatch, GroupInfo, GroupPartition, HelloReply, ListedEvent, ListedRule, ListedStream,
+    MultiAppended, ParkedStream, PartitionPlace, PulledEvents, ReplicaState, RetentionEstimate,
+    RowBatch, StreamInfo, StreamPage, TagPage, TaggedBatch, TaggedEvent, Written,
 };
 pub use sierradb_protocol::{
     AnyCommand, Command, Cursor, Delivery, ErrorCode, EventField, ExpectedVersion, FieldList,

@@ -228,6 +228,12 @@ pub enum Refusal {
     )]
     NoSuchStream { stream_id: Quoted },
     #[error(
+        "stream {stream_id} was not found under this partition key, but under {count} other(s): add PARTITION_KEY {key}"
+    )]
+    StreamUnderOtherKey { stream_id: Quoted, count: u64, key: Uuid },
+    #[error("node {node} runs a release without {command}; upgrade all nodes first")]
+    CommandUnsupported { command: &'static str, node: u32 },
+    #[error(
         "BEFORE {before} is beyond the end of the stream, so nothing was trimmed: its last version is {last}"
     )]
     TrimBeyondEnd { before: u64, last: u64 },
@@ -345,6 +351,7 @@ impl Refusal {
             | Self::RetryOutOfRange { .. }
             | Self::AmbiguousEvent { .. }
             | Self::TrimBeyondEnd { .. }
+            | Self::CommandUnsupported { .. }
             | Self::TooManyRules { .. }
             | Self::Invalid { .. }
             | Self::FeatureUnsupported { .. }
@@ -362,6 +369,7 @@ impl Refusal {
             Self::NoSuchSubscription
             | Self::NoSuchEvent { .. }
             | Self::NoSuchStream { .. }
+            | Self::StreamUnderOtherKey { .. }
             | Self::NoSuchRule { .. }
             | Self::NoSuchGroup { .. }
             | Self::DeliveryExpired { .. } => ErrorCode::NotFound,

@@ -358,6 +358,18 @@ pub(crate) const ERASURE_WAIT: Duration = Duration::from_secs(1);
 /// The most ids in one event `sierradb.erased`. More take several events.
 pub(crate) const ERASURE_NOTICE_IDS: usize = 1_000;
 
+/// `EERASURE` ends its page after this time, and `EERASE STREAM` gives up a lookup of its stream id in another partition.
+pub(crate) const ERASURE_LOOKUP_TIME: Duration = Duration::from_secs(2);
+
+/// The most lookups that these commands have in flight for one bucket. The others wait.
+pub(crate) const ERASURE_LOOKUPS: usize = 32;
+
+/// The most events that are tried for the partition key of a stream with corrupt events. Then its command gets `READERR`.
+pub(crate) const STREAM_KEY_PROBES: u64 = 16;
+
+/// The log line of a destructive command cuts the request to this length.
+pub(crate) const AUDIT_REQUEST_MAX_BYTES: usize = 1_024;
+
 /// The most retention rules of a database. Another one is refused.
 pub(crate) const RETENTION_RULES_MAX: usize = 256;
 

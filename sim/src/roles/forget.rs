@@ -7,6 +7,7 @@
 mod client;
 mod files;
 mod finale;
+mod inquiry;
 mod operator;
 mod reader;
 mod rules;
@@ -39,6 +40,8 @@ pub(super) const BUGS: &[Mutant] = &[
     Mutant { beside: Some(RoleKind::Members), ..server("pending_counts_voters", "`pending` ignores learners and removed replicas", 400) },
     Mutant { beside: Some(RoleKind::Backup), ..servers(1, "mirror_skips_old_segments", "a backup does not redact the older segments of its mirror", 60) },
     Mutant { beside: Some(RoleKind::Backup), ..servers(1, "restore_ignores_tombstones", "a restore ignores the erasures that its mirror has not applied", 200) },
+    servers(1, "notice_suppressed", "a client that takes the id of a notice keeps it from being appended", 40),
+    servers(1, "find_skips_trimmed", "the search for an erasure leaves out trimmed events", 60),
     servers(1, "has_more_ignores_trims", "`has_more` counts trimmed events", 40),
     servers(1, "trimmed_not_reported", "a scan does not report the trimmed events that it has passed", 20),
     servers(1, "undo_restores_final", "an undo restores events whose trim is final", 40),

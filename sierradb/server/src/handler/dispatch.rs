@@ -74,6 +74,7 @@ pub(crate) fn target(shared: &Shared, command: &AnyCommand) -> Target {
         AnyCommand::EGroup(command) if group::only_reads(command) => Target::ReadAny,
         AnyCommand::EPSubFiltered(_) | AnyCommand::EGroup(_) => Target::Everything,
         AnyCommand::EErase(_) | AnyCommand::ETrim(_) | AnyCommand::ERetain(_) => Target::Everything,
+        AnyCommand::EErasure(_) => Target::Everything,
         AnyCommand::AclGenPass(_) => Target::Nothing,
         AnyCommand::AclDryRun(_) | AnyCommand::AclShare(_) | AnyCommand::CheckedHello(_) => {
             Target::Everything
@@ -161,6 +162,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
     if let Target::Refused(refusal) = target {
         return Work::Done(refusal.into());
     }
+    super::audit::record(caller, &command);
     // The lint above reports a new variant that is missing here.
     match command {
         AnyCommand::Base(command) => run_base(caller, command, target),
@@ -187,6 +189,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
         AnyCommand::EErase(_) | AnyCommand::ETrim(_) | AnyCommand::ERetain(_) => {
             removal::run(caller, command)
         }
+        AnyCommand::EErasure(_) => removal::run(caller, command),
         AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
         AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),
         AnyCommand::AclShare(_) => acl::share(caller),

@@ -12,6 +12,7 @@
 
 mod acl;
 pub(crate) mod append;
+mod audit;
 mod caller;
 mod channel;
 mod client;

@@ -1,13 +1,13 @@
-//! `EERASE`, `ETRIM` and `ERETAIN`. Each runs after all earlier requests of its connection, and before all later ones.
+//! `EERASE`, `EERASURE`, `ETRIM` and `ERETAIN`. Each runs after all earlier requests of its connection, and before all later ones.
 
 use std::sync::Arc;
 
-use sierradb_protocol::command::{AnyCommand, ERetain};
+use sierradb_protocol::command::{AnyCommand, EErasure, ERetain};
 use sierradb_protocol::{Refusal, Sink, Value};
 
 use super::Caller;
 use crate::errors;
-use crate::removal::{erase, retention, rules, trim};
+use crate::removal::{erase, find, history, retention, rules, trim};
 use crate::session::{Reply, Work};
 use crate::shared::Shared;
 use crate::users::User;
@@ -29,8 +29,17 @@ pub(super) fn run(caller: &Caller<'_>, command: AnyCommand) -> Work {
 async fn reply(shared: &Shared, user: &User, command: &AnyCommand) -> Result<Reply, Refusal> {
     match command {
         AnyCommand::EErase(command) => {
-            let erased = Box::pin(erase::run(shared, user, command)).await?;
-            Ok(Reply::Tree(Value::collect(|sink| erased.write_to(sink))))
+            let (erased, keys) = Box::pin(erase::run(shared, user, command)).await?;
+            Ok(Reply::Tree(Value::collect(|sink| erased.write_with_keys(&keys, sink))))
+        }
+        AnyCommand::EErasure(EErasure::Help) => Ok(Reply::Help("EERASURE")),
+        AnyCommand::EErasure(EErasure::Find { tag, cursor }) => {
+            let page = Box::pin(find::run(shared, tag, *cursor)).await?;
+            Ok(Reply::Tree(Value::collect(|sink| page.write_to(sink))))
+        }
+        AnyCommand::EErasure(EErasure::List(cursor)) => {
+            let page = Box::pin(history::run(shared, *cursor)).await?;
+            Ok(Reply::Tree(Value::collect(|sink| page.write_to(sink))))
         }
         AnyCommand::ETrim(command) => {
             Ok(Reply::Position(Some(Box::pin(trim::run(shared, user, command)).await?)))

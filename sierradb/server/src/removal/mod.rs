@@ -5,6 +5,7 @@
 //!   repeats it across changes of leader. `message` defines the steps.
 //! - A step reads the leader's replica and commits notes that list sequences. `lead` lets the steps of a bucket take turns.
 //! - `erase` and `trim` have both sides of their commands. `pending` counts the nodes that still hold erased content.
+//! - `notice` announces erasures, and `namesakes` finds a stream id under other keys. `find` and `history` run `EERASURE`.
 //! - `rules` stores the retention rules, `retention` applies them, and `expiry` finds the events that exceed one. `clock`
 //!   supplies the time for that. `upkeep` runs the background work.
 //!
@@ -17,8 +18,12 @@
 mod clock;
 pub(crate) mod erase;
 mod expiry;
+pub(crate) mod find;
+pub(crate) mod history;
 mod lead;
 mod message;
+mod namesakes;
+mod notice;
 mod pending;
 pub(crate) mod retention;
 mod route;

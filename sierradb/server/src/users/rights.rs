@@ -6,8 +6,8 @@
 
 use sierradb_io::{Io, mutant};
 use sierradb_protocol::command::{
-    AnyCommand, Command, EBackup, EGroup, ESub, EWrite, Entry, EraseTarget, Memory, Pattern,
-    PubSub, ReadSources, Topic,
+    AnyCommand, Command, EBackup, EErasure, EGroup, ESub, EWrite, Entry, EraseTarget, Memory,
+    Pattern, PubSub, ReadSources, Topic,
 };
 use sierradb_protocol::{Condition, Filter, Quoted, Refusal, Selector, StreamId};
 
@@ -46,6 +46,8 @@ pub(crate) fn judge(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Re
             // The handler checks their streams, once it has found the events.
             EraseTarget::Events(_) => Ok(()),
         },
+        AnyCommand::EErasure(EErasure::Help) => Ok(()),
+        AnyCommand::EErasure(_) => all_from(user, b""),
         AnyCommand::ETrim(trim) => stream(user, Access::Write, &trim.stream_id),
         AnyCommand::ERetain(command) => command.prefix().map_or(Ok(()), |it| judge_rule(user, it)),
         AnyCommand::AclDryRun(_)

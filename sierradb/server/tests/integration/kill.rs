@@ -14,6 +14,7 @@ mod anywhere;
 mod cables;
 mod cluster;
 mod disks;
+mod erasure;
 mod fleet;
 mod follower;
 mod gaps;

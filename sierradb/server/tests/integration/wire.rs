@@ -15,6 +15,7 @@ mod clock_jump;
 mod conditions;
 mod connection;
 mod directory;
+mod erasure;
 mod filters;
 mod follow;
 pub(crate) mod gaps;
