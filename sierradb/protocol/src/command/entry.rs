@@ -9,6 +9,9 @@ use crate::command::table::{AnyCommand, COMMANDS, Command, find};
 pub const CATEGORIES: [&str; 9] =
     ["read", "write", "pubsub", "admin", "dangerous", "fast", "slow", "connection", "transaction"];
 
+/// The releases whose commands are granted by all of their categories.
+const STABLE_CATEGORY_RELEASES: [&str; 4] = ["0.3.1", "0.4.0", "0.5.0", "0.6.0"];
+
 /// All categories, without their `@`.
 pub const ALL_CATEGORIES: &[&str] = &[
     "read",
@@ -113,9 +116,13 @@ impl Entry {
     /// Whether the rule `+@category` grants it.
     ///
     /// Subscriptions and backups deliver stored events, so they are in `@read`, and `-@read` takes them away. But
-    /// `+@read` does not grant them: users that were stored with this rule must not gain a permission.
+    /// `+@read` does not grant them: users that were stored with this rule must not gain a permission. For the same
+    /// reason, `@admin` is the only category that grants a command which is newer than 0.6.0.
     pub fn is_granted_by(self, category: &str) -> bool {
         match category {
+            _ if category != "admin" && !STABLE_CATEGORY_RELEASES.contains(&self.spec.since) => {
+                false
+            }
             "read" => self.spec.flags.contains(&Flag::ReadOnly),
             _ => self.categories().any(|own| own == category),
         }
@@ -133,6 +140,13 @@ mod tests {
             ["ESVER s", "client kill id 3", "CLIENT KILL 1.2.3.4:5", "COMMAND", "ACL LOG RESET"]
                 .map(|line| Entry::of(&parsed(line)).name());
         assert_eq!(names, ["esver", "client|kill", "client|kill", "command", "acl|log"]);
+    }
+
+    #[test]
+    fn only_admin_grants_a_new_command() {
+        let entry = Entry::find(b"eerasure|list").unwrap();
+        let granting = entry.categories().filter(|it| entry.is_granted_by(it));
+        assert_eq!(granting.collect::<Vec<_>>(), ["admin"]);
     }
 
     #[test]

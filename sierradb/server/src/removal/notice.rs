@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use sierradb::id::uuid_v7_with_partition_hash_in;
+use sierradb::removal::NOTICE_NAME;
 use sierradb::{
     AppendError, Arrival, EventDraft, ExpectedVersion, IdOrigin, ReadRange, Search, Transaction,
 };
@@ -23,9 +24,6 @@ use super::route::{bucket_of, retry};
 use crate::errors;
 use crate::limits::ERASURE_NOTICE_IDS;
 use crate::shared::Shared;
-
-/// The name of the events, and the start of their stream ids.
-const NAME: &str = "sierradb.erased";
 
 /// The size of an id in the payload, with its quotes and a comma.
 const ID_BYTES: u64 = 39;
@@ -45,7 +43,7 @@ pub(super) async fn send(
 ) -> Result<(), Refusal> {
     for ids in ids.chunks(capacity(shared)) {
         let payload = Bytes::from(serde_json::json!({ "event_ids": ids }).to_string());
-        let notice = Notice { shared, key, stream: format!("{NAME}.{key}"), payload };
+        let notice = Notice { shared, key, stream: format!("{NOTICE_NAME}.{key}"), payload };
         let from = match notice.append(id::event_id_of_write(key, &notice.payload, 0)).await? {
             Attempt::Stored => continue,
             Attempt::Taken if mutant!(shared.io, notice_suppressed) => continue,
@@ -120,7 +118,7 @@ impl Notice<'_> {
     /// Whether readers can see an equal notice at the sequence `from` or later.
     async fn is_visible_from(&self, mut from: u64) -> Result<bool, Refusal> {
         let (store, partition) = (&self.shared.database, self.partition());
-        let search = Search::new(Selector::new().name(NAME).prefix(self.stream.clone()))
+        let search = Search::new(Selector::new().name(NOTICE_NAME).prefix(self.stream.clone()))
             .with_key(Key::Uuid(self.key));
         loop {
             let range = ReadRange::from(from, 1);
@@ -145,7 +143,7 @@ impl Notice<'_> {
             id_origin: IdOrigin::Given,
             stream_id: stream_id(&self.stream.clone().into())?,
             expected: ExpectedVersion::Any,
-            event_name: EventName::new(NAME).expect("the name is short and not empty"),
+            event_name: EventName::new(NOTICE_NAME).expect("the name is short and not empty"),
             timestamp_ns: None,
             payload: self.payload.clone(),
             metadata: Bytes::new(),

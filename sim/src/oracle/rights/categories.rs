@@ -103,7 +103,8 @@ pub fn contains(category: &str, name: &str) -> bool {
 
 /// Whether the rule `+@category` grants `name`.
 pub(super) fn grants(category: &str, name: &str) -> bool {
-    contains(category, name) && !(category == "read" && is_listed(DELIVERIES, name))
+    let is_new = name.starts_with("eerasure") && !is_listed("all admin", category);
+    contains(category, name) && !is_new && !(category == "read" && is_listed(DELIVERIES, name))
 }
 
 fn is_listed(list: &str, name: &str) -> bool {

@@ -278,7 +278,10 @@ fn print_restored(
             "This snapshot has no users: the restored server requires no login until you copy users.acl or set auth.password."
         }
     };
-    writeln!(out, "{users} Clients that have read later events must rewind to this snapshot. Their stored positions now belong to other events, which they would skip.")
+    writeln!(
+        out,
+        "{users} Clients that have read later events must rewind to this snapshot. Their stored positions now belong to other events, which they would skip."
+    )
 }
 
 /// Prints an error, and `advice` unless it is empty. Returns the exit code.
