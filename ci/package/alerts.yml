@@ -47,7 +47,7 @@ groups:
       - alert: SierraDBAppendsSlow
         expr: >
           histogram_quantile(0.99, sum by (instance, le) (
-            rate(sierradb_command_duration_seconds_bucket{command=~"eappend|emappend"}[5m])
+            rate(sierradb_command_duration_seconds_bucket{command=~"eappend|emappend|ewrite|exec"}[5m])
           )) > 0.5
         for: 10m
         labels: { severity: warning }
@@ -87,6 +87,29 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Consumer group {{ $labels.group }} has parked streams, whose events are not being processed. Run sierradb group parked {{ $labels.group }}, fix the cause, and then run sierradb group retry {{ $labels.group }}."
+      - alert: SierraDBRetentionHeld
+        expr: >
+          max by (job, prefix, group) (
+            sierradb_retention_held * on (job, instance, prefix) group_left () sierradb_retention_lag_seconds
+          ) > 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Consumer group {{ $labels.group }} holds back the retention rule for {{ $labels.prefix }}, so expired events stay on disk. Start its workers, retry its parked streams, or delete it."
+      - alert: SierraDBRetentionBehind
+        expr: >
+          max by (job, prefix) (sierradb_retention_lag_seconds) > 3600
+          unless on (job, prefix) sierradb_retention_held
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The retention rule for {{ $labels.prefix }} lags by more than an hour. That is normal during its first pass over a long history. Otherwise check the logs of the leaders."
+      - alert: SierraDBTrimGraceDiffers
+        expr: max by (job) (sierradb_trim_grace_seconds) != min by (job) (sierradb_trim_grace_seconds)
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The nodes have different values of trim.grace_ms, so the longest one applies. Give all nodes the same value."
       - alert: SierraDBCertificateExpiresSoon
         expr: sierradb_tls_certificate_expiry_timestamp_seconds - time() > 0 < 14 * 24 * 3600
         for: 1h

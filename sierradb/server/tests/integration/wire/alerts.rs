@@ -1,0 +1,50 @@
+//! The commands that the alert rules and the dashboard select, compared with the command table.
+
+use std::collections::BTreeSet;
+
+use sierradb_protocol::command::Flag;
+use sierradb_protocol::command::table::COMMANDS;
+
+const ALERTS: &str = include_str!("../../../../../ci/package/alerts.yml");
+const DASHBOARD: &str = include_str!("../../../../../ci/package/dashboard.json");
+
+/// The names in each selector `command=~"a|b"` of a text.
+fn selections(text: &str) -> Vec<BTreeSet<String>> {
+    let names = |rest: &str| {
+        let pattern = rest.trim_start_matches(['\\', '"']).split(['\\', '"']).next().unwrap();
+        pattern.split('|').map(str::to_owned).collect()
+    };
+    text.split("command=~").skip(1).map(names).collect()
+}
+
+/// The commands for events that have a flag.
+fn commands_with(flag: Flag) -> BTreeSet<String> {
+    let specs = COMMANDS.iter().filter(|it| it.name.starts_with('E') && it.flags.contains(&flag));
+    specs.map(|it| it.name.to_ascii_lowercase()).collect()
+}
+
+#[test]
+fn alerts_and_the_dashboard_select_all_commands_that_append_or_read() {
+    // EXEC stores the appends of a transaction, and EREAD can block on purpose.
+    let (mut appends, reads) = (commands_with(Flag::Write), commands_with(Flag::ReadOnly));
+    appends.insert("exec".to_owned());
+    let mut prompt_reads = reads.clone();
+    assert!(prompt_reads.remove("eread"));
+
+    assert_eq!(selections(ALERTS), [appends.clone()]);
+    let dashboard: serde_json::Value = serde_json::from_str(DASHBOARD).unwrap();
+    let mut checked = 0;
+    for panel in dashboard["panels"].as_array().unwrap() {
+        for selected in selections(&panel["targets"].to_string()) {
+            let expected = match panel["title"].as_str().unwrap() {
+                "Appends" | "Append latency" => &appends,
+                "Reads" => &reads,
+                "Read latency" => &prompt_reads,
+                title => panic!("the panel {title} selects commands, so this test must know it"),
+            };
+            assert_eq!(&selected, expected, "{}", panel["title"]);
+            checked += 1;
+        }
+    }
+    assert_eq!(checked, 6);
+}
