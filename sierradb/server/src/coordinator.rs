@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
 use sierradb_cluster::Coordinator;
 use sierradb_io::{Fut, NodeId};
 use sierradb_protocol::Refusal;
@@ -18,6 +18,19 @@ pub(crate) const GROUPS: u8 = 0;
 
 /// The service of erasure, trims and retention.
 pub(crate) const REMOVAL: u8 = 1;
+
+/// The service that returns a node's `trim.grace_ms`. Release 0.6.0 replies with no bytes.
+pub(crate) const GRACE: u8 = 2;
+
+/// A value at the end of a message, which an earlier release neither sends nor reads.
+#[derive(Serialize)]
+pub(crate) struct Added<T>(pub(crate) Option<T>);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Added<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Self(Option::deserialize(deserializer).unwrap_or(None)))
+    }
+}
 
 /// Lets the server answer other nodes.
 pub(crate) fn start(shared: &Arc<Shared>) {
@@ -47,6 +60,7 @@ impl Coordinator for Shared {
                     postcard::to_allocvec(&groups::route::answer(&self, it).await)
                 }
                 Some((&REMOVAL, it)) => postcard::to_allocvec(&removal::answer(&self, it).await),
+                Some((&GRACE, _)) => postcard::to_allocvec(&removal::answer_survey(&self)),
                 _ => Ok(Vec::new()),
             };
             // The other node reports an empty reply as an internal error.
@@ -56,5 +70,21 @@ impl Coordinator for Shared {
 
     fn prepare_transfer(self: Arc<Self>, bucket_id: u16) -> Option<Fut<'static, ()>> {
         groups::prepare_transfer(self, bucket_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_added_value_is_optional_in_both_directions() {
+        let [old, new] =
+            [postcard::to_allocvec(&7_u64), postcard::to_allocvec(&(7_u64, Added(Some(9_u64))))]
+                .map(Result::unwrap);
+        let read =
+            |bytes| postcard::from_bytes::<(u64, Added<u64>)>(bytes).map(|it| (it.0, it.1.0));
+        assert_eq!([read(&old), read(&new)], [Ok((7, None)), Ok((7, Some(9)))]);
+        assert_eq!(postcard::from_bytes::<u64>(&new), Ok(7));
     }
 }

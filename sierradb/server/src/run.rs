@@ -245,7 +245,7 @@ impl Server {
             users,
             denials: Denials::default(),
             logins: Logins::default(),
-            tuning: Tuning::new(&config.log),
+            tuning: Tuning::new(&config.log, config.trim_grace),
             bridge: Bridge::default(),
             groups: Groups::new(database.bucket_count()),
             removals: Removals::new(&io, database.bucket_count()),
@@ -320,6 +320,7 @@ impl Server {
         }
         users::follow::flush(shared).await;
         groups::stop(shared).await;
+        removal::save_elapsed(shared).await;
         shared.debug.note(&shared.io, "stop", json!({}));
         shared.debug.close(&shared.io).await; // before the directory may have another owner
         shared.database.close().await;

@@ -7,6 +7,9 @@
 //! | `erased`, `trimmed`, `restored` | the partition, the first sequence, and the difference to each further one |
 //! | `elapsed` | the milliseconds since the previous such note, and the grace period in milliseconds |
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+
 use bytes::Bytes;
 use sierradb_protocol::{ExpectedVersion, PartitionId};
 use uuid::Uuid;
@@ -139,6 +142,30 @@ pub struct RemovalStats {
     pub compacted_segments: u64,
     /// The disk space that their compaction has freed.
     pub saved_bytes: u64,
+}
+
+/// What the indexes say about the frame that holds some versions of a stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FrameOutline {
+    /// The versions of that stream in the frame.
+    pub versions: Range<u64>,
+    /// The sequences of all events in the frame, including those of other streams.
+    pub sequences: Range<u64>,
+    /// The sequences that are not trimmed.
+    pub visible: BTreeSet<u64>,
+    /// The sequences that are trimmed and can still be restored.
+    pub undoable: BTreeSet<u64>,
+}
+
+impl FrameOutline {
+    /// The sequence of one of the versions. It is not known if the frame also has events of other streams.
+    pub fn sequence_of(&self, version: u64) -> Option<u64> {
+        let Self { versions, sequences, .. } = self;
+        let is_alone = versions.end - versions.start == sequences.end - sequences.start;
+        (is_alone && versions.contains(&version))
+            .then(|| sequences.start + (version - versions.start))
+    }
 }
 
 /// An event without its content, with everything that a removal needs to know about it.

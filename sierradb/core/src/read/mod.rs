@@ -9,6 +9,7 @@
 //!
 //! `cached` is the short path for a stream whose events are all in the stream cache, and `extend` adds newly committed
 //! events to that cache. `search` is a filtered scan: it reads only the sequences that `candidates` and `own_stream` leave.
+//! `frame_span` tells from the indexes which events a corrupt frame holds.
 //!
 //! # Invariants
 //! - The end of the range is fixed when the scan starts, and never exceeds what is committed at that time.
@@ -24,6 +25,7 @@ pub(crate) mod ahead;
 pub(crate) mod cached;
 mod candidates;
 pub(crate) mod extend;
+pub(crate) mod frame_span;
 pub(crate) mod locate;
 mod outlet;
 mod own_stream;

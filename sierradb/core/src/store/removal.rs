@@ -1,6 +1,7 @@
 //! The parts of erasure and trimming that the server needs from its local replica.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,13 +15,14 @@ use crate::base::event::{EventRef, EventVisitor, ReadRange};
 use crate::base::extension::COMPACTED_MARKER;
 use crate::base::limits::{GRACE_SAVE_INTERVAL, MAX_NOTE_TARGETS, NOTE_RESERVE_BYTES};
 use crate::base::note::{self, NoteStream};
-use crate::base::removal::{Outline, Removal, RemovalStats, RemovalStatus};
+use crate::base::removal::{FrameOutline, Outline, Removal, RemovalStats, RemovalStatus};
 use crate::base::transaction::Transaction;
 use crate::bucket::running::Bucket;
 use crate::directory::damaged::{DAMAGED_NAME, delete_copies, is_copy};
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::log_ends::files_of;
 use crate::index::removed::Removed;
+use crate::read::frame_span::{sequences_beside, versions_beside};
 use crate::read::visibility::Showing;
 use crate::segment::event_codec::{append_time_of_body, is_salted};
 use crate::segment::redact::{FIX_LEN, content_len};
@@ -120,6 +122,38 @@ impl Database {
         Ok(outlines.found)
     }
 
+    /// Describes the frame that holds a version of a stream, without reading it. `None` if the indexes lack an entry.
+    ///
+    /// # Errors
+    /// As [`Database::read_stream`].
+    pub async fn outline_frame(
+        &self,
+        partition: PartitionId,
+        stream_id: &StreamId,
+        version: u64,
+    ) -> Result<Option<FrameOutline>, ReadError> {
+        let bucket = self.with_loaded_removals(partition).await?;
+        let segment_set = &bucket.segment_set;
+        let end = segment_set.end_of_stream(partition.get(), stream_id, false).await?;
+        if version >= end.next_version {
+            return Ok(None);
+        }
+        let versions = versions_beside(segment_set, &end, version).await?;
+        let sequences = sequences_beside(segment_set, &end.stream, version).await?;
+        let removed = bucket.removals.of(partition.get()).unwrap_or_default();
+        Ok(versions.zip(sequences).map(|(versions, sequences)| FrameOutline {
+            visible: sequences.clone().filter(|it| !removed.trimmed.contains(*it)).collect(),
+            undoable: sequences.clone().filter(|it| removed.undoable.contains(*it)).collect(),
+            versions,
+            sequences,
+        }))
+    }
+
+    /// The free bytes of [`Database::stats`], without the cost of the other statistics.
+    pub fn disk_free_bytes(&self) -> u64 {
+        self.store.disk_free_bytes.load(Ordering::Relaxed)
+    }
+
     /// Returns up to `max` trimmed sequences below `before` that can still be restored, newest first.
     ///
     /// # Errors
@@ -151,21 +185,41 @@ impl Database {
         grace: Duration,
     ) -> Result<Option<Transaction>, ReadError> {
         let bucket = self.with_loaded_removals(PartitionId::new(bucket_id)).await?;
+        let is_due = {
+            let state = bucket.removals.state();
+            let elapsed = bucket.removals.elapsed(&state, self.store.io.clock().now());
+            state.is_grace_note_due(elapsed, grace)
+        };
+        Ok(is_due.then(|| self.grace_note_of(&bucket, grace)))
+    }
+
+    /// Returns that note even if it is not due.
+    ///
+    /// # Errors
+    /// As [`Database::removal_status`].
+    pub async fn grace_note(
+        &self,
+        bucket_id: u16,
+        grace: Duration,
+    ) -> Result<Transaction, ReadError> {
+        let bucket = self.with_loaded_removals(PartitionId::new(bucket_id)).await?;
+        Ok(self.grace_note_of(&bucket, grace))
+    }
+
+    fn grace_note_of(&self, bucket: &Bucket, grace: Duration) -> Transaction {
         let state = bucket.removals.state();
         let elapsed = bucket.removals.elapsed(&state, self.store.io.clock().now());
         // A later note means that the bucket has accepted no writes, and so no undo either. That time does not count.
         let [elapsed_ms, grace_ms] = [elapsed.min(GRACE_SAVE_INTERVAL), grace]
             .map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
         // The expected version keeps two leaders from counting the same time twice.
-        let note = || {
-            self.removal_note(
-                bucket_id,
-                &Removal::Elapsed { elapsed_ms, grace_ms },
-                Bytes::new(),
-                state.status().expected(),
-            )
-        };
-        Ok(state.is_grace_note_due(elapsed, grace).then(note))
+        let expected = state.status().expected();
+        self.removal_note(
+            bucket.id,
+            &Removal::Elapsed { elapsed_ms, grace_ms },
+            Bytes::new(),
+            expected,
+        )
     }
 
     /// Waits until no file of a bucket on this node holds content that its first `notes` notes erase. Returns `false` if

@@ -1,6 +1,6 @@
 //! The single definition of every configuration key: its type, default, range and description.
 
-use crate::limits::OUTPUT_MIN_BYTES;
+use crate::limits::{OUTPUT_MIN_BYTES, TRIM_GRACE_MAX_MS};
 
 /// What kind of value a key takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -274,9 +274,10 @@ pub const KEYS: &[Key] = &[
         "Address (host:port) of an OpenTelemetry collector that receives the slow log as spans, \
          by OTLP over HTTP. If unset, no traces are sent",
     ),
-    key("trim.grace_ms", number(0, 315_360_000_000), Some("86400000")).help(
+    key("trim.grace_ms", number(0, TRIM_GRACE_MAX_MS), Some("86400000")).help(
         "Milliseconds for which a trim can be undone. After that, compaction may free the space of \
-         its events. Give all nodes the same value",
+         its events. Give all nodes the same value; otherwise the longest one applies. \
+         `CONFIG SET trim.grace_ms` changes it at runtime",
     ),
 ];
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_protocol::command::{Latency, SlowLog};
-use sierradb_protocol::{ErrorCode, Value};
+use sierradb_protocol::command::{Latency, SlowLog, table};
+use sierradb_protocol::{ErrorCode, Refusal, Value};
 
 use crate::errors;
 use crate::handler::{Caller, config_get};
@@ -12,6 +12,7 @@ use crate::host;
 use crate::ops::slow::{SlowRequest, Spike};
 use crate::ops::tuning::{Change, Unchangeable};
 use crate::session::{Reply, Work};
+use crate::users::{User, find_category, rights};
 
 /// The only kind of spike there is.
 const COMMAND: &str = "command";
@@ -136,6 +137,19 @@ pub(crate) fn config_set(caller: &Caller<'_>, settings: &[(Bytes, Bytes)]) -> Re
         .iter()
         .map(|(name, value)| Change::of(&text(name), &text(value), is_fixed))
         .collect();
+    let grace_ms = changes.iter().flatten().rev().find_map(|change| match change {
+        Change::TrimGrace(grace_ms) => Some(*grace_ms),
+        _ => None,
+    });
+    let user = caller.state.user.as_deref();
+    if grace_ms.is_some()
+        && let Err(refusal) = judge_grace(user)
+    {
+        if let Some(spec) = table::find(b"CONFIG") {
+            caller.shared.denials.request(&caller.shared.io, caller.client, spec, &refusal);
+        }
+        return refusal.into();
+    }
     let changed = changes.and_then(|changes| {
         // Only the log filter can still be refused, by a process that does not log.
         for change in &changes {
@@ -144,12 +158,25 @@ pub(crate) fn config_set(caller: &Caller<'_>, settings: &[(Bytes, Bytes)]) -> Re
             }
         }
         changes.into_iter().for_each(|change| caller.shared.tuning.apply(change));
+        if let Some(grace_ms) = grace_ms {
+            tracing::warn!(
+                user = user.map(|it| it.name.as_str()),
+                grace_ms,
+                "changed trim.grace_ms on this node until its next restart; trims that are older become final"
+            );
+        }
         Ok(())
     });
     match changed {
         Ok(()) => Reply::OK,
         Err(refused) => Reply::Failed(ErrorCode::Err, refused.to_string()),
     }
+}
+
+/// A short grace period makes the trims of all users final. The permission for `CONFIG SET` alone must not allow that.
+fn judge_grace(user: Option<&User>) -> Result<(), Refusal> {
+    let user = user.ok_or(Refusal::NotLoggedIn)?;
+    find_category("admin").into_iter().flatten().try_for_each(|it| rights::judge_name(user, it))
 }
 
 fn set_log(caller: &Caller<'_>, filter: &str) -> Result<(), Unchangeable> {

@@ -1,6 +1,6 @@
 //! The single definition of every metric: its name, labels, description and source.
 //!
-//! Labels are numbers, ids, addresses, words of ours and names of groups. None of them has a character that needs escaping.
+//! Labels are numbers, ids, addresses, words of ours, names of groups and prefixes of retention rules. The encoder escapes them.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
@@ -16,6 +16,7 @@ use sierradb_protocol::ErrorCode;
 use crate::groups::{self, Backlog};
 use crate::host::{self, Usage};
 use crate::metrics::CommandStats;
+use crate::removal::report::{self, RuleLag};
 use crate::shared::Shared;
 use crate::subscription::lag::{self, Lag};
 
@@ -66,6 +67,7 @@ pub(super) struct Snapshot {
     buckets: Vec<BucketView>,
     lags: Vec<Lag>,
     groups: Vec<Backlog>,
+    rules: BTreeMap<String, RuleLag>,
 }
 
 const fn counter(name: &'static str, help: &'static str, read: fn(&Snapshot) -> Samples) -> Metric {
@@ -188,6 +190,15 @@ pub const METRICS: &[Metric] = &[
     gauge("sierradb_undoable_events", "Trimmed events whose grace period has not ended.", |it| one(it.removals.undoable)),
     gauge("sierradb_compacted_segments", "Segments that this node has compacted.", |it| one(it.removals.compacted_segments)),
     gauge("sierradb_compaction_saved_bytes", "Disk space that compaction has freed on this node.", |it| one(it.removals.saved_bytes)),
+    gauge("sierradb_trim_grace_seconds", "The current trim.grace_ms of this node, in seconds.", |it| one(it.server.tuning.trim_grace())),
+    gauge("sierradb_retention_lag_seconds", "Time for which a retention rule has had expired events or an unfinished pass, in the buckets that this node leads.", |it| {
+        it.rules.iter().map(|(prefix, rule)| labelled(prefix, rule.lag)).collect()
+    })
+    .by(&["prefix"]),
+    gauge("sierradb_retention_held", "1 for each consumer group that holds a retention rule back, in the buckets that this node leads.", |it| {
+        it.rules.iter().flat_map(holders).collect()
+    })
+    .by(&["prefix", "group"]),
     counter("sierradb_cache_hits_total", "Block cache hits.", |it| one(it.stats.cache.hits)),
     counter("sierradb_cache_misses_total", "Block cache misses.", |it| {
         one(it.stats.cache.misses)
@@ -266,8 +277,21 @@ impl Snapshot {
             store.node().map(|it| (it.nodes(), it.buckets())).unwrap_or_default();
         let (stats, index, scrub) = (store.stats(), store.index_stats(), store.scrub_stats());
         let (streams, removals) = (store.stream_cache_stats(), store.removal_stats());
-        let groups = groups::backlogs(&server);
-        Self { server, usage, stats, index, streams, scrub, removals, nodes, buckets, lags, groups }
+        let (groups, rules) = (groups::backlogs(&server), report::lags(&server));
+        Self {
+            server,
+            usage,
+            stats,
+            index,
+            streams,
+            scrub,
+            removals,
+            nodes,
+            buckets,
+            lags,
+            groups,
+            rules,
+        }
     }
 
     fn sum(&self, of: fn(&BucketStats) -> u64) -> u64 {
@@ -291,6 +315,13 @@ fn of_consumer(lag: &Lag, value: impl Into<Value>) -> (Vec<String>, Value) {
         vec![subscription.to_string(), client_id.to_string(), client_address.to_string()],
         value.into(),
     )
+}
+
+fn holders((prefix, rule): (&String, &RuleLag)) -> Samples {
+    rule.held_by
+        .iter()
+        .map(|group| (vec![prefix.clone(), group.clone()], Value::Number(1)))
+        .collect()
 }
 
 fn replication_lags(bucket: &BucketView) -> Samples {

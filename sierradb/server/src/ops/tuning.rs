@@ -2,9 +2,11 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use sierradb_protocol::parse_number;
 
+use crate::limits::TRIM_GRACE_MAX_MS;
 use crate::ops::log_filter;
 
 /// Their values now.
@@ -17,11 +19,17 @@ pub(crate) struct Tuning {
     /// Requests that take at least so many milliseconds are spikes; 0 is off.
     latency_threshold_ms: AtomicU64,
     log: Mutex<String>,
+    trim_grace_ms: AtomicU64,
 }
 
 /// The names by which CONFIG knows them: the first three are those of Redis.
-const NAMES: [&str; 4] =
-    ["slowlog-log-slower-than", "slowlog-max-len", "latency-monitor-threshold", "log"];
+const NAMES: [&str; 5] = [
+    "slowlog-log-slower-than",
+    "slowlog-max-len",
+    "latency-monitor-threshold",
+    "log",
+    "trim.grace_ms",
+];
 
 /// Why a setting cannot be changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -39,17 +47,26 @@ pub(crate) enum Change {
     SlowLogLen(u64),
     LatencyThreshold(u64),
     Log(String),
+    TrimGrace(u64),
 }
 
 impl Tuning {
     /// `log` is the filter of the log.
-    pub(crate) fn new(log: &str) -> Self {
+    pub(crate) fn new(log: &str, trim_grace: Duration) -> Self {
         Self {
             slower_than_us: AtomicI64::new(10_000),
             slowlog_len: AtomicU64::new(128),
             latency_threshold_ms: AtomicU64::new(0),
             log: Mutex::new(log.to_owned()),
+            trim_grace_ms: AtomicU64::new(
+                u64::try_from(trim_grace.as_millis()).unwrap_or(u64::MAX),
+            ),
         }
+    }
+
+    /// This node's setting for the time in which a trim can be undone.
+    pub(crate) fn trim_grace(&self) -> Duration {
+        Duration::from_millis(self.trim_grace_ms.load(Ordering::Relaxed))
     }
 
     /// Whether a request that took so long belongs into the slow log.
@@ -75,12 +92,13 @@ impl Tuning {
     }
 
     /// Names and values, as CONFIG GET shows them.
-    pub(crate) fn settings(&self) -> [(&'static str, String); 4] {
+    pub(crate) fn settings(&self) -> [(&'static str, String); 5] {
         let values = [
             self.slower_than_us.load(Ordering::Relaxed).to_string(),
             self.slowlog_len.load(Ordering::Relaxed).to_string(),
             self.latency_threshold_ms.load(Ordering::Relaxed).to_string(),
             self.log.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            self.trim_grace_ms.load(Ordering::Relaxed).to_string(),
         ];
         let mut named = NAMES.map(|name| (name, String::new()));
         named.iter_mut().zip(values).for_each(|(slot, value)| slot.1 = value);
@@ -98,6 +116,7 @@ impl Tuning {
             Change::Log(filter) => {
                 *self.log.lock().unwrap_or_else(PoisonError::into_inner) = filter;
             }
+            Change::TrimGrace(grace_ms) => self.trim_grace_ms.store(grace_ms, Ordering::Relaxed),
         }
     }
 }
@@ -115,17 +134,17 @@ impl Change {
             let number = parse_number(value.as_bytes()).filter(|n| i64::try_from(*n).is_ok());
             number.ok_or_else(|| refused("argument couldn't be parsed into an integer"))
         };
+        let up_to = |max: u64| match number()? {
+            number if number <= max => Ok(number),
+            _ => Err(refused(&format!("argument must be between 0 and {max} inclusive"))),
+        };
         match name.to_ascii_lowercase().as_str() {
             "slowlog-log-slower-than" if value == "-1" => Ok(Self::SlowerThan(-1)),
             "slowlog-log-slower-than" => {
                 Ok(Self::SlowerThan(i64::try_from(number()?).unwrap_or(i64::MAX)))
             }
-            "slowlog-max-len" => match number()? {
-                len if len <= MAX_SLOWLOG_LEN => Ok(Self::SlowLogLen(len)),
-                _ => Err(refused(&format!(
-                    "argument must be between 0 and {MAX_SLOWLOG_LEN} inclusive"
-                ))),
-            },
+            "slowlog-max-len" => up_to(MAX_SLOWLOG_LEN).map(Self::SlowLogLen),
+            "trim.grace_ms" => up_to(TRIM_GRACE_MAX_MS).map(Self::TrimGrace),
             "latency-monitor-threshold" => Ok(Self::LatencyThreshold(number()?)),
             "log" => log_filter::normalize(value).map(Self::Log).map_err(|error| refused(&error.0)),
             known if is_fixed(known) => Err(refused("can't set immutable config")),
@@ -163,7 +182,7 @@ mod tests {
 
     #[test]
     fn limits_are_those_set() {
-        let tuning = Tuning::new("info");
+        let tuning = Tuning::new("info", Duration::ZERO);
         assert!(!tuning.is_slow(9_999_999) && tuning.is_slow(10_000_000));
         assert!(!tuning.is_spike(u64::MAX), "off by default");
         tuning.apply(Change::SlowerThan(-1));

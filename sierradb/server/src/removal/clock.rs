@@ -31,7 +31,7 @@ impl SteadyClock {
     /// Compares the wall clock with the monotonic one. Returns the steady time, and the size of a new jump.
     pub(super) fn read(&self, shared: &Shared) -> (u64, Option<Duration>) {
         let mut readings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        readings.add(Arrival::now(&shared.io), shared.config.trim_grace)
+        readings.add(Arrival::now(&shared.io), shared.tuning.trim_grace())
     }
 }
 

@@ -8,18 +8,24 @@
 //! 3. `oldest` trims from the old end until it meets an event within `AGE` and `BYTES`.
 //!
 //! Cursors are not saved. A new leader starts at sequence 0, and the search skips trimmed events without reading them.
+//!
+//! A position steps over an event that cannot be read, and that trims nothing: the event may belong to a stream that must be
+//! kept. It is trimmed only when the versions of a later event show that it has expired. Each pass tries to read it again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sierradb::{EventRecord, Matches, ReadRange, Search};
+use sierradb::removal::FrameOutline;
+use sierradb::{EventRecord, Matches, ReadError, ReadRange, Search};
 use sierradb_io::mutant;
 use sierradb_protocol::{PartitionId, Selector};
 
 use super::lead::Leader;
 use super::message::{Fault, stream_id};
 use super::rules::Rule;
+use super::unreadable::{StreamReader, Target, Trims, is_unreadable};
 use crate::limits::{REMOVAL_STEP_BYTES, REMOVAL_STEP_TIME};
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
@@ -29,11 +35,36 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 pub(super) struct Cursor {
     /// No stream has more than `COUNT` events before this sequence.
     counted: u64,
-    /// The events before `measured` have this many `bytes`.
+    /// The events from `oldest` to before `measured` have this many `bytes`.
     measured: u64,
     bytes: u64,
-    /// There is no event before this sequence.
+    /// There is no event before this sequence, except from `unread` on.
     oldest: u64,
+    /// The first event that could not be read. Its stream and later ones may have events that the positions have left out.
+    unread: Option<u64>,
+    /// Whether `bytes` may include an event that `oldest` has stepped over.
+    is_sum_stale: bool,
+}
+
+impl Cursor {
+    /// The number of sequences that the positions have passed together.
+    pub(super) fn passed_since(&self, before: &Self) -> u64 {
+        self.counted.saturating_sub(before.counted)
+            + self.measured.saturating_sub(before.measured)
+            + self.oldest.saturating_sub(before.oldest)
+    }
+
+    fn has_measured(&self, sequence: u64) -> bool {
+        (self.oldest..self.measured).contains(&sequence)
+    }
+
+    fn measure_again(&mut self) {
+        (self.measured, self.bytes, self.is_sum_stale) = (0, 0, false);
+    }
+
+    fn leave_out(&mut self, sequence: u64) {
+        self.unread = Some(sequence.min(self.unread.unwrap_or(u64::MAX)));
+    }
 }
 
 /// The cursors of a bucket.
@@ -55,18 +86,22 @@ impl Cursors {
     }
 
     /// Takes trimmed events out of the sums, also those of other rules and of `ETRIM`.
-    pub(super) fn trimmed(&mut self, partition: PartitionId, events: &[EventRecord]) {
-        for event in events {
+    pub(super) fn trimmed(&mut self, partition: PartitionId, trims: &Trims) {
+        for event in &trims.events {
             let cursors = self.covering(partition, &event.stream_id);
-            for cursor in cursors.filter(|it| event.partition_sequence < it.measured) {
+            for cursor in cursors.filter(|it| it.has_measured(event.partition_sequence)) {
                 cursor.bytes = cursor.bytes.saturating_sub(size_bytes(event));
             }
+        }
+        for Target { stream_id, sequence } in &trims.unreadable {
+            let cursors = self.covering(partition, stream_id);
+            cursors.filter(|it| it.has_measured(*sequence)).for_each(Cursor::measure_again);
         }
     }
 
     /// Has the sums that include an erased event measured again.
     pub(super) fn erased(&mut self, partition: PartitionId, stream_id: &[u8]) {
-        self.covering(partition, stream_id).for_each(|it| (it.measured, it.bytes) = (0, 0));
+        self.covering(partition, stream_id).for_each(Cursor::measure_again);
     }
 
     pub(super) fn restored(&mut self, partition: PartitionId, stream_id: &[u8]) {
@@ -92,14 +127,36 @@ fn size_bytes(event: &EventRecord) -> u64 {
 #[derive(Default)]
 pub(super) struct Slice {
     /// The events to trim. They fit into one note.
-    pub(super) expired: Vec<EventRecord>,
-    /// The sequence of an expired event that a group needs.
-    pub(super) held: Option<u64>,
+    pub(super) expired: Trims,
+    /// The time at which the last of them exceeded `AGE`, if it has.
+    pub(super) due_ns: Option<u64>,
+    /// The sequence of an expired event that a group needs, and the time since which it has waited.
+    pub(super) held: Option<(u64, u64)>,
+    /// The size of the events that were read by their streams.
+    older_bytes: usize,
+    /// For each unreadable frame of several streams, by its first sequence, the stream of each event that has expired.
+    shared: BTreeMap<u64, Vec<Bytes>>,
+}
+
+/// The state of a stream once a slice has its older expired events.
+#[derive(PartialEq, Eq)]
+enum Older {
+    /// The slice has all of them.
+    Complete,
+    /// The slice must end, and the next one finds the rest.
+    Partial,
+    /// The same, but the next one must read the whole page again, because other streams are no longer blocked.
+    Unblocked,
+    /// The rest begins in an unreadable frame that the stream shares with others.
+    Blocked,
+    /// A group needs this sequence.
+    Held(u64),
 }
 
 /// The stages of a pass, in order.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
+    Revisit,
     Count,
     /// Reads only the oldest event, because most passes find nothing to trim.
     Probe,
@@ -110,36 +167,42 @@ enum Stage {
 /// One pass of one rule over one partition.
 pub(super) struct Scan<'a> {
     leader: Leader<'a>,
-    rule: &'a Rule,
+    rule: Arc<Rule>,
     pub(super) partition: PartitionId,
-    search: Search,
     now_ns: u64,
     /// The pass ends before this sequence.
     end: u64,
     stage: Stage,
+    /// The most events of a slice.
+    pub(super) capacity: usize,
     /// The append time of the last event that was read, which tells its place in the log.
     pub(super) reached_ns: u64,
     /// The number of events that were read so far.
     pub(super) read_events: usize,
 }
 
+/// The result of a read.
+enum Page {
+    Read(Matches),
+    /// The first visible event has this sequence, and cannot be read.
+    Unreadable(u64),
+}
+
 impl<'a> Scan<'a> {
     pub(super) fn new(
         leader: Leader<'a>,
-        rule: &'a Rule,
+        rule: Arc<Rule>,
         partition: PartitionId,
         now_ns: u64,
     ) -> Self {
-        let search = Search::new(Selector::new().prefix(rule.prefix.clone()));
-        let end = leader.database().watch_all().watermark(partition);
         Self {
             leader,
             rule,
             partition,
-            search,
             now_ns,
-            end,
-            stage: Stage::Count,
+            end: leader.database().watch_all().watermark(partition),
+            stage: Stage::Revisit,
+            capacity: leader.step_events(),
             reached_ns: 0,
             read_events: 0,
         }
@@ -151,101 +214,260 @@ impl<'a> Scan<'a> {
 
     /// Examines one page. The new `cursor` is valid once the events are trimmed. Groups need all events from `floor` on.
     pub(super) async fn next(&mut self, cursor: &mut Cursor, floor: u64) -> Result<Slice, Fault> {
+        if self.stage == Stage::Revisit {
+            Box::pin(self.revisit(cursor)).await?;
+            self.stage = Stage::Count;
+        }
         if self.stage == Stage::Count {
             if self.rule.count.is_some() && cursor.counted < self.end {
                 return Box::pin(self.count(cursor, floor)).await;
             }
             self.stage = Stage::Probe;
         }
+        cursor.measured = cursor.measured.max(cursor.oldest);
         if self.rule.bytes.is_some() && cursor.measured < self.end {
-            let page = self.read(cursor.measured, usize::MAX).await?;
-            cursor.bytes += page.events.iter().map(size_bytes).sum::<u64>();
-            cursor.measured = page.next;
+            match self.read(cursor.measured, usize::MAX).await? {
+                Page::Read(page) => {
+                    cursor.bytes += page.events.iter().map(size_bytes).sum::<u64>();
+                    cursor.measured = page.next;
+                }
+                Page::Unreadable(sequence) => {
+                    cursor.measured = sequence + 1;
+                    return Ok(self.step_over(cursor, sequence));
+                }
+            }
         } else if self.rule.age_ms.or(self.rule.bytes).is_some() && cursor.oldest < self.end {
-            return self.oldest(cursor, floor).await;
+            return Box::pin(self.oldest(cursor, floor)).await;
         } else {
             self.stage = Stage::Done;
         }
         Ok(Slice::default())
     }
 
+    /// Moves the positions back if the event that they have stepped over was trimmed or repaired.
+    async fn revisit(&self, cursor: &mut Cursor) -> Result<(), Fault> {
+        let Some(sequence) = cursor.unread else { return Ok(()) };
+        let range = self.leader.page(sequence, sequence);
+        match self.leader.database().read_partition(self.partition, range).await {
+            Ok(page) if page.events.is_empty() => {
+                (cursor.counted, cursor.unread) = (cursor.counted.min(sequence), None);
+                cursor.oldest = cursor.oldest.min(sequence);
+                cursor.measure_again();
+            }
+            Ok(_) => *cursor = Cursor::default(),
+            Err(error) if is_unreadable(&error) => {
+                self.leader.report_unreadable(self.partition, sequence, &error);
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    fn step_over(&self, cursor: &mut Cursor, sequence: u64) -> Slice {
+        let mut slice = Slice::default();
+        cursor.leave_out(sequence);
+        if mutant!(self.leader.shared.io, retention_trims_unreadable) {
+            slice.expired.unreadable.push(Target { stream_id: Bytes::new(), sequence });
+        }
+        slice
+    }
+
     /// Reads a page from `start`, which is before the end.
-    async fn read(&mut self, start: u64, max_events: usize) -> Result<Matches, Fault> {
-        let mut range = self.leader.page(start, self.end - 1);
-        range.max_events = range.max_events.min(max_events);
-        let page =
-            Box::pin(self.leader.database().search(self.partition, &self.search, range)).await?;
+    async fn read(&mut self, start: u64, max_events: usize) -> Result<Page, Fault> {
+        let page = match self.search(start, max_events.min(self.capacity)).await {
+            Err(error) if is_unreadable(&error) => {
+                // A search fails only at its first visible event, and one for no events stops there.
+                let sequence = self.search(start, 0).await?.next;
+                self.leader.report_unreadable(self.partition, sequence, &error);
+                return Ok(Page::Unreadable(sequence));
+            }
+            page => page?,
+        };
         self.reached_ns = page.append_times_ns.last().copied().unwrap_or(self.reached_ns);
         self.read_events += page.events.len();
         // A replica that was deposed may know of events that it does not have.
-        if page.next > start { Ok(page) } else { Err(Fault::Retry) }
+        if page.next > start { Ok(Page::Read(page)) } else { Err(Fault::Retry) }
+    }
+
+    async fn search(&self, start: u64, max_events: usize) -> Result<Matches, ReadError> {
+        let search = Search::new(Selector::new().prefix(self.rule.prefix.clone()));
+        let range = ReadRange { max_events, ..self.leader.page(start, self.end - 1) };
+        Box::pin(self.leader.database().search(self.partition, &search, range)).await
+    }
+
+    /// The time at which an event exceeded `AGE`, if it has.
+    fn aged_ns(&self, event: &EventRecord, append_time_ns: u64) -> Option<u64> {
+        let uses_timestamp = mutant!(self.leader.shared.io, retention_uses_timestamps);
+        let time_ns = if uses_timestamp { event.timestamp_ns } else { append_time_ns };
+        let age_ms = self.now_ns.saturating_sub(time_ns) / NANOS_PER_MILLI;
+        self.rule.age_ms.filter(|max| age_ms > *max).map(|max| time_ns + max * NANOS_PER_MILLI)
     }
 
     /// Whether an event exceeds `AGE` or `BYTES`. It and the later events have `bytes` together.
     fn is_expired(&self, event: &EventRecord, append_time_ns: u64, bytes: u64) -> bool {
-        let uses_timestamp = mutant!(self.leader.shared.io, retention_uses_timestamps);
-        let time_ns = if uses_timestamp { event.timestamp_ns } else { append_time_ns };
-        let age_ms = self.now_ns.saturating_sub(time_ns) / NANOS_PER_MILLI;
-        self.rule.age_ms.is_some_and(|max| age_ms > max)
+        self.aged_ns(event, append_time_ns).is_some()
             || self.rule.bytes.is_some_and(|max| bytes > max)
     }
 
     async fn oldest(&mut self, cursor: &mut Cursor, floor: u64) -> Result<Slice, Fault> {
         let is_probe = self.stage == Stage::Probe;
-        let page = self.read(cursor.oldest, if is_probe { 1 } else { usize::MAX }).await?;
-        let (mut slice, mut bytes) = (Slice::default(), cursor.bytes);
+        let page = match self.read(cursor.oldest, if is_probe { 1 } else { usize::MAX }).await? {
+            Page::Read(_) if cursor.is_sum_stale => {
+                cursor.measure_again();
+                return Ok(Slice::default());
+            }
+            Page::Read(page) => page,
+            Page::Unreadable(sequence) => {
+                (cursor.oldest, cursor.is_sum_stale) = (sequence + 1, true);
+                return Ok(self.step_over(cursor, sequence));
+            }
+        };
+        let (clock, first) = (self.leader.shared.io.clock(), *cursor);
+        let (deadline, mut slice) = (clock.now() + REMOVAL_STEP_TIME, Slice::default());
+        let (mut streams, mut blocked) = (BTreeSet::new(), BTreeSet::new());
         for (event, time_ns) in page.events.into_iter().zip(page.append_times_ns) {
             cursor.oldest = event.partition_sequence;
-            let is_expired = self.is_expired(&event, time_ns, bytes);
+            let (is_expired, aged_ns) =
+                (self.is_expired(&event, time_ns, cursor.bytes), self.aged_ns(&event, time_ns));
             if !is_expired || cursor.oldest >= floor {
-                (slice.held, self.stage) = (is_expired.then_some(cursor.oldest), Stage::Done);
+                slice.held = is_expired.then_some((cursor.oldest, aged_ns.unwrap_or(time_ns)));
+                self.stage = Stage::Done;
                 return Ok(slice);
             }
             if is_probe {
                 self.stage = Stage::Oldest;
                 return Ok(slice);
             }
-            bytes = bytes.saturating_sub(size_bytes(&event));
-            slice.expired.push(event);
+            if self.is_full(&slice) {
+                return Ok(slice);
+            }
+            // An event that was left out may be an earlier version of this stream, and must be trimmed first.
+            if cursor.unread.is_some_and(|it| it < cursor.oldest)
+                && streams.insert(event.stream_id.clone())
+            {
+                if streams.len() > 1 && clock.now() >= deadline {
+                    return Ok(slice);
+                }
+                match self
+                    .add_older(&mut slice, cursor, (&event, event.stream_version), floor)
+                    .await?
+                {
+                    Older::Complete => {}
+                    Older::Blocked => drop(blocked.insert(event.stream_id.clone())),
+                    Older::Partial | Older::Held(_) => return Ok(slice),
+                    Older::Unblocked => {
+                        *cursor = Cursor { unread: cursor.unread, ..first };
+                        return Ok(slice);
+                    }
+                }
+            }
+            cursor.bytes = cursor.bytes.saturating_sub(size_bytes(&event));
+            if !blocked.contains(&event.stream_id) {
+                slice.due_ns = aged_ns;
+                slice.expired.events.push(event);
+            }
         }
         cursor.oldest = page.next;
         Ok(slice)
     }
 
     async fn count(&mut self, cursor: &mut Cursor, floor: u64) -> Result<Slice, Fault> {
-        let page = self.read(cursor.counted, usize::MAX).await?;
-        let (clock, capacity) = (self.leader.shared.io.clock(), self.leader.step_events());
-        let (deadline, mut older_bytes) = (clock.now() + REMOVAL_STEP_TIME, 0);
+        let page = match self.read(cursor.counted, usize::MAX).await? {
+            Page::Read(page) => page,
+            Page::Unreadable(sequence) => {
+                cursor.counted = sequence + 1;
+                return Ok(self.step_over(cursor, sequence));
+            }
+        };
+        let (clock, first) = (self.leader.shared.io.clock(), cursor.counted);
+        let deadline = clock.now() + REMOVAL_STEP_TIME;
         let (mut slice, mut streams) = (Slice::default(), BTreeMap::new());
-        for event in page.events {
+        for (event, time_ns) in page.events.into_iter().zip(page.append_times_ns) {
             cursor.counted = event.partition_sequence;
-            let is_late = !streams.is_empty() && clock.now() >= deadline;
-            let room = capacity - slice.expired.len();
-            if room == 0 || is_late || older_bytes >= REMOVAL_STEP_BYTES {
+            if self.is_full(&slice) || (!streams.is_empty() && clock.now() >= deadline) {
                 return Ok(slice);
             }
             let is_first = !streams.contains_key(&event.stream_id);
             let kept_from = self.kept_from(&mut streams, &event).await?;
-            let (mut expired, mut has_more) = (Vec::new(), false);
+            let mut older = Older::Complete;
             if is_first {
-                (expired, has_more) = self.visible_before(&event, kept_from, room).await?;
-                older_bytes += expired.iter().map(EventRecord::data_len).sum::<usize>();
+                let before = kept_from.min(event.stream_version);
+                older = self.add_older(&mut slice, cursor, (&event, before), floor).await?;
             }
-            has_more |= expired.len() == room;
-            if !has_more && event.stream_version < kept_from {
-                expired.push(event);
+            let is_expired = older == Older::Complete && event.stream_version < kept_from;
+            if is_expired && event.partition_sequence >= floor {
+                older = Older::Held(event.partition_sequence);
             }
-            slice.held = expired.iter().map(|it| it.partition_sequence).find(|it| *it >= floor);
-            slice.expired.extend(expired.into_iter().filter(|it| it.partition_sequence < floor));
-            if slice.held.is_some() {
-                self.stage = Stage::Probe;
-            }
-            if has_more || slice.held.is_some() {
-                return Ok(slice);
+            match older {
+                Older::Complete if is_expired => slice.expired.events.push(event),
+                Older::Complete => {}
+                Older::Blocked => drop(streams.insert(event.stream_id, 0)),
+                Older::Partial => return Ok(slice),
+                Older::Unblocked => {
+                    cursor.counted = first;
+                    return Ok(slice);
+                }
+                Older::Held(sequence) => {
+                    (slice.held, self.stage) = (Some((sequence, time_ns)), Stage::Probe);
+                    return Ok(slice);
+                }
             }
         }
         cursor.counted = page.next;
         Ok(slice)
+    }
+
+    fn is_full(&self, slice: &Slice) -> bool {
+        slice.expired.len() >= self.capacity || slice.older_bytes >= REMOVAL_STEP_BYTES
+    }
+
+    /// Adds the visible events in the stream of `event` before a version to a slice that is not full.
+    async fn add_older(
+        &self,
+        slice: &mut Slice,
+        cursor: &mut Cursor,
+        (event, before): (&EventRecord, u64),
+        floor: u64,
+    ) -> Result<Older, Fault> {
+        tokio::task::consume_budget().await;
+        let id = stream_id(&event.stream_id)?;
+        let stream = StreamReader { leader: self.leader, partition: self.partition, id: &id };
+        let oldest = stream.oldest(before, self.capacity - slice.expired.len()).await?;
+        let held = oldest.trims.sequences().find(|it| *it >= floor);
+        slice.older_bytes += oldest.trims.events.iter().map(EventRecord::data_len).sum::<usize>();
+        slice.expired.extend_before(oldest.trims, floor);
+        if let Some(sequence) = held {
+            return Ok(Older::Held(sequence));
+        }
+        if oldest.has_more || slice.expired.len() >= self.capacity {
+            return Ok(Older::Partial);
+        }
+        let Some((frame, error)) = oldest.obstacle else { return Ok(Older::Complete) };
+        if let Some(sequence) = frame.visible.first() {
+            self.leader.report_unreadable(self.partition, *sequence, &error);
+            cursor.leave_out(*sequence);
+        }
+        let expired = oldest.next_version..before.min(frame.versions.end);
+        let streams = slice.shared.entry(frame.sequences.start).or_default();
+        streams.extend(expired.map(|_| event.stream_id.clone()));
+        let is_added = frame.sequences.end <= floor && self.add_shared(slice, &frame);
+        Ok(if is_added { Older::Unblocked } else { Older::Blocked })
+    }
+
+    /// Adds an unreadable frame of several streams if they have as many expired versions in it as it has events.
+    fn add_shared(&self, slice: &mut Slice, frame: &FrameOutline) -> bool {
+        let streams = slice.shared.get(&frame.sequences.start).map_or(&[][..], Vec::as_slice);
+        let is_proven = streams.len() as u64 == frame.sequences.end - frame.sequences.start;
+        let is_added = is_proven && slice.expired.len() + streams.len() <= self.capacity;
+        if is_added {
+            // It does not matter which stream has which sequence, because all of them are trimmed.
+            let target = |(id, sequence): (&Bytes, u64)| Target { stream_id: id.clone(), sequence };
+            slice
+                .expired
+                .unreadable
+                .extend(streams.iter().zip(frame.sequences.clone()).map(target));
+        }
+        is_added
     }
 
     /// The first version of the event's stream that is within `COUNT`. `known` has the results for one page.
@@ -266,29 +488,6 @@ impl<'a> Scan<'a> {
         Ok(version)
     }
 
-    /// The oldest visible events of a stream before both `event` and `version`, and whether there are more.
-    async fn visible_before(
-        &self,
-        event: &EventRecord,
-        version: u64,
-        max_events: usize,
-    ) -> Result<(Vec<EventRecord>, bool), Fault> {
-        let Some(last) = version.min(event.stream_version).checked_sub(1) else {
-            return Ok((Vec::new(), false));
-        };
-        let (database, id) = (self.leader.database(), stream_id(&event.stream_id)?);
-        let range = |start| ReadRange { max_events, ..self.leader.page(start, last) };
-        // If the last one is trimmed, so are all, and one lookup shows that.
-        let mut page = database.read_stream(self.partition, &id, range(last)).await?;
-        if !page.events.is_empty() {
-            page = database.read_stream(self.partition, &id, range(0)).await?;
-        }
-        // The copies keep no blocks of the cache in memory.
-        let mut copies = Vec::new();
-        page.show(&mut copies);
-        Ok((copies, page.has_more))
-    }
-
     /// The state before the first page of a dry run.
     pub(super) fn begin_dry_run(&self) -> DryRun {
         let is_measuring = self.rule.bytes.is_some();
@@ -301,7 +500,11 @@ impl<'a> Scan<'a> {
             return Ok(run);
         }
         self.end = run.end;
-        let (page, clock) = (self.read(run.next, usize::MAX).await?, self.leader.shared.io.clock());
+        let page = match self.read(run.next, usize::MAX).await? {
+            Page::Read(page) => page,
+            Page::Unreadable(sequence) => return Ok(run.continue_at(sequence + 1)),
+        };
+        let clock = self.leader.shared.io.clock();
         let (deadline, mut streams) = (clock.now() + REMOVAL_STEP_TIME, BTreeMap::new());
         for (event, time_ns) in page.events.iter().zip(page.append_times_ns) {
             if !streams.is_empty() && clock.now() >= deadline {
@@ -319,11 +522,7 @@ impl<'a> Scan<'a> {
                 return Ok(DryRun { next: run.end, ..run });
             }
         }
-        run.next = page.next;
-        if run.is_done() && run.is_measuring {
-            (run.next, run.is_measuring) = (0, false);
-        }
-        Ok(run)
+        Ok(run.continue_at(page.next))
     }
 }
 
@@ -344,5 +543,12 @@ pub(super) struct DryRun {
 impl DryRun {
     pub(super) fn is_done(&self) -> bool {
         self.next >= self.end
+    }
+
+    fn continue_at(self, next: u64) -> Self {
+        match next >= self.end && self.is_measuring {
+            true => Self { next: 0, is_measuring: false, ..self },
+            false => Self { next, ..self },
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! The leader's state for each bucket, and the turns in which it commits removal notes.
 
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -7,15 +8,18 @@ use futures_util::future::join_all;
 use sierradb::note::{self, NoteStream};
 use sierradb::removal::{Outline, Removal, RemovalStatus, Targets};
 use sierradb::{
-    AppendError, Arrival, Database, EventRecord, ExpectedVersion, ReadRange, Transaction,
+    AppendError, Arrival, Database, ExpectedVersion, ReadError, ReadRange, Transaction,
 };
 use sierradb_io::{Io, site};
 use sierradb_protocol::{PartitionId, StreamId};
 
 use super::clock::SteadyClock;
 use super::expiry::Cursors;
+use super::grace::Survey;
 use super::message::{Fault, Mark};
+use super::report::{Progress, Topic, Warnings};
 use super::rules::Rule;
+use super::unreadable::{Target, Trims};
 use crate::errors;
 use crate::limits::{AUDIT_USER_MAX_BYTES, REMOVAL_STEP_BYTES, REMOVAL_STEP_EVENTS};
 use crate::shared::Shared;
@@ -26,13 +30,20 @@ pub(crate) struct Removals {
     pub(super) clock: SteadyClock,
     /// The pauses of retention take turns, so that its share of the time does not grow with the number of buckets.
     pub(super) pause: tokio::sync::Mutex<()>,
+    pub(super) survey: Survey,
+    pub(super) warnings: Warnings,
 }
 
 #[derive(Default)]
 struct BucketState {
     turn: tokio::sync::Mutex<TurnState>,
-    /// The groups that held each rule back when it was last applied.
-    held: Mutex<Vec<(Rule, Vec<String>)>>,
+    progress: Mutex<BTreeMap<Rule, Progress>>,
+}
+
+impl BucketState {
+    fn progress(&self) -> MutexGuard<'_, BTreeMap<Rule, Progress>> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 #[derive(Default)]
@@ -50,6 +61,15 @@ impl Removals {
             buckets: (0..bucket_count).map(|_| BucketState::default()).collect(),
             clock: SteadyClock::new(Arrival::now(io)),
             pause: tokio::sync::Mutex::default(),
+            survey: Survey::default(),
+            warnings: Warnings::default(),
+        }
+    }
+
+    /// Drops the state of the rules in a bucket that another node leads.
+    pub(super) fn forget_progress(&self, bucket_id: u16) {
+        if let Some(state) = self.buckets.get(usize::from(bucket_id)) {
+            state.progress().clear();
         }
     }
 }
@@ -95,8 +115,35 @@ impl<'a> Leader<'a> {
         self.shared.database.local()
     }
 
-    pub(super) fn held(self) -> MutexGuard<'a, Vec<(Rule, Vec<String>)>> {
-        self.state.held.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn progress(self) -> MutexGuard<'a, BTreeMap<Rule, Progress>> {
+        self.state.progress()
+    }
+
+    /// The groups that held each rule back when it was last applied.
+    pub(super) fn held(self) -> Vec<(Rule, Vec<String>)> {
+        self.progress().iter().map(|(rule, it)| (rule.clone(), it.held_by.clone())).collect()
+    }
+
+    /// Whether another node can repair the events that this replica cannot read.
+    pub(super) fn has_copies(self) -> bool {
+        self.shared.database.node().is_some_and(|node| node.holders(self.bucket_id).len() > 1)
+    }
+
+    /// Logs that a rule has left out an event that it cannot read.
+    pub(super) fn report_unreadable(
+        self,
+        partition: PartitionId,
+        sequence: u64,
+        error: &ReadError,
+    ) {
+        if self.shared.removals.warnings.is_due(self.shared, Topic::Unreadable(partition.get())) {
+            tracing::warn!(
+                partition = partition.get(),
+                sequence,
+                %error,
+                "retention cannot read an event and continues after it; if its transaction has several streams, their later events may stay until the segment is repaired"
+            );
+        }
     }
 
     /// The most events of one step. They fit into one note.
@@ -192,14 +239,23 @@ impl Turn<'_> {
     pub(super) async fn trim(
         &mut self,
         partition: PartitionId,
-        events: &[EventRecord],
+        trims: &Trims,
         audit: &Bytes,
     ) -> Result<(), Fault> {
-        if !events.is_empty() {
-            let targets = targets(partition, events.iter().map(|it| it.partition_sequence));
-            let note = self.note(&Removal::Trim(targets), audit, self.status.expected());
-            self.commit(vec![note]).await?;
-            self.cursors().trimmed(partition, events);
+        if trims.is_empty() {
+            return Ok(());
+        }
+        let targets = targets(partition, trims.sequences());
+        let note = self.note(&Removal::Trim(targets), audit, self.status.expected());
+        self.commit(vec![note]).await?;
+        self.cursors().trimmed(partition, trims);
+        if let Some(first) = trims.unreadable.first() {
+            tracing::warn!(
+                partition = partition.get(),
+                sequence = first.sequence,
+                events = trims.unreadable.len(),
+                "trimmed events that cannot be read, because their versions are among those to trim; their segment still needs a repair, and INFO segments lists it"
+            );
         }
         Ok(())
     }
@@ -208,7 +264,7 @@ impl Turn<'_> {
     pub(super) async fn restore(
         &mut self,
         partition: PartitionId,
-        events: &[Outline],
+        events: &[Target],
         audit: &Bytes,
     ) -> Result<(), Fault> {
         if events.is_empty() {

@@ -6,7 +6,8 @@
 //! - A step reads the leader's replica and commits notes that list sequences. `lead` lets the steps of a bucket take turns.
 //! - `erase` and `trim` have both sides of their commands. `pending` counts the nodes that still hold erased content.
 //! - `rules` stores the retention rules, `retention` applies them, and `expiry` finds the events that exceed one. `clock`
-//!   supplies the time for that. `upkeep` runs the background work.
+//!   supplies the time for that, `pace` limits the speed, and `report` tells the operator about lags.
+//! - `unreadable` lets trims get past corrupt events. `grace` makes trims final. `upkeep` runs the background work.
 //!
 //! # Invariants
 //! - A command is checked completely before it enables a feature or commits a note.
@@ -17,15 +18,20 @@
 mod clock;
 pub(crate) mod erase;
 mod expiry;
+mod grace;
 mod lead;
 mod message;
+mod pace;
 mod pending;
+pub(crate) mod report;
 pub(crate) mod retention;
 mod route;
 pub(crate) mod rules;
 pub(crate) mod trim;
+mod unreadable;
 mod upkeep;
 
+pub(crate) use grace::{answer_survey, save_elapsed};
 pub(crate) use lead::Removals;
 pub(crate) use route::answer;
 pub(crate) use upkeep::start;

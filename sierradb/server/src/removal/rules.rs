@@ -31,7 +31,7 @@ const STREAM: (u16, NoteStream) = (0, NoteStream::Retention);
 const NOTE_NAME: &str = "rules";
 
 /// A [`RetentionRule`] as it is stored. A rule without a limit is deleted, but its `UNDO` has not finished.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Rule {
     pub(super) prefix: String,
     pub(super) age_ms: Option<u64>,
@@ -53,6 +53,12 @@ impl From<&RetentionRule> for Rule {
 impl Rule {
     pub(super) fn has_limit(&self) -> bool {
         self.age_ms.or(self.count).or(self.bytes).is_some()
+    }
+
+    /// The number of positions in a [cursor](super::expiry::Cursor) that must pass each event, at least 1.
+    pub(super) fn positions(&self) -> u64 {
+        let limits = [self.count, self.bytes, self.age_ms.or(self.bytes)];
+        (limits.iter().flatten().count() as u64).max(1)
     }
 
     pub(super) fn covers(&self, stream_id: &[u8]) -> bool {
@@ -140,7 +146,18 @@ pub(crate) async fn undo(shared: &Shared, user: &User, prefix: &str) -> Result<(
     let buckets =
         (0..shared.database.bucket_count()).map(|it| restore_prefix(shared, it, prefix, audit));
     // The grace period is running, so one bucket that fails must not stop the others.
-    join_all(buckets).await.into_iter().collect::<Result<(), _>>()?;
+    let counts = join_all(buckets).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    // Clients of earlier releases accept only the reply `OK`, so the count can only be logged.
+    match counts.into_iter().sum::<Option<u64>>() {
+        Some(0) => tracing::warn!(
+            user = user.name,
+            prefix,
+            "the undo of a retention rule has restored no events; if the rule has trimmed any, those trims are final, and only a backup has the events"
+        ),
+        events => {
+            tracing::info!(user = user.name, prefix, events, "undid the trims of a retention rule")
+        }
+    }
     change(shared, prefix, |old| old.filter(Rule::has_limit)).await.map(drop)
 }
 

@@ -3,14 +3,18 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use sierradb::removal::Outline;
-use sierradb::{Direction, Feature, ReadRange};
+use sierradb::{Direction, Feature, ReadError, ReadRange};
 use sierradb_protocol::command::{ETrim, TrimAction};
-use sierradb_protocol::{PartitionId, Refusal, StreamId};
+use sierradb_protocol::{ErrorCode, PartitionId, Refusal};
 
-use super::lead::{Leader, audit};
+use super::lead::{Leader, Turn, audit};
 use super::message::{Fault, Outcome, Step, Stream, stream_id, unexpected};
 use super::route::{bucket_of, check_support, find_stream, on_leader, partitions_of};
+use super::unreadable::{StreamReader, Target, is_unreadable};
+use crate::coordinator::Added;
+use crate::errors;
 use crate::limits::REMOVAL_STEP_TIME;
 use crate::shared::Shared;
 use crate::users::User;
@@ -25,6 +29,28 @@ pub(crate) async fn run(shared: &Shared, user: &User, command: &ETrim) -> Result
         }
         Box::pin(shared.database.enable(Feature::Trim)).await?;
     }
+    let reached = run_steps(shared, user, stream, command).await;
+    let (user, stream_id) = (&user.name, command.stream_id.as_str());
+    // A command that fails may have had a part of its effect, so it is logged too.
+    let (first_version, error) =
+        (reached.as_ref().ok(), reached.as_ref().err().map(Refusal::to_string));
+    match command.action {
+        TrimAction::Before(before) => {
+            tracing::info!(user, stream_id, before, first_version, error, "trimmed a stream");
+        }
+        TrimAction::Undo => {
+            tracing::info!(user, stream_id, first_version, error, "undid the trims of a stream");
+        }
+    }
+    reached
+}
+
+async fn run_steps(
+    shared: &Shared,
+    user: &User,
+    stream: Stream,
+    command: &ETrim,
+) -> Result<u64, Refusal> {
     let (bucket_id, mut least_left) = (bucket_of(shared, stream.partition), u64::MAX);
     loop {
         let (stream, audit) = (stream.clone(), audit(&user.name, ""));
@@ -32,7 +58,7 @@ pub(crate) async fn run(shared: &Shared, user: &User, command: &ETrim) -> Result
             TrimAction::Before(before) => (Step::Trim { stream, before, audit }, before),
             TrimAction::Undo => (Step::RestoreStream { stream, audit }, 0),
         };
-        let Outcome::Reached { position, is_done } = on_leader(shared, bucket_id, step).await?
+        let Outcome::Reached { position, is_done, .. } = on_leader(shared, bucket_id, step).await?
         else {
             return Err(unexpected());
         };
@@ -47,36 +73,61 @@ pub(crate) async fn run(shared: &Shared, user: &User, command: &ETrim) -> Result
     }
 }
 
-/// Restores the events of all streams with a prefix in one bucket, unless their trims are final.
+/// The effect of an undo by prefix, or of a part of it.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Restored {
+    events: u64,
+    /// The error of a trimmed event that could not be read, and was left out.
+    skipped: Option<String>,
+}
+
+/// Restores the events of all streams with a prefix in one bucket, unless their trims are final. Returns their number,
+/// unless a leader runs a release that does not report it. An unreadable event is reported after all others are restored.
 pub(super) async fn restore_prefix(
     shared: &Shared,
     bucket_id: u16,
     prefix: &str,
     audit: &Bytes,
-) -> Result<(), Refusal> {
+) -> Result<Option<u64>, Refusal> {
+    let (mut events, mut failure) = (Some(0), None);
     for partition in partitions_of(shared, bucket_id) {
-        let mut end = Some(u64::MAX);
-        while let Some(before) = end {
-            let (prefix, audit) = (prefix.to_owned(), audit.clone());
-            let step = Step::RestorePrefix { partition: partition.get(), prefix, before, audit };
-            end = match on_leader(shared, bucket_id, step).await? {
-                Outcome::Reached { position, is_done } => (!is_done).then_some(position),
-                _ => return Err(unexpected()),
-            };
+        let mut skipped =
+            restore_partition(shared, partition, (prefix, audit), &mut events).await?;
+        // An unreadable event is restored together with its predecessor, so only a second round shows whether it remains.
+        if skipped.is_some() {
+            skipped = restore_partition(shared, partition, (prefix, audit), &mut events).await?;
         }
+        failure = failure.or(skipped);
     }
-    Ok(())
+    failure.map_or(Ok(events), |text| Err(Refusal::Relayed { code: ErrorCode::ReadErr, text }))
 }
 
-/// The version of the first visible event, or the next version if there is none.
-async fn first_version(
-    leader: Leader<'_>,
+/// Adds the restored events to `events`, and returns the error of one that it has left out.
+async fn restore_partition(
+    shared: &Shared,
     partition: PartitionId,
-    id: &StreamId,
-) -> Result<u64, Fault> {
-    let last = leader.database().stream_version(partition, id).await?.ok_or(Fault::Retry)?;
-    let visible = leader.database().read_stream(partition, id, ReadRange::from(0, 1)).await?;
-    Ok(visible.events.first().map_or(last + 1, |it| it.stream_version))
+    (prefix, audit): (&str, &Bytes),
+    events: &mut Option<u64>,
+) -> Result<Option<String>, Refusal> {
+    let (bucket_id, mut end, mut skipped) =
+        (bucket_of(shared, partition.get()), Some(u64::MAX), None);
+    while let Some(before) = end {
+        let (prefix, audit) = (prefix.to_owned(), audit.clone());
+        let step = Step::RestorePrefix { partition: partition.get(), prefix, before, audit };
+        let Outcome::Reached { position, is_done, restored: Added(restored) } =
+            on_leader(shared, bucket_id, step).await?
+        else {
+            return Err(unexpected());
+        };
+        *events = events.zip(restored.as_ref()).map(|(sum, it)| sum + it.events);
+        skipped = skipped.or(restored.and_then(|it| it.skipped));
+        end = (!is_done).then_some(position);
+    }
+    Ok(skipped)
+}
+
+fn reached(position: u64, is_done: bool) -> Outcome {
+    Outcome::Reached { position, is_done, restored: Added(None) }
 }
 
 /// Runs [`Step::Trim`].
@@ -87,14 +138,17 @@ pub(super) async fn trim_step(
     audit: &Bytes,
 ) -> Result<Outcome, Fault> {
     let ((partition, id), mut turn) = (stream.parts()?, leader.turn().await?);
-    let mut first = first_version(leader, partition, &id).await?;
-    if first < before {
-        let page =
-            leader.database().read_stream(partition, &id, leader.page(first, before - 1)).await?;
-        first = page.events.last().ok_or(Fault::Retry)?.stream_version + 1;
-        turn.trim(partition, &page.events, audit).await?;
+    let stream = StreamReader { leader, partition, id: &id };
+    let first = stream.first_version().await?;
+    if first >= before {
+        return Ok(reached(first, true));
     }
-    Ok(Outcome::Reached { position: first, is_done: first >= before })
+    let oldest = Box::pin(stream.oldest(before, leader.step_events())).await?;
+    if oldest.trims.is_empty() {
+        return Err(oldest.obstacle.map_or(Fault::Retry, |(_, error)| error.into()));
+    }
+    turn.trim(partition, &oldest.trims, audit).await?;
+    Ok(reached(oldest.next_version, oldest.next_version >= before))
 }
 
 /// Runs [`Step::RestoreStream`].
@@ -104,17 +158,12 @@ pub(super) async fn restore_step(
     audit: &Bytes,
 ) -> Result<Outcome, Fault> {
     let ((partition, id), mut turn) = (stream.parts()?, leader.turn().await?);
-    let first = first_version(leader, partition, &id).await?;
-    let Some(newest) = first.checked_sub(1) else {
-        return Ok(Outcome::Reached { position: 0, is_done: true });
-    };
-    let range = ReadRange { direction: Direction::Backward, ..leader.page(0, newest) };
-    let mut events = leader.database().outline_stream(partition, &id, range).await?;
-    let first_final = events.iter().position(|it| !it.is_undoable);
-    events.truncate(first_final.unwrap_or(usize::MAX));
-    turn.restore(partition, &events, audit).await?;
-    let position = events.last().map_or(first, |it| it.version);
-    Ok(Outcome::Reached { position, is_done: position == 0 || first_final.is_some() })
+    let newest = Box::pin(StreamReader { leader, partition, id: &id }.newest()).await?;
+    if let Some(error) = newest.obstacle {
+        return Err(error.into());
+    }
+    turn.restore(partition, &newest.targets, audit).await?;
+    Ok(reached(newest.first_version, !newest.has_more))
 }
 
 /// Runs [`Step::RestorePrefix`].
@@ -128,19 +177,35 @@ pub(super) async fn restore_prefix_step(
     let deadline = clock.now() + REMOVAL_STEP_TIME;
     let sequences = leader.database().undoable(partition, before, leader.step_events()).await?;
     let (mut left, mut position) = (sequences.as_slice(), before);
-    let (mut events, mut streams) = (Vec::new(), BTreeMap::new());
-    'step: while !left.is_empty() {
-        let page = outline_run(leader, partition, left).await?;
+    let (mut events, mut streams, mut restored) =
+        (Vec::new(), BTreeMap::new(), Restored::default());
+    'step: while let Some(next) = left.first() {
+        let page = match outline_run(leader, partition, left).await {
+            // The step ends, because the unreadable event may belong to one of `streams`. Its predecessor will tell.
+            Err(error) if is_unreadable(&error) && !leader.has_copies() => {
+                (position, restored.skipped) = (*next, Some(errors::of_read(error).to_string()));
+                break;
+            }
+            page => page?,
+        };
         left = left.get(page.len()..).filter(|_| !page.is_empty()).ok_or(Fault::Retry)?;
         for event in page {
             position = event.sequence;
             if event.stream_id.starts_with(prefix.as_bytes()) {
                 if !streams.contains_key(&event.stream_id) {
-                    let is_newest = is_newest_trimmed(leader, partition, &event).await?;
+                    let Some(is_newest) = is_newest_trimmed(leader, partition, &event).await?
+                    else {
+                        let more =
+                            restore_unreadable(leader, &mut turn, (partition, &event), audit);
+                        restored.events = Box::pin(more).await?;
+                        // The event may still be trimmed, so the next step looks at it again.
+                        position += u64::from(restored.events > 0);
+                        break 'step;
+                    };
                     streams.insert(event.stream_id.clone(), is_newest);
                 }
                 if streams.get(&event.stream_id) == Some(&true) {
-                    events.push(event);
+                    events.push(Target { stream_id: event.stream_id, sequence: event.sequence });
                 }
             }
             if clock.now() >= deadline {
@@ -150,7 +215,25 @@ pub(super) async fn restore_prefix_step(
         }
     }
     turn.restore(partition, &events, audit).await?;
-    Ok(Outcome::Reached { position, is_done: sequences.is_empty() })
+    restored.events += events.len() as u64;
+    Ok(Outcome::Reached {
+        position,
+        is_done: sequences.is_empty(),
+        restored: Added(Some(restored)),
+    })
+}
+
+/// Restores the newest trimmed events in the stream of an event whose successor cannot be read. Returns their number.
+async fn restore_unreadable(
+    leader: Leader<'_>,
+    turn: &mut Turn<'_>,
+    (partition, event): (PartitionId, &Outline),
+    audit: &Bytes,
+) -> Result<u64, Fault> {
+    let id = stream_id(&event.stream_id)?;
+    let newest = StreamReader { leader, partition, id: &id }.newest().await?;
+    turn.restore(partition, &newest.targets, audit).await?;
+    Ok(newest.targets.len() as u64)
 }
 
 /// Reads the first of the descending `sequences`, up to their first gap.
@@ -158,20 +241,24 @@ async fn outline_run(
     leader: Leader<'_>,
     partition: PartitionId,
     sequences: &[u64],
-) -> Result<Vec<Outline>, Fault> {
+) -> Result<Vec<Outline>, ReadError> {
     let run = sequences.chunk_by(|newer, older| *newer == older + 1).next().unwrap_or_default();
     let Some((oldest, newest)) = run.last().zip(run.first()) else { return Ok(Vec::new()) };
     let range = ReadRange { direction: Direction::Backward, ..leader.page(*oldest, *newest) };
-    Ok(leader.database().outline_partition(partition, range).await?)
+    leader.database().outline_partition(partition, range).await
 }
 
-/// This is false if the stream was trimmed again after an earlier step. Restoring the event would then leave a gap.
+/// This is false if the stream was trimmed again after an earlier step. Restoring the event would then leave a gap. It is
+/// `None` if the next event of the stream cannot be read.
 async fn is_newest_trimmed(
     leader: Leader<'_>,
     partition: PartitionId,
     event: &Outline,
-) -> Result<bool, Fault> {
-    let id = stream_id(&event.stream_id)?;
-    let next = leader.outline_version(partition, &id, event.version + 1).await?;
-    Ok(next.is_none_or(|it| !it.is_trimmed))
+) -> Result<Option<bool>, Fault> {
+    let (id, next) = (stream_id(&event.stream_id)?, event.version + 1);
+    match leader.database().outline_stream(partition, &id, leader.page(next, next)).await {
+        Ok(next) => Ok(Some(next.last().is_none_or(|it| !it.is_trimmed))),
+        Err(error) if is_unreadable(&error) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
 }

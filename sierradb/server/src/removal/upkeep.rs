@@ -3,16 +3,19 @@
 //! Each part waits for its feature flag, so a server that has never removed anything reads and sends nothing.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join, join_all, join3};
 use sierradb::Feature;
-use sierradb_io::TaskName;
+use sierradb_io::{Mono, TaskName};
 
 use super::lead::Leader;
 use super::message::{Fault, Outcome, Step};
+use super::report::Topic;
+use super::retention::{Ending, Passes};
 use super::route::on_leader;
-use super::{clock, pending, retention, rules};
-use crate::limits::{REMOVAL_INTERVAL_MIN, REMOVAL_TICK, RETENTION_INTERVAL};
+use super::{clock, grace, pace, pending, rules};
+use crate::limits::REMOVAL_TICK;
 use crate::shared::Shared;
 
 /// Starts the background work, which ends when the server begins to stop.
@@ -33,8 +36,10 @@ async fn keep_trims(shared: &Shared) {
         shared.removals.clock.read(shared);
         shared.io.sleep(REMOVAL_TICK).await;
     }
-    let bucket = |it| join(Box::pin(keep_grace(shared, it)), Box::pin(keep_rules(shared, it)));
-    join(keep_clock(shared), join_all((0..shared.database.bucket_count()).map(bucket))).await;
+    let bucket =
+        |it| join(Box::pin(grace::keep_advancing(shared, it)), Box::pin(keep_rules(shared, it)));
+    let buckets = join_all((0..shared.database.bucket_count()).map(bucket));
+    join3(keep_clock(shared), Box::pin(grace::keep_comparing(shared)), buckets).await;
 }
 
 async fn keep_clock(shared: &Shared) {
@@ -44,58 +49,92 @@ async fn keep_clock(shared: &Shared) {
     }
 }
 
-/// Commits the notes that make trims final, whenever this node leads the bucket.
-async fn keep_grace(shared: &Shared, bucket_id: u16) {
-    loop {
-        if let Some(leader) = Leader::of(shared, bucket_id)
-            && let Err(fault) = advance_grace(leader).await
-        {
-            tracing::debug!(
-                bucket = bucket_id,
-                ?fault,
-                "failed to advance the grace period of trims; retrying"
-            );
-        }
-        shared.io.sleep(shared.config.trim_grace.clamp(REMOVAL_INTERVAL_MIN, REMOVAL_TICK)).await;
-    }
-}
-
-async fn advance_grace(leader: Leader<'_>) -> Result<(), Fault> {
-    let (mut turn, grace) = (leader.turn().await?, leader.shared.config.trim_grace);
-    match leader.database().due_grace_note(leader.bucket_id, grace).await? {
-        Some(note) => turn.commit(vec![note]).await,
-        None => Ok(()),
-    }
-}
-
 /// Applies the rules at intervals, whenever this node leads the bucket.
 async fn keep_rules(shared: &Shared, bucket_id: u16) {
-    let interval = shared.config.trim_grace.clamp(REMOVAL_INTERVAL_MIN, RETENTION_INTERVAL);
-    let (mut pause, mut is_failing, mut is_lost) = (interval, false, false);
+    let mut schedule = Schedule::new(shared, bucket_id);
     loop {
-        shared.io.sleep(std::mem::replace(&mut pause, interval)).await;
-        let Some(leader) = Leader::of(shared, bucket_id) else { continue };
-        let applied = async {
-            let stored = rules::read(shared).await?;
-            if !std::mem::replace(&mut is_lost, stored.is_lost) && is_lost && bucket_id == 0 {
-                tracing::warn!(
-                    "the record of the retention rules is lost, so no rule applies; set them again with ERETAIN SET"
-                );
-            }
-            retention::apply(leader, stored.rules).await
+        schedule.since = shared.io.clock().now();
+        // The interval can become shorter meanwhile.
+        while let Some(left) = schedule.time_left() {
+            shared.io.sleep(left.min(REMOVAL_TICK)).await;
+        }
+        let Some(leader) = Leader::of(shared, bucket_id) else {
+            shared.removals.forget_progress(bucket_id);
+            continue;
         };
-        match applied.await {
-            Ok(()) => is_failing = false,
-            Err(Fault::Retry) => pause = interval.min(REMOVAL_TICK),
-            Err(Fault::Refused(..)) if is_failing => {}
-            Err(Fault::Refused(_, error)) => {
-                is_failing = true;
-                tracing::warn!(
-                    bucket = bucket_id,
-                    error,
-                    "failed to apply a retention rule; retrying at each interval"
-                );
+        let mut passes = Passes::new(leader);
+        schedule.begin(&mut passes).await;
+        while let Some(turn) = Box::pin(passes.next_turn()).await {
+            match turn {
+                // A long pass must not keep the other rules, or new ones, from their next pass.
+                Ok(Ending::Unfinished) if schedule.time_left().is_none() => {
+                    schedule.begin(&mut passes).await;
+                }
+                Ok(_) => {}
+                Err(fault) => schedule.fail(&fault),
             }
+        }
+    }
+}
+
+/// Decides when the rules of a bucket begin their next passes.
+struct Schedule<'a> {
+    shared: &'a Shared,
+    bucket_id: u16,
+    /// The start of the current interval.
+    since: Mono,
+    /// Whether a pass was interrupted in this interval.
+    is_retrying: bool,
+    /// Whether the record of the rules was lost when they were last read.
+    is_lost: bool,
+}
+
+impl<'a> Schedule<'a> {
+    fn new(shared: &'a Shared, bucket_id: u16) -> Self {
+        Self {
+            shared,
+            bucket_id,
+            since: shared.io.clock().now(),
+            is_retrying: false,
+            is_lost: false,
+        }
+    }
+
+    fn time_left(&self) -> Option<Duration> {
+        let interval = pace::interval(self.shared);
+        let interval = if self.is_retrying { interval.min(REMOVAL_TICK) } else { interval };
+        let left = interval.saturating_sub(self.shared.io.clock().now().since(self.since));
+        (!left.is_zero()).then_some(left)
+    }
+
+    async fn begin(&mut self, passes: &mut Passes<'_>) {
+        (self.since, self.is_retrying) = (self.shared.io.clock().now(), false);
+        let stored = match Box::pin(rules::read(self.shared)).await {
+            Ok(stored) => stored,
+            Err(refusal) => return self.fail(&refusal.into()),
+        };
+        let was_lost = std::mem::replace(&mut self.is_lost, stored.is_lost);
+        if self.is_lost && !was_lost && self.bucket_id == 0 {
+            tracing::warn!(
+                "the record of the retention rules is lost, so no rule applies; set them again with ERETAIN SET"
+            );
+        }
+        if let Err(fault) = Box::pin(passes.begin(stored.rules)).await {
+            self.fail(&fault);
+        }
+    }
+
+    fn fail(&mut self, fault: &Fault) {
+        let Fault::Refused(_, error) = fault else {
+            self.is_retrying = true;
+            return;
+        };
+        if self.shared.removals.warnings.is_due(self.shared, Topic::Failure(self.bucket_id)) {
+            tracing::warn!(
+                bucket = self.bucket_id,
+                error,
+                "failed to apply a retention rule; retrying at each interval"
+            );
         }
     }
 }

@@ -124,8 +124,10 @@ impl RemovalState {
             .batches
             .front()
             .map(|(age_ms, _)| grace.saturating_sub(Duration::from_millis(*age_ms)));
-        left.is_some_and(|left| elapsed >= left.min(GRACE_SAVE_INTERVAL))
-            || (!self.newest.is_empty() && elapsed >= grace / GRACE_STEPS)
+        // A crash loses the time since the last note, so the notes go on while any trim can be undone.
+        let step = grace / GRACE_STEPS;
+        left.is_some_and(|left| elapsed >= left.min(step).min(GRACE_SAVE_INTERVAL))
+            || (!self.newest.is_empty() && elapsed >= step)
     }
 
     pub(crate) fn status(&self) -> RemovalStatus {

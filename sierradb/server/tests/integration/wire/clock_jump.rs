@@ -13,7 +13,7 @@ use crate::wire::harness::{get, items, launch_on, ok};
 const SETTINGS: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1\n[trim]\ngrace_ms = 300000";
 const DAY_MS: i64 = 86_400_000;
 
-async fn call(client: &mut Box<dyn Stream>, request: &str) -> Value {
+pub(super) async fn call(client: &mut Box<dyn Stream>, request: &str) -> Value {
     client.write_all(format!("{request}\r\n").as_bytes()).await.unwrap();
     let mut input = Vec::new();
     loop {
@@ -24,7 +24,7 @@ async fn call(client: &mut Box<dyn Stream>, request: &str) -> Value {
     }
 }
 
-async fn count_events(client: &mut Box<dyn Stream>, stream: &str) -> usize {
+pub(super) async fn count_events(client: &mut Box<dyn Stream>, stream: &str) -> usize {
     items(&get(&call(client, &format!("ESCAN {stream} - +")).await, "events")).len()
 }
 

@@ -13,7 +13,7 @@ use crate::wire::process::{Process, command, refused};
 
 const FLAGS: [&str; 4] = ["--dir", "data", "--client-address", "127.0.0.1:0"];
 
-fn start(dir: &Path, more: &str) -> Process {
+pub(super) fn start(dir: &Path, more: &str) -> Process {
     let settings = format!("[http]\naddress = '127.0.0.1:0'\n{more}");
     std::fs::write(dir.join("sierra.toml"), settings).unwrap();
     Process::start(dir, &[])

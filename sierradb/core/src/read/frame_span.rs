@@ -1,0 +1,85 @@
+//! Finds the versions and the sequences that a frame holds. Only the indexes are read, so the frame may be corrupt.
+//!
+//! A frame holds consecutive sequences, and consecutive versions of each of its streams. Both ascend with its place in the
+//! log, so a binary search finds their bounds.
+
+use std::ops::Range;
+
+use sierradb_protocol::PartitionId;
+
+use super::locate;
+use crate::base::error::ReadError;
+use crate::base::event::Direction;
+use crate::index::lookup::identify::Wanted;
+use crate::index::lookup::{SegmentSet, StreamEnd};
+
+/// The segment and the offset of a frame.
+type FramePlace = (u64, u64);
+
+/// The versions of a stream that share a frame with `version`. `None` if the indexes lack an entry.
+///
+/// # Errors
+/// An index cannot be read.
+pub(crate) async fn versions_beside(
+    segment_set: &SegmentSet,
+    end: &StreamEnd<'_>,
+    version: u64,
+) -> Result<Option<Range<u64>>, ReadError> {
+    let place_of = |version| place_of_version(segment_set, &end.stream, version);
+    let Some(place) = place_of(version).await? else { return Ok(None) };
+    positions_at(place, end.next_version, place_of).await
+}
+
+/// The sequences of all events in the frame that holds `version` of a stream. `None` if the indexes lack an entry.
+///
+/// # Errors
+/// An index cannot be read.
+pub(crate) async fn sequences_beside(
+    segment_set: &SegmentSet,
+    stream: &Wanted<'_>,
+    version: u64,
+) -> Result<Option<Range<u64>>, ReadError> {
+    let Some(place) = place_of_version(segment_set, stream, version).await? else {
+        return Ok(None);
+    };
+    let (end, _) = segment_set.end_of_partition(PartitionId::new(stream.partition));
+    positions_at(place, end, |it| place_of_sequence(segment_set, stream.partition, it)).await
+}
+
+async fn place_of_version(
+    segment_set: &SegmentSet,
+    stream: &Wanted<'_>,
+    version: u64,
+) -> Result<Option<FramePlace>, ReadError> {
+    let located = locate::of_stream(segment_set, stream, version..=version, Direction::Forward);
+    let places = Box::pin(located).await?.pop();
+    Ok(places.and_then(|it| Some((it.file.number, it.frames.first()?.offset))))
+}
+
+async fn place_of_sequence(
+    segment_set: &SegmentSet,
+    partition: u16,
+    sequence: u64,
+) -> Result<Option<FramePlace>, ReadError> {
+    let frame = Box::pin(locate::frame_of(segment_set, partition, sequence)).await?;
+    Ok(frame.map(|(file, offset)| (file.number, offset)))
+}
+
+/// The positions before `end` that are in the frame at `place`, if there are any.
+async fn positions_at<F: Future<Output = Result<Option<FramePlace>, ReadError>>>(
+    place: FramePlace,
+    end: u64,
+    place_of: impl Fn(u64) -> F,
+) -> Result<Option<Range<u64>>, ReadError> {
+    let mut found = 0..0;
+    for bound in [place, (place.0, place.1 + 1)] {
+        let (mut low, mut high) = (found.end, end);
+        while low < high {
+            let middle = low.midpoint(high);
+            let Some(other) = place_of(middle).await? else { return Ok(None) };
+            (low, high) = if other < bound { (middle + 1, high) } else { (low, middle) };
+        }
+        found = found.end..low;
+    }
+    Ok((!found.is_empty()).then_some(found))
+}

@@ -1,0 +1,38 @@
+//! Nodes of a cluster that disagree about `trim.grace_ms`.
+
+use std::time::Duration;
+
+use crate::kill::fleet::{Unit, eventually, grown};
+use crate::kill::ordered::call;
+use crate::kill::raw::Reply;
+
+fn first_version(unit: &Unit, action: &str) -> Reply {
+    call(unit, &format!("ETRIM s {action}"))
+}
+
+#[test]
+fn a_leader_with_a_short_grace_period_is_reported_and_makes_no_trim_final() {
+    let mut units = grown(&[("SIERRA_BUCKET_COUNT", "1")]);
+    call(&units[0], "EWRITE w EVENT s E");
+    assert_eq!(first_version(&units[0], "BEFORE 1"), Reply::Number(1));
+    let leader = call(&units[0], "ECLUSTER WHERE 0").number("leader");
+    units.swap(0, usize::try_from(leader).unwrap());
+    let [leader, second, third] = &mut units;
+
+    call(leader, "CONFIG SET trim.grace_ms 0");
+    for unit in [&leader, &second, &third] {
+        unit.logs("another node has a different trim.grace_ms");
+    }
+    // The leader checks ten times per second whether a trim is final.
+    std::thread::sleep(Duration::from_secs(1));
+    assert_eq!(first_version(leader, "UNDO"), Reply::Number(0));
+
+    // A node that is down does not prevent a change on all others.
+    third.kill();
+    call(second, "CONFIG SET trim.grace_ms 0");
+    eventually("a final trim", || {
+        first_version(leader, "BEFORE 1");
+        std::thread::sleep(Duration::from_millis(500));
+        (first_version(leader, "UNDO") == Reply::Number(1)).then_some(())
+    });
+}

@@ -1,0 +1,260 @@
+//! Trims and retention rules that meet corrupt events, and what the operator is told about them.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
+use crate::wire::process::Process;
+
+const SETTINGS: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1\n\
+                        [segment]\nsize_bytes = 131072\npreallocate = 'reserve'\n";
+const KEY: &str = "PARTITION_KEY 550e8400-e29b-41d4-a710-046655440000";
+
+/// The payload of the events whose frames are made corrupt.
+const ROTTEN: &str = "rottenbyte";
+
+#[track_caller]
+fn until(mut is_so: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !is_so() {
+        assert!(Instant::now() < deadline, "timed out");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Appends one transaction with an event of ten bytes for each of `streams`.
+fn write(client: &mut Client, streams: &[&str], payload: &str) {
+    let events: String =
+        streams.iter().map(|it| format!(" EVENT {it} E PAYLOAD {payload}")).collect();
+    assert_eq!(
+        items(&get(&client.call(&format!("EWRITE * {KEY}{events}")), "events")).len(),
+        streams.len()
+    );
+}
+
+fn write_rounds(client: &mut Client, streams: &[&str], rounds: usize) {
+    streams.repeat(rounds).iter().for_each(|it| write(client, &[it], "0123456789"));
+}
+
+/// Replaces each `old` with `new` in the first segment.
+fn replace(dir: &Path, old: &str, new: &str) {
+    let segment = dir.join("buckets/00000/0000000001.seg");
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let places: Vec<_> =
+        (0..bytes.len()).filter(|at| bytes[*at..].starts_with(old.as_bytes())).collect();
+    assert!(!places.is_empty());
+    places.iter().for_each(|at| bytes[*at..][..new.len()].copy_from_slice(new.as_bytes()));
+    std::fs::write(segment, bytes).unwrap();
+}
+
+/// Seals the first segment, and restarts the server with corrupt frames in it.
+fn corrupt(server: &mut TestServer) -> Client {
+    let mut client = server.resp3();
+    (0..8).for_each(|_| write(&mut client, &["filler"], &"x".repeat(20_000)));
+    until(|| server.dir().join("buckets/00000/0000000001.idx").exists());
+    server.restart_after(|dir| replace(dir, ROTTEN, "ROTTENBYTE"));
+    server.resp3()
+}
+
+/// Five rounds of events in four streams, a corrupt transaction of `rotten`, and five more rounds.
+fn start_with_corrupt(rotten: &[&str]) -> (TestServer, Client) {
+    let mut server = TestServer::with(SETTINGS);
+    let (mut client, streams) = (server.resp3(), ["t-1", "t-2", "t-kept", "order"]);
+    write_rounds(&mut client, &streams, 5);
+    write(&mut client, rotten, ROTTEN);
+    write_rounds(&mut client, &streams, 5);
+    let client = corrupt(&mut server);
+    (server, client)
+}
+
+fn persistence(client: &mut Client, field: &str) -> u64 {
+    let info = text(&client.call("INFO persistence"));
+    info.lines().find_map(|it| it.strip_prefix(field)?.strip_prefix(':')).unwrap().parse().unwrap()
+}
+
+fn versions(client: &mut Client, stream: &str) -> Vec<i64> {
+    let scan = client.call(&format!("ESCAN {stream} - + {KEY}"));
+    items(&get(&scan, "events")).iter().map(|it| integer(&get(it, "stream_version"))).collect()
+}
+
+/// Applies a rule, and waits until it has trimmed `events` and a later pass has trimmed no more.
+#[track_caller]
+fn assert_trims(client: &mut Client, rule: &str, events: u64) {
+    assert_eq!(client.call("CONFIG SET trim.grace_ms 100"), ok());
+    assert_eq!(client.call(&format!("ERETAIN SET {rule}")), ok());
+    until(|| persistence(client, "trimmed_events") >= events);
+    assert_eq!(client.call("ERETAIN SET witness AGE 1"), ok());
+    for _ in 0..2 {
+        write(client, &["witness"], "0123456789");
+        until(|| versions(client, "witness").is_empty());
+    }
+    assert_eq!(persistence(client, "trimmed_events"), events + 2, "{rule}");
+}
+
+#[test]
+fn a_rule_trims_a_corrupt_event_that_precedes_an_expired_one() {
+    for (limit, kept) in [("AGE 1", 0), ("COUNT 2", 2), ("BYTES 90", 3)] {
+        let (_server, mut client) = start_with_corrupt(&["t-1", "t-1"]);
+        let estimate = client.call(&format!("ERETAIN SET t- {limit} DRYRUN"));
+        assert_eq!(integer(&get(&estimate, "events")), 30 - 3 * kept);
+        assert_trims(&mut client, &format!("t- {limit}"), 32 - 3 * kept.unsigned_abs());
+        assert_eq!(versions(&mut client, "t-1"), Vec::from_iter(12 - kept..12));
+    }
+}
+
+#[test]
+fn a_rule_passes_a_corrupt_event_of_a_kept_stream_without_trimming_it() {
+    for (limit, events) in [("AGE 1", 10), ("COUNT 2", 8), ("BYTES 30", 7)] {
+        let (mut server, mut client) = start_with_corrupt(&["t-kept"]);
+        assert_trims(&mut client, &format!("t-1 {limit}"), events);
+        server.restart_after(|dir| replace(dir, "ROTTENBYTE", ROTTEN));
+        assert_eq!(versions(&mut server.resp3(), "t-kept"), Vec::from_iter(0..11));
+    }
+}
+
+#[test]
+fn a_corrupt_transaction_of_several_streams_is_trimmed_only_as_a_whole() {
+    for (limit, events) in [("AGE 1", 33), ("COUNT 2", 27)] {
+        let (_server, mut client) = start_with_corrupt(&["t-1", "t-2", "t-1"]);
+        assert_trims(&mut client, &format!("t- {limit}"), events);
+    }
+    // The stream t-1 stops before the transaction, and the other two streams of the rule go on.
+    for (limit, events) in [("AGE 1", 25), ("COUNT 2", 21), ("BYTES 60", 21)] {
+        let (mut server, mut client) = start_with_corrupt(&["t-1", "order"]);
+        assert_trims(&mut client, &format!("t- {limit}"), events);
+        assert!(client.refused(&format!("ETRIM t-1 BEFORE 9 {KEY}")).starts_with("READERR"));
+        server.restart_after(|dir| replace(dir, "ROTTENBYTE", ROTTEN));
+        assert_eq!(versions(&mut server.resp3(), "order"), Vec::from_iter(0..11));
+    }
+}
+
+#[test]
+fn a_rule_returns_to_an_event_that_can_be_read_again() {
+    let mut server = TestServer::with(&format!("{SETTINGS}[cache]\ncapacity_bytes = 0\n"));
+    write(&mut server.resp3(), &["t-1"], ROTTEN);
+    write_rounds(&mut server.resp3(), &["t-2"], 3);
+    let mut client = corrupt(&mut server);
+    assert_trims(&mut client, "t- AGE 1", 3);
+    let segment = server.dir().join("buckets/00000/0000000001.seg");
+    let at =
+        std::fs::read(&segment).unwrap().windows(10).position(|it| it == b"ROTTENBYTE").unwrap();
+    let file = std::fs::File::options().write(true).open(segment).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, ROTTEN.as_bytes(), at as u64).unwrap();
+    until(|| persistence(&mut client, "trimmed_events") == 6);
+}
+
+#[test]
+fn etrim_and_undo_pass_a_corrupt_event() {
+    for before in [6, 7, 9, 12] {
+        let (_server, mut client) = start_with_corrupt(&["t-1", "t-1"]);
+        let trim = format!("ETRIM t-1 BEFORE {before} {KEY}");
+        assert_eq!([0; 2].map(|_| integer(&client.call(&trim))), [before; 2]);
+        assert_eq!(persistence(&mut client, "trimmed_events"), before.unsigned_abs());
+        if before >= 7 {
+            assert_eq!(versions(&mut client, "t-1"), Vec::from_iter(before..12));
+        }
+        assert_eq!(integer(&client.call(&format!("ETRIM t-1 UNDO {KEY}"))), 0);
+        assert_eq!(persistence(&mut client, "trimmed_events"), 0);
+
+        client.call(&trim);
+        assert_eq!(client.call("ERETAIN SET t- COUNT 100"), ok());
+        assert_eq!(client.call("ERETAIN DELETE t- UNDO"), ok());
+        assert_eq!(persistence(&mut client, "trimmed_events"), 0);
+    }
+}
+
+#[test]
+fn an_undo_restores_the_other_events_before_it_reports_a_corrupt_one() {
+    let mut server = TestServer::with(SETTINGS);
+    write_rounds(&mut server.resp3(), &["t-2"], 3);
+    write(&mut server.resp3(), &["t-1"], ROTTEN);
+    write_rounds(&mut server.resp3(), &["t-1"], 2);
+    let mut client = corrupt(&mut server);
+    for stream in ["t-1", "t-2"] {
+        assert_eq!(integer(&client.call(&format!("ETRIM {stream} BEFORE 3 {KEY}"))), 3);
+    }
+    assert_eq!(client.call("ERETAIN SET t- COUNT 100"), ok());
+    assert!(client.refused("ERETAIN DELETE t- UNDO").starts_with("READERR"));
+    assert_eq!(
+        [versions(&mut client, "t-1"), versions(&mut client, "t-2")],
+        [vec![1, 2], vec![0, 1, 2]]
+    );
+}
+
+#[test]
+fn only_an_administrator_can_change_the_grace_period() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    client.call("ACL SETUSER tuner on nopass ~* +config +etrim +eretain");
+    client.call("ACL SETUSER admin on nopass +@admin");
+    assert_eq!(client.call("AUTH tuner any"), ok());
+    assert!(client.refused("CONFIG SET slowlog-max-len 7 trim.grace_ms 0").starts_with("NOPERM"));
+    assert_eq!(text(&get(&client.call("CONFIG GET slowlog-max-len"), "slowlog-max-len")), "128");
+    assert_eq!(client.call("AUTH admin any"), ok());
+    assert!(client.refused("CONFIG SET trim.grace_ms 315360000001").ends_with("inclusive"));
+    assert_eq!(client.call("CONFIG SET trim.grace_ms 5"), ok());
+    assert_eq!(text(&get(&client.call("CONFIG GET trim.*"), "trim.grace_ms")), "5");
+}
+
+/// Stops the server, and returns its log.
+fn log_of(server: Process) -> Vec<String> {
+    server.signal("TERM");
+    server.end().0
+}
+
+fn count_lines(log: &[String], words: &[&str]) -> usize {
+    log.iter().filter(|line| words.iter().all(|it| line.contains(it))).count()
+}
+
+#[test]
+fn trims_and_undos_are_logged_with_their_user_and_their_effect() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Process::start(dir.path(), &[]);
+    let mut client = server.resp3();
+    write_rounds(&mut client, &["t-1"], 3);
+    for is_final in [false, true] {
+        assert_eq!(integer(&client.call(&format!("ETRIM t-1 BEFORE 2 {KEY}"))), 2);
+        assert_eq!(client.call("ERETAIN SET t- COUNT 9"), ok());
+        if is_final {
+            assert_eq!(client.call("CONFIG SET trim.grace_ms 0"), ok());
+            until(|| persistence(&mut client, "undoable_events") == 0);
+        }
+        assert_eq!(client.call("ERETAIN DELETE t- UNDO"), ok());
+    }
+    let log = log_of(server);
+    for (message, field, count) in [
+        ("trimmed a stream", "before=2", 2),
+        ("undid the trims of a retention rule", "events=2", 1),
+        ("changed trim.grace_ms", "grace_ms=0", 1),
+        ("has restored no events", "WARN", 1),
+    ] {
+        assert_eq!(count_lines(&log, &[message, field, "default"]), count, "{message}: {log:#?}");
+    }
+}
+
+#[cfg(feature = "http")]
+#[test]
+fn a_group_that_holds_a_rule_back_shows_in_the_log_and_in_the_metrics() {
+    use crate::wire::http::{start, values};
+
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(dir.path(), "[trim]\ngrace_ms = 100");
+    let mut client = server.resp3();
+    write_rounds(&mut client, &["t-1", "q\\-1"], 2);
+    for request in ["EGROUP CREATE idle FROM 0", "ERETAIN SET t- AGE 1", "ERETAIN SET q\\- COUNT 1"]
+    {
+        assert_eq!(client.call(request), ok());
+    }
+    let lag = |server: &Process| values(server, "sierradb_retention_lag_seconds{");
+    until(|| lag(&server).iter().filter(|it| **it > 2.0).count() == 2);
+    for prefix in ["t-", "q\\\\-"] {
+        let held = format!("sierradb_retention_held{{prefix=\"{prefix}\",group=\"idle\"}}");
+        assert_eq!(values(&server, &held), [1.0]);
+    }
+    assert_eq!(values(&server, "sierradb_trim_grace_seconds "), [0.1]);
+
+    assert_eq!(integer(&client.call("EGROUP DELETE idle")), 1);
+    until(|| lag(&server) == [0.0; 2] && values(&server, "sierradb_retention_held{").is_empty());
+    assert_eq!(persistence(&mut client, "trimmed_events"), 3);
+    assert_eq!(count_lines(&log_of(server), &["WARN", "holds a retention rule back", "idle"]), 2);
+}
