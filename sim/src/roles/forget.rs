@@ -3,10 +3,13 @@
 //! Its streams share partitions, segments and tags with those of all other clients. The [`writer`], the [`operator`] and the
 //! [`reader`] run side by side, each as a [`client`] that picks its own nodes. The operator also sets retention [`rules`], and
 //! searches the [`files`] of all members for erased content. The [`finale`] requires that all background work ends.
+//! [`corrupt`] applies a rule to corrupt events on a server of its own, and [`grace`] gives one node a wrong setting.
 
 mod client;
+mod corrupt;
 mod files;
 mod finale;
+mod grace;
 mod operator;
 mod reader;
 mod rules;
@@ -49,6 +52,8 @@ pub(super) const BUGS: &[Mutant] = &[
     servers(1, "redaction_lost_in_compaction", "compaction brings back content that was erased meanwhile", 200),
     servers(3, "retention_trusts_own_clock", "a leader measures the age of events by its own clock alone", 200),
     servers(1, "retention_uses_timestamps", "a retention rule measures age by the clients' timestamps", 40),
+    servers(1, "retention_trims_unreadable", "a retention rule trims a corrupt event of a kept stream", 60),
+    servers(3, "grace_ignores_other_nodes", "a leader makes trims final by its own grace period alone", 100),
     Mutant { beside: Some(RoleKind::Groups), ..servers(1, "retention_passes_group", "a retention rule trims events that a group has not processed", 100) },
 ];
 
@@ -87,6 +92,10 @@ enum Action {
     Retain,
     /// Sends a wrong command, which must remove nothing.
     Mistake,
+    /// Applies a rule on a separate server that has a corrupt transaction.
+    Corrupt,
+    /// Sets the grace period of one node to 0.
+    ShortenGrace,
 }
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
@@ -122,7 +131,15 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     }
     add_faults(draw, spec, removals.contains(&Action::Retain));
     let step = |(at_ms, action)| Timed { at_ms, step: Step { action, seed: draw.next_u64() } };
-    vec![timed.into_iter().map(step).collect()]
+    let mut script: Script<Step> = timed.into_iter().map(step).collect();
+    for action in [Action::Corrupt, Action::ShortenGrace] {
+        if draw.chance(1, 3) {
+            let at_ms = draw.below(faults_ms / 2 + 1);
+            let place = script.partition_point(|it| it.at_ms <= at_ms);
+            script.insert(place, Timed { at_ms, step: Step { action, seed: draw.next_u64() } });
+        }
+    }
+    vec![script]
 }
 
 /// Moves the steps of the role `members` to the last third of the faults, so that new replicas receive redacted frames.
@@ -188,7 +205,8 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
             Action::Retain,
             Action::Mistake,
         ];
-        let clients = [&[Action::Write, Action::Fill][..], &[Action::Read], &removals];
+        let others = [Action::Corrupt, Action::ShortenGrace];
+        let clients = [&[Action::Write, Action::Fill][..], &[Action::Read], &removals, &others];
         futures_util::future::try_join_all(clients.map(&during_faults)).await?;
         let last = script.iter().filter(|it| it.at_ms >= faults_ms).map(|it| &it.step);
         Box::pin(Client::new(&app).finish(last)).await
@@ -204,6 +222,9 @@ impl Client<'_> {
     async fn perform(&mut self, step: &Step) -> Checked {
         let draw = &mut Prng::new(step.seed);
         self.seat.does(format_args!("{:?}", step.action));
+        if step.action == Action::Corrupt {
+            return Box::pin(corrupt::check(&self.seat.host, step.seed)).await;
+        }
         if !self.connect(draw).await {
             return Ok(());
         }
@@ -215,6 +236,7 @@ impl Client<'_> {
             Action::Compact => Box::pin(self.race_compaction(draw)).await,
             Action::Retain => self.change_rule(draw).await,
             Action::Mistake => self.make_mistake(stream, draw).await,
+            Action::ShortenGrace => self.shorten_grace().await,
             action => Box::pin(self.remove_and_read(action, draw)).await,
         }
     }

@@ -1,0 +1,175 @@
+//! A retention rule must get past a corrupt transaction, and must trim none of its events on a guess.
+//!
+//! The servers of a run repair bit rot from each other, or have no promise of progress. So this step runs a single server on
+//! a machine of its own, makes one frame corrupt, and restores the frame at the end to see what is left of it.
+
+use std::collections::BTreeMap;
+
+use sierradb_io::sim::{SimConfig, SimHost};
+use sierradb_io::{Prng, Stream};
+use sierradb_protocol::Value;
+use sierradb_protocol::reply::Fields;
+use sierradb_server::Server;
+use sierradb_server::config::{self, ConfigFile, Machine, Sources};
+
+use super::pick;
+use crate::disks::DIR;
+use crate::roles::words;
+use crate::violation::{Checked, Violation, require};
+use crate::workload::answer::unreadable;
+use crate::workload::stage::{now_ms, sleep_ms};
+use crate::workload::wire::Wire;
+
+const SETTINGS: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1\n[cache]\ncapacity_bytes = 0\n\
+                        [segment]\nsize_bytes = 131072\npreallocate = 'reserve'\n\
+                        [storage]\nmin_free_bytes = 0\n[trim]\ngrace_ms = 100";
+
+const KEY: &str = "PARTITION_KEY 550e8400-e29b-41d4-a710-046655440000";
+
+/// The rule covers the streams that begin with `t`. Their names have no category, so no index can rule out the last one.
+const STREAMS: [&str; 3] = ["t1", "t2", "kept"];
+
+/// The payload of the corrupt transaction.
+const MARKER: &[u8] = b"rotten";
+
+/// How long the server may take to reach a goal, and how often that is checked.
+const PATIENCE_MS: u64 = 20_000;
+const POLL_MS: u64 = 100;
+
+struct Bench {
+    host: SimHost,
+    wire: Wire<Box<dyn Stream>>,
+    /// The number of events in each stream.
+    lens: BTreeMap<&'static str, u64>,
+}
+
+fn broken(error: impl std::fmt::Display) -> Violation {
+    Violation::new("retention", "corrupt-server", error.to_string())
+}
+
+/// Runs the step on a machine that has the deliberate bugs of `like`.
+pub(super) async fn check(like: &SimHost, seed: u64) -> Checked {
+    let mutants = like.config().mutants.clone();
+    let host = SimHost::new(seed, SimConfig { host: 201, mutants, ..SimConfig::default() });
+    host.make_dir(DIR);
+    let io = host.boot();
+    let flags = vec![
+        ("--dir", "dir", DIR.to_owned()),
+        ("--client-address", "network.client_address", "127.0.0.1:0".to_owned()),
+    ];
+    let file = Some(ConfigFile { name: "corrupt.toml".to_owned(), text: SETTINGS.to_owned() });
+    let loaded = config::load(&Sources { file, flags, ..Sources::default() });
+    let config = loaded.and_then(|it| config::check(it, &Machine::default()));
+    let server = Server::start(io.clone(), config.map_err(|it| broken(it.0))?).await;
+    let server = server.map_err(broken)?;
+    let stream = io.net().connect("127.0.0.1", server.local_addr().port()).await.map_err(broken)?;
+    let mut bench = Bench { host, wire: Wire::new(stream), lens: BTreeMap::new() };
+    let result = bench.run(&mut Prng::new(seed)).await;
+    let panics = bench.host.panics();
+    require(panics.is_empty(), "retention", "corrupt-panic", || panics.join("; "))?;
+    result
+}
+
+impl Drop for Bench {
+    fn drop(&mut self) {
+        self.host.kill();
+    }
+}
+
+impl Bench {
+    async fn run(&mut self, draw: &mut Prng) -> Checked {
+        self.ask("HELLO 3").await?;
+        let rotten: Vec<_> = (0..pick(draw, &[1, 1, 2, 3])).map(|_| pick(draw, &STREAMS)).collect();
+        for _ in 0..draw.below(4) {
+            self.write(&[pick(draw, &STREAMS)], "before").await?;
+        }
+        let lens_before = self.lens.clone();
+        self.write(&rotten, &String::from_utf8_lossy(MARKER)).await?;
+        for stream in STREAMS.repeat(2) {
+            self.write(&[stream], "after").await?;
+        }
+        let (path, offset) = self.seal().await?;
+        self.host.overwrite(&path, offset, b"ROTTEN");
+
+        let (limit, kept) = pick(draw, &[("AGE 1", 0), ("COUNT 1", 1)]);
+        self.ask(&format!("ERETAIN SET t {limit}")).await?;
+        // A stream must stop before a transaction that also has an event to keep.
+        let least_first = |(stream, len): (&&'static str, &u64)| match *stream {
+            "t1" | "t2" if rotten.contains(stream) && rotten.contains(&"kept") => {
+                (*stream, lens_before.get(stream).copied().unwrap_or(0))
+            }
+            "t1" | "t2" => (*stream, len - kept),
+            _ => (*stream, 0),
+        };
+        let expected: BTreeMap<_, _> = self.lens.iter().map(least_first).collect();
+        let (goal, deadline_ms) = (expected.values().sum(), now_ms() + PATIENCE_MS);
+        while self.trimmed().await? < goal {
+            require(now_ms() < deadline_ms, "retention", "corrupt-stuck", || {
+                format!("{limit} has not trimmed {expected:?} around the corrupt {rotten:?}")
+            })?;
+            sleep_ms(POLL_MS).await;
+        }
+        sleep_ms(3 * POLL_MS).await;
+        self.ask("ERETAIN DELETE t").await?;
+
+        self.host.overwrite(&path, offset, MARKER);
+        for stream in STREAMS {
+            let reply = self.ask(&format!("ESCAN {stream} - + {KEY}")).await?;
+            let events = Fields::of(&reply).and_then(|it| Ok(it.get("events")?.items()?.len()));
+            let visible = events.map_err(unreadable(&reply))? as u64;
+            let wanted = self.lens.get(stream).zip(expected.get(stream)).map(|(len, it)| len - it);
+            require(wanted == Some(visible), "retention", "corrupt-trimmed", || {
+                format!(
+                    "{limit} has left {visible} events of {stream}, not {wanted:?}; {rotten:?} was corrupt"
+                )
+            })?;
+        }
+        let trimmed = self.trimmed().await?;
+        require(trimmed == goal, "retention", "corrupt-trimmed", || {
+            format!(
+                "{limit} has trimmed {trimmed} events, not {expected:?}; {rotten:?} was corrupt"
+            )
+        })
+    }
+
+    /// Fills the first segment, because the newest frames are read from memory. Returns the place of the marker.
+    async fn seal(&mut self) -> Result<(String, u64), Violation> {
+        for _ in 0..8 {
+            self.write(&["filler"], &"x".repeat(20_000)).await?;
+        }
+        let (stem, deadline_ms) =
+            (format!("{DIR}/buckets/00000/0000000001"), now_ms() + PATIENCE_MS);
+        while self.host.current_image(format!("{stem}.idx")).is_none() && now_ms() < deadline_ms {
+            sleep_ms(POLL_MS).await;
+        }
+        let path = format!("{stem}.seg");
+        let image = self.host.current_image(&path).unwrap_or_default();
+        let offset = image.windows(MARKER.len()).position(|it| it == MARKER);
+        Ok((path, offset.ok_or_else(|| broken("the first segment lacks the marker"))? as u64))
+    }
+
+    async fn write(&mut self, streams: &[&'static str], payload: &str) -> Checked {
+        let mut line = format!("EWRITE * {KEY}");
+        for stream in streams {
+            line += &format!(" EVENT {stream} E PAYLOAD {payload}");
+            *self.lens.entry(stream).or_default() += 1;
+        }
+        self.ask(&line).await.map(drop)
+    }
+
+    async fn trimmed(&mut self) -> Result<u64, Violation> {
+        let reply = self.ask("INFO persistence").await?;
+        let mut lines = reply.text().map_err(unreadable(&reply))?.lines();
+        let count = lines.find_map(|it| it.strip_prefix("trimmed_events:")?.parse().ok());
+        count.ok_or_else(|| broken("INFO lacks trimmed_events"))
+    }
+
+    /// Sends a request that must succeed.
+    async fn ask(&mut self, line: &str) -> Result<Value, Violation> {
+        self.wire.send(&[words(line)]).await.map_err(broken)?;
+        match self.wire.next().await.map_err(broken)? {
+            Value::Error { code, text } => Err(broken(format!("{line:.80} got {code} {text}"))),
+            reply => Ok(reply),
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! Gives one node a grace period of 0. [`crate::oracle::mandates`] still requires that of the other nodes in every note.
+
+use super::client::{Client, require_reply};
+use crate::roles::Role;
+use crate::violation::Checked;
+
+impl Client<'_> {
+    /// A run has at most one such step, so every majority includes a node with the right setting.
+    pub(super) async fn shorten_grace(&mut self) -> Checked {
+        let spec = self.seat.spec();
+        let may_shrink = spec.roles.iter().any(|role| matches!(role, Role::Members(_)));
+        if spec.settings.factor.min(spec.settings.nodes) < 2 || may_shrink {
+            return Ok(());
+        }
+        let line = "CONFIG SET trim.grace_ms 0";
+        let Some(reply) = self.ask(line).await? else { return Ok(()) };
+        self.seat.stage.count("forget: short grace periods");
+        require_reply(reply.text() == Ok("OK"), "trimmed", line, &reply)
+    }
+}
