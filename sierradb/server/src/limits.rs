@@ -346,6 +346,21 @@ pub(crate) const REMOVAL_TICK: Duration = Duration::from_secs(1);
 /// A short grace period shortens the intervals of trims and retention, but not below this.
 pub(crate) const REMOVAL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
+/// The largest `trim.grace_ms`, which is ten years. A larger one is refused.
+pub(crate) const TRIM_GRACE_MAX_MS: u64 = 315_360_000_000;
+
+/// A leader checks this often in each grace period whether to save its progress, within those two intervals.
+pub(crate) const GRACE_CHECKS: u32 = 32;
+
+/// How often a node compares its `trim.grace_ms` with that of the other nodes, if no trim makes it ask earlier.
+pub(crate) const GRACE_SURVEY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A warning about a lasting state of trims or retention is repeated after this time.
+pub(crate) const REMOVAL_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// The most such warnings in that time. Further ones are left out.
+pub(crate) const REMOVAL_WARNINGS_MAX: usize = 1_024;
+
 /// The name of the user in a removal note is cut to this length.
 pub(crate) const AUDIT_USER_MAX_BYTES: usize = 255;
 
@@ -373,8 +388,23 @@ pub(crate) const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest wait for rules, groups or clocks of other nodes. Without those that it needs, retention trims nothing.
 pub(crate) const RETENTION_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// After each slice, retention pauses this many times as long as it has read.
+/// A rule continues its pass for this long. Then the other rules of the bucket get their turns.
+pub(crate) const RETENTION_TURN: Duration = Duration::from_millis(250);
+
+/// After each slice, retention pauses at most this many times as long as it has read.
 pub(crate) const RETENTION_PAUSE_FACTOR: u32 = 30;
+
+/// A rule halves its pauses after each turn in which it has not passed this many times as many events as were appended.
+pub(crate) const RETENTION_HEADROOM: u64 = 3;
+
+/// A rule that makes no pauses takes steps of this many times the usual size, so that it waits for fewer syncs.
+pub(crate) const RETENTION_STEP_GROWTH: usize = 8;
+
+/// With fewer free bytes than this many times `storage.min_free_bytes`, retention makes no pauses.
+pub(crate) const LOW_DISK_RESERVES: u64 = 2;
+
+/// A group that holds a rule back is logged once the rule lags by this much.
+pub(crate) const RETENTION_HELD_LAG: Duration = Duration::from_secs(1);
 
 /// Shorter pauses are added up.
 pub(crate) const RETENTION_PAUSE_MIN: Duration = Duration::from_millis(1);

@@ -497,13 +497,14 @@ pub(crate) const NOTE_RESERVE_BYTES: u64 = 800;
 /// The highest sequence that a removal may name. A note or file with a higher one counts as corrupt.
 pub(crate) const MAX_REMOVABLE_SEQUENCE: u64 = (1 << 48) - 1;
 
-/// Trims begin their grace period in batches, at most this many per period. A trim waits for the next batch.
+/// Trims begin their grace period in batches, at most this many per period. A trim waits for the next batch. The progress
+/// of the period is saved as often, so a crash extends it by at most one step.
 pub(crate) const GRACE_STEPS: u32 = 1024;
 
 /// The most batches of undoable trims. Further trims join the newest batch, whose grace period begins again.
 pub(crate) const MAX_TRIM_BATCHES: usize = 2048;
 
-/// The progress of a grace period is saved at least this often. A restart can extend the period by as much.
+/// The progress of a grace period is saved at least this often, and one note adds at most this much.
 pub(crate) const GRACE_SAVE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The salts that a bucket draws from the operating system at a time.

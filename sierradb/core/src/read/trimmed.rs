@@ -1,5 +1,6 @@
 //! Narrows the range of a scan to the events that are not trimmed, without reading the others.
 
+use super::frame_span::sequences_beside;
 use super::locate;
 use super::outlet::Window;
 use super::pick::{Picked, Source};
@@ -67,7 +68,12 @@ async fn is_hidden(
         .await
         .ok()?
         .pop()?;
-    let frame = segment_set.single_frame(&places.file, places.frames.first()?.offset).await.ok()?;
+    let Ok(frame) = segment_set.single_frame(&places.file, places.frames.first()?.offset).await
+    else {
+        // A corrupt frame does not matter if all of its events are trimmed.
+        let sequences = Box::pin(sequences_beside(segment_set, stream, version)).await.ok()??;
+        return (visibility.skip(sequences.clone()) == sequences.end).then_some(true);
+    };
     let event = Picked::new(Source::Stream(stream), &frame).ok()?.at(version)?;
     Some(visibility.show(&event).is_none())
 }

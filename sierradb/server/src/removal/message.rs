@@ -9,6 +9,8 @@ use uuid::Uuid;
 
 use super::expiry::DryRun;
 use super::rules::Rule;
+use super::trim::Restored;
+use crate::coordinator::Added;
 use crate::errors;
 
 #[derive(Serialize, Deserialize)]
@@ -62,6 +64,7 @@ pub(super) enum Outcome {
     Reached {
         position: u64,
         is_done: bool,
+        restored: Added<Restored>,
     },
     Mark(Mark),
     DryRun(DryRun),

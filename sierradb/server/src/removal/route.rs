@@ -171,6 +171,6 @@ fn run<'a>(leader: Leader<'a>, step: &'a Step) -> Fut<'a, Result<Outcome, Fault>
         Step::DryRun { partition, rule, run } => {
             Box::pin(retention::dry_run_step(leader, PartitionId::new(*partition), rule, *run))
         }
-        Step::Held => Box::pin(async move { Ok(Outcome::Held(leader.held().clone())) }),
+        Step::Held => Box::pin(async move { Ok(Outcome::Held(leader.held())) }),
     }
 }

@@ -17,6 +17,7 @@ mod disks;
 mod fleet;
 mod follower;
 mod gaps;
+mod grace;
 mod groups;
 mod histories;
 mod joining;

@@ -8,6 +8,7 @@
     reason = "tests of the real thing need real sockets, files, processes and time, and fail by panics"
 )]
 
+mod alerts;
 mod append;
 mod backup;
 mod bundle;
@@ -38,6 +39,8 @@ mod pubsub;
 mod pull;
 mod read;
 mod removal;
+mod retention;
+mod retention_time;
 mod table;
 mod threads;
 #[cfg(feature = "tls")]
