@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use sierradb::note::NoteStream;
 use sierradb::{AppendError, ReadError, ReadRange};
-use sierradb_io::{NodeId, mutant, site};
+use sierradb_io::{NodeId, site};
 
 use super::gossip::Reports;
 use super::ids::node_of;
@@ -30,7 +30,7 @@ impl Node {
             self.shared.io.sleep(PREVIEW_INTERVAL).await;
             let mut handles = self.shared.replicas.all();
             handles.retain(|it| it.log.is_out_of_space());
-            for handle in handles.iter().filter(|_| !mutant!(self.shared.io, trims_not_previewed)) {
+            for handle in &handles {
                 let previewed = handle.retired.run_until_cancelled(self.preview(handle)).await;
                 if let Some(Err(error)) = previewed {
                     tracing::debug!(bucket = handle.log.bucket_id(), %error, "failed to read the trims that this replica lacks; retrying");

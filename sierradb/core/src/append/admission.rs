@@ -106,6 +106,8 @@ pub(crate) struct Bugs {
     denies_defeat: MutantFlag,
     /// Appends meant for another term are planned.
     ignores_term: MutantFlag,
+    /// A full disk refuses the notes that would free space.
+    refuses_notes: MutantFlag,
 }
 
 impl Bugs {
@@ -117,6 +119,7 @@ impl Bugs {
             is_forgetful: mutant_flag!(io, retry_in_flight_refused),
             denies_defeat: mutant_flag!(io, deposed_leader_acks),
             ignores_term: mutant_flag!(io, old_term_accepted),
+            refuses_notes: mutant_flag!(io, full_disk_refuses_rules),
         }
     }
 }

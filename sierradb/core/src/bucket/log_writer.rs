@@ -125,7 +125,7 @@ impl LogWriter {
     ) -> Result<Bytes, Failure> {
         loop {
             let missing_bytes = self.log.space.missing_bytes(end_offset).await;
-            if missing_bytes > 0 {
+            if missing_bytes > 0 && !mutant!(self.bucket.io, log_uses_reserve) {
                 Box::pin(self.respect_reserve(missing_bytes, last_index)).await?;
             }
             match self.log.space.reach(end_offset).await {
@@ -143,7 +143,7 @@ impl LogWriter {
         loop {
             let changed = reserve.changed.notified();
             let has_room = reserve.has_room(io, bytes, reserve.log_floor_bytes()).await;
-            if has_room || mutant!(io, log_uses_reserve) {
+            if has_room {
                 // A fast log would pass the reserve between two checks of the background task.
                 if reserve.free_bytes() < reserve.bytes() {
                     bucket.follow_free_space();

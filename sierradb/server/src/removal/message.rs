@@ -10,6 +10,8 @@ use uuid::Uuid;
 
 use super::expiry::DryRun;
 use super::rules::Rule;
+use super::trim::Restored;
+use crate::coordinator::Added;
 use crate::errors;
 
 #[derive(Serialize, Deserialize)]
@@ -67,6 +69,7 @@ pub(super) enum Outcome {
     Reached {
         position: u64,
         is_done: bool,
+        restored: Added<Restored>,
     },
     Mark(Mark),
     DryRun(DryRun),

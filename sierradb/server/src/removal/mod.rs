@@ -7,7 +7,8 @@
 //! - `erase` and `trim` have both sides of their commands. `pending` counts the nodes that still hold erased content.
 //! - `notice` announces erasures, and `namesakes` finds a stream id under other keys. `find` and `history` run `EERASURE`.
 //! - `rules` stores the retention rules, `retention` applies them, and `expiry` finds the events that exceed one. `clock`
-//!   supplies the time for that. `upkeep` runs the background work.
+//!   supplies the time for that, `pace` limits the speed, and `report` tells the operator about lags.
+//! - `unreadable` lets trims get past corrupt events. `grace` makes trims final. `upkeep` runs the background work.
 //!
 //! # Invariants
 //! - A command is checked completely before it enables a feature or commits a note.
@@ -24,13 +25,18 @@ mod lead;
 mod message;
 mod namesakes;
 mod notice;
+mod grace;
+mod pace;
 mod pending;
+pub(crate) mod report;
 pub(crate) mod retention;
 mod route;
 pub(crate) mod rules;
 pub(crate) mod trim;
+mod unreadable;
 mod upkeep;
 
+pub(crate) use grace::{answer_survey, save_elapsed};
 pub(crate) use lead::Removals;
 pub(crate) use route::answer;
 pub(crate) use upkeep::start;

@@ -189,6 +189,6 @@ fn run<'a>(leader: Leader<'a>, step: &'a Step) -> Fut<'a, Result<Outcome, Fault>
             Box::pin(retention::dry_run_step(leader, PartitionId::new(*partition), rule, *run))
         }
         Step::FindTag(query) => Box::pin(find::search_here(leader.shared, query, 0)),
-        Step::Held => Box::pin(async move { Ok(Outcome::Held(leader.held().clone())) }),
+        Step::Held => Box::pin(async move { Ok(Outcome::Held(leader.held())) }),
     }
 }

@@ -18,6 +18,7 @@ mod erasure;
 mod fleet;
 mod follower;
 mod gaps;
+mod grace;
 mod groups;
 mod histories;
 mod joining;

@@ -8,6 +8,7 @@
     reason = "tests of the real thing need real sockets, files, processes and time, and fail by panics"
 )]
 
+mod alerts;
 mod append;
 mod backup;
 mod bundle;
@@ -44,6 +45,8 @@ mod read;
 mod removal;
 #[cfg(target_os = "linux")]
 mod surroundings;
+mod retention;
+mod retention_time;
 mod table;
 mod threads;
 #[cfg(feature = "tls")]

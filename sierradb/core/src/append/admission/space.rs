@@ -26,7 +26,8 @@ impl Admission {
         let refusal =
             self.health.refusal(self.bucket_id).or_else(|| self.space.quorum_refusal.clone())?;
         let is_full = matches!(refusal, AppendError::DiskFull { .. });
-        (!is_full || !self.space.admits(transaction)).then_some(refusal)
+        let is_admitted = is_full && self.space.admits(transaction) && !self.bugs.refuses_notes.is_on();
+        (!is_admitted).then_some(refusal)
     }
 
     /// Records that the disk is nearly full, or that it has room again.

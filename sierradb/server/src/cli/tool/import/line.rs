@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use sierradb::removal::NOTICE_NAME;
 use sierradb_protocol::command::AppendEvent;
 use sierradb_protocol::id::{event_id_of_write, parse_uuid};
 use sierradb_protocol::{EventName, StreamId, check_tags};
@@ -18,9 +19,6 @@ use crate::cli::tool::time::{not_seconds, parse_time};
 
 /// The name of the events that stand in for trimmed ones.
 const PLACEHOLDER_NAME: &str = "sierradb.trimmed";
-
-/// The name of the events with which a server announces erasures, and the start of their stream ids.
-const NOTICE_NAME: &str = "sierradb.erased";
 
 /// The fields of a line that describes a trim.
 const TRIM_FIELDS: [&str; 4] = ["stream_id", "partition_key", "timestamp", "trimmed_before"];

@@ -1,0 +1,55 @@
+//! Appends must leave the reserve of a small disk alone, and a new rule must bring them back.
+//!
+//! The other roles need their servers to accept appends after the faults, so this step has a server of its own.
+
+use sierradb_io::Prng;
+use sierradb_io::sim::{Fault, SimHost};
+use sierradb_protocol::{ErrorCode, Value};
+
+use super::pick;
+use super::scratch::{PATIENCE_MS, POLL_MS, Scratch, broken};
+use crate::violation::{Checked, Violation, require};
+use crate::workload::stage::{now_ms, sleep_ms};
+
+const RESERVE_BYTES: u64 = 1 << 20;
+
+/// Runs the step on a machine that has the deliberate bugs of `like`.
+pub(super) async fn check(like: &SimHost, seed: u64) -> Checked {
+    let mut server = Scratch::start(like, seed, RESERVE_BYTES).await?;
+    let result = run(&mut server, &mut Prng::new(seed)).await;
+    server.finish(result)
+}
+
+async fn run(server: &mut Scratch, draw: &mut Prng) -> Checked {
+    server.ask("EAPPEND customer Moved PAYLOAD somewhere").await?;
+    let free_bytes = RESERVE_BYTES + draw.between(800_000, 1_200_000);
+    server.host.inject(Fault::Fill { free_bytes });
+    let append = format!("EAPPEND sensor E PAYLOAD {}", "x".repeat(pick(draw, &[9_000, 25_000])));
+    while is_stored(server, &append).await? {}
+
+    // Index files and checkpoints may use a part of the reserve.
+    let left_bytes = server.free_bytes().await?;
+    require(left_bytes > RESERVE_BYTES / 2, "retention", "reserve-used", || {
+        format!("appends have left {left_bytes} bytes of the reserve")
+    })?;
+    for line in ["EERASE STREAM customer", "ETRIM customer BEFORE 1", "ERETAIN SET sensor AGE 1"] {
+        server.ask(line).await?;
+    }
+    let deadline_ms = now_ms() + PATIENCE_MS;
+    while !is_stored(server, &append).await? {
+        require(now_ms() < deadline_ms, "retention", "stays-full", || {
+            format!("the rule has not brought appends back; {left_bytes} bytes were free")
+        })?;
+        sleep_ms(POLL_MS).await;
+    }
+    Ok(())
+}
+
+/// Sends an append, which must succeed unless the disk is full.
+async fn is_stored(server: &mut Scratch, append: &str) -> Result<bool, Violation> {
+    match server.send(append).await? {
+        Value::Error { code: ErrorCode::MisConf, .. } => Ok(false),
+        Value::Error { code, text } => Err(broken(format!("an append got {code} {text}"))),
+        _ => Ok(true),
+    }
+}

@@ -1,0 +1,88 @@
+//! A single server on a machine of its own, for steps whose faults the servers of a run must not have.
+
+use std::path::Path;
+
+use sierradb_io::{Io, Stream};
+use sierradb_io::sim::{SimConfig, SimHost};
+use sierradb_protocol::Value;
+use sierradb_server::Server;
+use sierradb_server::config::{self, ConfigFile, Machine, Sources};
+
+use crate::disks::DIR;
+use crate::roles::words;
+use crate::violation::{Checked, Violation, require};
+use crate::workload::wire::Wire;
+
+const SETTINGS: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1\n[cache]\ncapacity_bytes = 0\n\
+                        [segment]\nsize_bytes = 131072\npreallocate = 'reserve'\n[trim]\ngrace_ms = 100\n";
+
+/// How long the server may take to reach a goal, and how often that is checked.
+pub(super) const PATIENCE_MS: u64 = 20_000;
+pub(super) const POLL_MS: u64 = 100;
+
+/// The server and a connection to it. The machine is killed with this value.
+pub(super) struct Scratch {
+    pub(super) host: SimHost,
+    io: Io,
+    wire: Wire<Box<dyn Stream>>,
+    _server: Server,
+}
+
+pub(super) fn broken(error: impl std::fmt::Display) -> Violation {
+    Violation::new("retention", "scratch-server", error.to_string())
+}
+
+impl Scratch {
+    /// Starts a server with this reserve, on a machine that has the deliberate bugs of `like`.
+    pub(super) async fn start(like: &SimHost, seed: u64, reserve_bytes: u64) -> Result<Self, Violation> {
+        let mutants = like.config().mutants.clone();
+        let host = SimHost::new(seed, SimConfig { host: 201, mutants, ..SimConfig::default() });
+        host.make_dir(DIR);
+        let io = host.boot();
+        let flags = vec![
+            ("--dir", "dir", DIR.to_owned()),
+            ("--client-address", "network.client_address", "127.0.0.1:0".to_owned()),
+        ];
+        let text = format!("{SETTINGS}[storage]\nmin_free_bytes = {reserve_bytes}");
+        let file = Some(ConfigFile { name: "scratch.toml".to_owned(), text });
+        let loaded = config::load(&Sources { file, flags, ..Sources::default() });
+        let config = loaded.and_then(|it| config::check(it, &Machine::default()));
+        let server = Server::start(io.clone(), config.map_err(|it| broken(it.0))?).await;
+        let server = server.map_err(broken)?;
+        let stream = io.net().connect("127.0.0.1", server.local_addr().port()).await.map_err(broken)?;
+        let mut scratch = Self { host, io, wire: Wire::new(stream), _server: server };
+        scratch.ask("HELLO 3").await?;
+        Ok(scratch)
+    }
+
+    pub(super) async fn free_bytes(&self) -> Result<u64, Violation> {
+        Ok(self.io.disk().space(Path::new(DIR)).await.map_err(broken)?.free_bytes)
+    }
+
+    /// Sends a request, which may fail.
+    pub(super) async fn send(&mut self, line: &str) -> Result<Value, Violation> {
+        self.wire.send(&[words(line)]).await.map_err(broken)?;
+        self.wire.next().await.map_err(broken)
+    }
+
+    /// Sends a request that must succeed.
+    pub(super) async fn ask(&mut self, line: &str) -> Result<Value, Violation> {
+        match self.send(line).await? {
+            Value::Error { code, text } => Err(broken(format!("{line:.80} got {code} {text}"))),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Returns `result`, unless the server has panicked.
+    pub(super) fn finish(&self, result: Checked) -> Checked {
+        let panics = self.host.panics();
+        require(panics.is_empty(), "retention", "scratch-panic", || panics.join("; "))?;
+        result
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        self.host.kill();
+    }
+}
