@@ -33,6 +33,9 @@ pub(crate) fn of_append(error: AppendError) -> Refusal {
         AppendError::Busy { partition_id } => {
             Refusal::TooManyAppends { partition: PartitionId::new(partition_id) }
         }
+        AppendError::SlowConditions { partition_id } => {
+            Refusal::SlowConditions { partition: PartitionId::new(partition_id) }
+        }
         AppendError::Closing => Refusal::ShuttingDown,
         AppendError::DiskFull { free_bytes, needed_bytes } => {
             Refusal::DiskNearlyFull { free_bytes, needed_bytes }
@@ -114,6 +117,10 @@ mod tests {
         let (event_id, partition) = (uuid::Uuid::from_u128(7), PartitionId::new(3));
         let cases = [
             (AppendError::Busy { partition_id: 3 }, Refusal::TooManyAppends { partition }),
+            (
+                AppendError::SlowConditions { partition_id: 3 },
+                Refusal::SlowConditions { partition },
+            ),
             (AppendError::Closing, Refusal::ShuttingDown),
             (AppendError::FileLimit, Refusal::FileLimit),
             (AppendError::NotLeader { bucket_id: 1 }, Refusal::PartitionUnavailable),

@@ -79,7 +79,9 @@ pub(super) fn failure(error: &AppendError) -> Failure {
         AppendError::Duplicate { .. } => Failure::Duplicate,
         AppendError::KeyMismatch { .. } => Failure::KeyMismatch,
         AppendError::TooLarge { .. } => Failure::TooLarge,
-        AppendError::Busy { .. } | AppendError::Closing => Failure::Busy,
+        AppendError::Busy { .. } | AppendError::SlowConditions { .. } | AppendError::Closing => {
+            Failure::Busy
+        }
         AppendError::DiskFull { .. } | AppendError::FileLimit | AppendError::ReadOnly { .. } => {
             Failure::Unavailable
         }

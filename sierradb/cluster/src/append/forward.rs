@@ -514,7 +514,8 @@ pub(crate) fn answer(
     let io = shared.io.clone();
     let body = async move {
         let answers = shared.answers_here(&handle, term, pending).await.into_iter();
-        let answer = |it: Answer| it.map(Appended::from).map_err(|it| Refused::new(it, bucket_id));
+        let refused = |it| Refused::new(it, bucket_id).for_protocol(shared.protocol_of(peer));
+        let answer = |it: Answer| it.map(Appended::from).map_err(refused);
         shared.calls.answer(peer, number, Content::Appended(answers.map(answer).collect()));
         drop(in_work);
     };

@@ -22,7 +22,7 @@ use crate::message::rpc::{Content, Envelope};
 use crate::start::NodeOptions;
 
 /// Says which messages a node understands. A release that adds a kind of message raises it; earlier releases count as 0.
-const PROTOCOL: u32 = 1;
+const PROTOCOL: u32 = 2;
 
 /// Why a peer has to wait although nothing is wrong with it.
 pub(crate) const NOT_NOTED: &str = "NOT_NOTED";

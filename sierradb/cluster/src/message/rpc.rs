@@ -266,6 +266,8 @@ pub(crate) enum Refused {
     // Only a transaction with conditions can get these two, so older releases never receive them.
     ConditionFailed { partition_id: u16, sequence: u64, matched: String, from: u64 },
     BeyondEnd { partition_id: u16, from: u64 },
+    // Nodes know this one from protocol 2 on.
+    SlowConditions { partition_id: u16 },
 }
 
 impl From<ExpectedVersion> for Expected {
@@ -349,6 +351,7 @@ impl Refused {
             }
             AppendError::BeyondEnd { partition_id, from } => Self::BeyondEnd { partition_id, from },
             AppendError::Busy { partition_id } => Self::Busy { partition_id },
+            AppendError::SlowConditions { partition_id } => Self::SlowConditions { partition_id },
             AppendError::DiskFull { free_bytes, needed_bytes } => {
                 Self::DiskFull { free_bytes, needed_bytes }
             }
@@ -362,6 +365,14 @@ impl Refused {
             }
             AppendError::Read(_) => Self::NotLeader { bucket_id },
             other => Self::Unknown { bucket_id, cause: other.to_string() },
+        }
+    }
+
+    /// The form that a node with this protocol can decode.
+    pub(crate) fn for_protocol(self, protocol: u32) -> Self {
+        match self {
+            Self::SlowConditions { partition_id } if protocol < 2 => Self::Busy { partition_id },
+            known => known,
         }
     }
 
@@ -392,6 +403,7 @@ impl Refused {
             }
             Self::BeyondEnd { partition_id, from } => AppendError::BeyondEnd { partition_id, from },
             Self::Busy { partition_id } => AppendError::Busy { partition_id },
+            Self::SlowConditions { partition_id } => AppendError::SlowConditions { partition_id },
             Self::DiskFull { free_bytes, needed_bytes } => {
                 AppendError::DiskFull { free_bytes, needed_bytes }
             }
@@ -521,6 +533,14 @@ mod tests {
         let whole = greeting.len() - 4;
         greeting[whole] += 1;
         assert!(Envelope::decode(&greeting.into()).is_err(), "it brings no transactions");
+    }
+
+    #[test]
+    fn release_0_6_is_told_that_a_partition_with_slow_conditions_is_busy() {
+        let error = AppendError::SlowConditions { partition_id: 7 };
+        let told = |protocol| Refused::new(error.clone(), 3).for_protocol(protocol).into_error();
+        assert_eq!(told(1), Some(AppendError::Busy { partition_id: 7 }));
+        assert_eq!(told(2), Some(error.clone()));
     }
 
     #[test]

@@ -96,6 +96,12 @@ pub enum AppendError {
     /// The bucket is overloaded. Retry after a pause.
     #[error("too many appends in flight for partition {partition_id}")]
     Busy { partition_id: u16 },
+    /// The search for the conditions of this append, or of one that it waited for, did not end within the append timeout.
+    /// A retry succeeds only if the disk was slow. Otherwise give each condition a tag or a later start.
+    #[error(
+        "the conditions of an append took too long to search partition {partition_id}; give each a tag or a recent start"
+    )]
+    SlowConditions { partition_id: u16 },
     /// The database is closing or closed.
     #[error("the database is shutting down")]
     Closing,
@@ -140,6 +146,7 @@ impl AppendError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Busy { .. }
+            | Self::SlowConditions { .. }
             | Self::Closing
             | Self::DiskFull { .. }
             | Self::NotLeader { .. }

@@ -9,6 +9,7 @@
 //! - `order` is the clock for append times, `note` the records that the server writes for itself, and `features` the
 //!   flags for data that older releases do not understand.
 //! - `removal` encodes the notes that erase and trim events. `varint` and `envelope` are parts of binary formats.
+//! - `matcher` compares an event with all alternatives of a filter at once.
 //! - `membership` encodes the voters and learners of a bucket.
 //! - `hash` computes the seeded hashes that indexes use, `lines` is the checksummed text format of small files, and
 //!   `sorted` compares many items in less than quadratic time.
@@ -28,6 +29,7 @@ pub(crate) mod hash;
 pub mod id;
 pub mod limits;
 pub(crate) mod lines;
+pub(crate) mod matcher;
 pub(crate) mod membership;
 pub mod note;
 pub(crate) mod options;

@@ -1,27 +1,64 @@
 //! The question and the result of a filtered read.
 
+use std::fmt;
 use std::sync::Arc;
 
-use sierradb_protocol::{Filter, Key, StreamId};
+use sierradb_protocol::{Filter, Key, Selector, StreamId};
 use uuid::Uuid;
 
 use super::event::{EventRecord, EventRef};
 use super::extension;
+use super::matcher::{MATCHER_WIDTH, Matcher};
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// The events that [`Database::search`](crate::Database::search) looks for. Cloning is cheap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Search {
-    filter: Arc<Filter>,
+    query: Arc<Query>,
     key: Option<Key>,
     partition_key: Option<Uuid>,
+}
+
+/// The part of a search that its clones share.
+struct Query {
+    filter: Filter,
+    /// The first sequence that each alternative can match. It is empty if they all begin at 0.
+    starts: Vec<u64>,
+    /// They follow from the alternatives.
+    matchers: Vec<Matcher>,
+}
+
+impl PartialEq for Query {
+    fn eq(&self, other: &Self) -> bool {
+        self.filter == other.filter && self.starts == other.starts
+    }
+}
+
+impl Eq for Query {}
+
+impl fmt::Debug for Query {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:?} from {:?}", self.filter, self.starts)
+    }
 }
 
 impl Search {
     /// Looks for the events that pass `filter`.
     pub fn new(filter: impl Into<Filter>) -> Self {
-        Self { filter: Arc::new(filter.into()), key: None, partition_key: None }
+        Self::with_starts(filter.into(), Vec::new())
+    }
+
+    /// Looks for the events that break a condition: each selector counts from its own sequence on. Payloads are left out.
+    pub(crate) fn for_conditions(conditions: impl Iterator<Item = (Selector, u64)>) -> Self {
+        let (selectors, starts): (Vec<_>, _) = conditions.unzip();
+        let filter = selectors.into_iter().fold(Filter::default().without_payload(), Filter::or);
+        Self::with_starts(filter, starts)
+    }
+
+    fn with_starts(filter: Filter, starts: Vec<u64>) -> Self {
+        let matchers = filter.alternatives.chunks(MATCHER_WIDTH).map(Matcher::new).collect();
+        Self { query: Arc::new(Query { filter, starts, matchers }), key: None, partition_key: None }
     }
 
     /// Looks only for events with this partition key. A key with a name is found faster than one without.
@@ -32,7 +69,12 @@ impl Search {
 
     /// Its filter.
     pub fn filter(&self) -> &Filter {
-        &self.filter
+        &self.query.filter
+    }
+
+    /// The first sequence that the alternative at this position can match.
+    pub(crate) fn start_of(&self, alternative: usize) -> u64 {
+        self.query.starts.get(alternative).copied().unwrap_or(0)
     }
 
     /// Its partition key, if it has one.
@@ -53,17 +95,21 @@ impl Search {
     }
 
     pub(crate) fn since_ns(&self) -> u64 {
-        self.filter.since_ms.unwrap_or(0).saturating_mul(NANOS_PER_MILLI)
+        self.filter().since_ms.unwrap_or(0).saturating_mul(NANOS_PER_MILLI)
     }
 
     /// Whether it looks for `event`.
     pub fn matches(&self, event: &EventRef<'_>) -> bool {
-        let has_tag = |tag: &[u8]| extension::tags(event.extensions).any(|it| it == tag);
-        let mut alternatives = self.filter.alternatives.iter();
+        let is_matched = |(chunk, matcher): (usize, &Matcher)| {
+            let counts =
+                |nth| self.start_of(chunk * MATCHER_WIDTH + nth) <= event.partition_sequence;
+            let tags = extension::tags(event.extensions);
+            matcher.matches((event.stream_id, event.event_name), tags, counts)
+        };
+        let matchers = &self.query.matchers;
         self.partition_key.is_none_or(|key| key == event.partition_key)
             && event.timestamp_ns >= self.since_ns()
-            && (alternatives.len() == 0
-                || alternatives.any(|it| it.matches(event.stream_id, event.event_name, has_tag)))
+            && (matchers.is_empty() || matchers.iter().enumerate().any(is_matched))
     }
 
     /// Returns `event` as a result of this search.
@@ -71,7 +117,7 @@ impl Search {
     /// A match is copied, because a few matches must not keep the blocks around them in memory.
     #[doc(hidden)]
     pub fn record(&self, event: &EventRef<'_>) -> EventRecord {
-        let payload: &[u8] = if self.filter.omits_payload { &[] } else { event.payload };
+        let payload: &[u8] = if self.filter().omits_payload { &[] } else { event.payload };
         let parts = [event.stream_id, event.event_name, event.metadata, payload, event.extensions];
         let mut joined = bytes::Bytes::from(parts.concat());
         let [stream_id, event_name, metadata, payload, extensions] =

@@ -1,12 +1,14 @@
 //! Searches a partition for a filtered read or a condition, and waits for the rebuild of an index file that it needs.
 
+use std::collections::BTreeMap;
+
 use sierradb_io::site;
 use sierradb_protocol::PartitionId;
 
 use super::running::Bucket;
 use crate::append::planner::conditions::{SearchNeed, Searched};
 use crate::base::error::ReadError;
-use crate::base::event::ReadRange;
+use crate::base::event::{EventRecord, ReadRange};
 use crate::base::limits::CONDITION_WORK;
 use crate::base::search::{Matches, Search};
 use crate::read;
@@ -38,22 +40,34 @@ impl Bucket {
         }
     }
 
-    /// Looks for the first event that breaks a condition, with a bounded amount of work.
-    pub(super) async fn search_for_condition(
+    /// Looks for the first event that breaks any condition of a transaction, in one pass with a bounded amount of work.
+    /// Both maps go by the position of a condition.
+    pub(super) async fn search_for_conditions(
         &self,
         partition: PartitionId,
-        need: &SearchNeed,
-    ) -> Result<Searched, ReadError> {
+        needs: &BTreeMap<usize, SearchNeed>,
+    ) -> Result<BTreeMap<usize, Searched>, ReadError> {
+        let Some(earliest) = needs.values().min_by_key(|need| need.start) else {
+            return Ok(BTreeMap::new());
+        };
+        let search =
+            Search::for_conditions(needs.values().map(|it| (it.selector.clone(), it.start)));
+        let search = earliest.key.clone().into_iter().fold(search, Search::with_key);
         let work = self.io.knob(site!("search.condition_work"), CONDITION_WORK, 16);
-        let found = self
-            .search(
-                (partition, Showing::Visible),
-                &need.search,
-                ReadRange::from(need.start, 1),
-                work,
-            )
-            .await?;
-        let first = found.events.first().map(|event| event.partition_sequence);
-        Ok(first.map_or(Searched::ClearUntil(found.next), Searched::Match))
+        let range = ReadRange::from(earliest.start, 1);
+        let found = self.search((partition, Showing::Visible), &search, range, work).await?;
+        let result = |need: &SearchNeed| match found.events.first() {
+            Some(event) if breaks(event, need) => Searched::Match(event.partition_sequence),
+            Some(event) => Searched::ClearUntil(need.start.max(event.partition_sequence)),
+            None => Searched::ClearUntil(need.start.max(found.next)),
+        };
+        Ok(needs.iter().map(|(nth, need)| (*nth, result(need))).collect())
     }
+}
+
+/// Whether an event with the key of the transaction breaks this one of its conditions.
+fn breaks(event: &EventRecord, need: &SearchNeed) -> bool {
+    let has_tag = |tag: &[u8]| event.tags().any(|it| it == tag);
+    event.partition_sequence >= need.start
+        && need.selector.matches(&event.stream_id, &event.event_name, has_tag)
 }

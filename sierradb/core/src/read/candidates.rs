@@ -77,7 +77,8 @@ pub(super) struct Candidates<'a> {
     partition: PartitionId,
     /// The events of the key's own stream have no postings, so that stream is read beside them.
     key: Option<(Probe, Option<OwnStream<'a>>)>,
-    alternatives: Vec<Vec<Probe>>,
+    /// The first sequence that each can match, and its probes.
+    alternatives: Vec<(u64, Vec<Probe>)>,
 }
 
 impl<'a> Candidates<'a> {
@@ -107,7 +108,9 @@ impl<'a> Candidates<'a> {
         });
         let own_stream = search.key_name().map(|name| OwnStream::new(segment_set, partition, name));
         let key = key.map(|key| (term(Term::Key, key.as_bytes()), own_stream));
-        Self { segment_set, partition, key, alternatives: selectors.iter().map(probes).collect() }
+        let starts = (0..).map(|nth| search.start_of(nth));
+        let alternatives = starts.zip(selectors.iter().map(probes)).collect();
+        Self { segment_set, partition, key, alternatives }
     }
 
     /// The step from `position`, which must be committed.
@@ -125,8 +128,8 @@ impl<'a> Candidates<'a> {
             }
         }
         let mut any = Step::Skip(u64::MAX);
-        for probes in &mut self.alternatives {
-            let mut all = Step::Read(key_end);
+        for (start, probes) in &mut self.alternatives {
+            let mut all = Step::of(&(*start..key_end), position);
             for probe in probes {
                 let Step::Read(end) = all else { break };
                 all = match probe.step(place, position, work).await {
@@ -135,6 +138,9 @@ impl<'a> Candidates<'a> {
                 };
             }
             any = any.or(all);
+            if matches!(any, Step::Read(end) if end == key_end) {
+                break; // no other alternative can add to it
+            }
         }
         any
     }

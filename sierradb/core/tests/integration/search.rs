@@ -9,7 +9,7 @@ use sierradb::{
     Filter, Key, NewEvent, PartitionId, Problem, ReadError, ReadRange, Search, Selector, StreamId,
     Transaction, VerifyOptions, verify,
 };
-use sierradb_io::sim::{SimHost, run};
+use sierradb_io::sim::{Fault, SimHost, run};
 use sierradb_io::{Io, Prng};
 use uuid::Uuid;
 
@@ -277,6 +277,60 @@ fn conditions_are_judged_at_their_place_among_appends_in_flight() {
             store.db.close().await;
         }
         assert!((100..800).contains(&refused), "{refused}");
+    });
+}
+
+#[test]
+fn all_conditions_of_a_write_are_checked_in_one_pass() {
+    run(8, |host| async move {
+        let mut store = Store::open(&host, 1).await;
+        store.fill(150, 3_000).await;
+        store.settle().await;
+        let end = store.all().await.len() as u64;
+        // No index helps with a prefix that has no separator.
+        let unindexed = |nth: u64, from| Condition::Absent {
+            selector: Selector::new().prefix(format!("x{nth}")),
+            from,
+        };
+        let reads = async |conditions: Vec<Condition>| {
+            let (before, key) = (store.db.stats().cache.misses, key("school").uuid());
+            let write = Transaction::new(key, key, [event(before + 1, "school", 9)]).unwrap();
+            store.db.append_events(write.with_conditions(&conditions).unwrap()).await.unwrap();
+            store.db.stats().cache.misses - before
+        };
+        let one = reads(vec![unindexed(0, 0)]).await;
+        let many = reads((0..64).map(|nth| unindexed(nth, nth)).collect()).await;
+        assert!(
+            one >= 100 && many <= one + one / 4,
+            "{one} reads for one condition, {many} for 64"
+        );
+
+        // The early start of an indexed condition does not make the other one read from there.
+        let tagged = Condition::Absent { selector: Selector::new().tag("none"), from: 0 };
+        let mixed = reads(vec![tagged, unindexed(0, end)]).await;
+        assert!(mixed <= one / 3, "{mixed} reads, and {one} for the whole key");
+    });
+}
+
+#[test]
+fn a_search_that_outlasts_the_timeout_is_named_as_the_cause() {
+    run(9, |host| async move {
+        let mut store = Store::open(&host, 1).await;
+        store.fill(60, 3_000).await;
+        store.settle().await;
+        let key = key("school").uuid();
+        let write = |id| Transaction::new(key, key, [event(id, "school", 9)]).unwrap();
+        let unindexed = [Condition::Absent { selector: Selector::new().prefix("x"), from: 0 }];
+        host.inject(Fault::Stall(Duration::from_secs(20)));
+        let (checked, behind) = tokio::join!(
+            store.db.append_events(write(1).with_conditions(&unindexed).unwrap()),
+            store.db.append_events(write(2))
+        );
+        let slow = Err(AppendError::SlowConditions { partition_id: 0 });
+        assert_eq!((checked, behind), (slow.clone(), slow));
+        store.settle().await;
+        let retried = store.db.append_events(write(1).with_conditions(&unindexed).unwrap()).await;
+        assert!(!retried.unwrap().duplicate);
     });
 }
 

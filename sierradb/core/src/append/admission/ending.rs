@@ -1,5 +1,6 @@
 //! Fails in-flight and waiting appends after a disk error, a shutdown, a full disk or a timeout.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sierradb_io::Mono;
@@ -106,11 +107,13 @@ impl Admission {
         self.refuse_waiting(answers);
     }
 
-    /// Answers those who waited too long: for a place "busy", for the sync "unknown".
+    /// Fails the appends that have waited too long for a place or for a search. If one has waited for its commit, its outcome
+    /// is unknown.
     pub(crate) fn expire(&mut self, now: Mono, answers: &mut Answers) {
         let (bucket_id, timeout) = (self.bucket_id, self.limits.timeout);
         let is_late = |begun: Mono| now.since(begun) >= timeout;
-        let mut position = 0;
+        // Appends that waited behind a search are told of that cause too.
+        let (mut position, mut searched) = (0, BTreeSet::new());
         while let Some(waiting) = self.waiting.get(position) {
             if !is_late(waiting.job.begun) {
                 position += 1;
@@ -118,7 +121,17 @@ impl Admission {
             }
             if let Some(waiting) = self.waiting.remove(position) {
                 let partition_id = waiting.job.partition.get();
-                answers.push(waiting.waiter, Err(AppendError::Busy { partition_id }));
+                if waiting.awaits_search() && searched.insert(partition_id) {
+                    tracing::warn!(
+                        partition = partition_id,
+                        "a write timed out while the log was searched for its conditions, and delayed other appends to its partition; give each CHECK a TAG or a recent FROM"
+                    );
+                }
+                let error = match searched.contains(&partition_id) {
+                    true => AppendError::SlowConditions { partition_id },
+                    false => AppendError::Busy { partition_id },
+                };
+                answers.push(waiting.waiter, Err(error));
             }
         }
         let unknown = |begun: Mono| AppendError::OutcomeUnknown {

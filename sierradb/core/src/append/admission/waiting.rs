@@ -37,6 +37,13 @@ impl Waiting {
         self.need.is_some() && !self.is_read
     }
 
+    /// Whether it waits for a search of the log for its conditions.
+    pub(super) fn awaits_search(&self) -> bool {
+        !self.is_for_room
+            && self.facts.is_none()
+            && self.need.as_ref().is_some_and(|need| !need.searches.is_empty())
+    }
+
     /// Whether it is not worth a look before what is read for it is there. A single stream may be known by then: others
     /// in front went there as well.
     fn awaits_read(&self) -> bool {

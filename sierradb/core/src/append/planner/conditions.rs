@@ -2,24 +2,25 @@
 //!
 //! A condition on a stream is checked like an expected version. A condition that no event matches a selector holds if
 //! neither a committed event nor one in flight can match:
-//! - For committed events, the tags in memory often prove that. Otherwise the caller searches the log outside the lock, and
-//!   the planner then checks what was committed since.
+//! - For committed events, the tags in memory often prove that. Otherwise the caller searches the log outside the lock, in one
+//!   pass for all conditions, and the planner then checks what was committed since.
 //! - If an entry in flight may match, the transaction waits for its commit. So a refusal always rests on a committed event.
 //!
 //! Later appends to the partition wait behind a waiting transaction, so the part of the log that is left to check shrinks.
 
 use sierradb_io::{Io, MutantFlag, mutant_flag};
-use sierradb_protocol::{Condition, Selector};
+use sierradb_protocol::{Condition, Key, Selector};
 
 use super::{Attempt, Planner, Verdict, check_key, check_version};
 use crate::base::error::AppendError;
 use crate::base::hash::{Term, term_hash};
-use crate::base::search::Search;
 
 /// A search that a condition needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SearchNeed {
-    pub(crate) search: Search,
+    pub(crate) selector: Selector,
+    /// The key of the transaction, so it is the same for all of its conditions.
+    pub(crate) key: Option<Key>,
     /// No event before this sequence breaks the condition.
     pub(crate) start: u64,
 }
@@ -127,12 +128,9 @@ impl Planner {
         };
         let lacks = |hash| attempt.view.live_lacks_tag(partition, hash, start..end);
         if start < end && !self.tag_hashes(partition.get(), selector).any(lacks) {
-            let mut search =
-                Search::new(sierradb_protocol::Filter::from(selector.clone()).without_payload());
-            if !bugs.counts_other_keys.is_on() {
-                search = search.with_key(attempt.transaction.key());
-            }
-            attempt.need().searches.insert(nth, SearchNeed { search, start });
+            let key = (!bugs.counts_other_keys.is_on()).then(|| attempt.transaction.key());
+            let need = SearchNeed { selector: selector.clone(), key, start };
+            attempt.need().searches.insert(nth, need);
         }
         Ok(start.max(end))
     }

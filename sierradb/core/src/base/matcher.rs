@@ -1,0 +1,199 @@
+//! Finds the alternatives of a filter that an event matches, with a binary search for its name, its stream and each tag.
+//!
+//! A filter can have 12,288 values. Comparing each event with all of them would make a search thousands of times slower
+//! than the work that it counts. So the values are sorted, and each has one bit for each alternative that lists it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use sierradb_protocol::Selector;
+use smallvec::SmallVec;
+
+/// The most alternatives that one [`Matcher`] takes.
+pub(crate) const MATCHER_WIDTH: usize = u64::BITS as usize;
+
+/// Up to [`MATCHER_WIDTH`] selectors, prepared for matching.
+#[derive(Debug)]
+pub(crate) struct Matcher {
+    names: Values,
+    prefixes: Values,
+    tags: Values,
+    /// The number of different tags of each selector.
+    tag_counts: Vec<usize>,
+}
+
+/// The values of one kind.
+#[derive(Debug, Default)]
+struct Values {
+    sorted: Vec<Value>,
+    /// The selectors that have no value of this kind.
+    unrestricted: u64,
+    #[cfg(test)]
+    comparisons: std::sync::atomic::AtomicUsize,
+}
+
+#[derive(Debug)]
+struct Value {
+    text: Bytes,
+    /// The selectors that list it. For a prefix, this includes those that list a beginning of it.
+    selectors: u64,
+    /// For a prefix, the position of the longest other prefix that it begins with.
+    parent: Option<usize>,
+}
+
+impl Matcher {
+    pub(crate) fn new(selectors: &[Selector]) -> Self {
+        assert!(selectors.len() <= MATCHER_WIDTH, "{} selectors need more bits", selectors.len());
+        let tags = Values::new(selectors.iter().map(|it| &it.tags));
+        let count = |nth| tags.sorted.iter().filter(|it| it.has(nth)).count();
+        Self {
+            names: Values::new(selectors.iter().map(|it| &it.names)),
+            prefixes: Values::new(selectors.iter().map(|it| &it.prefixes)).nested(),
+            tag_counts: (0..selectors.len()).map(count).collect(),
+            tags,
+        }
+    }
+
+    /// Whether a selector matches an event, among those for whose position `counts` is true.
+    pub(crate) fn matches<'a>(
+        &self,
+        (stream_id, name): (&[u8], &[u8]),
+        tags: impl Iterator<Item = &'a [u8]>,
+        counts: impl Fn(usize) -> bool,
+    ) -> bool {
+        let named = self.names.equal_to(name).map_or(0, |it| it.selectors);
+        let mut left = self.names.unrestricted | named;
+        if left != 0 {
+            let prefixed = self.prefixes.longest_prefix_of(stream_id).map_or(0, |it| it.selectors);
+            left &= self.prefixes.unrestricted | prefixed;
+        }
+        let mut found: SmallVec<[&Value; 8]> = SmallVec::new();
+        if left & !self.tags.unrestricted != 0 {
+            found.extend(tags.filter_map(|tag| self.tags.equal_to(tag)));
+            // An event can have a tag twice.
+            found.sort_unstable_by_key(|it| &it.text);
+            found.dedup_by(|one, other| one.text == other.text);
+            left &= found.iter().fold(self.tags.unrestricted, |all, it| all | it.selectors);
+        }
+        let mut selectors = self.tag_counts.iter().enumerate();
+        left != 0
+            && selectors.any(|(nth, needed)| {
+                left >> nth & 1 == 1
+                    && found.iter().filter(|it| it.has(nth)).count() == *needed
+                    && counts(nth)
+            })
+    }
+}
+
+impl Value {
+    fn has(&self, nth: usize) -> bool {
+        self.selectors >> nth & 1 == 1
+    }
+}
+
+impl Values {
+    /// Takes the list of each selector.
+    fn new<'a>(lists: impl Iterator<Item = &'a Vec<Bytes>>) -> Self {
+        let (mut values, mut listed) = (Self::default(), BTreeMap::<&Bytes, u64>::new());
+        for (nth, list) in lists.enumerate() {
+            values.unrestricted |= u64::from(list.is_empty()) << nth;
+            list.iter().for_each(|text| *listed.entry(text).or_default() |= 1 << nth);
+        }
+        let value = |(text, selectors)| Value { text: Bytes::clone(text), selectors, parent: None };
+        values.sorted = listed.into_iter().map(value).collect();
+        values
+    }
+
+    /// Links each prefix to the shorter ones that it begins with. Those sort before it.
+    fn nested(mut self) -> Self {
+        let count = self.sorted.len();
+        for mut value in std::mem::replace(&mut self.sorted, Vec::with_capacity(count)) {
+            value.parent = self.prefix_among(self.sorted.len(), &value.text);
+            let parent = value.parent.and_then(|at| self.sorted.get(at));
+            value.selectors |= parent.map_or(0, |it| it.selectors);
+            self.sorted.push(value);
+        }
+        self
+    }
+
+    fn equal_to(&self, text: &[u8]) -> Option<&Value> {
+        self.sorted.get(self.count_up_to(text).checked_sub(1)?).filter(|it| it.text == text)
+    }
+
+    fn longest_prefix_of(&self, text: &[u8]) -> Option<&Value> {
+        self.sorted.get(self.prefix_among(self.count_up_to(text), text)?)
+    }
+
+    /// The position of the longest prefix of `text`, given the `count` of values that do not sort after it. Every prefix of
+    /// `text` is also a prefix of the last of those values.
+    fn prefix_among(&self, count: usize, text: &[u8]) -> Option<usize> {
+        let mut at = count.checked_sub(1)?;
+        let last = self.sorted.get(at)?;
+        let common = last.text.iter().zip(text).take_while(|(own, other)| own == other).count();
+        while let Some(longer) = self.sorted.get(at).filter(|it| it.text.len() > common) {
+            at = longer.parent?;
+        }
+        Some(at)
+    }
+
+    /// The number of values that do not sort after `text`.
+    fn count_up_to(&self, text: &[u8]) -> usize {
+        self.sorted.partition_point(|it| {
+            #[cfg(test)]
+            self.comparisons.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            *it.text <= *text
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Short texts from two letters are often equal, or prefixes of each other.
+    fn text() -> impl Strategy<Value = Bytes> {
+        vec(b'a'..=b'b', 1..5).prop_map(Bytes::from)
+    }
+
+    fn selector() -> impl Strategy<Value = Selector> {
+        (vec(text(), 0..3), vec(text(), 0..4), vec(text(), 0..3)).prop_map(|lists| {
+            let mut selector = Selector::new();
+            (selector.names, selector.prefixes, selector.tags) = lists;
+            selector
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn each_selector_matches_the_same_events_as_on_its_own(
+            selectors in vec(selector(), 1..=MATCHER_WIDTH),
+            (stream_id, name, tags) in (text(), text(), vec(text(), 0..12)),
+        ) {
+            let matcher = Matcher::new(&selectors);
+            for (nth, selector) in selectors.iter().enumerate() {
+                let expected = selector.matches(&stream_id, &name, |tag| tags.iter().any(|it| it == tag));
+                let found = matcher.matches((&stream_id, &name), tags.iter().map(|it| &**it), |it| it == nth);
+                prop_assert_eq!(found, expected, "{:?}", selector);
+            }
+        }
+    }
+
+    #[test]
+    fn an_event_is_compared_with_few_values_of_the_largest_filter() {
+        let selector = |nth| {
+            let values = (0..64).map(|it| format!("{nth}.{it}."));
+            values.fold(Selector::new().name("E"), |all, it| all.name(&it).prefix(&it).tag(&it))
+        };
+        let matcher = Matcher::new(&Vec::from_iter((0..MATCHER_WIDTH).map(selector)));
+        let tags = Vec::from_iter((0..64).map(|it| format!("63.{it}.")));
+        assert!(matcher.matches((b"63.63.x", b"E"), tags.iter().map(String::as_bytes), |_| true));
+        let Matcher { names, prefixes, tags, .. } = &matcher;
+        let counts = [names, prefixes, tags].map(|it| it.comparisons.load(Ordering::Relaxed));
+        assert!(counts[0] <= 14 && counts[1] <= 14 && counts[2] <= 64 * 14, "{counts:?}");
+    }
+}
