@@ -3,6 +3,7 @@
 //! [`start`] compares the settings with the membership that the data directory records, and decides whether the server is
 //! single-node, founds a cluster, joins one or resumes as a member. `place` makes that decision for a directory that is not a
 //! member yet, `links` owns the cluster port, and `access` keeps a new node from being more open than its peers.
+//! `features` enables the flags of a new cluster.
 //!
 //! Invariants:
 //! - A directory that has peers never starts as a single-node server, because its history would diverge from theirs.
@@ -11,6 +12,7 @@
 //! - A joining node asks for a node index only after it has bound its ports and written to its directory.
 
 mod access;
+mod features;
 pub(crate) mod key_rule;
 mod links;
 mod place;
@@ -34,7 +36,7 @@ use crate::client_port::ClientPort;
 use crate::config::{ClusterConfig, Config};
 use crate::node_key::{self, IdentityError};
 use crate::run::StartError;
-use crate::users::follow::mark_if_new;
+use crate::users::follow::{is_new, mark_if_new};
 
 /// Starts the node that the settings or the directory describe, and returns it with its peer id; `None` for a single server.
 /// The first start of a cluster waits for all of its nodes, and an empty directory in a member's place for an operator.
@@ -145,10 +147,14 @@ async fn start_on(
     };
     let opened = Node::open(io.clone(), own, options).await?;
     mark_if_new(io, &config.dir, opened.database()).await?;
+    let is_new = is_new(io, &config.dir).await?;
     let (secret, peer_id) = identity(io, &config.dir).await?;
     let links = port.links_of_node(cluster, (own, opened.cluster()), secret)?;
     let node = opened.join(Arc::new(links)).await?;
     key_rule::settle_node(config, &node, has_own_rule).await?;
+    if is_new && node.is_founder() {
+        Box::pin(features::enable_first(io, &node)).await;
+    }
     Ok(Some((node, peer_id)))
 }
 

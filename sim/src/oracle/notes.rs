@@ -136,6 +136,9 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
         let may_share = may_share_users(&fleet.spec, machine);
         let is_needed = |flag: &String| match flag.as_str() {
             "brace-keys" => fleet.spec.has_brace_keys(),
+            "order" | "groups" | "redaction" | "trim" if is_new_cluster(&fleet.spec, machine) => {
+                true
+            }
             "groups" => fleet.spec.has_groups(),
             "users" => may_share,
             "redaction" | "trim" => fleet.spec.has_removals(),
@@ -163,8 +166,12 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
 fn may_share_users(spec: &RunSpec, machine: &Machine) -> bool {
     let sends_share =
         spec.roles.iter().any(|role| matches!(role, Role::Commands(_) | Role::Sharing(_)));
-    let is_new_cluster = spec.settings.is_new_database && machine.launch.get() != Launch::Single;
-    is_new_cluster || (sends_share && !spec.has_local_users())
+    is_new_cluster(spec, machine) || (sends_share && !spec.has_local_users())
+}
+
+/// Whether the machine is in a cluster that enables flags at its first start.
+fn is_new_cluster(spec: &RunSpec, machine: &Machine) -> bool {
+    spec.settings.is_new_database && machine.launch.get() != Launch::Single
 }
 
 /// Whether a member has joined or replaced another one, and has no replica yet.

@@ -1,0 +1,51 @@
+//! A new cluster starts with its feature flags, so the first use of a feature needs only a quorum.
+
+use crate::kill::fleet::{READY, Unit, eventually, grown};
+use crate::kill::ordered::call;
+use crate::kill::raw::Reply;
+
+/// Stops the last node, and then uses each feature for the first time.
+fn assert_features_work_without_a_node([first, second, mut third]: [Unit; 3]) {
+    third.kill();
+    let serve = |unit: &Unit, request: &str| {
+        let reply = eventually(request, || match unit.ask(&[], request)? {
+            Reply::Error(error)
+                if error.starts_with("CLUSTERDOWN") || error.starts_with("TIMEOUT") =>
+            {
+                None
+            }
+            reply => Some(reply),
+        });
+        assert!(!matches!(reply, Reply::Error(_)), "{request}: {reply:?}");
+    };
+    call(&first, "EWRITE w EVENT s E PAYLOAD p EVENT s E");
+    serve(&first, "EGROUP CREATE g FROM 0");
+    serve(&second, "EALL 0 ORDERED");
+    serve(&second, "EERASE STREAM s");
+    serve(&first, "ETRIM s BEFORE 1");
+}
+
+#[test]
+fn a_cluster_that_grew_from_a_new_node_starts_with_its_flags() {
+    assert_features_work_without_a_node(grown(&[]));
+}
+
+#[test]
+fn founders_start_with_their_flags_even_if_they_share_no_users() {
+    let folder = tempfile::tempdir().unwrap();
+    let users = folder.path().join("users.acl");
+    std::fs::write(&users, "user default on nopass ~* +@all\n").unwrap();
+    let mut units = [(); 3].map(|()| Unit::new(&[], &[("SIERRA_NETWORK_MDNS", "false")]));
+    let seeds = format!("{:?}", units.each_ref().map(Unit::multiaddr));
+    for (index, unit) in units.iter_mut().enumerate() {
+        let config = folder.path().join(format!("{index}.toml"));
+        let settings = format!(
+            "node.count = 3\nnode.index = {index}\ncluster.seeds = {seeds}\nauth.users_file = {users:?}"
+        );
+        std::fs::write(&config, settings).unwrap();
+        unit.flags.extend(["--config".to_owned(), config.display().to_string()]);
+        unit.start();
+    }
+    units.iter().for_each(|unit| unit.logs(READY));
+    assert_features_work_without_a_node(units);
+}
