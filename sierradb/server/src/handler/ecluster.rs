@@ -87,7 +87,7 @@ fn transfer(shared: &Shared, bucket: u16, node: u16) -> Work {
     let future = Box::pin(async move {
         match member.transfer(bucket, node_of(node)).await {
             true => Reply::OK,
-            false => Refusal::PartitionUnavailable.into(),
+            false => Refusal::ChangeUnconfirmed.into(),
         }
     });
     Work::Read { future, partition: None }
@@ -101,7 +101,7 @@ fn change(shared: &Shared, query: ECluster) -> Work {
     };
     let future = Box::pin(async move {
         amend(&member, query).await.unwrap_or_else(|error| match error {
-            AmendError::NoLeader => Refusal::PartitionUnavailable.into(),
+            AmendError::NoLeader => Refusal::ChangeUnconfirmed.into(),
             error => Refusal::Invalid { rule: error.to_string() }.into(),
         })
     });

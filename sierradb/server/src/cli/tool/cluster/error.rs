@@ -21,6 +21,14 @@ pub(super) enum Failure {
     Overridden { node: u64, state: String },
     #[error("moves are paused: `sierradb cluster resume{flags}` resumes them")]
     Paused { flags: String },
+    #[error(
+        "nothing was changed, because moves are paused: run `sierradb cluster resume{flags}` first, or add --no-wait to record the change until then"
+    )]
+    PausedBefore { flags: String },
+    #[error("{0}\nThe change may have taken effect. It is safe to repeat this command")]
+    Unconfirmed(PeerError),
+    #[error("{cause}\n{effect}. The cluster continues without this command, and {next}")]
+    Unfinished { cause: Box<Self>, effect: String, next: String },
     #[error("a replica move is blocked: {0}")]
     Blocked(String),
     #[error("gave up after {seconds} s without progress:\n  {}", obstacles.join("\n  "))]

@@ -52,6 +52,42 @@ impl Goal {
         }
     }
 
+    /// Whether the order for this goal would change the cluster, and replicas would then have to move.
+    pub(super) fn would_move_replicas(self, view: &View) -> bool {
+        !self.is_decided(view)
+            && match self {
+                Self::Settled => false,
+                Self::Drained(node) | Self::Removed(node) => view.has_replica(node),
+                Self::Kept(node) => view.node(node).is_some() && !view.has_replica(node),
+                Self::Replaced(node) => view.node(node).is_some(),
+            }
+    }
+
+    /// Adds to a failure of the wait that the order for this goal has taken effect.
+    pub(super) fn unfinished(self, cause: Failure, flags: &str) -> Failure {
+        let undo = |node| format!("`sierradb cluster keep {node}{flags}` undoes the change");
+        let wait = || format!("`sierradb cluster wait{flags}` waits for it");
+        let (effect, next) = match (self, &cause) {
+            (Self::Settled, _) | (_, Failure::Output(_) | Failure::Overridden { .. }) => {
+                return cause;
+            }
+            (Self::Drained(node), _) => {
+                (format!("Node {node} is draining, but may still hold replicas"), undo(node))
+            }
+            (Self::Removed(node), _) => {
+                (format!("Node {node} is leaving, but may still be a member"), wait())
+            }
+            (Self::Kept(node), _) => {
+                (format!("Node {node} is kept, but may still lack replicas"), wait())
+            }
+            (Self::Replaced(node), _) => (
+                format!("The directory of node {node} is accepted, but may still lack replicas"),
+                wait(),
+            ),
+        };
+        Failure::Unfinished { cause: Box::new(cause), effect, next }
+    }
+
     /// # Errors
     /// If waiting cannot reach the goal.
     pub(super) fn obstacles(self, view: &View) -> Result<Obstacles<'_>, Failure> {

@@ -87,6 +87,11 @@ async fn change_node(
     if goal == Goal::Removed(before.own) && !args.no_wait && !before.is_single {
         return Err(Failure::RemovesItself(node));
     }
+    let flags = args.wait.server.flags();
+    // The wait would fail at once, although the change had been made.
+    if before.is_paused && !args.no_wait && goal.would_move_replicas(&before) {
+        return Err(Failure::PausedBefore { flags });
+    }
     match (decide(peer, order, |view| goal.is_decided(view)).await?, goal) {
         (Decision::Needless, Goal::Replaced(_)) => {
             say(console, &format!("nothing to replace: node {node} is up"))?
@@ -97,7 +102,10 @@ async fn change_node(
         _ if args.no_wait => say(console, "OK")?,
         _ => {}
     }
-    if args.no_wait { Ok(()) } else { wait(io, peer, goal, &args.wait, console).await }
+    if args.no_wait {
+        return Ok(());
+    }
+    wait(io, peer, goal, &args.wait, console).await.map_err(|cause| goal.unfinished(cause, &flags))
 }
 
 /// How the server took an order.
@@ -112,14 +120,19 @@ async fn decide(
     peer: &mut Peer,
     order: ECluster,
     holds: impl Fn(&View) -> bool,
-) -> Result<Decision, PeerError> {
+) -> Result<Decision, Failure> {
     match peer.ask(&Command::ECluster(order)).await {
         Ok(_) => Ok(Decision::Made),
         // After any other error, such as CLUSTERDOWN, the node's view may be out of date.
         Err(refusal @ PeerError::Refused { code: ErrorCode::InvalidArg, .. }) => {
-            if holds(&View::read(peer, "").await?) { Ok(Decision::Needless) } else { Err(refusal) }
+            if holds(&View::read(peer, "").await?) {
+                Ok(Decision::Needless)
+            } else {
+                Err(refusal.into())
+            }
         }
-        Err(error) => Err(error),
+        Err(error) if error.passes_by_itself() => Err(Failure::Unconfirmed(error)),
+        Err(error) => Err(error.into()),
     }
 }
 
