@@ -1,6 +1,8 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 //! Errors for requests with an unknown command or invalid arguments. `docs/reference/errors.md` lists the texts.
 
+pub(crate) mod misplaced;
+
 use std::fmt;
 
 use crate::command::instead::CommandNote;
@@ -65,7 +67,7 @@ pub enum ParseError {
     )]
     UnknownChannel { word: Quoted, meant: Option<Quoted> },
     // ---- of SierraDB ----
-    #[error("unknown option {word} for {command}: expected {}{note}", OneOf(.expected))]
+    #[error("unknown option {word} for {command}: expected {}{note}{}", OneOf(.expected), Misplaced(.command, .word))]
     UnknownOption {
         word: Quoted,
         command: &'static str,
@@ -342,6 +344,16 @@ impl fmt::Display for OptionNote {
                 word.as_str()
             ),
         }
+    }
+}
+
+/// Where an option belongs that a command does not have.
+struct Misplaced<'a>(&'a str, &'a Quoted);
+
+impl fmt::Display for Misplaced<'_> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let hint = misplaced::hint(self.0, self.1.as_str().as_bytes());
+        hint.map_or(Ok(()), |hint| write!(formatter, "; {hint}"))
     }
 }
 

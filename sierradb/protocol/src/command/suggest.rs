@@ -1,7 +1,7 @@
 //! Suggestions for misspelled options.
 
 use crate::limits::SUGGEST_MAX_BYTES;
-use crate::parse_error::{OptionNote, ParseError};
+use crate::parse_error::{OptionNote, ParseError, misplaced};
 use crate::quote::Quoted;
 use crate::stream_id::{EventName, StreamId};
 
@@ -23,6 +23,8 @@ pub(crate) fn unknown_option(
     place: Place<'_>,
 ) -> ParseError {
     let note = match (nearest(word, expected.iter().copied()), place) {
+        // The text of the error has a better hint.
+        _ if misplaced::hint(command, word).is_some() => OptionNote::None,
         (Some(option), _) => OptionNote::DidYouMean(option),
         (None, Place::BehindEventName(..)) if !could_be_name(word) => {
             OptionNote::Payload(Quoted::new(word))

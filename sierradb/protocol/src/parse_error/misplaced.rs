@@ -1,0 +1,60 @@
+//! Hints for an option that belongs to another command, or to another place in the request.
+
+const FILTER: &[&str] = &["NAME", "PREFIX", "TAG", "SINCE", "NOPAYLOAD"];
+
+/// The commands, the options that they do not have, and where those options belong.
+const HINTS: &[(&[&str], &[&str], &str)] = &[
+    (
+        &["EAPPEND"],
+        &["TAG"],
+        "only EWRITE stores tags: EWRITE * EVENT <stream_id> <event_name> TAG <tag>",
+    ),
+    (
+        &["EAPPEND"],
+        &["CHECK"],
+        "only EWRITE has conditions: EWRITE * CHECK <condition> EVENT <stream_id> <event_name>",
+    ),
+    (
+        &["EAPPEND", "ESCAN", "ESVER", "ESINFO", "ESEEK", "ESUB", "ETRIM", "EERASE"],
+        &["KEY"],
+        "only EWRITE and EREAD accept KEY: give PARTITION_KEY with the partition_key from the reply to EWRITE",
+    ),
+    (
+        &["EWRITE"],
+        &["EVENT_ID", "EXPECTED_VERSION", "TIMESTAMP", "PAYLOAD", "METADATA", "TAG"],
+        "the options of an event follow its EVENT <stream_id> <event_name>",
+    ),
+    (
+        &["EWRITE"],
+        &["NAME", "PREFIX"],
+        "a condition begins with CHECK, and comes before the first EVENT",
+    ),
+    (
+        &["ESCAN", "EPSCAN", "ESUB"],
+        FILTER,
+        "filters need EREAD KEY, EREAD PARTITIONS, EALL or EPSUB",
+    ),
+    (&["EGROUP READ"], FILTER, "a group gets its filter from EGROUP CREATE"),
+    (&["EGROUP READ"], &["FROM", "LEASE", "TRIES"], "a group gets this option from EGROUP CREATE"),
+    (&["EGROUP CREATE"], &["COUNT", "BLOCK", "FIELDS"], "workers give this option to EGROUP READ"),
+    (&["ESCAN", "EPSCAN"], &["BLOCK"], "to wait for new events, use EREAD"),
+    (&["EREAD", "EALL", "ESUB", "EPSUB"], &["REV"], "only ESCAN and EPSCAN read backwards"),
+    (
+        &["EREAD", "EPSUB", "EGROUP CREATE", "EGROUP READ"],
+        &["ORDERED"],
+        "only EALL reads all partitions in one order",
+    ),
+];
+
+/// Says where `word` belongs, if `command` has refused it and it is an option elsewhere.
+///
+/// A word in mixed case, such as `Tag`, is more likely the rest of an event name, so it gets no hint.
+pub(crate) fn hint(command: &str, word: &[u8]) -> Option<&'static str> {
+    let is_mixed =
+        word.iter().any(u8::is_ascii_uppercase) && word.iter().any(u8::is_ascii_lowercase);
+    let is_word = |option: &&str| !is_mixed && word.eq_ignore_ascii_case(option.as_bytes());
+    let row = HINTS
+        .iter()
+        .find(|(commands, options, _)| commands.contains(&command) && options.iter().any(is_word));
+    row.map(|(.., hint)| *hint)
+}
