@@ -28,3 +28,17 @@ pub(crate) fn nodes_are(nodes: &[u64]) -> String {
 pub(crate) fn no_majority(down: &[u64]) -> String {
     format!("no majority: {} down", nodes_are(down))
 }
+
+/// Whether a value of a filter looks like a pattern.
+pub(crate) fn has_wildcard(value: &[u8]) -> bool {
+    value.contains(&b'*')
+}
+
+/// The warning for such a value of `option`, which is `PREFIX`, `NAME` or `TAG`.
+pub(crate) fn no_wildcards(option: &str) -> String {
+    let remedy = match option {
+        "PREFIX" => "give only the text that the stream ids begin with",
+        _ => "list the exact values",
+    };
+    format!("{option} has no wildcards, so its '*' matches only a literal '*'; {remedy}")
+}

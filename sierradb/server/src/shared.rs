@@ -13,7 +13,9 @@ use crate::config::Config;
 use crate::conn::Tls;
 use crate::debug::Debug;
 use crate::groups::Groups;
+use crate::handler::Mistakes;
 use crate::memory::budget::Budget;
+use crate::memory::filters::Filters;
 use crate::memory::uploads::Uploads;
 use crate::metrics::Metrics;
 use crate::ops::slow::Slow;
@@ -61,6 +63,10 @@ pub(crate) struct Shared {
     pub(crate) budget: Budget,
     /// Places for long requests that are being received.
     pub(crate) uploads: Uploads,
+    /// The memory for the large filters of subscriptions and reads.
+    pub(crate) filters: Filters,
+    /// The probable mistakes in requests that the log has reported.
+    pub(crate) mistakes: Mistakes,
     /// Memory for what connections have yet to send.
     pub(crate) output: OutputBudget,
     /// Whose turn it is among subscriptions that have events to read.

@@ -10,13 +10,16 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sierradb::note::{self, NoteStream};
 use sierradb::{AppendError, Arrival, EventRecord, ExpectedVersion, Feature, ReadRange, Search};
-use sierradb_protocol::command::{AnyCommand, EGroup, EPSub, GroupCreate, PushKind};
-use sierradb_protocol::{GroupName, PartitionId, PartitionSet, Refusal};
+use sierradb_protocol::command::{AnyCommand, EGroup, GroupCreate};
+use sierradb_protocol::{GroupName, PartitionId, Refusal};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
+use super::arguments;
 use crate::errors;
-use crate::limits::{GROUP_CHANGE_ATTEMPTS, GROUP_CURSORS_MAX, GROUPS_MAX};
+use crate::limits::{
+    GROUP_CHANGE_ATTEMPTS, GROUP_CURSORS_MAX, GROUP_FILTERS_MAX_BYTES, GROUPS_MAX,
+};
 use crate::shared::Shared;
 
 const CREATED: &str = "created";
@@ -32,6 +35,8 @@ pub(crate) struct Definition {
     pub(super) version: u64,
     pub(crate) create: GroupCreate,
     pub(super) search: Search,
+    /// What it counts towards [`GROUP_FILTERS_MAX_BYTES`].
+    size_bytes: usize,
     starts: Vec<u64>,
     database_id: Uuid,
     /// Wakes the requests on this node that wait for the group's state to change.
@@ -59,7 +64,8 @@ impl Definition {
         };
         let (id, version) = (note.event_id, note.stream_version);
         let search = Search::new(create.filter.clone());
-        Some(Self { id, version, create, search, starts, database_id, changed: Notify::new() })
+        let (size_bytes, changed) = (arguments::size_bytes(&create, starts.len()), Notify::new());
+        Some(Self { id, version, create, search, size_bytes, starts, database_id, changed })
     }
 
     pub(super) fn lease(&self) -> Duration {
@@ -115,6 +121,31 @@ impl Known {
                 "the record of a created or deleted consumer group is lost; compare `sierradb group list` with your applications"
             );
         }
+    }
+
+    /// Whether `create` is a new group within the limits. It returns false if the group exists with the same arguments.
+    fn admits(&self, create: &GroupCreate, partition_count: u16) -> Result<bool, Refusal> {
+        if let Some(group) = self.by_name.get(&create.group) {
+            let options = arguments::differences(&group.create, create, partition_count);
+            return match options.is_empty() {
+                true => Ok(false),
+                false => Err(Refusal::GroupDiffers { group: create.group.clone(), options }),
+            };
+        }
+        let limit = GROUPS_MAX.min(GROUP_CURSORS_MAX / usize::from(partition_count));
+        if self.by_name.len() >= limit {
+            return Err(Refusal::TooManyGroups { limit });
+        }
+        let own_bytes = arguments::size_bytes(create, partition_count.into());
+        let size_bytes = own_bytes + self.by_name.values().map(|it| it.size_bytes).sum::<usize>();
+        // The groups that 0.6.0 has created may exceed the limit already.
+        if own_bytes > 0 && size_bytes > GROUP_FILTERS_MAX_BYTES {
+            return Err(Refusal::GroupFiltersTooLarge {
+                size_bytes,
+                limit_bytes: GROUP_FILTERS_MAX_BYTES,
+            });
+        }
+        Ok(true)
     }
 
     fn remove(&mut self, name: &GroupName) {
@@ -192,15 +223,11 @@ impl Definitions {
     /// Creates a group, unless it exists with the same arguments.
     pub(crate) async fn create(&self, shared: &Shared, create: GroupCreate) -> Result<(), Refusal> {
         let payload = encode(shared, &create).await?;
-        let limit =
-            GROUPS_MAX.min(GROUP_CURSORS_MAX / usize::from(shared.database.partition_count()));
         let _turn = self.turn.lock().await;
         shared.database.enable(Feature::Groups).await?;
-        let change = |known: &Known| match known.by_name.get(&create.group) {
-            Some(group) if group.create == create => Ok(None),
-            Some(_) => Err(Refusal::GroupExists { group: create.group.clone() }),
-            None if known.by_name.len() >= limit => Err(Refusal::TooManyGroups { limit }),
-            None => Ok(Some((CREATED, payload.clone()))),
+        let change = |known: &Known| {
+            let is_new = known.admits(&create, shared.database.partition_count())?;
+            Ok(is_new.then(|| (CREATED, payload.clone())))
         };
         self.change(shared, change).await.map(drop)
     }
@@ -251,14 +278,8 @@ impl Definitions {
 
 /// The payload of the note for a new group, with its start resolved to sequences.
 async fn encode(shared: &Shared, create: &GroupCreate) -> Result<Bytes, Refusal> {
-    let all = EPSub {
-        partitions: PartitionSet::All,
-        from: create.from.clone(),
-        window: None,
-        push: PushKind::default(),
-    };
     let mut starts = Vec::new();
-    for (partition, start) in all.starts(shared.database.partition_count())? {
+    for (partition, start) in arguments::starts(create, shared.database.partition_count())? {
         let end = match start {
             Some(0) => 0,
             _ => shared.database.next_sequence(partition).await.map_err(errors::of_read)?,

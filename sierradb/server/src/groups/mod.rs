@@ -1,7 +1,7 @@
 //! Consumer groups, which deliver each event at least once, in the order of its stream.
 //!
 //! # How it works
-//! - `definitions` follows the groups that exist. They are notes in bucket 0.
+//! - `definitions` follows the groups that exist. They are notes in bucket 0. `arguments` compares and measures them.
 //! - The leader of a bucket coordinates its partitions. `lead` holds that state for one term, and `cursor` has the rules for
 //!   one group in one partition: its position, its delivery and its parked streams.
 //! - `progress` saves that state as notes in the bucket's own log, and replays them for the next leader.
@@ -16,6 +16,7 @@
 //!   after it waits one lease, so it cannot overlap a delivery that it does not know.
 //! - A reply leaves a leader only after a majority has confirmed that it still leads.
 
+mod arguments;
 mod cursor;
 mod definitions;
 mod deliver;

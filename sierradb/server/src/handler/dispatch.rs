@@ -1,8 +1,10 @@
 //! Finds the partitions that a command touches, and calls its handler.
 
-use sierradb::{Database, Search};
+use sierradb::Database;
 use sierradb_io::mutant;
-use sierradb_protocol::command::{AnyCommand, Command, ConfigQuery, Memory, ModuleQuery};
+use sierradb_protocol::command::{
+    AnyCommand, Command, ConfigQuery, Memory, ModuleQuery, ReadSources,
+};
 use sierradb_protocol::{KeyRule, PartitionId, PartitionSelector, Refusal, StreamId, Value};
 use uuid::Uuid;
 
@@ -10,7 +12,7 @@ use crate::errors;
 use crate::handler::append::AppendKey;
 use crate::handler::{
     Caller, acl, append, channel, client, config_get, diagnose, ebackup, ecluster, follow, group,
-    info, look, ordered, pull, read, removal, search, seek, system, transaction, write,
+    info, look, mistakes, ordered, pull, read, removal, search, seek, system, transaction, write,
 };
 use crate::session::multi::Multi;
 use crate::session::order::Touches;
@@ -171,11 +173,15 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
         AnyCommand::EAllFiltered(it) if it.is_ordered => ordered::filtered(caller, it),
         AnyCommand::EAllFiltered(command) => search::all(caller, command),
         AnyCommand::EReadFiltered(command) => search::read(caller, command),
-        AnyCommand::EPSubFiltered(it) => {
-            follow::partitions(caller, it.subscription, Some(Search::new(it.filter.detached())))
-        }
+        AnyCommand::EPSubFiltered(it) => match search::hold(caller, &it.filter) {
+            Ok(search) => follow::partitions(caller, it.subscription, Some(search)),
+            Err(refusal) => Work::Done(refusal.into()),
+        },
         AnyCommand::EWrite(command) => match target {
-            Target::Append(key, at) => write::run(caller, key, at, command),
+            Target::Append(key, at) => {
+                mistakes::check_conditions(caller, &command.conditions);
+                write::run(caller, key, at, command)
+            }
             Target::Transaction(..)
             | Target::Read(_)
             | Target::ReadAny
@@ -202,6 +208,7 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
             _ => misled("EAPPEND"),
         },
         Command::EMAppend(command) => {
+            mistakes::check_emappend(caller, &command);
             at_one(caller, &target, |it, at| append::many(it, at, command))
         }
         Command::Exec => match target {
@@ -219,13 +226,24 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::Memory(Memory::Usage { stream_id, samples }) => {
             at_one(caller, &target, |it, at| look::memory_usage(it, at, stream_id, samples))
         }
-        Command::ERead(read) => pull::read(caller, read),
+        Command::ERead(read) => {
+            if let ReadSources::Streams(streams) = &read.sources {
+                mistakes::check_streams(caller, "EREAD STREAMS", streams);
+            }
+            pull::read(caller, read)
+        }
         Command::EAll(all) => pull::all(caller, all),
-        Command::EStreams(streams) => pull::streams(caller, streams),
+        Command::EStreams(streams) => {
+            mistakes::check_values(caller, streams.prefix.iter().map(|it| ("PREFIX", it)));
+            pull::streams(caller, streams)
+        }
         Command::Subscribe(channels) => channel::subscribe(caller, channels),
         Command::PSubscribe(globs) => channel::subscribe_patterns(caller, globs),
         Command::Memory(Memory::Stats) => diagnose::memory_stats(caller),
-        Command::ESub(command) => follow::streams(caller, command),
+        Command::ESub(command) => {
+            mistakes::check_streams(caller, "ESUB", &command);
+            follow::streams(caller, command)
+        }
         Command::EPSub(command) => follow::partitions(caller, command, None),
         Command::ECluster(query) => ecluster::run(caller, query),
         Command::EBackup(query) => ebackup::run(caller, query),

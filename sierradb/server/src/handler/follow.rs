@@ -1,12 +1,12 @@
 //! ESUB, EPSUB, EACK and EUNSUB.
 
-use sierradb::Search;
 use sierradb_io::mutant;
 use sierradb_protocol::Refusal;
 use sierradb_protocol::command::{EAck, EPSub, ESub, EUnsub, PushKind};
 
 use crate::handler::Caller;
 use crate::limits::MAX_SUBSCRIPTIONS;
+use crate::memory::filters::HeldSearch;
 use crate::pubsub::Form;
 use crate::session::{Prepared, Reply, Work};
 use crate::subscription::starts;
@@ -51,7 +51,11 @@ pub(crate) fn streams(caller: &mut Caller<'_>, command: ESub) -> Work {
 }
 
 /// EPSUB. With a `search`, only matching events are sent.
-pub(crate) fn partitions(caller: &mut Caller<'_>, command: EPSub, search: Option<Search>) -> Work {
+pub(crate) fn partitions(
+    caller: &mut Caller<'_>,
+    command: EPSub,
+    search: Option<HeldSearch>,
+) -> Work {
     if let Err(refusal) = one_more(caller) {
         return Work::Done(refusal.into());
     }

@@ -8,8 +8,8 @@ use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{AnyCommand, EGroup};
 use sierradb_protocol::{Refusal, Sink};
 
-use super::Caller;
 use super::meter::{LongRead, Meter, measured};
+use super::{Caller, mistakes};
 use crate::clients::Client;
 use crate::errors;
 use crate::groups::Definition;
@@ -80,7 +80,9 @@ impl Request {
                 }))
             }
             EGroup::Create(create) => {
-                Box::pin(definitions.create(shared, create.clone())).await.map(|()| Reply::OK)
+                Box::pin(definitions.create(shared, create.clone())).await?;
+                mistakes::check_group(create);
+                Ok(Reply::OK)
             }
             EGroup::Delete(name) => {
                 let existed =

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use futures_util::{FutureExt, StreamExt, stream};
-use sierradb::{Horizon, ReadError, ReadRange, Search, Sources, TimedEvent};
+use sierradb::{Horizon, ReadError, ReadRange, Sources, TimedEvent};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{EAll, EAllFiltered};
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
@@ -19,9 +19,10 @@ use super::meter::{LongRead, Meter, measured};
 use super::page::Page;
 use super::passed::Passed;
 use super::pull::{refuse_ahead, sources_at, time_left, wait_at_most};
-use super::search::{Limits, SearchTime};
+use super::search::{Limits, SearchTime, hold};
 use crate::errors;
 use crate::limits::{ORDERED_ENCODED_EVENTS, ORDERED_READS_AT_ONCE, ORDERED_RETRY_PAUSE};
+use crate::memory::filters::HeldSearch;
 use crate::session::{Reply, Work};
 use crate::shared::Shared;
 use crate::subscription::read::search_partition;
@@ -35,11 +36,13 @@ pub(super) fn all(caller: &Caller<'_>, command: EAll) -> Work {
 /// Starts a read with a filter, BYTES or BLOCK.
 pub(super) fn filtered(caller: &Caller<'_>, command: EAllFiltered) -> Work {
     let limits = Limits::new(caller, command.all.count(), command.bytes, command.block_ms);
-    let search = (!command.filter.is_empty()).then(|| Search::new(command.filter.detached()));
-    start(caller, command.all.cursor, search, limits)
+    match (!command.filter.is_empty()).then(|| hold(caller, &command.filter)).transpose() {
+        Ok(search) => start(caller, command.all.cursor, search, limits),
+        Err(refusal) => Work::Done(refusal.into()),
+    }
 }
 
-fn start(caller: &Caller<'_>, cursor: Cursor, search: Option<Search>, limits: Limits) -> Work {
+fn start(caller: &Caller<'_>, cursor: Cursor, search: Option<HeldSearch>, limits: Limits) -> Work {
     let (shared, dialect) = (Arc::clone(caller.shared), caller.state.dialect);
     let read = Ordered { shared, dialect, cursor, search, limits };
     Work::Read { future: Box::pin(measured(caller.shared.output.clone(), read)), partition: None }
@@ -49,7 +52,7 @@ struct Ordered {
     shared: Arc<Shared>,
     dialect: Dialect,
     cursor: Cursor,
-    search: Option<Search>,
+    search: Option<HeldSearch>,
     limits: Limits,
 }
 
@@ -119,7 +122,7 @@ impl Ordered {
         mut passed: Passed,
     ) -> Result<u64, ReadError> {
         let moves = sources.iter().zip(next);
-        let Some(search) = &self.search else {
+        let Some(search) = self.search.as_deref() else {
             let positions: u64 = moves.map(|(source, next)| next.saturating_sub(source.next)).sum();
             return Ok(positions.saturating_sub(events as u64));
         };
@@ -214,7 +217,7 @@ impl Ordered {
         reads: Vec<(PartitionId, ReadRange)>,
         time: Option<SearchTime>,
     ) -> Result<bool, ReadError> {
-        if let Some(search) = &self.search {
+        if let Some(search) = self.search.as_deref() {
             for (partition, range) in &reads {
                 passed.settle((&self.shared.database, search), *partition, range.start).await?;
             }
@@ -248,7 +251,7 @@ impl Ordered {
 
     /// Returns the next events or matches of a partition.
     async fn read_one(&self, partition: PartitionId, range: ReadRange) -> Result<Part, ReadError> {
-        let Some(search) = &self.search else {
+        let Some(search) = self.search.as_deref() else {
             let store = &self.shared.database;
             let events = store.read_timed(partition, range).await?;
             let read_to = match events.last() {

@@ -8,22 +8,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sierradb::{Search, Source, Sources};
+use sierradb::{Source, Sources};
 use sierradb_io::{Io, Mono, site};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{EAllFiltered, EReadFiltered, FilteredSources};
 use sierradb_protocol::reply::{write_found_head, write_found_next};
-use sierradb_protocol::{Cursor, PartitionId, Refusal};
+use sierradb_protocol::{Cursor, Filter, PartitionId, Refusal};
 
-use super::Caller;
 use super::meter::{LongRead, Meter, measured};
 use super::page::Page;
 use super::pull::{
     Metered, Room, first_source, learn_ends, look_for_cuts, refuse_ahead, repeat_turn, shortened,
     sources_at, time_left, wait_at_most,
 };
+use super::{Caller, mistakes};
 use crate::errors;
 use crate::limits::{SEARCH_TIME_MS, SUBSCRIPTION_BATCH_EVENTS};
+use crate::memory::filters::HeldSearch;
 use crate::session::{Reply, Work};
 use crate::shared::Shared;
 use crate::subscription::ahead::{self, Ahead};
@@ -33,7 +34,10 @@ use crate::subscription::starts;
 /// Starts a filtered EREAD.
 pub(super) fn read(caller: &Caller<'_>, command: EReadFiltered) -> Work {
     let limits = Limits::new(caller, command.count(), command.bytes, command.block_ms);
-    let (mut search, mut sources) = (Search::new(command.filter.detached()), command.sources);
+    let (mut search, mut sources) = match hold(caller, &command.filter) {
+        Ok(search) => (search, command.sources),
+        Err(refusal) => return Work::Done(refusal.into()),
+    };
     if let FilteredSources::Key { key, .. } = &mut sources {
         *key = caller.shared.database.key_rule().resolve(key);
         search = search.with_key(key.clone());
@@ -44,10 +48,19 @@ pub(super) fn read(caller: &Caller<'_>, command: EReadFiltered) -> Work {
 /// Starts a filtered EALL without ORDERED.
 pub(super) fn all(caller: &Caller<'_>, command: EAllFiltered) -> Work {
     let limits = Limits::new(caller, command.all.count(), command.bytes, command.block_ms);
-    start(caller, Start::Cursor(command.all.cursor), Search::new(command.filter.detached()), limits)
+    match hold(caller, &command.filter) {
+        Ok(search) => start(caller, Start::Cursor(command.all.cursor), search, limits),
+        Err(refusal) => Work::Done(refusal.into()),
+    }
 }
 
-fn start(caller: &Caller<'_>, start: Start, search: Search, limits: Limits) -> Work {
+/// Builds the search of a read or a subscription, if there is memory for its filter.
+pub(super) fn hold(caller: &Caller<'_>, filter: &Filter) -> Result<HeldSearch, Refusal> {
+    mistakes::check_selectors(caller, filter.alternatives.iter());
+    caller.shared.filters.hold(filter)
+}
+
+fn start(caller: &Caller<'_>, start: Start, search: HeldSearch, limits: Limits) -> Work {
     let (shared, dialect) = (Arc::clone(caller.shared), caller.state.dialect);
     let read = Filtered { shared, dialect, start, search, limits };
     Work::Read { future: Box::pin(measured(caller.shared.output.clone(), read)), partition: None }
@@ -104,7 +117,7 @@ struct Filtered {
     shared: Arc<Shared>,
     dialect: Dialect,
     start: Start,
-    search: Search,
+    search: HeldSearch,
     limits: Limits,
 }
 

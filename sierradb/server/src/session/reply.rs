@@ -1,7 +1,7 @@
 //! A pending reply, kept as a value and encoded when it is next in order.
 
 use bytes::{Bytes, BytesMut};
-use sierradb::{AppendResult, EventRecord, EventRef, Search, Sources};
+use sierradb::{AppendResult, EventRecord, EventRef, Sources};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{CommandQuery, Spec};
 use sierradb_protocol::reply::{
@@ -12,6 +12,7 @@ use sierradb_protocol::{ErrorCode, FieldList, Sink, StreamId, Value};
 use uuid::Uuid;
 
 use crate::handler::meter::{Long, Postponed};
+use crate::memory::filters::HeldSearch;
 use crate::metrics::Ended;
 use crate::pubsub::Form;
 use crate::subscription::window::Window;
@@ -90,7 +91,7 @@ pub(crate) struct Prepared {
     pub(crate) id: Uuid,
     pub(crate) sources: Sources,
     /// Its filter, if it has one.
-    pub(crate) search: Option<Search>,
+    pub(crate) search: Option<HeldSearch>,
     pub(crate) window: Window,
     pub(crate) form: Form,
 }

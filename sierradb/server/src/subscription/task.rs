@@ -15,6 +15,7 @@ use sierradb_protocol::{Refusal, Sink};
 use crate::clients::Client;
 use crate::errors;
 use crate::limits::{BROKEN_CHANNEL_PAUSE, EXPLAIN_TIMEOUT};
+use crate::memory::filters::HeldSearch;
 use crate::pubsub::Form;
 use crate::session::fields;
 use crate::shared::Shared;
@@ -29,11 +30,11 @@ pub(crate) async fn follow(
     shared: Arc<Shared>,
     subscription: Arc<Subscription>,
     client: Arc<Client>,
-    (sources, search): (Sources, Option<Search>),
+    (sources, search): (Sources, Option<HeldSearch>),
     count: u64,
 ) {
     let position = Position::enter(&shared, &subscription, client, &sources);
-    follow_to_the_end(&shared, &subscription, (sources, search.as_ref()), position, count).await;
+    follow_to_the_end(&shared, &subscription, (sources, search.as_deref()), position, count).await;
     if subscription.form.channel().is_some() {
         shared.bridge.leave(subscription.id);
     }

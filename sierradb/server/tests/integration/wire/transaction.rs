@@ -8,9 +8,9 @@ use crate::wire::harness::{Client, TestServer, get, integer, items, ok, request,
 
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 const OTHER: &str = "550e8400-e29b-41d4-a716-446655440001";
-const RULE: &str = "MULTI accepts only appends with the same partition key: give every EAPPEND the \
-                    same PARTITION_KEY or use EMAPPEND, and send other commands outside MULTI \
-                    (redis-py: pipeline(transaction=False))";
+const RULE: &str = "MULTI accepts only appends with the same partition key: send other appends and commands \
+    outside MULTI (redis-py: pipeline(transaction=False)). An existing stream cannot change its key, so only new \
+    streams can be given a common PARTITION_KEY";
 
 fn queued() -> Value {
     Value::Simple("QUEUED".to_owned())

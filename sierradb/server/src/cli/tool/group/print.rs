@@ -4,6 +4,8 @@ use std::io::Write;
 
 use sierradb_protocol::reply::{GroupInfo, ParkedStream};
 
+use crate::prose;
+
 pub(super) fn list(groups: &[GroupInfo], out: &mut impl Write) -> std::io::Result<()> {
     let row = |it: &GroupInfo| [it.name.clone(), it.lag().to_string(), it.parked().to_string()];
     table(["group", "lag", "parked"], groups.iter().map(row), out)
@@ -35,6 +37,18 @@ pub(super) fn info(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<(
         ]
     });
     table(["partition", "next", "lag", "tries", "parked", "consumer"], rows, out)
+}
+
+/// Warns if the filter of a group has a wildcard, which probably makes it match nothing.
+pub(super) fn warning(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<()> {
+    // No keyword has a wildcard, so the word before the first one that has is its option.
+    let mut pairs = group.filter.iter().zip(group.filter.iter().skip(1));
+    let Some((option, _)) = pairs.find(|(_, value)| prose::has_wildcard(value)) else {
+        return Ok(());
+    };
+    let problem = prose::no_wildcards(&String::from_utf8_lossy(option));
+    let line = format!("warning: group '{}': {problem}, in a new group", group.name);
+    writeln!(out, "{}", printable(&line))
 }
 
 pub(super) fn parked(streams: &[ParkedStream], out: &mut impl Write) -> std::io::Result<()> {

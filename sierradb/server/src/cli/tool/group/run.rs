@@ -31,6 +31,10 @@ enum Failure {
         "stream '{0}' is not among the first {PARKED_LISTED_MAX} parked streams: name its partition with --partition"
     )]
     NotListed(StreamId),
+    #[error(
+        "{0}. The retry may have taken effect: check with `sierradb group parked`, or repeat this command"
+    )]
+    Unconfirmed(PeerError),
 }
 
 /// Returns the exit code: 0 on success, 3 on failure.
@@ -48,8 +52,16 @@ pub async fn run_group(io: &Io, args: &GroupArgs) -> std::io::Result<u8> {
 async fn act(io: &Io, mut action: GroupAction) -> Result<(), Failure> {
     let peer = &mut Peer::connect(io, action.server()).await?;
     match action {
-        GroupAction::List(_) => print::list(&list(peer).await?, &mut stdout())?,
-        GroupAction::Info(args) => print::info(&info(peer, args.group).await?, &mut stdout())?,
+        GroupAction::List(_) => {
+            let groups = list(peer).await?;
+            print::list(&groups, &mut stdout())?;
+            groups.iter().try_for_each(|group| print::warning(group, &mut stderr()))?;
+        }
+        GroupAction::Info(args) => {
+            let group = info(peer, args.group).await?;
+            print::info(&group, &mut stdout())?;
+            print::warning(&group, &mut stderr())?;
+        }
         GroupAction::Parked(args) => {
             let streams = parked(peer, args.group).await?;
             print::parked(&streams, &mut stdout())?;
@@ -95,16 +107,32 @@ async fn parked(peer: &mut Peer, group: GroupName) -> Result<Vec<ParkedStream>, 
 async fn retry(peer: &mut Peer, args: RetryArgs) -> Result<u64, Failure> {
     let group = args.target.group;
     let Some(stream_id) = args.stream else {
-        return Ok(ask(peer, EGroup::Retry { group, stream: None }).await?.number()?);
+        return send_retry(peer, group, None).await;
     };
     let partition = match args.partition {
         Some(partition) => PartitionId::new(partition),
         None => find_partition(&parked(peer, group.clone()).await?, &stream_id)?,
     };
     let stream = RetryStream { partition, stream_id: stream_id.clone(), from_version: args.from };
-    match ask(peer, EGroup::Retry { group, stream: Some(stream) }).await?.number()? {
+    match send_retry(peer, group, Some(stream)).await? {
         0 => Err(Failure::NotParkedIn(stream_id, partition)),
         count => Ok(count),
+    }
+}
+
+async fn send_retry(
+    peer: &mut Peer,
+    group: GroupName,
+    stream: Option<RetryStream>,
+) -> Result<u64, Failure> {
+    use ErrorCode::{InvalidArg, NoPerm, NotFound};
+    match ask(peer, EGroup::Retry { group, stream }).await {
+        Ok(count) => Ok(count.number()?),
+        Err(refusal @ PeerError::Refused { code: InvalidArg | NoPerm | NotFound, .. }) => {
+            Err(refusal.into())
+        }
+        // A leader begins the retry before it saves it, and the leaders of other buckets may have succeeded.
+        Err(error) => Err(Failure::Unconfirmed(error)),
     }
 }
 

@@ -1,0 +1,52 @@
+//! The warnings of the server's log and of `sierradb group` for valid requests that are probably mistakes.
+
+use std::process::Command;
+
+use crate::kill::fleet::{READY, Unit};
+use crate::kill::ordered::call;
+
+#[test]
+fn a_wildcard_in_a_group_is_reported_in_the_log_and_by_the_tool() {
+    let mut unit = Unit::new(&[], &[]);
+    unit.start().logs(READY);
+    call(&unit, "EGROUP CREATE plain FROM 0 PREFIX order-");
+    call(&unit, "EGROUP CREATE starred FROM 0 NAME Paid PREFIX order-*");
+    unit.logs("PREFIX has no wildcards");
+    let log = unit.log();
+    let [line] =
+        Vec::from_iter(log.lines().filter(|it| it.contains("wildcards"))).try_into().unwrap();
+    assert!(line.contains("starred") && line.contains("order-*"), "{line}");
+
+    for (words, is_warned) in [("list", true), ("info starred", true), ("info plain", false)] {
+        let mut tool = Command::new(env!("CARGO_BIN_EXE_sierradb"));
+        tool.env_clear().arg("group").args(words.split(' '));
+        let output = tool.args(["--server", &unit.client.to_string()]).output().unwrap();
+        let err = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.success(), "{words}: {err}");
+        assert_eq!(
+            err.starts_with("warning: group 'starred': PREFIX has no wildcards"),
+            is_warned,
+            "{words}: {err}"
+        );
+    }
+}
+
+#[test]
+fn a_repeated_mistake_in_reads_and_writes_is_logged_once_and_without_its_value() {
+    let mut unit = Unit::new(&[], &[]);
+    unit.start().logs(READY);
+    let mistakes = [
+        ("EWRITE * CHECK TAG ada* EVENT s E", "TAG has no wildcards"),
+        ("EALL 0 TAG ada*", "TAG has no wildcards"),
+        ("EMAPPEND 550e8400-e29b-41d4-a716-446655440000 t E TAG ada", "EMAPPEND has no option TAG"),
+        ("EREAD STREAMS s NAME E", "EREAD STREAMS has no option NAME"),
+    ];
+    for (request, warning) in mistakes {
+        call(&unit, request);
+        call(&unit, request);
+        unit.logs(warning);
+    }
+    let log = unit.log();
+    assert!(mistakes.iter().all(|(_, warning)| log.matches(warning).count() == 1), "{log}");
+    assert!(!log.contains("ada*"), "{log}");
+}

@@ -1,0 +1,180 @@
+//! The advice of errors and guides works when it is followed.
+
+use sierradb_protocol::Value;
+use sierradb_protocol::reply::GroupBatch;
+
+use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
+
+#[track_caller]
+fn assert_refused(client: &mut Client, request: &str, words: &str) {
+    let refused = client.refused(request);
+    assert!(refused.contains(words), "{request}: {refused}");
+}
+
+#[track_caller]
+fn store(client: &mut Client, request: &str) -> Value {
+    let reply = client.call(request);
+    assert!(matches!(reply, Value::Map(_)), "{request}: {reply:?}");
+    reply
+}
+
+#[test]
+fn a_write_to_streams_with_different_keys_is_told_that_existing_streams_keep_theirs() {
+    let server = TestServer::start();
+    let client = &mut server.resp3();
+    store(client, "EAPPEND acct-a Opened");
+    store(client, "EAPPEND acct-b Opened");
+    let warning = "An existing stream cannot change its key";
+    assert_refused(client, "EWRITE t EVENT acct-a Debited EVENT acct-b Credited", warning);
+    assert_refused(client, "EWRITE t CHECK STREAM acct-b empty EVENT acct-a Debited", warning);
+    client.call("MULTI");
+    client.call("EAPPEND acct-a Debited");
+    assert_refused(client, "EAPPEND acct-b Credited", warning);
+    client.call("DISCARD");
+
+    // The remedy for existing streams is one write for each.
+    store(client, "EWRITE t EVENT acct-a Debited");
+    store(client, "EWRITE t EVENT acct-b Credited");
+    assert_eq!(["ESVER acct-a", "ESVER acct-b"].map(|it| integer(&client.call(it))), [1, 1]);
+    // The guide warns that another key finds another stream.
+    store(client, "EWRITE u KEY acct-a CHECK STREAM acct-b empty EVENT acct-b Credited");
+    assert_eq!(integer(&client.call("ESVER acct-b")), 1);
+}
+
+#[test]
+fn an_option_of_another_command_gets_a_hint_that_works() {
+    let server = TestServer::start();
+    let client = &mut server.resp3();
+    let key = text(&get(&store(client, "EWRITE * KEY k EVENT t E"), "partition_key"));
+    let scan_by_key = format!("ESCAN t - + PARTITION_KEY {key}");
+    for (mistake, hint, remedy) in [
+        ("EAPPEND s E TAG x", "; only EWRITE stores tags", "EWRITE * EVENT s E TAG x"),
+        (
+            "EAPPEND s E PAYLOAD p tag x",
+            "; only EWRITE stores tags",
+            "EWRITE * EVENT s E PAYLOAD p tag x",
+        ),
+        (
+            "EAPPEND s E CHECK TAG y",
+            "; only EWRITE has conditions",
+            "EWRITE * CHECK TAG y EVENT s E",
+        ),
+        ("ESCAN t - + KEY k", "; only EWRITE and EREAD accept KEY", &scan_by_key),
+        (
+            "EWRITE * TAG x EVENT s E",
+            "; the options of an event follow",
+            "EWRITE * EVENT s E TAG x",
+        ),
+        (
+            "EWRITE * PREFIX z EVENT s E",
+            "; a condition begins with CHECK",
+            "EWRITE * CHECK PREFIX z EVENT s E",
+        ),
+        ("ESCAN s - + NAME E", "; filters need EREAD KEY", "EREAD KEY s NAME E"),
+        ("ESCAN s - + BLOCK 1", "; to wait for new events", "EREAD STREAMS s BLOCK 1"),
+        ("EALL 0 REV", "; only ESCAN and EPSCAN read backwards", "EPSCAN 0 - + REV"),
+        ("EREAD PARTITIONS * ORDERED", "; only EALL reads", "EALL 0 ORDERED"),
+    ] {
+        let refused = client.refused(mistake);
+        assert!(
+            refused.contains(hint) && !refused.contains("needs quotes"),
+            "{mistake}: {refused}"
+        );
+        store(client, remedy);
+    }
+    assert_refused(
+        client,
+        "EGROUP READ g w PREFIX s",
+        "; a group gets its filter from EGROUP CREATE",
+    );
+    assert_refused(
+        client,
+        "EGROUP CREATE g FROM 0 COUNT 5",
+        "; workers give this option to EGROUP READ",
+    );
+    assert_refused(client, "EAPPEND s Added Tag", "needs quotes");
+}
+
+#[test]
+fn a_group_can_be_created_again_with_its_arguments_in_any_order() {
+    let mut server = TestServer::start();
+    let filter = "NAME A NAME B TAG t TAG u OR PREFIX p- PREFIX q-";
+    let create = format!("EGROUP CREATE g FROM MAP 1=0 2=0 {filter}");
+    assert_eq!(server.resp3().call(&create), ok());
+    server.restart();
+    let client = &mut server.resp3();
+    let id = get(&client.call("EGROUP INFO g"), "id");
+    let reordered =
+        "PREFIX q- PREFIX p- OR TAG u NAME B NAME A NAME B TAG t FROM MAP 2=0 1=0 LEASE 10000";
+    assert_eq!(client.call(&format!("EGROUP CREATE g {reordered}")), ok());
+    assert_eq!(get(&client.call("EGROUP INFO g"), "id"), id);
+
+    for (old, new, difference) in [
+        ("2=0", "3=0", "FROM"),
+        ("NAME B", "NAME C", "NAME"),
+        ("TAG u", "", "TAG"),
+        ("PREFIX q-", "PREFIX q- PREFIX r- LEASE 500", "LEASE, PREFIX"),
+        ("TAG u OR", "OR TAG u", "OR"),
+        ("NAME A", "NAME A TRIES 3 SINCE 5 NOPAYLOAD", "TRIES, SINCE, NOPAYLOAD"),
+    ] {
+        let request =
+            Vec::from_iter(create.replace(old, new).split_whitespace().map(str::to_owned))
+                .join(" ");
+        assert_refused(
+            client,
+            &request,
+            &format!("exists with other arguments: the request differs in {difference}. "),
+        );
+    }
+}
+
+#[test]
+fn a_repeated_request_to_an_aggregate_is_recognised_by_its_event_id() {
+    const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
+    let server = TestServer::start();
+    let client = &mut server.resp3();
+    store(client, "EAPPEND account Deposited PAYLOAD 100");
+    assert_eq!(client.call(&format!("EGET {ID}")), Value::Null);
+    let withdraw = |version| {
+        format!("EAPPEND account Withdrawn PAYLOAD 100 EVENT_ID {ID} EXPECTED_VERSION {version}")
+    };
+    let first = store(client, &withdraw(0));
+
+    // The repeat loads its own withdrawal. If the state allows the request, the append recognises it.
+    assert_eq!(items(&get(&client.call("ESCAN account - +"), "events")).len(), 2);
+    assert_eq!(store(client, &withdraw(1)), first);
+    // If the state forbids it, only the lookup does.
+    assert_eq!(text(&get(&client.call(&format!("EGET {ID}")), "stream_id")), "account");
+}
+
+#[test]
+fn a_batch_of_a_group_and_an_ordered_page_can_end_inside_a_transaction() {
+    let server = TestServer::start();
+    let client = &mut server.resp3();
+    store(client, "EWRITE * KEY k EVENT a Debited EVENT b Credited");
+    assert_eq!(items(&get(&client.call("EALL 0 ORDERED COUNT 1"), "events")).len(), 1);
+    client.call("EGROUP CREATE g FROM 0 LEASE 60000");
+    let mut next_event = || {
+        let reply = client.call("EGROUP READ g w COUNT 1 BLOCK 10000");
+        let batch = GroupBatch::read(&reply).unwrap().unwrap();
+        let (partition, number) = (batch.delivery.partition, batch.delivery.number);
+        assert_eq!(client.call(&format!("EGROUP ACK g {partition} {number} {}", batch.next)), ok());
+        let [event] = items(&get(&reply, "events")).try_into().unwrap();
+        text(&get(&event, "transaction_id"))
+    };
+    assert_eq!(next_event(), next_event());
+}
+
+#[test]
+fn a_wait_for_a_group_delays_the_later_replies_of_its_connection() {
+    let server = TestServer::start();
+    let (client, worker) = (&mut server.resp3(), &mut server.resp3());
+    let partition = integer(&get(&store(client, "EAPPEND s E"), "partition_id"));
+    client.call("EGROUP CREATE g FROM 0 LEASE 60000");
+    client.send(&format!("EGROUP WAIT g {partition} 0 60000"));
+    client.send("PING");
+    assert!(client.is_silent(std::time::Duration::from_millis(100)));
+    let number = integer(&get(&worker.call("EGROUP READ g w BLOCK 10000"), "delivery"));
+    assert_eq!(worker.call(&format!("EGROUP ACK g {partition} {number} 1")), ok());
+    assert_eq!((integer(&client.reply()), text(&client.reply())), (1, "PONG".to_owned()));
+}

@@ -1,0 +1,80 @@
+//! The limits on the memory that the filters of groups, subscriptions and reads take together.
+
+use sierradb::note::{self, NoteStream};
+use sierradb::{Database, ExpectedVersion};
+use sierradb_io::{Io, os};
+use sierradb_protocol::Value;
+
+use crate::wire::harness::{TestServer, items, ok, text};
+
+/// Each of the 12,288 values of [`largest_filter`] counts as its one byte and 160 more.
+const FILTER_BYTES: usize = 12_288 * 161;
+
+/// The number of such filters that fit in 64 MiB.
+const FITTING: usize = (64 << 20) / FILTER_BYTES;
+
+/// A filter with the most values.
+fn largest_filter() -> String {
+    vec![["NAME n PREFIX p TAG t"; 64].join(" "); 64].join(" OR ")
+}
+
+#[test]
+fn groups_are_refused_beyond_the_limit_of_their_filters_but_stored_ones_load() {
+    let mut server = TestServer::start();
+    let create = |name: &str| format!("EGROUP CREATE {name} FROM 0 {}", largest_filter());
+    let mut client = server.resp3();
+    for nth in 0..FITTING {
+        assert_eq!(client.call(&create(&format!("g{nth}"))), ok());
+    }
+    let too_large = |count: usize| {
+        format!("INVALIDARG the filters of all groups would take {} bytes", count * FILTER_BYTES)
+    };
+    assert!(client.refused(&create("more")).starts_with(&too_large(FITTING + 1)));
+    let long_map = format!("EGROUP CREATE more FROM MAP {}", ["0=0"; 20_000].join(" "));
+    assert!(client.refused(&long_map).starts_with("INVALIDARG the filters of all groups"));
+
+    // Release 0.6.0 has no such limit.
+    server.restart_after(|dir| {
+        let io = Io::os();
+        let options = os::wait(Database::sizes_of(&io, dir)).unwrap().unwrap();
+        let options = sierradb::DatabaseOptions { min_free_bytes: 0, ..options };
+        let database = os::wait(Database::open_with(io.clone(), dir, options)).unwrap();
+        let request = create("old");
+        let created = serde_json::json!({
+            "request": Vec::from_iter(request.split(' ')),
+            "starts": vec![0; 32],
+            "database_id": database.identity(),
+        });
+        let content = ("created", created.to_string().into());
+        let note = note::new(&io, (0, NoteStream::Groups), content, ExpectedVersion::Any);
+        os::wait(database.append_events(note)).unwrap();
+        os::wait(database.close());
+    });
+    let mut client = server.resp3();
+    assert_eq!(items(&client.call("EGROUP LIST")).len(), FITTING + 1);
+    assert_eq!(client.call(&create("old")), ok());
+    assert_eq!(client.call("EGROUP CREATE unfiltered FROM 0"), ok());
+    assert!(client.refused(&create("more")).starts_with(&too_large(FITTING + 2)));
+    for name in ["g0", "g1"] {
+        client.call(&format!("EGROUP DELETE {name}"));
+    }
+    assert_eq!(client.call(&create("more")), ok());
+}
+
+#[test]
+fn large_filters_of_subscriptions_and_reads_share_one_limit() {
+    let server = TestServer::start();
+    let (mut subscriber, mut reader, filter) = (server.resp3(), server.resp3(), largest_filter());
+    let subscribe = format!("EPSUB 0 PUSH event {filter}");
+    let ids = Vec::from_iter((0..FITTING).map(|_| text(&subscriber.call(&subscribe))));
+    for command in ["EPSUB 0", "EALL 0", "EALL 0 ORDERED", "EREAD KEY k BLOCK 1"] {
+        let refused = reader.refused(&format!("{command} {filter}"));
+        assert!(refused.starts_with("TRYAGAIN the large filters"), "{command}: {refused}");
+    }
+    assert!(matches!(reader.call("EALL 0 NAME small"), Value::Map(_)));
+
+    assert_eq!(subscriber.call(&format!("EUNSUB {}", ids[0])), ok());
+    let mut is_read = || matches!(reader.call(&format!("EREAD KEY k {filter}")), Value::Map(_));
+    assert!((0..100).any(|_| is_read()), "an ended subscription frees its memory");
+    assert!(is_read(), "a read frees its memory");
+}
