@@ -77,6 +77,8 @@ pub(super) struct Candidates<'a> {
     partition: PartitionId,
     /// The events of the key's own stream have no postings, so that stream is read beside them.
     key: Option<(Probe, Option<OwnStream<'a>>)>,
+    /// The first sequence at which an alternative without tags can match. Before it, tags narrow the search enough.
+    key_start: u64,
     /// The first sequence that each can match, and its probes.
     alternatives: Vec<(u64, Vec<Probe>)>,
 }
@@ -101,23 +103,26 @@ impl<'a> Candidates<'a> {
             let rows = (rows != RowQuery::default()).then(|| Probe::new(Question::Rows(rows)));
             selector.tags.iter().map(|tag| term(Term::Tag, tag)).chain(rows).collect()
         };
-        // Tags narrow a search enough. A key without a name cannot narrow it if some unknown stream has it by default.
+        let untagged = selectors.iter().enumerate().filter(|(_, it)| it.tags.is_empty());
+        let key_start = untagged.map(|(nth, _)| search.start_of(nth)).min().unwrap_or(u64::MAX);
+        // A key without a name cannot narrow a search if some unknown stream has it by default.
         let key = search.partition_key().filter(|key| {
-            selectors.iter().any(|it| it.tags.is_empty())
-                && (search.key_name().is_some() || !may_be_default(*key))
+            key_start < u64::MAX && (search.key_name().is_some() || !may_be_default(*key))
         });
         let own_stream = search.key_name().map(|name| OwnStream::new(segment_set, partition, name));
         let key = key.map(|key| (term(Term::Key, key.as_bytes()), own_stream));
         let starts = (0..).map(|nth| search.start_of(nth));
         let alternatives = starts.zip(selectors.iter().map(probes)).collect();
-        Self { segment_set, partition, key, alternatives }
+        Self { segment_set, partition, key, key_start, alternatives }
     }
 
     /// The step from `position`, which must be committed.
     pub(super) async fn step(&mut self, position: u64, work: &mut Work) -> Step {
         let place = (self.segment_set, self.partition.get());
         let mut key_end = u64::MAX;
-        if let Some((postings, own_stream)) = &mut self.key {
+        if position < self.key_start {
+            key_end = self.key_start;
+        } else if let Some((postings, own_stream)) = &mut self.key {
             let mut step = postings.step(place, position, work).await;
             if let Some(own_stream) = own_stream {
                 step = step.or(own_stream.step(position, work).await);
