@@ -102,7 +102,9 @@ pub enum Refusal {
     ConditionFailed { partition: PartitionId, sequence: u64, matched: String, from: u64 },
     #[error("sequence {from} is beyond the end of partition {partition}")]
     BeyondEnd { partition: PartitionId, from: u64 },
-    #[error("streams {first} and {second} have different keys: give the write a KEY")]
+    #[error(
+        "streams {first} and {second} have different keys, but a write has only one: write to them separately. An existing stream cannot change its key, so give the write a KEY only if all of its streams are new or were created with that key"
+    )]
     DifferentKeys { first: Quoted, second: Quoted },
     #[error("stream {stream_id} belongs to key {expected}, not {got}")]
     ForeignKey { stream_id: Quoted, expected: Uuid, got: Uuid },
@@ -126,7 +128,7 @@ pub enum Refusal {
     #[error("{count} events exceed the limit of {limit} per transaction: split the transaction")]
     TooManyEvents { count: usize, limit: usize },
     #[error(
-        "MULTI accepts only appends with the same partition key: give every EAPPEND the same PARTITION_KEY or use EMAPPEND, and send other commands outside MULTI (redis-py: pipeline(transaction=False))"
+        "MULTI accepts only appends with the same partition key: send other appends and commands outside MULTI (redis-py: pipeline(transaction=False)). An existing stream cannot change its key, so only new streams can be given a common PARTITION_KEY"
     )]
     NotInTransaction,
     #[error(
@@ -183,6 +185,18 @@ pub enum Refusal {
     #[error("too many appends in flight for partition {partition}: nothing was written; retry")]
     TooManyAppends { partition: PartitionId },
     #[error(
+        "the conditions of a write took too long to search partition {partition}: nothing was written; give each CHECK a TAG or a recent FROM"
+    )]
+    SlowConditions { partition: PartitionId },
+    #[error(
+        "the large filters of all subscriptions and reads on this node would exceed their limit of {limit_bytes} bytes: use a smaller filter, or retry when others have ended"
+    )]
+    FiltersInUse { limit_bytes: usize },
+    #[error(
+        "the cluster did not confirm the change in time, and it may still take effect: check with ECLUSTER STATUS, or repeat the command"
+    )]
+    ChangeUnconfirmed,
+    #[error(
         "a later append to partition {partition} overtook this one: nothing was written; retry"
     )]
     Outrun { partition: PartitionId },
@@ -195,6 +209,15 @@ pub enum Refusal {
     NoSuchGroup { group: GroupName },
     #[error("group '{group}' exists with other arguments: use another name, or delete it first")]
     GroupExists { group: GroupName },
+    #[error(
+        "group '{group}' exists with other arguments: the request differs in {}. Use another name, or delete the group and its positions first",
+        .options.join(", ")
+    )]
+    GroupDiffers { group: GroupName, options: Vec<&'static str> },
+    #[error(
+        "the filters of all groups would take {size_bytes} bytes, but the limit is {limit_bytes}: use a smaller filter, or delete groups with large filters"
+    )]
+    GroupFiltersTooLarge { size_bytes: usize, limit_bytes: usize },
     #[error("this database has its limit of {limit} groups: delete one first")]
     TooManyGroups { limit: usize },
     #[error(
@@ -253,7 +276,7 @@ pub enum Refusal {
     )]
     PartitionUnavailable,
     #[error(
-        "the first use of the feature '{feature}' needs every node, and node {node} did not confirm; retry when it is up, or remove it from the cluster"
+        "the first use of the feature '{feature}' needs every node, and node {node} did not confirm; retry when it is up, or replace or remove it if it is lost"
     )]
     FeatureUnconfirmed { feature: &'static str, node: u32 },
     #[error("node {node} runs a release without the feature '{feature}'; upgrade all nodes first")]
@@ -265,7 +288,7 @@ pub enum Refusal {
     #[error("the order is not final, because appends to bucket {bucket} have no outcome: {cause}")]
     OrderUnsettled { bucket: u16, cause: String },
     #[error(
-        "write operation timed out, its outcome is unknown: retry with the same EVENT_ID, and the event will not be stored twice"
+        "write operation timed out, its outcome is unknown: retry with the same EVENT_ID or write id, and the event will not be stored twice"
     )]
     OutcomeUnknown,
     #[error(
@@ -339,6 +362,8 @@ impl Refusal {
             | Self::ForeignKey { .. }
             | Self::OldLeader { .. }
             | Self::GroupExists { .. }
+            | Self::GroupDiffers { .. }
+            | Self::GroupFiltersTooLarge { .. }
             | Self::TooManyGroups { .. }
             | Self::BeyondBatch { .. }
             | Self::NotInBatch { .. }
@@ -367,6 +392,8 @@ impl Refusal {
             | Self::DeliveryExpired { .. } => ErrorCode::NotFound,
             Self::Relayed { code, .. } => *code,
             Self::TooManyAppends { .. }
+            | Self::SlowConditions { .. }
+            | Self::FiltersInUse { .. }
             | Self::TooManyQueued
             | Self::Outrun { .. }
             | Self::NoMoment
@@ -377,7 +404,9 @@ impl Refusal {
             | Self::FeatureUnconfirmed { .. }
             | Self::OrderUnsettled { .. }
             | Self::ShuttingDown => ErrorCode::TryAgain,
-            Self::PartitionUnavailable | Self::NoGroupLeader { .. } => ErrorCode::ClusterDown,
+            Self::PartitionUnavailable | Self::NoGroupLeader { .. } | Self::ChangeUnconfirmed => {
+                ErrorCode::ClusterDown
+            }
             Self::OutcomeUnknown => ErrorCode::Timeout,
             Self::DiskNearlyFull { .. } | Self::FileLimit => ErrorCode::MisConf,
             Self::Read { .. } => ErrorCode::ReadErr,

@@ -397,6 +397,27 @@ pub(crate) const GROUPS_MAX: usize = 10_000;
 /// The most groups times partitions, which lowers that limit for a database with many partitions.
 pub(crate) const GROUP_CURSORS_MAX: usize = 1 << 20;
 
+/// The memory that one value of a filter takes besides its text.
+pub(crate) const FILTER_VALUE_OVERHEAD_BYTES: usize = 160;
+
+/// The memory for the filters of all groups. `EGROUP CREATE` is refused beyond it, but stored groups always load.
+pub(crate) const GROUP_FILTERS_MAX_BYTES: usize = 64 << 20;
+
+/// The memory for the large filters of all subscriptions and reads on a node. Another one gets `TRYAGAIN`.
+pub(crate) const LARGE_FILTERS_MAX_BYTES: usize = 64 << 20;
+
+/// A filter up to this size does not count as large, so it is never refused.
+pub(crate) const SMALL_FILTER_MAX_BYTES: usize = 8 << 10;
+
+/// The log reports each kind of probable mistake in requests at most this often.
+pub(crate) const MISTAKE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long a founder of a new cluster tries to enable the first feature flags. After that, their first use enables them.
+pub(crate) const FIRST_FEATURES_WAIT: Duration = Duration::from_secs(10);
+
+/// The time between two such attempts.
+pub(crate) const FIRST_FEATURES_PAUSE: Duration = Duration::from_millis(20);
+
 /// The most parked streams of a group in one partition. Another `EGROUP PARK` is refused.
 pub(crate) const PARKED_MAX: usize = 1_000;
 

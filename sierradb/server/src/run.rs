@@ -251,6 +251,8 @@ impl Server {
             removals: Removals::new(&io, database.bucket_count()),
             budget: Budget::new(&io),
             uploads: Uploads::new(&io, config.network.max_request_bytes),
+            filters: Default::default(),
+            mistakes: Default::default(),
             output,
             turns: Turns::new(),
             positions: Positions::default(),

@@ -410,11 +410,9 @@ impl Bucket {
                 return Ok(facts); // which decides, whatever the others are
             }
         }
-        for (nth, need) in &need.searches {
-            let searched = Box::pin(self.search_for_condition(partition, need))
-                .await
-                .map_err(AppendError::Read)?;
-            facts.searches.insert(*nth, searched);
+        if !need.searches.is_empty() {
+            let searched = Box::pin(self.search_for_conditions(partition, &need.searches)).await;
+            facts.searches = searched.map_err(AppendError::Read)?;
         }
         Ok(facts)
     }

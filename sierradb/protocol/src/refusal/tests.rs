@@ -86,7 +86,7 @@ fn the_texts_of_sierradb_are_those_of_the_contract() {
         ),
         (
             Refusal::NotInTransaction,
-            "INVALIDARG MULTI accepts only appends with the same partition key: give every EAPPEND the same PARTITION_KEY or use EMAPPEND, and send other commands outside MULTI (redis-py: pipeline(transaction=False))".into(),
+            "INVALIDARG MULTI accepts only appends with the same partition key: send other appends and commands outside MULTI (redis-py: pipeline(transaction=False)). An existing stream cannot change its key, so only new streams can be given a common PARTITION_KEY".into(),
         ),
         (
             Refusal::NoEventId,
@@ -174,7 +174,7 @@ fn the_texts_of_trouble_are_those_of_the_contract() {
         ),
         (
             Refusal::FeatureUnconfirmed { feature: "order", node: 2 },
-            "TRYAGAIN the first use of the feature 'order' needs every node, and node 2 did not confirm; retry when it is up, or remove it from the cluster",
+            "TRYAGAIN the first use of the feature 'order' needs every node, and node 2 did not confirm; retry when it is up, or replace or remove it if it is lost",
         ),
         (
             Refusal::FeatureUnsupported { feature: "order", node: 2 },
@@ -195,7 +195,7 @@ fn the_texts_of_trouble_are_those_of_the_contract() {
         ),
         (
             Refusal::OutcomeUnknown,
-            "TIMEOUT write operation timed out, its outcome is unknown: retry with the same EVENT_ID, and the event will not be stored twice",
+            "TIMEOUT write operation timed out, its outcome is unknown: retry with the same EVENT_ID or write id, and the event will not be stored twice",
         ),
         (
             Refusal::DiskNearlyFull { free_bytes: 1, needed_bytes: 2 },
@@ -255,7 +255,7 @@ fn a_refused_write_is_explained() {
         ),
         (
             Refusal::DifferentKeys { first: a.clone(), second: b },
-            "INVALIDARG streams 'a' and 'b' have different keys: give the write a KEY",
+            "INVALIDARG streams 'a' and 'b' have different keys, but a write has only one: write to them separately. An existing stream cannot change its key, so give the write a KEY only if all of its streams are new or were created with that key",
         ),
         (
             Refusal::ForeignKey { stream_id: a, expected: id(), got: Uuid::nil() },

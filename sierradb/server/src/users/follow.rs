@@ -40,6 +40,14 @@ pub(crate) async fn mark_if_new(
     Ok(compute::on_own_thread(io, "users", mark).await.unwrap_or(Ok(()))?)
 }
 
+/// Whether [`mark_if_new`] has marked the database, and it has not begun to share its users.
+///
+/// # Errors
+/// If the disk fails.
+pub(crate) async fn is_new(io: &Io, dir: &Path) -> Result<bool, UsersError> {
+    Ok(marker::NEW.exists(io, dir).await?)
+}
+
 /// Returns once this node has the users with which it may serve clients. A node that has no copy waits for the log.
 ///
 /// # Errors

@@ -8,6 +8,7 @@
     reason = "tests of the real thing need real sockets, files, processes and time, and fail by panics"
 )]
 
+mod advice;
 mod append;
 mod backup;
 mod bundle;
@@ -15,6 +16,7 @@ mod clock_jump;
 mod conditions;
 mod connection;
 mod directory;
+mod filter_limits;
 mod filters;
 mod follow;
 pub(crate) mod gaps;
