@@ -8,6 +8,7 @@
     reason = "tests of the real thing need real sockets, files, processes and time, and fail by panics"
 )]
 
+mod advice;
 mod alerts;
 mod append;
 mod backup;
@@ -19,6 +20,7 @@ mod conditions;
 mod connection;
 mod directory;
 mod erasure;
+mod filter_limits;
 mod filters;
 mod follow;
 pub(crate) mod gaps;
@@ -43,10 +45,10 @@ mod pubsub;
 mod pull;
 mod read;
 mod removal;
-#[cfg(target_os = "linux")]
-mod surroundings;
 mod retention;
 mod retention_time;
+#[cfg(target_os = "linux")]
+mod surroundings;
 mod table;
 mod threads;
 #[cfg(feature = "tls")]

@@ -99,7 +99,9 @@ impl Bench {
         }
         let (stem, deadline_ms) =
             (format!("{DIR}/buckets/00000/0000000001"), now_ms() + PATIENCE_MS);
-        while self.server.host.current_image(format!("{stem}.idx")).is_none() && now_ms() < deadline_ms {
+        while self.server.host.current_image(format!("{stem}.idx")).is_none()
+            && now_ms() < deadline_ms
+        {
             sleep_ms(POLL_MS).await;
         }
         let path = format!("{stem}.seg");

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use sierradb_io::{Io, Stream};
 use sierradb_io::sim::{SimConfig, SimHost};
+use sierradb_io::{Io, Stream};
 use sierradb_protocol::Value;
 use sierradb_server::Server;
 use sierradb_server::config::{self, ConfigFile, Machine, Sources};
@@ -34,7 +34,11 @@ pub(super) fn broken(error: impl std::fmt::Display) -> Violation {
 
 impl Scratch {
     /// Starts a server with this reserve, on a machine that has the deliberate bugs of `like`.
-    pub(super) async fn start(like: &SimHost, seed: u64, reserve_bytes: u64) -> Result<Self, Violation> {
+    pub(super) async fn start(
+        like: &SimHost,
+        seed: u64,
+        reserve_bytes: u64,
+    ) -> Result<Self, Violation> {
         let mutants = like.config().mutants.clone();
         let host = SimHost::new(seed, SimConfig { host: 201, mutants, ..SimConfig::default() });
         host.make_dir(DIR);
@@ -49,7 +53,8 @@ impl Scratch {
         let config = loaded.and_then(|it| config::check(it, &Machine::default()));
         let server = Server::start(io.clone(), config.map_err(|it| broken(it.0))?).await;
         let server = server.map_err(broken)?;
-        let stream = io.net().connect("127.0.0.1", server.local_addr().port()).await.map_err(broken)?;
+        let stream =
+            io.net().connect("127.0.0.1", server.local_addr().port()).await.map_err(broken)?;
         let mut scratch = Self { host, io, wire: Wire::new(stream), _server: server };
         scratch.ask("HELLO 3").await?;
         Ok(scratch)

@@ -26,7 +26,8 @@ impl Admission {
         let refusal =
             self.health.refusal(self.bucket_id).or_else(|| self.space.quorum_refusal.clone())?;
         let is_full = matches!(refusal, AppendError::DiskFull { .. });
-        let is_admitted = is_full && self.space.admits(transaction) && !self.bugs.refuses_notes.is_on();
+        let is_admitted =
+            is_full && self.space.admits(transaction) && !self.bugs.refuses_notes.is_on();
         (!is_admitted).then_some(refusal)
     }
 
