@@ -89,8 +89,7 @@ fn who_loses_what_it_took_waits_for_twice_as_long() {
 
 #[test]
 fn who_cannot_reach_all_others_takes_nothing() {
-    let apart =
-        Act::Part { node: 0, peer: 2, how: Parted::Both, for_ms: 100_000, free_bytes: None };
+    let apart = Act::Part { node: 0, peer: 2, how: Parted::Both, for_ms: 100_000 };
     let away = Act::Kill { node: 0, down_ms: 5_000 };
     let leads = leads_of_a_life(&[(8_000, away), (9_000, apart)], 250);
     let spells = idle_spells(&leads);
@@ -100,7 +99,7 @@ fn who_cannot_reach_all_others_takes_nothing() {
 #[test]
 fn who_has_no_room_takes_nothing() {
     let away = Act::Kill { node: 0, down_ms: 5_000 };
-    let full = Act::Fill { node: 0, for_ms: 100_000 };
+    let full = Act::Fill { node: 0, for_ms: 100_000, free_bytes: None };
     let leads = leads_of_a_life(&[(8_000, away), (15_000, full)], 250);
     let spells = idle_spells(&leads);
     assert!(matches!(spells[..], [160..190]), "a minute after it had room again: {leads:?}");
