@@ -13,7 +13,10 @@ use super::mirror::Mirror;
 use super::origin::Moment;
 use super::report::{Corruption, OnProgress, OnReport, Progress, Report};
 use super::target::TargetDisk;
+use super::trims::Trims;
+use crate::base::features::Feature;
 use crate::segment::file::ActiveSegment;
+use crate::segment::frame;
 
 /// The state of a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,6 +24,9 @@ use crate::segment::file::ActiveSegment;
 pub struct Inspection {
     /// The snapshots that can be restored, oldest first.
     pub good: Vec<Moment>,
+    /// For each good snapshot, the number of events that it lacks although they were not trimmed yet. The server had
+    /// compacted them by the time that they were copied.
+    pub trimmed_later: Vec<u64>,
     /// The snapshots that need corrupt data, oldest first. They are newer than the good ones.
     pub bad: Vec<Moment>,
     /// The first fault of each corrupt file.
@@ -80,17 +86,35 @@ async fn read_all(
         }
         progress.total_events += log.end.events;
     }
-    let on_read = &mut |bytes: &Bytes, events| {
-        progress.bytes += wide(bytes.len());
-        progress.events += events;
-        on_read(progress, total_bytes);
-    };
-    let mut good_events = Vec::with_capacity(logs.len());
-    for log in &logs {
+    let moments: Vec<_> = mirror.catalog.moments().collect();
+    let has_trims = mirror.catalog.needs.removals.contains(Feature::Trim);
+    let (mut good_events, mut trimmed_later) = (Vec::new(), vec![0; moments.len()]);
+    for (bucket, log) in logs.iter().enumerate() {
+        let ends: Vec<u64> =
+            moments.iter().filter_map(|it| it.events.get(bucket).copied()).collect();
+        // The next snapshot that ends in this log. One without events lacks none.
+        let (mut trims, mut next) = (Trims::default(), ends.partition_point(|end| *end == 0));
+        let on_read = &mut |bytes: &Bytes, events| {
+            for frame in has_trims.then(|| frame::all(bytes)).into_iter().flatten() {
+                trims.add(log, &frame);
+                while ends.get(next).is_some_and(|end| *end <= trims.events) {
+                    trimmed_later
+                        .get_mut(next)
+                        .into_iter()
+                        .for_each(|it| *it += trims.trimmed_later());
+                    next += 1;
+                }
+            }
+            progress.bytes += wide(bytes.len());
+            progress.events += events;
+            on_read(progress, total_bytes);
+        };
         good_events.push(read_log(log, &mut inspection, on_read).await?);
     }
     let is_good = |it: &Moment| it.events.iter().zip(&good_events).all(|(has, good)| has <= good);
-    (inspection.good, inspection.bad) = mirror.catalog.moments().partition(is_good);
+    (inspection.good, inspection.bad) = moments.into_iter().partition(is_good);
+    trimmed_later.truncate(inspection.good.len());
+    inspection.trimmed_later = trimmed_later;
     Ok(inspection)
 }
 

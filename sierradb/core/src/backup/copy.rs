@@ -11,16 +11,17 @@ use super::catalog::Unapplied;
 use super::error::BackupError;
 use super::origin::{Frames, LogPlace, Moment, Origin};
 use super::report::Progress;
-use super::rewrite::{compact_segment, is_worth_compacting};
+use super::rewrite::compact_segment;
 use super::source::len_of;
 use crate::base::features::Features;
 use crate::base::limits::BACKUP_SYNC_BYTES;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::offline::open_expanded;
+use crate::index::removed::RemovalState;
 use crate::index::removed::frames::{has_notes, needed_features, tombstones};
+use crate::segment::compacted::Waste;
 use crate::segment::file::{ActiveSegment, SegmentFile, SegmentHeader};
 use crate::segment::frame::{self, Frame};
-use crate::segment::redact::filler_len;
 use crate::store::folders::create_dirs;
 
 /// How fast logs are copied.
@@ -122,8 +123,10 @@ pub(super) struct LogWriter<'a> {
     pub(super) needs: Needs,
     /// The first tombstone among them.
     pub(super) first_tombstone: Option<Unapplied>,
-    /// The filler that it has copied into the last segment.
-    filler_bytes: u64,
+    /// The removals whose final trims a compaction applies. A mirror has none.
+    pub(super) removed: RemovalState,
+    /// Of the frames that it has copied into the last segment.
+    waste: Waste,
     /// A full segment that waits for [`Self::compact`].
     to_compact: Option<u64>,
 }
@@ -146,7 +149,8 @@ impl<'a> LogWriter<'a> {
             log,
             needs: Needs::default(),
             first_tombstone: None,
-            filler_bytes: 0,
+            removed: RemovalState::default(),
+            waste: Waste::default(),
             to_compact: None,
         };
         if log.has_frames() {
@@ -172,9 +176,8 @@ impl<'a> LogWriter<'a> {
                 return Err(place.lacks(format!("unexpected data from segment {segment}")));
             }
             self.log.segment = ActiveSegment::new(self.log.segment.roll().next_header());
-            let filler_bytes = std::mem::take(&mut self.filler_bytes);
-            self.to_compact =
-                is_worth_compacting(filler_bytes, place.offset).then_some(place.segment);
+            let is_worth = std::mem::take(&mut self.waste).is_worth_trying(place.offset);
+            self.to_compact = is_worth.then_some(place.segment);
         }
         if is_rolled || !self.log.has_frames() {
             self.sync_file().await?;
@@ -195,8 +198,9 @@ impl<'a> LogWriter<'a> {
             log.segment.follow(&header, place.offset).map_err(|cause| place.lacks(cause))?;
             log.last_frame_offset = place.offset;
             self.needs.add(&frame, partition_count);
+            self.waste.has_trimmed |= self.removed.has_final(&header);
             if self.needs.removals.allow_removals() {
-                self.filler_bytes += filler_len(&frame);
+                self.waste.add(&frame);
                 if tombstones(&frame, partition_count).next().is_some() {
                     self.first_tombstone.get_or_insert(Unapplied { segment, index: header.index });
                 }
@@ -210,10 +214,10 @@ impl<'a> LogWriter<'a> {
         Ok(file.write(bytes.slice(..len), start).await?)
     }
 
-    /// Compacts the segment that the last append has completed, if enough of it is filler.
+    /// Compacts the segment that the last append has completed, if it has enough removed events.
     pub(super) async fn compact(&mut self) -> Result<(), BackupError> {
         match self.to_compact.take() {
-            Some(number) => compact_segment(self.io, &self.dir, number).await,
+            Some(number) => compact_segment(self.io, (&self.dir, number), &self.removed).await,
             None => Ok(()),
         }
     }

@@ -4,7 +4,7 @@
 //! snapshot (a [`Moment`]), copies the new frames up to there, checks each frame and its link to the one before, syncs, and
 //! then lists the snapshot in the catalog. The next run resumes an interrupted one.
 //!
-//! Each run also checks the length of every file and re-reads a share of the old data. It fetches a corrupt segment from the
+//! Each run also checks the length of every file and re-reads a share of the old data. It fetches corrupt frames from the
 //! origin again, or fails. [`inspect`] reads everything and tells which snapshots can be restored.
 //!
 //! [`restore()`] copies a mirror up to one of its snapshots into an empty directory. The result is another database: it has
@@ -16,6 +16,7 @@
 //! - The frames of a listed snapshot change only by an erasure, which keeps their headers and has a journal. A repair or a
 //!   compaction replaces a segment atomically. Readers need no lock.
 //! - After a successful run, no file of the mirror holds content that was erased before the run. Trims are not applied.
+//! - A repair keeps every intact frame of the mirror.
 //! - A mirror holds one history. A run fails if the origin is another database, or no longer continues the mirror's logs.
 //! - A partial restore never opens as a database, and a restore never includes an event from after its snapshot.
 //!
@@ -38,6 +39,7 @@ mod error;
 mod files;
 mod fork;
 pub(crate) mod fuzz;
+mod mend;
 mod mirror;
 mod origin;
 pub(crate) mod ranges;
@@ -50,6 +52,7 @@ mod scrub;
 mod source;
 mod staging;
 mod target;
+mod trims;
 
 pub use check::{Inspection, check, inspect};
 pub use copy::Pace;

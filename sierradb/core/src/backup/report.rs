@@ -44,6 +44,14 @@ pub enum Report {
     },
     /// A corrupt file of the backup was replaced with a good one.
     Repaired(Corruption),
+    /// A repair has taken trimmed events from an origin that had compacted them. If the backup had their content, the
+    /// snapshots from before their trims have lost them.
+    FetchedWithoutContent {
+        /// The repaired file.
+        path: PathBuf,
+        /// The number of those events.
+        events: u64,
+    },
     /// The catalog is corrupt, so its spare copy is used. That copy may lack the newest snapshots.
     SpareCatalogUsed(Corruption),
     /// The file system of the target cannot sync directories, so a power loss may lose the newest files.

@@ -6,15 +6,17 @@ use sierradb_io::{Io, mutant};
 use sierradb_protocol::{KeyRule, PartitionId};
 
 use super::copy::{Copied, LogWriter};
+use super::erasure::Tombstones;
 use super::error::BackupError;
 use super::files::LogFiles;
 use super::fork::Fork;
 use super::mirror::{Mirror, frames_after};
-use super::origin::Moment;
+use super::origin::{LogPlace, Moment};
 use super::report::{OnProgress, OnReport, Progress, Report, only_copying};
 use super::salvage;
 use super::staging::{self, Staging};
 use super::target::TargetDisk;
+use super::trims::Trims;
 use crate::base::error::OpenError;
 use crate::base::features::{Feature, Features};
 use crate::base::limits::{RESTORE_REPORT_INTERVAL, RESTORE_SEALS};
@@ -25,7 +27,7 @@ use crate::directory::log_ends::files_of;
 use crate::directory::manifest::{MANIFEST_NAME, Manifest};
 use crate::directory::state_file::{STATE_NAME, Slots, State};
 use crate::index::removed::EventSet;
-use crate::repair::HoleLoss;
+use crate::repair::{HoleLoss, RemovalLoss};
 use crate::replica::Membership;
 use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame;
@@ -49,6 +51,11 @@ pub struct Restored {
     pub moment: Moment,
     /// The corruption that was passed, for each bucket that had any. Its lost events became placeholder events.
     pub holes: Vec<HoleLoss>,
+    /// What each of those holes means for erasures and trims.
+    pub removal_losses: Vec<RemovalLoss>,
+    /// The events that are trimmed in the restored database, although they were not at the time of the snapshot. The server
+    /// had compacted them by the time that they were copied.
+    pub trimmed_later: u64,
     /// Further events of the snapshot that are lost. They were the last of their partitions, and have no placeholders.
     pub missing_events: u64,
     /// The key rule of the database. A server needs the same rule in its settings.
@@ -73,6 +80,8 @@ impl Restored {
         Self {
             moment,
             holes: Vec::new(),
+            removal_losses: Vec::new(),
+            trimmed_later: 0,
             missing_events: 0,
             key_rule,
             has_users: features.contains(Feature::Users),
@@ -124,7 +133,7 @@ pub async fn restore_with(
     let moment = mirror.catalog.moments().rfind(is_early_enough);
     let moment = moment.ok_or(BackupError::TooEarly { first_ms })?;
     let restored = match staging::is_committed(&io, dir).await? {
-        true => finish_committed(&io, dir, (&mirror, moment)).await?,
+        true => finish_committed(&io, dir, (&mirror, moment), on_report).await?,
         false => build(&io, (&mirror, moment), dir, options, on_report).await?,
     };
     disk.report(on_report);
@@ -147,26 +156,29 @@ async fn build(
     let mut progress = Progress { total_events: moment.event_count(), ..Progress::default() };
     on_report(Report::Copying(progress));
     let (mut corrupt_buckets, mut needs) = (Vec::new(), mirror.catalog.needs);
-    let mut may_miss_erasures = false;
-    for (source, events) in mirror.logs().into_iter().zip(moment.events.clone()) {
+    let removals = read_removals((mirror, &moment), options, on_report).await?;
+    let (may_miss_erasures, trimmed_later) = summarize(&removals);
+    let logs = mirror.logs().into_iter().zip(moment.events.clone());
+    for ((source, events), (unapplied, trims)) in logs.zip(removals) {
         let bucket_id = source.end.place().bucket_id;
         let mut writer = LogWriter::open(io, dir, Copied::nothing(&moment, bucket_id)).await?;
-        let unapplied = mirror.unapplied(source.end).await?;
+        let has_trims = trims.is_some();
+        writer.removed = trims.unwrap_or_default().state;
         let copied =
             copy((&source, &unapplied.targets), &mut writer, events, &mut progress, on_report)
                 .await;
-        may_miss_erasures |= unapplied.is_incomplete;
         needs.unite(unapplied.needs);
         needs.unite(writer.needs);
         let end = match copied {
             Ok(()) => writer.log.segment,
             Err(BackupError::NoFrame { .. }) if options.accept_holes => {
-                let good = writer.log;
+                let (good, removed) = (writer.log, std::mem::take(&mut writer.removed));
                 drop(writer);
                 let end = salvage::copy_rest(
                     (mirror, &source),
                     dir,
                     (good, events),
+                    has_trims.then_some(&removed),
                     &mut progress,
                     on_report,
                 )
@@ -179,14 +191,17 @@ async fn build(
         store_state(io, dir, (&end, &manifest)).await?;
     }
     let mut database = open_indexed(io, dir, &moment, on_report).await?;
-    let mut holes = Vec::new();
+    let (mut holes, mut removal_losses) = (Vec::new(), Vec::new());
     if !corrupt_buckets.is_empty() {
         database.close().await;
         for (bucket_id, mut end, erased) in corrupt_buckets {
-            if let Some((loss, repaired)) = salvage::fill_holes(io, dir, bucket_id).await? {
+            if let Some((loss, removals, repaired)) =
+                salvage::fill_holes(io, dir, bucket_id).await?
+            {
                 end = repaired;
                 store_state(io, dir, (&end, &manifest)).await?;
                 holes.push(loss);
+                removal_losses.push(removals);
             }
             salvage::redact(io, dir, end, &erased).await?;
         }
@@ -207,7 +222,53 @@ async fn build(
     }
     staging.commit(&manifest, &fork).await?;
     let complete = Restored::complete(mirror, moment, key_rule, features);
-    Ok(Restored { holes, missing_events, may_miss_erasures, ..complete })
+    Ok(Restored {
+        holes,
+        removal_losses,
+        trimmed_later,
+        missing_events,
+        may_miss_erasures,
+        ..complete
+    })
+}
+
+/// Reads the unapplied tombstones of each log, and its trims in the snapshot if the mirror may have any.
+async fn read_removals(
+    (mirror, moment): (&Mirror<'_>, &Moment),
+    options: RestoreOptions,
+    on_report: OnReport<'_>,
+) -> Result<Vec<(Tombstones, Option<Trims>)>, BackupError> {
+    let (logs, mut removals, mut done_bytes) = (mirror.logs(), Vec::new(), 0);
+    let bytes_before =
+        |place: LogPlace| (place.segment - 1) * moment.segment_size_bytes + place.offset;
+    let total_bytes = logs.iter().map(|log| bytes_before(log.end.place())).sum();
+    for (log, events) in logs.iter().zip(moment.events.clone()) {
+        let (unapplied, mut trims) = (mirror.unapplied(log.end).await?, None);
+        if mirror.catalog.needs.removals.union(unapplied.needs.removals).contains(Feature::Trim) {
+            let range = (Copied::nothing(moment, log.end.place().bucket_id), events);
+            let on_read = &mut |place| {
+                on_report(Report::Verifying {
+                    bytes: done_bytes + bytes_before(place),
+                    total_bytes,
+                });
+            };
+            trims = Some(match Trims::read(log, range, on_read).await {
+                Err(BackupError::NoFrame { .. }) if options.accept_holes => {
+                    Trims::read_past_holes(log, range).await?
+                }
+                read => read.map_err(|error| log.blame(mirror.dir, error))?,
+            });
+        }
+        done_bytes += bytes_before(log.end.place());
+        removals.push((unapplied, trims));
+    }
+    Ok(removals)
+}
+
+/// Returns [`Restored::may_miss_erasures`] and [`Restored::trimmed_later`].
+fn summarize(removals: &[(Tombstones, Option<Trims>)]) -> (bool, u64) {
+    let trims = removals.iter().filter_map(|(_, trims)| trims.as_ref());
+    (removals.iter().any(|(it, _)| it.is_incomplete), trims.map(Trims::trimmed_later).sum())
 }
 
 /// Copies one log until it has `events`, without the content of the `erased` ones. Durable on return.
@@ -240,6 +301,7 @@ async fn finish_committed(
     io: &Io,
     dir: &Path,
     (mirror, moment): (&Mirror<'_>, Moment),
+    on_report: OnReport<'_>,
 ) -> Result<Restored, BackupError> {
     let not_empty = || BackupError::NotEmpty { dir: dir.to_owned(), name: MANIFEST_NAME.into() };
     let fork = Fork::load(io, dir).await.filter(|fork| fork.parent == moment.database);
@@ -252,9 +314,9 @@ async fn finish_committed(
     if !is_same {
         return Err(not_empty());
     }
-    for log in mirror.logs() {
-        restored.may_miss_erasures |= mirror.unapplied(log.end).await?.is_incomplete;
-    }
+    let options = RestoreOptions { accept_holes: true, ..RestoreOptions::default() };
+    let removals = read_removals((mirror, &restored.moment), options, on_report).await?;
+    (restored.may_miss_erasures, restored.trimmed_later) = summarize(&removals);
     staging::finish(io, dir).await;
     Ok(restored)
 }

@@ -8,17 +8,15 @@ use super::LogPlace;
 use super::error::BackupError;
 use super::files::{LogFiles, TOO_SHORT};
 use super::ranges::Ranges;
-use crate::base::limits::{COMPACTION_SHARE_PERCENT, REDACTION_BATCH_EVENTS};
+use crate::base::limits::REDACTION_BATCH_EVENTS;
 use crate::directory::journal::Journal;
 use crate::directory::overwrite::{OverwriteError, overwrite, view_of};
-use crate::index::removed::EventSet;
+use crate::index::removed::{EventSet, RemovalState};
 use crate::segment::around::Unreadable;
-use crate::segment::compacted::{CompactError, Compactor, remove_draft};
-use crate::segment::event_codec::EventFlags;
+use crate::segment::compacted::{CompactError, compact_file};
 use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame::{self, Frame};
 use crate::segment::patch::FramePatch;
-use crate::segment::view::SegmentView;
 
 /// Redacts the `erased` events of a segment, and returns its sequences and its end. This is durable on return.
 ///
@@ -108,24 +106,18 @@ async fn write(log: &LogFiles<'_>, journal: Journal) -> Result<(), BackupError> 
     })
 }
 
-/// Whether a segment of `len` bytes has enough filler to be compacted.
-pub(super) fn is_worth_compacting(filler_bytes: u64, len: u64) -> bool {
-    100 * filler_bytes >= COMPACTION_SHARE_PERCENT * len
-}
-
-/// Compacts a full, plain segment of the bucket in `dir`. No event loses its content. This is durable on return.
-pub(super) async fn compact_segment(io: &Io, dir: &Path, number: u64) -> Result<(), BackupError> {
-    let path = dir.join(SegmentFile::Log.name(number));
-    let view = SegmentView::new(io.disk().open(&path, OpenOptions::READ).await?);
-    let compacted = async {
-        let mut compactor = Compactor::begin(io, dir, number, view.clone()).await?;
-        while !compactor.step(|_, _| EventFlags::NONE).await? {}
-        Ok(compactor.finish().install(&view).await?)
-    };
-    let outcome = compacted.await;
-    remove_draft(io, dir, number).await?;
+/// Compacts a full, plain segment of the bucket in `dir`, and drops the content of the events whose trims are final in
+/// `removed`. This is durable on return.
+pub(super) async fn compact_segment(
+    io: &Io,
+    (dir, number): (&Path, u64),
+    removed: &RemovalState,
+) -> Result<(), BackupError> {
+    let name = SegmentFile::Log.name(number);
+    let flags_of = |partition, sequence| removed.final_flags(partition, sequence);
+    let outcome = compact_file(io, (dir, &name), number, flags_of).await;
     io.mark(site!("backup.segment_compacted"));
-    outcome.map_err(|error| failure(&path, error))
+    outcome.map_err(|error| failure(&dir.join(name), error))
 }
 
 fn failure(path: &Path, error: CompactError) -> BackupError {

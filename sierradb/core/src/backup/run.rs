@@ -149,8 +149,16 @@ impl<O: Origin> Run<'_, O> {
         }
         let end = log.place();
         let last = LogPlace { offset: log.last_frame_offset, index: end.index - 1, ..end };
-        let frames = self.origin.frames(last).await?;
-        Ok(sound(&frames.bytes, 0).is_ok_and(|it| it.header_crc == log.segment.end().chain))
+        let chain = log.segment.end().chain;
+        match self.origin.frames(last).await {
+            Ok(frames) => Ok(sound(&frames.bytes, 0).is_ok_and(|it| it.header_crc == chain)),
+            // The mirror does not need that frame again, and the link of the next one proves as much.
+            Err(error @ BackupError::NoFrame { .. }) => match self.origin.frames(end).await {
+                Ok(frames) => Ok(sound(&frames.bytes, 0).is_ok_and(|it| it.prev_crc == chain)),
+                Err(_) => Err(error),
+            },
+            Err(error) => Err(error),
+        }
     }
 
     /// Continues all logs until they have the events of `moment`. Durable on return.

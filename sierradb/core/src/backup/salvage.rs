@@ -16,7 +16,7 @@ use super::error::BackupError;
 use super::files::{Goal, LogFiles};
 use super::mirror::Mirror;
 use super::report::{OnReport, Progress, Report};
-use super::rewrite::redact_segment;
+use super::rewrite::{compact_segment, redact_segment};
 use super::source::{len_of, sound};
 use super::target;
 use crate::base::limits::BACKUP_READ_BYTES;
@@ -24,9 +24,9 @@ use crate::directory::damaged::{DAMAGED_NAME, delete_copies};
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::log_ends::files_of;
 use crate::directory::offline::{finish_overwrite, open_segment};
-use crate::index::removed::EventSet;
+use crate::index::removed::{EventSet, RemovalState};
 use crate::index::secondary::purge;
-use crate::repair::{HoleLoss, RepairError, accept_hole, find_hole_loss};
+use crate::repair::{HoleLoss, RemovalLoss, RepairError, accept_hole, find_hole_effects};
 use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentFile, SegmentHeader};
 use crate::segment::flipped;
@@ -45,11 +45,12 @@ struct Step {
 }
 
 /// Copies `source` from the segment where `good` ends into the data directory `dir`, corruption included, until the log has
-/// `events`. Returns where that is. Durable on return.
+/// `events`. Returns where that is. If the log has trims, its intact segments are compacted with `removed`. Durable on return.
 pub(super) async fn copy_rest(
     (mirror, source): (&Mirror<'_>, &LogFiles<'_>),
     dir: &Path,
     (good, events): (Copied, u64),
+    removed: Option<&RemovalState>,
     progress: &mut Progress,
     on_report: OnReport<'_>,
 ) -> Result<ActiveSegment, BackupError> {
@@ -81,6 +82,13 @@ pub(super) async fn copy_rest(
             on_report(Report::Copying(*progress));
         }
         file.sync().await?;
+        drop(file);
+        if let Some(removed) = removed.filter(|_| number < last) {
+            match compact_segment(io, (&dir, number), removed).await {
+                Ok(()) | Err(BackupError::Compaction { .. }) => {} // a corrupt segment stays plain
+                Err(error) => return Err(error),
+            }
+        }
     }
     io.disk().sync_dir(&dir).await?;
     progress.events += events - good.events;
@@ -93,12 +101,12 @@ pub(super) async fn fill_holes(
     io: &Io,
     dir: &Path,
     bucket_id: u16,
-) -> Result<Option<(HoleLoss, ActiveSegment)>, BackupError> {
+) -> Result<Option<(HoleLoss, RemovalLoss, ActiveSegment)>, BackupError> {
     let failed = |cause: &dyn std::fmt::Display| BackupError::Unrestored {
         dir: dir.parent().unwrap_or(dir).to_owned(),
         cause: format!("failed to repair bucket {bucket_id}: {cause}"),
     };
-    let loss = match find_hole_loss(io, dir, bucket_id).await {
+    let (loss, removals) = match find_hole_effects(io, dir, bucket_id).await {
         Err(RepairError::LogSound { .. }) => return Ok(None),
         loss => loss.map_err(|error| failed(&error))?,
     };
@@ -114,7 +122,7 @@ pub(super) async fn fill_holes(
     let header = read_segment_header(file.as_ref()).await.map_err(|error| failed(&error))?;
     let mut reader = FrameReader::open(file, ActiveSegment::new(header)).await?;
     while reader.next_header().await.map_err(|error| failed(&error))?.is_some() {}
-    Ok(Some((loss, *reader.segment())))
+    Ok(Some((loss, removals, *reader.segment())))
 }
 
 /// Redacts the `erased` events in a log that [`fill_holes`] has repaired, which ends with `end`. Durable on return.
@@ -141,7 +149,7 @@ pub(super) async fn redact(
 }
 
 /// Where the log has `events`, or the last position before that if the snapshot ends inside a hole. `None` if it is unknown.
-async fn find_end(
+pub(super) async fn find_end(
     source: &LogFiles<'_>,
     good: Copied,
     events: u64,

@@ -12,18 +12,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use sierradb_io::{mutant, site};
 
-use super::copy::{Copied, FileWriter, Needs, wide};
+use super::copy::{Copied, FileWriter, wide};
 use super::error::BackupError;
-use super::files::{Goal, LogFiles, TOO_SHORT, follow, shortfall};
-use super::origin::{Frames, LogPlace, Origin};
+use super::files::{Goal, LogFiles, TOO_SHORT};
+use super::mend::{Guide, Mended};
+use super::origin::{LogPlace, Origin};
 use super::report::{Corruption, Report};
-use super::rewrite::{compact_segment, is_worth_compacting};
+use super::rewrite::compact_segment;
 use super::run::Run;
-use super::source::len_of;
 use crate::base::limits::{BACKUP_REREAD_MIN_BYTES, BACKUP_REREAD_PERIOD};
+use crate::index::removed::RemovalState;
 use crate::segment::file::ActiveSegment;
-use crate::segment::frame;
-use crate::segment::redact::filler_len;
 use crate::store::folders::create_dirs;
 
 /// A segment that is to be verified.
@@ -164,8 +163,7 @@ impl<O: Origin> Run<'_, O> {
                 fault = Some(files.fault(number, place.offset, TOO_SHORT));
             }
             if let Some(fault) = fault {
-                end = self.repair(&files, (start, goal), &fault).await?;
-                (self.on_report)(Report::Repaired(fault));
+                end = self.repair(&files, (start, goal), fault).await?;
             }
             files.unmark(number).await?;
             if number < job.log.last_segment() {
@@ -187,22 +185,29 @@ impl<O: Origin> Run<'_, O> {
         }
     }
 
-    /// Replaces the segment that begins with `start`, and returns its end. Durable on return.
+    /// Replaces the segment that begins with `start`, reports that, and returns its end. Durable on return.
     async fn repair(
         &mut self,
         files: &LogFiles<'_>,
         (start, goal): (ActiveSegment, Option<Goal>),
-        fault: &Corruption,
+        fault: Corruption,
     ) -> Result<ActiveSegment, BackupError> {
         let (io, number) = (self.io, start.header().number);
         io.mark(site!("backup.segment_repaired"));
         create_dirs(io, &files.dir).await?;
         files.mark(number).await?;
         let temporary = files.path(number).with_extension("tmp");
-        io.remove_if_present(&temporary).await?;
-        let mut file = FileWriter::create(io, &temporary).await?;
-        let (end, filler_bytes) = match self.fetch_segment(files, (start, goal), &mut file).await {
-            Ok(fetched) => fetched,
+        let mut guide = Guide::Mirror;
+        let written = loop {
+            io.remove_if_present(&temporary).await?;
+            let mut file = FileWriter::create(io, &temporary).await?;
+            match Mended::write((files, &mut self.origin), (start, goal), guide, &mut file).await {
+                Err(BackupError::NoFrame { .. }) if guide == Guide::Mirror => guide = Guide::Origin,
+                written => break written.map(|mended| (mended, file)),
+            }
+        };
+        let (Mended { end, needs, waste, compacted_events }, mut file) = match written {
+            Ok(written) => written,
             Err(error) => {
                 io.remove_if_present(&temporary).await?;
                 let BackupError::NoFrame { cause, .. } = error else { return Err(error) };
@@ -212,59 +217,21 @@ impl<O: Origin> Run<'_, O> {
                 return Err(BackupError::Damaged { dir: self.dir.to_owned(), cause });
             }
         };
+        self.require(needs).await?;
         if !mutant!(io, mirror_repair_not_synced) {
             file.sync().await?;
         }
         io.disk().rename(&temporary, &files.path(number)).await?;
         io.disk().sync_dir(&files.dir).await?;
-        if number < files.end.last_segment()
-            && is_worth_compacting(filler_bytes, end.end().end_offset)
-        {
-            compact_segment(io, &files.dir, number).await?;
+        let path = fault.path.clone();
+        (self.on_report)(Report::Repaired(fault));
+        if compacted_events > 0 {
+            (self.on_report)(Report::FetchedWithoutContent { path, events: compacted_events });
+        }
+        if number < files.end.last_segment() && waste.is_worth_trying(end.end().end_offset) {
+            compact_segment(io, (&files.dir, number), &RemovalState::default()).await?;
         }
         Ok(end)
-    }
-
-    /// Writes a whole segment to `file`, and returns its end and its bytes of filler. Frames that are corrupt at the origin
-    /// are taken from the old file.
-    async fn fetch_segment(
-        &mut self,
-        files: &LogFiles<'_>,
-        (mut segment, goal): (ActiveSegment, Option<Goal>),
-        file: &mut FileWriter<'_>,
-    ) -> Result<(ActiveSegment, u64), BackupError> {
-        let (mut needs, mut filler_bytes) = (Needs::default(), 0);
-        file.write(segment.header().encode(), 0).await?;
-        while goal.is_none_or(|goal| segment.end().next_index < goal.next_index) {
-            let place = LogPlace::end_of(&segment);
-            let Frames { segment: number, bytes } = match self.origin.frames(place).await {
-                Err(error @ BackupError::NoFrame { .. }) => {
-                    files.reader().frames(place).await.ok().flatten().ok_or(error)?
-                }
-                frames => frames?,
-            };
-            if number != place.segment {
-                break;
-            }
-            let mut len = 0;
-            // The origin may send newer frames too, which must not raise the format of the mirror.
-            for frame in frame::all(&bytes)
-                .take_while(|it| goal.is_none_or(|goal| it.header.index < goal.next_index))
-            {
-                len += len_of(&frame.header);
-                filler_bytes += filler_len(&frame);
-                needs.add(&frame, segment.header().partition_count);
-            }
-            follow(&mut segment, &bytes.slice(..len), goal).map_err(|cause| place.lacks(cause))?;
-            let len = usize::try_from(segment.end().end_offset - place.offset).unwrap_or(len);
-            file.write(bytes.slice(..len), place.offset).await?;
-        }
-        match shortfall(&segment, goal) {
-            Some(_) => {
-                Err(LogPlace::end_of(&segment).lacks("its copy of the segment is different"))
-            }
-            None => self.require(needs).await.map(|()| (segment, filler_bytes)),
-        }
     }
 }
 

@@ -7,6 +7,9 @@ use uuid::Uuid;
 
 use super::extension;
 
+/// The name of the event that a repair writes in place of a lost one.
+pub(crate) const PLACEHOLDER_NAME: &str = "sierradb.lost";
+
 /// A stored event. Its byte fields share the buffer that the event was read into, so cloning is cheap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventRecord {

@@ -74,8 +74,8 @@ async fn scan(
         (Some(window), Some(removed), Source::Partition { .. }) => {
             narrow_partition(removed, window)
         }
-        (Some(window), Some(_), Source::Stream(stream)) => {
-            Box::pin(narrow_stream(segment_set, (stream, visibility), window, range)).await
+        (Some(window), Some(removed), Source::Stream(stream)) => {
+            Box::pin(narrow_stream(segment_set, (stream, removed), window, range)).await
         }
         (window, ..) => window,
     };

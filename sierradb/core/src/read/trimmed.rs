@@ -3,8 +3,7 @@
 use super::locate;
 use super::outlet::Window;
 use super::pick::{Picked, Source};
-use super::visibility::Visibility;
-use crate::base::event::{Direction, ReadRange};
+use crate::base::event::{Direction, EventRef, PLACEHOLDER_NAME, ReadRange};
 use crate::cache::streams::StreamName;
 use crate::index::lookup::SegmentSet;
 use crate::index::lookup::identify::Wanted;
@@ -17,10 +16,13 @@ pub(super) fn narrow_partition(removed: &Removed, window: Window) -> Option<Wind
     (first < end).then(|| Window { first, last: end - 1 })
 }
 
-/// Removes the trimmed versions from `window`, as far as they matter for `range`. They are the oldest of their stream.
+/// Removes the trimmed versions at the start of `window`, as far as they matter for `range`.
+///
+/// Other hidden events are left to the scan, which skips them one by one. A restored snapshot can have compacted events
+/// between visible ones, and so can a replica that lacks their notes.
 pub(super) async fn narrow_stream(
     segment_set: &SegmentSet,
-    (stream, visibility): (&Wanted<'_>, &Visibility),
+    (stream, removed): (&Wanted<'_>, &Removed),
     window: Window,
     range: ReadRange,
 ) -> Option<Window> {
@@ -33,7 +35,7 @@ pub(super) async fn narrow_stream(
     };
     let (mut first, mut low, mut high, mut tried) = (window.first, oldest, window.last + 1, oldest);
     while low < high {
-        match is_hidden(segment_set, stream, visibility, tried).await {
+        match is_trimmed_through(segment_set, stream, removed, tried).await {
             Some(true) => (first, low) = (tried + 1, tried + 1),
             Some(false) => high = tried,
             // An unreadable event does not matter if a later one is trimmed. Otherwise the scan reports it.
@@ -45,29 +47,30 @@ pub(super) async fn narrow_stream(
     (first <= window.last).then_some(Window { first, ..window })
 }
 
-/// Returns whether a version is hidden, or `None` if it cannot be read.
-async fn is_hidden(
+/// Returns whether all events up to a version are trimmed, or `None` if that event is unreadable or lost.
+async fn is_trimmed_through(
     segment_set: &SegmentSet,
     stream: &Wanted<'_>,
-    visibility: &Visibility,
+    removed: &Removed,
     version: u64,
 ) -> Option<bool> {
+    // A placeholder may have the sequence of another stream's event.
+    let judge = |event: EventRef<'_>| {
+        (event.event_name != PLACEHOLDER_NAME.as_bytes())
+            .then(|| removed.is_trimmed_through(event.partition_sequence))
+    };
     let name = StreamName {
         partition: stream.partition,
         stream_id: stream.id.as_bytes(),
         hash: stream.hash,
     };
     if let Some(entry) = segment_set.streams.get(name, version) {
-        return entry
-            .events(version..version + 1)
-            .next()
-            .map(|event| visibility.show(&event).is_none());
+        return entry.events(version..version + 1).next().and_then(judge);
     }
     let places = locate::of_stream(segment_set, stream, version..=version, Direction::Forward)
         .await
         .ok()?
         .pop()?;
     let frame = segment_set.single_frame(&places.file, places.frames.first()?.offset).await.ok()?;
-    let event = Picked::new(Source::Stream(stream), &frame).ok()?.at(version)?;
-    Some(visibility.show(&event).is_none())
+    Picked::new(Source::Stream(stream), &frame).ok()?.at(version).and_then(judge)
 }

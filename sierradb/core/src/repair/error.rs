@@ -38,6 +38,8 @@ pub enum RepairError {
     Contradiction { index: u64, first_version: u64 },
     #[error("cannot finish the interrupted repair: {path}, which lists the segments to replace, is corrupt; restore from a backup", path = path.display())]
     Interrupted { path: PathBuf },
+    #[error("cannot finish the repair: {path} is no longer readable; check the disk, and run the repair again. If that fails too, restore from a backup", path = path.display())]
+    Unreadable { path: PathBuf },
     #[error("nothing was repaired: the data changed after it was inspected; run the repair again")]
     Changed,
     #[error(

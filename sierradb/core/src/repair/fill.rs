@@ -11,18 +11,23 @@ use sierradb_io::{Io, OpenOptions, mutant};
 use super::error::{RepairError, lock};
 use super::gaps::{AT_END, Ledger};
 use super::holes::{self, Hole};
-use super::new_log::NewLog;
-use super::remains::{Known, Remain, Remains};
+use super::new_log::{NewLog, note_body};
+use super::relink::{self, Rest};
+use super::remains::{Known, Remain, Remains, visit_readable_frames};
+use super::removals::{RemovalLoss, Replays};
 use super::replace::{self, Replacement};
 use super::tail::{self, LostPartition};
 use crate::base::limits::{START_READ_ATTEMPTS, START_READ_PAUSE};
 use crate::directory::data_dir::bucket_dir;
+use crate::directory::manifest::Manifest;
 use crate::directory::offline::{finish_overwrite, open_segment};
 use crate::index::lookup::Damage;
 use crate::index::removed::RemovalState;
+use crate::index::removed::frames::has_notes;
 use crate::recovery::diagnosis::{self, Before};
 use crate::segment::event_codec::EVENT_HEADER_LEN;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
+use crate::segment::frame::{Frame, LogEntry};
 use crate::segment::reader::read_segment_header;
 use crate::store::folders::create_dirs;
 
@@ -65,6 +70,10 @@ struct Case<'a> {
     unnamed_bytes: u64,
     /// By segment and offset.
     refused: BTreeSet<(u64, u64)>,
+    /// The content of the file `removals`, if it is intact.
+    saved: Option<RemovalState>,
+    /// The intact segments at the end of the log, and the number of kept events before them.
+    intact: Option<(Rest, u64)>,
 }
 
 /// Finds what accepting the hole in the log of bucket `bucket_id` would keep and lose. Changes nothing.
@@ -73,20 +82,35 @@ struct Case<'a> {
 /// [`RepairError::LogSound`] if all of the log is readable; others if the bucket cannot be looked at.
 pub async fn find_hole_loss(io: &Io, dir: &Path, bucket_id: u16) -> Result<HoleLoss, RepairError> {
     let _lock = lock(io, dir).await?;
-    let before = before(io, dir, bucket_id).await?;
+    let (before, _) = before(io, dir, bucket_id).await?;
     Ok(Case::find(io, dir, &before).await?.loss())
+}
+
+/// As [`find_hole_loss`], and also finds what the repair would mean for erasures and trims.
+///
+/// # Errors
+/// As [`find_hole_loss`].
+pub async fn find_hole_effects(
+    io: &Io,
+    dir: &Path,
+    bucket_id: u16,
+) -> Result<(HoleLoss, RemovalLoss), RepairError> {
+    let _lock = lock(io, dir).await?;
+    let (before, manifest) = before(io, dir, bucket_id).await?;
+    let mut case = Case::find(io, dir, &before).await?;
+    Ok((case.loss(), case.keep_removals(io, &manifest).await?.0))
 }
 
 /// Writes the log anew without the hole that `accepted` names. On return the next start serves the bucket, with all
 /// readable events and with a [stand-in](crate::repair::LOST_EVENT_NAME) for each lost one that can be counted, and
-/// takes appends. The old segments are in `damaged/`.
+/// takes appends. The corrupt segments are in `damaged/`.
 ///
 /// # Errors
 /// [`RepairError::Changed`] if the bucket is not as it was found; others if the disk fails. Then the bucket is as it was,
 /// or [`finish_repair`] goes on.
 pub async fn accept_hole(io: &Io, dir: &Path, accepted: &HoleLoss) -> Result<(), RepairError> {
     let _lock = lock(io, dir).await?;
-    let before = before(io, dir, accepted.bucket_id).await?;
+    let (before, manifest) = before(io, dir, accepted.bucket_id).await?;
     let mut case = Case::find(io, dir, &before).await?;
     for _ in 0..START_READ_ATTEMPTS {
         if case.loss() != *accepted {
@@ -99,13 +123,14 @@ pub async fn accept_hole(io: &Io, dir: &Path, accepted: &HoleLoss) -> Result<(),
     if case.loss() != *accepted {
         return Err(RepairError::Changed);
     }
+    let (_, ending) = case.keep_removals(io, &manifest).await?;
     if case.segments.is_empty() {
         create_dirs(io, &case.dir).await?; // the bucket's directory may be missing too
     }
     finish_overwrite(io, &case.dir).await?;
     replace::clear_new(io, &case.dir).await?;
-    let last = match case.write(io).await {
-        Ok(last) => last,
+    let (last, rest) = match case.write(io, &ending).await {
+        Ok(written) => written,
         Err(error) => {
             replace::clear_new(io, &case.dir).await?; // there may be no room
             return Err(error);
@@ -113,7 +138,10 @@ pub async fn accept_hole(io: &Io, dir: &Path, accepted: &HoleLoss) -> Result<(),
     };
     let header = before.segment.header();
     let kept_index = header.first_index - 1;
-    let replacement = Replacement { first: header.number, last, kept_index };
+    let replacement = Replacement { first: header.number, last, kept_index, rest };
+    // A deleted file frees its space only once it is closed.
+    drop(case);
+    drop(before);
     replacement.make(io, dir, accepted.bucket_id).await
 }
 
@@ -127,10 +155,12 @@ pub async fn finish_repair(io: &Io, dir: &Path, bucket_id: u16) -> Result<bool, 
     replace::finish(io, dir, bucket_id).await
 }
 
-async fn before(io: &Io, dir: &Path, bucket_id: u16) -> Result<Before, RepairError> {
+async fn before(io: &Io, dir: &Path, bucket_id: u16) -> Result<(Before, Manifest), RepairError> {
     let settings = tail::settings(io, dir, bucket_id).await?;
     let mut before = diagnosis::before_damage(io, (bucket_id, None), &settings).await?;
     let is_enough = match &before {
+        // An earlier hole may hide removal notes, which only this repair can still take from the file `removals`.
+        Some(_) if settings.manifest.requires.allow_removals() => false,
         // A hole that a start passes may hide to what streams the events behind the damage belong.
         Some(before) => !matches!(Case::find(io, dir, before).await, Err(RepairError::Read(_))),
         None => false,
@@ -149,7 +179,10 @@ async fn before(io: &Io, dir: &Path, bucket_id: u16) -> Result<Before, RepairErr
         first.filter(|first| *first < segments.last_sealed())
     };
     // What is in memory counts as newer than all that is sealed.
-    unindexed.map_or(Ok(before), |segment| Err(RepairError::Unindexed { bucket_id, segment }))
+    match unindexed {
+        Some(segment) => Err(RepairError::Unindexed { bucket_id, segment }),
+        None => Ok((before, settings.manifest)),
+    }
 }
 
 impl<'a> Case<'a> {
@@ -160,12 +193,26 @@ impl<'a> Case<'a> {
         let partitions = partitions.unwrap_or(u16::MAX);
         let ledger = Ledger::new(&before.segment_set, partitions, &before.next_sequences);
         let (unnamed_frames, unnamed_bytes, refused) = (0, 0, BTreeSet::new());
-        let mut case =
-            Self { dir, before, segments, ledger, unnamed_frames, unnamed_bytes, refused };
+        let (saved, intact) = (RemovalState::load(io, &dir).await?, None);
+        let mut case = Self {
+            dir,
+            before,
+            segments,
+            ledger,
+            unnamed_frames,
+            unnamed_bytes,
+            refused,
+            saved,
+            intact,
+        };
         let mut remains = case.remains();
         let mut next_index = before.segment.end().next_index;
         while let Some(found) = remains.next(io).await? {
             let max_lost = remains.lost_bytes / MIN_EVENT_BYTES;
+            let (kept_events, intact) = (case.ledger.kept_events, case.intact.take());
+            let is_intact = matches!(found, Remain::Frame { is_corrected: false, .. })
+                && remains.number > before.damage.segment
+                && remains.open.as_ref().is_some_and(|it| !it.has_corrected);
             let (index, offset, is_taken) = match found {
                 Remain::Frame { frame, .. } => {
                     let is_taken = case.ledger.take(&frame, max_lost).await?;
@@ -182,6 +229,23 @@ impl<'a> Case<'a> {
                     continue;
                 }
             };
+            if is_taken && is_intact {
+                let (segment, end_index) = (remains.number, index + 1);
+                let members_index = before.members_index;
+                let rest = Rest {
+                    first_segment: segment,
+                    segment,
+                    offset,
+                    index,
+                    end_index,
+                    members_index,
+                    new_len: 0,
+                };
+                case.intact = match intact.filter(|_| index == next_index) {
+                    Some((rest, events)) => Some((Rest { end_index, ..rest }, events)),
+                    None => (offset == FIRST_FRAME_OFFSET).then_some((rest, kept_events)),
+                };
+            }
             if is_taken {
                 case.unnamed_frames += index - next_index;
                 case.unnamed_bytes = 0;
@@ -198,12 +262,85 @@ impl<'a> Case<'a> {
         }
         case.ledger.believe_sealed(&before.sealed).await;
         case.ledger.believe_hints().await?;
-        if let Some(saved) = RemovalState::load(io, &case.dir).await? {
-            case.ledger.believe_removals(&saved).await?;
+        if let Some(saved) = &case.saved {
+            case.ledger.believe_removals(saved).await?;
         }
         case.ledger.place_lost_notes().await?;
         case.ledger.forget_streams();
+        case.close_gaps_before_intact();
         Ok(case)
+    }
+
+    /// Moves the gaps that later frames have revealed to the start of the intact segments, because [`Rest`] fills none.
+    fn close_gaps_before_intact(&mut self) {
+        let gaps = &mut self.ledger.gaps;
+        self.intact =
+            self.intact.filter(|(rest, _)| gaps.iter().all(|it| it.after_index < rest.index));
+        if let Some((rest, _)) = self.intact {
+            gaps.iter_mut().for_each(|gap| gap.at_index = gap.at_index.min(rest.index));
+        }
+    }
+
+    /// Adapts the gaps to the erasures and trims of the log. Returns the effect on those, and the notes that must end the log.
+    async fn keep_removals(
+        &mut self,
+        io: &Io,
+        manifest: &Manifest,
+    ) -> Result<(RemovalLoss, Vec<LogEntry>), RepairError> {
+        let is_needed = manifest.requires.allow_removals() || self.saved.is_some();
+        let end = self.ledger.end_of_notes().filter(|_| is_needed && !self.ledger.gaps.is_empty());
+        let Some((hidden, next_sequence)) = end else { return Ok(Default::default()) };
+        let mut replays = Replays::new(manifest, self.saved.take().unwrap_or_default());
+        let lost = self.ledger.gaps.iter().filter(|it| it.partition == hidden);
+        let mut note_count: u64 = lost.map(|it| it.count).sum();
+        let mut add = |frame: &Frame| {
+            if has_notes(frame, manifest.partition_count.into()) {
+                note_count += u64::from(frame.header.event_count);
+                replays.add(frame);
+            }
+        };
+        for number in tail::segments_from(io, &self.dir, 0).await? {
+            if number < self.before.damage.segment {
+                let path = self.dir.join(SegmentFile::Log.name(number));
+                let file = open_segment(io, &path, OpenOptions::READ).await?;
+                visit_readable_frames(file, u64::MAX, &mut add).await?;
+            }
+        }
+        let mut remains = self.remains();
+        while let Some((_, frame)) = self.next_taken(io, &mut remains).await? {
+            frame.iter().for_each(&mut add);
+        }
+        if note_count != next_sequence {
+            return Err(RepairError::Changed); // the disk reads less than before
+        }
+        let bucket_id = self.before.segment_set.bucket_id();
+        let plan = replays.finish((io, bucket_id), &mut self.ledger.gaps);
+        let time_ns = self.ledger.last_time_ns.max(self.before.last_append_time_ns);
+        let entry = |(nth, removal)| {
+            let body = note_body(io, (bucket_id, plan.first_version + nth), removal, time_ns);
+            LogEntry::transaction(hidden, 1, next_sequence + nth, 0, body)
+        };
+        Ok((plan.loss, (0_u64..).zip(plan.notes).map(entry).collect()))
+    }
+
+    /// Returns the log index of the next frame that belongs to the log, and the frame unless its body is lost.
+    async fn next_taken(
+        &self,
+        io: &Io,
+        remains: &mut LogRemains,
+    ) -> Result<Option<(u64, Option<Frame>)>, RepairError> {
+        while let Some(found) = remains.next(io).await? {
+            let (index, offset, frame) = match found {
+                Remain::Frame { frame, .. } => (frame.header.index, frame.offset, Some(frame)),
+                Remain::Damaged { header, offset, .. } => (header.index, offset, None),
+                Remain::Bytes(_) => continue,
+            };
+            if !self.refused.contains(&(remains.number, offset)) {
+                return Ok(Some((index, frame)));
+            }
+            remains.refuse();
+        }
+        Ok(None)
     }
 
     fn remains(&self) -> LogRemains {
@@ -241,8 +378,13 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Writes the new segments beside the old ones. Returns the number of the last.
-    async fn write(&self, io: &Io) -> Result<u64, RepairError> {
+    /// Writes new segments beside the old ones, up to the first step through the intact ones. Returns the number of the last, and the
+    /// frames that are left.
+    async fn write(
+        &self,
+        io: &Io,
+        ending: &[LogEntry],
+    ) -> Result<(u64, Option<Rest>), RepairError> {
         // Times never decrease, and the last one known may be that of an event that stays.
         let last = self.before.last_append_time_ns;
         let time_ns = self.ledger.first_time_ns.map_or(last, |first| first.min(last));
@@ -251,25 +393,20 @@ impl<'a> Case<'a> {
         let mut gaps = self.ledger.gaps.iter().peekable();
         let mut kept_events = 0;
         let mut remains = self.remains();
-        while let Some(found) = remains.next(io).await? {
-            let (index, offset) = match &found {
-                Remain::Frame { frame, .. } => (frame.header.index, frame.offset),
-                Remain::Damaged { header, offset, .. } => (header.index, *offset),
-                Remain::Bytes(_) => continue,
-            };
-            if self.refused.contains(&(remains.number, offset)) {
-                remains.refuse();
-                continue;
-            }
+        while let Some((index, frame)) = self.next_taken(io, &mut remains).await? {
             while let Some(gap) = gaps.next_if(|gap| gap.at_index <= index) {
                 log.fill(gap).await?;
             }
-            if let Remain::Frame { frame, .. } = &found {
-                log.keep(frame).await?;
+            if self.intact.is_some_and(|(rest, _)| index >= rest.index) {
+                break;
+            }
+            if let Some(frame) = frame {
+                log.keep(&frame).await?;
                 kept_events += u64::from(frame.header.event_count);
             }
+            log.compact().await?;
         }
-        if kept_events != self.ledger.kept_events
+        if kept_events != self.intact.map_or(self.ledger.kept_events, |(_, events)| events)
             || gaps.peek().is_some_and(|it| it.at_index < AT_END)
         {
             return Err(RepairError::Changed); // the disk reads less than before
@@ -277,8 +414,16 @@ impl<'a> Case<'a> {
         for gap in gaps.filter(|_| !mutant!(io, repair_omits_last_gap)) {
             log.fill(gap).await?;
         }
-        log.pad_before(self.before.members_index + 1).await?;
-        Ok(log.finish().await?)
+        log.compact().await?;
+        let rest = match self.intact {
+            Some((rest, _)) => rest.step((io, &self.dir), &mut log, ending).await?,
+            None => log.finish(ending, self.before.members_index).await.map(|()| None)?,
+        };
+        log.compact().await?;
+        if rest.is_some() {
+            relink::store_ending((io, &self.dir), ending).await?;
+        }
+        Ok((log.number(), rest))
     }
 }
 

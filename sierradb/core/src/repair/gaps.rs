@@ -18,7 +18,7 @@ use crate::index::lookup::SegmentSet;
 use crate::index::memory::live::LiveIndex;
 use crate::index::removed::RemovalState;
 use crate::index::removed::frames::removals;
-use crate::segment::event_codec::{append_time_ns, timed_event_keys};
+use crate::segment::event_codec::{append_time_ns, event_keys, timed_event_keys};
 use crate::segment::frame::{Frame, FrameHeader, FrameKind};
 
 /// Log index of what belongs behind all frames.
@@ -29,6 +29,8 @@ pub(super) const AT_END: u64 = u64::MAX;
 pub(super) struct Gap {
     /// Log index of the frame that they come before, or that they were in.
     pub(super) at_index: u64,
+    /// Log index of the last kept frame of their partition before them; 0 if it is in an earlier segment.
+    pub(super) after_index: u64,
     pub(super) partition: u16,
     pub(super) first_sequence: u64,
     pub(super) count: u64,
@@ -45,6 +47,24 @@ pub(super) struct LostRun {
     pub(super) partition_key: Uuid,
     pub(super) first_version: u64,
     pub(super) count: u64,
+    /// The sequence of the next kept event of the stream, if there is one.
+    pub(super) next_sequence: Option<u64>,
+    /// The note that takes the place of each, if that is not a placeholder.
+    pub(super) note: Option<Removal>,
+}
+
+impl LostRun {
+    /// The first `count` events of a stream that has no later one.
+    pub(super) fn new(stream_id: Bytes, partition_key: Uuid, count: u64) -> Self {
+        Self { stream_id, partition_key, first_version: 0, count, next_sequence: None, note: None }
+    }
+
+    /// Removes the first `count` events, and returns them.
+    pub(super) fn split_off_first(&mut self, count: u64) -> Self {
+        let first = Self { count, ..self.clone() };
+        (self.first_version, self.count) = (self.first_version + count, self.count - count);
+        first
+    }
 }
 
 /// Passes through what is left of a log, in order, and finds the gaps.
@@ -53,6 +73,8 @@ pub(super) struct Ledger<'a> {
     segment_set: &'a SegmentSet,
     partition_count: u16,
     next_sequences: BTreeMap<u16, u64>,
+    /// The log index of the last kept frame of each partition.
+    last_indexes: BTreeMap<u16, u64>,
     streams: BTreeMap<(u16, Bytes), Seen>,
     pub(super) gaps: Vec<Gap>,
     /// What damaged frames say.
@@ -60,6 +82,8 @@ pub(super) struct Ledger<'a> {
     pub(super) kept_events: u64,
     /// When the first event that is kept was appended.
     pub(super) first_time_ns: Option<u64>,
+    /// When the last one was.
+    pub(super) last_time_ns: u64,
     /// All events lost so far.
     lost_events: u64,
 }
@@ -98,11 +122,13 @@ impl<'a> Ledger<'a> {
             segment_set,
             partition_count,
             next_sequences: next_sequences.iter().copied().collect(),
+            last_indexes: BTreeMap::new(),
             streams: BTreeMap::new(),
             gaps: Vec::new(),
             hints: Vec::new(),
             kept_events: 0,
             first_time_ns: None,
+            last_time_ns: 0,
             lost_events: 0,
         }
     }
@@ -176,8 +202,9 @@ impl<'a> Ledger<'a> {
         if count == 0 || self.room(partition, seen.gaps) < count {
             return;
         }
-        let (stream_id, first_version) = (run.stream_id.clone(), run.first_version);
-        let lost = LostRun { stream_id, partition_key, first_version, count };
+        let first_version = run.first_version;
+        let lost =
+            LostRun { first_version, ..LostRun::new(run.stream_id.clone(), partition_key, count) };
         let gaps = self.place(partition, seen.gaps, lost).unwrap_or(seen.gaps);
         let partition_key = Some(partition_key);
         let now = Seen { next_version: run.next_version, partition_key, gaps };
@@ -203,7 +230,8 @@ impl<'a> Ledger<'a> {
         Ok(())
     }
 
-    /// All frames have been passed, and the file `removals` knows how many removal notes there were.
+    /// All frames have been passed, and the file `removals` knows how many removal notes there were, and which
+    /// sequences they listed.
     ///
     /// # Errors
     /// If the stream cannot be looked up.
@@ -214,9 +242,20 @@ impl<'a> Ledger<'a> {
         if let Some(hidden) = self.hidden() {
             self.pass(AT_END, hidden, saved.next_sequence);
         }
+        for (partition, removed) in &saved.partitions {
+            let last = removed.erased.max().max(removed.trimmed.max());
+            if let Some(last) = last.filter(|_| self.next_sequences.contains_key(partition)) {
+                self.pass(AT_END, *partition, last + 1);
+            }
+        }
         self.place_notes(NoteStream::Removals, |known| saved.notes.saturating_sub(known))
             .await
             .map(drop)
+    }
+
+    /// The hidden partition and its next sequence, if the database has one.
+    pub(super) fn end_of_notes(&self) -> Option<(u16, u64)> {
+        self.hidden().and_then(|hidden| Some((hidden, *self.next_sequences.get(&hidden)?)))
     }
 
     fn hidden(&self) -> Option<u16> {
@@ -296,17 +335,17 @@ impl<'a> Ledger<'a> {
         }
         self.pass(header.index, header.partition, header.first_sequence);
         for (run, seen) in runs.into_iter().zip(seen) {
-            let lost = LostRun {
-                stream_id: run.stream_id.clone(),
-                partition_key,
-                first_version: seen.next_version,
-                count: run.first_version - seen.next_version,
-            };
-            if lost.count > 0 {
-                if self.room(header.partition, seen.gaps) < lost.count {
+            let count = run.first_version - seen.next_version;
+            if count > 0 {
+                if self.room(header.partition, seen.gaps) < count {
                     let (index, first_version) = (header.index, run.first_version);
                     return Err(RepairError::Contradiction { index, first_version });
                 }
+                let lost = LostRun {
+                    first_version: seen.next_version,
+                    next_sequence: first_sequence_of(frame, &run.stream_id),
+                    ..LostRun::new(run.stream_id.clone(), partition_key, count)
+                };
                 self.place(header.partition, seen.gaps, lost);
             }
             let now = Seen {
@@ -317,6 +356,8 @@ impl<'a> Ledger<'a> {
             self.streams.insert((header.partition, run.stream_id), now);
         }
         self.next_sequences.insert(header.partition, header.next_sequence());
+        self.last_indexes.insert(header.partition, header.index);
+        self.last_time_ns = self.last_time_ns.max(append_time_ns(frame).unwrap_or(0));
         self.kept_events += u64::from(header.event_count);
         self.first_time_ns = self.first_time_ns.or_else(|| append_time_ns(frame));
         Ok(true)
@@ -382,7 +423,16 @@ impl<'a> Ledger<'a> {
         if count > 0 {
             self.lost_events += count;
             let (runs, unknown) = (Vec::new(), count);
-            self.gaps.push(Gap { at_index, partition, first_sequence, count, runs, unknown });
+            let after_index = self.last_indexes.get(&partition).copied().unwrap_or(0);
+            self.gaps.push(Gap {
+                at_index,
+                after_index,
+                partition,
+                first_sequence,
+                count,
+                runs,
+                unknown,
+            });
         }
     }
 
@@ -404,12 +454,16 @@ impl<'a> Ledger<'a> {
             }
             last = Some(nth);
             gap.unknown -= count;
-            gap.runs.push(LostRun { count, ..lost.clone() });
-            lost.first_version += count;
-            lost.count -= count;
+            gap.runs.push(lost.split_off_first(count));
         }
         last
     }
+}
+
+/// The sequence of the first event of a stream in `frame`.
+fn first_sequence_of(frame: &Frame, stream_id: &[u8]) -> Option<u64> {
+    let event = event_keys(frame).ok()?.1.flatten().find(|it| it.stream_id == stream_id)?;
+    Some(frame.header.first_sequence + u64::from(event.position))
 }
 
 /// The events of a transaction by stream, and its partition key; `None` if this is no such body.

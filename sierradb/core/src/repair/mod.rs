@@ -16,7 +16,8 @@
 //!
 //! - Both steps hold the directory lock, so they never run beside a server.
 //! - The second step fails with [`RepairError::Changed`] unless it finds exactly what the caller accepted.
-//! - Data that is removed from a log is first saved in the bucket's `damaged/` directory.
+//! - Data that is removed from a log is first saved in the bucket's `damaged/` directory. An intact segment whose
+//!   frames are all in the new log may be deleted instead.
 //! - Events that are kept retain their sequences, versions, ids and timestamps.
 //! - A sequence that a kept removal note lists is never given out again, because the note would remove the new event.
 //! - An interrupted repair can be repeated. While segments are half replaced, the bucket does not open until
@@ -31,18 +32,21 @@ mod keep;
 mod manifest;
 mod new_log;
 mod notes;
+mod relink;
 mod remains;
+mod removals;
 mod replace;
 mod survey;
 mod tail;
 
 pub use error::RepairError;
-pub use fill::{HoleLoss, accept_hole, find_hole_loss, finish_repair};
+pub use fill::{HoleLoss, accept_hole, find_hole_effects, find_hole_loss, finish_repair};
 pub use holes::{Hole, Holes, find_holes};
 pub use identity::renew_identity;
 pub use manifest::{ManifestPlan, find_manifest, rebuild_manifest};
 pub use new_log::{LOST_EVENT_NAME, LOST_STREAM_PREFIX};
 pub(crate) use remains::visit_readable_frames;
+pub use removals::RemovalLoss;
 pub use tail::{
     LostFrame, LostPartition, TailLoss, accept_tail_loss, find_tail_loss, is_sole_voter,
 };

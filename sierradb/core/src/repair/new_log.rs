@@ -1,4 +1,4 @@
-//! Writes replacement segments next to the corrupt ones.
+//! Writes replacement segments next to the corrupt ones. A full one is compacted if it has enough removed events.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,15 +7,21 @@ use bytes::Bytes;
 use sierradb_io::{DiskError, File, Io, OpenOptions, mutant};
 use uuid::Uuid;
 
+use super::error::RepairError;
 use super::gaps::{Gap, LostRun};
+use crate::base::event::PLACEHOLDER_NAME;
 use crate::base::id::{uuid_to_partition_hash, uuid_v7_with_partition_hash_in};
 use crate::base::limits::{MAX_STAND_INS_BYTES, REPAIR_COPY_BYTES};
+use crate::base::note::{self, NoteStream};
+use crate::base::removal::Removal;
+use crate::segment::compacted::{CompactError, Waste, compact_file};
 use crate::segment::event_codec::{EventFlags, NewEventRef, append_time_ns, encode_transaction};
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
 use crate::segment::frame::{self, Frame, FrameHeader, FrameKind, LogEntry};
+use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_segment_header};
 
 /// Name of the event that stands in the place of one that is lost. It has no payload and no metadata.
-pub const LOST_EVENT_NAME: &str = "sierradb.lost";
+pub const LOST_EVENT_NAME: &str = PLACEHOLDER_NAME;
 
 /// Stand-ins for events of which nobody knows the stream are in streams of their own, whose names begin like this and end
 /// with their partition key, which no other stream has.
@@ -38,6 +44,10 @@ pub(super) struct NewLog<'a> {
     /// What is not written yet.
     pending: Vec<u8>,
     append_time_ns: u64,
+    /// Of the frames in the current segment.
+    waste: Waste,
+    /// The full segments that wait for [`Self::compact`].
+    to_compact: Vec<u64>,
 }
 
 impl<'a> NewLog<'a> {
@@ -52,7 +62,51 @@ impl<'a> NewLog<'a> {
     ) -> Result<Self, DiskError> {
         let file = create(io, dir, &segment).await?;
         let pending = segment.header().encode().to_vec();
-        Ok(Self { io, dir, active: segment, file, pending, append_time_ns })
+        Ok(Self {
+            io,
+            dir,
+            active: segment,
+            file,
+            pending,
+            append_time_ns,
+            waste: Waste::default(),
+            to_compact: Vec::new(),
+        })
+    }
+
+    /// Continues the new segment `number` after its first `len` bytes. No stand-ins may follow.
+    ///
+    /// # Errors
+    /// These bytes are corrupt, or the disk fails.
+    pub(super) async fn reopen(
+        io: &'a Io,
+        dir: &'a Path,
+        (number, len): (u64, u64),
+    ) -> Result<Self, RepairError> {
+        let path = dir.join(new_name(number));
+        let file = io.disk().open(&path, OpenOptions::WRITE).await?;
+        let header = match read_segment_header(file.as_ref()).await {
+            Ok(header) => header,
+            Err(ReadHeaderError::Disk(error)) => return Err(error.into()),
+            Err(ReadHeaderError::Header(_)) => return Err(RepairError::Unreadable { path }),
+        };
+        let mut reader = FrameReader::open(Arc::clone(&file), ActiveSegment::new(header)).await?;
+        let mut waste = Waste::default();
+        while reader.segment().end().end_offset < len {
+            match reader.next().await {
+                Ok(Some(frame)) => waste.add(&frame),
+                Err(ScanError::Disk(error)) => return Err(error.into()),
+                Ok(None) | Err(ScanError::Bad(_)) => return Err(RepairError::Unreadable { path }),
+            }
+        }
+        file.set_len(len).await?;
+        let (active, pending, to_compact) = (*reader.segment(), Vec::new(), Vec::new());
+        Ok(Self { io, dir, active, file, pending, append_time_ns: 0, waste, to_compact })
+    }
+
+    /// The number of the last segment.
+    pub(super) fn number(&self) -> u64 {
+        self.active.header().number
     }
 
     /// Appends a frame of the old log. Until the first lost frame, it keeps its place and its bytes, so learners that have
@@ -60,6 +114,10 @@ impl<'a> NewLog<'a> {
     pub(super) async fn keep(&mut self, frame: &Frame) -> Result<(), DiskError> {
         self.append_time_ns = append_time_ns(frame).unwrap_or(0).max(self.append_time_ns);
         let FrameHeader { index, term, prev_crc, kind, .. } = frame.header;
+        if kind.has_events() {
+            self.make_room(frame.header.frame_len()).await?;
+            self.waste.add(frame);
+        }
         let end = self.active.end();
         if (end.next_index, end.chain) == (index, prev_crc) {
             // A redacted body could get another mask, so the frame is not built again.
@@ -80,7 +138,7 @@ impl<'a> NewLog<'a> {
     }
 
     /// Appends entries without effect until the next entry has at least this index.
-    pub(super) async fn pad_before(&mut self, index: u64) -> Result<(), DiskError> {
+    async fn pad_before(&mut self, index: u64) -> Result<(), DiskError> {
         while self.active.end().next_index < index {
             self.write(no_op(), self.active.end().last_term).await?;
         }
@@ -95,10 +153,7 @@ impl<'a> NewLog<'a> {
             sequence += run.count;
         }
         if gap.unknown > 0 {
-            let partition_key = uuid_v7_with_partition_hash_in(self.io, gap.partition);
-            let stream_id = format!("{LOST_STREAM_PREFIX}{partition_key}").into();
-            let (first_version, count) = (0, gap.unknown);
-            let run = LostRun { stream_id, partition_key, first_version, count };
+            let run = unknown_run(self.io, gap.partition, gap.unknown);
             self.fill_run(gap.partition, sequence, &run).await?;
         }
         Ok(())
@@ -114,7 +169,7 @@ impl<'a> NewLog<'a> {
         let mut version = run.first_version;
         while version < end {
             let count = self.stand_ins_at_once(run).min(end - version);
-            let body = self.stand_ins(run, version..version + count);
+            let body = stand_ins(self.io, run, version..version + count, self.append_time_ns);
             let events = u16::try_from(count).unwrap_or(u16::MAX);
             let entry = LogEntry::transaction(partition, events, sequence, 0, body);
             self.push(entry, self.active.end().last_term).await?;
@@ -124,29 +179,47 @@ impl<'a> NewLog<'a> {
         Ok(())
     }
 
-    /// Writes what is left; all is durable on return, but for the names. Returns the number of the last segment.
-    pub(super) async fn finish(mut self) -> Result<u64, DiskError> {
+    /// Appends `ending`, and entries without effect up to `members_index`. All is durable on return, but for the names.
+    pub(super) async fn finish(
+        &mut self,
+        ending: &[LogEntry],
+        members_index: u64,
+    ) -> Result<(), DiskError> {
+        for entry in ending {
+            self.push(entry.clone(), self.active.end().last_term).await?;
+        }
+        self.pad_before(members_index + 1).await?;
+        self.sync().await.map(drop)
+    }
+
+    /// Makes the frames so far durable, and returns the length of the last segment.
+    pub(super) async fn sync(&mut self) -> Result<u64, DiskError> {
         self.flush().await?;
         if !mutant!(self.io, repair_not_synced) {
             self.file.sync_data().await?;
         }
-        Ok(self.active.header().number)
+        Ok(self.active.end().end_offset)
+    }
+
+    /// Compacts the segments that have become full, if they have enough removed events. They cannot be reopened afterwards.
+    pub(super) async fn compact(&mut self) -> Result<(), DiskError> {
+        for number in std::mem::take(&mut self.to_compact) {
+            let name = new_name(number);
+            match compact_file(self.io, (self.dir, &name), number, |_, _| EventFlags::NONE).await {
+                Ok(()) => {}
+                Err(CompactError::Disk(error)) => return Err(error),
+                Err(error) => {
+                    tracing::warn!(segment = number, %error, "failed to compact a repaired segment; the server tries again. Check the disk");
+                }
+            }
+        }
+        Ok(())
     }
 
     fn stand_ins_at_once(&self, run: &LostRun) -> u64 {
-        let one = stand_in(run, 0, (Uuid::nil(), 0)).encoded_len();
+        let one = stand_in(run, &content_of(run), 0, (Uuid::nil(), 0)).encoded_len();
         let room = MAX_STAND_INS_BYTES.min(self.active.header().segment_size_bytes / 4);
         (room / u64::try_from(one).unwrap_or(u64::MAX)).max(1)
-    }
-
-    fn stand_ins(&self, run: &LostRun, versions: std::ops::Range<u64>) -> Bytes {
-        let hash = uuid_to_partition_hash(run.partition_key);
-        let event = |version| {
-            let event_id = uuid_v7_with_partition_hash_in(self.io, hash);
-            stand_in(run, version, (event_id, self.append_time_ns))
-        };
-        let events: Vec<_> = versions.map(event).collect();
-        encode_transaction(run.partition_key, self.append_time_ns, &events)
     }
 
     async fn push(&mut self, mut entry: LogEntry, term: u64) -> Result<(), DiskError> {
@@ -166,6 +239,9 @@ impl<'a> NewLog<'a> {
         if !self.active.fits(len) {
             self.flush().await?;
             self.file.sync_data().await?;
+            if std::mem::take(&mut self.waste).is_worth_trying(self.active.end().end_offset) {
+                self.to_compact.push(self.number());
+            }
             self.active = ActiveSegment::new(self.active.roll().next_header());
             self.file = create(self.io, self.dir, &self.active).await?;
             self.pending = self.active.header().encode().to_vec();
@@ -191,17 +267,53 @@ fn no_op() -> LogEntry {
     LogEntry::without_events(FrameKind::NoOp, 0, Bytes::new())
 }
 
-fn stand_in(run: &LostRun, version: u64, (event_id, time_ns): (Uuid, u64)) -> NewEventRef<'_> {
+/// Lost events whose stream is unknown, in a new stream.
+pub(super) fn unknown_run(io: &Io, partition: u16, count: u64) -> LostRun {
+    let partition_key = uuid_v7_with_partition_hash_in(io, partition);
+    LostRun::new(format!("{LOST_STREAM_PREFIX}{partition_key}").into(), partition_key, count)
+}
+
+/// The body of a transaction with one removal note of a bucket.
+pub(super) fn note_body(
+    io: &Io,
+    (bucket_id, version): (u16, u64),
+    removal: Removal,
+    time_ns: u64,
+) -> Bytes {
+    let run = LostRun::new(NoteStream::Removals.id().to_bytes(), note::key_of(bucket_id), 1);
+    stand_ins(io, &LostRun { note: Some(removal), ..run }, version..version + 1, time_ns)
+}
+
+/// The name and the payload of the stand-ins of `run`.
+fn content_of(run: &LostRun) -> (&'static str, Bytes) {
+    run.note.as_ref().map_or((LOST_EVENT_NAME, Bytes::new()), Removal::encode)
+}
+
+fn stand_ins(io: &Io, run: &LostRun, versions: std::ops::Range<u64>, time_ns: u64) -> Bytes {
+    let (hash, content) = (uuid_to_partition_hash(run.partition_key), content_of(run));
+    let event = |version| {
+        stand_in(run, &content, version, (uuid_v7_with_partition_hash_in(io, hash), time_ns))
+    };
+    let events: Vec<_> = versions.map(event).collect();
+    encode_transaction(run.partition_key, time_ns, &events)
+}
+
+fn stand_in<'a>(
+    run: &'a LostRun,
+    (name, payload): &'a (&'static str, Bytes),
+    version: u64,
+    (event_id, time_ns): (Uuid, u64),
+) -> NewEventRef<'a> {
     NewEventRef {
         event_id,
         stream_version: version,
         timestamp_ns: time_ns,
         flags: EventFlags::TIMESTAMP_ASSIGNED.with(EventFlags::ID_ASSIGNED),
         stream_id: &run.stream_id,
-        name: LOST_EVENT_NAME.as_bytes(),
+        name: name.as_bytes(),
         extensions: &[],
         metadata: &[],
-        payload: &[],
+        payload,
     }
 }
 

@@ -25,6 +25,8 @@ pub(super) struct Remains {
     log: Known,
     /// The same before the last frame, and where that began.
     before: (u64, Known),
+    /// Whether it has corrected a frame header.
+    pub(super) has_corrected: bool,
 }
 
 /// What is known of the log up to some point.
@@ -70,7 +72,7 @@ impl Remains {
         log: Known,
     ) -> Result<Self, DiskError> {
         let window = Window::open(file).await?.with(Unreadable::IsDamage);
-        Ok(Self { window, offset: start, log, before: (start, log) })
+        Ok(Self { window, offset: start, log, before: (start, log), has_corrected: false })
     }
 
     /// Where the last one ended.
@@ -104,7 +106,9 @@ impl Remains {
                 self.offset += zeros;
                 continue;
             }
-            let header = frame::decode_header(&bytes).ok().or_else(|| self.corrected(&bytes));
+            let stored = frame::decode_header(&bytes).ok();
+            let header = stored.or_else(|| self.corrected(&bytes));
+            self.has_corrected |= header != stored;
             if let Some(header) = header.filter(|header| self.can_be(header))
                 && let Some(found) = self.take(header).await?
             {

@@ -1,5 +1,6 @@
 //! Swaps replacement segments in for corrupt ones. A marker file exists throughout the swap. It keeps the bucket from
-//! opening, and lets the next repair resume after an interruption.
+//! opening, and lets the next repair resume after an interruption. It also records how far the intact segments are
+//! [copied](super::relink).
 //!
 //! The records that prove how long the old log was are changed only while the marker is durable. So after a crash, either they
 //! still show the loss, or the marker keeps the bucket closed.
@@ -11,7 +12,9 @@ use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions, site};
 
 use super::error::RepairError;
 use super::keep;
-use super::new_log::{NEW_SUFFIX, new_name};
+use super::new_log::{NEW_SUFFIX, NewLog, new_name};
+use super::relink::{self, ENDING_NAME, Rest};
+use super::tail::segments_from;
 use crate::cache::fetch::read;
 use crate::directory::data_dir::{REPLACING_NAME, bucket_dir};
 use crate::directory::log_ends::{self, files_of};
@@ -33,30 +36,51 @@ pub(super) struct Replacement {
     pub(super) last: u64,
     /// Log index of the last frame before them.
     pub(super) kept_index: u64,
+    /// The frames that the new segments still lack.
+    pub(super) rest: Option<Rest>,
 }
 
-const WORDS: usize = 4;
-const LEN: usize = WORDS * size_of::<u64>();
+/// The length of a marker with a rest: ten numbers and a checksum.
+const MAX_LEN: usize = 11 * size_of::<u64>();
 
 impl Replacement {
     fn encode(self) -> Bytes {
-        let words = [self.first, self.last, self.kept_index];
-        let mut bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
+        let rest = self.rest.into_iter().flat_map(|it| {
+            [
+                it.first_segment,
+                it.segment,
+                it.offset,
+                it.index,
+                it.end_index,
+                it.members_index,
+                it.new_len,
+            ]
+        });
+        let words = [self.first, self.last, self.kept_index].into_iter().chain(rest);
+        let mut bytes: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
         bytes.extend(u64::from(crc32c::crc32c(&bytes)).to_le_bytes());
         Bytes::from(bytes)
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let bytes: &[u8; LEN] = bytes.try_into().ok()?;
-        let (words, _) = bytes.as_chunks();
-        let [first, last, kept_index, _]: [u64; WORDS] = words
-            .iter()
-            .map(|word| u64::from_le_bytes(*word))
-            .collect::<Vec<_>>()
-            .try_into()
-            .ok()?;
-        let found = Self { first, last, kept_index };
-        (found.encode() == bytes.as_slice()).then_some(found)
+        let words: Vec<_> = bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
+        let (&[first, last, kept_index], rest) = words.split_first_chunk()?;
+        let rest = match *rest {
+            [first_segment, segment, offset, index, end_index, members_index, new_len, _] => {
+                Some(Rest {
+                    first_segment,
+                    segment,
+                    offset,
+                    index,
+                    end_index,
+                    members_index,
+                    new_len,
+                })
+            }
+            _ => None,
+        };
+        let found = Self { first, last, kept_index, rest };
+        (found.encode() == bytes).then_some(found)
     }
 
     /// Replaces the segments of a bucket in the data directory `root`. The new ones are durable, but for their names.
@@ -93,7 +117,24 @@ impl Replacement {
         io.disk().sync_dir(dir).await
     }
 
-    async fn carry_out(self, io: &Io, root: &Path, bucket_id: u16) -> Result<(), RepairError> {
+    /// Completes the new segments, and deletes each intact old one as soon as they have its frames.
+    async fn copy_rest(&mut self, io: &Io, dir: &Path) -> Result<(), RepairError> {
+        let (Some(rest), place) = (self.rest, (io, dir)) else { return Ok(()) };
+        let ending = relink::load_ending(place).await?;
+        let mut log = NewLog::reopen(io, dir, (self.last, rest.new_len)).await?;
+        loop {
+            // The marker no longer refers to the files that these two steps delete and replace.
+            rest.delete_before(place, self.rest.map_or(u64::MAX, |it| it.segment)).await?;
+            log.compact().await?;
+            let Some(left) = self.rest else { return Ok(()) };
+            self.rest = left.step(place, &mut log, &ending).await?;
+            self.last = log.number();
+            io.mark(site!("repair.copied"));
+            self.begin(io, dir).await?;
+        }
+    }
+
+    async fn carry_out(mut self, io: &Io, root: &Path, bucket_id: u16) -> Result<(), RepairError> {
         let dir = &bucket_dir(root, bucket_id);
         log_ends::forget(io, root, bucket_id).await?; // the new log may be shorter
         // Neither a slot nor a checkpoint may tell of a log that is no longer there.
@@ -113,10 +154,8 @@ impl Replacement {
         delete_tag_indexes(io, (root, bucket_id), self.first).await?;
         // Startup applies all notes again, so it also redacts the frames that the repair has corrected.
         io.remove_if_present(&dir.join(REMOVALS_NAME)).await?;
-        let mut old = Vec::new();
         for entry in files_of(io, dir).await? {
             match SegmentFile::parse(&entry.name) {
-                Some((SegmentFile::Log, number)) if number >= self.first => old.push(number),
                 Some((SegmentFile::Checkpoint | SegmentFile::Index, number))
                     if number >= self.first =>
                 {
@@ -125,8 +164,9 @@ impl Replacement {
                 Some(_) | None => {}
             }
         }
-        old.sort_unstable();
-        for number in old.into_iter().rev() {
+        self.copy_rest(io, dir).await?;
+        io.remove_if_present(&dir.join(ENDING_NAME)).await?;
+        for number in segments_from(io, dir, self.first).await?.into_iter().rev() {
             if number > self.last || has(io, dir, &new_name(number)).await? {
                 remove(io, dir, &SegmentFile::Log.name(number)).await?;
             }
@@ -159,7 +199,7 @@ pub(super) async fn finish(io: &Io, root: &Path, bucket_id: u16) -> Result<bool,
         }
         file => file?,
     };
-    let bytes = read(file.as_ref(), 0, LEN).await?;
+    let bytes = read(file.as_ref(), 0, MAX_LEN).await?;
     let replacement = Replacement::decode(&bytes).ok_or(RepairError::Interrupted { path })?;
     // The process that created the marker may have been killed before its name was durable.
     io.disk().sync_dir(dir).await?;

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io::Write;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use sierradb::repair::LostPartition;
+use sierradb::repair::{LostPartition, RemovalLoss};
 
 /// Exit code: the command did its work, or there was nothing to do.
 pub(super) const DONE: u8 = 0;
@@ -27,7 +27,33 @@ pub(super) fn is_of_notes(lost: &LostPartition, partition_count: u16) -> bool {
 
 /// Describes a loss of notes without the number of their hidden partition.
 pub(super) fn describe_lost_notes(lost: &LostPartition) -> String {
-    format!("{} internal records of the server are affected; they hold no events", lost.events)
+    format!(
+        "{} internal records of the server are affected; such records hold changes of users, consumer groups and retention \
+         rules, and erasures and trims",
+        lost.events
+    )
+}
+
+/// Prints what the loss of some events and notes means for erasures and trims.
+pub(super) fn write_removal_loss(out: &mut dyn Write, loss: &RemovalLoss) -> std::io::Result<()> {
+    let lines = [
+        (loss.trimmed_events, "of the lost events were trimmed, so their placeholders are hidden"),
+        (
+            loss.recovered_notes,
+            "lost records of erasures and trims are recovered from the file `removals`, so their events stay removed",
+        ),
+        (
+            loss.lost_notes,
+            "records of erasures and trims cannot be recovered. The events that they trimmed or erased become visible again, \
+             unless their content is already gone from the disk; repeat your ETRIM and EERASE commands",
+        ),
+        (
+            loss.undone_events,
+            "other trimmed events become visible again, because a lost record may have undone their trims",
+        ),
+    ];
+    let mut lines = lines.iter().filter(|(count, _)| *count > 0);
+    lines.try_for_each(|(count, text)| writeln!(out, "{count} {text}"))
 }
 
 /// A progress bar on stderr. It is hidden unless stderr is a terminal.

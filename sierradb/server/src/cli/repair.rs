@@ -5,15 +5,15 @@ use std::path::Path;
 
 use sierradb::Database;
 use sierradb::repair::{
-    HoleLoss, Holes, LOST_EVENT_NAME, LostPartition, ManifestPlan, RepairError, TailLoss,
-    accept_hole, accept_tail_loss, find_hole_loss, find_holes, find_manifest, find_tail_loss,
+    Hole, HoleLoss, Holes, LOST_EVENT_NAME, LostPartition, ManifestPlan, RepairError, TailLoss,
+    accept_hole, accept_tail_loss, find_hole_effects, find_holes, find_manifest, find_tail_loss,
     finish_repair, is_sole_voter, rebuild_manifest,
 };
 use sierradb_cluster::Node;
 use sierradb_io::Io;
 
 use crate::cli::flags::RepairArgs;
-use crate::cli::output::{DONE, SHOWN, describe_lost_notes, fail, is_of_notes};
+use crate::cli::output::{DONE, SHOWN, describe_lost_notes, fail, is_of_notes, write_removal_loss};
 
 const REPAIRED_BY_OTHERS: &str = "other nodes have replicas of this bucket. Start this node, and it repairs the bucket from them. If those nodes are permanently lost, see `sierradb recover`";
 const NO_TAIL_LOSS: &str = "the log cannot be truncated while other nodes replicate it. Use --accept-hole, or first convert this node to a single-node server with `sierradb recover`";
@@ -82,13 +82,16 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
     let sizes = Database::sizes_of(io, dir).await.map_err(RepairError::from)?;
     let visible = sizes.map_or(u16::MAX, |sizes| sizes.partition_count);
     if args.accept_hole {
-        let loss = find_hole_loss(io, dir, bucket).await?;
+        let (loss, removals) = find_hole_effects(io, dir, bucket).await?;
         show_hole_loss(&loss, visible)?;
+        write_removal_loss(&mut std::io::stdout(), &removals)?;
+        let holes = find_holes(io, dir, bucket).await?;
         accept_hole(io, dir, &loss).await?;
         writeln!(
             std::io::stdout(),
-            "done; the old segments are in the bucket's damaged/ directory"
+            "done; the corrupt segments are in the bucket's damaged/ directory"
         )?;
+        show_remaining(holes.holes.first().filter(|it| it.segment < loss.segment))?;
         return Ok(DONE);
     }
     let loss = match find_tail_loss(io, dir, bucket).await {
@@ -96,31 +99,22 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
             // A start reads the log to its end, but not all of it: the rest is read here.
             let holes = find_holes(io, dir, bucket).await?;
             show_holes(&holes, visible)?;
-            return if holes.hole_count > 0 { Ok(SHOWN) } else { Err(sound.into()) };
+            if holes.hole_count == 0 {
+                return Err(sound.into());
+            }
+            show_hole_preview(io, dir, bucket, visible).await?;
+            writeln!(std::io::stdout(), "nothing was changed")?;
+            return Ok(SHOWN);
         }
         loss => loss?,
     };
     show_loss(&loss, visible)?;
+    let holes = find_holes(io, dir, bucket).await?;
     if !args.accept_tail_loss {
-        show_holes(&find_holes(io, dir, bucket).await?, visible)?;
+        show_holes(&holes, visible)?;
         let mut out = std::io::stdout();
         writeln!(out, "nothing was changed; there are two ways to repair the bucket:")?;
-        match find_hole_loss(io, dir, bucket).await {
-            Ok(loss) => {
-                let HoleLoss { kept_events, partitions, .. } = loss;
-                let lost: u64 = partitions
-                    .iter()
-                    .filter(|it| !is_of_notes(it, visible))
-                    .map(|it| it.events)
-                    .sum();
-                writeln!(
-                    out,
-                    "--accept-hole keeps {kept_events} events from segment {} onward, and replaces {lost} lost events with placeholder events",
-                    loss.segment
-                )?;
-            }
-            Err(error) => writeln!(out, "--accept-hole is not possible: {error}")?,
-        }
+        show_hole_preview(io, dir, bucket, visible).await?;
         match is_replicated {
             true => writeln!(out, "--accept-tail-loss is not possible: {NO_TAIL_LOSS}")?,
             false => writeln!(out, "--accept-tail-loss discards everything listed above")?,
@@ -134,7 +128,33 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
         false => "no copy was saved, because nothing remained of the lost data",
     };
     writeln!(std::io::stdout(), "done; {kept}")?;
+    show_remaining(holes.holes.first())?;
     Ok(DONE)
+}
+
+/// Prints a summary of what `--accept-hole` would do.
+async fn show_hole_preview(io: &Io, dir: &Path, bucket: u16, visible: u16) -> std::io::Result<()> {
+    let (effects, mut out) = (find_hole_effects(io, dir, bucket).await, std::io::stdout());
+    let (HoleLoss { segment, kept_events, partitions, .. }, removals) = match effects {
+        Ok(effects) => effects,
+        Err(error) => return writeln!(out, "--accept-hole is not possible: {error}"),
+    };
+    let lost = partitions.iter().filter(|it| !is_of_notes(it, visible));
+    let lost: u64 = lost.map(|it| it.events).sum();
+    writeln!(
+        out,
+        "--accept-hole keeps {kept_events} events from segment {segment} onward, and replaces {lost} lost events with placeholder events",
+    )?;
+    write_removal_loss(&mut out, &removals)
+}
+
+/// Warns of a hole before the part of the log that was repaired.
+fn show_remaining(hole: Option<&Hole>) -> std::io::Result<()> {
+    let Some(Hole { segment, offset, .. }) = hole else { return Ok(()) };
+    writeln!(
+        std::io::stderr(),
+        "warning: the bucket is still corrupt in segment {segment} at offset {offset}; run the repair again, with --accept-hole"
+    )
 }
 
 /// Prints what `--accept-hole` keeps and loses.
@@ -216,6 +236,10 @@ fn show_loss(loss: &TailLoss, partition_count: u16) -> std::io::Result<()> {
     for partition in &loss.partitions {
         if is_of_notes(partition, partition_count) {
             writeln!(out, "{}", describe_lost_notes(partition))?;
+            writeln!(
+                out,
+                "without them, earlier events that they trimmed or erased become visible again, unless their content is already gone from the disk"
+            )?;
             continue;
         }
         let LostPartition { partition_id, first_sequence, last_sequence, events, .. } = partition;

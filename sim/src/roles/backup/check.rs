@@ -8,6 +8,7 @@ use sierradb_server::tool::{BackupArgs, ServerArgs, parse_time, run_backup_on};
 
 use super::catalog::{Catalog, MAIN, segments};
 use super::console::{Capture, Output, describes};
+use super::erasures;
 use super::files::{Contents, View};
 use super::machine::{self, Conditions, Mishap};
 use super::operator::{Operator, Survey};
@@ -72,6 +73,14 @@ impl Operator<'_> {
             let is_good = reference.obstacle(&survey.corrupt, &snapshot.events).is_none();
             let (line, verdict) =
                 (lines.next().unwrap_or_default(), if is_good { ", good" } else { ", bad" });
+            let (line, lacking) = split_lacking(line);
+            // The model's reader stops at corruption.
+            if lacking > 0 && survey.corrupt.is_empty() {
+                let most = erasures::count_blank(&self.mirror, reference, snapshot)?;
+                output.require(lacking <= most, "check/lacking", || {
+                    format!("at most {most} events that {snapshot:?} lacks")
+                })?;
+            }
             output.require(describes(line, snapshot, verdict), "check/snapshots", || {
                 format!("{snapshot:?}{verdict} with {:?}", survey.corrupt)
             })?;
@@ -142,6 +151,13 @@ impl Operator<'_> {
             format!("the files {:?}, not {:?}", expected.keys(), found.keys())
         })
     }
+}
+
+/// Splits the number of events that a good snapshot lacks off its line.
+fn split_lacking(line: &str) -> (&str, usize) {
+    let rest = line.strip_suffix(" events that were trimmed later");
+    let parts = rest.and_then(|it| it.split_once(" except for "));
+    parts.and_then(|(line, count)| Some((line, count.parse().ok()?))).unwrap_or((line, 0))
 }
 
 /// Whether a segment lacks only whole frames, and the header that would show it is corrupt too.

@@ -199,6 +199,9 @@ fn warning(report: &Report) -> String {
     match report {
         Report::Resumed { events } => format!("which has copied {} events", HumanCount(*events)),
         Report::Repaired(fault) => format!("check the backup's disk: {}", fault.path.display()),
+        Report::FetchedWithoutContent { path, .. } => {
+            format!("{} were fetched without their content", path.display())
+        }
         Report::SpareCatalogUsed(_) => "using its spare copy".to_owned(),
         Report::DirectoriesNotSynced => "cannot sync directories".to_owned(),
         _ => String::new(),

@@ -1,12 +1,13 @@
 //! Checks that mirrors and restored directories have lost the erased content, and no other.
 
-use super::catalog::{Position, segments};
+use super::catalog::{Position, Snapshot, segments};
 use super::files::View;
 use super::reference::Reference;
 use crate::oracle::notes::required_flags;
+use crate::oracle::removals::Removals;
 use crate::oracle::{erased, mandates};
 use crate::reader::LogReader;
-use crate::violation::{Checked, require};
+use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::Stage;
 
 /// Checks the directory `dir` against the tombstones of a mirror whose logs end at `ends`. Erased content `may_remain` if
@@ -40,4 +41,27 @@ pub(super) fn check(
         format!("a directory with redacted events requires only {flags:?}")
     })?;
     mandates::check_redacted(stage, redacted.into_iter())
+}
+
+/// Counts the events of a snapshot that have no content in the mirror, although the snapshot does not trim them.
+pub(super) fn count_blank(
+    mirror: &View,
+    reference: &Reference,
+    snapshot: &Snapshot,
+) -> Result<usize, Violation> {
+    let (mut removals, mut count) =
+        (Removals::new(u16::try_from(reference.logs.len()).unwrap_or(1)), 0);
+    for ((bucket, log), events) in (0..).zip(&reference.logs).zip(&snapshot.events) {
+        let notes = log.up_to(*events).filter(|it| it.is_note).flat_map(|it| &it.events);
+        for note in notes.filter(|it| it.stream == "removals") {
+            removals.add(bucket, note)?;
+        }
+        let (files, mut reader) = (mirror.bucket(bucket), LogReader::new(bucket));
+        let frames = log.up_to(*events).map_while(|_| reader.next_frame(&files).ok());
+        count += frames
+            .flat_map(|it| it.events)
+            .filter(|it| it.is_erased && !removals.state(it.position(), u64::MAX).is_trimmed())
+            .count();
+    }
+    Ok(count)
 }

@@ -454,6 +454,7 @@ fn check_output(job: &Job<'_>, output: &Output, loss: &salvage::Loss) -> Checked
         && rest.contains("This snapshot has no users") != loss.flags.contains("users")
         && rest.contains("The backup knows the erasures up to") != rest.contains(ERASURES_HIDDEN)
         && rest.contains("Trims and retention rules continue") == loss.flags.contains("trim")
+        && rest.contains("New events will reuse the sequences and versions after this snapshot")
         && until == job.args.until
         && output.has_report(is_spare) == job.survey.catalogs.is_spare
         && !output.has_report(|it| *it == Report::DirectoriesNotSynced);

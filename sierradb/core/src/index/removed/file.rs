@@ -6,6 +6,8 @@
 //! 1. the number of notes, and the sequence after the last one;
 //! 2. the sets of the erased, the trimmed and the unredacted events, and of the trims whose grace period has not begun;
 //! 3. up to the end, the age in milliseconds and the set of each batch of undoable trims.
+//!
+//! The magic is `SIERRRM2` if a note was lost. Release 0.6.0 discards such a file, and reads the notes again.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use crate::base::{envelope, lines, varint};
 pub(crate) const REMOVALS_NAME: &str = "removals";
 
 pub(crate) const MAGIC: [u8; 8] = *b"SIERRRM1";
+const MAGIC_AFTER_LOSS: [u8; 8] = *b"SIERRRM2";
 
 impl RemovalState {
     /// Reads the file of the bucket in `dir`. Returns `None` if it is absent or corrupt.
@@ -36,7 +39,7 @@ impl RemovalState {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        envelope::wrap(MAGIC, |out| {
+        envelope::wrap(if self.has_lost_note { MAGIC_AFTER_LOSS } else { MAGIC }, |out| {
             varint::put(out, self.notes);
             varint::put(out, self.next_sequence);
             put_set(out, self.partitions.iter().map(|(partition, it)| (partition, &it.erased)));
@@ -51,12 +54,15 @@ impl RemovalState {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let rest = &mut envelope::open(MAGIC, bytes)?;
+        let has_lost_note = bytes.starts_with(&MAGIC_AFTER_LOSS);
+        let rest =
+            &mut envelope::open(if has_lost_note { MAGIC_AFTER_LOSS } else { MAGIC }, bytes)?;
         let (notes, next_sequence) = (varint::take(rest)?, varint::take(rest)?);
         let (erased, trimmed) = (take_set(rest)?, take_set(rest)?);
         let (unredacted, newest) = (take_set(rest)?, take_set(rest)?);
         let mut undoable = newest.clone();
-        let mut state = Self { notes, next_sequence, unredacted, newest, ..Self::default() };
+        let mut state =
+            Self { notes, next_sequence, unredacted, newest, has_lost_note, ..Self::default() };
         while !rest.is_empty() {
             let (age_ms, batch) = (varint::take(rest)?, take_set(rest)?);
             undoable.unite(batch.clone());
@@ -68,7 +74,7 @@ impl RemovalState {
         for (partition, set) in trimmed.0 {
             let removed = Arc::make_mut(state.partitions.entry(partition).or_default());
             removed.undoable = undoable.0.remove(&partition).unwrap_or_default() & &set;
-            removed.trimmed = set;
+            (removed.trimmed, removed.is_scattered) = (set, has_lost_note);
         }
         (notes <= next_sequence && next_sequence <= MAX_REMOVABLE_SEQUENCE).then_some(state)
     }

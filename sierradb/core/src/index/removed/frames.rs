@@ -1,11 +1,14 @@
 //! Finds and applies removals frame by frame, for tools that have no index.
 
-use super::sets::EventSet;
+use roaring::RoaringTreemap;
+
+use super::sets::{EventSet, Removed};
+use super::state::{Bugs, RemovalState};
 use crate::base::features::{Feature, Features};
 use crate::base::note::NoteStream;
 use crate::base::removal::{Removal, Targets};
 use crate::segment::event_codec::{EventFlags, EventKeys, event_keys};
-use crate::segment::frame::Frame;
+use crate::segment::frame::{Frame, FrameHeader};
 use crate::segment::redact::{Redacted, redact};
 
 fn events(frame: &Frame) -> impl Iterator<Item = EventKeys<'_>> {
@@ -22,11 +25,21 @@ pub(crate) fn has_redacted(frame: &Frame) -> bool {
     events(frame).any(|event| event.flags.contains(EventFlags::REDACTED))
 }
 
+/// The sequences of the events in `frame` whose content a compaction has dropped.
+pub(crate) fn compacted_sequences(frame: &Frame) -> impl Iterator<Item = u64> {
+    let compacted = events(frame).filter(|event| event.flags.contains(EventFlags::COMPACTED));
+    compacted.map(|event| frame.header.first_sequence + u64::from(event.position))
+}
+
+/// The events of the stream of removal notes in `frame`, including placeholders.
+fn removal_notes(frame: &Frame, partition_count: u32) -> impl Iterator<Item = EventKeys<'_>> {
+    let notes = has_notes(frame, partition_count).then(|| events(frame)).into_iter().flatten();
+    notes.filter(|note| note.stream_id == NoteStream::Removals.id().as_bytes())
+}
+
 /// The removal notes in `frame`.
 pub(crate) fn removals(frame: &Frame, partition_count: u32) -> impl Iterator<Item = Removal> {
-    let notes = has_notes(frame, partition_count).then(|| events(frame)).into_iter().flatten();
-    notes
-        .filter(|note| note.stream_id == NoteStream::Removals.id().as_bytes())
+    removal_notes(frame, partition_count)
         .filter_map(|note| Removal::decode(note.name, note.payload))
 }
 
@@ -50,6 +63,46 @@ pub(crate) fn needed_features(frame: &Frame, partition_count: u32) -> Features {
         false => Feature::Redaction,
     });
     of_notes.chain(of_events).map(Features::from).fold(Features::default(), Features::union)
+}
+
+impl RemovalState {
+    /// Applies the notes in `frame` that are new to this state. Missing ones are treated as in [`Self::lose_notes_before`].
+    pub(crate) fn replay(&mut self, frame: &Frame, partition_count: u32, blank_below: u64) {
+        for note in removal_notes(frame, partition_count) {
+            self.lose_notes_before(note.stream_version, blank_below);
+            if note.stream_version == self.notes {
+                let sequence = frame.header.first_sequence + u64::from(note.position);
+                let removal = Removal::decode(note.name, note.payload);
+                self.apply(removal.as_ref(), sequence, Bugs::default());
+            }
+        }
+    }
+
+    /// Passes the missing notes before version `end`. Those below `blank_below` have no effect, and the others that of a
+    /// placeholder.
+    pub(crate) fn lose_notes_before(&mut self, end: u64, blank_below: u64) {
+        if end > self.notes.max(blank_below) {
+            self.apply(None, self.next_sequence, Bugs::default());
+        }
+        self.notes = self.notes.max(end);
+    }
+
+    /// Collects the sequences that `of` returns for each partition.
+    pub(crate) fn select(&self, of: impl Fn(&Removed) -> RoaringTreemap) -> EventSet {
+        let sets = self.partitions.iter().map(|(partition, removed)| (*partition, of(removed)));
+        EventSet(sets.filter(|(_, set)| !set.is_empty()).collect())
+    }
+
+    /// The flags that an event gets from its erasure or from a final trim.
+    pub(crate) fn final_flags(&self, partition: u16, sequence: u64) -> EventFlags {
+        self.partitions.get(&partition).map_or(EventFlags::NONE, |it| it.final_flags(sequence))
+    }
+
+    /// Whether a frame has a finally trimmed event.
+    pub(crate) fn has_final(&self, header: &FrameHeader) -> bool {
+        let sequences = header.first_sequence..header.next_sequence();
+        self.partitions.get(&header.partition).is_some_and(|it| it.count_final(sequences) > 0)
+    }
 }
 
 impl EventSet {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use roaring::RoaringTreemap;
+use sierradb_protocol::PartitionId;
 
 use crate::base::removal::Targets;
 use crate::segment::event_codec::EventFlags;
@@ -41,6 +42,16 @@ impl EventSet {
         self.0.iter().flat_map(|(partition, set)| std::iter::repeat(*partition).zip(set))
     }
 
+    /// The events as the targets of notes, with at most `capacity` in each.
+    pub(crate) fn targets(&self, capacity: usize) -> impl Iterator<Item = Targets> {
+        self.0.iter().flat_map(move |(partition, set)| {
+            let (partition, mut left) = (PartitionId::new(*partition), set.iter());
+            let next =
+                move || Targets { partition, sequences: left.by_ref().take(capacity).collect() };
+            std::iter::repeat_with(next).take_while(|it| !it.sequences.is_empty())
+        })
+    }
+
     pub(crate) fn unite(&mut self, other: Self) {
         other
             .0
@@ -66,6 +77,8 @@ pub(crate) struct Removed {
     pub(crate) trimmed: RoaringTreemap,
     /// The trimmed events that can still be restored.
     pub(crate) undoable: RoaringTreemap,
+    /// Whether a lost note may have left visible events before trimmed ones of the same stream.
+    pub(crate) is_scattered: bool,
 }
 
 impl Removed {
@@ -78,6 +91,14 @@ impl Removed {
     pub(crate) fn final_flags(&self, sequence: u64) -> EventFlags {
         let is_final = self.trimmed.contains(sequence) && !self.undoable.contains(sequence);
         if is_final { EventFlags::COMPACTED } else { self.erasure_flags(sequence) }
+    }
+
+    /// Whether the event with this sequence is certainly trimmed, and all earlier events of its stream too.
+    pub(crate) fn is_trimmed_through(&self, sequence: u64) -> bool {
+        match self.is_scattered {
+            true => self.trimmed.contains_range(0..=sequence),
+            false => self.trimmed.contains(sequence),
+        }
     }
 
     /// The number of finally trimmed events among `sequences`.

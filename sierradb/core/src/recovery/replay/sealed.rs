@@ -50,7 +50,12 @@ impl Replay<'_> {
         // Never one before a sealed one. And in a cluster, none whose end may yet move: until an entry behind it is
         // committed, a shorter one may come in its place, and have room here.
         let is_sealed_later = later.iter().any(|later| later.has_index);
-        let may_stay = later.len() <= MAX_ROLLED_SEGMENTS && !candidate.has_index;
+        // A compacted segment would have to be expanded to stay in memory.
+        let is_compacted =
+            |it: &FoundSegment| it.view.as_ref().and_then(|it| it.compacted()).is_some();
+        let may_stay = later.len() <= MAX_ROLLED_SEGMENTS
+            && !candidate.has_index
+            && !later.iter().chain([candidate]).any(is_compacted);
         let is_open = self.tail.as_ref().is_some_and(|it| it.committed() < end.next_index);
         if self.mode == Mode::LookOnly || ((may_stay || is_open) && !is_sealed_later) {
             return Ok(None);

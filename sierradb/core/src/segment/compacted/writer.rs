@@ -123,6 +123,17 @@ impl<'a> Replacement<'a> {
         self.dir.join(SegmentFile::Log.name(self.number))
     }
 
+    /// The length of the finished file on disk.
+    pub(super) fn stored_len(&self) -> u64 {
+        self.compacted.as_ref().map_or(self.written, |it| it.stored_len())
+    }
+
+    /// Replaces the file `name`, which nobody is reading. This is durable on return.
+    pub(super) async fn install_as(self, name: &str) -> Result<(), DiskError> {
+        self.io.disk().rename(&draft_path(self.dir, self.number), &self.dir.join(name)).await?;
+        self.io.disk().sync_dir(self.dir).await
+    }
+
     /// Replaces the segment, on disk and in `view`. This is durable on return.
     ///
     /// # Errors

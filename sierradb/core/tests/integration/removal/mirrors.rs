@@ -318,8 +318,7 @@ fn filler_is_compacted_in_the_mirror_and_in_the_restore() {
         world.check_all().await;
         assert!(restore(&mut world, before, false).await.has_trims);
         assert!(world.db.removal_stats().compacted_segments >= 4);
-        // Startup expands only the two newest full segments, which it leaves to the background seal.
-        assert_eq!(world.host.mark_hits("compaction.expanded"), 2);
+        assert_eq!(world.host.mark_hits("compaction.expanded"), 0);
     });
 }
 

@@ -169,7 +169,9 @@ fn a_repair_finishes_an_erasure_and_keeps_the_headers_of_redacted_frames() {
         let DumpItem::Frame { offset, .. } = untouched[0] else { panic!("{untouched:?}") };
         world.host.flip_bit(segment(1), offset + 24, 0);
         fill_holes(&world).await;
-        assert_eq!(dump(&world, 1).await, before);
+        let mut after = dump(&world, 1).await;
+        assert!(matches!(after.remove(1), DumpItem::Compacted { .. }));
+        assert_eq!(after, before);
         reopen(&mut world).await;
         assert!(!world.is_redacted().await, "the old segments are still there");
         for (path, _) in

@@ -18,7 +18,7 @@ use sierradb_protocol::KeyRule;
 
 use self::meter::Meter;
 use self::remote::Remote;
-use crate::cli::output::{DAMAGED, FAILED, describe_lost_notes, is_of_notes};
+use crate::cli::output::{DAMAGED, FAILED, describe_lost_notes, is_of_notes, write_removal_loss};
 use crate::cli::tool::console::{Console, Stdio};
 use crate::cli::tool::time::format_time;
 use crate::cli::tool::{ServerArgs, parse_time};
@@ -100,11 +100,15 @@ pub async fn run_backup_on(
             writeln!(out, "{target} holds the snapshot {snapshot}; {events} are new ({bytes})")?;
             Ok(0)
         }
-        Err(error @ BackupError::NoFrame { .. }) => fail(
-            console,
-            &error,
-            "The server's log is corrupt at that position, or has been repaired since the last backup. Once the server is repaired, back up into a new directory.",
-        ),
+        Err(error @ BackupError::NoFrame { place, .. }) => {
+            let advice = format!(
+                "The server's log is corrupt at that position, or has been repaired since the last backup. If it is corrupt, stop \
+                 the server and run `sierradb repair <data directory> --bucket {}`, which shows what a repair would lose. Once \
+                 the server is repaired, back up into a new directory.",
+                place.bucket_id
+            );
+            fail(console, &error, &advice)
+        }
         Err(error) => fail(console, &error, ""),
     }
 }
@@ -165,9 +169,15 @@ fn print_inspection(
     args: &BackupArgs,
     inspection: &Inspection,
 ) -> std::io::Result<u8> {
-    let Inspection { good, bad, corrupt, mark_error, .. } = inspection;
+    let Inspection { good, trimmed_later, bad, corrupt, mark_error, .. } = inspection;
     let mut out = console.out();
-    good.iter().try_for_each(|it| writeln!(out, "{}, good", describe(it)))?;
+    for (moment, lacking) in good.iter().zip(trimmed_later) {
+        write!(out, "{}, good", describe(moment))?;
+        match *lacking {
+            0 => writeln!(out)?,
+            count => writeln!(out, " except for {count} events that were trimmed later")?,
+        }
+    }
     bad.iter().try_for_each(|it| writeln!(out, "{}, bad", describe(it)))?;
     if corrupt.is_empty() {
         return writeln!(out, "sound: each of these snapshots can be restored").map(|()| 0);
@@ -230,6 +240,7 @@ fn print_restored(
             )?;
         }
     }
+    restored.removal_losses.iter().try_for_each(|it| write_removal_loss(&mut out, it))?;
     if *missing_events > 0 {
         writeln!(
             out,
@@ -240,6 +251,13 @@ fn print_restored(
     match lost_events {
         0 => writeln!(out)?,
         lost => writeln!(out, ", of which {} are lost", HumanCount(lost))?,
+    }
+    if restored.trimmed_later > 0 {
+        writeln!(
+            out,
+            "{} of these events are missing: they were trimmed later, and the backup does not have their content.",
+            HumanCount(restored.trimmed_later)
+        )?;
     }
     let counts = |it: DatabaseOptions| (it.partition_count, it.bucket_count);
     let (partitions, buckets) = counts(moment.sizes());
@@ -278,7 +296,14 @@ fn print_restored(
             "This snapshot has no users: the restored server requires no login until you copy users.acl or set auth.password."
         }
     };
-    writeln!(out, "{users} Clients that have read later events must rewind to this snapshot.")
+    writeln!(out, "{users}")?;
+    writeln!(
+        out,
+        "New events will reuse the sequences and versions after this snapshot, so a follower whose stored position or cursor is \
+         past it can skip events. Before clients append, rebuild such followers, or rewind them to the sequences that {} lists \
+         for each partition. Consumer groups are back at their positions in this snapshot.",
+        args.dir.join("history").display()
+    )
 }
 
 /// Prints an error, and `advice` unless it is empty. Returns the exit code.

@@ -54,7 +54,10 @@ fn a_restored_server_has_its_moment_and_takes_no_cursor_from_behind_it() {
     assert!(tool(dir, "restore mirror new --until 2020-01-01").1.contains(first));
     assert!(!dir.join("new").exists());
     std::fs::remove_dir_all(dir.join("data")).unwrap();
-    assert!(done(dir, &format!("restore mirror data --until {first}")).contains(": 1 events"));
+    let said = done(dir, &format!("restore mirror data --until {first}"));
+    for words in [": 1 events", "will reuse the sequences", "stored position", "data/history"] {
+        assert!(said.contains(words), "{words}: {said}");
+    }
     done(dir, "verify data");
 
     let server = Process::start(dir, &[]);
@@ -151,4 +154,83 @@ fn a_first_backup_shows_progress_in_a_log_and_resumes_after_a_kill() {
     assert!(said.contains("resuming") && said.contains(": 40 events; "), "{said}");
     assert!(!said.contains("40 are new"), "{said}");
     done(dir, "backup mirror --check");
+}
+
+/// Starts a server with one log of small segments, whose trims are final at once.
+fn start_trimming(dir: &Path) -> Process {
+    let mut start = command(dir, &["--dir", "data", "--client-address", "127.0.0.1:0"]);
+    start.env("SIERRA_SEGMENT_SIZE_BYTES", "131072").env("SIERRA_TRIM_GRACE_MS", "1");
+    start.env("SIERRA_BUCKET_COUNT", "1").env("SIERRA_PARTITION_COUNT", "1");
+    Process::launch(start)
+}
+
+/// Overwrites the first occurrence of `text` in the segments of the only bucket in `dir`.
+fn corrupt(dir: &Path, text: &[u8]) {
+    let paths = (1..).map(|number| dir.join(format!("buckets/00000/{number:010}.seg")));
+    for path in paths {
+        let mut bytes = std::fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(text.len()).position(|it| it == text) {
+            bytes[at..at + text.len()].fill(b'?');
+            return std::fs::write(path, bytes).unwrap();
+        }
+    }
+}
+
+#[test]
+fn the_tools_say_what_corruption_means_for_trimmed_events() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let mut server = start_trimming(dir);
+    let (mut client, backup) = (server.resp3(), format!("backup mirror --server {}", server.addr));
+    for number in 0..20 {
+        let payload = format!("<{number}>").repeat(4000);
+        client.call_words(&[b"EAPPEND", b"order-1", b"Placed", b"PAYLOAD", payload.as_bytes()]);
+    }
+    done(dir, &backup);
+    client.call("ETRIM order-1 BEFORE 15");
+    server.read_log_until("compacted a segment");
+    corrupt(&dir.join("mirror"), b"<3><3>");
+    let said = done(dir, &backup);
+    assert!(said.contains("warning: 1 trimmed events in the corrupt part of "), "{said}");
+    let said = done(dir, "backup mirror --check");
+    let (old, rest) = said.split_once(": ").unwrap();
+    assert!(rest.starts_with("20 events, good except for 1 events that were trimmed"), "{said}");
+    let said = done(dir, &format!("restore mirror old --until {old}"));
+    assert!(said.contains("1 of these events are missing"), "{said}");
+
+    corrupt(&dir.join("mirror"), b"trimmed");
+    let said = done(dir, "restore mirror new --accept-hole");
+    assert!(said.contains("1 records of erasures and trims cannot be recovered"), "{said}");
+
+    server.signal("TERM");
+    server.end();
+    corrupt(&dir.join("data"), b"trimmed");
+    for (flag, expected) in [("", 1), (" --accept-hole", 0)] {
+        let (code, said) = tool(dir, &format!("repair data --bucket 0{flag}"));
+        assert!(code == expected && said.contains("so their events stay removed"), "{said}");
+    }
+    let server = start_trimming(dir);
+    assert_eq!(items(&get(&server.resp3().call("EPSCAN 0 0 +"), "events")).len(), 5);
+}
+
+#[test]
+fn a_repair_warns_of_corruption_that_it_leaves() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let server = start_trimming(dir);
+    let mut client = server.resp3();
+    for number in 0..40 {
+        let payload = format!("<{number}>").repeat(4000);
+        client.call_words(&[b"EAPPEND", b"order-1", b"Placed", b"PAYLOAD", payload.as_bytes()]);
+    }
+    server.signal("TERM");
+    server.end();
+    // Startup passes the first place, and stops at the second.
+    corrupt(&dir.join("data"), b"<3><3>");
+    corrupt(&dir.join("data"), b"<39><39>");
+    let line = "repair data --bucket 0 --accept-hole";
+    let said = done(dir, line);
+    assert!(said.contains("warning: the bucket is still corrupt in segment 1 "), "{said}");
+    assert!(!done(dir, line).contains("warning"));
+    assert!(done(dir, line).contains("nothing to repair"));
 }

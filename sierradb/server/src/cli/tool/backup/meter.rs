@@ -67,6 +67,12 @@ impl<'a> Meter<'a> {
             Report::Repaired(fault) => format!(
                 "warning: repaired corruption in the backup with data from the server; check the backup's disk: {fault}"
             ),
+            Report::FetchedWithoutContent { path, events } => format!(
+                "warning: {} trimmed events in the corrupt part of {} were fetched without their content, because the server has \
+                 compacted them. Snapshots from before their trims cannot restore them; `--check` lists those snapshots",
+                HumanCount(events),
+                path.display()
+            ),
             Report::SpareCatalogUsed(fault) => format!(
                 "warning: {fault}; using its spare copy, which may lack the newest snapshots"
             ),

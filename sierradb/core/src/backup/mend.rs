@@ -1,0 +1,116 @@
+//! Rebuilds a corrupt segment of a mirror from its own intact frames, and takes only the others from the origin.
+//!
+//! The mirror's frames come first, because the origin may have compacted events since, which older snapshots still show.
+//! They can keep erased content only as long as its tombstone counts as unapplied.
+
+use bytes::Bytes;
+use sierradb_io::DiskError;
+
+use super::copy::{FileWriter, Needs, Paced};
+use super::error::BackupError;
+use super::files::{Goal, LogFiles, follow, shortfall};
+use super::origin::{LogPlace, Origin};
+use super::source::len_of;
+use crate::index::removed::frames::compacted_sequences;
+use crate::segment::around::Unreadable;
+use crate::segment::compacted::Waste;
+use crate::segment::file::ActiveSegment;
+use crate::segment::frame::{self, Frame};
+use crate::segment::window::Window;
+
+/// The side that says how a segment continues. The other one is asked where this one is corrupt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Guide {
+    Mirror,
+    /// This is for a file that may belong to another log.
+    Origin,
+}
+
+/// A segment that was written again.
+pub(super) struct Mended {
+    pub(super) end: ActiveSegment,
+    pub(super) needs: Needs,
+    pub(super) waste: Waste,
+    /// The compacted events in the frames that the origin has supplied.
+    pub(super) compacted_events: u64,
+}
+
+impl Mended {
+    /// Writes the segment that begins with `start` to `file`.
+    ///
+    /// # Errors
+    /// [`BackupError::NoFrame`] if neither side has a frame, or the result misses its goal. Otherwise the disk's or the
+    /// origin's.
+    pub(super) async fn write(
+        (files, origin): (&LogFiles<'_>, &mut Paced<'_, impl Origin>),
+        (start, goal): (ActiveSegment, Option<Goal>),
+        guide: Guide,
+        file: &mut FileWriter<'_>,
+    ) -> Result<Self, BackupError> {
+        let (needs, waste) = Default::default();
+        let mut mended = Self { end: start, needs, waste, compacted_events: 0 };
+        let is_wanted = |index| goal.is_none_or(|goal| index < goal.next_index);
+        let (mut reader, mut old) = (files.reader(), None);
+        if let Some(view) = files.open(start.header().number).await? {
+            old = Some(Window::open(view).await?.with(Unreadable::IsDamage));
+        }
+        file.write(start.header().encode(), 0).await?;
+        while is_wanted(mended.end.end().next_index) {
+            let place = LogPlace::end_of(&mended.end);
+            let mut own = None;
+            if guide == Guide::Mirror {
+                own = reader.frames(place).await.ok().flatten();
+            }
+            let (frames, is_fetched) = match own {
+                Some(own) => (own, false),
+                None => match origin.frames(place).await {
+                    Err(error @ BackupError::NoFrame { .. }) => {
+                        (reader.frames(place).await.ok().flatten().ok_or(error)?, false)
+                    }
+                    frames => (frames?, true),
+                },
+            };
+            if frames.segment != place.segment {
+                break;
+            }
+            let mut bytes = Vec::with_capacity(frames.bytes.len());
+            // The origin may send newer frames too, which must not raise the format of the mirror.
+            for mut frame in frame::all(&frames.bytes).take_while(|it| is_wanted(it.header.index)) {
+                if is_fetched {
+                    let offset = place.offset + frame.offset;
+                    match old_copy(old.as_mut(), &frame, offset).await? {
+                        Some(copy) => frame = copy,
+                        None => {
+                            mended.compacted_events += compacted_sequences(&frame).count() as u64;
+                        }
+                    }
+                }
+                mended.needs.add(&frame, start.header().partition_count);
+                mended.waste.add(&frame);
+                frame.put_stored(&mut bytes);
+            }
+            let mut bytes = Bytes::from(bytes);
+            follow(&mut mended.end, &bytes, goal).map_err(|cause| place.lacks(cause))?;
+            let followed = usize::try_from(mended.end.end().end_offset - place.offset);
+            bytes.truncate(followed.unwrap_or(usize::MAX));
+            file.write(bytes, place.offset).await?;
+        }
+        match shortfall(&mended.end, goal) {
+            Some(_) => {
+                Err(LogPlace::end_of(&mended.end).lacks("its copy of the segment is different"))
+            }
+            None => Ok(mended),
+        }
+    }
+}
+
+/// Returns the mirror's copy of `frame`, if it is intact.
+async fn old_copy(
+    old: Option<&mut Window>,
+    frame: &Frame,
+    offset: u64,
+) -> Result<Option<Frame>, DiskError> {
+    let Some(old) = old.filter(|it| offset < it.len()) else { return Ok(None) };
+    let bytes = old.at_least(offset, len_of(&frame.header)).await?;
+    Ok(frame::decode(bytes, offset).ok().filter(|it| it.header == frame.header))
+}

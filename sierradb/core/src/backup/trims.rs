@@ -1,0 +1,98 @@
+//! Works out the trims of a snapshot from the notes in its frames.
+//!
+//! A restore drops the content of the events whose trims are final in its snapshot. The notes come after the events, so it
+//! reads each log twice. The same pass finds the events that a snapshot should show, but whose content the mirror lacks
+//! because the server had compacted them when they were copied.
+
+use super::copy::Copied;
+use super::error::BackupError;
+use super::files::LogFiles;
+use super::mirror::frames_after;
+use super::origin::LogPlace;
+use super::salvage::find_end;
+use crate::index::removed::frames::compacted_sequences;
+use crate::index::removed::{EventSet, RemovalState};
+use crate::repair::visit_readable_frames;
+use crate::segment::file::ActiveSegment;
+use crate::segment::frame::{self, Frame};
+
+/// The removals in the frames of one log, from its start up to some point.
+#[derive(Default)]
+pub(super) struct Trims {
+    pub(super) state: RemovalState,
+    /// The events whose content a compaction has dropped.
+    compacted: EventSet,
+    /// The number of all events so far.
+    pub(super) events: u64,
+}
+
+impl Trims {
+    /// Adds the next frame of `log`.
+    pub(super) fn add(&mut self, log: &LogFiles<'_>, frame: &Frame) {
+        self.state.replay(frame, log.end.segment.header().partition_count, 0);
+        compacted_sequences(frame).for_each(|it| self.compacted.insert(frame.header.partition, it));
+        self.events += u64::from(frame.header.event_count);
+    }
+
+    /// The number of events that are not trimmed at this point, but have lost their content to a later trim.
+    pub(super) fn trimmed_later(&self) -> u64 {
+        let mut events = self.compacted.clone();
+        events.subtract(&self.state.select(|it| it.trimmed.clone()));
+        events.len()
+    }
+
+    /// Reads `log` from `start`, which is empty, until it has `events`. `on_read` gets the end of each piece.
+    ///
+    /// # Errors
+    /// [`BackupError::NoFrame`] if the log is corrupt before that point, or the disk's.
+    pub(super) async fn read(
+        log: &LogFiles<'_>,
+        (start, events): (Copied, u64),
+        on_read: &mut (dyn FnMut(LogPlace) + Send),
+    ) -> Result<Self, BackupError> {
+        let (mut trims, mut segment, mut reader) = (Self::default(), start.segment, log.reader());
+        while trims.events < events {
+            let frames = frames_after(&mut reader, LogPlace::end_of(&segment)).await?;
+            if frames.segment != segment.header().number {
+                segment = ActiveSegment::new(segment.roll().next_header());
+            }
+            for frame in frame::all(&frames.bytes) {
+                if trims.events < events {
+                    let place = LogPlace::end_of(&segment);
+                    segment.follow(&frame.header, place.offset).map_err(|it| place.lacks(it))?;
+                    trims.add(log, &frame);
+                }
+            }
+            on_read(LogPlace::end_of(&segment));
+        }
+        Ok(trims)
+    }
+
+    /// As [`Self::read`], for a corrupt log. A lost note counts as it will after the repair.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub(super) async fn read_past_holes(
+        log: &LogFiles<'_>,
+        (start, events): (Copied, u64),
+    ) -> Result<Self, BackupError> {
+        let mut trims = Self::default();
+        let Some(end) = find_end(log, start, events).await? else { return Ok(trims) };
+        let (mut next_index, mut chain) = (start.place().index, start.segment.end().chain);
+        let mut is_foreign = false;
+        for number in 1..=end.header().number {
+            let Some(file) = log.open(number).await? else { continue };
+            let visit = |frame: &Frame| {
+                let header = frame.header;
+                // The notes of another log must not trim the events of this one.
+                is_foreign |= header.index == next_index && header.prev_crc != chain;
+                if !is_foreign && (next_index..end.end().next_index).contains(&header.index) {
+                    (next_index, chain) = (header.index + 1, header.header_crc);
+                    trims.add(log, frame);
+                }
+            };
+            visit_readable_frames(file, log.used_len(number, u64::MAX), visit).await?;
+        }
+        Ok(trims)
+    }
+}

@@ -1,0 +1,123 @@
+//! Copies the intact segments after the last corruption into the new log, in steps of at most one segment.
+//!
+//! Their frames only get another place in the chain. That needs no knowledge of the corruption, so the work can resume from
+//! a [`Rest`], and each old segment can be deleted once the new ones have its frames.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use sierradb_io::{DiskError, Io, OpenOptions};
+
+use super::error::RepairError;
+use super::new_log::NewLog;
+use super::remains::{Known, Remain, Remains};
+use super::tail::segments_from;
+use crate::base::{envelope, lines};
+use crate::directory::offline::open_segment;
+use crate::segment::file::{FIRST_FRAME_OFFSET, LogEnd, SegmentFile};
+use crate::segment::frame::{self, FramePlace, LogEntry};
+
+/// The file with the entries that follow the last copied frame. It holds them as frames.
+pub(super) const ENDING_NAME: &str = "ending.new";
+const ENDING_MAGIC: [u8; 8] = *b"SIERREND";
+
+/// The frames of the old log that are not copied yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Rest {
+    /// The first of the intact segments.
+    pub(super) first_segment: u64,
+    /// The segment, the offset and the log index of the next frame.
+    pub(super) segment: u64,
+    pub(super) offset: u64,
+    pub(super) index: u64,
+    /// The log index after the last frame.
+    pub(super) end_index: u64,
+    /// The new log must not end before this index.
+    pub(super) members_index: u64,
+    /// The length of the last new segment without these frames.
+    pub(super) new_len: u64,
+}
+
+impl Rest {
+    /// Copies frames until an old or a new segment ends, and appends `ending` after the last one. Returns what is left. The
+    /// new segments are durable on return, but for their names.
+    ///
+    /// # Errors
+    /// A frame is no longer readable, or the disk fails.
+    pub(super) async fn step(
+        mut self,
+        (io, dir): (&Io, &Path),
+        log: &mut NewLog<'_>,
+        ending: &[LogEntry],
+    ) -> Result<Option<Self>, RepairError> {
+        let (path, current) = (dir.join(SegmentFile::Log.name(self.segment)), log.number());
+        let file = open_segment(io, &path, OpenOptions::READ).await?;
+        let end =
+            LogEnd { next_index: self.index, last_term: 0, chain: 0, end_offset: self.offset };
+        let known = Known { end, lost_bytes: 0, is_credulous: false };
+        let mut remains = Remains::open(file, self.offset, known).await?;
+        while self.index < self.end_index && log.number() == current {
+            match remains.next().await? {
+                Some(Remain::Frame { frame, .. }) if frame.header.index == self.index => {
+                    log.keep(&frame).await?;
+                    (self.offset, self.index) = (frame.end_offset(), self.index + 1);
+                }
+                Some(_) => return Err(RepairError::Unreadable { path }),
+                None => {
+                    let next = segments_from(io, dir, self.segment + 1).await?.first().copied();
+                    self.segment = next.ok_or(RepairError::Unreadable { path })?;
+                    self.offset = FIRST_FRAME_OFFSET;
+                    break;
+                }
+            }
+        }
+        if self.index == self.end_index {
+            log.finish(ending, self.members_index).await?;
+            return Ok(None);
+        }
+        Ok(Some(Self { new_len: log.sync().await?, ..self }))
+    }
+
+    /// Deletes the intact segments before segment `end`. The new log must have all their frames.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub(super) async fn delete_before(
+        self,
+        (io, dir): (&Io, &Path),
+        end: u64,
+    ) -> Result<(), RepairError> {
+        for number in segments_from(io, dir, self.first_segment).await? {
+            if number < end {
+                io.remove_if_present(&dir.join(SegmentFile::Log.name(number))).await?;
+            }
+        }
+        Ok(io.disk().sync_dir(dir).await?)
+    }
+}
+
+/// Saves the entries that end the new log. This is durable on return.
+///
+/// # Errors
+/// The disk's.
+pub(super) async fn store_ending(
+    (io, dir): (&Io, &Path),
+    ending: &[LogEntry],
+) -> Result<(), DiskError> {
+    let place = FramePlace { index: 2, term: 1, prev_crc: 0, offset: FIRST_FRAME_OFFSET };
+    let bytes = envelope::wrap(ENDING_MAGIC, |out| {
+        ending.iter().for_each(|entry| _ = frame::append(entry, place, out));
+    });
+    io.replace_file(dir, ENDING_NAME, bytes).await
+}
+
+/// Reads the entries that [`store_ending`] has saved.
+///
+/// # Errors
+/// The file is missing or corrupt, or the disk fails.
+pub(super) async fn load_ending((io, dir): (&Io, &Path)) -> Result<Vec<LogEntry>, RepairError> {
+    let file = lines::read(io, (dir, ENDING_NAME), usize::MAX).await?.unwrap_or_default();
+    let frames = envelope::open(ENDING_MAGIC, &file).map(Bytes::copy_from_slice);
+    let frames = frames.ok_or_else(|| RepairError::Unreadable { path: dir.join(ENDING_NAME) })?;
+    Ok(frame::all(&frames).map(|it| it.entry()).collect())
+}

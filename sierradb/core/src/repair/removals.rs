@@ -1,0 +1,198 @@
+//! Keeps erasures and trims in effect although a repair loses some of their notes.
+//!
+//! The file `removals` has the effect of the lost notes, but backups and new replicas do not get that file. So the repair
+//! puts the effect back into the log: each lost note that the file reflects becomes a note without targets, and new notes at
+//! the end of the log make up the difference. Any other lost note becomes a placeholder, and the operator is told.
+
+use std::cmp::Reverse;
+
+use sierradb_io::Io;
+use sierradb_protocol::PartitionId;
+
+use super::gaps::{Gap, LostRun};
+use super::new_log::unknown_run;
+use crate::base::features::Feature;
+use crate::base::limits::{MAX_NOTE_TARGETS, NOTE_RESERVE_BYTES};
+use crate::base::note::NoteStream;
+use crate::base::removal::{Removal, Targets};
+use crate::directory::manifest::Manifest;
+use crate::index::removed::{EventSet, RemovalState};
+use crate::segment::frame::Frame;
+
+/// What a repair means for the erasures and trims of its bucket.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RemovalLoss {
+    /// The lost events that were trimmed. Their placeholders are trimmed too.
+    pub trimmed_events: u64,
+    /// The lost notes of erasures and trims whose effect the repair takes from the file `removals`.
+    pub recovered_notes: u64,
+    /// The other lost notes of erasures and trims. The events that they removed return, unless their content is gone.
+    pub lost_notes: u64,
+    /// Further trimmed events that return, because one of those notes may have undone their trims.
+    pub undone_events: u64,
+}
+
+/// Applies the kept notes of a log under each assumption about the lost ones.
+pub(super) struct Replays<'a> {
+    manifest: &'a Manifest,
+    /// The number of notes that the file reflects.
+    saved_notes: u64,
+    /// These start with the file. In the first, later lost notes are placeholders, and in the second they have no effect.
+    goal: RemovalState,
+    unharmed: RemovalState,
+    /// These start with nothing. In the first, the lost notes that the file reflects have no effect.
+    blanked: RemovalState,
+    plain: RemovalState,
+}
+
+/// The changes to the new log.
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) loss: RemovalLoss,
+    /// The notes that end the log, and the version of the first one.
+    pub(super) notes: Vec<Removal>,
+    pub(super) first_version: u64,
+}
+
+impl<'a> Replays<'a> {
+    /// `saved` is the content of the file `removals`, or empty.
+    pub(super) fn new(manifest: &'a Manifest, saved: RemovalState) -> Self {
+        let (blanked, plain) = Default::default();
+        Self {
+            manifest,
+            saved_notes: saved.notes,
+            unharmed: saved.clone(),
+            goal: saved,
+            blanked,
+            plain,
+        }
+    }
+
+    /// Each state, with the version below which lost notes have no effect on it.
+    fn each(&mut self) -> [(&mut RemovalState, u64); 4] {
+        let Self { goal, unharmed, blanked, plain, saved_notes, .. } = self;
+        [(goal, 0), (unharmed, u64::MAX), (blanked, *saved_notes), (plain, 0)]
+    }
+
+    /// Adds the next frame that the repair keeps.
+    pub(super) fn add(&mut self, frame: &Frame) {
+        let partition_count = self.manifest.partition_count.into();
+        for (state, blank_below) in self.each() {
+            state.replay(frame, partition_count, blank_below);
+        }
+    }
+
+    /// Decides what stands in for the lost events and notes of `gaps`, and what the log needs at its end.
+    pub(super) fn finish(mut self, (io, bucket_id): (&Io, u16), gaps: &mut [Gap]) -> Plan {
+        let (manifest, stream_id) = (self.manifest, NoteStream::Removals.id());
+        let is_hidden = |gap: &Gap| gap.partition >= manifest.partition_count;
+        let is_of_removals = |run: &LostRun| run.stream_id == stream_id.as_bytes();
+        let runs = gaps.iter().filter(|it| is_hidden(it)).flat_map(|it| &it.runs);
+        let mut loss = RemovalLoss::default();
+        for run in runs.filter(|it| is_of_removals(it)) {
+            let recovered = self.saved_notes.saturating_sub(run.first_version).min(run.count);
+            loss.recovered_notes += recovered;
+            loss.lost_notes += run.count - recovered;
+            for (state, blank_below) in self.each() {
+                state.lose_notes_before(run.first_version + run.count, blank_below);
+            }
+        }
+        let mut undone = self.unharmed.select(|it| it.trimmed.clone());
+        undone.subtract(&self.goal.select(|it| it.trimmed.clone()));
+        loss.undone_events = undone.len();
+        // Without a lost undo, a trim may become final by mistake, which no later note can correct.
+        let mut wrongly_final = final_trims(&self.blanked);
+        wrongly_final.subtract(&final_trims(&self.goal));
+        let (replayed, blank_below) = match wrongly_final.is_empty() {
+            true => (&self.blanked, self.saved_notes),
+            false => (&self.plain, 0),
+        };
+        let nothing = Targets { partition: PartitionId::new(bucket_id), sequences: Vec::new() };
+        let blank = match manifest.requires.contains(Feature::Trim) {
+            true => Removal::Restore(nothing),
+            false => Removal::Erase(nothing),
+        };
+        let trimmed = self.goal.select(|it| it.trimmed.clone());
+        for gap in gaps.iter_mut() {
+            if !is_hidden(gap) {
+                loss.trimmed_events += arrange(io, gap, &trimmed);
+                continue;
+            }
+            for mut run in std::mem::take(&mut gap.runs) {
+                let count = blank_below.saturating_sub(run.first_version).min(run.count);
+                if is_of_removals(&run) && count > 0 {
+                    gap.runs
+                        .push(LostRun { note: Some(blank.clone()), ..run.split_off_first(count) });
+                }
+                gap.runs.push(run);
+            }
+        }
+        let notes = match gaps.iter().any(is_hidden) {
+            true => notes_between(replayed, &self.goal, capacity(manifest)),
+            false => Vec::new(),
+        };
+        Plan { loss, notes, first_version: replayed.notes }
+    }
+}
+
+fn final_trims(state: &RemovalState) -> EventSet {
+    state.select(|it| &it.trimmed - &it.undoable)
+}
+
+/// The most targets of one note. A sequence takes at most 10 bytes.
+fn capacity(manifest: &Manifest) -> usize {
+    let fitting = manifest.max_transaction_bytes.saturating_sub(NOTE_RESERVE_BYTES) / 10;
+    usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, MAX_NOTE_TARGETS)
+}
+
+/// The notes that turn the state `from` into `to`. Trims that are not final begin their grace period again.
+fn notes_between(from: &RemovalState, to: &RemovalState, capacity: usize) -> Vec<Removal> {
+    let mut erased = to.select(|it| it.erased.clone());
+    erased.subtract(&from.select(|it| it.erased.clone()));
+    let mut notes: Vec<_> = erased.targets(capacity).map(Removal::Erase).collect();
+    let mut finals = final_trims(to);
+    finals.subtract(&final_trims(from));
+    let [old, new] = [from, to].map(|state| state.select(|it| it.undoable.clone()));
+    if !finals.is_empty() || old != new {
+        // A grace period of zero ends all trims, so the undoable ones are taken out for that moment.
+        notes.extend(old.targets(capacity).map(Removal::Restore));
+        notes.extend(finals.targets(capacity).map(Removal::Trim));
+        notes.push(Removal::Elapsed { elapsed_ms: 0, grace_ms: 0 });
+        notes.extend(new.targets(capacity).map(Removal::Trim));
+    }
+    notes
+}
+
+/// Gives the trimmed sequences of `gap` to the streams that were trimmed, and returns their number. Otherwise the
+/// placeholder of a kept event would be hidden, and that of a trimmed one would be shown.
+fn arrange(io: &Io, gap: &mut Gap, trimmed: &EventSet) -> u64 {
+    let (partition, mut sequences) =
+        (gap.partition, gap.first_sequence..gap.first_sequence + gap.count);
+    let count = trimmed.count_in(partition, sequences.clone());
+    if count == 0 || count == gap.count {
+        return count;
+    }
+    let mut left = std::mem::take(&mut gap.runs);
+    left.push(unknown_run(io, partition, std::mem::take(&mut gap.unknown)));
+    let visibility = |run: &LostRun| match run.next_sequence {
+        Some(next) if trimmed.contains(partition, next) => 0,
+        None => 1,
+        Some(_) => 2,
+    };
+    loop {
+        let is_trimmed = trimmed.contains(partition, sequences.start);
+        let candidates = left.iter_mut().filter(|it| it.count > 0);
+        let run = match is_trimmed {
+            true => candidates.min_by_key(|it| visibility(it)),
+            false => candidates.min_by_key(|it| Reverse(visibility(it))),
+        };
+        let Some(run) = run else { return count };
+        let end = sequences.start + run.count;
+        let other =
+            (sequences.start..end).find(|it| trimmed.contains(partition, *it) != is_trimmed);
+        let len = other.unwrap_or(end) - sequences.start;
+        gap.runs.push(run.split_off_first(len));
+        sequences.start += len;
+    }
+}

@@ -1,0 +1,62 @@
+//! Compacts the full segments that a tool writes, so that its copy of a log takes no more space than the original.
+
+use std::path::Path;
+
+use sierradb_io::{Io, OpenOptions};
+
+use super::writer::{CompactError, Compactor, remove_draft};
+use crate::base::limits::COMPACTION_SHARE_PERCENT;
+use crate::segment::event_codec::{EventFlags, event_keys};
+use crate::segment::frame::Frame;
+
+/// What is known about the removed events of a segment.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Waste {
+    filler_bytes: u64,
+    /// Whether it has a finally trimmed event. Its header compresses well, however small its content was.
+    pub(crate) has_trimmed: bool,
+}
+
+impl Waste {
+    /// Adds the redacted events of the next frame.
+    pub(crate) fn add(&mut self, frame: &Frame) {
+        let events = event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten());
+        for event in events.filter(|it| it.flags.contains(EventFlags::REDACTED)) {
+            self.filler_bytes += event.payload.len() as u64;
+            self.has_trimmed |= event.flags.contains(EventFlags::COMPACTED);
+        }
+    }
+
+    /// Whether a server may have compacted this segment, which has `len` bytes.
+    pub(crate) fn is_worth_trying(self, len: u64) -> bool {
+        self.has_trimmed || 100 * self.filler_bytes >= COMPACTION_SHARE_PERCENT * len
+    }
+}
+
+/// Compacts the plain file `name` in `dir`, which holds all of segment `number`, unless that frees too little. Events are
+/// redacted as in [`Compactor::step`]. This is durable on return.
+///
+/// # Errors
+/// The file is corrupt, or the disk fails. The file then still has all its frames.
+pub(crate) async fn compact_file(
+    io: &Io,
+    (dir, name): (&Path, &str),
+    number: u64,
+    flags_of: impl Fn(u16, u64) -> EventFlags + Copy,
+) -> Result<(), CompactError> {
+    let file = io.disk().open(&dir.join(name), OpenOptions::READ).await?;
+    let compacted = async {
+        let len = file.len().await?;
+        let mut compactor = Compactor::begin(io, dir, number, file).await?;
+        while !compactor.step(flags_of).await? {}
+        let replacement = compactor.finish();
+        // A server only estimates its gain, so half of the share that it aims for is enough here.
+        if 200 * len.saturating_sub(replacement.stored_len()) >= COMPACTION_SHARE_PERCENT * len {
+            replacement.install_as(name).await?;
+        }
+        Ok(())
+    };
+    let outcome = compacted.await;
+    remove_draft(io, dir, number).await?;
+    outcome
+}

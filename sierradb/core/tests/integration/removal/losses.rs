@@ -1,0 +1,381 @@
+//! Restores and repairs of trimmed logs: the room that they need, and that they lose nothing silently.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use sierradb::backup::{
+    Pace, Report, RestoreOptions, Restored, back_up_with, inspect, restore_with,
+};
+use sierradb::removal::Removal;
+use sierradb::repair::{
+    LOST_EVENT_NAME, RemovalLoss, accept_hole, find_hole_effects, find_hole_loss, finish_repair,
+};
+use sierradb::{Direction, EventRecord, ReadRange, Transaction};
+use sierradb_io::OpenOptions;
+use sierradb_io::sim::{CrashKind, CrashPoint, SimConfig};
+use uuid::Uuid;
+
+use super::simulated;
+use super::world::{DIR, PARTITION, STREAMS, World, event, file, stream};
+
+const MIRROR: &str = "/mirror";
+const FIRST: &str = "/mirror/buckets/00000/0000000001.seg";
+const SEGMENT_BYTES: u64 = 64 << 10;
+
+fn on_small_disk(seed: u64, test: impl AsyncFnOnce(World)) {
+    let config = SimConfig { capacity_bytes: 16 << 20, ..SimConfig::default() };
+    sierradb_io::sim::run_with(seed, config, |host| async move {
+        test(World::new(host, seed).await).await;
+    });
+}
+
+/// Fills the disk until only `bytes` are free.
+async fn leave_free(world: &World, bytes: u64) {
+    let disk = world.io.disk();
+    let ballast = disk.open(Path::new("/ballast"), OpenOptions::CREATE_NEW).await.unwrap();
+    let free = disk.space(Path::new("/")).await.unwrap().free_bytes;
+    ballast.allocate(free - bytes).await.unwrap();
+    assert!(disk.space(Path::new("/")).await.unwrap().free_bytes <= bytes);
+}
+
+fn files_in(world: &World, dir: &str) -> Vec<(PathBuf, u64)> {
+    world.host.files().into_iter().filter(|(path, _)| path.starts_with(dir)).collect()
+}
+
+fn size_of(world: &World, dir: &str) -> u64 {
+    files_in(world, dir).iter().map(|(_, len)| len).sum()
+}
+
+/// Returns the time of the snapshot and the reports.
+async fn back_up(world: &World) -> (u64, Vec<Report>) {
+    let (mut origin, mut reports) = (world.db.clone(), Vec::new());
+    let on_report = &mut |it| reports.push(it);
+    let done = back_up_with(&world.io, &mut origin, Path::new(MIRROR), Pace::default(), on_report);
+    let time_ms = done.await.unwrap().moment.time_ms;
+    world.io.sleep(Duration::from_millis(2)).await;
+    (time_ms, reports)
+}
+
+async fn lose_database(world: &World) {
+    world.db.close().await;
+    world.io.disk().rename(Path::new(DIR), Path::new("/old")).await.unwrap();
+}
+
+async fn restore(world: &mut World, until_ms: Option<u64>, accept_holes: bool) -> Restored {
+    let mut options = RestoreOptions::default();
+    (options.until_ms, options.accept_holes) = (until_ms, accept_holes);
+    let restored =
+        restore_with(&world.io, Path::new(MIRROR), Path::new(DIR), options, &mut |_| {}).await;
+    reopen(world).await;
+    restored.unwrap()
+}
+
+async fn reopen(world: &mut World) {
+    world.host.power_loss();
+    world.host.remove_file("/ballast");
+    world.restart().await;
+}
+
+/// Appends single events with random payloads. One in `kept` goes to stream 0, and the others to streams 1 and 2.
+async fn append_singles(world: &mut World, count: u64, payload_len: usize, kept: u64) {
+    for _ in 0..count {
+        let (sequence, mut payload) = (world.events.len() as u64, vec![0; payload_len]);
+        world.prng.fill(&mut payload);
+        let number = if sequence % kept == 0 { 0 } else { 1 + sequence % 2 };
+        let events = [event(sequence, number, &payload)];
+        world.append(Transaction::new(Uuid::nil(), PARTITION, events).unwrap()).await;
+    }
+}
+
+async fn trim_all_but_stream_0(world: &mut World) {
+    world.remove(Removal::Trim, |it| it.stream_id != stream(0).as_bytes()).await;
+    world.pass_grace().await;
+    world.idle().await;
+}
+
+/// Returns the visible events, and requires that stream scans in both directions agree with the partition scan.
+async fn visible(world: &World) -> Vec<EventRecord> {
+    let all = ReadRange::from(0, usize::MAX);
+    let events = world.db.read_partition(PARTITION, all).await.unwrap().events;
+    for id in (0..STREAMS).map(stream) {
+        let own = events.iter().filter(|it| it.stream_id == id.as_bytes());
+        let mut expected: Vec<_> = own.map(|it| it.stream_version).collect();
+        for direction in [Direction::Forward, Direction::Backward] {
+            let range = ReadRange { direction, ..all };
+            let found = world.db.read_stream(PARTITION, &id, range).await.unwrap().events;
+            let found: Vec<_> = found.iter().map(|it| it.stream_version).collect();
+            assert_eq!(found, expected, "{id:?} {direction:?}");
+            expected.reverse();
+        }
+    }
+    events
+}
+
+/// Makes the body of the first note with this name unreadable.
+fn corrupt_note(world: &World, dir: &str, name: &str) {
+    let text = format!("removals{name}");
+    let place = files_in(world, dir).into_iter().find_map(|(path, _)| {
+        let bytes = world.host.current_image(&path).filter(|it| it.starts_with(b"SIERRSEG"))?;
+        Some((path, bytes.windows(text.len()).position(|it| it == text.as_bytes())?))
+    });
+    let (path, offset) = place.unwrap();
+    assert!(world.host.overwrite(path, offset as u64 + 8, b"rotten"));
+}
+
+async fn repair(world: &mut World) -> RemovalLoss {
+    let (loss, removals) = find_hole_effects(&world.io, Path::new(DIR), 0).await.unwrap();
+    accept_hole(&world.io, Path::new(DIR), &loss).await.unwrap();
+    reopen(world).await;
+    removals
+}
+
+#[test]
+fn a_restore_needs_little_more_room_than_its_trimmed_server() {
+    for is_corrupt in [false, true] {
+        on_small_disk(1, async |mut world| {
+            append_singles(&mut world, 210, 8000, 100).await;
+            back_up(&world).await;
+            trim_all_but_stream_0(&mut world).await;
+            back_up(&world).await;
+            world.io.sleep(Duration::from_secs(60)).await;
+            let room = size_of(&world, DIR) + 2 * SEGMENT_BYTES;
+            assert!(world.db.removal_stats().saved_bytes > 15 * SEGMENT_BYTES);
+            if is_corrupt {
+                assert!(world.host.overwrite(FIRST, 20_000, b"rotten"));
+            }
+            lose_database(&world).await;
+            leave_free(&world, room).await;
+            let restored = restore(&mut world, None, is_corrupt).await;
+            assert_eq!((restored.holes.len(), restored.trimmed_later), (is_corrupt.into(), 0));
+            assert_eq!(world.host.mark_hits("compaction.expanded"), 0);
+            world.check_reads().await;
+            world.close_and_verify().await;
+        });
+    }
+}
+
+#[test]
+fn a_restore_compacts_events_of_four_bytes() {
+    on_small_disk(2, async |mut world| {
+        append_singles(&mut world, 4000, 4, 100).await;
+        back_up(&world).await;
+        trim_all_but_stream_0(&mut world).await;
+        back_up(&world).await;
+        lose_database(&world).await;
+        leave_free(&world, size_of(&world, MIRROR)).await;
+        restore(&mut world, None, false).await;
+        let stats = world.db.removal_stats();
+        assert!(2 * stats.saved_bytes > size_of(&world, MIRROR), "{stats:?}");
+        world.check_reads().await;
+    });
+}
+
+#[test]
+fn a_restore_keeps_the_content_of_trims_that_become_final_after_its_snapshot() {
+    simulated(3, async |mut world| {
+        world.fill(60).await;
+        world.remove(Removal::Trim, |_| true).await;
+        let (undoable, _) = back_up(&world).await;
+        world.pass_grace().await;
+        back_up(&world).await;
+        lose_database(&world).await;
+        restore(&mut world, Some(undoable), false).await;
+        world.events.iter_mut().for_each(|it| it.is_final = false);
+        world.remove(Removal::Restore, |_| true).await;
+        world.check_reads().await;
+    });
+}
+
+#[test]
+fn the_repair_of_a_backup_loses_only_the_corrupt_frame_and_reports_it() {
+    simulated(4, async |mut world| {
+        append_singles(&mut world, 150, 1000, 1000).await;
+        let (old, _) = back_up(&world).await;
+        trim_all_but_stream_0(&mut world).await;
+        back_up(&world).await;
+        assert!(world.db.removal_stats().compacted_segments > 0);
+        assert!(world.host.flip_bit(FIRST, 30_000, 0));
+        let (_, reports) = back_up(&world).await;
+        let loss = Report::FetchedWithoutContent { path: FIRST.into(), events: 1 };
+        assert!(reports.contains(&loss), "{reports:?}");
+        let found = inspect(&world.io, Path::new(MIRROR), &mut |_| {}).await.unwrap();
+        assert_eq!((found.corrupt.len(), found.trimmed_later), (0, vec![1, 0, 0]));
+        lose_database(&world).await;
+        assert_eq!(restore(&mut world, Some(old), false).await.trimmed_later, 1);
+        assert_eq!(visible(&world).await.len(), 149);
+    });
+}
+
+#[test]
+fn all_reads_agree_if_compacted_events_lie_between_visible_ones() {
+    simulated(5, async |mut world| {
+        append_singles(&mut world, 200, 1000, 1000).await;
+        world.remove(Removal::Trim, |it| it.partition_sequence == 0).await;
+        let (old, _) = back_up(&world).await;
+        trim_all_but_stream_0(&mut world).await;
+        assert!(world.host.remove_file(FIRST.replace("1.seg", "2.seg")));
+        back_up(&world).await;
+        lose_database(&world).await;
+        let lacking = restore(&mut world, Some(old), false).await.trimmed_later;
+        assert!(lacking > 40, "{lacking}");
+        assert_eq!(visible(&world).await.len() as u64, 199 - lacking);
+    });
+}
+
+#[test]
+fn a_backup_continues_after_a_frame_that_is_corrupt_only_on_the_server() {
+    simulated(6, async |mut world| {
+        append_singles(&mut world, 3, 1000, 1).await;
+        back_up(&world).await;
+        let end = world.host.current_image(FIRST).unwrap().len() as u64;
+        append_singles(&mut world, 3, 1000, 1).await;
+        assert!(world.host.overwrite(file("0000000001.seg"), end - 500, b"rotten"));
+        back_up(&world).await;
+        lose_database(&world).await;
+        restore(&mut world, None, false).await;
+        world.check_reads().await;
+    });
+}
+
+/// Trims a few events of two streams with two notes for good, and one more that can still be undone.
+async fn trim_in_steps(world: &mut World) {
+    append_singles(world, 150, 1000, 1000).await;
+    for versions in [0..3, 3..6] {
+        let is_chosen = |it: &EventRecord| versions.contains(&it.stream_version);
+        world.remove(Removal::Trim, is_chosen).await;
+        world.pass_grace().await;
+    }
+    world.remove(Removal::Erase, |it| it.partition_sequence == 100).await;
+    world.remove(Removal::Trim, |it| it.stream_version == 6).await;
+    append_singles(world, 200, 1000, 1000).await;
+    world.close_and_verify().await;
+}
+
+#[test]
+fn a_repair_puts_the_effect_of_a_lost_note_back_into_the_log() {
+    for name in ["trimmed", "elapsed", "erased"] {
+        simulated(7, async |mut world| {
+            trim_in_steps(&mut world).await;
+            corrupt_note(&world, DIR, name);
+            let loss = repair(&mut world).await;
+            assert_eq!((loss.recovered_notes, loss.lost_notes, loss.undone_events), (1, 0, 0));
+            let status = world.db.removal_status(0).await.unwrap();
+            assert_eq!((status.erased, status.trimmed, status.undoable), (1, 15, 2), "{name}");
+            world.check_reads().await;
+            // A backup does not copy the file `removals`.
+            back_up(&world).await;
+            world.close_and_verify().await;
+            lose_database(&world).await;
+            restore(&mut world, None, false).await;
+            world.remove(Removal::Restore, |_| true).await;
+            world.check_reads().await;
+        });
+    }
+}
+
+#[test]
+fn a_repair_does_not_let_a_trim_become_final_whose_undo_is_lost() {
+    simulated(8, async |mut world| {
+        world.fill(20).await;
+        world.remove(Removal::Trim, |it| it.stream_version < 5).await;
+        world.remove(Removal::Restore, |it| (3..5).contains(&it.stream_version)).await;
+        world.pass_grace().await;
+        world.close_and_verify().await;
+        corrupt_note(&world, DIR, "restored");
+        assert_eq!(repair(&mut world).await.recovered_notes, 1);
+        world.check_reads().await;
+    });
+}
+
+#[test]
+fn a_repair_without_the_saved_removals_reports_that_events_return() {
+    simulated(9, async |mut world| {
+        trim_in_steps(&mut world).await;
+        corrupt_note(&world, DIR, "trimmed");
+        assert!(world.host.remove_file(file("removals")));
+        let loss = repair(&mut world).await;
+        assert_eq!((loss.recovered_notes, loss.lost_notes), (0, 1));
+        // The second time, the state comes from the file.
+        for _ in 0..2 {
+            assert_eq!(visible(&world).await.len(), 350 - 8);
+            world.close_and_verify().await;
+            reopen(&mut world).await;
+        }
+    });
+}
+
+#[test]
+fn a_restore_past_a_corrupt_note_reports_that_events_return() {
+    simulated(10, async |mut world| {
+        trim_in_steps(&mut world).await;
+        reopen(&mut world).await;
+        back_up(&world).await;
+        corrupt_note(&world, MIRROR, "elapsed");
+        lose_database(&world).await;
+        let losses = restore(&mut world, None, true).await.removal_losses;
+        assert_eq!((losses[0].lost_notes, losses[0].undone_events), (1, 7));
+        assert_eq!(visible(&world).await.len(), 350 - 8);
+    });
+}
+
+/// Corrupts a compacted block. Many segments follow it: first compacted ones, and then plain ones.
+async fn corrupt_old_block(world: &mut World) {
+    append_singles(world, 350, 1000, 10).await;
+    trim_all_but_stream_0(world).await;
+    append_singles(world, 300, 1000, 10).await;
+    world.close_and_verify().await;
+    assert!(world.host.current_image(file("0000000002.seg")).unwrap().starts_with(b"SIERRCMP"));
+    assert!(world.host.flip_bit(file("0000000002.seg"), 4200, 0));
+}
+
+/// Requires that each kept event is visible, as itself or as a placeholder, and that no trimmed one is.
+async fn check_after_lost_block(world: &World) {
+    let (found, mut lost) = (visible(world).await, 0);
+    let expected: Vec<_> = world.events.iter().filter(|it| !it.is_trimmed).collect();
+    assert_eq!(found.len(), expected.len());
+    for (found, expected) in found.iter().zip(expected.iter().map(|it| &it.record)) {
+        let place =
+            |it: &EventRecord| -> (Bytes, u64) { (it.stream_id.clone(), it.stream_version) };
+        assert_eq!(place(found), place(expected));
+        lost += u64::from(found.event_name == LOST_EVENT_NAME);
+        assert!(found == expected || found.event_name == LOST_EVENT_NAME);
+    }
+    assert!((1..10).contains(&lost), "{lost}");
+    world.close_and_verify().await;
+}
+
+#[test]
+fn the_repair_of_an_old_block_needs_no_room_for_the_later_segments() {
+    on_small_disk(11, async |mut world| {
+        corrupt_old_block(&mut world).await;
+        let before = size_of(&world, DIR);
+        leave_free(&world, SEGMENT_BYTES * 3 / 2).await;
+        assert!(repair(&mut world).await.trimmed_events > 40);
+        assert_eq!(files_in(&world, &file("damaged")).len(), 1);
+        assert!(size_of(&world, DIR) < before + 2 * SEGMENT_BYTES);
+        assert_eq!(world.host.mark_hits("compaction.expanded"), 0);
+        check_after_lost_block(&world).await;
+    });
+}
+
+#[test]
+fn a_repair_that_has_deleted_old_segments_resumes_after_a_crash() {
+    let points = [1, 2, 9].map(|nth| CrashPoint::Mark("repair.begun", nth));
+    let points =
+        points.into_iter().chain([1, 2, 12].map(|it| CrashPoint::Mark("repair.copied", it)));
+    for (seed, point) in (0..).zip(points) {
+        simulated(seed, async |mut world| {
+            corrupt_old_block(&mut world).await;
+            let loss = find_hole_loss(&world.io, Path::new(DIR), 0).await.unwrap();
+            let kind = if seed % 2 == 0 { CrashKind::Kill } else { CrashKind::Power };
+            world.host.crash_at(point, kind);
+            let repairing = accept_hole(&world.io, Path::new(DIR), &loss);
+            assert!(world.host.until_crash(repairing).await.is_none());
+            world.io = world.host.boot();
+            assert!(finish_repair(&world.io, Path::new(DIR), 0).await.unwrap());
+            reopen(&mut world).await;
+            check_after_lost_block(&world).await;
+        });
+    }
+}
