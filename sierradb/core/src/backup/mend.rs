@@ -1,7 +1,7 @@
 //! Rebuilds a corrupt segment of a mirror from its own intact frames, and takes only the others from the origin.
 //!
 //! The mirror's frames come first, because the origin may have compacted events since, which older snapshots still show.
-//! They can keep erased content only as long as its tombstone counts as unapplied.
+//! A file that is too short may be an outdated copy, so its frames also get the erasures that the origin's frames show.
 
 use bytes::Bytes;
 use sierradb_io::DiskError;
@@ -11,9 +11,11 @@ use super::error::BackupError;
 use super::files::{Goal, LogFiles, follow, shortfall};
 use super::origin::{LogPlace, Origin};
 use super::source::len_of;
+use crate::index::removed::EventSet;
 use crate::index::removed::frames::compacted_sequences;
 use crate::segment::around::Unreadable;
 use crate::segment::compacted::Waste;
+use crate::segment::event_codec::{EventFlags, event_keys};
 use crate::segment::file::ActiveSegment;
 use crate::segment::frame::{self, Frame};
 use crate::segment::window::Window;
@@ -22,7 +24,7 @@ use crate::segment::window::Window;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Guide {
     Mirror,
-    /// This is for a file that may belong to another log.
+    /// This is for a file that may be outdated, or belong to another log.
     Origin,
 }
 
@@ -104,7 +106,7 @@ impl Mended {
     }
 }
 
-/// Returns the mirror's copy of `frame`, if it is intact.
+/// Returns the mirror's copy of `frame` if it is intact, without the content that is erased in `frame`.
 async fn old_copy(
     old: Option<&mut Window>,
     frame: &Frame,
@@ -112,5 +114,15 @@ async fn old_copy(
 ) -> Result<Option<Frame>, DiskError> {
     let Some(old) = old.filter(|it| offset < it.len()) else { return Ok(None) };
     let bytes = old.at_least(offset, len_of(&frame.header)).await?;
-    Ok(frame::decode(bytes, offset).ok().filter(|it| it.header == frame.header))
+    let copy = frame::decode(bytes, offset).ok().filter(|it| it.header == frame.header);
+    let mut erased = EventSet::default();
+    for event in event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten()) {
+        if event.flags.contains(EventFlags::REDACTED)
+            && !event.flags.contains(EventFlags::COMPACTED)
+        {
+            let sequence = frame.header.first_sequence + u64::from(event.position);
+            erased.insert(frame.header.partition, sequence);
+        }
+    }
+    Ok(copy.map(|copy| erased.redact(&copy).map_or(copy, |it| it.frame)))
 }

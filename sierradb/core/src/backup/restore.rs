@@ -194,6 +194,13 @@ async fn build(
     let (mut holes, mut removal_losses) = (Vec::new(), Vec::new());
     if !corrupt_buckets.is_empty() {
         database.close().await;
+        // The repair looks after removals only with these flags, and the corruption may hide the notes that enable them.
+        if let Some(mut staged) =
+            Manifest::load(io, dir).await?.filter(|_| needs.removals.allow_removals())
+        {
+            staged.requires = staged.requires.union(needs.removals);
+            staged.store(io, dir).await?;
+        }
         for (bucket_id, mut end, erased) in corrupt_buckets {
             if let Some((loss, removals, repaired)) =
                 salvage::fill_holes(io, dir, bucket_id).await?

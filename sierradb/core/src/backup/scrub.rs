@@ -197,7 +197,7 @@ impl<O: Origin> Run<'_, O> {
         create_dirs(io, &files.dir).await?;
         files.mark(number).await?;
         let temporary = files.path(number).with_extension("tmp");
-        let mut guide = Guide::Mirror;
+        let mut guide = if fault.cause == TOO_SHORT { Guide::Origin } else { Guide::Mirror };
         let written = loop {
             io.remove_if_present(&temporary).await?;
             let mut file = FileWriter::create(io, &temporary).await?;

@@ -147,7 +147,8 @@ fn a_restore_needs_little_more_room_than_its_trimmed_server() {
             lose_database(&world).await;
             leave_free(&world, room).await;
             let restored = restore(&mut world, None, is_corrupt).await;
-            assert_eq!((restored.holes.len(), restored.trimmed_later), (is_corrupt.into(), 0));
+            let lost: u64 = restored.removal_losses.iter().map(|it| it.trimmed_events).sum();
+            assert_eq!((lost, restored.trimmed_later), (is_corrupt.into(), 0));
             assert_eq!(world.host.mark_hits("compaction.expanded"), 0);
             world.check_reads().await;
             world.close_and_verify().await;
@@ -204,6 +205,21 @@ fn the_repair_of_a_backup_loses_only_the_corrupt_frame_and_reports_it() {
         lose_database(&world).await;
         assert_eq!(restore(&mut world, Some(old), false).await.trimmed_later, 1);
         assert_eq!(visible(&world).await.len(), 149);
+    });
+}
+
+#[test]
+fn the_repair_of_an_outdated_backup_file_keeps_no_erased_content() {
+    simulated(12, async |mut world| {
+        append_singles(&mut world, 3, 1000, 1).await;
+        back_up(&world).await;
+        let outdated = world.host.current_image(FIRST).unwrap();
+        world.remove(Removal::Erase, |it| it.partition_sequence == 1).await;
+        back_up(&world).await;
+        let redacted = world.host.current_image(FIRST).unwrap();
+        world.host.put_file(FIRST, &outdated);
+        back_up(&world).await;
+        assert!(world.host.current_image(FIRST).unwrap() == redacted);
     });
 }
 
@@ -349,6 +365,9 @@ async fn check_after_lost_block(world: &World) {
 fn the_repair_of_an_old_block_needs_no_room_for_the_later_segments() {
     on_small_disk(11, async |mut world| {
         corrupt_old_block(&mut world).await;
+        // The closed database still holds its files, whose space would not be freed.
+        world.host.power_loss();
+        world.io = world.host.boot();
         let before = size_of(&world, DIR);
         leave_free(&world, SEGMENT_BYTES * 3 / 2).await;
         assert!(repair(&mut world).await.trimmed_events > 40);
