@@ -120,6 +120,12 @@ impl Removals {
         Ok(())
     }
 
+    /// Adds a note without targets, which only a repair may write.
+    pub fn add_blank(&mut self, bucket: u16, id: u128) {
+        let note = Note { id, effect: Effect::Restore, targets: Vec::new() };
+        self.notes.entry(bucket).or_default().push(note);
+    }
+
     /// The events whose trims become final with the next note `elapsed`. The first such note after a trim starts its period.
     fn expiring(&self, bucket: u16, mut elapsed_ms: u64, grace_ms: u64) -> Vec<Position> {
         let (mut age_ms, mut found) = (0, Vec::new());

@@ -26,7 +26,12 @@ pub(super) fn check_partition(log: &Log, sizes: Sizes, found: &[Seen], stored: &
     let is_exact = log.notes().all(|it| it.name != LOST_EVENT_NAME);
     let mut removals = Removals::new(sizes.buckets);
     for note in log.notes().filter(|it| is_exact && it.stream == "removals") {
-        removals.add(log.bucket, note)?;
+        // A repair replaces a lost note whose effect it knows with one that names only a partition.
+        let is_blank = matches!(&*note.name, b"restored" | b"erased") && note.payload.len() == 1;
+        match is_blank {
+            true => removals.add_blank(log.bucket, note.id),
+            false => removals.add(log.bucket, note)?,
+        }
     }
     let shown = |event: &Seen| {
         let state = removals.state(event.position(), u64::MAX);
