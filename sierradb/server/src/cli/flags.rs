@@ -246,7 +246,7 @@ pub struct RepairArgs {
     /// Bucket to examine or repair
     #[arg(short, long, value_name = "N")]
     pub bucket: Option<u16>,
-    /// Keep every readable event with its sequence and version, and replace each lost event with a placeholder event. The old
+    /// Keep every readable event with its sequence and version, and replace each lost event with a placeholder event. Corrupt
     /// segment files are moved to the bucket's damaged/ directory
     #[arg(long, requires = "bucket", conflicts_with_all = ["manifest", "accept_tail_loss"])]
     pub accept_hole: bool,

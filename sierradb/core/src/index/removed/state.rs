@@ -24,6 +24,8 @@ pub(crate) struct RemovalState {
     pub(super) batches: VecDeque<(u64, EventSet)>,
     /// The undoable trims whose grace period begins with the next note `elapsed`.
     pub(super) newest: EventSet,
+    /// Whether a repair has replaced a note with a placeholder.
+    pub(super) has_lost_note: bool,
 }
 
 /// Deliberate bugs of the bitmaps.
@@ -61,6 +63,7 @@ impl RemovalState {
             }
             // The lost note may have undone any trim, so none of them may become final.
             None => {
+                self.has_lost_note = true;
                 restored.unite(self.newest.clone());
                 self.batches.iter().for_each(|(_, batch)| restored.unite(batch.clone()));
             }
@@ -76,6 +79,7 @@ impl RemovalState {
 
     fn trim(&mut self, Targets { partition, sequences }: &Targets) {
         let removed = Arc::make_mut(self.partitions.entry(partition.get()).or_default());
+        removed.is_scattered |= self.has_lost_note;
         for &sequence in sequences {
             if removed.trimmed.insert(sequence) {
                 removed.undoable.insert(sequence);
