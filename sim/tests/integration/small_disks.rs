@@ -27,6 +27,8 @@ const POLL: Duration = Duration::from_millis(100);
 async fn start(seat: &Seat, small: u32) -> Node {
     let own = seat.link.local().0;
     let node = Node::start(seat.io.clone(), seat.link.clone(), options(seat, RESERVE_BYTES)).await;
+    // The end of the faults gives all disks their space back.
+    seat.calm.cancelled().await;
     if own <= small {
         let machine = seat.machines.get(own as usize - 1).expect("each node has a machine");
         machine.inject(Fault::Fill { free_bytes: DISK_BYTES });

@@ -75,7 +75,8 @@ async fn is_trimmed_through(
     let Ok(frame) = segment_set.single_frame(&places.file, places.frames.first()?.offset).await
     else {
         // A corrupt frame does not matter if all of its events are trimmed.
-        let mut sequences = Box::pin(sequences_beside(segment_set, stream, version)).await.ok()??;
+        let mut sequences =
+            Box::pin(sequences_beside(segment_set, stream, version)).await.ok()??;
         return sequences.all(|it| removed.is_trimmed_through(it)).then_some(true);
     };
     Picked::new(Source::Stream(stream), &frame).ok()?.at(version).and_then(judge)

@@ -66,10 +66,15 @@ fn enrol(client: &SierraClient, course: u64, student: u64) -> Result<bool, Clien
 }
 
 /// Registers a user. Returns false if another user has this name.
-fn register(client: &SierraClient, user: u64, name: &str) -> Result<bool, ClientError> {
+fn register(
+    client: &SierraClient,
+    request_id: &str,
+    user: u64,
+    name: &str,
+) -> Result<bool, ClientError> {
     let tag = format!("name:{}", name.to_lowercase());
     let write = EWriteRequest::new()
-        .write_id(format!("signup-{user}"))
+        .write_id(request_id.to_owned())
         .key("users")
         .check_none(Selector::new().tag(&tag))
         .event(EWriteEvent::new(format!("user-{user}{{users}}"), "Registered").tag(&tag));
@@ -212,10 +217,12 @@ fn a_course_is_never_overbooked() {
 #[test]
 fn a_name_belongs_to_one_user() {
     under_both_rules(|client| {
-        let registered = compete(|user| register(client, user, "Alice").unwrap());
+        let register =
+            |user, name| register(client, &format!("request-{user}"), user, name).unwrap();
+        let registered = compete(|user| register(user, "Alice"));
         assert_eq!(registered.iter().filter(|it| **it).count(), 1);
-        assert_eq!(compete(|user| register(client, user, "alice").unwrap()), registered);
-        assert!(register(client, WRITERS, "Bob").unwrap());
+        assert_eq!(compete(|user| register(user, "alice")), registered);
+        assert!(register(WRITERS, "Bob"));
         assert_eq!(client.read_key(KeyQuery::new("users")).unwrap().events.len(), 2);
     });
 }
