@@ -25,7 +25,7 @@ const SETTINGS: [(&str, &str); 4] = [
 fn mount(unit: &mut Unit, size_bytes: u64) -> bool {
     unit.disk = SmallDisk::mount(size_bytes);
     if unit.disk.is_none() {
-        println!("skipped: mounting is not permitted");
+        writeln!(std::io::stderr(), "skipped: mounting is not permitted").unwrap();
     }
     unit.disk.is_some()
 }
