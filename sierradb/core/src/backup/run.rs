@@ -14,6 +14,7 @@ use sierradb_io::{Io, Mono, mutant};
 use super::catalog::Catalog;
 use super::copy::{Copied, LogWriter, Needs, Pace, Paced};
 use super::error::BackupError;
+use super::files::LogFiles;
 use super::origin::{LogPlace, Moment, Origin};
 use super::report::{OnProgress, OnReport, Progress, Report, only_copying};
 use super::source::sound;
@@ -40,6 +41,8 @@ pub(super) struct Run<'a, O> {
     pub(super) catalog: Catalog,
     pub(super) on_report: OnReport<'a>,
     saved_at: Mono,
+    /// Whether the copy has marked a segment as corrupt.
+    has_new_suspects: bool,
 }
 
 /// Brings the mirror in `dir` up to a new snapshot of `origin`, and creates it if `dir` is empty or missing. Durable on return.
@@ -87,7 +90,8 @@ pub async fn back_up_with(
         Some(_) | None => Catalog::new(&moment),
     };
     let origin = Paced::new(io, origin, pace);
-    let mut run = Run { io, dir, origin, catalog, on_report, saved_at: io.clock().now() };
+    let saved_at = io.clock().now();
+    let mut run = Run { io, dir, origin, catalog, on_report, saved_at, has_new_suspects: false };
     let added = run.add(&moment).await?;
     disk.report(run.on_report);
     Ok(BackedUp { moment, added })
@@ -109,6 +113,9 @@ impl<O: Origin> Run<'_, O> {
         self.catalog.add(moment);
         self.save().await?;
         self.catalog.store_spare(self.io, self.dir).await?;
+        if self.has_new_suspects {
+            self.repair_suspects().await?;
+        }
         self.erase().await?;
         let elapsed_ms = previous_ms.map_or(0, |it| moment.time_ms.saturating_sub(it));
         self.reread(&old_ends, elapsed_ms).await?;
@@ -176,7 +183,14 @@ impl<O: Origin> Run<'_, O> {
                 let frames = self.origin.frames(place).await?;
                 writer.append(frames, events, &mut progress).await?;
                 self.require(writer.needs).await?;
-                writer.compact().await?;
+                match writer.compact().await {
+                    // The part of the segment that an earlier run has copied is corrupt.
+                    Err(BackupError::Compaction { .. }) => {
+                        LogFiles::new(self.io, self.dir, writer.log).mark(place.segment).await?;
+                        self.has_new_suspects = true;
+                    }
+                    compacted => compacted?,
+                }
                 if writer.log.place().segment != place.segment {
                     full_segments.push(place);
                 }
