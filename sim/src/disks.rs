@@ -12,7 +12,7 @@ use sierradb_io::sim::{SimConfig, SimHost};
 
 use crate::oracle::members::{Members, machine_of};
 use crate::oracle::quorum::Durable;
-use crate::reader::noted;
+use crate::reader::{compacted, noted};
 use crate::violation::{Checked, Violation};
 
 /// The data directory of every server.
@@ -28,6 +28,11 @@ pub trait Device {
     /// fall before it is committed; then the next one may replace it.
     fn may_take_back(&self) -> bool {
         false
+    }
+
+    /// The plain bytes of a segment that one of several copies has compacted.
+    fn expanded_copy(&self, _path: &Path) -> Option<Vec<u8>> {
+        None
     }
 
     /// Prepares for reads. Returns false if the logs must not be read now.
@@ -241,6 +246,12 @@ impl Changes {
 impl Device for Disks {
     fn may_take_back(&self) -> bool {
         self.machines.len() > 1
+    }
+
+    fn expanded_copy(&self, path: &Path) -> Option<Vec<u8>> {
+        let expanded =
+            |it: &usize| compacted::expand(&self.machines.get(*it)?.durable_image(path)?);
+        self.changes.borrow().is_none().then(|| self.founders.borrow().iter().find_map(expanded))?
     }
 
     fn refresh(&self) -> Result<bool, Violation> {

@@ -21,6 +21,11 @@ pub trait Image {
     /// Copies bytes from `offset` of the file into `buf`, zeros beyond its end. The file's length, `None` if there
     /// is no such file.
     fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64>;
+
+    /// The plain bytes of a segment that one of several copies has compacted, so that their bytes no longer agree.
+    fn expanded_copy(&self, _file: &str) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 /// A frame as its bytes say.
@@ -236,7 +241,9 @@ impl LogReader {
                 // The next segment does not follow if this one was compacted while it was being read.
                 if matches!(entered, Err(End::Wrong(_)))
                     && self.expanded.is_none()
-                    && let Some(expanded) = compacted::read(image, self.segment)
+                    && let Some(expanded) = compacted::read(image, self.segment).or_else(|| {
+                        image.expanded_copy(&segment_name(self.segment)).map(Bytes::from)
+                    })
                 {
                     self.expanded = Some(expanded);
                     return self.frame(image);

@@ -65,6 +65,10 @@ impl<D: Device> Image for Durable<'_, D> {
     fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64> {
         self.device.read_durable(&self.dir.join(file), offset, buf)
     }
+
+    fn expanded_copy(&self, file: &str) -> Option<Vec<u8>> {
+        self.device.expanded_copy(&self.dir.join(file))
+    }
 }
 
 /// The durable log, read as far as it goes, and on from there each time.

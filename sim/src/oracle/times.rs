@@ -157,12 +157,18 @@ pub fn found(
     searched: &Searched,
     (time_ms, floor): (u64, u64),
     answer: Option<u64>,
+    may_read: impl Fn(&[u8]) -> Option<bool>,
 ) -> Checked {
     let is_late = |seen: &&Seen| seen.timestamp_ns / NANOS_PER_MILLI >= time_ms;
     let late = ghost.events().values().filter(is_late);
     let window = ghost.removals.window();
     let counts = |it: &&Seen| {
-        !window.may_hide(it.position()) || (answer.is_some() && searched.position(it) == answer)
+        let is_answer = answer.is_some() && searched.position(it) == answer;
+        match may_read(&it.stream) {
+            Some(true) => !window.may_hide(it.position()) || is_answer,
+            Some(false) => false,
+            None => is_answer,
+        }
     };
     let first = late.filter(counts).filter_map(|seen| searched.position(seen)).min();
     // Where nothing was found, something may have come since.

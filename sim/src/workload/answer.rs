@@ -208,7 +208,7 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
         }
         Awaited::Found(searched, asked) => {
             let found = read_position(value).map_err(fault)?;
-            world.sought(&searched, asked, found)
+            world.sought(&searched, asked, found, |_| Some(true))
         }
         Awaited::Description(stream, floor) => {
             let info = StreamInfo::read(value).map_err(fault)?;

@@ -432,17 +432,24 @@ impl World {
         Ok(())
     }
 
-    /// Somebody searched for a time: at or after that `asked.0`, when he knew of an end of `asked.1`.
+    /// Somebody searched for a time: at or after that `asked.0`, when he knew of an end of `asked.1`. `may_read` tells
+    /// whether the user may read a stream, if that is known.
     ///
     /// # Errors
     /// If it is not the first such event.
-    pub fn sought(&self, searched: &Searched, asked: (u64, u64), found: Option<u64>) -> Checked {
+    pub fn sought(
+        &self,
+        searched: &Searched,
+        asked: (u64, u64),
+        found: Option<u64>,
+        may_read: impl Fn(&[u8]) -> Option<bool>,
+    ) -> Checked {
         if self.is_damaged(searched.partition()) {
             return Ok(());
         }
         let mut ghost = self.ghost.borrow_mut();
         ghost.advance(&self.disks, &self.ledger.borrow())?;
-        times::found(&ghost, searched, asked, found)
+        times::found(&ghost, searched, asked, found, may_read)
     }
 
     /// Somebody was told of a stream; `floor` was its floor when he asked.

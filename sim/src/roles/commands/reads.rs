@@ -68,7 +68,7 @@ impl Client<'_> {
             Err(error) => return reply.is_refusal(&error.into()),
         };
         let scan = match command {
-            Command::EPSeek(it) if source.has_removals(world) => {
+            Command::EPSeek(it) if source.has_removals(world) || self.session.user.is_some() => {
                 let (found, floor) = (
                     read_position(reply.value).map_err(|_| reply.malformed())?,
                     bounds.of(world, source).0,
@@ -77,6 +77,7 @@ impl Client<'_> {
                     &Searched::Partition(source.partition),
                     (it.timestamp_ms, floor),
                     found,
+                    |stream| self.may_read(stream),
                 );
             }
             Command::EScan(it) => Scan::of_stream(it, None),

@@ -25,7 +25,8 @@ const SETTINGS: [(&str, &str); 4] = [
 fn mount(unit: &mut Unit, size_bytes: u64) -> bool {
     unit.disk = SmallDisk::mount(size_bytes);
     if unit.disk.is_none() {
-        writeln!(std::io::stderr(), "skipped: mounting is not permitted").unwrap();
+        // Not `eprintln`, which a test that passes keeps to itself.
+        std::io::stderr().write_all(b"LEFT OUT: a test that must mount a file system\n").unwrap();
     }
     unit.disk.is_some()
 }

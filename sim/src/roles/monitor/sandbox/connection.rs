@@ -251,8 +251,17 @@ impl Sandbox {
             let shown = &self.connection(pending.id).shown;
             let (address, client_name) = (shown.address.clone(), shown.name.clone());
             let (command, stream) = (command.to_owned(), pending.stream.clone());
-            let entry =
-                SlowEntry { id: 0, ended_wall_us, micros, command, stream, address, client_name };
+            let error = code.unwrap_or_default().to_owned();
+            let entry = SlowEntry {
+                id: 0,
+                ended_wall_us,
+                micros,
+                command,
+                stream,
+                address,
+                client_name,
+                error,
+            };
             self.process.time(entry);
         }
         let outcome = code.unwrap_or(if is_queued { "queued" } else { "ok" });

@@ -224,9 +224,12 @@ fn span(entry: &SlowEntry) -> Json {
         "kind": 2,
         "startTimeUnixNano": ((entry.ended_wall_us - entry.micros) * 1_000).to_string(),
         "endTimeUnixNano": (entry.ended_wall_us * 1_000).to_string(),
+        "status": { "code": if entry.error.is_empty() { 0 } else { 2 } },
         "attributes": attributes(&[
             ("db.system.name", "sierradb"),
             ("db.operation.name", &entry.command),
+            ("db.response.status_code", &entry.error),
+            ("error.type", &entry.error),
             ("client.address", "127.0.0.1"),
             ("sierradb.client.name", &entry.client_name),
             ("sierradb.stream.id", entry.stream.as_deref().unwrap_or_default()),

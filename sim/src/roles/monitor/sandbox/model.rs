@@ -39,6 +39,8 @@ pub(super) struct SlowEntry {
     pub(super) stream: Option<String>,
     pub(super) address: String,
     pub(super) client_name: String,
+    /// The code of its reply, or nothing if it has succeeded.
+    pub(super) error: String,
 }
 
 /// The settings that `CONFIG SET` changes.
