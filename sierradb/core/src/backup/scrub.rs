@@ -15,8 +15,8 @@ use sierradb_io::{mutant, site};
 use super::copy::{Copied, FileWriter, wide};
 use super::error::BackupError;
 use super::files::{Goal, LogFiles, TOO_SHORT};
-use super::mend::{Guide, Mended};
 use super::origin::{LogPlace, Origin};
+use super::rebuild::{Guide, Rebuilt};
 use super::report::{Corruption, Report};
 use super::rewrite::compact_segment;
 use super::run::Run;
@@ -201,12 +201,12 @@ impl<O: Origin> Run<'_, O> {
         let written = loop {
             io.remove_if_present(&temporary).await?;
             let mut file = FileWriter::create(io, &temporary).await?;
-            match Mended::write((files, &mut self.origin), (start, goal), guide, &mut file).await {
+            match Rebuilt::write((files, &mut self.origin), (start, goal), guide, &mut file).await {
                 Err(BackupError::NoFrame { .. }) if guide == Guide::Mirror => guide = Guide::Origin,
-                written => break written.map(|mended| (mended, file)),
+                written => break written.map(|rebuilt| (rebuilt, file)),
             }
         };
-        let (Mended { end, needs, waste, compacted_events }, mut file) = match written {
+        let (Rebuilt { end, needs, waste, compacted_events }, mut file) = match written {
             Ok(written) => written,
             Err(error) => {
                 io.remove_if_present(&temporary).await?;

@@ -29,7 +29,7 @@ pub(super) enum Guide {
 }
 
 /// A segment that was written again.
-pub(super) struct Mended {
+pub(super) struct Rebuilt {
     pub(super) end: ActiveSegment,
     pub(super) needs: Needs,
     pub(super) waste: Waste,
@@ -37,7 +37,7 @@ pub(super) struct Mended {
     pub(super) compacted_events: u64,
 }
 
-impl Mended {
+impl Rebuilt {
     /// Writes the segment that begins with `start` to `file`.
     ///
     /// # Errors
@@ -50,15 +50,15 @@ impl Mended {
         file: &mut FileWriter<'_>,
     ) -> Result<Self, BackupError> {
         let (needs, waste) = Default::default();
-        let mut mended = Self { end: start, needs, waste, compacted_events: 0 };
+        let mut rebuilt = Self { end: start, needs, waste, compacted_events: 0 };
         let is_wanted = |index| goal.is_none_or(|goal| index < goal.next_index);
         let (mut reader, mut old) = (files.reader(), None);
         if let Some(view) = files.open(start.header().number).await? {
             old = Some(Window::open(view).await?.with(Unreadable::IsDamage));
         }
         file.write(start.header().encode(), 0).await?;
-        while is_wanted(mended.end.end().next_index) {
-            let place = LogPlace::end_of(&mended.end);
+        while is_wanted(rebuilt.end.end().next_index) {
+            let place = LogPlace::end_of(&rebuilt.end);
             let mut own = None;
             if guide == Guide::Mirror {
                 own = reader.frames(place).await.ok().flatten();
@@ -83,25 +83,25 @@ impl Mended {
                     match old_copy(old.as_mut(), &frame, offset).await? {
                         Some(copy) => frame = copy,
                         None => {
-                            mended.compacted_events += compacted_sequences(&frame).count() as u64;
+                            rebuilt.compacted_events += compacted_sequences(&frame).count() as u64;
                         }
                     }
                 }
-                mended.needs.add(&frame, start.header().partition_count);
-                mended.waste.add(&frame);
+                rebuilt.needs.add(&frame, start.header().partition_count);
+                rebuilt.waste.add(&frame);
                 frame.put_stored(&mut bytes);
             }
             let mut bytes = Bytes::from(bytes);
-            follow(&mut mended.end, &bytes, goal).map_err(|cause| place.lacks(cause))?;
-            let followed = usize::try_from(mended.end.end().end_offset - place.offset);
+            follow(&mut rebuilt.end, &bytes, goal).map_err(|cause| place.lacks(cause))?;
+            let followed = usize::try_from(rebuilt.end.end().end_offset - place.offset);
             bytes.truncate(followed.unwrap_or(usize::MAX));
             file.write(bytes, place.offset).await?;
         }
-        match shortfall(&mended.end, goal) {
+        match shortfall(&rebuilt.end, goal) {
             Some(_) => {
-                Err(LogPlace::end_of(&mended.end).lacks("its copy of the segment is different"))
+                Err(LogPlace::end_of(&rebuilt.end).lacks("its copy of the segment is different"))
             }
-            None => Ok(mended),
+            None => Ok(rebuilt),
         }
     }
 }
