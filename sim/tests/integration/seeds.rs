@@ -42,7 +42,8 @@ const FIXED_REPLICAS: [(u64, &str); 3] = [
 ];
 
 /// The same for the lane `everything`, for runs that take too long to shrink.
-const FIXED_SERVERS: [(u64, &str); 2] = [
+const FIXED_SERVERS: [(u64, &str); 3] = [
+    (0x237, "an oracle expected a node that died while it was joining to be marked as gone"),
     (0x418, "an oracle did not expect a sealed segment to end with a leader's empty entry"),
     (0x4d2, "the barrier of a removal looked like a tick of ordered reads"),
 ];

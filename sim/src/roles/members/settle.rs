@@ -164,6 +164,12 @@ async fn compare_view(
     let mut nodes = view::nodes(&mut link).await.ok_or_else(silent)?;
     let known = nodes.len();
     nodes.retain(|node, row| states.contains_key(node) || row.state != "joining");
+    // A node that dies before the leader has seen it up never becomes active, so it holds nothing and is never `gone`.
+    for (node, row) in &mut nodes {
+        if row.state == "joining" && states.get(node) == Some(&"gone") {
+            "gone".clone_into(&mut row.state);
+        }
+    }
     let is_as_ordered =
         nodes.iter().map(|(node, row)| (*node, row.state.as_str())).eq(states.clone())
             && known - nodes.len() <= operator.abandoned;
