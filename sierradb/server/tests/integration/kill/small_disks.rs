@@ -190,7 +190,7 @@ fn a_node_joins_on_a_disk_that_fits_only_the_compacted_history() {
     first.start().logs(READY);
     call(&first, "ERETAIN SET sensor- AGE 1");
     append(&first, 4_000, 4_000).unwrap();
-    first.logs("compacted a segment bucket=0 segment=65");
+    first.logs("compacted a segment bucket=0 segment=63");
     let disk_bytes = 2 * size_of(&first.dir()) + RESERVE_BYTES + SEGMENT_BYTES;
     assert!(disk_bytes < 4_000 * 4_000, "a disk of {disk_bytes} bytes fits the whole history");
 
