@@ -55,7 +55,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // What is left mounted is small, and in memory.
+        // A failed unmount leaves only a small file system in memory.
         drop(Command::new("umount").arg("-l").arg(self.path()).status());
     }
 }

@@ -9,7 +9,7 @@ use crate::base::limits::COMPACTION_SHARE_PERCENT;
 use crate::segment::event_codec::{EventFlags, event_keys};
 use crate::segment::frame::Frame;
 
-/// What is known about the removed events of a segment.
+/// A summary of the removed events of a segment.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Waste {
     filler_bytes: u64,

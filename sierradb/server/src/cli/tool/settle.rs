@@ -70,7 +70,7 @@ pub(super) struct Settler<'a> {
     ends: BTreeMap<PartitionId, Option<u64>>,
     pub(super) stored: Stored,
     pub(super) changes: Changes,
-    /// What is stored, and has yet to be trimmed or erased.
+    /// The stored events that have yet to be trimmed or erased.
     pub(super) removals: Removals,
 }
 
@@ -286,7 +286,7 @@ impl<'a> Settler<'a> {
         }
     }
 
-    /// What is left of an append without its stored events. `stored` has the reply of `EGET` for each line.
+    /// The rest of an append without its stored events. `stored` has the reply of `EGET` for each line.
     fn without_known(
         &mut self,
         (append, trouble): (Append, Trouble),

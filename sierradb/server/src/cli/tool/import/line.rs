@@ -23,7 +23,7 @@ const PLACEHOLDER_NAME: &str = "sierradb.trimmed";
 /// The fields of a line that describes a trim.
 const TRIM_FIELDS: [&str; 4] = ["stream_id", "partition_key", "timestamp", "trimmed_before"];
 
-/// What happens to an event after it is stored.
+/// The treatment of an event after it is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli::tool) enum Kind {
     /// It stays as it is.
