@@ -1,7 +1,7 @@
 //! The client port during startup.
 //!
-//! It stays closed while a server recovers or waits, so that clients go to another node. But a node that cannot have the port
-//! must not get a number in a cluster, so a joining node holds it from just before it asks for one.
+//! The port stays closed while the server recovers or waits, so that clients fail over to another node. But a node that
+//! cannot bind it must not be assigned a node id, so a joining node binds it just before it requests an id.
 
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,7 +14,7 @@ use crate::run::StartError;
 pub(crate) struct ClientPort {
     io: Io,
     address: SocketAddr,
-    /// As the settings have it.
+    /// The address as configured, for error messages.
     name: String,
     held: Mutex<Option<Box<dyn Listener>>>,
 }
@@ -24,7 +24,7 @@ impl ClientPort {
         Self { io: io.clone(), address, name: name.to_owned(), held: Mutex::new(None) }
     }
 
-    /// Binds the port and keeps it. Connections wait until the server serves.
+    /// Binds the port and keeps the listener. Connections queue until the server starts accepting them.
     pub(crate) async fn hold(&self) -> Result<(), StartError> {
         let listener = self.open().await?;
         *self.held() = Some(listener);
@@ -36,7 +36,7 @@ impl ClientPort {
         *self.held() = None;
     }
 
-    /// The listener that is held, or else a new one.
+    /// Takes the held listener, or binds a new one.
     pub(crate) async fn open(&self) -> Result<Box<dyn Listener>, StartError> {
         let held = self.held().take();
         let failed = |source| StartError::Listen { address: self.name.clone(), source };

@@ -18,35 +18,35 @@ pub(crate) struct Clients {
     by_id: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
 
-/// What is known of one connection. Its task writes, `CLIENT` commands of others read.
+/// The shared state of one connection. Its task writes it, and `CLIENT` commands on any connection read it.
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// Number of the connection; never used twice by one process.
+    /// The connection id, which a process never reuses.
     pub(crate) id: u64,
-    /// The other end.
+    /// The client's address.
     pub(crate) addr: SocketAddr,
-    /// This end.
+    /// The server's address.
     pub(crate) laddr: SocketAddr,
-    /// When it was accepted.
+    /// When the connection was accepted.
     pub(crate) since: Mono,
     /// Cancelled to end the connection.
     pub(crate) kill: Shutdown,
     named: Mutex<Named>,
     gauges: Gauges,
-    /// Knows how much its subscriptions have waiting.
+    /// The connection's push queue, used to report how many bytes its subscriptions have pending.
     pushes: PushSender,
 }
 
-/// The two ends of a connection.
+/// The remote and local addresses of a connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ends {
-    /// The other one.
+    /// The client's address.
     pub(crate) addr: SocketAddr,
-    /// Ours.
+    /// The server's address.
     pub(crate) laddr: SocketAddr,
 }
 
-/// What changes seldom.
+/// The rarely changing attributes of a connection, such as its name and user.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Named {
     /// Set by `CLIENT SETNAME`.
@@ -55,51 +55,52 @@ pub(crate) struct Named {
     pub(crate) lib_name: String,
     /// Set by `CLIENT SETINFO`.
     pub(crate) lib_ver: String,
-    /// Who it is logged in as; `default` before that.
+    /// The authenticated user; `default` before a login.
     pub(crate) user: String,
-    /// Users as whom it has subscribed, waited for events or begun a transaction. Emptied once all of that has ended.
+    /// The users under which the connection has subscribed, blocked for events or begun a transaction. Cleared once all
+    /// of those operations have ended.
     pub(crate) lasting: BTreeSet<String>,
-    /// Whether it has ever subscribed or waited for events.
+    /// Whether the connection has ever subscribed or blocked for events.
     pub(crate) has_followed: bool,
-    /// RESP version spoken.
+    /// The RESP version in use.
     pub(crate) resp: u64,
 }
 
-/// What changes with each wake-up; written without a lock.
+/// The frequently updated statistics of a connection, mostly atomics to avoid locking.
 #[derive(Debug, Default)]
 struct Gauges {
     last_active_ns: AtomicU64,
     last_command: Mutex<&'static str>,
-    /// ESUB and EPSUB, SUBSCRIBE, PSUBSCRIBE.
+    /// The subscription counts, in this order: `ESUB` and `EPSUB` together, `SUBSCRIBE`, `PSUBSCRIBE`.
     subscriptions: [AtomicU64; 3],
     query_bytes: AtomicU64,
     reply_bytes: AtomicU64,
-    /// One more than the commands that wait for EXEC; 0 outside of MULTI.
+    /// The number of commands queued for `EXEC`, plus one; 0 outside `MULTI`.
     queued: AtomicU64,
     sent_bytes: AtomicU64,
     received_bytes: AtomicU64,
-    /// It has a place for a long request that is being received.
+    /// Whether the connection holds an upload slot for a large request that it is receiving.
     is_uploading: AtomicBool,
     /// The client has closed its side of the connection.
     has_closed: AtomicBool,
 }
 
-/// Which connections `CLIENT KILL` and `CLIENT LIST` mean; every condition given must hold.
+/// Selects connections for `CLIENT KILL` and `CLIENT LIST`. All given conditions must match.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Filter {
     pub(crate) ids: Option<Vec<u64>>,
     pub(crate) addr: Option<String>,
     pub(crate) laddr: Option<String>,
-    /// `None`: any; else `normal` or `pubsub`.
+    /// Selects the client type `pubsub` (true) or `normal` (false). `None` matches both.
     pub(crate) is_pubsub: Option<bool>,
     pub(crate) user: Option<String>,
-    /// Matches nobody: a kind that no connection has.
+    /// Makes the filter match nothing, for client types that SierraDB does not have.
     pub(crate) nobody: bool,
     pub(crate) except: Option<u64>,
 }
 
 impl Clients {
-    /// Enters a new connection.
+    /// Registers a new connection.
     pub(crate) fn enter(&self, ends: Ends, pushes: PushSender, now: Mono) -> Arc<Client> {
         let Ends { addr, laddr } = ends;
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
@@ -118,34 +119,35 @@ impl Clients {
         client
     }
 
-    /// Forgets a connection.
+    /// Unregisters a connection.
     pub(crate) fn leave(&self, id: u64) {
         lock(&self.by_id).remove(&id);
     }
 
-    /// Ends them all.
+    /// Closes all connections.
     pub(crate) fn kill_all(&self) {
         self.all().iter().for_each(|client| client.kill.cancel());
     }
 
-    /// Closes the connections that have subscribed or waited for events, so that they come back and are checked again.
+    /// Closes the connections that have subscribed or blocked for events, so that their clients reconnect and are
+    /// checked again.
     pub(crate) fn kill_followers(&self) {
         let clients = self.matching(&Filter::default()).into_iter();
         let followers = clients.filter(|client| client.named(|it| it.has_followed));
         followers.for_each(|client| client.kill.cancel());
     }
 
-    /// How many have subscriptions.
+    /// Returns the number of connections with at least one subscription.
     pub(crate) fn subscribed_count(&self) -> usize {
         self.all().iter().filter(|client| client.subscriptions() > 0).count()
     }
 
-    /// Subscriptions of all of them.
+    /// Returns the total number of subscriptions across all connections.
     pub(crate) fn subscriptions(&self) -> u64 {
         self.all().iter().map(|client| client.subscriptions()).sum()
     }
 
-    /// Connections that fit, by rising id.
+    /// Returns the connections that match `filter`, in ascending id order.
     pub(crate) fn matching(&self, filter: &Filter) -> Vec<Arc<Client>> {
         self.all().into_iter().filter(|client| filter.fits(client)).collect()
     }
@@ -156,34 +158,34 @@ impl Clients {
 }
 
 impl Client {
-    /// Reads or changes name, library and login.
+    /// Runs `with` on the connection's attributes, such as its name and user, under their lock.
     pub(crate) fn named<T>(&self, with: impl FnOnce(&mut Named) -> T) -> T {
         with(&mut lock(&self.named))
     }
 
-    /// Notes that the connection sent requests.
+    /// Records the time of the connection's latest request.
     pub(crate) fn active(&self, now: Mono) {
         self.gauges.last_active_ns.store(now.0, Ordering::Relaxed);
     }
 
-    /// Notes the command sent last, by its upper-case name.
+    /// Records the upper-case name of the latest command.
     pub(crate) fn runs(&self, command: &'static str) {
         *lock(&self.gauges.last_command) = command;
     }
 
-    /// Notes how many bytes wait: requests received and not run, replies not sent.
+    /// Records the buffered bytes of unprocessed requests and of unsent replies.
     pub(crate) fn buffered(&self, query_bytes: usize, reply_bytes: usize) {
         self.gauges.query_bytes.store(to_u64(query_bytes), Ordering::Relaxed);
         self.gauges.reply_bytes.store(to_u64(reply_bytes), Ordering::Relaxed);
     }
 
-    /// Notes how many commands wait for EXEC; `None` outside of MULTI.
+    /// Records how many commands are queued for `EXEC`; `None` outside `MULTI`.
     pub(crate) fn set_queued(&self, commands: Option<usize>) {
         let queued = commands.map_or(0, |commands| to_u64(commands).saturating_add(1));
         self.gauges.queued.store(queued, Ordering::Relaxed);
     }
 
-    /// Whether it is between MULTI and EXEC.
+    /// Returns whether the connection is between `MULTI` and `EXEC`.
     pub(crate) fn is_in_transaction(&self) -> bool {
         self.gauges.queued.load(Ordering::Relaxed) > 0
     }
@@ -198,36 +200,36 @@ impl Client {
         self.gauges.has_closed.load(Ordering::Relaxed)
     }
 
-    /// Notes how many bytes its socket has taken.
+    /// Records the total bytes written to the socket.
     pub(crate) fn sent(&self, bytes: u64) {
         self.gauges.sent_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes that its socket has taken.
+    /// Returns the total bytes written to the socket.
     pub(crate) fn sent_bytes(&self) -> u64 {
         self.gauges.sent_bytes.load(Ordering::Relaxed)
     }
 
-    /// Notes how many bytes came from its socket, and whether they belong to a long request that has a place.
+    /// Records the total bytes read from the socket, and whether the connection holds an upload slot.
     pub(crate) fn received(&self, bytes: u64, is_uploading: bool) {
         self.gauges.received_bytes.store(bytes, Ordering::Relaxed);
         self.gauges.is_uploading.store(is_uploading, Ordering::Relaxed);
     }
 
-    /// Bytes that came from its socket, while it has such a place.
+    /// Returns the total bytes read from the socket, if the connection holds an upload slot.
     pub(crate) fn uploaded_bytes(&self) -> Option<u64> {
         let gauges = &self.gauges;
         let is_uploading = gauges.is_uploading.load(Ordering::Relaxed);
         is_uploading.then(|| gauges.received_bytes.load(Ordering::Relaxed))
     }
 
-    /// Bytes that wait for it to read.
+    /// Returns the bytes of replies and pushes that are waiting to be sent.
     pub(crate) fn waiting_bytes(&self) -> usize {
         let replies = self.gauges.reply_bytes.load(Ordering::Relaxed);
         usize::try_from(replies).unwrap_or(usize::MAX).saturating_add(self.pushes.waiting_bytes())
     }
 
-    /// Notes how many subscriptions it has.
+    /// Records the connection's subscription counts.
     pub(crate) fn set_subscriptions(&self, counts: Counts) {
         let counts = [counts.events, counts.channels, counts.patterns];
         for (gauge, count) in self.gauges.subscriptions.iter().zip(counts) {
@@ -235,12 +237,12 @@ impl Client {
         }
     }
 
-    /// How many subscriptions it has.
+    /// Returns the connection's total number of subscriptions.
     pub(crate) fn subscriptions(&self) -> u64 {
         self.gauges.subscriptions.iter().map(|gauge| gauge.load(Ordering::Relaxed)).sum()
     }
 
-    /// The line of `CLIENT LIST`, ended by LF.
+    /// Formats the connection's line in `CLIENT LIST`, including the newline.
     pub(crate) fn line(&self, now: Mono) -> String {
         let named = lock(&self.named).clone();
         let gauges = &self.gauges;
@@ -301,7 +303,7 @@ fn to_u64(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
-/// A thread that panicked while it held the lock has left nothing half done here: each change is one assignment.
+/// Locks `mutex`, ignoring poisoning. That is safe because each change is a single assignment.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -319,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_has_every_field_in_order() {
+    fn a_client_list_line_has_every_field_in_order() {
         let clients = Clients::default();
         let client = enter(&clients, 5);
         client.named(|named| {
@@ -338,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_join_their_conditions() {
+    fn a_filter_matches_only_if_all_conditions_hold() {
         let clients = Clients::default();
         let (one, two) = (enter(&clients, 1), enter(&clients, 2));
         two.set_subscriptions(Counts { events: 1, ..Counts::default() });

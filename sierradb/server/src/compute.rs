@@ -5,7 +5,7 @@ use std::future::Future;
 use sierradb_io::{Fut, Io, TaskName};
 use tokio::sync::oneshot;
 
-/// The result of `work`, which gives way to others now and then; see [`beside`](sierradb_io::Spawner::beside).
+/// Runs `work`, which must yield regularly, and returns its result; see [`beside`](sierradb_io::Spawner::beside).
 pub(crate) async fn beside<T: Send + 'static>(
     io: &Io,
     work: impl Future<Output = T> + Send + 'static,
@@ -15,7 +15,7 @@ pub(crate) async fn beside<T: Send + 'static>(
     told.await.expect("the work has ended, so it has told")
 }
 
-/// The result of `work`, which computes for long in one go; see [`apart`](sierradb_io::Spawner::apart).
+/// Runs a long computation that does not yield, and returns its result; see [`apart`](sierradb_io::Spawner::apart).
 pub(crate) async fn apart<T: Send + 'static>(
     io: &Io,
     work: impl FnOnce() -> T + Send + 'static,
@@ -25,7 +25,8 @@ pub(crate) async fn apart<T: Send + 'static>(
     told.await.expect("the work has ended, so it has told")
 }
 
-/// The result of `work`, which may wait for the disk, and is finished whether or not anybody waits; `None` if the process ends.
+/// Runs `work` on a dedicated thread, where it may block on the disk. It completes even if the caller is cancelled.
+/// Returns `None` if the process is exiting.
 pub(crate) async fn on_own_thread<T: Send + 'static>(
     io: &Io,
     role: &'static str,
@@ -41,7 +42,7 @@ fn telling<T: Send + 'static>(
 ) -> (Fut<'static, ()>, oneshot::Receiver<T>) {
     let (tell, told) = oneshot::channel();
     let body = async move {
-        // Unheard only if the connection is gone.
+        // Sending fails only if the caller was dropped, for example because its connection closed.
         drop(tell.send(work.await));
     };
     (Box::pin(body), told)

@@ -32,7 +32,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Added<T> {
     }
 }
 
-/// Lets the server answer other nodes.
+/// Registers the server as the handler of requests from other nodes.
 pub(crate) fn start(shared: &Arc<Shared>) {
     if let Some(node) = shared.database.node() {
         node.set_coordinator(Arc::<Shared>::downgrade(shared));
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_added_value_is_optional_in_both_directions() {
+    fn an_added_field_is_backward_and_forward_compatible() {
         let [old, new] =
             [postcard::to_allocvec(&7_u64), postcard::to_allocvec(&(7_u64, Added(Some(9_u64))))]
                 .map(Result::unwrap);

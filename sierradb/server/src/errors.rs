@@ -5,7 +5,7 @@ use sierradb::{AppendError, Feature, InvalidTransaction, ReadError};
 use sierradb_cluster::EnableError;
 use sierradb_protocol::{PartitionId, Refusal};
 
-/// What a refused or failed append is answered with.
+/// Returns the error reply for a rejected or failed append.
 pub(crate) fn of_append(error: AppendError) -> Refusal {
     match error {
         AppendError::WrongVersion { current, expected, partition_key, stream_id } => {
@@ -56,7 +56,7 @@ pub(crate) fn of_append(error: AppendError) -> Refusal {
     }
 }
 
-/// What a transaction that cannot be made is answered with.
+/// Returns the error reply for an invalid transaction.
 pub(crate) fn of_transaction(error: InvalidTransaction) -> Refusal {
     match error {
         InvalidTransaction::RepeatedId { event_id } => Refusal::RepeatedEvent { event_id },
@@ -68,7 +68,7 @@ pub(crate) fn of_transaction(error: InvalidTransaction) -> Refusal {
     }
 }
 
-/// What a failed read is answered with.
+/// Returns the error reply for a failed read.
 pub(crate) fn of_read(error: ReadError) -> Refusal {
     match error {
         ReadError::NoSuchPartition { .. } | ReadError::Closed => {
@@ -95,7 +95,7 @@ pub(crate) fn of_enable(feature: Feature, error: EnableError) -> Refusal {
     }
 }
 
-/// An error this version does not know how to name: a bug, told apart in the log by its id.
+/// Logs an unexpected error as a bug, and returns a reply with an id that identifies the log line.
 pub(crate) fn internal(text: &str) -> Refusal {
     // FNV-1a: the same bug has the same id everywhere.
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {

@@ -339,7 +339,7 @@ impl Command {
 }
 
 impl ServeFlags {
-    /// The flags given, as flag, key and value.
+    /// Returns the flag name, setting key and value of each flag that was given.
     pub fn settings(&self) -> Vec<(&'static str, &'static str, String)> {
         let number = |value: Option<u64>| value.map(|n| n.to_string());
         let seeds = (!self.seed.is_empty()).then(|| self.seed.join(","));
@@ -370,12 +370,12 @@ mod tests {
     }
 
     #[test]
-    fn the_definition_is_sound() {
+    fn clap_definition_is_valid() {
         Flags::command().debug_assert();
     }
 
     #[test]
-    fn every_flag_reaches_its_key() {
+    fn flags_map_to_their_setting_keys() {
         let flags = parse(
             "-d ./x --client-address h:1 --cluster-address /ip4/1 -l debug -n 3 -i 2 --seed /a --seed /b --mdns",
         )
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn subcommands_stand_in_place_of_flags() {
+    fn subcommands_parse_and_reject_conflicting_flags() {
         let flags = parse("verify ./data --bucket 3 --json").unwrap();
         let Some(Command::Verify(args)) = flags.command else { panic!("{flags:?}") };
         assert_eq!((args.dir.as_str(), args.bucket), ("./data", Some(3)));

@@ -7,14 +7,14 @@ use clap::{CommandFactory, Parser};
 
 use crate::cli::flags::Flags;
 
-/// Port on which clients connect unless told otherwise.
+/// The default client port.
 const PORT: &str = "9090";
 
-/// Reads the command line: `words`, the name of the program first.
+/// Parses the command line. The first of `words` is the program name.
 ///
 /// # Errors
 ///
-/// As clap has them; where one can guess what was meant, it is told.
+/// Returns clap's error, with a suggestion added for common mistakes.
 pub fn read(words: &[OsString]) -> Result<Flags, clap::Error> {
     Flags::try_parse_from(words).map_err(|mut error| {
         if let Some(hint) = hint(&error, words) {
@@ -63,7 +63,7 @@ fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
     Some(format!("to run the server, try 'sierradb {serve}'"))
 }
 
-/// The subcommand among `words`, if it asks a server.
+/// Returns the name of the subcommand in `words`, if it connects to a server.
 fn tool(words: &[OsString]) -> Option<String> {
     let command = Flags::command();
     let tool = words.iter().skip(1).find_map(|word| command.find_subcommand(word))?;
@@ -71,13 +71,13 @@ fn tool(words: &[OsString]) -> Option<String> {
     asks.then(|| tool.get_name().to_owned())
 }
 
-/// The address with the usual port, if it names none.
+/// Adds the default port to an address that has none.
 fn with_port(address: String) -> String {
     let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     if has_port { address } else { format!("{address}:{PORT}") }
 }
 
-/// What stands behind a flag, or behind its `=`, if that is no flag itself.
+/// Returns the value in `flag value` or `flag=value`, unless it looks like another flag.
 fn value_of(flag: &str, words: &[OsString]) -> Option<String> {
     let mut words = words.iter().filter_map(|word| word.to_str());
     let value = words.find_map(|word| word.strip_prefix(flag))?;
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guess_names_the_flag_with_the_value() {
+    fn hints_suggest_the_right_flag_with_the_given_value() {
         for (line, meant) in [
             ("sierradb ./data", "sierradb --dir ./data"),
             ("sierradb /var/lib/x", "sierradb --dir /var/lib/x"),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn other_faults_are_told_as_ever() {
+    fn other_errors_get_no_hint() {
         assert!(!told("sierradb --nonsense").contains("to run the server"));
         assert!(!told("sierradb nonsense").contains("to run the server"));
         assert!(!told("sierradb verify").contains("to run the server"));

@@ -14,11 +14,11 @@ use crate::cli::flags::{DumpArgs, VerifyArgs};
 use crate::cli::output::{FAILED, fail};
 use crate::cli::tool::run_dump_events;
 
-/// Checks a data directory, prints what it found, and returns the exit code: 0 sound, 1 a start repairs it without
-/// loss, 2 damaged, 3 not checked.
+/// Checks a data directory and prints the findings. Returns the exit code: 0 sound, 1 repairable at startup without
+/// loss, 2 corrupt, 3 the check could not run.
 ///
 /// # Errors
-/// If stdout takes no more.
+/// Fails if stdout cannot be written.
 pub async fn run_verify(io: &Io, args: &VerifyArgs) -> std::io::Result<u8> {
     let depth = if args.quick { VerifyDepth::Quick } else { VerifyDepth::Full };
     let options = VerifyOptions { bucket_id: args.bucket, depth };
@@ -35,11 +35,11 @@ pub async fn run_verify(io: &Io, args: &VerifyArgs) -> std::io::Result<u8> {
     Ok(result.map_or(FAILED, |report| exit_code(report.soundness)))
 }
 
-/// Prints the events of a server, or the frames and events of one segment file, and returns the exit code: 0 all readable, 2 something is not,
-/// 3 the file cannot be read.
+/// Prints the events of a server, or the frames and events of one segment file. Returns the exit code: 0 success, 2
+/// some data is corrupt, 3 failed.
 ///
 /// # Errors
-/// If stdout takes no more.
+/// Fails if stdout cannot be written.
 pub async fn run_dump(io: &Io, args: &DumpArgs) -> std::io::Result<u8> {
     let Some(segment) = &args.segment else {
         return run_dump_events(io, &args.server, &args.filter).await;
@@ -156,7 +156,7 @@ fn ending(ending: LogEnding) -> &'static str {
     }
 }
 
-/// One line that is written over again, on a terminal only.
+/// A progress line that is updated in place. It is shown only if stderr is a terminal.
 pub(crate) struct Progress {
     is_terminal: bool,
 }
@@ -180,7 +180,7 @@ impl Progress {
 
     pub(crate) fn line(&mut self, text: &str) {
         if self.is_terminal {
-            // A terminal that is gone must not end the check.
+            // A closed terminal must not abort the check.
             self.is_terminal = write!(std::io::stderr(), "\r\x1b[K{text}").is_ok();
         }
     }

@@ -44,15 +44,15 @@ use crate::run::run_and_tell;
 use crate::shared::Shared;
 use crate::stop::{self, Signals};
 
-/// Turns of tasks after which a thread looks for tasks that other threads have woken: those whose sync is over. The next
-/// one should begin while the connections that are ready are served, not behind them.
+/// How many task polls a worker runs before it checks the global queue, which holds the tasks woken by a finished sync.
+/// A low value lets the next sync start while ready connections are being served, rather than afterwards.
 const TURNS_PER_LOOK_OUTSIDE: u32 = 4;
 
-/// Exit code for wrong settings under a service manager that waits for readiness: the unit does not start again after it.
-/// Everybody else gets 1, as for any other refused start.
+/// Exit code for an invalid configuration under a service manager; the systemd unit does not restart after it. Without
+/// a service manager the code is 1, as for any other failed start.
 const WRONG_SETTINGS: u8 = 78;
 
-/// With a lower memory limit the process does without transparent huge pages. The allocator fills them sparsely, which
+/// Transparent huge pages are disabled if the memory limit is below this size. The allocator fills them sparsely, which
 /// costs about 80 MB.
 #[cfg(target_os = "linux")]
 const HUGE_PAGES_MIN_BYTES: u64 = 1 << 30;
@@ -69,7 +69,7 @@ impl From<String> for Failure {
     }
 }
 
-/// What the binary `sierradb` does.
+/// The entry point of the `sierradb` binary.
 #[must_use]
 pub fn main() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
@@ -96,7 +96,7 @@ pub fn main() -> ExitCode {
     ExitCode::from(if failure.is_of_settings && is_managed { WRONG_SETTINGS } else { 1 })
 }
 
-/// What is no server. A closed stdout ends it early, without a word: there is nobody to say it to.
+/// Runs a subcommand other than `serve`. If stdout is closed, it exits early without a message.
 fn run_other(command: &Command) -> ExitCode {
     let mut command = command.clone();
     if let Some(Err(error)) = command.server().map(ServerArgs::take_settings) {
@@ -124,14 +124,14 @@ fn run_other(command: &Command) -> ExitCode {
             Command::Bench(args) => tool::run_bench(&io, args).await,
             Command::Ping(args) => tool::run_ping(&io, args).await,
             Command::Completions { shell } => {
-                // Into memory first: the generator panics where its reader has gone.
+                // Generate into a buffer, because the generator panics on a broken pipe.
                 let mut script = Vec::new();
                 clap_complete::generate(*shell, &mut Flags::command(), "sierradb", &mut script);
                 std::io::stdout().write_all(&script).map(|()| 0)
             }
             #[cfg(feature = "console")]
-            Command::Console(_) => Ok(0), // it has its own runtime
-            Command::Serve(_) => Ok(0), // it has been served already
+            Command::Console(_) => Ok(0), // handled above, on its own runtime
+            Command::Serve(_) => Ok(0), // handled in `main`
         }
     };
     let code = os::wait(work);
@@ -151,7 +151,7 @@ fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), Failure> {
         tracing::debug!(%error, "failed to switch off transparent huge pages");
     }
     config.leave_open_files_to_data(os::raise_open_files_limit());
-    // With one thread a write and its sync run between requests, and no append changes threads.
+    // With one thread, writes and syncs run inline between requests, so an append never switches threads.
     let (mut builder, syncs) = match config.serve_threads {
         1 => (Builder::new_current_thread(), Syncs::AmongTasks),
         threads => {
@@ -192,7 +192,7 @@ fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), Failure> {
     })
 }
 
-/// Merges all sources and starts logging.
+/// Loads the configuration from all sources and starts logging.
 fn configure(flags: &ServeFlags) -> Result<Config, ConfigError> {
     let started = config::gather(flags)
         .and_then(|sources| config::load(&sources))
@@ -207,7 +207,7 @@ fn configure(flags: &ServeFlags) -> Result<Config, ConfigError> {
     started
 }
 
-/// A part of the server that is missing would make the rest answer wrongly, so any panic ends it all.
+/// Installs a panic hook that exits the process, because a server with a dead task could give wrong replies.
 fn end_process_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -13,23 +13,23 @@ use sierradb_io::Io;
 use crate::cli::flags::RecoverArgs;
 use crate::cli::output::{DONE, SHOWN, fail};
 
-/// A step that takes longer prints its progress this often.
+/// How often a long step prints its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What the operator was shown, and what follows from it.
+/// Whether to exit or recover after the report has been printed.
 enum Decision {
     Exit(u8),
-    /// The recovery goes on, and leaves corruption in the buckets of `to_repair`.
+    /// Proceed with the recovery. The buckets in `to_repair` will still be corrupt afterwards.
     Recover {
         integrity: Integrity,
         to_repair: BTreeSet<u16>,
     },
 }
 
-/// Shows, and with `--new-quorum` recovers; returns the exit code: 0 done, 1 shown only, 3 not possible.
+/// Prints the report and, with `--new-quorum`, recovers. Returns the exit code: 0 recovered, 1 report only, 3 failed.
 ///
 /// # Errors
-/// If stdout takes no more; nothing is changed before everything was shown.
+/// Fails if stdout cannot be written. Nothing is changed until the whole report has been printed.
 pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
     let (dir, others): (_, Vec<_>) = (&args.dir, args.with.iter().map(PathBuf::from).collect());
     let recovery = match Recovery::open(io, Path::new(dir), &others).await {
@@ -74,7 +74,7 @@ pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
     Ok(DONE)
 }
 
-/// Verifies and shows all that would be kept.
+/// Verifies and reports the data that would be kept, and decides whether to recover.
 async fn decide(io: &Io, recovery: &Recovery, args: &RecoverArgs) -> std::io::Result<Decision> {
     for warning in recovery.warnings() {
         writeln!(std::io::stderr(), "warning: {warning}")?;
@@ -126,7 +126,7 @@ fn progress(io: &Io, step: &'static str) -> impl FnMut(RecoveryProgress) + Send 
         let now = io.clock().now();
         if now >= due {
             due = now + PROGRESS_INTERVAL;
-            // A terminal that is gone must not end the recovery.
+            // A closed terminal must not abort the recovery.
             writeln!(
                 std::io::stderr(),
                 "{step}: {}",
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_names_bytes_percent_and_time_left() {
+    fn progress_shows_bytes_percent_and_time_left() {
         let progress = RecoveryProgress { done_bytes: 1 << 30, total_bytes: 4 << 30 };
         let line = describe_progress(progress, Duration::from_secs(10));
         assert_eq!(line, "1.00 GiB of 4.00 GiB (25 %), about 30 seconds left");

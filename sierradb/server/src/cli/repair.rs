@@ -18,11 +18,11 @@ use crate::cli::output::{DONE, SHOWN, describe_lost_notes, fail, is_of_notes, wr
 const REPAIRED_BY_OTHERS: &str = "other nodes have replicas of this bucket. Start this node, and it repairs the bucket from them. If those nodes are permanently lost, see `sierradb recover`";
 const NO_TAIL_LOSS: &str = "the log cannot be truncated while other nodes replicate it. Use --accept-hole, or first convert this node to a single-node server with `sierradb recover`";
 
-/// Shows, and with the flag that says so repairs; returns the exit code: 0 nothing to do or done, 1 shown only,
-/// 3 not possible.
+/// Reports corruption and, with an `--accept` flag, repairs it. Returns the exit code: 0 repaired or nothing to repair,
+/// 1 report only, 3 failed.
 ///
 /// # Errors
-/// If stdout takes no more; nothing is changed before everything was shown.
+/// Fails if stdout cannot be written. Nothing is changed until the whole report has been printed.
 pub async fn run_repair(io: &Io, args: &RepairArgs) -> std::io::Result<u8> {
     let dir = Path::new(&args.dir);
     let result = match args.bucket {
@@ -45,7 +45,7 @@ pub async fn run_repair(io: &Io, args: &RepairArgs) -> std::io::Result<u8> {
     }
 }
 
-/// Why a repair went no further.
+/// The reason why a repair stopped early.
 enum Stopped {
     Output(std::io::Error),
     Repair(RepairError),
@@ -66,7 +66,8 @@ impl From<RepairError> for Stopped {
 }
 
 async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Result<u8, Stopped> {
-    // A bucket that has lost its state does not say whose it is, so the directory is asked first.
+    // Check the directory's cluster membership first: a bucket that has lost its state does not show that it is
+    // replicated.
     let is_replicated = Node::belonging(io, dir).await.ok().flatten().is_some_and(|known| {
         known.has_peers && known.charter.is_some_and(|charter| charter.factor > 1)
     });
@@ -96,7 +97,7 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
     }
     let loss = match find_tail_loss(io, dir, bucket).await {
         Err(sound @ RepairError::LogSound { .. }) => {
-            // A start reads the log to its end, but not all of it: the rest is read here.
+            // The tail is sound, but startup does not read the whole log. Scan the rest for corruption.
             let holes = find_holes(io, dir, bucket).await?;
             show_holes(&holes, visible)?;
             if holes.hole_count == 0 {

@@ -133,7 +133,7 @@ fn dial(io: &Io, connector: TlsConnector, host: &str, port: u16) -> Dial {
 }
 
 impl Port {
-    /// Takes the port for `--console`, before the server opens its data directory.
+    /// Binds the port for `--console`, before the server opens its data directory.
     pub(super) fn beside(config: &Config, address: SocketAddr) -> Result<Self, String> {
         if !address.ip().is_loopback() {
             return Err("--console listens only on loopback; for other machines, run `sierradb console --url`".to_owned());

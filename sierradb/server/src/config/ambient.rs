@@ -16,10 +16,10 @@ use crate::config::memory;
 use crate::config::{ConfigError, ConfigFile, FileFormat, Machine, Sources};
 use crate::logging::Times;
 
-/// Environment, configuration file and flags of this process.
+/// Collects the environment, configuration file and flags of this process.
 ///
 /// # Errors
-/// [`ConfigError`] if the file given, or one found, cannot be read.
+/// Returns [`ConfigError`] if the configuration file cannot be read, or a `SIERRA_` variable is not UTF-8.
 pub fn gather(flags: &ServeFlags) -> Result<Sources, ConfigError> {
     Ok(Sources {
         file: read_file(flags.config.as_deref())?,
@@ -28,8 +28,8 @@ pub fn gather(flags: &ServeFlags) -> Result<Sources, ConfigError> {
     })
 }
 
-/// Variables that may be settings. One whose value is no text is refused: without its password, say, the server would be
-/// open to all.
+/// Returns the `SIERRA_` variables. A non-UTF-8 value is an error, because ignoring it could drop the password and
+/// leave the server open.
 fn environment() -> Result<Vec<(String, String)>, ConfigError> {
     let named = std::env::vars_os().filter_map(|(name, value)| {
         let name = name.into_string().ok().filter(|name| name.starts_with("SIERRA_"))?;
@@ -42,8 +42,8 @@ fn environment() -> Result<Vec<(String, String)>, ConfigError> {
     texts.collect()
 }
 
-/// Whether the log needs times of its own. Under systemd stdout is the journal, which adds them; it says so by the
-/// device and inode of the stream.
+/// Returns whether log lines need timestamps. They do not if stdout is the systemd journal, which adds its own;
+/// `JOURNAL_STREAM` then holds stdout's device and inode.
 pub fn log_times() -> Times {
     let stream = std::env::var("JOURNAL_STREAM").unwrap_or_default();
     let stdout = std::io::stdout().as_fd().try_clone_to_owned().map(File::from);
@@ -74,8 +74,8 @@ fn read_file(given: Option<&str>) -> Result<Option<ConfigFile>, ConfigError> {
         match std::fs::read_to_string(&path) {
             Ok(text) => return Ok(Some(ConfigFile { name, text })),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            // HOME may be somebody else's, as under sudo. A file that is there and cannot be read is another matter: it
-            // may hold the password.
+            // Skip an inaccessible directory: `HOME` may belong to another user, as under sudo. A file that exists but
+            // is unreadable is an error, because it may hold the password.
             Err(_) if is_out_of_sight(&path) => {}
             Err(error) => return Err(unreadable(&name, error)),
         }
@@ -83,15 +83,15 @@ fn read_file(given: Option<&str>) -> Result<Option<ConfigFile>, ConfigError> {
     Ok(None)
 }
 
-/// Whether not even the folders above `path` may be looked into.
+/// Returns whether a parent directory of `path` denies access.
 fn is_out_of_sight(path: &Path) -> bool {
     std::fs::metadata(path).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
 }
 
-/// A path of the command line: a shell leaves the `~` of `--dir=~/data` to the program.
+/// Parses a path argument and expands a leading `~`, which shells leave unexpanded in `--dir=~/data`.
 ///
 /// # Errors
-/// None; flags want a `Result`.
+/// Never fails; clap's value parsers must return a `Result`.
 pub(crate) fn path(text: &str) -> Result<String, Infallible> {
     Ok(below_home(text, home().as_deref()))
 }
@@ -105,7 +105,7 @@ pub(crate) fn below_home(text: &str, home: Option<&Path>) -> String {
     }
 }
 
-/// What this machine and process contribute.
+/// Detects the properties of this machine and process that defaults depend on.
 pub fn machine() -> Machine {
     Machine {
         home: home(),

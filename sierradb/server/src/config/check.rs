@@ -18,54 +18,54 @@ use sierradb_net::limits::MAX_LINK_FRAME_BYTES;
 use sierradb_net::{TlsFiles, host_and_port, socket_addr};
 use sierradb_protocol::KeyRule;
 
-/// Whoever reaches a node can try guesses at home, so a short secret is none.
+/// The minimum length of the cluster secret. Anyone who can reach a node could brute-force a short one offline.
 const CLUSTER_SECRET_MIN_BYTES: usize = 16;
 
 /// The value of `cluster.previous_secret` for a cluster that had no secret.
 const NO_SECRET: &str = "none";
 
-/// Everything `run` needs to know, checked.
+/// The validated configuration of a server.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Data directory.
     pub dir: PathBuf,
     /// Log filter.
     pub log: String,
-    /// Changes it; `None` until the log is started, and where there is none.
+    /// A handle for changing the log filter at runtime; `None` unless logging has been started.
     pub log_control: Option<LogControl>,
-    /// Where clients connect.
+    /// The address and limits of the client port.
     pub network: NetworkConfig,
-    /// Whether and how they encrypt.
+    /// The TLS settings of the client port; `None` if TLS is off.
     pub tls: Option<TlsConfig>,
-    /// Authorities of the node that is asked to let this one join; without them it is asked in plain text.
+    /// The CA certificates to trust for the join request. Without them, the request does not use TLS.
     pub join_authorities: Option<PathBuf>,
-    /// Where metrics and health are shown: `host:port`.
+    /// The `host:port` of the HTTP endpoint for metrics and health checks.
     pub http_address: Option<String>,
-    /// Where traces are sent: `host:port`.
+    /// The `host:port` of the trace collector.
     pub traces_address: Option<String>,
-    /// The store.
+    /// The options of the storage engine.
     pub database: sierradb::DatabaseOptions,
     /// Memory that this process may use; `None` if unknown. The defaults of the caches follow it.
     pub memory_limit_bytes: Option<u64>,
-    /// Most memory for filters of the store.
+    /// The memory limit for index filters.
     pub filter_bytes: u64,
-    /// Most memory for the heads of streams.
+    /// The memory limit for caching the latest version of each stream.
     pub head_bytes: u64,
     /// The memory limit of the stream cache.
     pub stream_bytes: u64,
-    /// In so long the scrub reads all that is stored; zero for never.
+    /// The period in which the scrub reads all stored data; zero disables it.
     pub scrub_interval: Duration,
-    /// And no faster than this.
+    /// The maximum read rate of the scrub.
     pub scrub_bytes_per_second: u64,
     /// The time for which a trim can be undone.
     pub trim_grace: Duration,
-    /// Its part of a cluster; `None` for a node that is alone.
+    /// The cluster settings; `None` for a standalone server.
     pub cluster: Option<ClusterConfig>,
     /// Threads for reads that miss the page cache.
     pub read_threads: usize,
-    /// Threads that serve connections; a single one writes and syncs between requests.
+    /// The number of threads that serve connections. If there is only one, it also writes and syncs between requests.
     pub serve_threads: usize,
-    /// Files and connections that this process may have open.
+    /// The process's limit on open file descriptors.
     pub open_files: u64,
     /// Appends that expect `any` or `exists` are refused.
     pub strict_versioning: bool,
@@ -77,103 +77,105 @@ pub struct Config {
     pub require_event_id: bool,
     /// Password of user `default`.
     pub password: Option<String>,
-    /// Users that never change, a line for each.
+    /// The users that `ACL` commands cannot change, one per line.
     pub users: Option<String>,
-    /// The file of the others, if it is not in the data directory.
+    /// The file of the users managed by `ACL` commands, if it is not in the data directory.
     pub users_file: Option<PathBuf>,
-    /// Who asks to join a cluster.
+    /// The user that this node logs in as to join a cluster.
     pub join_user: Option<String>,
-    /// The password of that user, if it is not `auth.password`.
+    /// The password of `join_user`, if it is not `auth.password`.
     pub join_password: Option<String>,
-    /// What all nodes of its cluster must know.
+    /// The secret that all nodes of the cluster share.
     pub cluster_secret: Option<String>,
     /// A second secret that is accepted while the first is rolled out. `Some(None)` accepts nodes without a secret.
     pub previous_cluster_secret: Option<Option<String>>,
-    /// Bytes of requests kept for debug bundles; 0 if none are.
+    /// The size of the request log for debug bundles; 0 disables it.
     pub op_log_bytes: u64,
-    /// For replies: name of the configuration file, empty if none.
+    /// The name of the configuration file, as shown in replies; empty if there is none.
     pub config_file: String,
-    /// Whether that file holds nothing but whitespace.
+    /// Whether the configuration file contains only whitespace.
     pub is_config_file_empty: bool,
-    /// For replies: every key that has a value, without secrets, sorted by name.
+    /// The settings shown by `CONFIG GET`: every key that has a value, except secrets.
     pub shown: BTreeMap<&'static str, String>,
-    /// For replies: number of this process; 0 where there is none.
+    /// The process id shown in replies; 0 if there is no real process.
     pub process_id: u32,
     /// Lines to log at level WARN once logging works.
     pub warnings: Vec<String>,
 }
 
-/// A node that is one of several, or may be.
+/// The settings of a server that is, or may become, a cluster node.
 #[derive(Debug, Clone)]
 pub struct ClusterConfig {
-    /// Nodes of another name are refused.
+    /// The cluster name. Nodes with a different name are refused.
     pub name: String,
     /// Whether the operator has set the name.
     pub is_name_chosen: bool,
-    /// Which node this is, from 0; `None` if its directory or its cluster says that.
+    /// This node's index, from 0; `None` if it comes from the data directory or is assigned by the cluster.
     pub index: Option<u16>,
-    /// How many begin the cluster together.
+    /// The number of nodes that found the cluster together.
     pub count: u16,
-    /// Whether the settings make it a node. Else it is one only if its directory has peers.
+    /// Whether the settings ask for cluster mode. Otherwise it is used only if the data directory already has peers.
     pub is_wanted: bool,
     /// Client address of a node whose cluster this one joins, if its directory is new.
     pub join: Option<String>,
-    /// A node that is away for so long is replaced where there are more nodes than copies; never with zero.
+    /// How long a node may be down before its replicas are rebuilt elsewhere, if there are more nodes than copies. Zero
+    /// means never.
     pub replace_after: Duration,
-    /// How fast the log of a bucket is read for new replicas.
+    /// The maximum rate at which a bucket's log is copied to new replicas.
     pub copy_bytes_per_second: u64,
-    /// Copies of each event.
+    /// The replication factor: the number of copies of each event.
     pub factor: u16,
-    /// Where other nodes connect; port 0 takes any free one.
+    /// The address to listen on for other nodes; port 0 picks a free port.
     pub listen: SocketAddr,
     /// Addresses of other nodes, as multiaddrs.
     pub seeds: Vec<String>,
-    /// Whether other nodes are looked for in the local network.
+    /// The scope of mDNS discovery of other nodes.
     pub looks_around: LooksAround,
-    /// How nodes are linked.
+    /// The transport between nodes.
     pub transport: Transport,
-    /// How long an empty directory listens for members of an existing cluster before it creates a database.
+    /// How long a node with an empty data directory waits to hear from an existing cluster before it creates a
+    /// database.
     pub call_wait: Duration,
 }
 
-/// Whether other nodes are looked for.
+/// The scope of mDNS discovery of other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LooksAround {
-    /// No.
+    /// Discovery is off.
     No,
-    /// On this machine: nobody has said more.
+    /// Discover nodes only on this machine. Used if neither `network.mdns` nor `cluster.name` is set.
     Here,
-    /// In the whole local network.
+    /// Discover nodes on the whole local network.
     Everywhere,
 }
 
-/// How nodes are linked.
+/// The transport between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
-    /// Encrypted, if the feature is there.
+    /// Encrypted libp2p connections, if that Cargo feature is enabled.
     Libp2p,
-    /// By plain sockets, as in a simulation.
+    /// Plain TCP, as used in simulation.
     Tcp,
 }
 
 /// Limits and address of the client port.
 #[derive(Debug, Clone)]
 pub struct NetworkConfig {
-    /// As configured: `host:port`.
+    /// The configured `host:port`.
     pub client_address: String,
-    /// The part before the colon, without brackets.
+    /// The host of `client_address`, without IPv6 brackets.
     pub client_host: String,
-    /// The part behind it; 0 takes any free port.
+    /// The port of `client_address`; 0 picks a free port.
     pub client_port: u16,
     /// Every connection begins in RESP3 instead of RESP2.
     pub default_resp3: bool,
-    /// Connections at a time.
+    /// The maximum number of concurrent connections.
     pub max_clients: usize,
     /// Largest request in bytes.
     pub max_request_bytes: usize,
-    /// Event data in one scan reply.
+    /// The maximum bytes of event data in one scan reply.
     pub reply_max_bytes: usize,
-    /// Memory for what all clients have yet to read.
+    /// The memory limit for unsent output, across all clients.
     pub output_max_bytes: usize,
 }
 
@@ -209,14 +211,15 @@ impl Config {
         ))
     }
 
-    /// Whether clients of other machines must show a certificate.
+    /// Returns whether remote clients must present a certificate.
     pub(crate) fn wants_certificates(&self) -> bool {
         let wants =
             |tls: &TlsConfig| tls.files.authorities.is_some() && tls.plain != AllowPlain::Anybody;
         self.tls.as_ref().is_some_and(wants)
     }
 
-    /// Leaves a quarter of the files that this process may have open to data: without one, a log could not go on.
+    /// Caps `max_clients` to reserve a quarter of the open file limit for data files, so that logs can always open new
+    /// segments.
     pub fn leave_open_files_to_data(&mut self, limit: u64) {
         self.open_files = limit;
         let for_clients = usize::try_from(limit / 4 * 3).unwrap_or(usize::MAX).max(1);
@@ -229,8 +232,8 @@ impl Config {
         }
     }
 
-    /// The same once the data is open, with so many files `in_use`: what is left for clients, and what the log says if that is
-    /// less than was configured. More files will be needed while the data grows.
+    /// Caps `max_clients` again once the database is open and `in_use` files are known, reserving more for data growth.
+    /// Returns a warning if the cap was lowered.
     pub fn leave_open_files_to_data_in_use(&mut self, in_use: u64) -> Option<String> {
         let buckets = u64::from(self.database.bucket_count);
         let kept = (self.open_files / 8).max(buckets * 2 + FILES_KEPT);
@@ -248,14 +251,14 @@ impl Config {
     }
 }
 
-/// What the machine contributes to defaults.
+/// The properties of the machine and process that defaults depend on.
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     /// Data directory to use when none is configured.
     pub default_dir: Option<PathBuf>,
-    /// What a leading `~` means.
+    /// The home directory, which replaces a leading `~` in paths.
     pub home: Option<PathBuf>,
-    /// Number of this process.
+    /// The process id.
     pub process_id: u32,
     /// Processors that this process may use; 0 if unknown.
     pub cores: u64,
@@ -263,24 +266,24 @@ pub struct Machine {
     pub memory_bytes: Option<u64>,
 }
 
-/// Up to so many processors, one thread does everything between clients and disk: with more threads they would only
-/// wait for each other.
+/// With at most this many cores, one thread handles both clients and disk by default, because more threads would only
+/// contend.
 const ONE_THREAD_CORES: u64 = 2;
 
-/// Open files kept for data beside those of new segments: indexes while they are built, state while it is replaced.
+/// File descriptors reserved in addition to those for new segments, for building indexes and replacing state files.
 const FILES_KEPT: u64 = 16;
 
 /// Largest transaction unless configured, lowered to a quarter of a segment.
 const DEFAULT_MAX_TRANSACTION_BYTES: u64 = 16_777_216;
 
-/// Largest transaction that can be sent to another node: a frame has room for more, and for what surrounds it.
+/// The maximum transaction size in a cluster. It leaves room in a link frame for the enclosing message.
 const MOST_BETWEEN_NODES: u64 = 64 << 20;
 const _: () = assert!(MOST_BETWEEN_NODES + (8 << 20) < MAX_LINK_FRAME_BYTES as u64);
 
-/// Checks `loaded` as a whole.
+/// Validates the loaded settings against each other, and computes the remaining defaults.
 ///
 /// # Errors
-/// [`ConfigError`] with the text of `config error: …`.
+/// Returns [`ConfigError`] if a setting is invalid or conflicts with another.
 pub fn check(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
     memory::fit_caches(&mut loaded, machine.memory_bytes);
     if let Some(Setting { value: Value::Text(filter), .. }) = loaded.settings.get_mut("log") {
@@ -361,7 +364,7 @@ pub fn check(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigErro
     })
 }
 
-/// The secrets between nodes, and the password for joining.
+/// Validates the cluster secrets and the join password.
 fn check_secrets(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), ConfigError> {
     let is_short = |secret: &String| secret.len() < CLUSTER_SECRET_MIN_BYTES;
     if settings.text("cluster.secret").as_ref().is_some_and(is_short) {
@@ -393,7 +396,7 @@ fn check_secrets(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), 
     Ok(())
 }
 
-/// Nodes, replicas and links.
+/// Validates the node, replication and cluster network settings. Returns `None` for a standalone server.
 fn check_nodes(
     settings: &mut Settings,
     entries: u64,
@@ -409,7 +412,7 @@ fn check_nodes(
                 .to_owned(),
         );
     }
-    // Who joins without one is given a number; with 0 it would ask for the place of the first node.
+    // A joining node without an index is assigned one. Defaulting to 0 would make it ask to replace the first node.
     if join.is_none() {
         settings.default("node.index", Value::Number(0));
     }
@@ -459,7 +462,7 @@ fn check_nodes(
     if count == 1 && !may_grow && !seeds.is_empty() {
         return fail("cluster.seeds requires node.count above 1".to_owned());
     }
-    // The most copies that there can be.
+    // The upper bound for the replication factor.
     let nodes = if is_first || join.is_some() { u64::from(u16::MAX) } else { count };
     settings.default("replication.factor", Value::Number(nodes.min(3)));
     let factor = settings.number("replication.factor");
@@ -491,7 +494,8 @@ fn is_client_address(address: &str) -> bool {
     !address.starts_with('/') && split_address(address).is_some_and(|(_, port)| port != 0)
 }
 
-/// Nodes that are not in each other's settings remember where they have met.
+/// Requires cluster networking on a fixed port, because nodes that were not configured together reconnect at the last
+/// known address.
 fn check_reachable(key: &str, listen: SocketAddr, settings: &Settings) -> Result<(), ConfigError> {
     if !settings.switch("network.cluster_enabled") {
         return fail(format!("{key} requires network.cluster_enabled = true"));
@@ -650,7 +654,8 @@ fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// Typed access. `load` has checked types against [`keys`]; absent values read as zero, false or empty.
+/// Typed access to the loaded settings. `load` has checked types against [`keys`]; absent values read as zero, false or
+/// empty.
 struct Settings {
     map: BTreeMap<&'static str, Setting>,
 }
@@ -660,7 +665,7 @@ impl Settings {
         self.map.entry(name).or_insert(Setting { value, origin: Origin::Default });
     }
 
-    /// Whether somebody has set it.
+    /// Returns whether the setting was given explicitly.
     fn is_chosen(&self, name: &str) -> bool {
         self.map.get(name).is_some_and(|setting| setting.origin != Origin::Default)
     }

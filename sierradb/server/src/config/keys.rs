@@ -2,7 +2,7 @@
 
 use crate::limits::{OUTPUT_MIN_BYTES, TRIM_GRACE_MAX_MS};
 
-/// What kind of value a key takes.
+/// The type of a key's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Any text.
@@ -300,7 +300,7 @@ pub fn find(name: &str) -> Option<&'static Key> {
     KEYS.binary_search_by(|key| key.name.cmp(name)).ok().and_then(|at| KEYS.get(at))
 }
 
-/// Whether `name` is accepted for old files only.
+/// Returns whether `name` is an obsolete key that is accepted only for compatibility.
 pub fn is_compatibility(name: &str) -> bool {
     COMPATIBILITY_KEYS.contains(&name)
 }
@@ -341,14 +341,14 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_key_gets_its_nearest_neighbour() {
+    fn the_closest_known_key_is_suggested_for_a_typo() {
         assert_eq!(nearest("network.client_adress"), Some("network.client_address"));
         assert_eq!(nearest("bucket.cuont"), Some("bucket.count"));
         assert_eq!(nearest("entirely different words"), None);
     }
 
     #[test]
-    fn sections_are_those_of_the_keys() {
+    fn sections_are_the_prefixes_of_dotted_keys() {
         assert!(is_section("network") && is_section("sync"));
         assert!(!is_section("port") && !is_section("dir"));
     }

@@ -1,7 +1,7 @@
 //! Merges the sources of settings by precedence, and records the origin of each value.
 //!
-//! Order of strength: command line, environment, `[[nodes]]` entry of `node.index`, file, defaults. The
-//! environment knows three spellings of `network.client_address`: `SIERRA_NETWORK__CLIENT_ADDRESS`,
+//! From highest to lowest precedence: command line, environment, `[[nodes]]` entry of `node.index`, file, defaults.
+//! Environment variables have three spellings, such as `SIERRA_NETWORK__CLIENT_ADDRESS`,
 //! `SIERRA_NETWORK_CLIENT_ADDRESS` and `SIERRA_NETWORK.CLIENT_ADDRESS`; the first of them wins.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use crate::config::value::{self, Origin, Setting, Value};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// Keys whose values are trimmed, beside the addresses.
+/// Keys whose values have surrounding whitespace removed, in addition to the address keys.
 const TRIMMED: [&str; 3] = ["cluster.join", "cluster.join_user", "log"];
 
 /// Why a configuration was refused. The message is the `<text>` of `config error: <text>`.
@@ -21,7 +21,7 @@ const TRIMMED: [&str; 3] = ["cluster.join", "cluster.join_user", "log"];
 #[error("{0}")]
 pub struct ConfigError(pub String);
 
-/// How a configuration file is written.
+/// The format of a configuration file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileFormat {
     /// TOML, for names ending in `.toml`.
@@ -31,10 +31,10 @@ pub enum FileFormat {
 }
 
 impl FileFormat {
-    /// The format that belongs to a file name.
+    /// Determines the format from a file name's extension.
     ///
     /// # Errors
-    /// [`ConfigError`] for any other ending.
+    /// Returns [`ConfigError`] unless the extension is `.toml` or `.json`.
     pub fn of(name: &str) -> Result<Self, ConfigError> {
         match name.rsplit_once('.').map(|(_, ending)| ending.to_ascii_lowercase()) {
             Some(ending) if ending == "toml" => Ok(Self::Toml),
@@ -44,16 +44,16 @@ impl FileFormat {
     }
 }
 
-/// A configuration file as read.
+/// The name and unparsed content of a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigFile {
-    /// Its name, as shown in messages.
+    /// The file name, as shown in messages.
     pub name: String,
-    /// Its content.
+    /// The file's content.
     pub text: String,
 }
 
-/// Everything a configuration is made of.
+/// The raw sources of a configuration.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
     /// The file, if there is one.
@@ -64,7 +64,7 @@ pub struct Sources {
     pub flags: Vec<(&'static str, &'static str, String)>,
 }
 
-/// Settings in force, before relations are checked.
+/// The merged settings, before they are validated against each other.
 #[derive(Debug, Clone, Default)]
 pub struct Loaded {
     /// Value and origin per key name; keys without value and default are absent.
@@ -73,7 +73,7 @@ pub struct Loaded {
     pub node_entries: u64,
     /// Name of the configuration file.
     pub config_file: Option<String>,
-    /// Whether that file holds nothing but whitespace.
+    /// Whether the configuration file contains only whitespace.
     pub is_config_file_empty: bool,
     /// Lines to log at level WARN.
     pub warnings: Vec<String>,
@@ -113,7 +113,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
         .into_iter()
         .find_map(|layer| layer.get("node.index"))
         .map(|setting| setting.value.clone());
-    // One entry alone can only be meant for this one.
+    // A single `[[nodes]]` entry must describe this node, so it needs no index.
     let own_index = own_index.or((nodes.len() == 1).then_some(Value::Number(0)));
     if let Some(Value::Number(index)) = own_index
         && let Some(entry) = usize::try_from(index).ok().and_then(|at| nodes.get(at))
@@ -126,7 +126,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
     Ok(loaded)
 }
 
-/// How to say that the configuration file `name` has no settings on purpose.
+/// Returns advice on how to mark the configuration file `name` as intentionally empty.
 pub(super) fn how_to_fill(name: &str) -> &'static str {
     match FileFormat::of(name) {
         Ok(FileFormat::Json) => "write {} into the file",
@@ -134,8 +134,8 @@ pub(super) fn how_to_fill(name: &str) -> &'static str {
     }
 }
 
-/// Removes whitespace around values in which it cannot mean anything, and warns of it in the others. Trimming a path, a
-/// password or a cluster's name would change which directory, login or cluster an existing configuration means.
+/// Trims whitespace around values where it cannot be significant, and warns about it elsewhere. Trimming a path,
+/// password or cluster name would change the meaning of existing configurations.
 fn trim_texts(loaded: &mut Loaded) {
     for (name, Setting { value, origin }) in &mut loaded.settings {
         let Value::Text(text) = value else { continue };
@@ -224,7 +224,8 @@ fn parse_file(file: &ConfigFile) -> Result<serde_json::Map<String, Json>, Config
     }
 }
 
-/// Dotted names of all leaves. Sections are one deep, so a deeper table is a leaf and refused by its kind.
+/// Flattens a table to dotted keys. Sections have only one level, so a deeper table is kept as a value and later fails
+/// the type check.
 fn flatten(table: &serde_json::Map<String, Json>) -> Flat {
     let mut flat = Vec::new();
     for (name, value) in table {
@@ -271,8 +272,8 @@ fn load_environment(
     Ok(found.into_iter().map(|(name, (_, setting))| (name, setting)).collect())
 }
 
-/// Whether a variable, without its prefix and in lower case, is one that Kubernetes sets for each service beside a
-/// container: a service named `sierra-cluster` brings `SIERRA_CLUSTER_SERVICE_HOST`, `SIERRA_CLUSTER_PORT` and
+/// Returns whether a variable (lower case, without its prefix) is a Kubernetes service link. For example, a service
+/// named `sierra-cluster` injects `SIERRA_CLUSTER_SERVICE_HOST`, `SIERRA_CLUSTER_PORT` and
 /// `SIERRA_CLUSTER_PORT_9090_TCP_ADDR`.
 fn is_service_link(rest: &str) -> bool {
     let is_number = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_digit());

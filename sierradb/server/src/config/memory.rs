@@ -21,7 +21,7 @@ const STREAMS: &str = "cache.stream_bytes";
 /// By default the stream cache gets an eighth of the memory limit, up to this size.
 const STREAMS_MAX_DEFAULT_BYTES: u64 = 4 << 30;
 
-/// The settings that shrink, each with the smallest value that it accepts.
+/// The settings whose defaults scale with the memory limit, each with its minimum.
 const CACHES: [(&str, u64); 4] = [
     ("cache.capacity_bytes", 0),
     ("cache.filter_bytes", 0),
@@ -94,7 +94,7 @@ fn cgroup_limit(mount: &str, groups: &str, read: &dyn Fn(&Path) -> Option<String
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
         (if is_v2 { controllers.is_empty() } else { has_memory(controllers) }).then_some(path)
     })?;
-    // A container sees only its part of the hierarchy, but may be told its path in the host's.
+    // A container mounts only its own part of the hierarchy, but its cgroup path may be relative to the host's root.
     let own = mount_point.join(Path::new(group).strip_prefix(root).unwrap_or(Path::new("")));
     // In version 1, `memory.stat` also has the limits of parents that a container cannot see.
     let files = match is_v2 {
@@ -107,7 +107,7 @@ fn cgroup_limit(mount: &str, groups: &str, read: &dyn Fn(&Path) -> Option<String
     limits.flatten().min()
 }
 
-/// The number after `name` at the start of a line. The word `max` is no number.
+/// Parses the number after `name` at the start of a line. Returns `None` for `max`.
 fn number_after(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_limit_of_cgroup_v2_and_its_parents_counts() {
+    fn the_lowest_limit_of_a_v2_cgroup_and_its_parents_is_used() {
         let service = "0::/system.slice/db.service\n";
         let own = ("/sys/fs/cgroup/system.slice/db.service/memory.max", "max\n");
         assert_eq!(detected(service, V2, &[own]), Some(8_192_000));
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn caches_follow_the_limit_unless_they_are_set() {
+    fn cache_sizes_scale_with_the_memory_limit_unless_set_explicitly() {
         assert_eq!(caches_mib(&configured("", 1 << 20)), [256, 256, 96, 128]);
         assert_eq!(caches_mib(&configured("", 256)), [32, 32, 12, 32]);
         assert_eq!(

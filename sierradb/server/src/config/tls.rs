@@ -7,25 +7,25 @@ use sierradb_net::TlsFiles;
 /// TLS on the client port.
 #[derive(Debug, Clone)]
 pub struct TlsConfig {
-    /// The server's certificate and key, and the authorities of its clients if they need certificates.
+    /// The server's certificate and key, and the CA certificates for client authentication, if required.
     pub files: TlsFiles,
-    /// Who may do without.
+    /// The clients that may connect without TLS.
     pub plain: AllowPlain,
 }
 
-/// Who may speak plain text to a server that has TLS.
+/// The clients that may connect without TLS when TLS is enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AllowPlain {
-    /// Nobody.
+    /// All clients must use TLS.
     Nobody,
-    /// Programs of its own machine.
+    /// Only clients on the server's machine may connect without TLS.
     Local,
-    /// Anybody.
+    /// Any client may connect without TLS.
     Anybody,
 }
 
 impl AllowPlain {
-    /// Whether a connection from `peer` to `own` may.
+    /// Returns whether a connection from `peer` to the local address `own` may skip TLS.
     pub(crate) fn allows(self, peer: IpAddr, own: IpAddr) -> bool {
         match self {
             Self::Nobody => false,
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn local_is_who_comes_from_an_address_of_this_machine() {
+    fn local_allows_only_loopback_and_the_servers_own_address() {
         let own = "10.0.0.1".parse().unwrap();
         let peers = ["127.0.0.2", "::1", "::ffff:127.0.0.1", "10.0.0.1", "10.0.0.2"];
         let allowed = |plain: AllowPlain| peers.map(|it| plain.allows(it.parse().unwrap(), own));

@@ -4,16 +4,16 @@ use std::fmt;
 
 use crate::config::keys::{Key, Kind};
 
-/// A checked value.
+/// A setting's value, validated against its key's type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Value {
-    /// Text, secret or word.
+    /// The value of a `Text`, `Secret` or `Word` key.
     Text(String),
-    /// Number.
+    /// A non-negative integer.
     Number(u64),
-    /// Switch.
+    /// A boolean.
     Switch(bool),
-    /// List.
+    /// A list of strings.
     List(Vec<String>),
 }
 
@@ -58,16 +58,16 @@ impl fmt::Display for Origin {
 /// A value and its origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting {
-    /// The value in force.
+    /// The effective value.
     pub value: Value,
-    /// Where it came from.
+    /// The source of the value.
     pub origin: Origin,
 }
 
-/// Reads a value written as text (environment, flags, defaults).
+/// Parses a value from the environment, a flag or a default.
 ///
 /// # Errors
-/// What was expected, in words.
+/// Fails if the value is invalid, with a message that says what was expected.
 pub(crate) fn parse_text(key: &Key, text: &str) -> Result<Value, String> {
     match key.kind {
         Kind::Text | Kind::Secret => filled(text),
@@ -88,10 +88,10 @@ pub(crate) fn parse_text(key: &Key, text: &str) -> Result<Value, String> {
     }
 }
 
-/// Reads a value of a configuration file.
+/// Parses a value from a configuration file.
 ///
 /// # Errors
-/// What was expected, in words.
+/// Fails if the value is invalid, with a message that says what was expected.
 pub(crate) fn parse_json(key: &Key, value: &serde_json::Value) -> Result<Value, String> {
     use serde_json::Value as Json;
     match (key.kind, value) {
@@ -115,8 +115,8 @@ pub(crate) fn parse_json(key: &Key, value: &serde_json::Value) -> Result<Value, 
     }
 }
 
-/// An empty text is mostly a variable that nobody set. Taken for a value it would open a server whose password is in the
-/// file, or end the log without a word.
+/// Rejects a blank string, which usually comes from an unset variable. Accepting it could override the password in the
+/// file and leave the server open, or silently disable logging.
 fn filled(text: &str) -> Result<Value, String> {
     if text.trim().is_empty() {
         Err("the value is empty; give a value or remove the setting".to_owned())

@@ -10,16 +10,16 @@ use crate::conn::task::serve;
 use crate::limits::KEEP_ALIVE_SECS;
 use crate::shared::Shared;
 
-/// The most that a subscriber's socket holds unsent while lags are measured. The lag of a subscription without `EACK`
-/// cannot count these bytes. Bytes in flight are not limited, so a distant client is as fast as without it.
+/// The limit on unsent bytes in a subscriber's socket when lag metrics are enabled, because the lag of a subscription
+/// without `EACK` cannot count them. Bytes in flight are not limited, so distant clients lose no throughput.
 const UNSENT_PUSH_BYTES: u32 = 128 << 10;
 
-/// Accepts until the server stops.
+/// Accepts connections until the server stops.
 pub(crate) async fn accept(shared: Arc<Shared>, acceptor: Acceptor) {
     shared.debug.opened(&shared.io).await;
     loop {
         let accepted = tokio::select! {
-            biased; // the end first: no connection is taken once the server stops
+            biased; // check shutdown first, so that no connection is accepted after it
             () = shared.stopping.cancelled() => return,
             accepted = acceptor.next() => accepted,
         };

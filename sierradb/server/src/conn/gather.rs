@@ -1,23 +1,23 @@
 //! Coalesces the replies of a pipeline into one write.
 //!
-//! The appends of a pipeline go to several buckets, which sync beside each other and end a moment apart. A write for
-//! the replies of each costs more than everything else that is done for them. So replies that are few wait some
-//! turns of the runtime while more of the same connection are on their way: whatever has ended by then goes with them.
-//! There is no timer: with nothing else to do, a turn is over at once.
+//! Pipelined appends go to several buckets, which sync concurrently and finish at slightly different times. One socket
+//! write per bucket would cost more than all other work for these appends. So while the connection has appends in
+//! flight, a small amount of output waits for a few scheduler turns, and is written together with the replies that are
+//! ready by then. There is no timer, so an idle runtime adds almost no delay.
 
 use std::task::Context;
 
 use crate::limits::{GATHER_REPLY_BYTES, GATHER_TURNS};
 
-/// How long the replies of a connection have waited.
+/// Counts the scheduler turns for which a connection's replies have been held back.
 #[derive(Debug, Default)]
 pub(crate) struct Gather {
     turns: usize,
 }
 
 impl Gather {
-    /// Whether `unsent_bytes` of replies wait for another turn, with so many bytes of appends in work; the task is
-    /// woken for it.
+    /// Returns whether to hold back `unsent_bytes` of replies for another turn, with `append_bytes` of appends in
+    /// flight. If so, reschedules the task.
     pub(crate) fn waits(
         &mut self,
         context: &Context<'_>,
@@ -52,7 +52,7 @@ mod tests {
         }
     }
 
-    /// Asks, and checks that whoever waits is woken.
+    /// Calls `Gather::waits`, and checks that the task is woken exactly when it has to wait.
     fn waits(gather: &mut Gather, unsent_bytes: usize, append_bytes: usize) -> bool {
         let wakes = Arc::new(Wakes::default());
         let waker = Waker::from(Arc::clone(&wakes));
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn few_replies_wait_for_appends_in_work_but_not_for_long() {
+    fn small_replies_wait_a_bounded_number_of_turns_for_appends_in_flight() {
         let mut gather = Gather::default();
         for _ in 0..3 {
             for _ in 0..GATHER_TURNS {
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_waits_for_what_will_not_come_or_needs_no_company() {
+    fn replies_wait_only_if_they_are_small_and_appends_are_in_flight() {
         let mut gather = Gather::default();
         assert!(!waits(&mut gather, 200, 0), "all appends are answered");
         assert!(!waits(&mut gather, 0, 1), "no reply");
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_begins_the_count_again() {
+    fn a_write_resets_the_turn_count() {
         let mut gather = Gather::default();
         assert!(waits(&mut gather, 200, 1) && !waits(&mut gather, 200, 0));
         for _ in 0..GATHER_TURNS {

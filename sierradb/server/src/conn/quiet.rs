@@ -1,7 +1,7 @@
 //! A future for a rare signal, polled only after its own waker has fired.
 //!
-//! A connection's task wakes for every request, and its signals come once in its life, if at all. Polling them each
-//! time would take locks for nothing. So a signal has a waker of its own: it is polled again only when that was woken.
+//! A connection's task wakes for every request, but its kill and shutdown signals fire at most once. Polling them on
+//! every wake-up would take locks needlessly, so each signal gets its own waker.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// A future polled only when there is reason to.
+/// Wraps a future, and polls it again only after it has woken the task.
 pub(crate) struct Quiet {
     signal: Pin<Box<dyn Future<Output = ()> + Send>>,
     bell: Option<Arc<Bell>>,
 }
 
-/// Rings the task and remembers why.
+/// A waker that records that the signal fired, and then wakes the task.
 struct Bell {
     has_rung: AtomicBool,
     task: Waker,
@@ -37,7 +37,7 @@ impl Quiet {
         Self { signal: Box::pin(signal), bell: None }
     }
 
-    /// Ready once the signal has come; not to be polled after that.
+    /// Returns `Ready` once the signal has fired. Must not be called again after that.
     pub(crate) fn poll(&mut self, context: &Context<'_>) -> Poll<()> {
         let bell = match &self.bell {
             Some(bell) if bell.task.will_wake(context.waker()) => {
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_wakes_its_task_and_is_then_seen_by_whichever_task_polls_it() {
+    fn a_signal_wakes_the_task_that_polled_it_last() {
         let [first, second] = [0, 1].map(|_| Arc::new(Count(AtomicUsize::new(0))));
         let stop = Shutdown::new();
         let mut quiet = Quiet::new(stop.clone().cancelled_owned());

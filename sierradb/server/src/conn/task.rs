@@ -1,12 +1,12 @@
 //! The task of one connection: moves requests and replies between its socket and its session.
 //!
-//! It is polled by hand: each time it wakes, it takes everything that is due (finished work, requests received) before
-//! it touches the socket, and the socket is written before it is read. So a wake-up costs one write, however many
-//! replies it brought. Replies of a pipeline wait for each other a little ([`Gather`]). Only reads take long on the
-//! processor: once they have brought much, what is there is written and others have their turn first.
+//! The task is polled by hand. On each wake-up it handles all finished work and buffered requests before it touches the
+//! socket, and it writes before it reads. So a wake-up costs one write, however many replies are ready. Pipelined
+//! replies are briefly held back to share a write ([`Gather`]). Only read commands use much CPU time: once they have
+//! produced a lot of output, the task writes it and yields.
 //!
-//! It ends when the client has closed and everything is answered, when it is killed, when the socket fails, after an
-//! answer that closes (`QUIT`, a protocol error), and when the server stops.
+//! The task ends when the client has closed and all requests are answered, when it is killed, when the socket fails,
+//! after a final reply (`QUIT`, a protocol error), or when the server stops.
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -27,7 +27,7 @@ use crate::memory::uploads::Upload;
 use crate::session::Session;
 use crate::shared::Shared;
 
-/// Serves one connection to its end.
+/// Serves one connection until it closes.
 pub(crate) async fn serve(shared: Arc<Shared>, client: Arc<Client>, connection: Connection) {
     let mut task = ConnectionTask {
         session: Session::new(Arc::clone(&shared), Arc::clone(&client)),
@@ -63,12 +63,12 @@ impl Drop for ConnectionTask {
     }
 }
 
-/// How a connection came to its end.
+/// The way in which a connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ended {
-    /// There is nobody to tell anything.
+    /// The client is gone, was killed or timed out, so the socket can be dropped at once.
     Gone,
-    /// The last answer closes it; the client may still be sending.
+    /// The server closes the connection after a final reply. The client may still be sending.
     AfterAnswer,
 }
 
@@ -78,23 +78,23 @@ struct ConnectionTask {
     connection: Connection,
     session: Session,
     killed: Quiet,
-    /// Ready once; `None` after the server began to stop.
+    /// The shutdown signal; `None` once it has fired.
     stopping: Option<Quiet>,
-    /// The client sends no more.
+    /// Whether the client has closed its sending side.
     is_at_end: bool,
-    /// When to give up, once nothing further is taken.
+    /// The deadline for draining replies, set once no more requests are accepted.
     deadline: Option<Fut<'static, ()>>,
-    /// Bytes counted so far.
+    /// The bytes received and sent that have already been added to the metrics.
     received: u64,
     sent: u64,
     /// Bytes of appends counted in the node's budget.
     append_bytes: usize,
-    /// Its place for a long request that is being received.
+    /// The connection's upload slot, which it needs to receive a large request.
     upload: Upload,
     gather: Gather,
-    /// While that is exhausted: ready when some of it is freed.
+    /// While the node's append budget is exhausted, resolves when some of it is freed.
     freed: Option<Pin<Box<OwnedNotified>>>,
-    /// Requests may have been left where they are for lack of it.
+    /// Whether buffered requests may have been left unprocessed because the append budget was exhausted.
     was_refused: bool,
 }
 
@@ -116,7 +116,7 @@ impl ConnectionTask {
             let was_held_back = self.connection.outgoing().is_over_budget();
             let is_stalled = self.poll_budget(context).is_pending();
             if !is_stalled && std::mem::take(&mut self.was_refused) {
-                continue; // freed meanwhile, perhaps by this very task: nobody else would wake it
+                continue; // budget was freed, perhaps by this task, so no wake-up will follow
             }
             let is_reading = !self.is_at_end
                 && !is_stalled
@@ -132,7 +132,7 @@ impl ConnectionTask {
                     self.client.set_closed();
                 }
                 Poll::Ready(Err(_)) => return Poll::Ready(Ended::Gone),
-                // Replies and requests that were held back go on as soon as there is room for them.
+                // The output is below its limit again, so loop to resume the replies and requests that were held back.
                 Poll::Pending if was_held_back && !self.connection.outgoing().is_over_budget() => {}
                 Poll::Pending if self.session.is_turn_over() => {}
                 Poll::Pending => {
@@ -153,20 +153,21 @@ impl ConnectionTask {
         Poll::Pending
     }
 
-    /// Everything that needs no socket; true if anything moved.
+    /// Collects finished work and starts buffered requests, without socket I/O. Returns whether it made progress.
     fn work(&mut self, context: &mut Context<'_>) -> bool {
         let moved = self.session.poll(context, self.connection.outgoing());
         self.take_requests() || moved
     }
 
     fn take_requests(&mut self) -> bool {
-        // The budget of the node is looked at once: all connections write to it, and it counts whole wake-ups.
+        // Check the node's append budget once, not per request: all connections contend on it, and it is updated per
+        // wake-up.
         if self.shared.budget.is_exhausted() {
             self.was_refused = true;
             self.shared.io.mark(site!("appends.exhausted"));
             return false;
         }
-        self.set_access(); // a request that waited may have given it, or taken it
+        self.set_access(); // a deferred request may have changed the login state
         let mut now = None;
         while self.session.takes_requests() && !self.connection.outgoing().is_over_budget() {
             let next = self.connection.decoder().next();
@@ -174,7 +175,8 @@ impl ConnectionTask {
                 break;
             }
             let now = *now.get_or_insert_with(|| {
-                // This comes before the request runs, which may be a CLIENT INFO that shows it.
+                // Reset the idle time before the request runs, because the request may be a `CLIENT INFO` that shows
+                // it.
                 let now = self.shared.io.clock().now();
                 self.client.active(now);
                 now
@@ -193,17 +195,17 @@ impl ConnectionTask {
         self.session.takes_requests() && !self.shared.budget.is_exhausted()
     }
 
-    /// Whether to read on though no request can be taken just now: one may wait behind a read that blocks for ever, and
-    /// only a read of the socket tells that the client is gone.
+    /// Returns whether to keep reading although no request can start now. A request may be queued behind a command that
+    /// blocks forever, and only reading the socket detects a disconnect.
     fn reads_ahead(&mut self) -> bool {
         !self.session.is_closing() && self.connection.decoder().buffered() < READ_AHEAD_BYTES
     }
 
-    /// Whether there is memory for the request that is being received; if not, `context` is woken when there is.
+    /// Returns whether there is memory for the incoming request. If not, `context` is woken once there is.
     fn may_receive(&mut self, context: &mut Context<'_>) -> bool {
         let is_due = self.session.takes_requests();
         let decoder = self.connection.decoder();
-        // What lies behind a request that waits is never much, however long it may become.
+        // Behind a waiting request only a little is read ahead, so the missing bytes do not count yet.
         let bytes = decoder.buffered() + if is_due { decoder.missing() } else { 0 };
         let had_place = self.upload.has_place();
         let place = self.upload.poll((&self.shared.io, &self.shared.uploads), bytes, context);
@@ -213,7 +215,7 @@ impl ConnectionTask {
         place.is_ready()
     }
 
-    /// Ready while requests may be read; if not, `context` is woken when they may again.
+    /// Returns `Ready` if the node's append budget has room. Otherwise `context` is woken once it does.
     fn poll_budget(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if !self.shared.budget.is_exhausted() {
             self.freed = None;
@@ -233,7 +235,8 @@ impl ConnectionTask {
         self.append_bytes = append_bytes;
     }
 
-    /// Whether the connection was killed or has waited long enough; notices that the server stops.
+    /// Returns `Ready` if the connection was killed or its drain deadline has passed. Starts draining when the server
+    /// stops.
     fn poll_signals(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.killed.poll(context).is_ready() {
             return Poll::Ready(());
@@ -251,8 +254,8 @@ impl ConnectionTask {
         }
     }
 
-    /// Ends them, also one that began a moment ago, once the client sends no more, and after QUIT or a protocol error.
-    /// A server that stops lets them say their last word instead.
+    /// Ends all subscriptions, including any that just began, once the client has closed its side, or after `QUIT` or a
+    /// protocol error. During shutdown they are left to send their final message instead.
     fn end_subscriptions(&mut self) {
         let is_last_answer = self.session.is_closing() && self.stopping.is_some();
         if mutant!(self.shared.io, subscription_leaked) {
@@ -271,7 +274,7 @@ impl ConnectionTask {
         }
     }
 
-    /// Ready if everything is answered and nothing further will be asked.
+    /// Returns `Ready` once no more requests will come and all replies are sent, or the drain deadline has passed.
     fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<Ended> {
         // A deadline set in this very wake-up has not been polled yet.
         if let Some(deadline) = &mut self.deadline
@@ -315,8 +318,8 @@ impl ConnectionTask {
         (self.received, self.sent) = (received, sent);
     }
 
-    /// Closes this side and reads a little on: a socket closed over unread bytes resets the connection, and the
-    /// client would not see the last answer.
+    /// Shuts down the write side and briefly discards input. Closing a socket with unread bytes resets the connection,
+    /// and the client could miss the final reply.
     async fn linger(&mut self) {
         let io = self.shared.io.clone();
         let connection = &mut self.connection;
@@ -329,7 +332,7 @@ impl ConnectionTask {
             }
         };
         if io.timeout(LINGER_TIMEOUT, read_on).await.is_none() {
-            // Whoever still sends is reset, which is all the same to us.
+            // A client that is still sending gets a reset, which is acceptable.
             io.mark(site!("server.linger_timed_out"));
         }
     }

@@ -11,16 +11,16 @@ use crate::config::TlsConfig;
 use crate::limits::{HANDSHAKE_TIMEOUT, LINGER_TIMEOUT, TLS_FILES_INTERVAL};
 use crate::metrics::Counter;
 
-/// What a handshake begins with, and no request.
+/// The first byte of a TLS handshake. No RESP request starts with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
 const REFUSAL: &[u8] =
     b"-ERR this server accepts only TLS; use rediss://, redis-cli --tls, sierradb --cacert or cluster.join_ca_file\r\n";
 
-/// The log names one refused connection in so long.
+/// The minimum interval between log messages about refused connections.
 const REFUSALS_TOLD: Duration = Duration::from_secs(60);
 
-/// TLS of one server.
+/// The TLS state of the client port.
 pub(crate) struct Tls {
     io: Io,
     config: TlsConfig,
@@ -30,7 +30,7 @@ pub(crate) struct Tls {
 }
 
 struct State {
-    /// What `acceptor` was made of.
+    /// The PEM data that `acceptor` was built from.
     pems: Pems,
     acceptor: Arc<TlsAcceptor>,
     next_told: Mono,
@@ -38,7 +38,7 @@ struct State {
     warned: Option<String>,
 }
 
-/// Why changed files are not used.
+/// The reason why changed TLS files could not be loaded.
 #[derive(Debug, thiserror::Error)]
 enum ReloadError {
     #[error(transparent)]
@@ -68,12 +68,13 @@ impl Tls {
         self.lock().acceptor.validity()
     }
 
-    /// The stream on which a new client is served; `None` if it is refused or gone.
+    /// Performs the TLS handshake, or passes an allowed plaintext connection through. Returns `None` if the client is
+    /// refused or disconnects.
     pub(crate) async fn open(&self, stream: Box<dyn Stream>) -> Option<Box<dyn Stream>> {
         let peer = stream.peer_addr();
         let may_be_plain = self.config.plain.allows(peer.ip(), stream.local_addr().ip());
         let deadline = self.io.clock().now() + HANDSHAKE_TIMEOUT;
-        // Pools open plain connections long before they use them.
+        // No timeout if plaintext is allowed, because connection pools connect long before they send anything.
         let peeked = match may_be_plain {
             true => peek(stream).await,
             false => self.io.timeout(HANDSHAKE_TIMEOUT, peek(stream)).await?,
@@ -98,7 +99,7 @@ impl Tls {
         None
     }
 
-    /// Checks the files periodically, and uses them whenever they have changed and are usable. Never ends.
+    /// Reloads the TLS files periodically, if they have changed and are usable. Never returns.
     pub(crate) async fn follow_files(&self) {
         loop {
             self.io.sleep(TLS_FILES_INTERVAL).await;
@@ -193,7 +194,8 @@ impl Tls {
     }
 }
 
-/// Says why, and reads on: a socket closed over unread bytes resets the connection, and the client would not see it.
+/// Sends the refusal and discards further input. Closing a socket with unread bytes resets the connection, and the
+/// client could miss the error.
 async fn turn_away(mut stream: Box<dyn Stream>) {
     if stream.write_all(REFUSAL).await.is_ok() && stream.shutdown().await.is_ok() {
         let mut ignored = [0; 512];

@@ -1,8 +1,8 @@
 //! Records each request and its outcome in the ring `ops`, if `debug.op_log_bytes` is set.
 //!
-//! What a replay needs is there: when it came, what it asked, how it ended and which positions it got. Payloads and metadata
-//! are told by length and hash only, and of commands that touch no events nothing but the name: no password gets here.
-//! Tags and conditions are only counted, and write ids are left out.
+//! Each line has enough for a replay: the arrival time, arguments, outcome and assigned positions. Payloads and
+//! metadata are recorded only by length and hash. Commands that touch no events are recorded only by name, so passwords
+//! never appear. Tags and conditions are only counted, and write ids are left out.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -22,10 +22,11 @@ use crate::session::order::Touches;
 /// Name of the ring.
 pub(crate) const OPS: &str = "ops";
 
-/// Where all connections write their requests.
+/// The request log, shared by all connections.
 pub(crate) struct OpLog {
     ring: Ring,
-    /// Wall time less monotonic time at the start, in microseconds: times are spaced as they really were.
+    /// Wall time minus monotonic time at startup, in microseconds. Timestamps derive from it, so clock steps do not
+    /// distort their spacing.
     epoch_us: u64,
     /// When the log was last cleared. Requests that began earlier are not recorded, even if they end later.
     cleared: RwLock<Mono>,
@@ -47,7 +48,7 @@ impl OpLog {
     }
 }
 
-/// The requests of one connection that are not answered yet, in order: one for each reply that is due.
+/// Records the requests of one connection. Unanswered requests are queued in order, one per pending reply.
 pub(crate) struct Journal {
     log: Arc<OpLog>,
     client: u64,
@@ -59,12 +60,12 @@ impl Journal {
         Self { log, client, asked: VecDeque::new() }
     }
 
-    /// A request was taken, of which [`request`] or [`refused`] made this.
+    /// Queues a new request. `line` comes from [`request`] or [`refused`].
     pub(crate) fn asked(&mut self, line: Line, now: Mono) {
         self.asked.push_back((now, line));
     }
 
-    /// The first of them is answered.
+    /// Logs the oldest unanswered request with the outcome of `reply`.
     pub(crate) fn answered(&mut self, reply: &Reply, now: Mono) {
         let Some((started, mut line)) = self.asked.pop_front() else { return };
         line.number("took_us", now.since(started).as_micros());
@@ -84,7 +85,7 @@ impl Journal {
 }
 
 impl Drop for Journal {
-    /// The connection ended first: what became of these, its client does not know.
+    /// Logs the remaining requests as unanswered: the connection closed before the client learned their outcome.
     fn drop(&mut self) {
         for (started, mut line) in std::mem::take(&mut self.asked) {
             line.text("outcome", "unanswered");
@@ -93,7 +94,7 @@ impl Drop for Journal {
     }
 }
 
-/// What `command` asks of which partition.
+/// Starts the log line for `command`, with its partition and arguments.
 pub(crate) fn request(command: &AnyCommand, target: &Target) -> Line {
     let mut line = refused(Some(command.spec()));
     if let Touches::Write(partition) | Touches::Read(partition) = target.touches() {
@@ -131,7 +132,7 @@ pub(crate) fn request(command: &AnyCommand, target: &Target) -> Line {
     line
 }
 
-/// A request that is not run; without a name if it could not be understood at all.
+/// Starts the log line for a rejected request. `command` is `None` if the request was not recognized.
 pub(crate) fn refused(command: Option<&Spec>) -> Line {
     let mut line = Line::new();
     match command {
@@ -147,7 +148,7 @@ fn put_scan(line: &mut Line, scan: &EScan) {
     put_range(line, scan.range, scan.count());
 }
 
-/// First and last position asked for, both inclusive, and the most events.
+/// Writes the first and last requested position, both inclusive, and the maximum event count.
 fn put_range(line: &mut Line, range: Range, count: u64) {
     line.numbers("range", [range.first(), range.last(), count]);
 }
@@ -195,7 +196,7 @@ fn put_positions(line: &mut Line, result: &AppendResult) {
     line.switch("repeated", result.duplicate);
 }
 
-/// How a request ended, and the positions it got.
+/// Writes a request's outcome and the positions in its reply.
 fn put_outcome(line: &mut Line, reply: &Reply) {
     if let Reply::Failed(code, _) | Reply::Rejected(code, _) = reply {
         return line.text("outcome", code.as_str());

@@ -4,12 +4,12 @@ use std::fmt::{Display, Write};
 
 use uuid::Uuid;
 
-/// An object under way. Names of fields are written as they are.
+/// A JSON object that is being written. Field names are not escaped.
 pub(crate) struct Line {
     text: String,
 }
 
-/// Most requests need less.
+/// The initial capacity of a line, which is enough for most requests.
 const ROOM: usize = 512;
 
 impl Line {
@@ -49,7 +49,7 @@ impl Line {
         self.put(name, format_args!("\"{hash:016x}\""));
     }
 
-    /// An id, or null.
+    /// Writes a UUID field, or null for `None`.
     pub(crate) fn id(&mut self, name: &str, id: Option<Uuid>) {
         match id {
             Some(id) => self.put(name, format_args!("\"{id}\"")),
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_json_whatever_its_texts_are() {
+    fn a_line_is_valid_json_even_with_special_characters() {
         let mut line = Line::new();
         line.text("plain", "é{");
         line.text("odd", "a\"b\\\n");

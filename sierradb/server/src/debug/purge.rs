@@ -20,7 +20,8 @@ const FILE_NAME: &str = "erased.json";
 /// The number of erased events, by bucket.
 type Counts = BTreeMap<u16, u64>;
 
-/// Purges the request log of a server. The disk is used on a thread that keeps the lock, even if the caller gives up.
+/// Purges the request log of a server. Disk I/O runs on a dedicated thread, which holds the lock until it finishes,
+/// even if the caller is cancelled.
 pub(crate) struct Purge(Arc<Mutex<State>>);
 
 struct State {

@@ -12,7 +12,7 @@ use crate::debug::ring::{DIR_NAME, Ring};
 use crate::debug::watch::EVENTS;
 use crate::limits::EVENT_RING_BYTES;
 
-/// What a server writes down about itself.
+/// A server's debug logs: its state changes and, optionally, its requests.
 pub(crate) struct Debug {
     events: Ring,
     ops: Option<Arc<OpLog>>,
@@ -20,7 +20,7 @@ pub(crate) struct Debug {
 }
 
 impl Debug {
-    /// Goes on with the rings of the data directory, which must be locked.
+    /// Opens or creates the rings in the data directory, which must be locked.
     pub(crate) fn start(io: &Io, config: &Config) -> Self {
         let ring = |name, max_bytes| Ring::start(io, &config.dir, name, max_bytes);
         let ops = (config.op_log_bytes > 0).then(|| {
@@ -39,7 +39,7 @@ impl Debug {
         }
     }
 
-    /// Writes down that `event` happened now.
+    /// Records `event` with the current time.
     pub(crate) fn note(&self, io: &Io, event: &str, mut fields: Json) {
         if let Some(fields) = fields.as_object_mut() {
             fields.insert("t_us".to_owned(), now_us(io).into());
@@ -48,12 +48,12 @@ impl Debug {
         self.events.push(&fields.to_string());
     }
 
-    /// Where a new connection notes its requests, if they are kept.
+    /// Creates the request recorder for a new connection, if the request log is enabled.
     pub(crate) fn journal(&self, client: u64) -> Option<Journal> {
         self.ops.as_ref().map(|ops| Journal::new(Arc::clone(ops), client))
     }
 
-    /// Writes what is left, and takes no more.
+    /// Flushes and closes the rings.
     pub(crate) async fn close(&self, io: &Io) {
         self.events.close(io).await;
         if let Some(ops) = &self.ops {

@@ -1,12 +1,12 @@
 //! A size-bounded log of JSON lines that keeps the newest ones.
 //!
-//! It is kept in two halves, `<name>.0.jsonl` and `<name>.1.jsonl`: when one is full the other is begun anew. The first
-//! line of a half says how many there were before it. Lines are collected in memory and written by a thread of their own,
-//! without sync; whoever adds one never waits for the disk. Lines for which there is no room are dropped and counted. The
-//! first error of the disk ends the ring, and nothing else.
+//! The ring has two *halves*, `<name>.0.jsonl` and `<name>.1.jsonl`. When one is full, the other is truncated and takes
+//! over. Each starts with a header line that holds its generation number. Lines are buffered in memory and written by a
+//! dedicated thread without syncing, so adding one never waits for the disk. Lines that do not fit in the buffer are
+//! dropped and counted. A disk error stops the ring, but does not affect the server.
 //!
-//! The current half is opened at startup, before the server accepts a client. Opening it later, by its path, could write into
-//! other files that have replaced those of the data directory in the meantime.
+//! The current half is opened at startup, before the server accepts a client. Opening it later, by its path, could
+//! write into other files that have replaced those of the data directory in the meantime.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,7 +23,7 @@ use crate::limits::{
 /// Directory of all rings inside the data directory.
 pub(crate) const DIR_NAME: &str = "debug";
 
-/// Version of the lines, told in the first one of each half.
+/// The format version, recorded in the header line of each file.
 pub(crate) const FORMAT: u64 = 1;
 
 /// A ring that is being written.
@@ -33,11 +33,11 @@ pub(crate) struct Ring {
 }
 
 struct Lines {
-    /// Locked before `pending`, for as long as lines are on their way to the disk.
+    /// The ring's files. This lock is taken before `pending`, and held while lines are written.
     halves: tokio::sync::Mutex<Halves>,
     pending: Mutex<Pending>,
     max_pending_bytes: usize,
-    /// There are lines, or there will be no more.
+    /// Wakes the writer when lines are pending, or the ring is cleared or closed.
     is_due: Notify,
     /// Signalled once the file is open, or has failed to open.
     opened: Shutdown,
@@ -52,15 +52,15 @@ struct Pending {
 
 impl Lines {
     fn pending(&self) -> MutexGuard<'_, Pending> {
-        // A panic while it was held has left at worst half a line, which readers skip.
+        // Ignore poisoning: at worst a panic left a partial line, which readers skip.
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Ring {
-    /// Goes on with the ring `name` in data directory `dir`, whose halves have `max_bytes` together.
+    /// Opens or creates the ring `name` in the data directory `dir`. `max_bytes` limits both files together.
     pub(crate) fn start(io: &Io, dir: &Path, name: &'static str, max_bytes: u64) -> Self {
-        // A quarter: what is written at once fits into a half.
+        // Buffer at most a quarter of the ring, so that one write always fits in one file.
         let max_pending_bytes = usize::try_from(max_bytes / 4).unwrap_or(usize::MAX);
         let halves = Halves {
             io: io.clone(),
@@ -88,7 +88,7 @@ impl Ring {
         io.timeout(DEBUG_OPEN_TIMEOUT, self.lines.opened.cancelled()).await.unwrap_or_default();
     }
 
-    /// Adds a line of JSON; never waits for more than memory.
+    /// Buffers a line of JSON, without waiting for the disk.
     pub(crate) fn push(&self, line: &str) {
         let mut pending = self.lines.pending();
         let len = pending.text.len() + line.len();
@@ -114,7 +114,7 @@ impl Ring {
         remove(&halves.io, &halves.dir, halves.name).await
     }
 
-    /// Writes what is there, and takes no more.
+    /// Flushes the pending lines and stops accepting new ones.
     pub(crate) async fn close(&self, io: &Io) {
         self.lines.pending().is_closed = true;
         self.lines.is_due.notify_one();
@@ -161,14 +161,14 @@ async fn write_until_closed(io: &Io, lines: &Lines) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// The two files.
+/// The ring's two files, and the current write position.
 struct Halves {
     io: Io,
     dir: PathBuf,
     name: &'static str,
-    /// Of one half.
+    /// The size limit of each file.
     max_bytes: u64,
-    /// Halves begun before this one.
+    /// The generation number for the next half.
     number: u64,
     offset: u64,
     /// Whether the open file was deleted, so that the next half must begin.
@@ -216,7 +216,7 @@ impl Halves {
         Ok(file)
     }
 
-    /// Begins the next half.
+    /// Truncates the older file, and starts the next half in it.
     async fn begin(&mut self) -> Result<Arc<dyn File>, DiskError> {
         let path = path(&self.dir, self.name, self.number % 2);
         let file = self.io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
@@ -230,14 +230,14 @@ impl Halves {
     }
 }
 
-/// The first line is shorter.
+/// An upper bound on the length of a file's header line.
 const HEAD_BYTES: usize = 64;
 
 fn path(dir: &Path, name: &str, half: u64) -> PathBuf {
     dir.join(format!("{name}.{half}.jsonl"))
 }
 
-/// Whether ring `name` has a file in the directory of rings `dir`, or that cannot be found out.
+/// Returns false only if the ring `name` certainly has no file in the debug directory `dir`.
 pub(super) async fn may_exist(io: &Io, dir: &Path, name: &str) -> bool {
     for half in [0, 1] {
         let opened = io.disk().open(&path(dir, name, half), OpenOptions::READ).await;
@@ -259,20 +259,20 @@ pub(super) async fn remove(io: &Io, dir: &Path, name: &str) -> Result<(), DiskEr
     }
 }
 
-/// Which half begins with `head`.
+/// Parses the generation number from the header line in `head`.
 fn number_of(head: &[u8]) -> Option<u64> {
     let line = head.split(|byte| *byte == b'\n').next()?;
     serde_json::from_slice::<Json>(line).ok()?.get("half")?.as_u64()
 }
 
-/// What was found of a ring.
+/// The contents of a ring, as read from disk.
 pub(crate) struct Recorded {
-    /// Texts of the halves, the older one first.
+    /// The contents of the two files, older first.
     halves: Vec<Vec<u8>>,
 }
 
 impl Recorded {
-    /// The lines, oldest first. What is no JSON, as half a line at a crash, is left out.
+    /// Returns the lines, oldest first. Skips invalid JSON, such as a line torn by a crash.
     pub(crate) fn lines(&self) -> impl Iterator<Item = Json> {
         let lines = self.halves.iter().flat_map(|text| text.split(|byte| *byte == b'\n'));
         let lines = lines.filter_map(|line| serde_json::from_slice::<Json>(line).ok());
@@ -280,10 +280,10 @@ impl Recorded {
     }
 }
 
-/// Reads ring `name` in data directory `dir`, also while it is being written.
+/// Reads the ring `name` in the data directory `dir`. It may be written concurrently.
 ///
 /// # Errors
-/// The disk's; `NotFound` if there is no such ring.
+/// Fails on a disk error, or with `NotFound` if the ring does not exist.
 pub(crate) async fn read(io: &Io, dir: &Path, name: &str) -> Result<Recorded, DiskError> {
     let mut halves = Vec::new();
     let mut missing = None;
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_lines_stay_across_starts() {
+    fn the_newest_lines_survive_restarts() {
         sim::run(1, async |host| {
             let io = host.boot();
             io.disk().create_dir(Path::new(DIR)).await.unwrap();
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_without_room_are_counted() {
+    fn lines_that_overflow_the_buffer_are_dropped_and_counted() {
         sim::run(1, async |host| {
             let io = host.boot();
             io.disk().create_dir(Path::new(DIR)).await.unwrap();

@@ -14,7 +14,7 @@ use crate::shared::Shared;
 /// Name of the ring.
 pub(crate) const EVENTS: &str = "events";
 
-/// Notes changes until the server stops.
+/// Records state changes until the server stops.
 pub(crate) async fn watch(shared: Arc<Shared>) {
     let io = &shared.io;
     let (mut seen, mut clocks) = (Seen::default(), Clocks::of(io));
@@ -23,7 +23,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     let tell = |event: &str, fields| shared.debug.note(io, event, fields);
     loop {
         let (stats, all) = (shared.database.stats(), shared.database.bucket_count());
-        // A node may hold only some buckets, so a bucket's place in `stats` is not its number.
+        // A node may hold only some buckets, so a bucket's index in `stats` is not its id.
         let held = (0..all).filter(|bucket| shared.database.log_bytes(*bucket).is_some());
         seen.look(held, &stats, tell);
         if let Some(node) = shared.database.node() {
@@ -47,7 +47,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
         slow_clients.look(&shared);
         shared.metrics.sample_rate(io.clock().now());
         tokio::select! {
-            biased; // the end first: a server that stops says so itself
+            biased; // check shutdown first; the server records its own stop
             () = shared.stopping.cancelled() => return,
             () = io.sleep(WATCH_INTERVAL) => {}
         }
@@ -55,12 +55,12 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     }
 }
 
-/// What was told last.
+/// The last recorded state, used to detect changes.
 #[derive(Default)]
 struct Seen {
-    /// Why buckets take no appends.
+    /// The buckets that refuse appends, with the reason for each.
     refusing: BTreeMap<u16, String>,
-    /// Damaged ranges by bucket.
+    /// The number of corrupt ranges in each bucket.
     damaged: BTreeMap<u16, usize>,
     rejected: u64,
 }
@@ -107,14 +107,14 @@ impl Seen {
     }
 }
 
-/// Buckets of a cluster that take no appends. What a disk refuses is in the log already; that nobody leads is not.
+/// Detects lasting append outages in a cluster. Disk errors are logged elsewhere, but a missing leader is not.
 #[derive(Default)]
 struct Outage {
-    /// Looks in a row that found some.
+    /// The number of consecutive samples in which some bucket refused appends.
     looks: u32,
 }
 
-/// What the log shall tell of an outage.
+/// The start or end of an outage, to be logged.
 #[derive(Debug, PartialEq, Eq)]
 enum News {
     Begun,
@@ -122,7 +122,8 @@ enum News {
 }
 
 impl Outage {
-    /// `refusing` buckets take none now. An outage is news once it is longer than an election, and its end if it was.
+    /// Records a sample in which `refusing` buckets refuse appends. Reports the start and end of an outage only if it
+    /// lasts longer than an election.
     fn look(&mut self, refusing: usize) -> Option<News> {
         let looks = if refusing == 0 { 0 } else { self.looks.saturating_add(1) };
         let before = std::mem::replace(&mut self.looks, looks);
@@ -133,13 +134,13 @@ impl Outage {
     }
 }
 
-/// The system's number in the text of a disk error.
+/// Extracts the errno from the message of a disk error.
 fn errno_of(cause: Option<&String>) -> Option<i32> {
     let (_, behind) = cause?.rsplit_once("(os error ")?;
     behind.split(')').next()?.parse().ok()
 }
 
-/// Where both clocks stood.
+/// A reading of the monotonic clock and the wall clock.
 struct Clocks {
     now: Mono,
     wall_ms: u64,
@@ -150,7 +151,7 @@ impl Clocks {
         Self { now: io.clock().now(), wall_ms: io.clock().wall().0 }
     }
 
-    /// Tells if this task was woken late, as all others then are, and if the wall clock was set.
+    /// Records a runtime stall if this task woke late, and a clock step if the wall clock jumped.
     fn look(&mut self, io: &Io, tell: impl Fn(&str, Json)) {
         let before = std::mem::replace(self, Self::of(io));
         let passed = self.now.since(before.now);
@@ -179,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_outage_is_told_once_if_it_lasts_and_an_election_is_none() {
+    fn a_lasting_outage_is_reported_once_and_an_election_is_ignored() {
         let mut outage = Outage::default();
         let mut news = |refusing, looks| -> Vec<_> {
             (0..looks).filter_map(|_| outage.look(refusing)).collect()
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_is_told_once() {
+    fn each_state_change_is_recorded_once() {
         let told = RefCell::new(Vec::new());
         let tell = |event: &str, fields: Json| told.borrow_mut().push(format!("{event} {fields}"));
         let mut seen = Seen::default();

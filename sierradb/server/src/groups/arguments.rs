@@ -9,7 +9,7 @@ use sierradb_protocol::{NoSuchPartition, PartitionId, PartitionSet, Selector};
 use crate::limits::FILTER_VALUE_OVERHEAD_BYTES;
 use crate::memory::filters::filter_bytes;
 
-/// The start that `FROM` gives each partition. `None` stands for `LATEST`.
+/// Returns each partition's start sequence according to `FROM`. `None` stands for `LATEST`.
 pub(super) fn starts(
     create: &GroupCreate,
     partition_count: u16,

@@ -12,21 +12,21 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sierradb_io::Mono;
 
-/// A place on a track.
+/// A position on the main track or a parked stream's track, with its delivery failures.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Position {
-    /// The first sequence that the track has not passed.
+    /// The next sequence to process.
     pub(super) next: u64,
-    /// The failed deliveries of the first event from there on.
+    /// The number of failed deliveries of the next event.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) failures: u32,
     /// The end of the last batch that failed. Events before it are delivered one at a time.
     #[serde(default, skip_serializing_if = "is_default")]
     failed_end: u64,
-    /// Whether that first event has failed in a batch of its own.
+    /// Whether the next event has failed in a single-event batch.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) has_failed_alone: bool,
-    /// The end of that batch.
+    /// The end of the single-event batch that failed.
     #[serde(default, skip_serializing_if = "is_default")]
     alone_end: u64,
 }
@@ -66,9 +66,9 @@ impl Position {
 /// A parked stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Park {
-    /// Its events from `position.next` on are waiting.
+    /// The stream's events from `position.next` onward are waiting for a retry.
     pub(super) position: Position,
-    /// None of them has a lower version.
+    /// A lower bound on the stream versions of the waiting events.
     pub(super) version: u64,
     pub(super) reason: String,
     pub(super) is_retrying: bool,
@@ -77,14 +77,14 @@ pub(super) struct Park {
 /// The events of a delivery.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Batch {
-    /// The first sequence after it.
+    /// The first sequence after the batch.
     pub(super) end: u64,
     pub(super) events: usize,
-    /// On the track of a parked stream: that stream, and the first version after the batch.
+    /// For the retry of a parked stream: the stream id, and the first version after the batch.
     pub(super) retry: Option<(String, u64)>,
 }
 
-/// A batch that a worker has.
+/// A batch that is leased to a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lease {
     pub(super) number: u64,
@@ -93,7 +93,7 @@ pub(super) struct Lease {
     /// When the lease began, in nanoseconds of the leader's monotonic clock.
     #[serde(skip)]
     began: u64,
-    /// The same without the renewals by reading again.
+    /// Like `began`, but not reset when the worker reads the same batch again.
     #[serde(skip)]
     first_began: u64,
 }
@@ -119,20 +119,20 @@ impl Lease {
     }
 }
 
-/// One group in one partition.
+/// The state of one group in one partition.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Cursor {
     #[serde(flatten)]
     pub(super) position: Position,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) lease: Option<Lease>,
-    /// The number of the last delivery that its worker has ended, and where, so that a repeated request succeeds.
+    /// The number and end position of the last delivery that a worker finished, so that a retried request succeeds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) ended: Option<(u64, u64)>,
-    /// By stream id. Each has a record of its own in the notes.
+    /// The parked streams, by stream id. Each is saved as a separate item in the progress notes.
     #[serde(skip)]
     pub(super) parks: BTreeMap<String, Park>,
-    /// The streams whose park has changed since [`Self::take_changed`].
+    /// The streams whose parked state has changed since [`Self::take_changed`].
     #[serde(skip)]
     changed: BTreeSet<String>,
     /// The events that were skipped since the position was last marked for saving.
@@ -183,7 +183,7 @@ impl Cursor {
         None
     }
 
-    /// A stream whose retry can go on.
+    /// Returns a parked stream whose retry can proceed.
     pub(super) fn retrying(&self) -> Option<(&String, &Park)> {
         // After `RETRY … FROM`, the main track must first pass the events that are skipped.
         self.parks.iter().find(|(_, it)| it.is_retrying && it.position.next <= self.position.next)
@@ -217,7 +217,7 @@ impl Cursor {
         self.changed.insert(stream.to_owned());
     }
 
-    /// The park of a stream, for a change that is to be saved.
+    /// Returns a stream's parked state for modification, and marks it for saving.
     pub(super) fn park_mut(&mut self, stream: &str) -> Option<&mut Park> {
         let park = self.parks.get_mut(stream)?;
         self.changed.insert(stream.to_owned());
@@ -243,7 +243,7 @@ impl Cursor {
 }
 
 impl Batch {
-    /// The parked stream whose track it is on.
+    /// Returns the id of the parked stream that this batch retries, if any.
     pub(super) fn stream(&self) -> Option<&str> {
         self.retry.as_ref().map(|(stream, _)| stream.as_str())
     }

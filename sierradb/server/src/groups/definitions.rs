@@ -24,18 +24,18 @@ use crate::shared::Shared;
 
 const CREATED: &str = "created";
 const DELETED: &str = "deleted";
-/// The notes that one read returns.
+/// The maximum number of notes per read.
 pub(super) const NOTES_PER_READ: usize = 1_000;
 
-/// A group.
+/// The definition of a consumer group.
 pub(crate) struct Definition {
-    /// The event id of its note. The version would not do, because `recover` can give a version to another note.
+    /// The event id of the note that created the group. The version is not unique, because `recover` can reuse it.
     pub(crate) id: Uuid,
-    /// The version of its note.
+    /// The stream version of the note that created the group.
     pub(super) version: u64,
     pub(crate) create: GroupCreate,
     pub(super) search: Search,
-    /// What it counts towards [`GROUP_FILTERS_MAX_BYTES`].
+    /// The size that the group counts towards [`GROUP_FILTERS_MAX_BYTES`].
     size_bytes: usize,
     starts: Vec<u64>,
     database_id: Uuid,
@@ -72,7 +72,8 @@ impl Definition {
         Duration::from_millis(self.create.lease_ms)
     }
 
-    /// The first sequence of a partition that this node leads. A restore or `recover` may have cut the log before it.
+    /// Returns the group's start sequence in a partition that this node leads. It is clamped, because a restore or
+    /// `recover` may have truncated the log.
     pub(super) fn start(&self, shared: &Shared, partition: PartitionId) -> u64 {
         let of = |sequences: &[u64]| sequences.get(usize::from(partition.get())).copied();
         let fork = shared.fork.as_ref().filter(|_| self.database_id != shared.database.identity());
@@ -82,11 +83,11 @@ impl Definition {
     }
 }
 
-/// This node's copy.
+/// This node's cached copy of the group definitions.
 #[derive(Default)]
 pub(crate) struct Definitions {
     known: Mutex<Known>,
-    /// Changes through this node take turns, so that they do not fail each other's expected version.
+    /// Serializes the changes made through this node, so that they do not cause version conflicts with each other.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -191,7 +192,7 @@ impl Definitions {
         Ok(())
     }
 
-    /// The group with this name. Only an unknown name needs bucket 0.
+    /// Returns the group with this name. Reads bucket 0 only if the name is not cached.
     pub(crate) async fn find(
         &self,
         shared: &Shared,

@@ -29,25 +29,25 @@ struct Plan<'a> {
     group: &'a Definition,
     partition: PartitionId,
     position: Position,
-    /// On the track of a parked stream: that stream, and the version to read from.
+    /// For the retry of a parked stream: the stream id, and the version to read from.
     retry: Option<(String, u64)>,
     /// The batch ends before this sequence.
     end: u64,
     max_events: usize,
-    /// The delivery that the consumer had.
+    /// The consumer's previous lease, if its batch is being redelivered.
     repeats: Option<Lease>,
 }
 
 /// The events that were read for a plan.
 struct Found {
     events: Vec<EventRecord>,
-    /// How far the track was examined.
+    /// The range that the read covered.
     batch: Batch,
     /// Whether a retry has no further events before the end of the plan.
     is_complete: bool,
 }
 
-/// Delivers a batch, or gets on in one partition and returns [`Outcome::NotYet`].
+/// Delivers a batch, or returns [`Outcome::NotYet`], possibly after advancing the position in one partition.
 pub(super) async fn take(
     shared: &Shared,
     (lead, group): (&Lead, &Definition),
@@ -61,7 +61,7 @@ pub(super) async fn take(
     let mut found = match plan.find().await {
         Ok(found) => found,
         Err(error) => {
-            // The other partitions go on meanwhile.
+            // Back off in this partition, so that the others can still be served.
             plan.with_cursor(|it| it.not_before = Some(shared.io.clock().now() + GROUP_TICK));
             return Err(errors::of_read(error).into());
         }
@@ -137,7 +137,8 @@ impl Plan<'_> {
         Ok(Found { is_complete: waiting.found.is_complete || !has_more, ..waiting.found })
     }
 
-    /// Leases the events to a consumer, and returns the number of the delivery. Without events it moves the track instead.
+    /// Leases the events to a consumer, and returns the delivery number. If there are none, advances the position
+    /// instead.
     fn lease(&self, consumer: &str, found: &mut Found) -> Result<Option<u64>, Fault> {
         let Self { shared, lead, group, partition, .. } = *self;
         let mut state = lead.state();
@@ -188,8 +189,8 @@ impl Plan<'_> {
             && (self.retry.is_some() || cursor.parks.len() < PARKED_MAX)
     }
 
-    /// Moves the track without a delivery, and parks the stream of the event if there is one. Returns whether that is worth
-    /// saving.
+    /// Advances the position without a delivery, or parks the stream of the found event if there is one. Returns
+    /// whether the change should be saved.
     fn pass(&self, cursor: &mut Cursor, found: &Found) -> bool {
         let Found { events, batch, is_complete } = found;
         if let Some(event) = events.first() {
@@ -199,7 +200,7 @@ impl Plan<'_> {
         }
         cursor.advance(batch, batch.end);
         cursor.skipped += batch.end.saturating_sub(self.position.next);
-        // The rest of a repeated batch ends before the main track.
+        // A redelivered batch may end before the main position, so finishing it must not unpark the stream.
         if let Some(stream) = batch.stream().filter(|_| *is_complete && self.repeats.is_none()) {
             cursor.unpark(stream);
         }

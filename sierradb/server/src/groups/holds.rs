@@ -29,7 +29,7 @@ struct Hold {
 }
 
 impl Holds {
-    /// Takes the positions on the leader of the bucket, and returns once they are saved.
+    /// Reads the groups' positions on the bucket's leader, and returns once they are saved.
     pub(crate) async fn load(
         shared: &Shared,
         bucket_id: u16,
@@ -52,7 +52,7 @@ impl Holds {
         Ok(holds)
     }
 
-    /// Whether they include every matching group that exists now.
+    /// Returns whether the holds cover every matching group that exists now.
     pub(crate) async fn is_complete(&self, shared: &Shared, prefix: &str) -> Result<bool, Refusal> {
         Ok(matching(shared, prefix).await?.iter().all(|it| self.groups.contains_key(&it.id)))
     }
@@ -101,7 +101,7 @@ fn hold_of(shared: &Shared, lead: &Lead, group: &Definition, prefix: &str) -> Re
     let mut state = lead.state();
     let cursors = &lead.group_in(&mut state, shared, group)?.0.cursors;
     let floors = cursors.iter().map(floor).collect();
-    // A position that has only passed unwanted events is not marked for saving yet.
+    // A position that has only skipped filtered-out events is not yet marked for saving.
     if cursors.iter().any(|it| it.skipped > 0) {
         state.progress.touch(group.id);
     }

@@ -20,29 +20,29 @@ use crate::shared::Shared;
 /// The consumer groups of a server.
 pub(crate) struct Groups {
     pub(crate) definitions: Definitions,
-    /// By bucket, the last term in which this node led.
+    /// For each bucket, the state of the last term in which this node led it.
     leads: Vec<Mutex<Option<Arc<Lead>>>>,
-    /// Counts reads, so that they take turns among buckets and nodes.
+    /// A read counter, used to spread reads across buckets and nodes.
     pub(super) turn: AtomicUsize,
 }
 
-/// One term of a leader. A single server has one for as long as it runs.
+/// The group state of one bucket during one leadership term. On a single-node server it lasts until shutdown.
 pub(super) struct Lead {
     pub(super) bucket_id: u16,
-    /// `None` on a single server.
+    /// The Raft term; `None` on a single-node server.
     term: Option<u64>,
     /// No earlier leader has begun a lease after this time.
     pub(super) since: Mono,
     loaded: OnceCell<()>,
     state: Mutex<State>,
-    /// Saves take turns, so that their notes do not interleave.
+    /// Serializes saves, so that their notes do not interleave.
     saving: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
 pub(super) struct State {
     pub(super) progress: Progress,
-    /// Until then it serves nobody, because it expects to hand the bucket over.
+    /// Requests are refused until this time, because a leadership transfer is expected.
     pub(super) paused_until: Option<Mono>,
 }
 
@@ -80,7 +80,7 @@ impl Groups {
         Some(Arc::clone(slot.get_or_insert_with(|| Arc::new(new()))))
     }
 
-    /// The same for all buckets.
+    /// Returns the state of every bucket that this node believes it leads.
     pub(super) fn leads(&self, shared: &Shared) -> Vec<Arc<Lead>> {
         (0..shared.database.bucket_count()).filter_map(|it| self.lead(shared, it)).collect()
     }
@@ -95,7 +95,7 @@ impl Lead {
         self.loaded.initialized()
     }
 
-    /// Replays the notes of earlier leaders, unless that is done.
+    /// Loads the state by replaying the notes of earlier leaders, unless it is already loaded.
     pub(super) async fn load(&self, shared: &Shared) -> Result<(), Fault> {
         self.loaded.get_or_try_init(|| Box::pin(self.replay(shared))).await.copied()
     }
@@ -161,7 +161,7 @@ impl Lead {
         Ok(change(group_state, now))
     }
 
-    /// The same for one partition. A successful change is saved with the next note.
+    /// Runs `change` on a group's cursor in one partition. A successful change is saved with the next note.
     pub(super) fn change_cursor<T>(
         &self,
         shared: &Shared,
@@ -176,7 +176,7 @@ impl Lead {
         Ok(changed)
     }
 
-    /// The state of a group in `state`, and the time.
+    /// Returns a group's state and the current time. Creates the state if needed, and expires overdue leases.
     pub(super) fn group_in<'a>(
         &self,
         state: &'a mut State,
@@ -203,7 +203,7 @@ impl Lead {
         Ok((group_state, now))
     }
 
-    /// Commits that this leader may have deliveries of a group, unless that is done.
+    /// Durably records that this leader may have deliveries in flight for `group`, unless it has already done so.
     pub(super) async fn claim(&self, shared: &Shared, group: &Definition) -> Result<(), Fault> {
         let before = {
             let mut state = self.state();
@@ -219,7 +219,7 @@ impl Lead {
         };
         Box::pin(self.save(shared)).await?;
         let mut state = self.state();
-        // A handover meanwhile has closed the group again.
+        // Do not claim the group if a concurrent handover has closed it again.
         if before == (state.progress.epoch, state.paused_until) {
             self.group_in(&mut state, shared, group)?.0.claimed = Some(before.0);
         }

@@ -34,16 +34,16 @@ pub(super) enum Outcome {
     Parked(Vec<ParkedRow>),
 }
 
-/// What one node has for a consumer.
+/// One node's reply to `Peek`: the buckets in which a consumer can get a batch.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Peeked {
     /// A bucket in which the consumer has a delivery.
     pub(super) own: Option<u16>,
     /// A bucket that may have a batch.
     pub(super) free: Option<u16>,
-    /// The number of buckets that were asked.
+    /// The number of buckets that were checked.
     pub(super) buckets: usize,
-    /// The reason why another bucket that the node leads could not be asked.
+    /// The error from a bucket that the node leads but could not check.
     pub(super) fault: Option<Fault>,
 }
 

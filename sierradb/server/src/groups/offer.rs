@@ -13,7 +13,7 @@ use super::lead::Lead;
 use super::message::{Fault, Peeked};
 use crate::shared::Shared;
 
-/// What may bring a batch.
+/// The wake-up conditions after which a batch may be available.
 struct Awaited {
     /// An event in one of these partitions, at or after the sequence.
     ends: Vec<(PartitionId, u64)>,
@@ -64,7 +64,7 @@ pub(super) async fn peek(
         }
         let Awaited { ends, deadline } = awaited;
         tokio::select! {
-            biased; // each leads to the same look
+            biased; // the order does not matter: every branch repeats the search
             () = feed.until(|feed| ends.iter().any(|(it, next)| feed.watermark(*it) > *next)) => {}
             () = changed => {}
             () = clock.sleep_until(deadline) => {}
@@ -72,7 +72,8 @@ pub(super) async fn peek(
     }
 }
 
-/// Picks one of `count` choices. A plain remainder would always pick the same one if turns are taken in a fixed rhythm.
+/// Picks one of `count` choices by hashing `turn`. A plain modulo could always pick the same one if calls follow a
+/// periodic pattern.
 pub(super) fn spread(turn: usize, count: usize) -> usize {
     let hash = xxhash_rust::xxh3::xxh3_64(&(turn as u64).to_le_bytes());
     usize::try_from(hash % count.max(1) as u64).unwrap_or(0)

@@ -22,19 +22,19 @@ use super::cursor::{Cursor, Park};
 /// The event name of the notes.
 pub(super) const NOTE_NAME: &str = "progress";
 
-/// One group in one bucket.
+/// The state of one group in one bucket.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct GroupState {
-    /// The version of its definition.
+    /// The version of the group's definition.
     pub(super) version: u64,
     /// Whether there may be deliveries that `cursors` does not list.
     pub(super) is_open: bool,
-    /// One for each partition of the bucket, ascending.
+    /// One cursor per partition of the bucket, in ascending order.
     pub(super) cursors: Vec<Cursor>,
     /// The epoch in which this leader has committed `is_open`, and may deliver.
     #[serde(skip)]
     pub(super) claimed: Option<u64>,
-    /// Whether an earlier leader left it open, so that its leases may still run.
+    /// Whether an earlier leader left `is_open` set, so that its leases may still be active.
     #[serde(skip)]
     pub(super) is_inherited: bool,
     /// The cursor at which the next search for a batch begins.
@@ -61,21 +61,21 @@ struct Note<I> {
     items: Vec<I>,
 }
 
-/// The groups of one bucket.
+/// The progress of all groups in one bucket.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     pub(super) groups: BTreeMap<Uuid, GroupState>,
-    /// The upper part of delivery numbers. It rises with each leader.
+    /// The high 32 bits of delivery numbers. It increases with each new leader.
     pub(super) epoch: u64,
-    /// The lower part of the last delivery number.
+    /// The low 32 bits of the last delivery number.
     pub(super) counter: u32,
     /// The keys of the unsaved items, each with the value of `changes` at its last change.
     unsaved: BTreeMap<Key, u64>,
     changes: u64,
     base: u64,
-    /// The stream has at least this many notes.
+    /// A lower bound on the number of notes in the `progress` stream.
     len: u64,
-    /// The items that were written from the base on.
+    /// The number of items written since `base`, which a replay has to read.
     replay_items: u64,
     /// Whether the base must move because a note after it is lost.
     needs_base: bool,
@@ -88,11 +88,11 @@ pub(super) struct Save {
     pub(super) payloads: Vec<Vec<u8>>,
     changes: u64,
     base: u64,
-    /// The number of its items, if it moves the base.
+    /// The number of items in this save, if it advances the replay base.
     new_items: Option<u64>,
 }
 
-/// The base that a payload names.
+/// Returns the replay base recorded in a note's payload.
 pub(super) fn base_of(payload: &[u8]) -> Option<u64> {
     serde_json::from_slice::<Note<&RawValue>>(payload).ok().map(|note| note.base)
 }
@@ -135,9 +135,10 @@ impl Replay {
         }
     }
 
-    /// The state for the next epoch, and whether notes were lost.
+    /// Returns the state for the next epoch, and whether notes were lost.
     ///
-    /// A lost note may have parked a stream that a later position has passed. So no position counts then.
+    /// If any were, all positions are discarded: a lost note may have parked a stream whose events a later position has
+    /// skipped.
     pub(super) fn finish(self) -> (Progress, bool) {
         let Self { mut progress, parks, lost } = self;
         progress.epoch += 1 + lost;
@@ -154,7 +155,7 @@ impl Replay {
 }
 
 impl Progress {
-    /// Has the positions of a group saved, with the parks that have changed in them.
+    /// Marks a group's positions and its changed parked streams for saving.
     pub(super) fn touch(&mut self, id: Uuid) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         self.changes += 1;
@@ -170,7 +171,7 @@ impl Progress {
         !self.unsaved.is_empty()
     }
 
-    /// The notes for everything that is not saved. Each ends with the item that exceeds `note_bytes`.
+    /// Encodes all unsaved changes as notes. A new note is started once the current one exceeds `note_bytes`.
     pub(super) fn begin_save(
         &mut self,
         note_bytes: usize,
@@ -234,7 +235,7 @@ impl Progress {
         })
     }
 
-    /// `None` if the group was deleted.
+    /// Returns the item to save for a key, or `None` if its group was deleted.
     fn item(&self, (id, park): Key) -> Option<Item> {
         let GroupState { version, is_open, cursors, .. } = self.groups.get(&id)?;
         let Some((nth, stream)) = park else {

@@ -22,10 +22,10 @@ use crate::limits::{GROUP_LEADER_WAIT, GROUP_TICK, PARKED_LISTED_MAX, SEARCH_TIM
 use crate::shared::Shared;
 use crate::{coordinator, errors, users};
 
-/// A read pauses after this many offers in a row that took no time and brought nothing.
+/// A read sleeps briefly after this many immediate offers that yielded no batch, to avoid spinning.
 const OFFERS_PER_PAUSE: u32 = 64;
 
-/// The requests of one client about one group.
+/// Routes one client's requests for one group to the bucket leaders.
 #[derive(Clone, Copy)]
 pub(crate) struct Route<'a> {
     pub(crate) shared: &'a Shared,
@@ -33,14 +33,14 @@ pub(crate) struct Route<'a> {
     pub(crate) dialect: Dialect,
 }
 
-/// A node; `None` is this one.
+/// A node id, or `None` for the local node.
 type Place = Option<NodeId>;
 
-/// What all nodes have for a consumer.
+/// The combined result of asking all nodes for a batch.
 enum Offer {
     Batch(Place, u16),
     Nothing,
-    /// There is nothing, but some bucket could not be asked.
+    /// No batch was found, but some bucket could not be checked.
     Incomplete,
 }
 
@@ -168,7 +168,8 @@ impl Route<'_> {
         }
     }
 
-    /// Asks all nodes for a batch. Without `wait` it hears all of them, so that it finds the consumer's own delivery.
+    /// Asks all nodes for a batch. If `wait` is zero, it awaits every reply before choosing, so that it finds a
+    /// delivery that the consumer already holds.
     async fn offer(self, read: &GroupRead, wait: Duration) -> Result<Offer, Refusal> {
         let Self { shared, group, .. } = self;
         let consumer = read.consumer.as_str();
@@ -271,13 +272,13 @@ impl Route<'_> {
     }
 }
 
-/// Has the connected nodes refresh their definitions, and waits for them for at most one tick.
+/// Asks the connected nodes to refresh their group definitions, and waits at most one tick for them.
 pub(crate) async fn announce(shared: &Shared) {
     let refresh = |peer| ask(shared, peer, &Request::Refresh);
     shared.io.timeout(GROUP_TICK, join_all(peers(shared).into_iter().map(refresh))).await;
 }
 
-/// Has the connected nodes apply the newest shared users, and waits for them for at most one tick.
+/// Asks the connected nodes to apply the newest shared users, and waits at most one tick for them.
 pub(crate) async fn announce_users(shared: &Shared) {
     let refresh = |peer| ask(shared, peer, &Request::RefreshUsers);
     shared.io.timeout(USERS_TICK, join_all(peers(shared).into_iter().map(refresh))).await;

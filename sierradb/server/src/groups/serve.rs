@@ -17,7 +17,7 @@ use crate::errors;
 use crate::limits::{GROUP_TICK, PARK_REASON_MAX_BYTES, PARKED_LISTED_MAX, PARKED_MAX};
 use crate::shared::Shared;
 
-/// Runs `command`, whose partition must be one of the bucket.
+/// Runs `command` in one bucket. Its partition must belong to that bucket.
 pub(super) async fn run(
     shared: &Shared,
     (group, bucket_id): (&Definition, u16),
@@ -42,7 +42,7 @@ pub(super) async fn run(
         EGroup::Parked(_) => here.parked(),
         _ => Err(errors::internal("this request does not run on a leader").into()),
     };
-    // A deposed leader must not refuse anything either.
+    // Confirm leadership for errors too, because a deposed leader's rejection could be based on stale state.
     if !matches!(outcome, Ok(Outcome::NotYet) | Err(Fault::NotLeader)) {
         lead.confirm(shared).await?;
     }
@@ -203,7 +203,7 @@ impl Leader<'_> {
         })
     }
 
-    /// Returns whether the stream is parked.
+    /// Starts the retry of one stream. Returns false if the stream is not parked.
     async fn retry_stream(self, stream: &RetryStream) -> Result<bool, Fault> {
         let RetryStream { partition, stream_id, from_version } = stream;
         let (database, mut skipped, mut end) = (&self.shared.database, None, u64::MAX);
@@ -220,7 +220,7 @@ impl Leader<'_> {
         }
         self.lead.change_cursor(self.shared, (self.group, *partition), |cursor, _| {
             let Some(park) = cursor.park_mut(stream_id.as_str()) else { return Ok(false) };
-            // A repeated request may find the retry beyond its version.
+            // If the request is repeated, the running retry may already be past its `FROM` version.
             let first = if park.is_retrying { 0 } else { park.version };
             if let Some(from) = from_version.filter(|it| !(first..=end).contains(it)) {
                 return Err(Refusal::RetryOutOfRange { from, first: park.version });

@@ -12,7 +12,7 @@ use super::serve;
 use crate::limits::{GROUP_SAVE_INTERVAL, GROUP_TICK, GROUP_TRANSFER_PAUSE};
 use crate::shared::Shared;
 
-/// What a group has left to do in the buckets that this node leads.
+/// A group's lag and parked stream count in the buckets that this node leads.
 pub(crate) struct Backlog {
     pub(crate) group: GroupName,
     pub(crate) lag: u64,
@@ -102,7 +102,8 @@ fn close(shared: &Shared, lead: &Lead, until: Mono) -> bool {
     let now = shared.io.clock().now();
     for group in groups {
         let Some(state) = progress.groups.get_mut(&group.id) else { continue };
-        // The deliveries of an earlier leader cannot be listed.
+        // Keep the group open while an earlier leader's leases may be active, because they are unknown and cannot be
+        // saved.
         if state.is_open && !(state.is_inherited && now < lead.since + group.lease()) {
             (state.is_open, state.is_inherited, state.claimed) = (false, false, None);
             progress.touch(group.id);

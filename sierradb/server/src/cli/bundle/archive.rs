@@ -12,7 +12,7 @@ use zstd::stream::write::Encoder;
 
 use crate::limits::BUNDLE_WRITE_BYTES;
 
-/// Members begin at multiples of this.
+/// The tar block size. Members start at multiples of it.
 const BLOCK: u64 = 512;
 
 /// Why an archive could not be written.
@@ -30,17 +30,17 @@ pub(super) enum ArchiveError {
     },
 }
 
-/// An archive under way: members are begun, filled and ended one after another.
+/// An archive that is being written. Each member is added with `begin`, `write` and `end`.
 pub(super) struct Archive {
     file: Arc<dyn File>,
     offset: u64,
-    /// What it compressed collects in the vector inside.
+    /// Compresses into a buffer, which is written to the file when it is large enough.
     encoder: Encoder<'static, Vec<u8>>,
     member: Member,
     created_s: u64,
 }
 
-/// The member under way.
+/// The archive member that is being written.
 struct Member {
     name: String,
     len: u64,
@@ -72,7 +72,7 @@ impl Archive {
         self.put(header.as_bytes()).await
     }
 
-    /// Adds to the member; what is more than its length is left out.
+    /// Appends bytes to the current member. Bytes beyond its declared length are dropped.
     pub(super) async fn write(&mut self, bytes: &[u8]) -> Result<(), ArchiveError> {
         let left = usize::try_from(self.member.len - self.member.written).unwrap_or(usize::MAX);
         let bytes = bytes.get(..left).unwrap_or(bytes);
@@ -81,7 +81,7 @@ impl Archive {
         self.put(bytes).await
     }
 
-    /// Ends the member, with zeros in place of what is missing. Returns its hash.
+    /// Ends the current member, padding it with zeros to its declared length. Returns its hash.
     pub(super) async fn end(&mut self) -> Result<u64, ArchiveError> {
         let zeros = [0; 4096];
         while self.member.written < self.member.len {

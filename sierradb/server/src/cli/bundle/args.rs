@@ -63,7 +63,7 @@ pub(super) fn name_of(value: &impl ValueEnum) -> Option<String> {
     value.to_possible_value().map(|value| value.get_name().to_owned())
 }
 
-/// A number of bytes, as `64MiB`.
+/// A size in bytes, parsed from text such as `64MiB`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Size(pub u64);
 

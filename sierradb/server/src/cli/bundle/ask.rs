@@ -9,15 +9,16 @@ use sierradb_protocol::{Command, Value};
 use crate::cli::tool::{Peer, PeerError, ServerArgs};
 use crate::limits::{ASK_REPLY_BYTES, ASK_TIMEOUT};
 
-/// The server's description of itself.
+/// The server's replies to `INFO` and `CONFIG GET`.
 pub(super) struct Answers {
     /// All sections of INFO.
     pub(super) info: String,
-    /// Its settings.
+    /// The server's settings, by name.
     pub(super) config: BTreeMap<String, String>,
 }
 
-/// The limits are lower than those of other tools, because a bundle is often made of a server that hangs.
+/// Fetches `INFO` and the settings. The time and size limits are lower than those of other subcommands, because bundles
+/// are often taken from a server that hangs.
 pub(super) async fn ask(io: &Io, server: &ServerArgs) -> Result<Answers, PeerError> {
     let mut peer = Peer::connect_with_limits(io, server, ASK_TIMEOUT, ASK_REPLY_BYTES).await?;
     let info = peer.ask(&Command::Info(vec!["everything".into()])).await?;

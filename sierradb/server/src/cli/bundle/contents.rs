@@ -10,12 +10,12 @@ use super::archive::{Archive, ArchiveError};
 /// Version of the layout of a bundle.
 pub(super) const FORMAT: u64 = 1;
 
-/// A bundle under way.
+/// A bundle that is being written.
 pub(super) struct Contents {
     archive: Archive,
     parts: Vec<Json>,
     unread: Vec<Json>,
-    /// One line per member, for people.
+    /// A human-readable listing, with one line per member.
     pub(super) list: String,
 }
 
@@ -31,7 +31,7 @@ impl Contents {
         Ok(())
     }
 
-    /// Adds a file of the data directory with this content instead of its own.
+    /// Adds `content` to the bundle as the data directory's file `file`.
     pub(super) async fn add_data_file(
         &mut self,
         file: &str,
@@ -50,20 +50,20 @@ impl Contents {
         Ok(())
     }
 
-    /// Notes what could not be had, with all causes.
+    /// Records that `what` was left out of the bundle, with the error's chain of causes.
     pub(super) fn left_out(&mut self, what: &str, error: &dyn std::error::Error) {
         let causes = std::iter::successors(Some(error), |error| error.source());
         let causes: Vec<String> = causes.map(ToString::to_string).collect();
         self.left_out_since(what, &causes.join(": "));
     }
 
-    /// The same with a cause in words.
+    /// Records that `what` was left out of the bundle because of `cause`.
     pub(super) fn left_out_since(&mut self, what: &str, cause: &str) {
         self.line(&format!("left out {what}: {cause}"));
         self.unread.push(json!({ "what": what, "cause": cause }));
     }
 
-    /// Adds a part of the data directory, whose bytes `export` has next.
+    /// Adds a part of the data directory, reading its bytes from `export`.
     pub(super) async fn add_part(
         &mut self,
         part: &ExportedPart,
@@ -122,7 +122,7 @@ impl Contents {
     }
 }
 
-/// A part that is not the whole file says so in its name, so that nobody takes it for that.
+/// Returns the member name of a part. A partial file gets a suffix, so that it is not mistaken for the whole file.
 fn member_of(part: &ExportedPart) -> String {
     match (part.is_complete, part.offset) {
         (true, _) => format!("data/{}", part.file),

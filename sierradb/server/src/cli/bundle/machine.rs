@@ -8,10 +8,10 @@ use sierradb_io::{Io, OpenOptions};
 
 use crate::host::unescape_mount_path;
 
-/// More than these files ever hold.
+/// Buffer size for reading system files such as `/proc/mounts`, which are always smaller.
 const TEXT_BYTES: usize = 64 << 10;
 
-/// Program and machine, for `bundle.json`.
+/// Describes the build and the machine for `bundle.json`.
 pub(super) async fn describe(io: &Io, dir: &Path, cores: u64) -> Json {
     let release = text(io, "/etc/os-release").await;
     let name = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_innermost_mount_counts() {
+    fn file_system_is_taken_from_the_innermost_mount() {
         let mounts =
             "/dev/a / ext4 rw,relatime 0 0\n/dev/b /data xfs rw 0 0\nproc /proc proc rw 0 0\n";
         let of = |dir: &str| file_system(mounts, Path::new(dir));

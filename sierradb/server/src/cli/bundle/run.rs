@@ -31,10 +31,10 @@ use crate::limits::{ASK_TIMEOUT, DEBUG_GATHER_TIME, MAX_HASHED_BYTES};
 const NO_USERS: &str =
     "# A debug bundle contains no users. This file lets a server start on its data without them.\n";
 
-/// Writes a bundle, prints what it took and what it could not read, and returns the exit code: 0 written, 3 not possible.
+/// Writes a bundle and prints what was included and left out. Returns the exit code: 0 written, 3 failed.
 ///
 /// # Errors
-/// If stdout takes no more.
+/// Fails if stdout cannot be written.
 pub async fn run_debug_bundle(io: &Io, args: &BundleArgs) -> std::io::Result<u8> {
     if args.redact == Redaction::Names {
         return fail(
@@ -58,12 +58,12 @@ pub async fn run_debug_bundle(io: &Io, args: &BundleArgs) -> std::io::Result<u8>
 
 async fn write(io: &Io, args: &BundleArgs) -> Result<(String, u64), ArchiveError> {
     let dir = PathBuf::from(&args.dir);
-    // First of all: what is no directory leaves no archive behind.
+    // Check the directory first, so that a wrong path leaves no archive behind.
     io.disk().list(&dir).await.map_err(ArchiveError::Directory)?;
     let archive = Archive::create(io, Path::new(&args.out)).await?;
     let packed = pack(io, args, dir, archive).await;
     if packed.is_err() {
-        // Half an archive helps nobody; what stopped it is told, not whether this succeeds.
+        // Remove the partial archive. The original error is reported even if the removal fails.
         drop(io.disk().remove(Path::new(&args.out)).await);
     }
     packed
@@ -94,7 +94,7 @@ async fn pack(
     bundle.add_rings().await?;
     bundle.add_log().await?;
     bundle.add_data().await?;
-    // Behind the data: it takes the lock, and a server that is started meanwhile would fail.
+    // Verify last: it takes the directory lock, so a server that starts meanwhile would fail.
     bundle.add_check().await?;
     bundle.progress.clear();
     let mut about = describe(io, &bundle.dir, config::machine().cores).await;
@@ -119,13 +119,14 @@ struct Bundle<'a> {
     filler: Option<Filler>,
     contents: Contents,
     progress: Progress,
-    /// Of the cluster that it is a part of, by its settings.
+    /// The number of nodes in the server's cluster, according to its settings.
     node_count: u64,
     node_index: u64,
 }
 
 impl Bundle<'_> {
-    /// Settings and INFO, of the server itself if it answers. Returns whether it did.
+    /// Adds the server's settings and `INFO`, or only the configured settings if it does not respond. Returns whether
+    /// the server responded.
     async fn add_server(&mut self) -> Result<bool, ArchiveError> {
         let flags = ServeFlags {
             dir: Some(self.args.dir.clone()),
@@ -164,7 +165,7 @@ impl Bundle<'_> {
         Ok(answers.is_some())
     }
 
-    /// Asks the server that serves this directory.
+    /// Fetches `INFO` and the settings, and checks that the server uses this data directory.
     async fn ask(&self, own: Option<&Config>) -> Result<Answers, String> {
         let network = own.map(|own| &own.network);
         let (host, port) = match (&self.args.server, network) {
@@ -192,7 +193,7 @@ impl Bundle<'_> {
         let run_id = answers.info.lines().find_map(|line| line.strip_prefix("run_id:"));
         let until = self.io.clock().now() + ASK_TIMEOUT;
         while self.io.clock().now() < until {
-            // What the server notes reaches its files a moment later.
+            // The server writes its debug events to disk after a short delay.
             self.io.sleep(DEBUG_GATHER_TIME * 2).await;
             let started = self.last_start().await;
             if started.is_some() && started.as_deref() == run_id {
@@ -204,7 +205,7 @@ impl Bundle<'_> {
         ))
     }
 
-    /// The name that the last server left in the directory when it started.
+    /// Returns the `run_id` of the last start recorded in the data directory.
     async fn last_start(&self) -> Option<String> {
         let events = ring::read(self.io, &self.dir, EVENTS).await.ok()?;
         let is_start = |line: &Json| line.get("event").is_some_and(|event| event == "start");
@@ -273,7 +274,7 @@ impl Bundle<'_> {
         Ok(())
     }
 
-    /// What `verify` says of as much as the bundle holds.
+    /// Adds the `verify` report, at a depth that matches the data in the bundle.
     async fn add_check(&mut self) -> Result<(), ArchiveError> {
         let depth = match self.args.data {
             BundleData::Meta | BundleData::Tail => VerifyDepth::Quick,
@@ -294,7 +295,8 @@ impl Bundle<'_> {
     }
 }
 
-/// Makes hashes those of the filler in the data, so that requests and events can still be matched.
+/// Replaces payload and metadata hashes with the hashes of their filler, so that requests still match the redacted
+/// events.
 fn replace_hashes(line: &mut Json, filler: &Filler) {
     let events = line.get_mut("events").and_then(Json::as_array_mut);
     for event in events.into_iter().flatten().filter_map(Json::as_object_mut) {
@@ -311,7 +313,7 @@ fn replace_hashes(line: &mut Json, filler: &Filler) {
     }
 }
 
-/// Settings as a configuration file. Names that are none of ours, which Redis clients ask for, are left out.
+/// Formats settings as a configuration file. Leaves out secrets, and names that exist only for Redis clients.
 fn as_toml(settings: &BTreeMap<String, String>) -> String {
     let mut text = String::new();
     for (name, value) in settings {

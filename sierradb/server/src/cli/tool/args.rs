@@ -38,18 +38,18 @@ pub struct ServerArgs {
     /// Whether the server was found in the settings of this machine, and not named with `--server`.
     #[arg(skip)]
     pub is_from_settings: bool,
-    /// The HTTP port that these settings name.
+    /// The server's HTTP address, from the local configuration.
     #[arg(skip)]
     pub http_address: Option<String>,
 }
 
 impl ServerArgs {
-    /// Where the server answers.
+    /// Returns the server's client address.
     pub(crate) fn address(&self) -> &str {
         self.server.as_deref().unwrap_or(DEFAULT_SERVER)
     }
 
-    /// The flags with which another command reaches the same server, each after a space. The password is left out.
+    /// Formats the connection flags for a suggested command, each with a leading space. The password is left out.
     pub(super) fn flags(&self) -> String {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|it| it.display().to_string());
         let flags = [
@@ -69,13 +69,13 @@ impl ServerArgs {
         given.map(|(name, value)| format!(" --{name} {value}")).collect()
     }
 
-    /// Takes address and password from the settings of the server on this machine where none are given. Its password
-    /// goes to no other server.
+    /// Fills in a missing address and password from the local server's configuration. Does not do so with `--server`,
+    /// so that the local password is never sent to another server.
     ///
     /// # Errors
-    /// [`ConfigError`] if the file named cannot be used.
+    /// Returns [`ConfigError`] if the configuration cannot be loaded, or does not identify one node.
     pub fn take_settings(&mut self) -> Result<(), ConfigError> {
-        self.password.take_if(|password| password.is_empty()); // of a variable that nobody set
+        self.password.take_if(|password| password.is_empty()); // an empty variable counts as unset
         if self.server.is_some() {
             return Ok(());
         }
@@ -106,7 +106,7 @@ impl ServerArgs {
     }
 }
 
-/// Settings of several servers say nothing until it is known which one is meant.
+/// Fails if the configuration has `[[nodes]]` entries and it is unclear which node to connect to.
 fn check_node(settings: &Loaded) -> Result<(), ConfigError> {
     let address = settings.settings.get("network.client_address").map(|setting| &setting.origin);
     let is_given = matches!(address, Some(Origin::Environment(_) | Origin::Flag(_)));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_on_this_machine_is_found_by_its_settings() {
+    fn address_and_password_default_to_the_local_configuration() {
         let found = filled(
             &[
                 ("SIERRA_NETWORK_CLIENT_ADDRESS", "0.0.0.0:9191"),
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_of_several_servers_need_the_one_that_is_asked() {
+    fn a_multi_node_configuration_needs_a_node_index_or_address() {
         let file = ConfigFile {
             name: "sierra.toml".to_owned(),
             text: "[[nodes]]\n[nodes.network]\nclient_address = \"127.0.0.1:9191\"\n[[nodes]]"
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn the_password_found_here_goes_to_no_other_server() {
+    fn the_local_password_is_not_used_for_an_explicit_server() {
         let mut args =
             ServerArgs { server: Some("elsewhere:9090".to_owned()), ..ServerArgs::default() };
         args.take_settings().unwrap();

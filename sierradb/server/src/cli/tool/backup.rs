@@ -58,10 +58,10 @@ pub struct RestoreArgs {
     pub accept_hole: bool,
 }
 
-/// Brings a backup up to date, or checks it; returns the exit code: 0 done, 2 the backup is corrupt, 3 not possible.
+/// Updates or checks a backup. Returns the exit code: 0 success, 2 the backup is corrupt, 3 any other failure.
 ///
 /// # Errors
-/// If stdout or stderr takes no more.
+/// Fails if stdout or stderr cannot be written.
 pub async fn run_backup(io: &Io, args: &BackupArgs) -> std::io::Result<u8> {
     run_backup_on(io, args, &Stdio).await
 }
@@ -113,10 +113,10 @@ pub async fn run_backup_on(
     }
 }
 
-/// Makes a data directory of a backup; returns the exit code, as [`run_backup`].
+/// Restores a backup into a new data directory. Returns the same exit codes as [`run_backup`].
 ///
 /// # Errors
-/// If stdout or stderr takes no more.
+/// Fails if stdout or stderr cannot be written.
 pub async fn run_restore(io: &Io, args: &RestoreArgs) -> std::io::Result<u8> {
     run_restore_on(io, args, &Stdio).await
 }
@@ -151,7 +151,7 @@ pub async fn run_restore_on(
             &error,
             &format!("The oldest snapshot was taken at {}.", format_time(first_ms)),
         ),
-        // Once the copy has begun, the catalog has been read, and both remedies apply.
+        // If copying has begun, the catalog is readable, so both `--until` and `--accept-hole` can help.
         Err(error @ BackupError::Damaged { .. }) if has_begun && !args.accept_hole => {
             let advice = format!(
                 "`sierradb backup {} --check` lists the snapshots that are still good; restore one of them with --until. Or add \

@@ -16,13 +16,13 @@ use crate::cli::tool::peer::{Peer, PeerError};
 use crate::ids::Ids;
 use crate::metrics::CommandStats;
 
-/// Characters of the longest bar.
+/// The maximum width of a histogram bar, in characters.
 const BAR_WIDTH: u64 = 50;
 
-/// Appends for a while, prints what was measured, and returns the exit code: 0 done, 3 not possible.
+/// Runs the benchmark and prints the results. Returns the exit code: 0 success, 3 failed.
 ///
 /// # Errors
-/// If stdout or stderr takes no more.
+/// Fails if stdout or stderr cannot be written.
 pub async fn run_bench(io: &Io, args: &BenchArgs) -> std::io::Result<u8> {
     let stats = CommandStats::new("EAPPEND");
     match measure(io, args, &stats).await {
@@ -57,7 +57,7 @@ async fn measure(io: &Io, args: &BenchArgs, stats: &CommandStats) -> Result<Dura
     Ok(io.clock().now().since(start))
 }
 
-/// What one connection does.
+/// The workload of one connection.
 struct Load<'a> {
     io: &'a Io,
     args: &'a BenchArgs,
@@ -78,7 +78,7 @@ impl Load<'_> {
                 let stream = StreamId::new(format!("bench-{}", next % self.args.streams));
                 let stream = stream.expect("a name of at most 26 letters");
                 next += u64::from(self.args.clients);
-                // The name has no braces, so both key rules give it this key.
+                // The stream id has no braces, so its partition key is the same under both key rules.
                 let hash = id::uuid_to_partition_hash(id::default_partition_key(stream.as_bytes()));
                 let event = AppendEvent {
                     event_id: Some(ids.event_id(self.io.clock().wall_ns() / 1_000_000, hash)),
@@ -133,7 +133,7 @@ fn print(
     Ok(())
 }
 
-/// Microseconds as milliseconds.
+/// Formats microseconds as milliseconds.
 fn millis(micros: u64) -> String {
     format!("{}.{:02} ms", micros / 1_000, micros % 1_000 / 10)
 }

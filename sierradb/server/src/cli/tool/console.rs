@@ -1,4 +1,4 @@
-//! The output of the tools that the simulator runs. The simulator replaces it, so that it can check what an operator is told.
+//! An abstraction of the subcommands' stdout and stderr, so that the simulator can capture and check their output.
 
 use std::fmt::Display;
 use std::io::Write;

@@ -39,18 +39,18 @@ use crate::cli::tool::server_info::ServerInfo;
 use crate::cli::tool::{DumpFilter, ServerArgs};
 use crate::pubsub::json;
 
-/// Events asked for at a time.
+/// The number of events requested per page.
 const PAGE_EVENTS: u64 = 500;
 
-/// What is read from its beginning to its end.
+/// A stream or partition to dump.
 #[derive(Clone)]
 enum Source {
-    /// And its partition key, if that is not the one of its id.
+    /// A stream, with its partition key if that is not the default for its id.
     Stream(StreamId, Option<Uuid>),
     Partition(PartitionSelector),
 }
 
-/// A source, and its last event when the dump began.
+/// A stream or partition, with the position of its last event when the dump began.
 struct Part {
     source: Source,
     last: u64,
@@ -61,11 +61,11 @@ struct Page {
     events: Vec<TaggedEvent>,
     /// Where to continue, or `None` at the end of the source.
     next: Option<u64>,
-    /// The trimmed events that the read has passed, whether or not they would pass the filter.
+    /// The number of trimmed events that the read skipped, whether or not they match the filter.
     trimmed: u64,
 }
 
-/// Why not all events were written.
+/// The reason why a dump failed.
 #[derive(Debug, thiserror::Error)]
 enum DumpError {
     #[error(transparent)]
@@ -84,10 +84,10 @@ enum DumpError {
     Out(#[from] std::io::Error),
 }
 
-/// Prints events and returns the exit code: 0 all printed, 2 some could not be read and were left out, 3 not.
+/// Prints a server's events. Returns the exit code: 0 success, 2 unreadable events were skipped, 3 failed.
 ///
 /// # Errors
-/// If stderr takes no more.
+/// Fails if stderr cannot be written.
 pub async fn run_dump_events(
     io: &Io,
     server: &ServerArgs,
@@ -102,7 +102,7 @@ pub async fn run_dump_events(
     }
 }
 
-/// How many events were left out.
+/// Runs the dump, and returns the number of unreadable events that were skipped.
 async fn dump(io: &Io, server: &ServerArgs, filter: &DumpFilter) -> Result<u64, DumpError> {
     let selector = filter.selector()?;
     let bar = progress(0, "events");
@@ -124,7 +124,8 @@ async fn dump(io: &Io, server: &ServerArgs, filter: &DumpFilter) -> Result<u64, 
     Ok(reader.left_out)
 }
 
-/// What has events. All ends are asked for together: what is appended from then on is in no partition's part.
+/// Returns the non-empty sources with their end positions. All ends are fetched together, so later appends are excluded
+/// from every partition.
 async fn parts(peer: &mut Peer, only: Option<&Source>) -> Result<Vec<Part>, DumpError> {
     let sources: Vec<_> = match only {
         Some(source) => vec![source.clone()],
@@ -150,7 +151,7 @@ async fn parts(peer: &mut Peer, only: Option<&Source>) -> Result<Vec<Part>, Dump
     Ok(parts)
 }
 
-/// Writes what it reads.
+/// Reads events from the server and writes them to stdout.
 struct Reader<'a> {
     peer: Peer,
     filter: &'a DumpFilter,
@@ -184,7 +185,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Reads all partitions in one order, until each has reached the end of its part.
+    /// Reads all partitions in their merged order, up to the end positions in `parts`.
     async fn read_ordered(&mut self, parts: &[Part]) -> Result<(), DumpError> {
         let server = ServerInfo::ask(&mut self.peer).await?;
         let action = "an ordered dump of a cluster";
@@ -265,7 +266,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Where to begin, which is after the end if everything is too old. Where damage hides the times, all is read.
+    /// Returns the start position for `--since`, which is past the end if all events are older. Returns 0 if corruption
+    /// prevents the seek.
     async fn start(&mut self, Part { source, last }: &Part) -> Result<u64, DumpError> {
         let Some(since) = self.filter.since else { return Ok(0) };
         let start = match self.peer.ask(&source.seek(since)).await {
@@ -300,7 +302,7 @@ impl Reader<'_> {
         self.scan(source, range).await
     }
 
-    /// Reads the next matches. They can lie after the end of the dump.
+    /// Reads the next page with a server-side filter. It may include events past the end of the dump.
     async fn search(&mut self, partition: PartitionSelector, from: u64) -> Result<Page, DumpError> {
         let sources = FilteredSources::Partitions(EPSub {
             partitions: PartitionSet::Some(vec![PartitionItem::One(partition)]),
@@ -326,7 +328,7 @@ impl Reader<'_> {
             matches!(error, PeerError::Refused { code: ErrorCode::ReadErr, .. })
         };
         let reply = match self.peer.ask(&question).await {
-            // A disk may have failed for a moment.
+            // Retry once, in case the disk error was transient.
             Err(error) if is_damage(&error) => self.peer.ask(&question).await,
             reply => reply,
         };
@@ -339,7 +341,7 @@ impl Reader<'_> {
         Ok(Page { events, next, trimmed })
     }
 
-    /// Names what was left out before `next`.
+    /// Counts and reports a range of skipped events that ends just before `next`.
     fn tell(&mut self, source: &Source, gap: Option<(u64, PeerError)>, next: u64) {
         let Some((first, error)) = gap else { return };
         self.left_out += next - first;
@@ -437,7 +439,7 @@ impl fmt::Display for Source {
     }
 }
 
-/// A bar on stderr, if that is a terminal.
+/// Creates a progress bar, which is shown only if stderr is a terminal.
 pub(super) fn progress(total: u64, what: &str) -> ProgressBar {
     progress_bar(
         total,

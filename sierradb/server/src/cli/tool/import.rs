@@ -51,13 +51,13 @@ pub(super) use line::{Kind, Line};
 pub(super) use removal::Removals;
 pub(super) use source::Source;
 
-/// How often it says how far it is where no bar can be drawn.
+/// How often progress is printed if there is no progress bar.
 const TOLD_EVERY: Duration = Duration::from_secs(10);
 
-/// Batches that wait while one is stored.
+/// The number of batches that may be queued while one is being stored.
 const BATCHES_AHEAD: usize = 1;
 
-/// The transaction limit that is assumed if the server does not tell it: a quarter of a segment of 1 MiB.
+/// The assumed transaction size limit if the server does not report one: a quarter of a 1 MiB segment.
 const ASSUMED_TRANSACTION_BYTES: usize = 256 << 10;
 
 const ABOUT_POSITIONS: &str = "\
@@ -96,14 +96,14 @@ enum ImportError {
     NoEnd,
 }
 
-/// What is known at the end.
+/// The results of an import, for its final summary.
 #[derive(Default)]
 struct Outcome {
-    /// Once the file was opened and the server answered.
+    /// The counts of stored events. `None` until the file is open and the server has replied.
     stored: Option<Stored>,
     /// Some lines have no event_id.
     has_made_ids: bool,
-    /// The notices of erasures that were left out.
+    /// The number of erasure notices that were skipped.
     notices: u64,
     changes: Changes,
     unerased: Option<Unerased>,
@@ -138,10 +138,10 @@ impl Outcome {
     }
 }
 
-/// Appends the events of a file, and returns the exit code: 0 all are stored, 3 not.
+/// Imports the events of a file. Returns the exit code: 0 if all are stored, otherwise 3.
 ///
 /// # Errors
-/// If stderr takes no more.
+/// Fails if stderr cannot be written.
 pub async fn run_import(io: &Io, args: &ImportArgs) -> std::io::Result<u8> {
     let mut outcome = Outcome::default();
     let result = import(io, args, &mut outcome).await;
@@ -195,7 +195,7 @@ async fn import(io: &Io, args: &ImportArgs, outcome: &mut Outcome) -> Result<(),
         remover.prepare(&batch.appends, tell).await?;
         let settled = settler.settle(batch.appends, tell).await;
         (outcome.stored, outcome.changes) = (Some(settler.stored), settler.changes);
-        // After a refused line, the placeholders of the other lines must not stay visible.
+        // Trim even if a line was rejected, so that the placeholders of other lines do not stay visible.
         let removed = match &settled {
             Err(SettleError::Peer(_)) => Ok(()),
             Ok(()) | Err(SettleError::Line { .. }) => {

@@ -14,18 +14,18 @@ use crate::cli::tool::cluster::{field, text};
 use crate::cli::tool::peer::{Peer, PeerError};
 use crate::config::{Config, split_address};
 
-/// A user who may not ask for the host's number tries so many numbers to find one that exists.
+/// The highest node id to probe for an existing member, if the user may not run `ECLUSTER STATUS`.
 const GUESSED_NUMBERS: u16 = 1_024;
 
-/// The node that a new one asks.
+/// The existing node through which a new node joins.
 pub(crate) struct Host<'a> {
     io: &'a Io,
     server: ServerArgs,
 }
 
-/// What a host says of its cluster.
+/// The description of the cluster that a node gets before it joins.
 pub(crate) struct Preview {
-    /// The welcome that a replacement for an existing member would get.
+    /// The `Welcome` message that a replacement for an existing member would get.
     pub(crate) welcome: Welcome,
     pub(crate) name: Option<String>,
     /// False only if all members are known to be up.
@@ -55,7 +55,7 @@ impl From<PeerError> for NotJoined {
 }
 
 impl<'a> Host<'a> {
-    /// The node with the client address `address`, and the login of `config`.
+    /// Creates a handle for the node at the client address `address`, with the credentials from `config`.
     pub(crate) fn new(io: &'a Io, config: &Config, address: &str) -> Self {
         let (server, user) = (Some(address.to_owned()), config.join_user.clone());
         let password = config.join_password.clone().or_else(|| config.password.clone());
@@ -72,7 +72,7 @@ impl<'a> Host<'a> {
         self.server.address()
     }
 
-    /// Learns of the host's cluster, and changes nothing there.
+    /// Fetches a description of the host's cluster without changing it.
     pub(crate) async fn preview(&self, incarnation: Uuid) -> Result<Preview, NotJoined> {
         let mut peer = Peer::connect(self.io, &self.server).await?;
         let status = match peer.ask(&Command::ECluster(ECluster::Status)).await {
@@ -98,7 +98,7 @@ impl<'a> Host<'a> {
         Ok(Preview { welcome, name, may_lack_member })
     }
 
-    /// Asks to wait for the place of `node`, or without one for a new number.
+    /// Asks to join as the pending replacement for `node`, or under a new node id if `node` is `None`.
     pub(crate) async fn ask(
         &self,
         incarnation: Uuid,
@@ -146,7 +146,7 @@ async fn ask(
     let (welcome, listens) =
         (Welcome::decode(ticket), socket_addr(&text(&reply, "cluster_address")));
     let Some((mut welcome, mut listens)) = welcome.zip(listens) else { return Ok(None) };
-    // It listens on all of its addresses, and so on the one that was asked.
+    // The host listens on a wildcard address, so use the IP address at which we reached it.
     if listens.ip().is_unspecified()
         && let Some((host, port)) = split_address(server.address())
         && let Ok(found) = io.net().resolve(host, port).await

@@ -16,14 +16,15 @@ use crate::cli::tool::ServerArgs;
 use crate::config::split_address;
 use crate::users::DEFAULT_USER;
 
-/// Longer than a server takes to reply to anything. A tool that retries gives up after the same time without progress.
+/// The reply timeout, which is longer than any request should take. Tools also stop retrying after this long without
+/// progress.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Requests that are sent before the first reply is awaited.
+/// The maximum number of requests that `ask_all` pipelines at once.
 const ASKED_AT_ONCE: usize = 1_000;
 
-/// Why a server did not do what it was asked.
+/// An error from connecting to a server or sending it a request.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(in crate::cli) enum PeerError {
     #[error("failed to connect to {address}: {cause}")]
@@ -45,12 +46,12 @@ pub(in crate::cli) enum PeerError {
 }
 
 impl PeerError {
-    /// Whether the server has had all of [`REPLY_TIMEOUT`] already, so that a tool should not wait for it again.
+    /// Returns whether the request timed out, in which case a tool should not wait another [`REPLY_TIMEOUT`].
     pub(super) fn is_silence(&self) -> bool {
         matches!(self, Self::Silent { .. })
     }
 
-    /// Whether it may be gone in a moment.
+    /// Returns whether the error is transient, so that a retry may succeed.
     pub(super) fn passes_by_itself(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Broken { .. } | Self::Silent { .. } => true,
@@ -62,7 +63,7 @@ impl PeerError {
     }
 }
 
-/// The connection.
+/// A client connection to a server.
 pub(in crate::cli) struct Peer {
     io: Io,
     stream: Box<dyn Stream>,
@@ -164,7 +165,7 @@ impl Peer {
         }
     }
 
-    /// Sends what is queued, and returns the next reply; a refusal is an error.
+    /// Sends the queued requests and returns the next reply. An error reply becomes `PeerError::Refused`.
     pub(super) async fn answer(&mut self) -> Result<Value, PeerError> {
         let (io, timeout) = (self.io.clone(), self.reply_timeout);
         match io.timeout(timeout, self.next()).await {
@@ -180,8 +181,8 @@ impl Peer {
         self.answer().await
     }
 
-    /// Sends requests together, and returns their replies in the same order; the first refusal ends it, and with it the use
-    /// of this connection.
+    /// Pipelines requests and returns their replies in order. Stops at the first error, after which the connection must
+    /// not be reused.
     pub(super) async fn ask_all(&mut self, commands: &[Command]) -> Result<Vec<Value>, PeerError> {
         let mut replies = Vec::with_capacity(commands.len());
         for some in commands.chunks(ASKED_AT_ONCE) {
@@ -214,7 +215,7 @@ impl Peer {
             match self.stream.read_buf(&mut self.replies).await {
                 Ok(0) => return Err(self.broken("the server closed it")),
                 Ok(_) => {}
-                // That a server does not take the certificate comes behind the handshake.
+                // A server's rejection of the client certificate arrives only after the handshake.
                 Err(error) if is_of_tls(&error) => {
                     return Err(PeerError::Tls {
                         address: self.address.clone(),
@@ -236,12 +237,12 @@ async fn connector(io: &Io, server: &ServerArgs) -> Result<TlsConnector, TlsErro
     TlsConnector::new(&TlsFiles { certificate: cert, key, authorities: cacert }.read(io).await?)
 }
 
-/// No plain socket gives this kind.
+/// Returns whether an error comes from TLS. Plain sockets never return `InvalidData`.
 fn is_of_tls(error: &std::io::Error) -> bool {
     error.kind() == std::io::ErrorKind::InvalidData
 }
 
-/// A reply as a tree of ours; `None` for what SierraDB never sends.
+/// Converts a RESP frame to a `Value`. Returns `None` for frames that SierraDB never sends.
 fn value(frame: BytesFrame) -> Option<Value> {
     let values = |frames: Vec<BytesFrame>| frames.into_iter().map(value).collect::<Option<_>>();
     Some(match frame {

@@ -13,7 +13,7 @@ use crate::cli::tool::console::{Console, Stdio, fail};
 use crate::cli::tool::peer::{Peer, PeerError};
 use crate::config::split_address;
 
-/// The rest of a longer reply of the HTTP port is not read.
+/// The maximum number of bytes read from an HTTP response.
 const HTTP_REPLY_BYTES: u64 = 16 << 10;
 
 /// The result of the check.
@@ -26,10 +26,10 @@ enum Health {
     Bad(String),
 }
 
-/// Asks once, and returns the exit code: 0 the server answers and takes appends, 3 it does not.
+/// Checks the server once. Returns the exit code: 0 if it responds and accepts appends, otherwise 3.
 ///
 /// # Errors
-/// If stdout or stderr takes no more.
+/// Fails if stdout or stderr cannot be written.
 pub async fn run_ping(io: &Io, args: &PingArgs) -> std::io::Result<u8> {
     run_ping_on(io, args, &Stdio).await
 }
@@ -55,7 +55,7 @@ async fn check(io: &Io, args: &PingArgs) -> Health {
         Ok(health) => return health,
         Err(error) => error,
     };
-    // A server that denies access has read the request and replied to it. A restart would not fix a password.
+    // A server that denies access is still alive, and restarting it would not fix a wrong password.
     let is_denied = matches!(
         error,
         PeerError::PasswordMissing { .. }
@@ -89,8 +89,8 @@ async fn ask(io: &Io, args: &PingArgs) -> Result<Health, PeerError> {
     Ok(judge_info(&String::from_utf8_lossy(info)))
 }
 
-/// What INFO says of appends. A server that serves a part of the database is of use: to take it out of service would
-/// take the rest away too.
+/// Determines from `INFO` whether the server accepts appends. It passes if only some buckets refuse them, because
+/// taking it out of service would make the others unavailable too.
 fn judge_info(info: &str) -> Health {
     let value =
         |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
@@ -114,7 +114,7 @@ fn judge_info(info: &str) -> Health {
     }
 }
 
-/// Asks the HTTP port, which needs no login.
+/// Queries `/readyz` on the HTTP port, which needs no login.
 async fn ask_readyz(io: &Io, address: &str) -> Result<Health, String> {
     let (host, port) = split_address(address).ok_or("expected host:port")?;
     let mut stream = io.net().connect(host, port).await.map_err(|error| error.kind.to_string())?;
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_does_not_report_on_appends_gets_a_warning() {
+    fn ping_warns_if_info_lacks_the_append_status() {
         assert!(matches!(judge_info("buckets:4\r\n"), Health::Limited(_)));
         assert_eq!(judge_info("append_refusing_buckets:0\r\nbuckets:4\r\n"), Health::Good);
     }

@@ -1,4 +1,4 @@
-//! What `dump` and `import` learn from `INFO`. Both also work for a user who may not run it.
+//! Reads `INFO` fields for `dump` and `import`. Both also work for a user without permission for `INFO`.
 
 use sierradb::Feature;
 use sierradb_protocol::{Command, Value};
@@ -10,7 +10,7 @@ use crate::cli::tool::peer::{Peer, PeerError};
 pub(super) struct ServerInfo(Result<String, String>);
 
 impl ServerInfo {
-    /// Asks the server. A refusal is not an error.
+    /// Sends `INFO`. An error reply is stored rather than returned.
     pub(super) async fn ask(peer: &mut Peer) -> Result<Self, PeerError> {
         let sections = ["server", "partitions", "consensus"].map(Into::into).into();
         Ok(Self(match peer.ask(&Command::Info(sections)).await {
@@ -21,7 +21,7 @@ impl ServerInfo {
         }))
     }
 
-    /// The value of a field, or `None` if the server has no such field. The error says why that is unknown.
+    /// Returns the value of a field, or `None` if the server has no such field. Fails if `INFO` was unavailable.
     pub(super) fn field(&self, name: &str) -> Result<Option<&str>, String> {
         let text = self.0.as_ref().map_err(String::clone)?;
         Ok(text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')))

@@ -37,7 +37,7 @@ pub(super) enum SettleError {
     Peer(#[from] PeerError),
 }
 
-/// Events that are stored.
+/// Counts of the file's events that are stored in the database.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stored {
     pub(super) new: u64,
@@ -52,21 +52,21 @@ pub(super) struct Stored {
 /// How the stored events differ from the file.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Changes {
-    /// An event has another partition or sequence.
+    /// Whether any event has a different partition or sequence than in the file.
     pub(super) has_moved: bool,
-    /// An event of a dump has another version.
+    /// Whether any dumped event has a different stream version than in the file.
     pub(super) is_renumbered: bool,
     /// An ordered append was stored after an earlier one had been refused.
     pub(super) is_reordered: bool,
 }
 
-/// The connection, and what is known of the database.
+/// Stores the batches of an import, and tracks the results.
 pub(super) struct Settler<'a> {
     io: &'a Io,
     server: &'a ServerArgs,
     versions: Versions,
     peer: Option<Peer>,
-    /// Where partitions ended before the first append to them.
+    /// The last sequence of each partition before this import first appended to it.
     ends: BTreeMap<PartitionId, Option<u64>>,
     pub(super) stored: Stored,
     pub(super) changes: Changes,
@@ -81,8 +81,8 @@ impl<'a> Settler<'a> {
         Self { io, server, versions, peer: Some(peer), ends, stored, changes, removals }
     }
 
-    /// Returns once all are stored, however often the connection breaks meanwhile. It fails after [`REPLY_TIMEOUT`] without
-    /// progress. `tell` hears why it takes longer.
+    /// Stores all `appends`, reconnecting and retrying as needed. Fails after [`REPLY_TIMEOUT`] without progress. The
+    /// reasons for retries are passed to `tell`.
     pub(super) async fn settle(
         &mut self,
         mut appends: Vec<Append>,
@@ -102,7 +102,7 @@ impl<'a> Settler<'a> {
             }
             let Some((first, trouble)) = left.first() else { return Ok(()) };
             let error = match self.versions.judge(first, trouble) {
-                // Somebody sorted the file by something else. Within a batch that does no harm.
+                // The file may not be sorted by version. Within one batch, sorting the remaining appends fixes that.
                 Verdict::Misplaced { .. }
                     if !first.is_ordered() && (!is_sorted || idle_rounds == 0) =>
                 {
@@ -134,11 +134,11 @@ impl<'a> Settler<'a> {
         Ok(())
     }
 
-    /// Sends them once. What stands against each; nothing if it is stored.
+    /// Makes one attempt to store `appends`. Returns the failure of each append, or `None` if it is stored.
     async fn round(&mut self, appends: &[Append]) -> Vec<Option<Trouble>> {
         let mut troubles: Vec<_> = appends.iter().map(|_| Some(Trouble::Open)).collect();
         if let Err(error) = self.send(appends, &mut troubles).await {
-            // What was not answered may be stored or not: sent again on a new connection, it tells.
+            // Unanswered appends may or may not be stored. Retrying them on a new connection resolves that.
             self.peer = None;
             for trouble in troubles.iter_mut().filter(|it| matches!(it, Some(Trouble::Open))) {
                 *trouble = Some(Trouble::Refused(error.clone()));
@@ -160,13 +160,13 @@ impl<'a> Settler<'a> {
         let mut streams = ask_streams(&mut peer, appends).await?;
         let (mut waiting, mut load) = (VecDeque::new(), Load::default());
         let mut unsent = appends.iter().zip(troubles).peekable();
-        // An append that waits is not overtaken by others of its partition: sequences follow the order of the file.
+        // Partitions with a deferred append. Their later appends are deferred too, so that sequences follow file order.
         let mut held_up = BTreeSet::new();
         let (partitions, versions) = (peer.partitions, self.versions);
         // The partition of the last append that could store something, and whether an append was refused.
         let (mut writing, mut has_refusal) = (None, false);
         loop {
-            // Filled up once half of it is answered: many requests are written at a time.
+            // Refill the pipeline only once it is half empty, so that requests are written in batches.
             if load.is_half_empty() {
                 while let Some((append, trouble)) = unsent.next_if(|(append, _)| {
                     let keeps_order = || {
@@ -239,7 +239,7 @@ impl<'a> Settler<'a> {
         }
     }
 
-    /// Learns where partitions end that get their first append.
+    /// Fetches the last sequence of each partition that this import has not appended to yet.
     async fn ask_ends(&mut self, peer: &mut Peer, appends: &[Append]) -> Result<(), PeerError> {
         let mut unknown = BTreeSet::new();
         for partition in appends.iter().filter_map(|append| append.partition(peer.partitions)) {
@@ -286,7 +286,8 @@ impl<'a> Settler<'a> {
         }
     }
 
-    /// The rest of an append without its stored events. `stored` has the reply of `EGET` for each line.
+    /// Removes the already stored events from an append, and returns the rest. `stored` has the `EGET` reply for each
+    /// line.
     fn without_known(
         &mut self,
         (append, trouble): (Append, Trouble),
@@ -300,7 +301,8 @@ impl<'a> Settler<'a> {
             Ok(_) => return vec![(append, trouble)],
             Err(other) => return vec![(append, other)],
         };
-        // The server names only one stored id of an append, so the events beside a trimmed one are sent one by one.
+        // The server reports only one duplicate id per append, so if one event is trimmed, the others are sent one by
+        // one.
         let is_split = !append.has_placeholders() && found.contains(&Presence::Trimmed);
         let mut rest = Vec::new();
         for (line, presence) in append.lines.into_iter().zip(found) {
@@ -317,7 +319,8 @@ impl<'a> Settler<'a> {
         parts.map(|lines| (Append::of(lines.to_vec()), Trouble::Shrunk)).collect()
     }
 
-    /// The visible versions of the streams of `append`. They only improve an error message, so a failure gives none.
+    /// Fetches the visible versions of the streams of `append`. They only improve an error message, so a failure
+    /// returns an empty map.
     async fn extents(&mut self, append: &Append) -> Extents {
         let Some(peer) = &mut self.peer else { return Extents::new() };
         let streams = append.lines.iter().map(stream_of).collect();
@@ -325,7 +328,7 @@ impl<'a> Settler<'a> {
     }
 }
 
-/// The reply of `EGET` for each line, and the visible versions of the streams in which it finds nothing.
+/// Returns the `EGET` reply for each line, and the visible versions of the streams whose events were not found.
 async fn ask_stored(peer: &mut Peer, lines: &[&Line]) -> Result<(Vec<Value>, Extents), PeerError> {
     let ids = lines.iter().filter_map(|line| line.event.event_id);
     let questions: Vec<_> = ids.map(|event_id| Command::EGet(EGet { event_id })).collect();
@@ -361,7 +364,7 @@ async fn ask_extents(
     Ok(extents)
 }
 
-/// Learns the next versions of all streams.
+/// Fetches the next version of each stream in `appends`.
 async fn ask_streams(peer: &mut Peer, appends: &[Append]) -> Result<Streams, PeerError> {
     let lines = appends.iter().flat_map(|append| &append.lines);
     let mut streams: Streams = lines.map(|line| (stream_of(line), Stream::default())).collect();
@@ -376,7 +379,7 @@ async fn ask_streams(peer: &mut Peer, appends: &[Append]) -> Result<Streams, Pee
     Ok(streams)
 }
 
-/// What is sent and not answered.
+/// The totals of the appends in flight.
 #[derive(Default)]
 struct Load {
     appends: usize,
@@ -403,7 +406,7 @@ impl Load {
             && self.bytes <= IMPORT_WINDOW_BYTES / 2
     }
 
-    /// One append is always taken, however large.
+    /// Returns whether `append` fits in the window. An empty window accepts an append of any size.
     fn has_room_for(&self, append: &Append) -> bool {
         self.appends == 0
             || self.appends < IMPORT_WINDOW

@@ -4,7 +4,8 @@ use sierradb_protocol::limits::TIMESTAMP_MAX_MS;
 use time::format_description::well_known::Iso8601;
 use time::{Date, OffsetDateTime, PrimitiveDateTime};
 
-/// Numbers that are taken for seconds: as seconds they lie between 1973 and 5138, as milliseconds in the early seventies.
+/// Timestamps that are assumed to be in seconds. As seconds they lie between 1973 and 5138, as milliseconds in the
+/// early 1970s.
 const SURELY_SECONDS: std::ops::Range<u64> = 100_000_000..100_000_000_000;
 
 /// Digits that begin with one of these years may be a date without separators.
@@ -12,10 +13,11 @@ const LIKELY_YEARS: std::ops::RangeInclusive<u16> = 1970..=2099;
 
 const EXPECTED: &str = "expected a time such as 2024-10-18T10:30:00Z, or milliseconds since 1970";
 
-/// Milliseconds since 1970. A time without a zone is UTC, and a date without a time is the start of that day.
+/// Parses a time into milliseconds since 1970. A time without a zone is UTC, and a date without a time is the start of
+/// that day.
 ///
 /// # Errors
-/// If it is no time, or could mean several; the text says what to write.
+/// Fails if the text is invalid or ambiguous. The message shows the expected form.
 pub fn parse_time(text: &str) -> Result<u64, String> {
     let text = text.trim().to_ascii_uppercase();
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -32,7 +34,7 @@ pub fn parse_time(text: &str) -> Result<u64, String> {
         .and_then(in_range)
 }
 
-/// As [`parse_time`] takes it.
+/// Formats a time as ISO 8601 in UTC, which [`parse_time`] accepts.
 pub(super) fn format_time(time_ms: u64) -> String {
     let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000)
     else {
@@ -42,7 +44,8 @@ pub(super) fn format_time(time_ms: u64) -> String {
     format!("{}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z", time.date())
 }
 
-/// Each part is parsed only as what it is: the parser of a date would accept a wrong time after it, and ignore it.
+/// Parses ISO 8601. The date, time and zone are parsed separately, because the date parser ignores an invalid time
+/// after the date.
 fn parse_iso(text: &str) -> Result<OffsetDateTime, String> {
     let format = &Iso8601::DEFAULT;
     let (date, clock) = text.split_once(['T', ' ']).unwrap_or((text, ""));
@@ -79,7 +82,7 @@ fn parse_iso(text: &str) -> Result<OffsetDateTime, String> {
         }
         _ => PrimitiveDateTime::parse(&format!("{date}T{clock}"), format)
             .or_else(|_| {
-                // Only this parser knows leap seconds.
+                // Only the `OffsetDateTime` parser accepts leap seconds.
                 let utc = OffsetDateTime::parse(&format!("{date}T{clock}{offset}"), format);
                 utc.map(|it| PrimitiveDateTime::new(it.date(), it.time()))
             })
@@ -104,10 +107,10 @@ fn as_date(digits: &str) -> Option<String> {
     Some(if digits.len() > 8 { time } else { date })
 }
 
-/// The same number, unless it is surely in seconds.
+/// Checks that `number` is a plausible timestamp in milliseconds, and returns it.
 ///
 /// # Errors
-/// With the number of milliseconds that was probably meant.
+/// Fails if it is too large, or looks like seconds; then the message suggests the value in milliseconds.
 pub(super) fn not_seconds(number: u64) -> Result<u64, String> {
     if SURELY_SECONDS.contains(&number) {
         return Err(format!(
@@ -131,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_moment_has_many_spellings() {
+    fn all_supported_formats_parse_to_the_same_time() {
         for text in [
             "1729247400000",
             "2024-10-18T10:30:00Z",
@@ -186,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn seconds_and_what_is_no_time_are_refused() {
+    fn seconds_and_invalid_times_are_rejected() {
         let refused = |text: &str| parse_time(text).unwrap_err();
         assert!(refused("1729247400").ends_with("expected: 1729247400000"));
         assert!(refused("1729247400000000").contains("too large for milliseconds"));

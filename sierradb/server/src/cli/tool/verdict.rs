@@ -11,24 +11,24 @@ use uuid::Uuid;
 use crate::cli::tool::import::{Append, Kind, Line};
 use crate::cli::tool::peer::PeerError;
 
-/// What becomes of the versions that lines name.
+/// Whether the import keeps the stream versions in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Versions {
     /// Each event gets the version of its line, or is refused.
     Held,
-    /// Each event gets the next one of its stream.
+    /// Each event gets the next version of its stream (`--renumber`).
     New,
 }
 
 /// Streams by partition key and id.
 pub(super) type Streams = BTreeMap<(Uuid, StreamId), Stream>;
 
-/// What is known of a stream.
+/// The import's view of a stream.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stream {
-    /// The version of its next event.
+    /// The version of the stream's next event.
     pub(super) next: u64,
-    /// Events that it should have were sent, and it is not known yet whether it has them.
+    /// Whether events were sent for versions that already exist, and are not yet confirmed to be duplicates.
     pub(super) is_in_question: bool,
 }
 
@@ -40,7 +40,7 @@ pub(super) type Extents = BTreeMap<(Uuid, StreamId), Range<u64>>;
 pub(super) struct Placed {
     pub(super) partition: PartitionId,
     pub(super) first_sequence: u64,
-    /// An event of a dump has another version than in its line.
+    /// Whether any dumped event got a different stream version than in the file.
     pub(super) is_renumbered: bool,
 }
 
@@ -52,28 +52,28 @@ pub(super) enum Presence {
     Trimmed,
 }
 
-/// What stands against an append.
+/// The reason why an attempt did not complete an append.
 #[derive(Debug)]
 pub(super) enum Trouble {
-    /// It was not sent, or not answered.
+    /// The append was not sent, or got no reply.
     Open,
     Refused(PeerError),
-    /// Some of its events were stored already, and were taken out.
+    /// Some events were already stored and have been removed from the append.
     Shrunk,
-    /// It is stored, but not as the line says; or its id belongs to something else.
+    /// The event is stored, but differs from the line, or its id belongs to another event.
     Other {
         line: u64,
         cause: String,
     },
 }
 
-/// What follows from a trouble, if everything before the append is stored.
+/// How to handle a failed append, given that all earlier appends are stored.
 #[derive(Debug)]
 pub(super) enum Verdict {
-    /// More is known than when it was sent.
+    /// Retry immediately, because the next attempt has more recent information.
     AtOnce(Option<PeerError>),
     Later(PeerError),
-    /// The stream is at another version; what is missing may stand further down.
+    /// The stream is at a different version. The missing events may come later in the file.
     Misplaced {
         line: u64,
         cause: String,
@@ -89,8 +89,8 @@ impl Trouble {
         matches!(self, Self::Refused(PeerError::Refused { code: ErrorCode::DupEvent, .. }))
     }
 
-    /// Whether some events of `append` may be stored. A placeholder is also needless if another event has its version and is
-    /// trimmed.
+    /// Returns whether the error suggests that some events of `append` are already stored. That includes a version
+    /// conflict for a placeholder, which is not needed if a trimmed event has its version.
     pub(super) fn suggests_stored(&self, append: &Append) -> bool {
         let is_misplaced =
             matches!(self, Self::Refused(PeerError::Refused { code: ErrorCode::WrongVer, .. }));
@@ -119,10 +119,11 @@ impl Versions {
         })
     }
 
-    /// The request, or nothing if it has to wait for earlier appends.
+    /// Builds the request for `append`, or returns `None` if it must wait for earlier appends.
     ///
-    /// A line whose version its stream has already should be stored. If it is not, a later line may still fit the end of the
-    /// stream, and would be stored behind what is missing: so nothing is added to such a stream before the answer is there.
+    /// A line whose version already exists should be a duplicate. If it is not, a later line could still match the end
+    /// of the stream and be stored without its predecessor. So nothing new is sent to such a stream until the reply has
+    /// arrived.
     pub(super) fn command(self, append: &Append, streams: &mut Streams) -> Option<AnyCommand> {
         let partition_key = append.lines.first()?.partition_key;
         let mut events = Vec::with_capacity(append.lines.len());
@@ -149,7 +150,7 @@ impl Versions {
         request(append, partition_key, events)
     }
 
-    /// Where the append is stored.
+    /// Reads from the reply where the append is stored, and checks the assigned versions.
     pub(super) fn place(
         self,
         append: &Append,
@@ -174,7 +175,8 @@ impl Versions {
         Ok(Placed { partition, first_sequence, is_renumbered })
     }
 
-    /// Whether the event of `line` is stored. `stored` is the reply of `EGET` for its id, and `trouble` that of its append.
+    /// Determines whether the event of `line` is stored. `stored` is the `EGET` reply for its id, and `trouble` is the
+    /// failure of its append.
     pub(super) fn presence(
         self,
         (line, stored): (&Line, &Value),
@@ -208,7 +210,7 @@ impl Versions {
         }
     }
 
-    /// What follows from a trouble, if everything before the append is stored.
+    /// Decides how to handle a failed append, given that all earlier appends are stored.
     pub(super) fn judge(self, append: &Append, trouble: &Trouble) -> Verdict {
         let error = match trouble {
             Trouble::Other { line, cause } => {
@@ -293,7 +295,8 @@ fn explain_version(line: &Line, version: u64, visible: &Range<u64>) -> String {
     }
 }
 
-/// The oldest command that can store `events`, which are those of `append` with their expected versions.
+/// Builds the request with the oldest command that can express it. `events` are the events of `append`, with their
+/// expected versions.
 fn request(
     append: &Append,
     partition_key: Uuid,
@@ -340,7 +343,7 @@ fn difference(line: &Line, stored: &TaggedEvent) -> Option<&'static str> {
         ("stream_id", event.stream_id.as_bytes() == stored.stream_id),
         ("event_name", event.event_name.as_bytes() == stored.event_name),
         ("timestamp", time == stored.timestamp_ms),
-        // An older file does not bring erased content back.
+        // Erased content is not compared, so a file from before the erasure neither conflicts nor restores it.
         ("payload", stored.is_erased || event.payload == stored.payload),
         ("metadata", stored.is_erased || event.metadata == stored.metadata),
         ("set of tags", stored.is_erased || line.tags == stored.tags),
@@ -372,7 +375,7 @@ mod tests {
         Append { lines: vec![line], bytes: 0 }
     }
 
-    /// What appends with these versions expect of a stream whose next event has that version.
+    /// Returns the expected versions sent for lines with `versions`, when the stream's next version is `next`.
     fn expected(next: u64, versions: [Option<u64>; 2]) -> [Option<ExpectedVersion>; 2] {
         let stream = Stream { next, is_in_question: false };
         let mut streams = Streams::from([((Uuid::nil(), StreamId::new("s").unwrap()), stream)]);
@@ -383,11 +386,11 @@ mod tests {
     }
 
     #[test]
-    fn an_append_never_passes_one_that_was_refused() {
+    fn an_append_cannot_overtake_a_rejected_append_to_its_stream() {
         use ExpectedVersion::{Empty, Exact};
         assert_eq!(expected(0, [Some(0), Some(1)]), [Some(Empty), Some(Exact(0))]);
         assert_eq!(expected(5, [None, None]), [Some(Exact(4)), Some(Exact(5))]);
-        // The stream has another event 0: event 1 would fit behind it.
+        // The stored version 0 may be a different event, so version 1 must wait for the reply.
         assert_eq!(expected(1, [Some(0), Some(1)]), [Some(Empty), None]);
     }
 }

@@ -31,7 +31,7 @@ fn error(text: &str) -> String {
 }
 
 #[test]
-fn the_sample_of_the_readme_starts_on_one_node() {
+fn the_readme_sample_is_a_valid_single_node_configuration() {
     let config = checked(README_SAMPLE).unwrap();
     assert_eq!(config.warnings, ["replication.factor 3 is more than node.count 1; using 1"]);
     assert_eq!(config.network.client_port, 9090);
@@ -40,7 +40,7 @@ fn the_sample_of_the_readme_starts_on_one_node() {
 }
 
 #[test]
-fn the_key_rule_braces_is_opt_in_and_needs_room_for_notes() {
+fn the_braces_key_rule_is_opt_in_and_needs_spare_partition_ids() {
     assert_eq!(checked("").unwrap().key_rule, KeyRule::WholeName);
     assert_eq!(checked("partition.key_rule = 'braces'").unwrap().key_rule, KeyRule::Braces);
     assert!(
@@ -49,7 +49,7 @@ fn the_key_rule_braces_is_opt_in_and_needs_room_for_notes() {
 }
 
 #[test]
-fn relations_that_do_not_hold_have_their_exact_texts() {
+fn invalid_settings_give_exact_error_messages() {
     for (text, expected) in [
         ("bucket.count = 64", "too few partitions (32) for 64 buckets"),
         ("partition.count = 33", "partition.count 33 is not a multiple of bucket.count 4"),
@@ -89,7 +89,7 @@ fn the_transaction_limit_is_lowered_to_fit_small_segments() {
 }
 
 #[test]
-fn clients_leave_open_files_to_data() {
+fn max_clients_is_lowered_to_reserve_file_descriptors_for_data() {
     let mut config = checked("").unwrap();
     config.leave_open_files_to_data(1 << 20);
     config.leave_open_files_to_data(u64::MAX);
@@ -99,7 +99,7 @@ fn clients_leave_open_files_to_data() {
 }
 
 #[test]
-fn addresses_may_be_names_and_bracketed_v6() {
+fn addresses_may_be_host_names_or_bracketed_ipv6() {
     assert_eq!(split_address("[::1]:9090"), Some(("::1", 9090)));
     assert_eq!(split_address("localhost:0"), Some(("localhost", 0)));
     assert_eq!(split_address("::1:9090"), None);
@@ -107,7 +107,7 @@ fn addresses_may_be_names_and_bracketed_v6() {
 }
 
 #[test]
-fn secrets_are_kept_out_of_what_is_shown() {
+fn secrets_are_omitted_from_the_shown_settings() {
     let environment = vec![
         ("SIERRA_AUTH_PASSWORD".to_owned(), "hush".to_owned()),
         ("SIERRA_DIR".to_owned(), "d".to_owned()),
@@ -121,7 +121,7 @@ fn secrets_are_kept_out_of_what_is_shown() {
 }
 
 #[test]
-fn one_thread_does_everything_where_cores_are_few_or_unknown() {
+fn serve_threads_defaults_to_one_with_few_or_unknown_cores() {
     let serve_threads = |cores, more: &str| {
         let text = format!("dir = './data'\n{more}");
         let file = ConfigFile { name: "t.toml".to_owned(), text };
@@ -133,7 +133,7 @@ fn one_thread_does_everything_where_cores_are_few_or_unknown() {
 }
 
 #[test]
-fn a_server_that_others_reach_without_a_password_says_so() {
+fn a_non_loopback_address_without_a_password_gives_a_warning() {
     let [all, v6, own] =
         ["0.0.0.0:9091", "[::]:9091", "127.0.0.1:9091"].map(|a| a.parse().unwrap());
     for open in [all, v6] {
@@ -146,7 +146,7 @@ fn a_server_that_others_reach_without_a_password_says_so() {
 }
 
 #[test]
-fn the_data_directory_may_lie_below_the_home_directory() {
+fn a_tilde_in_the_data_directory_expands_to_home() {
     let file = ConfigFile { name: "t.toml".to_owned(), text: "dir = '~/events'".to_owned() };
     let loaded = load(&Sources { file: Some(file), ..Sources::default() }).unwrap();
     let machine = Machine { home: Some("/home/ann".into()), ..Machine::default() };
@@ -154,7 +154,7 @@ fn the_data_directory_may_lie_below_the_home_directory() {
 }
 
 #[test]
-fn a_password_that_serves_for_joining_and_for_default_is_warned_of() {
+fn reusing_the_default_password_for_the_join_user_gives_a_warning() {
     let joining = "[cluster]\njoin_user = 'admin'\n";
     let shared = checked(&format!("{joining}[auth]\npassword = 'secret'")).unwrap();
     assert!(shared.warnings.concat().contains("set cluster.join_password instead"));
@@ -164,7 +164,7 @@ fn a_password_that_serves_for_joining_and_for_default_is_warned_of() {
 }
 
 #[test]
-fn the_previous_secret_is_a_secret_or_none() {
+fn previous_secret_must_be_a_valid_secret_or_the_word_none() {
     let previous = |text| checked(&format!("[cluster]\nprevious_secret = '{text}'"));
     assert_eq!(previous("none").unwrap().previous_cluster_secret, Some(None));
     assert!(previous("sixteen letters!").unwrap().warnings.concat().contains("remove it once"));

@@ -21,7 +21,7 @@ fn error(sources: &Sources) -> String {
 }
 
 #[test]
-fn a_single_entry_of_nodes_needs_no_index() {
+fn a_single_nodes_entry_applies_without_a_node_index() {
     let entry = "[[nodes]]\n[nodes.threads]\nread = 4\n";
     let read =
         |text_of_file: &str| text(&load(&file("a.toml", text_of_file)).unwrap(), "threads.read");
@@ -30,7 +30,7 @@ fn a_single_entry_of_nodes_needs_no_index() {
 }
 
 #[test]
-fn each_source_beats_the_next() {
+fn sources_override_each_other_in_precedence_order() {
     let mut sources = file(
         "./sierra.toml",
         "[bucket]\ncount = 2\n[partition]\ncount = 8\n[threads]\nread = 3\n[node]\nindex = 1\n\
@@ -77,7 +77,7 @@ fn all_three_spellings_of_the_environment_work_and_double_underscore_wins() {
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_its_nearest_neighbour() {
+fn an_unknown_key_is_rejected_with_a_suggestion() {
     assert_eq!(
         error(&file("./sierra.toml", "[network]\nclient_adress = 'x'")),
         "unknown key 'network.client_adress' in ./sierra.toml; did you mean 'network.client_address'?"
@@ -90,14 +90,14 @@ fn an_unknown_key_is_refused_with_its_nearest_neighbour() {
 }
 
 #[test]
-fn foreign_variables_of_an_unknown_section_are_only_warned_about() {
+fn variables_outside_known_sections_only_give_a_warning() {
     let loaded =
         load(&environment(&[("SIERRA_PORT", "tcp://10.0.0.1:9090"), ("PATH", "/bin")])).unwrap();
     assert_eq!(loaded.warnings, ["ignoring environment variable SIERRA_PORT: it is not a setting"]);
 }
 
 #[test]
-fn what_kubernetes_says_of_a_service_named_like_a_section_is_no_setting() {
+fn kubernetes_service_link_variables_are_ignored_with_a_warning() {
     for name in [
         "SIERRA_CLUSTER_SERVICE_HOST",
         "SIERRA_CLUSTER_SERVICE_PORT",
@@ -115,7 +115,7 @@ fn what_kubernetes_says_of_a_service_named_like_a_section_is_no_setting() {
 }
 
 #[test]
-fn an_empty_text_is_refused_wherever_it_stands() {
+fn an_empty_string_is_rejected_from_every_source() {
     for (name, key) in [
         ("SIERRA_AUTH_PASSWORD", "auth.password"),
         ("SIERRA_LOG", "log"),
@@ -140,7 +140,7 @@ fn an_empty_text_is_refused_wherever_it_stands() {
 }
 
 #[test]
-fn keys_of_old_files_are_accepted_with_a_warning() {
+fn obsolete_keys_are_accepted_with_a_warning() {
     let loaded =
         load(&file("old.toml", "[sync]\ninterval_ms = 5\n[bucket]\nids = [0, 1]")).unwrap();
     assert_eq!(
@@ -152,7 +152,7 @@ fn keys_of_old_files_are_accepted_with_a_warning() {
 }
 
 #[test]
-fn values_of_the_wrong_type_name_the_key_and_the_place() {
+fn invalid_value_errors_name_the_key_and_its_source() {
     assert_eq!(
         error(&file("a.json", r#"{"threads": {"read": "many"}}"#)),
         "invalid value for threads.read in a.json: expected a number"
@@ -168,14 +168,14 @@ fn values_of_the_wrong_type_name_the_key_and_the_place() {
 }
 
 #[test]
-fn a_broken_file_names_its_line() {
+fn a_syntax_error_reports_its_line() {
     let message = error(&file("a.toml", "[bucket]\ncount = = 3"));
     assert!(message.starts_with("a.toml line 2: "), "{message}");
     assert_eq!(error(&file("a.yaml", "")), "config file a.yaml must end in .toml or .json");
 }
 
 #[test]
-fn stray_whitespace_is_trimmed_where_it_cannot_mean_anything_and_reported_elsewhere() {
+fn whitespace_is_trimmed_from_addresses_but_reported_in_paths_and_passwords() {
     let environment = [
         ("SIERRA_HTTP_ADDRESS", " 127.0.0.1:9190\r"),
         ("SIERRA_TLS_ALLOW_PLAIN", "Nobody "),

@@ -11,7 +11,7 @@ fn deliver(cursor: &mut Cursor, (end, events): (u64, usize), now: Mono, repeats:
 }
 
 #[test]
-fn the_events_of_a_failed_batch_stay_suspect_until_it_is_passed() {
+fn failures_are_cleared_only_once_the_cursor_passes_the_failed_batch() {
     let mut cursor = Cursor::at(0);
     deliver(&mut cursor, (3, 3), at(0), None);
     cursor.expire(at(9), LEASE);
@@ -29,7 +29,7 @@ fn the_events_of_a_failed_batch_stay_suspect_until_it_is_passed() {
 }
 
 #[test]
-fn reading_again_counts_as_a_try_only_after_a_whole_lease() {
+fn rereading_a_batch_counts_as_a_failure_only_after_a_full_lease() {
     let mut cursor = Cursor::at(0);
     deliver(&mut cursor, (3, 3), at(0), None);
     let first = cursor.take_back(at(6), LEASE).unwrap();
@@ -41,7 +41,7 @@ fn reading_again_counts_as_a_try_only_after_a_whole_lease() {
 }
 
 #[test]
-fn a_retry_moves_only_the_track_of_its_stream() {
+fn a_retry_advances_only_the_parked_streams_position() {
     let mut cursor = Cursor::at(0);
     cursor.park(&Batch { end: 9, events: 9, retry: None }, ("s", 2, 4), "why".into());
     assert_eq!((cursor.position.next, cursor.retrying()), (5, None));

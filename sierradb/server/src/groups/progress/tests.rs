@@ -43,7 +43,7 @@ fn replay(notes: &[Vec<u8>]) -> (Progress, bool) {
 }
 
 #[test]
-fn no_prefix_of_the_notes_passes_a_waiting_stream_and_a_replay_stays_short() {
+fn replaying_any_prefix_keeps_parked_streams_and_reads_few_items() {
     let mut log = Log::new();
     for sequence in 0..60 {
         log.park(sequence);

@@ -23,11 +23,11 @@ pub(super) struct Meter<'a> {
     next_line_at: Mono,
 }
 
-/// How far one stage is.
+/// The progress of one stage.
 struct Reading {
     stage: &'static str,
     bytes: u64,
-    /// `done` of `total` are events or bytes. The size of a copy is known in events only.
+    /// Progress towards `total`, in bytes. Copying counts events instead, because its size in bytes is unknown.
     done: u64,
     total: u64,
 }
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_bytes_percent_and_time_left() {
+    fn a_progress_line_shows_bytes_percent_and_time_left() {
         let text = |done| {
             Reading { stage: "copying", bytes: 3 << 20, done, total: 40 }
                 .text(Duration::from_secs(5))

@@ -14,7 +14,7 @@ use crate::cli::tool::peer::{Peer, PeerError, REPLY_TIMEOUT};
 /// The pause before a request is sent again to a server that is down or has no majority.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// A connection that is made again if it breaks. The checksums of the frames prove that it reaches the same log.
+/// A server connection that reconnects after a failure. Frame checksums prove that it still reads the same log.
 pub(super) struct Remote<'a> {
     io: &'a Io,
     server: &'a ServerArgs,
@@ -33,7 +33,7 @@ impl<'a> Remote<'a> {
         Ok(Self { io, server, peer, warn })
     }
 
-    /// All attempts together get [`REPLY_TIMEOUT`].
+    /// Sends a request and retries transient errors, for at most [`REPLY_TIMEOUT`] in total.
     async fn ask(&mut self, question: EBackup) -> Result<Value, PeerError> {
         let (io, mut last_error) = (self.io, None);
         let attempts = async {
@@ -79,7 +79,7 @@ impl Origin for Remote<'_> {
         let LogPlace { bucket_id: bucket, segment, offset, index } = place;
         let reply = match self.ask(EBackup::Read { bucket, segment, offset, index }).await {
             Err(PeerError::Refused { code: ErrorCode::ReadErr, text }) => {
-                // The server names the place as well.
+                // Strip the log position from the server's message, because `NoFrame` prints it too.
                 let named = BackupError::NoFrame { place, cause: String::new() }.to_string();
                 let cause = text.split_once(&named).map_or(text.as_str(), |(_, cause)| cause);
                 return Err(BackupError::NoFrame { place, cause: cause.to_owned() });

@@ -4,10 +4,10 @@ use super::error::Failure;
 use super::view::{Bucket, View, Voter};
 use crate::prose;
 
-/// Judges a view whose voters were checked.
+/// Checks that `node` can be stopped safely. Call `View::check_voters` first.
 ///
 /// # Errors
-/// Why the node is needed, or why that is not known.
+/// Fails if the cluster needs the node, or if that cannot be determined.
 pub(super) fn judge(view: &View, node: u64) -> Result<(), Failure> {
     let needed = |reason| Err(Failure::Needed { node, reason });
     if view.node(node).is_none() {
@@ -53,7 +53,7 @@ pub(super) fn judge(view: &View, node: u64) -> Result<(), Failure> {
     unknown.map_or(Ok(()), Err)
 }
 
-/// Why a bucket would lose its majority, if `missing` of its other voters cannot help.
+/// Explains why a bucket would lose its majority. `missing` lists its other voters that are down or lagging.
 fn shortage(view: &View, bucket: &Bucket, missing: &[u64]) -> String {
     let (behind, down): (Vec<u64>, Vec<u64>) = missing.iter().partition(|node| view.is_up(**node));
     let cause = match bucket.voters.len() {

@@ -2,7 +2,7 @@
 
 use crate::cli::tool::peer::PeerError;
 
-/// Why the state that was asked for does not hold. `flags` are those with which advice reaches the same server.
+/// The reason why the cluster is not in the requested state. `flags` holds the connection flags for suggested commands.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     #[error(transparent)]

@@ -5,22 +5,22 @@ use super::moves::Move;
 use super::view::{Bucket, Member, View};
 use crate::prose;
 
-/// The state that a subcommand asks for.
+/// The cluster state that a subcommand waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Goal {
     /// Every node that should hold replicas is up and caught up, and no bucket moves.
     Settled,
-    /// The node is active and up, and has its share.
+    /// The node is active and up, and has its share of the replicas.
     Kept(u64),
     /// The node is up with a directory that belongs to the cluster, and has its replicas.
     Replaced(u64),
-    /// The node has no replicas, and gets none.
+    /// The node holds no replicas and is assigned no new ones.
     Drained(u64),
-    /// The node is no member.
+    /// The node is no longer a member of the cluster.
     Removed(u64),
 }
 
-/// What is still missing for a goal. Both lists are empty once it is reached.
+/// The problems and unfinished moves that keep the cluster from a goal. Both lists are empty once it is reached.
 #[derive(Debug, Default)]
 pub(super) struct Obstacles<'a> {
     pub(super) problems: Vec<String>,
@@ -32,14 +32,14 @@ impl Obstacles<'_> {
         self.problems.len() + self.moves.len()
     }
 
-    /// One line for each, with the figures of the moves.
+    /// Returns one line per obstacle, including the progress of each move.
     pub(super) fn lines(&self) -> Vec<String> {
         self.problems.iter().cloned().chain(self.moves.iter().map(ToString::to_string)).collect()
     }
 }
 
 impl Goal {
-    /// Whether the cluster's table of nodes is as the goal wants it, even if replicas still have to move.
+    /// Returns whether the cluster's node table already reflects the goal, even if replicas still have to move.
     pub(super) fn is_decided(self, view: &View) -> bool {
         let state = |node| view.node(node).map(|it| it.state.as_str());
         match self {
@@ -47,12 +47,12 @@ impl Goal {
             Self::Kept(node) => matches!(state(node), Some("active" | "gone")),
             Self::Replaced(node) => view.is_up(node),
             Self::Drained(node) => state(node) == Some("draining"),
-            // A single server knows nothing of the cluster that the operator means.
+            // A single-node server cannot confirm a removal: the operator must have meant another cluster.
             Self::Removed(node) => !view.is_single && matches!(state(node), None | Some("leaving")),
         }
     }
 
-    /// Whether the order for this goal would change the cluster, and replicas would then have to move.
+    /// Returns whether the command for this goal would change the cluster and cause replicas to move.
     pub(super) fn would_move_replicas(self, view: &View) -> bool {
         !self.is_decided(view)
             && match self {
@@ -63,7 +63,7 @@ impl Goal {
             }
     }
 
-    /// Adds to a failure of the wait that the order for this goal has taken effect.
+    /// Wraps an error that ended the wait, to explain that the requested change has already taken effect.
     pub(super) fn unfinished(self, cause: Failure, flags: &str) -> Failure {
         let undo = |node| format!("`sierradb cluster keep {node}{flags}` undoes the change");
         let wait = || format!("`sierradb cluster wait{flags}` waits for it");
@@ -88,8 +88,10 @@ impl Goal {
         Failure::Unfinished { cause: Box::new(cause), effect, next }
     }
 
+    /// Returns the remaining obstacles to this goal.
+    ///
     /// # Errors
-    /// If waiting cannot reach the goal.
+    /// Fails if waiting cannot reach the goal.
     pub(super) fn obstacles(self, view: &View) -> Result<Obstacles<'_>, Failure> {
         self.check_node(view)?;
         let outages = view.outages();
@@ -99,7 +101,8 @@ impl Goal {
             Self::Settled | Self::Kept(_) | Self::Replaced(_) => false,
         };
         if has_left {
-            // The successors of its replicas may be about to vote. Stalled moves are about other nodes.
+            // Wait for running moves, since the replacement replicas may not be voters yet. Stalled moves concern other
+            // nodes.
             let moves = view.moves.iter().filter(|it| it.is_running()).collect();
             return Ok(Obstacles { problems: Vec::new(), moves });
         }
@@ -123,13 +126,13 @@ impl Goal {
                 view.own
             ));
         }
-        // An outage says why nothing moves better than the moves do.
+        // During an outage, report only the outage: it is the reason why the moves are stalled.
         let moves = if outages.is_empty() { moves } else { Vec::new() };
         problems.extend(outages);
         Ok(Obstacles { problems, moves })
     }
 
-    /// Fails if another operator has decided otherwise about the node.
+    /// Fails if another command has since changed the node's state.
     fn check_node(self, view: &View) -> Result<(), Failure> {
         let (Self::Kept(node) | Self::Replaced(node) | Self::Drained(node) | Self::Removed(node)) =
             self
@@ -144,7 +147,7 @@ impl Goal {
         Err(Failure::Overridden { node, state: state.unwrap_or("removed").to_owned() })
     }
 
-    /// What is missing on one node.
+    /// Describes why `node` keeps the cluster from this goal, if it does.
     fn problem(self, view: &View, node: &Member) -> Option<String> {
         let (id, state) = (node.id, node.state.as_str());
         let has_replica = view.has_replica(id);

@@ -1,7 +1,7 @@
 //! `sierradb cluster`: shows a running cluster, changes its nodes, and waits for the result.
 //!
-//! The tool talks to one node only, through `ECLUSTER`. [`view`] reads what that node knows, and the subcommands judge it.
-//! Each of them exits with 0 only if the state that was asked for holds at its end.
+//! The tool talks to one node only, through `ECLUSTER`. [`view`] fetches that node's view of the cluster, and the
+//! subcommands evaluate it. Each exits with 0 only if the cluster ends up in the requested state.
 
 mod args;
 mod can_stop;

@@ -15,7 +15,7 @@ pub(super) struct Move {
     pub(super) node: Option<u64>,
     pub(super) reason: String,
     pub(super) entries_left: u64,
-    /// `None` if a node of an earlier version takes part.
+    /// The progress in bytes. `None` if the move involves an older node, which does not report it.
     pub(super) copy: Option<Copying>,
 }
 
@@ -42,7 +42,8 @@ impl Move {
         }
     }
 
-    /// Whether it is still to be finished. A second node learns for as long as there is no third.
+    /// Returns whether to wait for this move. `learning` does not count: a second node stays a learner until a third
+    /// joins.
     pub(super) fn is_unfinished(&self) -> bool {
         self.step != "learning"
     }
@@ -52,7 +53,7 @@ impl Move {
         !["learning", "waiting", "paused", "blocked"].contains(&self.step.as_str())
     }
 
-    /// The bucket, the step and the reason, without figures.
+    /// Describes the bucket, step and reason, without the progress numbers.
     pub(super) fn stage(&self) -> String {
         let named = |node| self.reason.replace("the node", &format!("node {node}"));
         let reason = self.node.map_or_else(|| self.reason.clone(), named);
@@ -76,7 +77,7 @@ impl fmt::Display for Move {
 }
 
 impl Copying {
-    /// The sum over these moves; `None` if nothing is left to copy, or if a size is unknown.
+    /// Sums the copy progress of `moves`. Returns `None` if nothing is left to copy, or if a size is unknown.
     pub(super) fn sum<'a>(moves: impl IntoIterator<Item = &'a Move>) -> Option<Self> {
         let sum = moves.into_iter().try_fold(Self::default(), |sum, it| {
             let copy = it.copy.or((it.entries_left == 0).then_some(Self::default()))?;

@@ -15,10 +15,10 @@ use super::{can_stop, status};
 use crate::cli::tool::console::{Console, Stdio, fail};
 use crate::cli::tool::peer::{Peer, PeerError};
 
-/// Returns the exit code: 0 if the state that was asked for holds, 3 if it does not.
+/// Runs a `cluster` subcommand. Returns the exit code: 0 if the cluster is in the requested state, otherwise 3.
 ///
 /// # Errors
-/// If stdout or stderr takes no more.
+/// Fails if stdout or stderr cannot be written.
 pub async fn run_cluster(io: &Io, args: &ClusterArgs) -> std::io::Result<u8> {
     run_cluster_on(io, args, &Stdio).await
 }
@@ -88,7 +88,7 @@ async fn change_node(
         return Err(Failure::RemovesItself(node));
     }
     let flags = args.wait.server.flags();
-    // The wait would fail at once, although the change had been made.
+    // Refuse up front: while moves are paused, the change would be made but the wait would fail at once.
     if before.is_paused && !args.no_wait && goal.would_move_replicas(&before) {
         return Err(Failure::PausedBefore { flags });
     }
@@ -108,14 +108,14 @@ async fn change_node(
     wait(io, peer, goal, &args.wait, console).await.map_err(|cause| goal.unfinished(cause, &flags))
 }
 
-/// How the server took an order.
+/// The outcome of a command that changes the cluster.
 enum Decision {
     Made,
-    /// It refused the order, but the cluster is as the order wants it.
+    /// The server rejected the command, but the cluster is already in the requested state.
     Needless,
 }
 
-/// Sends an order. A refusal is no failure if `holds` for the cluster anyway.
+/// Sends a command that changes the cluster. A rejection is not an error if the cluster already satisfies `holds`.
 async fn decide(
     peer: &mut Peer,
     order: ECluster,

@@ -5,7 +5,7 @@ use std::io::Write;
 use super::moves::Copying;
 use super::view::{Member, View};
 
-/// Prints the view.
+/// Prints the node table, followed by warnings and replica moves.
 pub(super) fn print(view: &View, out: &mut impl Write) -> std::io::Result<()> {
     writeln!(out, "node  status   state     holds  leads  clients")?;
     for Member { id, status, state, holds, leads, address, reason, .. } in &view.nodes {
@@ -20,7 +20,7 @@ pub(super) fn print(view: &View, out: &mut impl Write) -> std::io::Result<()> {
     {
         writeln!(out, "{note}")?;
     }
-    // The outage says why a bucket without a leader does not move.
+    // Skip the moves of unavailable buckets: the outage printed above explains why they are stalled.
     let is_available = |id| view.buckets.iter().any(|it| it.id == id && view.is_available(it));
     let moves: Vec<_> = view.moves.iter().filter(|it| is_available(it.bucket)).collect();
     moves.iter().try_for_each(|it| writeln!(out, "{it}"))?;

@@ -58,14 +58,14 @@ fn a_node_can_stop_only_if_its_own_buckets_keep_a_caught_up_majority() {
 }
 
 #[test]
-fn a_leader_that_an_earlier_version_still_names_is_no_leader() {
+fn a_bucket_without_a_majority_is_down_even_if_a_leader_is_reported() {
     let mut view = healthy(&[&[0, 1, 2], &[0, 3, 4]]);
     (view.nodes[1].status, view.nodes[2].status) = ("down".to_owned(), "refused".to_owned());
     assert_eq!(view.outages(), ["no majority: nodes 1 and 2 are down (no appends to bucket 0)"]);
 }
 
 #[test]
-fn waiting_names_joiners_that_never_connect_and_voters_that_are_behind() {
+fn wait_reports_unconnected_joining_nodes_and_lagging_voters() {
     let mut view = healthy(&[&[0, 1, 2]]);
     view.buckets[0].voters[1].is_caught_up = Some(false);
     (view.nodes[3].status, view.nodes[3].state) = ("down".to_owned(), "joining".to_owned());

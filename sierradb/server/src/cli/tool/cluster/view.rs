@@ -10,14 +10,14 @@ use super::moves::Move;
 use crate::cli::tool::peer::{Peer, PeerError};
 use crate::prose;
 
-/// One reading of the cluster.
+/// A snapshot of the cluster's state.
 #[derive(Debug, Default)]
 pub(super) struct View {
-    /// The flags with which a command that the tool advises reaches the same server.
+    /// The connection flags to include in suggested commands.
     pub(super) flags: String,
-    /// The number of the node that was asked.
+    /// The id of the node that the tool is connected to.
     pub(super) own: u64,
-    /// Whether that is a single server and no member of a cluster.
+    /// Whether the connected node is a single-node server rather than a cluster member.
     pub(super) is_single: bool,
     pub(super) is_paused: bool,
     /// How many copies each event should have.
@@ -37,13 +37,13 @@ pub(super) struct Member {
     pub(super) reason: String,
     pub(super) holds: u64,
     pub(super) leads: u64,
-    /// Whether an empty directory waits in its place; an earlier version does not say.
+    /// Whether a node with an empty data directory is waiting to replace this one. Older servers do not report it.
     pub(super) is_waiting: Option<bool>,
-    /// What a client may do there without a login; empty if that is not known.
+    /// The access that this node gives clients without a login; empty if unknown.
     pub(super) anonymous: String,
-    /// Equal on nodes with the same users.
+    /// A digest of the node's users, equal on nodes that have the same users.
     pub(super) users_digest: Option<u64>,
-    /// The buckets in which its replica has stopped storing entries.
+    /// The buckets in which this node's replica has stopped storing entries.
     pub(super) stuck: Vec<u64>,
 }
 
@@ -88,7 +88,7 @@ impl View {
         })
     }
 
-    /// Has the server ask all voters whether they are caught up.
+    /// Fills in `is_caught_up` for all voters, by having the server query them.
     pub(super) async fn check_voters(&mut self, peer: &mut Peer) -> Result<(), PeerError> {
         // Partition n is the first partition of bucket n.
         let query = |(number, _)| {
@@ -99,7 +99,7 @@ impl View {
         for (bucket, reply) in self.buckets.iter_mut().zip(peer.ask_all(&queries).await?) {
             let checked = items(&reply).iter().flat_map(|it| replicas(it, "replicas"));
             let voter = |(node, replica)| {
-                // An earlier version only tells how far the followers are in the buckets that it leads.
+                // Older servers lack `caught_up`. They report only `match`, and only for buckets that they lead.
                 let has_commit = number(replica, "match").map(|matched| matched >= bucket.commit);
                 Voter { node, is_caught_up: boolean(replica, "caught_up").or(has_commit) }
             };
@@ -129,12 +129,12 @@ impl View {
         2 * self.down_voters(bucket).len() < bucket.voters.len()
     }
 
-    /// Whether a bucket takes appends. An earlier version goes on naming a leader that is down or has no majority.
+    /// Returns whether a bucket accepts appends. Older servers keep reporting a leader that is down or has no majority.
     pub(super) fn is_available(&self, bucket: &Bucket) -> bool {
         self.has_majority(bucket) && bucket.leader.is_some_and(|leader| self.is_up(leader))
     }
 
-    /// Which nodes have other users than the node that was asked, and which are more open than others.
+    /// Returns warnings if any node's users differ from the connected node's, or if only some nodes require a login.
     pub(super) fn access_warnings(&self) -> Vec<String> {
         let ids = |is_it: &dyn Fn(&Member) -> bool| -> Vec<u64> {
             self.nodes.iter().filter(|node| is_it(node)).map(|node| node.id).collect()
@@ -173,7 +173,7 @@ impl View {
         self.nodes.iter().filter(|it| it.is_up() && !it.stuck.is_empty()).map(describe).collect()
     }
 
-    /// Why buckets take no appends; empty if all do.
+    /// Returns the reasons why buckets reject appends; empty if all are available.
     pub(super) fn outages(&self) -> Vec<String> {
         let unavailable = self.buckets.iter().filter(|it| !self.is_available(it));
         let (leaderless, lost): (Vec<_>, Vec<_>) =

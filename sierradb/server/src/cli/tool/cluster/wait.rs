@@ -16,34 +16,36 @@ use super::view::View;
 use crate::cli::tool::Console;
 use crate::cli::tool::peer::Peer;
 
-/// The time between two readings of the cluster.
+/// The interval between polls of the cluster's state.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A goal is reached once it holds for so many readings: leaders hear of a change a moment after the node that was told.
+/// How many consecutive polls a goal must hold for, because leaders learn of a change slightly later than the node that
+/// received it.
 const QUIET_POLLS: u32 = 6;
 
-/// Where no bar can be drawn, the progress is printed this often.
+/// How often progress is printed if there is no progress bar.
 const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Tells progress from standstill. A cluster that goes back and forth between the same obstacles makes none.
+/// Detects whether the cluster is making progress. Alternating between known obstacles does not count.
 #[derive(Default)]
 pub(super) struct Tracker {
     /// The problems and the stages of moves that were seen.
     seen: BTreeSet<String>,
-    /// The number of obstacles at the best reading since the last new one.
+    /// The lowest number of obstacles in any poll since a new obstacle last appeared.
     fewest: usize,
-    /// By bucket: the entries that its learners lacked at the last reading.
+    /// The number of entries that each bucket's learners lacked at the last poll.
     entries_left: BTreeMap<u64, u64>,
-    /// By bucket: the most bytes that it had to copy. Finished moves stay in here, so that the percentage does not fall.
+    /// The largest copy size seen for each bucket, in bytes. Finished moves are kept, so that the percentage does not
+    /// drop.
     totals: BTreeMap<u64, u64>,
 }
 
-/// What one reading adds to the earlier ones.
+/// The difference between the latest poll and the earlier ones.
 pub(super) struct Change {
     pub(super) is_progress: bool,
     /// The obstacles that are seen for the first time.
     pub(super) news: Vec<String>,
-    /// The sum of all copies since the wait began.
+    /// The combined progress of all replica copies since the wait began.
     pub(super) copy: Option<Copying>,
 }
 
@@ -71,7 +73,7 @@ impl Tracker {
     }
 }
 
-/// Waits until `goal` holds, and prints the cluster then.
+/// Waits until `goal` is reached, then prints the cluster's status.
 pub(super) async fn wait(
     io: &Io,
     peer: &mut Peer,

@@ -12,7 +12,7 @@ use crate::cli::tool::peer::Peer;
 use crate::cli::tool::server_info::ServerInfo;
 use crate::debug::line::Line;
 
-/// Streams asked for at a time.
+/// The number of streams requested per page.
 const PAGE_STREAMS: u64 = 1_000;
 
 /// Passes the line of each trimmed stream to `emit`, and returns a checksum of all lines.
@@ -24,7 +24,7 @@ pub(super) async fn list(
     prefixes: &[Bytes],
     mut emit: impl FnMut(&str) -> std::io::Result<()>,
 ) -> Result<u64, DumpError> {
-    // A list of streams scans the whole log.
+    // Listing streams scans the whole log, so skip it if nothing was ever trimmed.
     if ServerInfo::ask(peer).await?.has(Feature::Trim) == Some(false) {
         return Ok(0);
     }
@@ -74,7 +74,8 @@ pub(super) async fn list(
     Ok(checksum)
 }
 
-/// Prefixes that cover the same streams, each stream once. The empty prefix covers all.
+/// Removes prefixes that a shorter one covers, so that no stream matches twice. An empty list becomes the empty prefix,
+/// which matches all streams.
 fn disjoint(prefixes: &[Bytes]) -> Vec<Bytes> {
     let mut sorted = if prefixes.is_empty() { vec![Bytes::new()] } else { prefixes.to_vec() };
     sorted.sort_unstable();

@@ -23,7 +23,7 @@ pub(super) fn about_patterns(filter: &DumpFilter) -> Vec<String> {
     warnings
 }
 
-/// The warning of a dump that has passed trimmed events.
+/// Returns the warning for a dump that skipped trimmed events.
 pub(super) fn about_trimmed(filter: &DumpFilter) -> String {
     let has_whole_streams = filter.name.is_empty()
         && filter.tag.is_empty()

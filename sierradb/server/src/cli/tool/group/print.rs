@@ -41,7 +41,7 @@ pub(super) fn info(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<(
 
 /// Warns if the filter of a group has a wildcard, which probably makes it match nothing.
 pub(super) fn warning(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<()> {
-    // No keyword has a wildcard, so the word before the first one that has is its option.
+    // Keywords contain no wildcards, so the first word with one is a value, and the word before it is the option name.
     let mut pairs = group.filter.iter().zip(group.filter.iter().skip(1));
     let Some((option, _)) = pairs.find(|(_, value)| prose::has_wildcard(value)) else {
         return Ok(());

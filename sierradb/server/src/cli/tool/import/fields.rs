@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use crate::cli::tool::import::foreign;
 
-/// What `dump` and the messages of channels write, and nothing else.
+/// The accepted field names: exactly those in `dump` output and pub/sub messages.
 const NAMES: [&str; 19] = [
     "event_id",
     "partition_key",
@@ -31,16 +31,16 @@ const NAMES: [&str; 19] = [
     "trimmed_before",
 ];
 
-/// The fields of one object. Those that are null are absent.
+/// The fields of one JSON object, without its null fields.
 pub(super) struct Fields<'a>(Vec<(&'static str, &'a RawValue)>);
 
 impl<'a> Fields<'a> {
-    /// The value, as its JSON stands in the text.
+    /// Returns the raw JSON text of a field's value.
     pub(super) fn get(&self, name: &str) -> Option<&'a str> {
         self.0.iter().find(|(it, _)| *it == name).map(|(_, value)| value.get())
     }
 
-    /// The names of the fields.
+    /// Returns the names of the fields that are present.
     pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
         self.0.iter().map(|(name, _)| *name)
     }
@@ -74,7 +74,7 @@ impl<'de> Visitor<'de> for FieldsVisitor {
     }
 }
 
-/// The name of a field, without regard to case and to what joins its words.
+/// A known field name, matched regardless of case and word separators.
 struct Name(&'static str);
 
 impl<'de> Deserialize<'de> for Name {
@@ -98,7 +98,7 @@ impl Visitor<'_> for NameVisitor {
     }
 }
 
-/// The field that has this name in any spelling.
+/// Returns the canonical field name that matches `name`, ignoring case and separators.
 pub(super) fn known(name: &str) -> Option<&'static str> {
     NAMES.into_iter().find(|known| *known == name).or_else(|| {
         let letters = letters(name);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn spelling_does_not_matter_and_values_stay_as_they_are() {
+    fn names_ignore_case_and_separators_and_values_stay_verbatim() {
         let text =
             r#"{"streamId":"s","Event-Name":"E","PAYLOAD":{"b":1.10, "a":[]},"metadata":null}"#;
         let expected =

@@ -8,7 +8,7 @@ use sierradb_protocol::id::parse_uuid;
 
 use crate::cli::tool::import::fields::{known, letters};
 
-/// The fields that a file may have misspelled, and what other programs call them.
+/// Our field names, each with the names that other programs use for it. Used to suggest corrections.
 const OTHER_NAMES: [(&str, &[&str]); 13] = [
     ("payload", &["data", "body", "value", "content", "eventdata", "state"]),
     ("payload_base64", &["database64"]),
@@ -41,7 +41,7 @@ const OTHER_NAMES: [(&str, &[&str]); 13] = [
     ("erased", &[]),
 ];
 
-/// Names of counters, which count either the events of a stream or all events.
+/// Field names that could be either a stream version or a global position.
 const COUNTERS: [&str; 9] = [
     "seq",
     "seqid",
@@ -60,7 +60,7 @@ const ABOUT_CLOUD_EVENTS: &str = "\
 this is a CloudEvent, whose attributes have other names; convert the file with jq -c '[.] | flatten[] | {stream_id: (.subject // \
 .source), event_name: .type, timestamp: .time, payload: .data, payload_base64: .data_base64, metadata: del(.data, .data_base64)}'";
 
-/// What to do with an unknown field.
+/// The fix to suggest for an unknown field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Remedy {
     Rename(&'static str),
@@ -73,7 +73,7 @@ pub(super) fn unknown_field(name: &str) -> String {
     describe(name, remedy_for(name))
 }
 
-/// The error for an object that could not be read, if more can be said than the first thing that is wrong with it.
+/// Returns a more helpful error than the parser's for an invalid object, if the cause can be recognized.
 pub(super) fn invalid_object(text: &str) -> Option<String> {
     if text.contains(r#"\\""#) && serde_json::from_str::<IgnoredAny>(text).is_err() {
         return has_only_doubled_backslashes(text.as_bytes()).then(|| {
@@ -166,7 +166,7 @@ fn remedy_for(name: &str) -> Remedy {
     other.map(|(field, _)| *field).or_else(nearest).map_or(Remedy::Move, Remedy::Rename)
 }
 
-/// Whether `field` would accept this value, as far as ids are concerned.
+/// Returns false if `field` requires a UUID and `json` is not one.
 fn fits(field: &str, json: &str) -> bool {
     !matches!(field, "event_id" | "partition_key" | "transaction_id")
         || parse_uuid(json.trim_matches('"').as_bytes()).is_some()
@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_other_name_leads_to_a_field() {
+    fn aliases_are_normalized_and_map_to_known_fields() {
         for (field, others) in OTHER_NAMES {
             assert_eq!(known(field), Some(field));
             assert!(others.iter().all(|other| letters(other) == *other), "{others:?}");

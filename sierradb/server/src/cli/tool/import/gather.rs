@@ -22,18 +22,18 @@ const PLACEHOLDERS_PER_APPEND: usize = 1_000;
 const OPTION_WORDS: [&str; 6] =
     ["EVENT_ID", "PARTITION_KEY", "EXPECTED_VERSION", "TIMESTAMP", "PAYLOAD", "METADATA"];
 
-/// How lines become appends.
+/// Options for converting input lines to appends.
 #[derive(Debug)]
 pub(super) struct Rules {
-    /// Stands for the source in the ids of events that have none.
+    /// The source name, which is hashed into the ids of events without an `event_id`.
     pub(super) name: Option<Vec<u8>>,
     pub(super) keys: Keys,
     pub(super) versions: Versions,
-    /// The size that a transaction of placeholders may have.
+    /// The maximum size of a transaction of placeholders.
     pub(super) placeholder_bytes: usize,
 }
 
-/// Why a file cannot be read on.
+/// An error in reading or parsing the input.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cli::tool) enum InputError {
     #[error("line {line}: {cause}")]
@@ -47,7 +47,7 @@ pub(in crate::cli::tool) enum InputError {
 /// Events that are stored together or not at all: those of one transaction, or a single one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::cli::tool) struct Append {
-    /// At least one, all with the same partition key.
+    /// The events: at least one, all with the same partition key.
     pub(in crate::cli::tool) lines: Vec<Line>,
     pub(in crate::cli::tool) bytes: usize,
 }
@@ -56,20 +56,21 @@ pub(in crate::cli::tool) struct Append {
 #[derive(Debug, Default)]
 pub(in crate::cli::tool) struct Batch {
     pub(in crate::cli::tool) appends: Vec<Append>,
-    /// Bytes of the file that were read for it and those before.
+    /// The number of input bytes read up to the end of this batch.
     pub(in crate::cli::tool) position: u64,
-    /// Nothing stands behind it.
+    /// Whether this is the last batch of the input.
     pub(in crate::cli::tool) is_last: bool,
-    /// An event in it has no id of its own.
+    /// Whether any event in the batch has a generated id.
     pub(in crate::cli::tool) has_made_ids: bool,
-    /// The notices of erasures that were left out.
+    /// The number of erasure notices that were skipped.
     pub(in crate::cli::tool) notices: u64,
-    /// To be printed before it is stored.
+    /// Warnings to print before the batch is stored.
     pub(in crate::cli::tool) warnings: Vec<String>,
     bytes: usize,
 }
 
-/// Sends all that the source has, then the error that ended it early, if there was one. It ends when nobody listens.
+/// Sends the input to `sender` in batches, followed by the error that ended it early, if any. Stops if the receiver is
+/// dropped.
 pub(super) async fn gather(
     mut source: Source,
     rules: Rules,
@@ -84,7 +85,7 @@ pub(super) async fn gather(
         sender,
     };
     let ended = gatherer.read(&mut source).await;
-    // Events of a transaction whose end was not seen are not sent: it would be torn.
+    // Drop an unfinished transaction, because sending it would store only part of it.
     let Gatherer { mut batch, sender, .. } = gatherer;
     batch.is_last = ended.is_ok();
     let rest = [Ok(batch)].into_iter().chain(ended.err().map(Err));
@@ -100,7 +101,7 @@ struct Gatherer {
     warnings: Warnings,
     /// The partition key of the previous line, before any conversion.
     last_key: Uuid,
-    /// A transaction that may go on.
+    /// The current transaction, which later lines may extend.
     open: Option<Append>,
     batch: Batch,
     sender: Sender<Result<Batch, InputError>>,
@@ -135,8 +136,8 @@ impl Gatherer {
                 self.close();
                 return Ok(());
             }
-            // Whoever writes to stdin may take his time: what is there is stored meanwhile. While the batch before is
-            // under way, this one grows.
+            // The next read of stdin may block for long, so send the partial batch now. If the channel is full, let the
+            // batch keep growing instead.
             let is_wanted = source.is_live() && self.sender.capacity() > 0;
             if is_wanted && !self.batch.appends.is_empty() && !self.send().await {
                 return Ok(());
@@ -144,23 +145,24 @@ impl Gatherer {
         }
     }
 
-    /// False if nobody listens.
+    /// Sends the current batch. Returns false if the receiver was dropped.
     async fn send(&mut self) -> bool {
         let position = self.batch.position;
         let batch = std::mem::replace(&mut self.batch, Batch { position, ..Batch::default() });
         self.sender.send(Ok(batch)).await.is_ok()
     }
 
-    /// False if nobody listens.
+    /// Sends the current batch if it is full. Returns false if the receiver was dropped.
     async fn send_if_full(&mut self) -> bool {
         !self.batch.is_full() || self.send().await
     }
 
-    /// `None` for the notice of an erasure. The server writes its own when the import erases the events.
+    /// Parses one object. Returns `None` for an erasure notice, because the server writes its own when the import
+    /// erases the events.
     fn parse(&mut self, found: &Found) -> Result<Option<Line>, String> {
         let Found { line, nth, text } = found;
         let Rules { name, keys, .. } = &mut self.rules;
-        // Files that begin with another event are other files, wherever they lie and whatever they are called.
+        // By default, a file is identified by its first event, not by its name or path.
         let source = name.get_or_insert_with(|| text.to_vec());
         let mut line = Line::parse(text, Place { source, line: *line, nth: *nth }, keys)?;
         if line.is_in_notice_stream() {
@@ -168,7 +170,8 @@ impl Gatherer {
                 self.batch.notices += u64::from(line.has_notice_name());
                 return Ok(None);
             }
-            // A client has written to this stream, and the notices before its event are gone.
+            // A client appended this event to a notice stream. Its version cannot be kept, because the notices are
+            // skipped.
             line.version = None;
         }
         self.choose_key(&mut line)?;
@@ -176,7 +179,7 @@ impl Gatherer {
         Ok(Some(line))
     }
 
-    /// Adds the placeholders for the versions below `before`. False if nobody listens.
+    /// Adds the placeholders for the versions below `before`. Returns false if the receiver was dropped.
     async fn add_placeholders(&mut self, line: &Line, before: u64) -> bool {
         self.close();
         let size_bytes = line.size_bytes();
@@ -246,23 +249,24 @@ impl Gatherer {
 }
 
 impl Append {
-    /// The append of these lines.
+    /// Creates an append from `lines`.
     pub(in crate::cli::tool) fn of(lines: Vec<Line>) -> Self {
         Self { bytes: lines.iter().map(Line::size_bytes).sum(), lines }
     }
 
-    /// The line with which it begins.
+    /// Returns the line number of the first event.
     pub(in crate::cli::tool) fn line(&self) -> u64 {
         self.lines.first().map_or(0, |line| line.number)
     }
 
-    /// Where its events belong in a database with so many partitions.
+    /// Returns the append's partition in a database with `partition_count` partitions.
     pub(in crate::cli::tool) fn partition(&self, partition_count: u16) -> Option<PartitionId> {
         let first = self.lines.first()?;
         Some(PartitionId::of_key(first.partition_key, partition_count))
     }
 
-    /// Whether only `EWRITE` can store it: an event has tags, or a name that other commands take for an option.
+    /// Returns whether the append needs `EWRITE`: an event has tags, or a name that other commands would parse as an
+    /// option.
     pub(in crate::cli::tool) fn needs_write(&self) -> bool {
         self.lines.iter().any(|Line { event, tags, .. }| {
             let is_option = |word: &&str| {
@@ -273,12 +277,12 @@ impl Append {
         })
     }
 
-    /// Whether it must follow the previous append in ordered reads.
+    /// Returns whether this append must follow the previous one in ordered reads.
     pub(in crate::cli::tool) fn is_ordered(&self) -> bool {
         self.lines.first().is_some_and(|line| line.is_ordered)
     }
 
-    /// Whether it consists of placeholders for trimmed events.
+    /// Returns whether the append consists of placeholders for trimmed events.
     pub(in crate::cli::tool) fn has_placeholders(&self) -> bool {
         self.lines.first().is_some_and(Line::is_placeholder)
     }
@@ -289,7 +293,7 @@ impl Append {
         })
     }
 
-    /// Whether nothing can belong to it.
+    /// Returns whether the append has no transaction id, so that no later line can join it.
     fn is_single(&self) -> bool {
         self.lines.iter().any(|line| line.transaction_id.is_none())
     }

@@ -5,15 +5,15 @@ use uuid::Uuid;
 
 use crate::cli::tool::server_info::ServerInfo;
 
-/// How the stream ids of the Python backend begin, before the application's name and `}:`.
+/// The stream id prefixes of the Python backend. They are followed by the application's name and `}:`.
 const PYTHON_STREAMS: [&str; 4] = ["events:{", "snapshots:{", "tracking:{", "dcb:{"];
 
 /// How an import chooses partition keys.
 #[derive(Debug, Clone)]
 pub(in crate::cli::tool) struct Keys {
-    /// The server's rule, or the reason why it is unknown.
+    /// The server's key rule, or the reason why it is unknown.
     pub(super) rule: Result<KeyRule, String>,
-    /// Whether to convert keys that follow from the other rule.
+    /// Whether to convert keys derived with the other key rule to the server's rule (`--rekey`).
     pub(super) converts: bool,
 }
 
@@ -41,7 +41,7 @@ impl Keys {
         Ok(key)
     }
 
-    /// A warning, if `key` follows from another rule than the server's.
+    /// Returns a warning if `key` was derived with a different key rule than the server's.
     pub(super) fn warning(&self, stream: &StreamId, key: Uuid) -> Option<String> {
         let own = *self.rule.as_ref().ok()?;
         let other = rule_of(stream, key).filter(|rule| *rule != own)?;
@@ -65,7 +65,7 @@ impl Keys {
     }
 }
 
-/// Older servers do not report a rule, and use the whole name.
+/// Parses a key rule's name. Older servers report none, and derive keys from the whole stream id.
 fn rule_named(name: Option<&str>) -> Result<KeyRule, String> {
     name.map_or(Ok(KeyRule::WholeName), |name| {
         KeyRule::named(name).ok_or_else(|| format!("this version does not support '{name}'"))
@@ -84,7 +84,8 @@ fn rule_of(stream: &StreamId, key: Uuid) -> Option<KeyRule> {
     (rule != KeyRule::Braces || !is_of_python_backend(stream)).then_some(rule)
 }
 
-/// The backend names its key in every request, under both rules.
+/// Returns whether `stream` belongs to the Python backend, which sends an explicit key in every request under both
+/// rules.
 fn is_of_python_backend(stream: &StreamId) -> bool {
     let rest = PYTHON_STREAMS.iter().find_map(|start| stream.as_str().strip_prefix(start));
     rest.and_then(|rest| rest.split_once('}')).is_some_and(|(_, after)| after.starts_with(':'))
@@ -95,14 +96,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_reports_no_rule_uses_the_whole_name() {
+    fn the_key_rule_defaults_to_whole_name_if_the_server_reports_none() {
         assert_eq!(rule_named(None), Ok(KeyRule::WholeName));
         assert_eq!(rule_named(Some("braces")), Ok(KeyRule::Braces));
         assert!(rule_named(Some("other")).unwrap_err().contains("'other'"));
     }
 
     #[test]
-    fn an_unknown_rule_matters_only_for_names_with_braces() {
+    fn an_unknown_key_rule_matters_only_for_stream_ids_with_braces() {
         let keys = Keys { rule: Err("NOPERM".to_owned()), converts: true };
         let [plain, braced] = ["a-7", "a-{7}"].map(|name| StreamId::new(name).unwrap());
         assert_eq!(keys.default_of(&plain), Ok(KeyRule::WholeName.key_of(b"a-7")));

@@ -23,55 +23,56 @@ const PLACEHOLDER_NAME: &str = "sierradb.trimmed";
 /// The fields of a line that describes a trim.
 const TRIM_FIELDS: [&str; 4] = ["stream_id", "partition_key", "timestamp", "trimmed_before"];
 
-/// The treatment of an event after it is stored.
+/// Whether an event is kept, erased or trimmed after it is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli::tool) enum Kind {
-    /// It stays as it is.
+    /// An ordinary event, which is kept.
     Event,
-    /// It has no content, and is erased.
+    /// An event that is stored without content and then erased.
     Erased,
-    /// It is trimmed. One such line of the file becomes a [placeholder](Line::placeholder) for each version below `before`.
+    /// The trimmed start of a stream. The line becomes a [placeholder](Line::placeholder) for each version below
+    /// `before`.
     Trimmed { before: u64 },
 }
 
 /// One event to be appended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::cli::tool) struct Line {
-    /// Where it stands in the file.
+    /// The line number in the input.
     pub(in crate::cli::tool) number: u64,
     pub(in crate::cli::tool) partition_key: Uuid,
-    /// Events of one transaction that stand together are appended together.
+    /// Consecutive events with the same transaction id are appended atomically.
     pub(in crate::cli::tool) transaction_id: Option<Uuid>,
-    /// The version that it has, if the line says so.
+    /// The stream version, if the line specifies one.
     pub(in crate::cli::tool) version: Option<u64>,
-    /// Its id follows from its place.
+    /// Whether the event id was generated from the line's text and position.
     pub(in crate::cli::tool) has_made_id: bool,
     pub(in crate::cli::tool) event: AppendEvent,
     /// Sorted and without duplicates, as the server returns them.
     pub(in crate::cli::tool) tags: Vec<Bytes>,
     pub(in crate::cli::tool) kind: Kind,
-    /// It must follow the previous line in ordered reads, also if that has another partition.
+    /// Whether the event must follow the previous line in ordered reads, even across partitions.
     pub(in crate::cli::tool) is_ordered: bool,
-    /// Its partition and sequence in the database that was dumped.
+    /// The event's partition and sequence in the dumped database.
     pub(in crate::cli::tool) position: Option<(u16, u64)>,
 }
 
-/// Where an object stands, for the id of an event that has none.
+/// The position of an object in the input, used to generate a missing event id.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::cli::tool) struct Place<'a> {
-    /// What is imported: the name that was given, or else what its first line says.
+    /// The identity of the input: the `--source` name, or else the text of its first event.
     pub(in crate::cli::tool) source: &'a [u8],
     pub(in crate::cli::tool) line: u64,
-    /// How many objects begin before it on that line.
+    /// The number of earlier objects that start on the same line.
     pub(in crate::cli::tool) nth: u64,
 }
 
 impl Line {
-    /// Reads an object. An event without an id gets one that follows from its text and its place, so that the same file can
-    /// be imported twice, also after lines were added to it.
+    /// Parses a JSON object. A missing event id is derived from the text and its position, so importing a file again
+    /// stores no duplicates, even if lines were appended to it.
     ///
     /// # Errors
-    /// With a text that says what is wrong.
+    /// Fails with a message for the user if the object is not a valid event.
     pub(in crate::cli::tool) fn parse(
         text: &[u8],
         place: Place<'_>,
@@ -130,24 +131,24 @@ impl Line {
         Self { version: Some(version), event, ..self.clone() }
     }
 
-    /// Whether it stands for a trimmed event.
+    /// Returns whether this is a placeholder for a trimmed event.
     pub(in crate::cli::tool) fn is_placeholder(&self) -> bool {
         matches!(self.kind, Kind::Trimmed { .. })
     }
 
-    /// Whether it has anything that an erasure would remove.
+    /// Returns whether the event has a payload, metadata or tags, which an erasure would remove.
     pub(super) fn has_content(&self) -> bool {
         !(self.event.payload.is_empty() && self.event.metadata.is_empty() && self.tags.is_empty())
     }
 
-    /// Whether it belongs to a stream in which the server announces the erasures of its key.
+    /// Returns whether the event is in a stream where the server writes the erasure notices for its partition key.
     pub(super) fn is_in_notice_stream(&self) -> bool {
         let rest = self.event.stream_id.as_str().strip_prefix(NOTICE_NAME);
         let key = rest.and_then(|rest| rest.strip_prefix('.')?.split('.').next());
         key.is_some_and(|key| parse_uuid(key.as_bytes()) == Some(self.partition_key))
     }
 
-    /// Whether it has the name of a notice of an erasure.
+    /// Returns whether the event has the name of an erasure notice.
     pub(super) fn has_notice_name(&self) -> bool {
         self.event.event_name.as_str() == NOTICE_NAME
     }
@@ -167,7 +168,7 @@ impl Place<'_> {
     }
 }
 
-/// What the JSON library says, without its count of lines, which begins at the object.
+/// Formats a `serde_json` error, rewording its position, which is relative to the object rather than the file.
 fn explain(error: &serde_json::Error) -> String {
     if error.is_eof() {
         return "the object that begins here is not closed: a brace is missing, or the file is truncated"
@@ -205,7 +206,7 @@ fn switch(fields: &Fields<'_>, name: &str) -> Result<bool, String> {
     }
 }
 
-/// The server assigns new positions, so invalid ones are no error.
+/// Returns the dumped partition and sequence. Invalid values are ignored, because the server assigns new ones.
 fn position(fields: &Fields<'_>) -> Option<(u16, u64)> {
     let partition = fields.get("partition_id")?.parse().ok()?;
     Some((partition, fields.get("partition_sequence")?.parse().ok()?))
@@ -222,7 +223,7 @@ fn text_of<'a>(fields: &Fields<'a>, name: &str) -> Result<Option<Cow<'a, str>>, 
     fields.get(name).map(|json| text(name, json)).transpose()
 }
 
-/// The text that a JSON string means. Most have no escapes.
+/// Decodes a JSON string, without allocating in the common case that it has no escapes.
 fn text<'a>(name: &str, json: &'a str) -> Result<Cow<'a, str>, String> {
     let inner = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     let inner = inner.ok_or_else(|| format!("{name} must be a JSON string, not {json}"))?;
@@ -238,7 +239,8 @@ fn number(name: &str, json: &str) -> Result<u64, String> {
     digits.parse().map_err(|_| format!("{name} must be a whole number, not {json}"))
 }
 
-/// Milliseconds, or ISO 8601. What `dump` writes is right however early it is; elsewhere, seconds are noticed.
+/// Parses the timestamp, as milliseconds or ISO 8601. A number that looks like seconds is rejected, unless the line
+/// comes from `dump`.
 fn timestamp(fields: &Fields<'_>) -> Result<Option<u64>, String> {
     let Some(json) = fields.get("timestamp") else { return Ok(None) };
     let time = if json.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -265,7 +267,7 @@ fn tags(fields: &Fields<'_>) -> Result<Vec<Bytes>, String> {
     Ok(tags)
 }
 
-/// Of a text its characters, of other JSON the bytes as they stand.
+/// Returns the bytes of a field or its base64 variant. A string is decoded, and any other JSON is kept verbatim.
 fn bytes(fields: &Fields<'_>, [name, in_base64]: [&str; 2]) -> Result<Bytes, String> {
     match (fields.get(name), fields.get(in_base64)) {
         (None, None) => Ok(Bytes::new()),
@@ -301,7 +303,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn what_dump_writes_is_read_again(
+        fn dumped_events_round_trip(
             payload in prop::collection::vec(any::<u8>(), 0..40),
             metadata in ".{0,20}",
             tags in prop::collection::btree_set(".{1,20}", 0..3),
@@ -336,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_kept_as_it_stands() {
+    fn json_payloads_and_metadata_are_kept_verbatim() {
         let payload = r#"{"id":12345678901234567890123,"price":1.10, "a":"\u00e9"}"#;
         let text = format!(
             r#"{{"stream_id":"s","event_name":"E","payload": {payload} ,"metadata":0.10}}"#
@@ -348,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_and_a_name_are_enough() {
+    fn only_stream_id_and_event_name_are_required() {
         let text = r#"{"stream_id":"user-123","event_name":"E"}"#;
         let line = parse(text).unwrap();
         assert_eq!(line.partition_key, default_partition_key(b"user-123"));
@@ -391,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_named() {
+    fn invalid_lines_get_specific_error_messages() {
         let refused = |text: &str| parse(text).unwrap_err();
         let with = |rest: &str| parse(&format!(r#"{{"stream_id":"s","event_name":"E",{rest}}}"#));
         assert_eq!(refused(r#"{"stream_id":"s"}"#), "event_name is missing");

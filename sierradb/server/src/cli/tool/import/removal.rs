@@ -28,7 +28,7 @@ const REASON: &str = "sierradb import";
 /// Prints a line to the user.
 type Tell<'a> = &'a (dyn Fn(&str) + Sync);
 
-/// The reply to a request, or the refusal that a retry would get again.
+/// The reply to a request, or a permanent error.
 type Reply = Result<Value, PeerError>;
 
 /// Why an import could not trim or erase.
@@ -90,7 +90,7 @@ impl Removals {
 }
 
 impl Unerased {
-    /// What to tell the user at the end.
+    /// Returns the warning to print at the end of the import.
     pub(super) fn warning(&self) -> String {
         format!(
             "warning: erased events are stored as ordinary empty events ({}): {}. To erase them, run the same import with \
@@ -124,7 +124,8 @@ impl<'a> Remover<'a> {
         if !self.has_checked_trim
             && let Some(line) = lines().find(|line| line.is_placeholder())
         {
-            // This trims nothing and enables no flag.
+            // Probe for `ETRIM` support and permission. Trimming before version 0 removes nothing and enables no
+            // feature flag.
             let replies = self.ask(&[trim(stream_of(line), 0)], tell).await;
             match replies.map_err(RemovalError::Trim)?.pop() {
                 None | Some(Ok(_) | Err(PeerError::Refused { code: ErrorCode::NotFound, .. })) => {}
@@ -145,7 +146,7 @@ impl<'a> Remover<'a> {
         Ok(())
     }
 
-    /// Trims and erases.
+    /// Sends the pending trims, then the pending erasures.
     pub(super) async fn remove(
         &mut self,
         Removals { trims, erasures }: Removals,
@@ -181,7 +182,8 @@ impl<'a> Remover<'a> {
         by_key.iter().zip(replies).try_for_each(|(it, reply)| self.check_erasure(it.len(), reply))
     }
 
-    /// Sorts `events` and leaves out those that are erased already, for which another command could append another notice.
+    /// Sorts `events` and drops those that are already erased, because erasing them again could append a duplicate
+    /// notice.
     async fn not_erased(
         &mut self,
         mut events: Vec<(Uuid, Uuid)>,

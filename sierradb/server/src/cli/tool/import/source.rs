@@ -10,16 +10,16 @@ use sierradb_io::{DiskError, File, Io, OpenOptions};
 use crate::cli::tool::import::InputError;
 use crate::limits::IMPORT_READ_BYTES;
 
-/// What the system says of a pipe that is read like a file.
+/// `ESPIPE`, the errno of a positioned read from a pipe.
 const ILLEGAL_SEEK: i32 = 29;
 
-/// Where bytes come from.
+/// The input of an import: a file or stdin.
 pub(in crate::cli::tool) struct Source {
     pub(super) name: String,
     from: Origin,
     /// Bytes read so far.
     pub(super) position: u64,
-    /// Bytes of the file; 0 if nobody knows.
+    /// The size of the file in bytes; 0 if unknown.
     pub(in crate::cli::tool) len: u64,
 }
 
@@ -29,10 +29,10 @@ enum Origin {
 }
 
 impl Source {
-    /// Opens the file of that name; `-` is stdin.
+    /// Opens the file `name`, or stdin for `-`.
     ///
     /// # Errors
-    /// With what the system says.
+    /// Fails if the file cannot be opened or read.
     pub(in crate::cli::tool) async fn open(io: &Io, name: &str) -> Result<Self, InputError> {
         if name == "-" {
             return Ok(Self { name: "stdin".to_owned(), from: Origin::Stdin, position: 0, len: 0 });
@@ -47,17 +47,17 @@ impl Source {
         };
         let file = io.disk().open(Path::new(name), OpenOptions::READ).await.map_err(fault)?;
         let len = file.len().await.map_err(fault)?;
-        // A folder can be opened, but not read: that is told before a server is asked for.
+        // A directory can be opened but not read. Detect that before connecting to the server.
         file.read_at(BytesMut::zeroed(1), 0).await.1.map_err(fault)?;
         Ok(Self { name: name.to_owned(), from: Origin::File(file), position: 0, len })
     }
 
-    /// Whether a read may wait for somebody.
+    /// Returns whether the input is stdin, where a read can block on the producer.
     pub(super) fn is_live(&self) -> bool {
         matches!(self.from, Origin::Stdin)
     }
 
-    /// The next bytes; none at the end. It may wait for as long as whoever writes to stdin takes.
+    /// Reads the next chunk, which is empty at the end of the input. On stdin it can block indefinitely.
     pub(super) async fn read(&mut self) -> Result<BytesMut, InputError> {
         let mut buffer = BytesMut::zeroed(IMPORT_READ_BYTES);
         let count = match &self.from {

@@ -11,10 +11,10 @@ use zstd::stream::raw::{Decoder as ZstdDecoder, InBuffer, Operation, OutBuffer};
 
 use crate::limits::{UNPACK_PIECE_BYTES, UNPACKED_PIECE_BYTES};
 
-/// How long the longest mark is that tells what a file is.
+/// The length of the longest magic number that identifies a file format.
 const MARK_BYTES: usize = 6;
 
-/// What is recognised and refused, with its mark.
+/// Unsupported file formats, with their magic numbers.
 const FOREIGN: [(&str, &[u8]); 4] = [
     ("a zip archive", b"PK\x03\x04"),
     ("compressed with bzip2", b"BZh"),
@@ -22,9 +22,9 @@ const FOREIGN: [(&str, &[u8]); 4] = [
     ("compressed with lz4", b"\x04\x22\x4D\x18"),
 ];
 
-/// From packed bytes to text.
+/// A streaming decoder from possibly compressed bytes to UTF-8 text.
 pub(super) struct Unpack {
-    /// The first bytes, until there are enough of them to tell.
+    /// Buffers the first bytes until there are enough to detect the format.
     head: Vec<u8>,
     packing: Packing,
     encoding: Encoding,
@@ -52,10 +52,10 @@ impl Unpack {
         }
     }
 
-    /// Appends the text of the next bytes to `text`. No bytes are the end.
+    /// Decodes `bytes` and appends the result to `text`. An empty slice marks the end of the input.
     ///
     /// # Errors
-    /// If they are not what their beginning promised.
+    /// Fails if the input is corrupt, truncated or in an unsupported format.
     pub(super) fn push(&mut self, bytes: &[u8], text: &mut BytesMut) -> Result<(), String> {
         let is_end = bytes.is_empty();
         if matches!(self.packing, Packing::Unknown) {
@@ -137,7 +137,7 @@ impl Packing {
 }
 
 impl Encoding {
-    /// The first character of a file that is read here is ASCII, or a mark of the order of bytes.
+    /// Detects the encoding, assuming that the input starts with an ASCII character or a byte order mark.
     fn of(head: &[u8]) -> Self {
         let (unit, mark_len): (fn([u8; 2]) -> u16, _) = match head {
             [0xFF, 0xFE, ..] => (u16::from_le_bytes, 2),
@@ -172,7 +172,7 @@ impl Encoding {
                 let (pairs, odd) = rest.as_chunks::<2>();
                 let mut units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
                 let mut left = odd.to_vec();
-                // The second half of a character may come with the next bytes.
+                // Hold back a trailing high surrogate: its low surrogate may be in the next chunk.
                 if let Some(0xD800..=0xDBFF) = units.last() {
                     units.pop();
                     left = rest.split_off(rest.len() - odd.len() - 2);
@@ -206,7 +206,7 @@ mod tests {
 
     const TEXT: &str = "{\"a\":\"é😀\"}\n";
 
-    /// What comes out, however the input is cut.
+    /// Decodes `bytes` with several chunk sizes, and checks that the results agree.
     fn unpacked(bytes: &[u8]) -> Result<String, String> {
         let mut results = Vec::new();
         for piece in [1, 3, bytes.len().max(1)] {
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn one_text_comes_in_many_forms() {
+    fn all_compressions_and_encodings_decode_to_the_same_text() {
         let zstd = |text: &[u8]| zstd::encode_all(text, 0).unwrap();
         for (what, bytes) in [
             ("plain", TEXT.as_bytes().to_vec()),
@@ -246,7 +246,7 @@ mod tests {
         ] {
             assert_eq!(unpacked(&bytes).as_deref(), Ok(TEXT), "{what}");
         }
-        // Packed files may be put behind each other.
+        // Compressed files can be concatenated.
         for packed in [gzip(TEXT.as_bytes()), zstd(TEXT.as_bytes())] {
             assert_eq!(unpacked(&packed.repeat(2)), Ok(TEXT.repeat(2)));
         }
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_text_comes_out_whole() {
+    fn a_long_text_is_decompressed_completely() {
         let long = TEXT.repeat(100_000);
         for packed in [gzip(long.as_bytes()), zstd::encode_all(long.as_bytes(), 0).unwrap()] {
             let (mut unpack, mut text) = (Unpack::new(), BytesMut::new());
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cut_is_told() {
+    fn truncated_and_unsupported_files_are_reported() {
         let zstd = zstd::encode_all(TEXT.as_bytes(), 0).unwrap();
         for packed in [gzip(TEXT.as_bytes()), zstd, utf16(u16::to_le_bytes, true)] {
             let cut = unpacked(&packed[..packed.len() - 1]).unwrap_err();

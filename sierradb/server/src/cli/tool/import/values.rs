@@ -7,17 +7,17 @@ use serde::de::IgnoredAny;
 use crate::cli::tool::import::foreign;
 use crate::limits::IMPORT_MAX_BYTES;
 
-/// How much of what is no object an error repeats.
+/// The number of characters of invalid input that an error quotes.
 const QUOTED_CHARACTERS: usize = 40;
 
-/// The text that is not used up yet, and where in it we are.
+/// An incremental splitter of text into JSON objects.
 pub(super) struct Values {
-    /// Begins with the open object, if there is one.
+    /// The unconsumed text. It starts with the incomplete object, if there is one.
     pub(super) text: BytesMut,
-    /// Lines and objects so far: where the next byte that is looked at stands.
+    /// The line number of the next byte to scan. `nth` counts the objects so far on that line.
     line: u64,
     nth: u64,
-    /// Line of the bracket that is open.
+    /// The line on which the enclosing array starts, if there is one.
     array: Option<u64>,
     open: Option<Open>,
 }
@@ -29,21 +29,21 @@ struct Open {
     depth: u64,
     is_in_text: bool,
     is_escaped: bool,
-    /// At the end of a line behind so many bytes it is tried whether they can be the beginning of an object: often enough to
-    /// find a forgotten brace soon, and seldom enough to cost little.
+    /// The offset after which the next line break triggers a check that the text is still a valid JSON prefix. It grows
+    /// with the text, to find a missing brace early at little cost.
     next_try: usize,
 }
 
-/// An object, or what began like one.
+/// The text of one JSON object, not yet validated.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Found {
-    /// The line on which it begins, from 1, and how many objects begin before it on that line.
+    /// The 1-based line on which the object starts. `nth` counts the earlier objects on that line.
     pub(super) line: u64,
     pub(super) nth: u64,
     pub(super) text: BytesMut,
 }
 
-/// What is no object, and its line.
+/// An error in splitting the input, with its line number.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Fault {
     pub(super) line: u64,
@@ -55,7 +55,7 @@ impl Values {
         Self { text: BytesMut::new(), line: 1, nth: 0, array: None, open: None }
     }
 
-    /// The next object. `None` if more text is needed, or if there is no more.
+    /// Returns the next object, or `None` if more text is needed or the input has ended.
     pub(super) fn next(&mut self, is_end: bool) -> Result<Option<Found>, Fault> {
         if self.open.is_none() {
             self.open = self.skip(is_end)?;
@@ -82,7 +82,7 @@ impl Values {
         Ok(Some(Found { line, nth, text: self.text.split_to(end) }))
     }
 
-    /// Drops what may stand between objects, up to the next of them.
+    /// Skips whitespace, commas and array brackets up to the next object.
     fn skip(&mut self, is_end: bool) -> Result<Option<Open>, Fault> {
         let mut passed = 0;
         let line = loop {
@@ -92,7 +92,8 @@ impl Values {
                 Some(b'\n') => (self.line, self.nth) = (self.line + 1, 0),
                 Some(b'[') if self.array.is_none() => self.array = Some(self.line),
                 Some(b']') if self.array.is_some() => self.array = None,
-                // The last three are the mark of UTF-8, which some programs put first, also into the middle of joined files.
+                // The last three bytes are the UTF-8 byte order mark, which can also appear in the middle of
+                // concatenated files.
                 Some(b' ' | b'\t' | b'\r' | b',' | 0xEF | 0xBB | 0xBF) => {}
                 Some(_) => match self.no_object(passed, is_end) {
                     Some(fault) => return Err(fault),
@@ -113,7 +114,7 @@ impl Values {
         Ok(line.map(open))
     }
 
-    /// `None` if more text is needed to say what it is.
+    /// Returns the error for text that is not an object, or `None` if more text is needed to quote it.
     fn no_object(&self, from: usize, is_end: bool) -> Option<Fault> {
         let rest = self.text.get(from..).unwrap_or_default();
         if !is_end && rest.len() < 4 * QUOTED_CHARACTERS && !rest.contains(&b'\n') {
@@ -129,7 +130,7 @@ impl Values {
 }
 
 impl Open {
-    /// Where the object ends, or where it is clear that it is none.
+    /// Returns the offset at which the object ends or turns out to be invalid, or `None` if more text is needed.
     fn scan(&mut self, text: &[u8], line: &mut u64) -> Option<usize> {
         let rest = text.get(self.scanned..).unwrap_or_default();
         for (byte, end) in rest.iter().zip(self.scanned + 1..) {
@@ -171,7 +172,7 @@ fn may_go_on(text: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    /// Line, place on it and text of all objects, however the text is cut.
+    /// Returns each object's line, index on that line and text. Checks that the chunk size does not matter.
     fn found(text: &str) -> Result<Vec<(u64, u64, String)>, Fault> {
         let mut results = Vec::new();
         for piece in [1, 7, text.len().max(1)] {
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_are_found_in_every_form() {
+    fn objects_are_split_from_lines_arrays_and_concatenated_json() {
         let (a, b) = (r#"{"a":"}\"{"}"#.to_owned(), r#"{"b":[{}]}"#.to_owned());
         for (form, places) in [
             (format!("{a}\n{b}\n"), [(1, 0), (2, 0)]),
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_brace_or_quote_does_not_swallow_the_file() {
+    fn a_missing_brace_or_quote_does_not_consume_the_rest_of_the_file() {
         let rest = "{\"stream_id\":\"s\"}\n".repeat(1_000);
         for broken in [r#"{"a":{"b":1}"#, r#"{"a":"b}"#] {
             let mut values = Values::new();
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_object_is_told_with_its_line() {
+    fn non_object_input_is_reported_with_its_line_number() {
         let fault = |line, cause: &str| Err(Fault { line, cause: cause.to_owned() });
         let text = "{}\nstream_id,event_name\n";
         let hint = foreign::no_object("stream_id,event_name");

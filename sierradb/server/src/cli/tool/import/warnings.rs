@@ -9,7 +9,8 @@ use crate::cli::tool::import::keys::Keys;
 use crate::cli::tool::import::line::Line;
 use crate::cli::tool::verdict::Versions;
 
-/// The streams whose last line is remembered. At the limit all are forgotten, so a file with more can escape the warning.
+/// The maximum number of streams tracked for the out-of-order warning. The map is cleared at this limit, so a file with
+/// more streams may miss the warning.
 const WATCHED_STREAMS: usize = 1 << 20;
 
 const ABOUT_HASHED_IDS: &str = "\
@@ -24,7 +25,7 @@ enum Subject {
     Escapes,
 }
 
-/// What the previous lines have shown.
+/// Tracks the warnings already given and the last line of each stream.
 pub(super) struct Warnings {
     versions: Versions,
     given: BTreeSet<Subject>,
@@ -57,7 +58,7 @@ impl Warnings {
         }
     }
 
-    /// A warning if `line` is older than the previous line of its stream, and is stored after it all the same.
+    /// Returns a warning if `line` is older than the previous line of its stream, but will be stored after it.
     fn falling(&mut self, line: &Line) -> Option<String> {
         let (version, time) = (line.version, line.event.timestamp_ms);
         if self.versions.of(line).is_some() || line.is_placeholder() || version.or(time).is_none() {

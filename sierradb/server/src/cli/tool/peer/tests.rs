@@ -1,4 +1,4 @@
-//! Tools against a server that stops replying, in simulated time.
+//! Tests the subcommands against a server that stops replying, in simulated time.
 
 use std::future::Future;
 
@@ -14,7 +14,7 @@ use crate::cli::tool::{run_backup, run_bench, run_import};
 const HELLO: &[u8] = b"%6\r\n$6\r\nserver\r\n$8\r\nsierradb\r\n$7\r\nversion\r\n$5\r\n0.4.0\r\n$5\r\nproto\r\n:3\r\n\
     $2\r\nid\r\n:1\r\n$7\r\npeer_id\r\n$1\r\np\r\n$14\r\nnum_partitions\r\n:32\r\n";
 
-/// A server that greets its first client and is then paused: connections are accepted, and nothing is replied.
+/// Starts a server that answers the first `HELLO` and then hangs: it accepts connections but never replies.
 async fn paused_server(io: &Io) -> String {
     let listener = io.net().bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let address = listener.local_addr().to_string();
